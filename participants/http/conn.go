@@ -29,7 +29,9 @@ type Request struct {
 	// Header is sent as it is. With an Idempotency-Key, sent or empty, the request is sent again
 	// where an idle connection was closed just then.
 	Header http.Header
-	Body   []byte
+	// HasToken says that Header has the [Conn.Token] where the service wants it.
+	HasToken bool
+	Body     []byte
 	// Prepare says that the service may let the request wait for a lock: it gets a connection
 	// that no commit needs.
 	Prepare bool
@@ -65,7 +67,7 @@ func (c *Conn) Send(ctx context.Context, r Request) (Answer, error) {
 	}
 	request.Header = r.Header
 	request.Header.Set("User-Agent", userAgent)
-	if token != "" {
+	if token != "" && !r.HasToken {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := transport.RoundTrip(request)
@@ -81,6 +83,12 @@ func (c *Conn) Send(ctx context.Context, r Request) (Answer, error) {
 		return Answer{}, fmt.Errorf("the answer has more than %d bytes", r.Limit)
 	}
 	return Answer{response.StatusCode, response.Header.Get("Content-Type"), content}, nil
+}
+
+// Token is what the configuration's token refers to at present; empty where it has none.
+func (c *Conn) Token() (string, error) {
+	_, token, err := c.pool.route(false)
+	return token, err
 }
 
 // Reach connects to the service and asks it nothing.

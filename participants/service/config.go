@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ import (
 // for the driver http, and which of its own endpoints prepare, commit and abort a branch:
 //
 //	{"url": "https://payments.example", "token": "file:/run/secrets/payments", "keeps_keys": "24h",
-//	 "prepare": {"post": "/authorizations", "no": [402, 409, 422],
+//	 "prepare": {"post": "/authorizations", "no": [402, 422],
 //	             "body": {"order": "{{payload.order}}", "cents": "{{payload.cents}}"}},
 //	 "commit":  {"post": "/authorizations/{{result.id}}/capture", "lost": [410]},
 //	 "abort":   {"post": "/authorizations/{{result.id}}/void", "gone": [404]}}
@@ -30,7 +31,7 @@ type Config struct {
 	KeepsKeys input.Duration `json:"keeps_keys"`
 	// KeyHeader is the header of the idempotency key. The default is Idempotency-Key.
 	KeyHeader string `json:"key_header,omitempty"`
-	// Headers go with every request.
+	// Headers go with every request. Where one has {{token}}, that is not sent as a bearer token.
 	Headers map[string]string `json:"headers,omitempty"`
 
 	Prepare *Request `json:"prepare,omitempty"`
@@ -47,6 +48,8 @@ type Request struct {
 	Patch  string `json:"patch,omitempty"`
 	Delete string `json:"delete,omitempty"`
 
+	// Headers go before those of the same name that all requests have.
+	Headers map[string]string `json:"headers,omitempty"`
 	// Body is sent as JSON, Form as a form; one of them at most.
 	Body json.RawMessage   `json:"body,omitempty"`
 	Form map[string]string `json:"form,omitempty"`
@@ -79,11 +82,12 @@ type plan struct {
 // endpoint is a Request that was read.
 type endpoint struct {
 	Request
-	method string
-	path   template // up to the query
-	query  template // with its question mark
-	body   body
-	form   map[string]template
+	method  string
+	path    template // up to the query
+	query   template // with its question mark
+	body    body
+	form    map[string]template
+	headers headers
 }
 
 func readConfig(raw []byte) (*plan, error) {
@@ -91,7 +95,12 @@ func readConfig(raw []byte) (*plan, error) {
 	if err := input.Decode(raw, &p.Config); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	problems := []error{p.Validate(), p.checkHeaders()}
+	shared, err := readHeaders(p.Headers)
+	problems := []error{p.Validate(), err}
+	p.KeyHeader = cmp.Or(p.KeyHeader, defaultKeyHeader)
+	if err := checkHeaderName(p.KeyHeader); err != nil {
+		problems = append(problems, fmt.Errorf("key_header: %w", err))
+	}
 	if p.KeepsKeys <= 0 {
 		problems = append(problems, errors.New(`keeps_keys: missing, want how long the service answers a repeated idempotency key as before, such as "24h"`))
 	}
@@ -103,12 +112,15 @@ func readConfig(raw []byte) (*plan, error) {
 		if of.from == nil {
 			continue
 		}
-		e, err := of.from.read(of.name)
+		e, err := of.from.read(of.name, shared)
 		if err != nil {
 			problems = append(problems, fmt.Errorf("%s: %w", of.name, err))
 			continue
 		}
 		*of.to = e
+		if e.headers.haveToken() && p.Token == "" {
+			problems = append(problems, fmt.Errorf(`%s: {{token}} needs token, such as "file:/run/secrets/payments"`, of.name))
+		}
 		for path := range e.names {
 			if path[0] == "result" {
 				if of.name == "prepare" || p.Config.Prepare == nil {
@@ -120,7 +132,7 @@ func readConfig(raw []byte) (*plan, error) {
 	}
 	if p.Config.Prepare != nil {
 		for _, name := range p.Config.Prepare.Returns {
-			p.results = append(p.results, []string{name})
+			p.results = append(p.results, strings.Split(name, "."))
 		}
 	}
 	switch has := [3]bool{p.Config.Prepare != nil, p.Config.Commit != nil, p.Config.Abort != nil}; has {
@@ -137,32 +149,8 @@ func readConfig(raw []byte) (*plan, error) {
 	return p, errors.Join(problems...)
 }
 
-func (c *Config) checkHeaders() error {
-	if c.KeyHeader == "" {
-		c.KeyHeader = defaultKeyHeader
-	}
-	var problems []error
-	for _, name := range append(slices.Sorted(maps.Keys(c.Headers)), c.KeyHeader) {
-		text, err := asHeader(c.Headers[name])
-		switch {
-		case strings.ContainsFunc(name, notInName) || name == "":
-			problems = append(problems, fmt.Errorf("headers: %q is no header's name", name))
-		case err != nil:
-			problems = append(problems, fmt.Errorf("headers: %s: %w", name, err))
-		case text != "" && slices.Contains([]string{"Authorization", "Proxy-Authorization", "Cookie"}, http.CanonicalHeaderKey(name)):
-			problems = append(problems, fmt.Errorf("headers: everybody who sees the registration would see %s: use token", name))
-		}
-	}
-	return errors.Join(problems...)
-}
-
-// notInName reports a character that no header's name has (RFC 9110).
-func notInName(r rune) bool {
-	return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && !strings.ContainsRune("!#$%&'*+-.^_`|~", r)
-}
-
 // read compiles a request, which is one of prepare, commit and abort.
-func (r Request) read(of string) (*endpoint, error) {
+func (r Request) read(of string, shared headers) (*endpoint, error) {
 	e := &endpoint{Request: r}
 	var path string
 	for method, p := range map[string]string{http.MethodPost: r.Post, http.MethodPut: r.Put, http.MethodPatch: r.Patch, http.MethodDelete: r.Delete} {
@@ -205,7 +193,15 @@ func (r Request) read(of string) (*endpoint, error) {
 			problems = append(problems, fmt.Errorf("form: %s: %w", name, err))
 		}
 	}
-	return e, errors.Join(append(problems, r.checkAnswers(of))...)
+	for path := range e.names { // it has no headers yet
+		if path[0] == "token" {
+			problems = append(problems, errors.New("{{token}} belongs into a header: services log the rest"))
+		}
+	}
+	own, err := readHeaders(r.Headers)
+	e.headers = maps.Clone(shared)
+	maps.Copy(e.headers, own)
+	return e, errors.Join(append(problems, err, r.checkAnswers(of))...)
 }
 
 // cutQuery cuts a path before its question mark, which stays with the query.
@@ -253,12 +249,23 @@ func (r Request) checkAnswers(of string) error {
 			if code < 400 || code > 499 {
 				problems = append(problems, fmt.Errorf("%s: %d, want status codes of 400 to 499: others don't say that nothing was done", list.name, code))
 			}
+			if unheard(code) {
+				problems = append(problems, fmt.Errorf("%s: %d does not say what an earlier request with the same key has done: leave it out, and decree asks again", list.name, code))
+			}
 		}
 	}
 	if len(r.Returns) > 0 && of != "prepare" {
 		problems = append(problems, errors.New("returns: belongs to prepare"))
 	}
 	return errors.Join(problems...)
+}
+
+// unheard reports a status code with which a request is turned away before its key is looked at.
+// Taken for a no, it would end the abort of something that is reserved.
+func unheard(code int) bool {
+	return slices.Contains([]int{
+		http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusTooEarly, http.StatusTooManyRequests,
+	}, code)
 }
 
 // names are the values that a request needs.
@@ -274,9 +281,11 @@ func (e *endpoint) names(yield func([]string) bool) {
 	if !each(e.path) || !each(e.query) || !eachTemplate(e.body, each) {
 		return
 	}
-	for _, name := range slices.Sorted(maps.Keys(e.form)) {
-		if !each(e.form[name]) {
-			return
+	for _, named := range []map[string]template{e.form, e.headers} {
+		for _, name := range slices.Sorted(maps.Keys(named)) {
+			if !each(named[name]) {
+				return
+			}
 		}
 	}
 }

@@ -29,14 +29,12 @@ package service
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -101,7 +99,7 @@ func (Driver) CheckPayload(config, payload []byte) error {
 	if err != nil {
 		return err
 	}
-	v.draft = true
+	v.draft, v.key = true, "draft"
 	for _, e := range []*endpoint{p.prepare, p.commit, p.abort} {
 		if e == nil {
 			continue
@@ -184,8 +182,11 @@ func (s *service) Prepare(ctx context.Context, b participants.Branch) (participa
 	case !a.done():
 		return participants.Vote{}, a
 	}
-	result, err := s.result(a)
-	return participants.Vote{Kind: txn.VoteCommit, Result: result}, err
+	result, err := s.result(a, v)
+	if err != nil { // the abort that follows each no undoes it
+		return participants.No("its answer does not fit the registration: %s", err), nil
+	}
+	return participants.Vote{Kind: txn.VoteCommit, Result: result}, nil
 }
 
 // Commit implements participants.Participant.
@@ -233,19 +234,12 @@ func (s *service) Abort(ctx context.Context, b participants.Branch) error {
 	case !a.done():
 		return fmt.Errorf("finding out what is to be undone: %w", a)
 	}
-	result, err := s.result(a)
-	switch {
-	case err != nil && !a.expected(s.prepare.Expect): // refused, and there is nothing with a name
-		return nil
-	case err != nil:
-		return err
-	case result != "":
-		if v.result, err = readValue([]byte(result)); err != nil {
-			return err
-		}
-	}
+	v.result, _ = readValue(a.Body) // what the abort needs of it is missed when it is filled
+	refused := !a.expected(s.prepare.Expect)
 	a, err = s.send(ctx, "abort", s.abort, b, v)
 	switch {
+	case refused && errors.Is(err, errRequest): // there is nothing with a name
+		return nil
 	case err != nil:
 		return err
 	case a.done() && a.expected(s.abort.Expect), slices.Contains(s.abort.Gone, a.Status):
@@ -276,17 +270,18 @@ func (s *service) Close() error {
 }
 
 // errRequest is wrapped where a branch's values make no request.
-var errRequest = errors.New("the payload does not do")
+var errRequest = errors.New("no request can be made")
 
 // send makes a request and sends it, with the operation's idempotency key.
 func (s *service) send(ctx context.Context, operation string, e *endpoint, b participants.Branch, v *values) (answer, error) {
-	v.key = idempotencyKey(operation, b)
+	token, err := s.Token()
+	if err != nil {
+		return answer{}, fmt.Errorf("%s %s: %w", operation, b.Name(), err)
+	}
+	v.key, v.token = idempotencyKey(operation, b), token
 	r, err := e.request(v)
 	if err != nil {
 		return answer{}, fmt.Errorf("%w: %w", errRequest, err)
-	}
-	for name, text := range s.Headers {
-		r.Header.Set(name, text)
 	}
 	r.Header["Idempotency-Key"] = nil // net/http sends it again then where a connection was idle for too long
 	r.Header.Set(s.KeyHeader, v.key)
@@ -298,7 +293,7 @@ func (s *service) send(ctx context.Context, operation string, e *endpoint, b par
 	if err != nil {
 		return answer{}, fmt.Errorf("%s %s: %w", operation, b.Name(), err)
 	}
-	return answer{a, operation}, nil
+	return answer{a, operation, token}, nil
 }
 
 // idempotencyKey names one operation on one branch, as a UUID, which every service takes.
@@ -338,8 +333,9 @@ func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
 			return r, err
 		}
 		r.Header.Set("Content-Type", "application/json")
-		r.Body, err = writeValue(value)
-		return r, err
+		if r.Body, err = writeValue(value); err != nil {
+			return r, err
+		}
 	case e.Form != nil:
 		form := make(url.Values, len(e.form))
 		for name, t := range e.form {
@@ -352,81 +348,6 @@ func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Body = []byte(form.Encode())
 	}
-	return r, nil
-}
-
-// answer is the service's. As an error it says nothing certain.
-type answer struct {
-	httpparticipant.Answer
-	to string // the operation
-}
-
-func (a answer) done() bool { return a.Status >= 200 && a.Status <= 299 }
-
-// expected reports whether the answer has certain fields.
-func (a answer) expected(fields map[string]string) bool {
-	if len(fields) == 0 {
-		return true
-	}
-	value, err := readValue(a.Body)
-	if err != nil {
-		return false
-	}
-	for name, want := range fields {
-		found, err := (&values{result: value}).lookup(append([]string{"result"}, strings.Split(name, ".")...))
-		if err != nil {
-			return false
-		}
-		if text, err := textOf(found); err != nil || text != want {
-			return false
-		}
-	}
-	return true
-}
-
-// shownAnswer bounds what people are shown of an answer.
-const shownAnswer = 200
-
-func (a answer) String() string {
-	text := strings.Join(strings.FieldsFunc(strings.ToValidUTF8(string(a.Body), "?"), func(r rune) bool { return !strconv.IsPrint(r) }), " ")
-	if len(text) > shownAnswer {
-		text = strings.ToValidUTF8(text[:shownAnswer], "") + "…"
-	}
-	s := fmt.Sprintf("the service answered %s with %d %s", a.to, a.Status, http.StatusText(a.Status))
-	if text != "" {
-		s += ": " + text
-	}
-	return s
-}
-
-func (a answer) Error() string { return a.String() }
-
-// result keeps of an answer what the end of the branch needs, and what the client is to know.
-func (s *service) result(a answer) (string, error) {
-	if len(s.results) == 0 {
-		return "", nil
-	}
-	all, err := readValue(a.Body)
-	if err != nil {
-		return "", fmt.Errorf("%w; it is no JSON", a)
-	}
-	kept := map[string]any{}
-	for _, path := range s.results {
-		value, err := (&values{result: all}).lookup(append([]string{"result"}, path...))
-		if err != nil {
-			return "", fmt.Errorf("%w; of %s %w", a, strings.Join(path, "."), err)
-		}
-		at := kept
-		for _, field := range path[:len(path)-1] {
-			next, ok := at[field].(map[string]any)
-			if !ok {
-				next = map[string]any{}
-				at[field] = next
-			}
-			at = next
-		}
-		at[path[len(path)-1]] = value
-	}
-	text, err := json.Marshal(kept)
-	return string(text), err
+	r.HasToken = e.headers.haveToken()
+	return r, e.headers.fill(r.Header, v)
 }

@@ -172,6 +172,9 @@ func TestMistakesInARegistration(t *testing.T) {
 		"early result": {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a/{{result.id}}"}}`, "is not known yet"},
 		"wide no":      {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "no": [500]}, "abort": {"post": "/b"}}`, "no: 500, want status codes of 400 to 499"},
 		"secret":       {`{"url": "https://a", "keeps_keys": "24h", "headers": {"authorization": "Bearer x"}, "commit": {"post": "/a"}}`, "use token"},
+		"no token":     {`{"url": "https://a", "keeps_keys": "24h", "headers": {"X-API-Key": "{{token}}"}, "commit": {"post": "/a"}}`, "{{token}} needs token"},
+		"open token":   {`{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "commit": {"post": "/a?key={{token}}"}}`, "belongs into a header"},
+		"rate limit":   {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "retry": [429]}, "abort": {"post": "/b"}}`, "retry: 429 does not say"},
 		"two methods":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "put": "/a"}}`, "want one of post, put"},
 		"filled name":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "body": {"{{payload.a}}": 1}}}`, "only values can be filled"},
 	} {
@@ -209,5 +212,42 @@ func TestAbortNeedsItsPayload(t *testing.T) {
 	anew := open(t, strings.Replace(fmt.Sprintf(payments, url), "{{payload.order}}", "{{payload.number}}", 1))
 	if err := anew.Abort(t.Context(), b); err == nil || !strings.Contains(err.Error(), "payload.number: there is none") {
 		t.Errorf("got %v", err)
+	}
+}
+
+// A yes promises a commit, so an answer from which none can be made is no yes. What it has reserved is
+// undone all the same.
+func TestAnswersThatLackSomething(t *testing.T) {
+	for answer, want := range map[string]string{
+		`{"id": "a1", "capture": "c1", "card": {"last4": "4242", "holder": "x"}}`: `{"capture":"c1","card":{"last4":"4242"},"id":"a1"}`,
+		`{"id": "a1", "capture": "c1"}`:                                           "result.card.last4: there is none",
+		`{"id": "a1", "capture": null, "card": {"last4": "4242"}}`:                "result.capture: want a text",
+	} {
+		paths := make(chan string, 3)
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			paths <- r.URL.Path
+			fmt.Fprint(w, answer)
+		}))
+		defer server.Close()
+		p := open(t, fmt.Sprintf(`{"url": %q, "keeps_keys": "24h", "prepare": {"post": "/hold", "returns": ["card.last4"]},
+			"commit": {"post": "/capture/{{result.capture}}"}, "abort": {"post": "/void/{{result.id}}"}}`, server.URL))
+		b := branch("")
+		vote, err := p.Prepare(t.Context(), b)
+		if yes := want[0] == '{'; err != nil || yes != (vote.Kind == txn.VoteCommit) || !strings.Contains(vote.Result+vote.Reason, want) {
+			t.Errorf("%s: got %+v, %v, want %s", answer, vote, err, want)
+		}
+		if err := p.Abort(t.Context(), b); err != nil {
+			t.Fatalf("%s: %v", answer, err)
+		}
+		if got := <-paths + <-paths + <-paths; got != "/hold/hold/void/a1" {
+			t.Errorf("%s: asked for %s", answer, got)
+		}
+	}
+}
+
+func TestKeyMayStandInAPath(t *testing.T) {
+	const config = `{"url": "https://a", "keeps_keys": "24h", "commit": {"put": "/mails/{{key}}"}}`
+	if err := (service.Driver{}).CheckPayload([]byte(config), nil); err != nil {
+		t.Error(err)
 	}
 }

@@ -22,7 +22,7 @@ type part struct {
 }
 
 // roots are what a value's name can begin with, and how many names of fields may follow.
-var roots = map[string]struct{ least, most int }{"payload": {0, maxFields}, "result": {1, maxFields}, "txid": {}, "key": {}}
+var roots = map[string]struct{ least, most int }{"payload": {0, maxFields}, "result": {1, maxFields}, "txid": {}, "key": {}, "token": {}}
 
 // maxFields bounds how deep a value may stand.
 const maxFields = 16
@@ -43,7 +43,7 @@ func parseTemplate(text string) (t template, err error) {
 		path := strings.Split(strings.TrimSpace(name), ".")
 		fields, known := roots[path[0]]
 		if n := len(path) - 1; !known || n < fields.least || n > fields.most || slices.Contains(path, "") {
-			return nil, fmt.Errorf("{{%s}}: want {{payload.FIELD}}, {{result.FIELD}}, {{txid}} or {{key}}", name)
+			return nil, fmt.Errorf("{{%s}}: want {{payload.FIELD}}, {{result.FIELD}}, {{txid}}, {{key}} or {{token}}", name)
 		}
 		t = append(t, part{path: path})
 		text = after
@@ -51,12 +51,17 @@ func parseTemplate(text string) (t template, err error) {
 	return t, nil
 }
 
+func (p part) isToken() bool { return p.path != nil && p.path[0] == "token" }
+
+func (t template) hasToken() bool { return slices.ContainsFunc(t, part.isToken) }
+
 // values are what the places of a request are filled with.
 type values struct {
 	payload any // as JSON with exact numbers
 	result  any
 	txid    string
 	key     string // the request's idempotency key
+	token   string
 	// draft says that the service has not answered yet: any field of its result will do.
 	draft bool
 }
@@ -99,6 +104,10 @@ func (t template) text(v *values, escape func(string) (string, error)) (string, 
 	for _, p := range t {
 		if p.path == nil {
 			b.WriteString(p.text)
+			continue
+		}
+		if p.isToken() { // it was checked when it was read, and no error may quote it
+			b.WriteString(v.token)
 			continue
 		}
 		value, err := v.lookup(p.path)
@@ -149,8 +158,8 @@ func asQuery(text string) (string, error) {
 
 // asHeader takes what RFC 9110 has in a field's value, without what some servers cut off.
 func asHeader(text string) (string, error) {
-	if len(text) > maxText || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
-		return "", fmt.Errorf("%.40q can't stand in a header: want at most %d printable characters", text, maxText)
+	if len(text) > maxText || strings.TrimSpace(text) != text || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return "", fmt.Errorf("%.40q can't stand in a header: want at most %d printable characters of ASCII, and no space at the ends", text, maxText)
 	}
 	return text, nil
 }

@@ -1,0 +1,79 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// headers are those that a registration names, by their canonical names.
+type headers map[string]template
+
+// readHeaders compiles headers.
+func readHeaders(texts map[string]string) (headers, error) {
+	h := make(headers, len(texts))
+	var problems []error
+	for _, name := range slices.Sorted(maps.Keys(texts)) {
+		t, err := readHeader(name, texts[name])
+		if err != nil {
+			problems = append(problems, fmt.Errorf("headers: %w", err))
+		}
+		h[http.CanonicalHeaderKey(name)] = t
+	}
+	return h, errors.Join(problems...)
+}
+
+func readHeader(name, text string) (template, error) {
+	if err := checkHeaderName(name); err != nil {
+		return nil, err
+	}
+	t, err := parseTemplate(text)
+	secret := slices.Contains([]string{"Authorization", "Proxy-Authorization", "Cookie", "Api-Key", "X-Api-Key"}, http.CanonicalHeaderKey(name))
+	if secret && !t.hasToken() {
+		return nil, fmt.Errorf("everybody who sees the registration would see %s: use token, and {{token}} here", name)
+	}
+	if err == nil {
+		_, err = asHeader(text)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return t, nil
+}
+
+func checkHeaderName(name string) error {
+	if name == "" || strings.ContainsFunc(name, notInName) {
+		return fmt.Errorf("%q is no header's name", name)
+	}
+	return nil
+}
+
+// notInName reports a character that no header's name has (RFC 9110).
+func notInName(r rune) bool {
+	return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && !strings.ContainsRune("!#$%&'*+-.^_`|~", r)
+}
+
+// haveToken reports whether the token has a place in them, and so is no bearer token.
+func (h headers) haveToken() bool {
+	for _, t := range h {
+		if t.hasToken() {
+			return true
+		}
+	}
+	return false
+}
+
+// fill sets the headers of a request.
+func (h headers) fill(to http.Header, v *values) error {
+	for name, t := range h {
+		text, err := t.text(v, asHeader)
+		if err != nil {
+			return err
+		}
+		to.Set(name, text)
+	}
+	return nil
+}

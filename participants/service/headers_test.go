@@ -1,0 +1,63 @@
+package service_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/participants/service"
+)
+
+// Values fill headers too, and the token goes where the service wants it, and nowhere else.
+func TestHeadersAreFilled(t *testing.T) {
+	t.Setenv("SERVICE_TOKEN", "s3cret")
+	heard := make(chan http.Header, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { heard <- r.Header }))
+	defer server.Close()
+	for _, c := range []struct {
+		all, own string
+		want     map[string]string
+	}{
+		{`"X-Shop": "shop {{payload.shop}}"`, ``, map[string]string{"X-Shop": "shop {{token}}", "Authorization": "Bearer s3cret"}},
+		{`"X-API-Key": "{{token}}"`, ``, map[string]string{"X-API-Key": "s3cret", "Authorization": ""}},
+		{`"Authorization": "Basic {{token}}"`, ``, map[string]string{"Authorization": "Basic s3cret"}},
+		{`"x-version": "1", "X-Other": "1"`, `"X-Version": "2"`, map[string]string{"X-Version": "2", "X-Other": "1"}},
+		{``, `"Content-Type": "application/merge-patch+json"`, map[string]string{"Content-Type": "application/merge-patch+json"}},
+	} {
+		config := fmt.Sprintf(`{"url": %q, "keeps_keys": "24h", "token": "env:SERVICE_TOKEN", "headers": {%s},
+			"commit": {"post": "/m", "body": {}, "headers": {%s}}}`, server.URL, c.all, c.own)
+		if err := open(t, config).Commit(t.Context(), branch(`{"shop": "{{token}}"}`)); err != nil {
+			t.Fatal(err)
+		}
+		got := <-heard
+		for name, want := range c.want {
+			if got.Get(name) != want {
+				t.Errorf("with %s %s: %s is %q, want %q", c.all, c.own, name, got.Get(name), want)
+			}
+		}
+	}
+}
+
+func TestWhatAHeaderWouldChangeIsRefused(t *testing.T) {
+	const config = `{"url": "https://a", "keeps_keys": "24h", "headers": {"X-Shop": "{{payload}}"}, "commit": {"post": "/m"}}`
+	for _, payload := range []string{`"a\r\nX-Admin: 1"`, `"ä"`, `"a "`} {
+		if err := (service.Driver{}).CheckPayload([]byte(config), []byte(payload)); err == nil || !strings.Contains(err.Error(), "can't stand in a header") {
+			t.Errorf("%s: got %v", payload, err)
+		}
+	}
+}
+
+// Clients read the reason of an abort, and some services quote the token that they refuse.
+func TestNoAnswerTellsTheToken(t *testing.T) {
+	t.Setenv("SERVICE_TOKEN", "s3cret")
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "unknown: "+r.Header.Get("Authorization"), http.StatusUnauthorized)
+	}))
+	defer server.Close()
+	p := open(t, fmt.Sprintf(`{"url": %q, "keeps_keys": "24h", "token": "env:SERVICE_TOKEN", "commit": {"post": "/m"}}`, server.URL))
+	if err := p.Commit(t.Context(), branch("")); err == nil || !strings.HasSuffix(err.Error(), "unknown: Bearer {{token}}") {
+		t.Errorf("got %v", err)
+	}
+}
