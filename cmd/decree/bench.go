@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -100,6 +102,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&c.Participants, "participants", c.Participants, "`kind` of the participants to start: trivial or kv")
 	flags.IntVar(&c.ParticipantsCount, "participants-count", c.ParticipantsCount, "the `number` of participants, in two processes")
 	flags.StringVar(&c.LogStore, "log-store", "", "the nodes' log `store`, as decree server --log-store takes it")
+	flags.StringVar(&c.Binary, "binary", "", "run nodes and participants from this `file`, to compare versions (default: this program)")
 	flags.BoolVar(&c.TLS, "tls", false, "have nodes and clients speak TLS, with certificates of the run's own")
 	flags.StringArrayVar(&c.ServerArgs, "server-arg", nil, "a further `argument` of every node, such as --heartbeat-timeout=200ms")
 	flags.StringSliceVar(&c.Endpoints, "endpoints", nil, "measure the cluster at these gRPC `addresses` instead")
@@ -199,11 +202,23 @@ func parseShare(name, text string) (float64, error) {
 	return share, nil
 }
 
+// benchBinary finds the program under load, and what the report calls it.
+func benchBinary(named string) (path, version string, err error) {
+	if named == "" {
+		path, err = os.Executable()
+		return path, buildInfo().String(), err
+	}
+	if path, err = exec.LookPath(named); err != nil {
+		return "", "", &usageError{fmt.Errorf("--binary: %w", err)}
+	}
+	path, err = filepath.Abs(path) // nodes run in directories of their own
+	return path, path, err
+}
+
 func (p *program) bench(ctx context.Context, cfg benchmark.Config, plot string) (err error) {
-	if cfg.Binary, err = os.Executable(); err != nil {
+	if cfg.Binary, cfg.Version, err = benchBinary(cfg.Binary); err != nil {
 		return err
 	}
-	cfg.Version = buildInfo().String()
 	cfg.Out = p.progressOut()
 	report, err := benchmark.Run(ctx, cfg)
 	if err != nil {
