@@ -55,6 +55,9 @@ func (m *mailbox) Commit(_ context.Context, b participants.Branch) error {
 	if m.down {
 		return errors.New("down")
 	}
+	if string(b.Payload) == "to nobody" {
+		return errors.New("no such address")
+	}
 	m.letters = append(m.letters, string(b.Payload))
 	return nil
 }
@@ -137,5 +140,37 @@ func TestUndeliveredBytesAreBounded(t *testing.T) {
 		r.mail.set(false)
 		time.Sleep(time.Minute)
 		r.mustRun(transfer(r.id(), "mail"), txn.Commit)
+	})
+}
+
+// A letter that nobody takes fails so often that its participant counts as down. Others leave
+// at once all the same.
+func TestAnUndeliverableLetterDelaysNoOther(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.mustRun(Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", []byte("to nobody"))}}, txn.Commit)
+		for sent := 1; sent <= 5; sent++ {
+			time.Sleep(10 * time.Minute)
+			s := transfer(r.id(), "a", "mail")
+			s.Wait = WaitDecision
+			r.mustRun(s, txn.Commit)
+			time.Sleep(100 * time.Millisecond)
+			if n := len(r.mail.has()); n != sent {
+				t.Errorf("%d of %d letters have come", n, sent)
+			}
+		}
+	})
+}
+
+// Nobody reads at a mailbox what was just committed: one that is down is not waited for.
+func TestAMailboxThatIsDownHoldsUpNoAnswer(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.mail.set(true)
+		for range 2 * downAfter {
+			began := time.Now()
+			res := r.mustRun(transfer(r.id(), "a", "mail"), txn.Commit)
+			if took := time.Since(began); took > time.Second || len(res.Owed) != 1 || res.Owed[0] != "mail" {
+				t.Errorf("answered after %s, with %q owed", took, res.Owed)
+			}
+		}
 	})
 }

@@ -24,7 +24,7 @@ func (q *participantQueue) dispatchDeliveries() {
 		return
 	}
 	now := time.Now()
-	for !q.t.ended && q.delivering < q.maxDelivering() && !now.Before(q.pausedUntil) {
+	for !q.t.ended && q.delivering < q.maxDelivering() && (!now.Before(q.pausedUntil) || q.deliveries.untriedDeferred()) {
 		c := q.deliveries.due(now)
 		if c == nil {
 			break
@@ -208,6 +208,17 @@ func (s *schedule) due(now time.Time) *call {
 		return nil
 	}
 	return heap.Pop(s).(*call)
+}
+
+// untriedDeferred reports whether the next delivery is the first call about its branch. Like a
+// prepare it waits for no pause: what has failed may be one message that nobody takes, and no
+// vote will show that the participant is up.
+func (s *schedule) untriedDeferred() bool {
+	if len(s.calls) == 0 {
+		return false
+	}
+	c := s.calls[0]
+	return c.notBefore.IsZero() && c.d.Branches()[c.work.Branch-1].Mode == txn.Deferred
 }
 
 // expedite makes all deliveries due, in order of arrival.

@@ -128,9 +128,9 @@ func (w *Waiter) finish(r Result, err error) {
 // graceOver reports whether the listener need not wait any longer for participants that can't
 // be reached. It never waits for them to abort. But whoever reads there after a commit wants
 // to see it: so a participant that restarts is waited for, for as long as the next delivery
-// may take to leave and to be answered. mu is held.
+// may take to leave and to be answered. Nobody reads at a deferred one. mu is held.
 func (w *Waiter) graceOver(d *drive) bool {
-	if d.Transaction().Decision() == txn.Abort {
+	if d.Transaction().Decision() == txn.Abort || !d.owesAny(txn.Prepared) && !d.owesAny(txn.WithPayload) {
 		return true
 	}
 	now := time.Now()
@@ -146,6 +146,16 @@ func (w *Waiter) graceOver(d *drive) bool {
 		})
 	}
 	return !now.Before(w.graceEnds)
+}
+
+// owesAny reports whether a branch of a mode has yet to acknowledge the decision. mu is held.
+func (d *drive) owesAny(mode txn.Mode) bool {
+	for i, b := range d.Branches() {
+		if b.Mode == mode && d.Owes(i+1) {
+			return true
+		}
+	}
+	return false
 }
 
 // outOfReach reports whether a decided transaction is owed answers only by participants that

@@ -38,7 +38,8 @@ const (
 	// calls, or leaves them without an answer for the nodes' delivery-timeout, holds up no
 	// answer about an abort. For a commit it is waited for 15 seconds longer, that is the
 	// longest pause between two calls and the delivery-timeout: it may restart, and whoever
-	// reads there next wants to see the commit. Result.owed names those that are missing.
+	// reads there next wants to see the commit. That does not hold for a broker, or a service
+	// that is asked nothing before the commit. Result.owed names those that are missing.
 	Wait_WAIT_DELIVERY Wait = 2
 )
 
@@ -685,7 +686,7 @@ func (x *Owed) GetParticipants() []string {
 
 type SubmitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A UUIDv7; made by the server when empty. Set it, so that a retry of this
+	// A UUIDv7; made by the server when empty. Set it or a key, so that a retry of this
 	// call is not a second run.
 	Txid     string       `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Branches []*NewBranch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
