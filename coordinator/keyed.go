@@ -45,6 +45,11 @@ func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (d *driv
 		if !d.Decided() || d.Transaction().NextRun(print) != nil {
 			return d, nil, nil
 		}
+		if d.owesAny(txn.WithPayload) {
+			// A service may name what it undoes by the payload, which all runs share: a late undo
+			// would take back the next run's work.
+			return d, nil, nil
+		}
 		last, known = d.Transaction(), true
 	}
 	if !known && t.view.Cluster().KeysLost() {

@@ -208,3 +208,49 @@ func TestOwnersShareAKeyAndNoRun(t *testing.T) {
 		})
 	}
 }
+
+// A service that knows nothing of decree may name what it undoes by the payload, which all runs
+// share. A late undo would take back the run that has committed: so none begins before the last
+// one is undone, under the next leader neither.
+func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.log.mu.Lock()
+		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Mode: txn.WithPayload, Revision: 1}
+		r.log.mu.Unlock()
+		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
+		for range 2 {
+			if res := r.mustRun(order("o1", "a", "b"), txn.Abort); !res.Transaction.Reason.MayRetry() {
+				t.Errorf("aborted for good: %s", res.Transaction.Reason)
+			}
+			r.depose()
+			r.lead()
+		}
+		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
+		patient := order("o1", "a", "b")
+		patient.Timeout = time.Minute
+		r.mustRun(patient, txn.Commit)
+		if n := r.written("txn.Stage"); n != 2 {
+			t.Errorf("%d runs, want 2", n)
+		}
+	})
+}
+
+// A Waiter that has served a key can be stopped when it serves a txid.
+func TestWaiterIsUsedAgainAfterAKey(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		w, answers := &Waiter{}, make(resultChan, 1)
+		if err := r.c.SubmitAsync(order("o1", "a"), w, answers); err != nil {
+			t.Fatal(err)
+		}
+		<-answers
+		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
+		if err := r.c.SubmitAsync(transfer(r.id(), "a"), w, answers); err != nil {
+			t.Fatal(err)
+		}
+		r.c.StopWaiting(w, context.Canceled)
+		if a := <-answers; !errors.Is(a.err, context.Canceled) {
+			t.Errorf("the wait has ended with %v", a.err)
+		}
+	})
+}

@@ -38,6 +38,7 @@ func (c *Coordinator) SubmitAsync(s Submission, w *Waiter, to Listener) error {
 	if s.Key != "" {
 		return c.submitKeyed(s, w, to)
 	}
+	w.keyed.Store(nil)
 	d, finished, err := c.accept(&s)
 	switch {
 	case err != nil:
