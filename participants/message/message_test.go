@@ -37,6 +37,7 @@ func TestPayloads(t *testing.T) {
 		`{"destination": ".orders"` + body:                                           "is empty",
 		`{"destination": "$JS.API.STREAM.DELETE.ORDERS"` + body:                      "belongs to NATS",
 		`{"destination": "_INBOX.x"` + body:                                          "belongs to NATS",
+		`{"destination": "orders", "key": "4711 "` + body:                            "space",
 		`{"destination": "orders", "key": "a\nb"` + body:                             "key",
 		`{"destination": "orders", "headers": {"A": "b\r\nNats-Rollup: all"}` + body: "line feed",
 		`{"destination": "orders", "headers": {"A: b": "c"}` + body:                  "no name",

@@ -68,6 +68,9 @@ func (c *NATSConfig) check(m *outgoing) error {
 	if strings.Contains("."+m.Destination+".", "..") {
 		problems = append(problems, fmt.Errorf("destination: %q is no subject: a word between its dots is empty", m.Destination))
 	}
+	if strings.Trim(m.Key, " ") != m.Key {
+		problems = append(problems, errors.New("key: it begins or ends with a space, which would be lost"))
+	}
 	for name := range m.Headers {
 		if len(name) >= 5 && strings.EqualFold(name[:5], "Nats-") {
 			problems = append(problems, fmt.Errorf("headers: %s is an order to NATS: want another name", name))
