@@ -6,14 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/decree-tx/decree/participants/input"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -36,8 +37,8 @@ its driver and the fields of that driver's configuration:
       order: {sql: "INSERT INTO orders (item) VALUES ($1)", params: [item]}
   bank: {driver: grpc, target: "10.0.0.9:7401"}
 
-It prints what it does with each. Where one fails, those before it are done: mend the
-file and say it again.`,
+It checks the whole file and prints what it will do with each, before it changes anything.
+Where the cluster then refuses one, those before it are done: mend it and say it again.`,
 		Example: `  decree participant apply -f participants.yaml --dry-run
   decree participant apply -f participants.yaml --prune --reason "billing is retired"`,
 		Args: cobra.NoArgs,
@@ -51,14 +52,15 @@ file and say it again.`,
 				return err
 			}
 			steps := plan(wanted, registered, prune)
+			if err := p.showSteps(steps); err != nil || dry {
+				return err
+			}
 			for _, s := range steps {
-				if !dry {
-					if err := p.apply(ctx, c, s); err != nil {
-						return fmt.Errorf("%s %s: %w", s.verb, s.name, err)
-					}
+				if err := p.apply(ctx, c, s); err != nil {
+					return fmt.Errorf("%s %s: %w", s.verb, s.name, err)
 				}
 			}
-			return p.showSteps(steps)
+			return nil
 		}),
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, or - for stdin")
@@ -72,15 +74,8 @@ file and say it again.`,
 
 // participantsFile reads a file of participants. The error names every mistake.
 func (p *program) participantsFile(path string) ([]*decreev1.Participant, error) {
-	content, err := p.readFile(path)
-	if err == nil {
-		content, err = input.Text(content)
-	}
+	document, err := p.readYAML(path)
 	if err != nil {
-		return nil, usagef("%s: %w", path, err)
-	}
-	var document any
-	if err := yaml.Unmarshal(content, &document); err != nil {
 		return nil, usagef("%s: %w", path, err)
 	}
 	byName, ok := document.(map[string]any)
@@ -102,6 +97,9 @@ func (p *program) participantsFile(path string) ([]*decreev1.Participant, error)
 	return all, nil
 }
 
+// placeInJSON is where a driver finds a mistake in what it is given, which is no place in the file.
+var placeInJSON = regexp.MustCompile(`line 1, column \d+: `)
+
 // participantFrom makes a registration of a driver's name and its configuration's fields.
 func participantFrom(name string, value any) (*decreev1.Participant, error) {
 	fields, ok := value.(map[string]any)
@@ -116,6 +114,9 @@ func participantFrom(name string, value any) (*decreev1.Participant, error) {
 	text, err := json.Marshal(fields)
 	if err != nil {
 		return nil, err
+	}
+	if err := drivers().Check(participants.Registration{Name: name, Driver: driver, Config: text}); err != nil {
+		return nil, errors.New(strings.ReplaceAll(placeInJSON.ReplaceAllString(err.Error(), ""), "\n", "; "))
 	}
 	config := &structpb.Struct{}
 	if err := transport.ReadJSON(text, config); err != nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/input"
@@ -108,16 +107,13 @@ Use a service with data for tests: counters and finished branches stay there.`,
 
 // fillFlags sets the flags that a file has and the command line has not.
 func (p *program) fillFlags(flags *pflag.FlagSet, path string) error {
-	content, err := p.readFile(path)
-	if err == nil {
-		content, err = input.Text(content)
-	}
-	var said map[string]any
-	if err == nil {
-		err = yaml.Unmarshal(content, &said)
-	}
+	document, err := p.readYAML(path)
 	if err != nil {
 		return usagef("%s: %w", path, err)
+	}
+	said, ok := document.(map[string]any)
+	if !ok && document != nil {
+		return usagef("%s: want flags by their names, such as only: commit twice", path)
 	}
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(said)) {
