@@ -194,6 +194,16 @@ func (s *service) Commit(ctx context.Context, b participants.Branch) error {
 	if s.commit == nil {
 		return nil // it was seen at once
 	}
+	if b.Result == "" && len(s.results) > 0 { // an operator has decided it, after a restore
+		switch vote, err := s.Prepare(ctx, b); {
+		case err != nil:
+			return fmt.Errorf("finding out what is to be committed: %w", err)
+		case vote.Kind != txn.VoteCommit:
+			return &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: vote.Reason}
+		default:
+			b.Result = vote.Result
+		}
+	}
 	v, err := newValues(b)
 	if err == nil && b.Result != "" {
 		v.result, err = readValue([]byte(b.Result))

@@ -251,3 +251,19 @@ func TestKeyMayStandInAPath(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// After a restore an operator may commit a transaction whose results no log has.
+func TestCommitFindsOutItsResult(t *testing.T) {
+	provider, url := startProvider(t, 0)
+	p, b := open(t, fmt.Sprintf(payments, url)), branch(`{"order": "o1", "cents": 5}`)
+	if _, err := p.Prepare(t.Context(), b); err != nil {
+		t.Fatal(err)
+	}
+	if err := p.Commit(t.Context(), b); err != nil || len(provider.authorizations) != 1 || provider.authorizations["auth/1"].captured != 1 {
+		t.Errorf("%v, and the provider has %v", err, provider.authorizations)
+	}
+	var damage *participants.Heuristic
+	if err := p.Commit(t.Context(), branch(`{"order": "broke", "cents": 5}`)); !errors.As(err, &damage) {
+		t.Errorf("the commit of what was refused: %v", err)
+	}
+}
