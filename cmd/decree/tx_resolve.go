@@ -104,6 +104,8 @@ func (p *program) resolve(ctx context.Context, c *client.Client, txid string, w 
 		p.showBranch(found, branch)
 		if as != client.Undecided {
 			p.showConsequence(found, branch, as)
+		} else if found.GetTransaction().GetDecided() != nil && branch.GetReceipt() != decreev1.Receipt_RECEIPT_DONE && branch.GetResolved() == 0 {
+			p.out.linef("\nNothing was changed. As the last resort, say what its data show now: add --as committed|aborted --reason TEXT")
 		}
 	} else if as == client.Undecided {
 		p.out.message(found)
