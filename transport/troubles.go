@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -87,7 +88,7 @@ func (s *live) damages() (found []troubles.Trouble) {
 }
 
 // participantTroubles are those of participants that take no delivery, or have not answered the
-// last transaction, and of locks.
+// last transaction, of locks, and of transactions that are stuck for another reason.
 func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found []troubles.Trouble) {
 	told := map[string]bool{}
 	away := func(name, failure string, since time.Time) {
@@ -101,7 +102,7 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		}
 	}
 	for _, l := range loads {
-		if l.GetDown() {
+		if troubles.Down(l) {
 			var since time.Time
 			if l.GetFailingSince() != nil {
 				since = l.GetFailingSince().AsTime()
@@ -109,14 +110,7 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 			away(l.GetParticipant(), l.GetLastError(), since)
 		}
 	}
-	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: []txn.State{txn.Committing, txn.Committed, txn.Aborting, txn.Aborted}, Limit: troublesRead})
-	decided := func(yield func(*decreev1.Transaction) bool) {
-		for _, t := range recent {
-			if !yield(transactionMessage(t, nil)) {
-				return
-			}
-		}
-	}
+	decided := s.latest(txn.Committing, txn.Committed, txn.Aborting, txn.Aborted)
 	for _, r := range troubles.Refusals(decided, now, s.known) {
 		if r.Locked {
 			found = append(found, troubles.Lock(r, nil)...)
@@ -124,7 +118,22 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 			away(r.Participant, r.Detail, time.Time{})
 		}
 	}
-	return found
+	if len(loads) == 0 {
+		return found // without a leader nothing is delivered, through no participant's fault
+	}
+	return append(found, troubles.Stuck(s.latest(txn.Committing, txn.Aborting), func(name string) bool { return told[name] }, now)...)
+}
+
+// latest are the youngest transactions in some states.
+func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
+	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: troublesRead})
+	return func(yield func(*decreev1.Transaction) bool) {
+		for _, t := range recent {
+			if !yield(transactionMessage(t, nil)) {
+				return
+			}
+		}
+	}
 }
 
 // known is a transaction that this node knows; nil where it does not.

@@ -81,6 +81,7 @@ type sighting struct {
 	expired      *x509.Certificate // the caller's own; nil where it is good
 	participants []participantView
 	damaged      []*decreev1.Transaction
+	delivering   []*decreev1.Transaction
 	refused      []troubles.Refusal
 }
 
@@ -115,6 +116,9 @@ func (p *program) look(ctx context.Context, c *client.Client) (sighting, error) 
 	}
 	s.participants = checkParticipants(ctx, c, registered, s.leading().GetLoads())
 	if s.damaged, err = readSome(ctx, c, client.Filter{Damaged: true}); err != nil {
+		return s, err
+	}
+	if s.delivering, err = readSome(ctx, c, client.Filter{States: deliveringStates}); err != nil {
 		return s, err
 	}
 	s.refused, err = lockRefusals(ctx, c, s.at)
@@ -205,11 +209,13 @@ func examine(ctx context.Context, c *client.Client, name string, load *decreev1.
 	switch {
 	case err == nil && !found.GetReachable():
 		return found.GetError(), nil
+	case err == nil && troubles.Down(load) && !troubles.Silent(troubles.Cause(load.GetLastError())):
+		return load.GetLastError(), found.GetWarnings() // it answers, and refuses; who was silent is back
 	case err == nil, ctx.Err() != nil:
 		return "", found.GetWarnings()
 	case checking.Err() != nil:
 		return "no answer within " + checkTime.String(), nil
-	case load.GetDown(): // only operators may have it asked
+	case troubles.Down(load): // only operators may have it asked
 		return cmp.Or(load.GetLastError(), "deliveries to it fail"), nil
 	default:
 		return "", nil

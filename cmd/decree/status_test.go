@@ -4,13 +4,18 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -170,6 +175,39 @@ func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 	}
 }
 
+// TestStatusOfAParticipantThatAnswersAndDoesNotCommit has one that passes every check.
+func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
+	billing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		switch path.Base(r.URL.Path) {
+		case "prepare":
+			io.WriteString(w, `{"vote":"commit"}`)
+		case "abort":
+			io.WriteString(w, `{"status":"aborted"}`)
+		case "commit":
+			w.WriteHeader(http.StatusInternalServerError)
+		default:
+			http.NotFound(w, r)
+		}
+	}))
+	defer billing.Close()
+	node := newLone(t)
+	node.startAndLead(t)
+	decree := func(args ...string) string {
+		return run(t, nil, "", append(args, "--endpoints", node.grpc)...).stdout
+	}
+	txid := mustTxID(t)
+	decree("participant", "put", "billing", "--url", billing.URL)
+	decree("tx", "submit", "--txid", txid, "--wait", "decision", "--branch", "billing={}")
+	if got := decree("tx", "resolve", txid, "--branch", "1"); !strings.Contains(got, "Nothing was changed.") || !strings.Contains(got, "--as committed|aborted --reason") {
+		t.Errorf("the evidence does not say how to go on:\n%s", got)
+	}
+	await(t, "billing to be named", func() bool { return strings.HasPrefix(decree("status"), "billing ") })
+	statusSays(t, node.grpc, exitFailed, "HTTP 500", "Nothing is lost: 1 transaction waits for it. Mend billing (")
+	decree("tx", "resolve", txid, "--branch", "1", "--as", "committed", "--reason", "done by hand", "--yes")
+	await(t, "all to be well", func() bool { return strings.HasPrefix(decree("status"), "All is well.") })
+}
+
 // TestStatusOfAParticipantsExpiredCertificate has what a node says of one.
 func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
 	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "mail"}, failure: "authentication handshake failed: " +
@@ -179,6 +217,25 @@ func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
 	if len(found) != 1 || !strings.Contains(found[0].Problem, "The certificate of mail expired at 2026-12-24T14:04:37Z") ||
 		!strings.Contains(found[0].Remedy, "decree cert issue participant mail --replace") {
 		t.Errorf("%+v", found)
+	}
+}
+
+// TestStatusOfAStuckTransaction has a participant that takes every commit but one.
+func TestStatusOfAStuckTransaction(t *testing.T) {
+	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "billing"}}}}
+	s.best, s.at = &decreev1.StatusResponse{Leader: "n1"}, time.Now()
+	for txid, age := range map[string]time.Duration{"young": time.Second, "old": 8 * time.Minute} {
+		s.delivering = append(s.delivering, &decreev1.Transaction{
+			Txid: txid, Decided: &decreev1.Stamp{Time: timestamppb.New(s.at.Add(-age))}, Branches: []*decreev1.Branch{{Participant: "billing"}},
+		})
+	}
+	if found := s.troubles(); len(found) != 1 || found[0].Problem != "A transaction has waited for a participant for 8 minutes." ||
+		!strings.HasSuffix(found[0].Remedy, "decree tx show old") {
+		t.Errorf("%+v", found)
+	}
+	s.participants[0].failure = "connection refused"
+	if found := s.troubles(); len(found) != 1 || found[0].Kind != "participant" {
+		t.Errorf("one cause is to be told once: %+v", found)
 	}
 }
 

@@ -27,7 +27,7 @@ func (s sighting) troubles() []trouble {
 			Lost: "Nothing is lost.", Remedy: "Issue another, where the authority's key is: " + reissue(s.expired),
 		}, &usageError{errTrouble}}}
 	}
-	return slices.Concat(s.nodeTroubles(), s.damageTroubles(), s.diskTroubles(), s.participantTroubles(), s.lockTroubles())
+	return slices.Concat(s.nodeTroubles(), s.damageTroubles(), s.diskTroubles(), s.participantTroubles(), s.lockTroubles(), s.stuckTroubles())
 }
 
 func (s sighting) nodeTroubles() []trouble {
@@ -172,6 +172,17 @@ func (s sighting) participantTroubles() []trouble {
 		if r.failure != "" {
 			found = append(found, trouble{troubles.Participant(r.Participant, r.failure, r.since, s.at), errTrouble})
 		}
+	}
+	return found
+}
+
+func (s sighting) stuckTroubles() []trouble {
+	told := func(name string) bool {
+		return slices.ContainsFunc(s.participants, func(r participantView) bool { return r.GetName() == name && r.failure != "" })
+	}
+	var found []trouble
+	for _, t := range troubles.Stuck(slices.Values(s.delivering), told, s.at) {
+		found = append(found, trouble{t, errTrouble})
 	}
 	return found
 }
