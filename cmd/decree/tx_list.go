@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/troubles"
 )
 
 // listFlags choose transactions on a command line.
@@ -37,10 +38,6 @@ func (f *listFlags) register(cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("state", "unfinished", "stuck")
 	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(stateNames(), cobra.ShellCompDirectiveNoFileComp))
 }
-
-// stuckAfter is how long a delivery may take before somebody should look at it: many times
-// what a participant's restart takes.
-const stuckAfter = time.Minute
 
 // unfinishedStates are those in which a transaction still has work to do.
 var unfinishedStates = []decreev1.State{
@@ -72,7 +69,7 @@ func (f *listFlags) resolve() (err error) {
 // match reports whether a transaction is wanted, and whether no older one can be: lists go
 // from the youngest id to the oldest.
 func (f *listFlags) match(t *decreev1.Transaction) (wanted, last bool) {
-	if f.stuck && time.Since(asTime(t.GetDecided().GetTime())) < stuckAfter {
+	if f.stuck && time.Since(asTime(t.GetDecided().GetTime())) < troubles.StuckAfter {
 		return false, false
 	}
 	if f.since.IsZero() && f.before.IsZero() {
@@ -251,10 +248,10 @@ func transactionRow(t *decreev1.Transaction) []string {
 	}
 }
 
-// listedState is committing or aborting only while a delivery is known to be tried again. The log
-// learns a little later than the caller that every branch has acknowledged.
+// listedState is committing or aborting only while a delivery is known to be tried again, or is
+// overdue. The log learns a little later than the caller that every branch has acknowledged.
 func listedState(t *decreev1.Transaction) string {
-	retried := slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool {
+	retried := overdue(t, time.Now()) || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool {
 		return b.GetAttempts() > 0 || b.GetLastError() != "" || b.GetNextAttempt() != nil
 	})
 	switch state := t.GetState(); {

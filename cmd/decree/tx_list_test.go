@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -67,9 +69,22 @@ func TestListedState(t *testing.T) {
 		{decreev1.State_STATE_ABORTING, &decreev1.Branch{Attempts: 2}, "aborting"},
 		{decreev1.State_STATE_PREPARING, &decreev1.Branch{}, "preparing"},
 	} {
-		got := listedState(&decreev1.Transaction{State: tt.state, Branches: []*decreev1.Branch{tt.branch}})
+		got := listedState(&decreev1.Transaction{State: tt.state, Decided: &decreev1.Stamp{Time: timestamppb.Now()}, Branches: []*decreev1.Branch{tt.branch}})
 		if got != tt.want {
 			t.Errorf("%v with %v: %s, want %s", tt.state, tt.branch, got, tt.want)
 		}
+	}
+}
+
+// TestListOfAStuckTransaction is told by a follower, which knows of no attempt.
+func TestListOfAStuckTransaction(t *testing.T) {
+	decided := time.Now().Add(-8 * time.Minute)
+	node := &fakeNode{list: []*decreev1.Transaction{{
+		Txid: txidAt(decided, 1), State: decreev1.State_STATE_COMMITTING, Decided: &decreev1.Stamp{Time: timestamppb.New(decided)},
+		Branches: []*decreev1.Branch{{Participant: "billing", Vote: decreev1.Vote_VOTE_COMMIT}},
+	}}}
+	got := run(t, node, "", "tx", "list", "--stuck").stdout
+	if !strings.Contains(got, "committing") || !strings.Contains(got, "billing is still to confirm the commit, for 8m") {
+		t.Error(got)
 	}
 }

@@ -49,7 +49,7 @@ func undecided(what string, t *decreev1.Transaction, now time.Time) trouble {
 func undelivered(t *decreev1.Transaction, now time.Time, what, done string) trouble {
 	failing := namesOf(t, retried)
 	if len(failing) == 0 {
-		return trouble{} // it is on its way
+		return unconfirmed(t, now, what)
 	}
 	cause := ""
 	for _, b := range t.GetBranches() {
@@ -72,6 +72,28 @@ func undelivered(t *decreev1.Transaction, now time.Time, what, done string) trou
 		found.Lost = "Nothing is lost: " + troubles.OneOrMore(ended, "has ", "have ") + done + "."
 	}
 	return found
+}
+
+// confirmTime is more than the log takes to learn that every branch has acknowledged.
+const confirmTime = 5 * time.Second
+
+func overdue(t *decreev1.Transaction, now time.Time) bool {
+	return t.GetDecided() != nil && now.Sub(asTime(t.GetDecided().GetTime())) > confirmTime
+}
+
+// unconfirmed is the verdict where no failure is known: a call hangs, or a follower tells, which
+// may not know who has acknowledged.
+func unconfirmed(t *decreev1.Transaction, now time.Time, what string) trouble {
+	owed := namesOf(t, func(b *decreev1.Branch) bool {
+		return b.GetReceipt() == decreev1.Receipt_RECEIPT_UNSPECIFIED && b.GetResolved() == 0 && b.GetVote() != decreev1.Vote_VOTE_READ_ONLY
+	})
+	if len(owed) == 0 || !overdue(t, now) {
+		return trouble{} // it is on its way
+	}
+	return trouble{Trouble: troubles.Trouble{
+		Problem: strings.Join(owed, " or ") + " is still to confirm the " + what + ", for " + lasted(now.Sub(asTime(t.GetDecided().GetTime()))) + ".",
+		Lost:    "Nothing is lost: the decision to " + what + " stands.", Remedy: "decree goes on by itself.",
+	}}
 }
 
 // retried reports a branch whose delivery has failed, and is tried again.

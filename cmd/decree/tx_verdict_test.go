@@ -71,7 +71,8 @@ func TestVerdict(t *testing.T) {
 		{decreev1.State_STATE_PREPARING, []*decreev1.Branch{branch("a", yes, owed, ""), branch("b", open, owed, "")}, "The vote of b is awaited, for 9m. Nothing is changed yet."},
 		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, done, ""), branch("b", yes, owed, refused)}, "b has not answered for 8m: connection refused. Nothing is lost: a has committed. Start b; "},
 		{decreev1.State_STATE_ABORTING, []*decreev1.Branch{branch("b", yes, owed, missingRight)}, "b has not rolled back for 8m: missing right. Nothing is lost: the decision to abort stands. Mend b; "},
-		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, owed, "")}, ""},
+		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, owed, "")}, "a is still to confirm the commit, for 8m. Nothing is lost"},
+		{decreev1.State_STATE_COMMITTING, []*decreev1.Branch{branch("a", yes, done, "")}, ""},
 		{decreev1.State_STATE_COMMITTED, []*decreev1.Branch{branch("a", yes, decreev1.Receipt_RECEIPT_HEURISTIC_ABORT, "")}, "a has rolled back what was to be committed. That change is lost there."},
 	} {
 		v := verdict(&decreev1.Transaction{State: tt.state, Branches: tt.branches, Staged: at(9 * time.Minute), Decided: at(8 * time.Minute)}, time.Unix(1_000_000, 0))
