@@ -120,6 +120,17 @@ export const removeNode = (id) => confirm("Remove a node",
   ["It leaves the cluster for good: to return, it needs a new id and an empty directory."], id, "Remove it",
   (form) => send("DELETE", `/v1/cluster/nodes/${encodeURIComponent(id)}${because(form)}`), [reason()]);
 
+// firstTransaction registers a simulated participant, and shows a transaction with it.
+export const firstTransaction = () => dialog("A first transaction",
+  h("p", {}, "This registers hello, a participant that is simulated in the leader's process, and commits a transaction with it. Remove it afterwards, under Participants."),
+  "Run it", async () => {
+    const known = (await get("/v1/participants")).participants.find((p) => p.name === "hello");
+    if (known && known.driver !== "sim") throw new Error("A real participant is called hello, and is left alone.");
+    if (!known) await send("PUT", "/v1/participants/hello", { driver: "sim", config: { success_rate: 1 } });
+    const { txid } = await send("POST", "/v1/transactions", { branches: [{ participant: "hello", json: {} }] });
+    location.hash = `#/tx/${txid}`;
+  });
+
 export const check = (name) => send("POST", `/v1/participants/${encodeURIComponent(name)}:check`, {});
 
 // operator wraps a button's work: who is not signed in is asked first.

@@ -1,7 +1,7 @@
 // Who takes part, and how they are.
 
 import { get, now } from "./api.js";
-import { check, operator, removeParticipant } from "./actions.js";
+import { check, firstTransaction, operator, removeParticipant } from "./actions.js";
 import { clock, count, duration, h, show, span, spoken, time, update } from "./dom.js";
 import { live } from "./live.js";
 import { cause } from "./verdict.js";
@@ -12,11 +12,12 @@ const PACE = 3000;
 const healths = [["bad", "down"], ["warn", "failing"], ["good", "well"], ["idle", "no call yet"]];
 const health = (l) => (!l ? 3 : l.down ? 0 : l.failures > 0 ? 1 : 2);
 
-// firstSteps are commands that work as they stand, on a node's machine.
 const unbroken = (command) => command.split(" ").map((word, i) => [i > 0 && " ", h("span", {}, word)]); // a line does not end in an option
 
+// firstSteps begin with a button: the page does not know the nodes' gRPC addresses, which commands need.
 export const firstSteps = (why) => h("section", { class: "card empty first" }, h("h2", {}, why),
-  h("p", {}, "Register a simulated participant, and run a transaction with it:"),
+  operator("Run a first transaction…", firstTransaction, { class: "primary" }),
+  h("p", {}, "The same in a terminal, with ", h("code", {}, "DECREE_ENDPOINTS"), " set unless the nodes are on its machine at the usual ports:"),
   h("pre", {}, unbroken(`decree participant put hello --driver sim --config '{"success_rate": 1}'`), "\n", unbroken("decree tx submit --branch 'hello={}'")),
   h("p", {}, "A service of yours:"), h("pre", {}, unbroken("decree participant put NAME --url ADDRESS")));
 
