@@ -65,10 +65,24 @@ function reconcile(parent, wanted) {
   }
 }
 
+// reword replaces only the part of a text that differs: a selection beside it stays.
+function reword(node, text) {
+  const was = node.data;
+  const most = Math.min(was.length, text.length);
+  let head = 0;
+  let tail = 0;
+  while (head < most && was[head] === text[head]) head++;
+  while (head + tail < most && was.at(-1 - tail) === text.at(-1 - tail)) tail++;
+  node.replaceData(head, was.length - head - tail, text.slice(head, text.length - tail));
+}
+
+// inUse reports whether the pointer or the focus is in an element. A touch leaves a hover behind.
+export const inUse = (e) => e.contains(document.activeElement) || (e.matches(":hover") && !matchMedia("(pointer: coarse)").matches);
+
 // become changes an element into what another one is.
 export function become(old, want) {
   if (old.nodeType === Node.TEXT_NODE) {
-    if (old.data !== want.data) old.data = want.data;
+    if (old.data !== want.data) reword(old, want.data);
     return;
   }
   for (const { name } of [...old.attributes]) if (!want.hasAttribute(name) && !theirs.has(name)) old.removeAttribute(name);
