@@ -1,10 +1,10 @@
 // What goes on now.
 
 import { get } from "./api.js";
-import { count, duration, h, short, show, span, update } from "./dom.js";
+import { count, duration, h, inUse, short, show, span, update } from "./dom.js";
 import { live, oldest } from "./live.js";
 import { firstSteps } from "./participants.js";
-import { state, took } from "./transactions.js";
+import { renewed, state, took, why } from "./transactions.js";
 import { told } from "./verdict.js";
 
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
@@ -92,19 +92,19 @@ export function overview(main, signal) {
     update(led, leader
       ? [h("span", { class: "dot good" }), `${leader.node} leads, epoch ${leader.status.epoch}`, h("span", { class: "dim" }, ` · seen from ${own.node}`)]
       : [h("span", { class: "dot bad" }), "no leader", h("span", { class: "dim" }, ` · seen from ${own.node}`)]);
-    t.rate.value.textContent = p ? rate(p.per_second) : "–";
-    t.rate.more.textContent = p && duration(p.window) ? `over the last ${span(duration(p.window))}` : "";
-    t.p50.value.textContent = some ? span(duration(p.p50)) : "–";
-    t.p50.more.textContent = "to the decision";
-    t.p99.value.textContent = some ? span(duration(p.p99)) : "–";
-    t.p99.more.textContent = "to the decision";
-    t.aborts.value.textContent = some ? `${(100 * (p.abort_share ?? 0)).toFixed(p.abort_share < 0.1 ? 1 : 0)} %` : "–";
-    t.aborts.more.textContent = some ? `of ${count(p.transactions)}` : "";
+    update(t.rate.value, p ? rate(p.per_second) : "–");
+    update(t.rate.more, p && duration(p.window) ? `over the last ${span(duration(p.window))}` : "");
+    update(t.p50.value, some ? span(duration(p.p50)) : "–");
+    update(t.p50.more, "to the decision");
+    update(t.p99.value, some ? span(duration(p.p99)) : "–");
+    update(t.p99.more, "to the decision");
+    update(t.aborts.value, some ? `${(100 * (p.abort_share ?? 0)).toFixed(p.abort_share < 0.1 ? 1 : 0)} %` : "–");
+    update(t.aborts.more, some ? `of ${count(p.transactions)}` : "");
     const view = leader ?? own;
-    t.open.value.textContent = count(view.status.unfinished);
-    t.open.more.textContent = `of ${count(view.status.retained)} known`;
+    update(t.open.value, count(view.status.unfinished));
+    update(t.open.more, `of ${count(view.status.retained)} known`);
     const old = oldest();
-    t.oldest.value.textContent = old ? span(old.age) : "none";
+    update(t.oldest.value, old ? span(old.age) : "none");
     update(t.oldest.more, old && h("a", { href: `#/tx/${old.txid}` }, short(old.txid)));
     update(attention, others());
     const [a, b] = data();
@@ -112,14 +112,18 @@ export function overview(main, signal) {
     times.set(b);
   }, signal);
 
+  let rows = [];
   const list = async () => {
     try {
       const page = await get("/v1/transactions?page_size=8", { signal });
-      const fresh = page.transactions.length === 0;
+      const held = rows.length > 0 && inUse(latest); // rows stay under a pointer or a focus
+      rows = held ? await Promise.all(rows.map((x) => renewed(x, signal))) : page.transactions;
+      const fresh = rows.length === 0;
       for (const f of figures) f.hidden = fresh;
       update(latest, fresh ? firstSteps("No transactions yet")
-        : h("section", { class: "card" }, h("h2", {}, "Latest transactions"), h("ul", { class: "latest" }, page.transactions.map((x) => h("li", { data: { key: x.txid } }, h("a", { href: `#/tx/${x.txid}` },
-          state(x), h("code", {}, short(x.txid)), h("span", { class: "grow" }, x.branches.map((b) => b.participant).join(" + ")), h("span", { class: "dim" }, took(x))))))));
+        : h("section", { class: "card" }, h("h2", {}, "Latest transactions"), h("ul", { class: "latest" }, rows.map((x) => h("li", { data: { key: x.txid } }, h("a", { href: `#/tx/${x.txid}` },
+          state(x), h("code", {}, short(x.txid)), h("span", { class: "grow" }, x.branches.map((b) => b.participant).join(" + ")),
+          why(x) && h("span", { class: "why" }, why(x)), h("span", { class: "dim" }, took(x))))))));
     } catch (e) {
       if (e.name !== "AbortError" && e.status) update(latest, h("p", { class: "empty" }, e.message));
     }

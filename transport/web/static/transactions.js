@@ -2,7 +2,7 @@
 // can be seen are in the document.
 
 import { get, query } from "./api.js";
-import { become, clock, count, day, h, show, span, time, update, word } from "./dom.js";
+import { become, clock, count, day, h, inUse, show, span, time, update, word } from "./dom.js";
 import { released } from "./hold.js";
 import { live } from "./live.js";
 import { firstSteps } from "./participants.js";
@@ -12,13 +12,14 @@ const ROW = 44; // pixels
 const PAGE = 500;
 const REFRESH = 2000;
 const SEARCHED = 10000; // the latest transactions, for words: no index has them
+const TAIL = 6; // characters of a txid that tell it from others; fewer are in many by chance
 const MARGIN = 8; // rows beyond those that can be seen
 
 // state is a transaction's, as a sign and a word: colour is never all there is.
 export function state(x) {
   const name = word(x.state, "STATE");
   const damaged = /HEURISTIC/.test(x.damage ?? "");
-  return h("span", { class: `state ${damaged ? "damaged" : name}` }, damaged ? "damaged" : name);
+  return h("span", { class: `state ${damaged ? "damaged" : name}${verdict(x)?.participant ? " stuck" : ""}` }, damaged ? "damaged" : name);
 }
 
 // why is the reason for a transaction's state, in a sentence.
@@ -33,6 +34,9 @@ export function took(x) {
   return from === undefined || to === undefined ? "" : span(to - from);
 }
 
+// renewed is a transaction as it is now, or as it was where the node does not tell.
+export const renewed = async (x, signal) => (x.finished ? x : get(`/v1/transactions/${x.txid}`, { signal }).then((a) => a.transaction, () => x));
+
 // cursors are txids: those below one are older. They begin with their time.
 const hex = (digits) => [digits.slice(0, 8), digits.slice(8, 12), digits.slice(12, 16), digits.slice(16, 20), digits.slice(20)].join("-");
 
@@ -42,10 +46,10 @@ export function afterPrefix(prefix) {
 }
 
 // sought is what was typed or pasted: a txid, with what is around it or as this page shortens
-// it, or words.
+// it, or words. A txid begins with a time, and so with 0: "db" and "4711" are words.
 export function sought(text) {
   const whole = /[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}/i.exec(text)?.[0] ?? text.trim();
-  const [, head, tail = ""] = /^([0-9a-f-]+)(?:(?:…|\.\.\.)([0-9a-f]*))?$/i.exec(whole) ?? [];
+  const [, head, tail = ""] = /^(0[0-9a-f]{7}[0-9a-f-]*)(?:(?:…|\.\.\.)([0-9a-f]*))?$/i.exec(whole) ?? [];
   return head ? { prefix: head.toLowerCase().replaceAll("-", ""), tail: tail.toLowerCase(), words: "" } : { prefix: "", tail: "", words: whole };
 }
 
@@ -73,10 +77,12 @@ export function transactions(main, signal) {
   kind.value = asked.get("state") ?? "";
   age.value = asked.get("age") ?? "";
 
+  const addresses = new Map(); // of participants, by name
   get("/v1/participants", { signal }).then((all) => {
+    for (const p of all.participants) addresses.set(p.name, p.config?.target ?? p.config?.url);
     where.append(...all.participants.map((p) => h("option", { value: p.name }, p.name)));
     where.value = asked.get("at") ?? "";
-    if (where.value) reload();
+    if (where.value || sought(find.value).words) reload();
   }, () => {});
 
   let rows = [];
@@ -99,7 +105,8 @@ export function transactions(main, signal) {
     return age.value ? olderThan(Date.now() - Number(age.value) * 1000) : undefined;
   }
   const mine = ({ prefix, tail, words }) => (x) => (words
-    ? [...x.branches.map((b) => b.participant), x.key, why(x)].some((t) => t?.toLowerCase().includes(words.toLowerCase()))
+    ? x.txid.startsWith(words) || [...x.branches.flatMap((b) => [b.participant, words.includes(":") ? addresses.get(b.participant) : ""]), words.length >= TAIL ? x.txid : "", x.key, why(x)]
+      .some((t) => t?.toLowerCase().includes(words.toLowerCase()))
     : x.txid.replaceAll("-", "").startsWith(prefix) && x.txid.endsWith(tail));
 
   async function more() {
@@ -108,9 +115,10 @@ export function transactions(main, signal) {
     loading = true;
     try {
       const what = sought(find.value);
-      const keyed = what.words && searched === 0 ? (await get(`/v1/transactions${query({ key: what.words, page_size: PAGE })}`, { signal })).transactions : [];
+      const key = find.value.trim(); // which may look like anything, a txid too
+      const keyed = key && searched === 0 ? (await get(`/v1/transactions${query({ key, page_size: PAGE })}`, { signal })).transactions : [];
       if (mineGeneration !== generation) return;
-      if (what.prefix.length === 32) {
+      if (what.prefix.length === 32 && keyed.length === 0) {
         const { transaction } = await get(`/v1/transactions/${hex(what.prefix)}`, { signal });
         if (mineGeneration !== generation) return;
         rows = [transaction];
@@ -153,35 +161,44 @@ export function transactions(main, signal) {
     more();
   }
 
-  // fresh brings the newest in, while they can be seen.
+  // fresh brings the newest in, while they can be seen, and renews the other rows that are shown.
   async function fresh() {
     const mineGeneration = generation;
+    let newest = [];
     if (!find.value.trim() && !age.value && list.scrollTop < ROW * 4 && !loading && !document.hidden) {
       try {
         const page = await get(`/v1/transactions${query({ ...filter(), page_size: 100 })}`, { signal });
+        newest = page.transactions;
         if (mineGeneration === generation && list.scrollTop < ROW * 4) merge(page.transactions, page.next_page_token);
       } catch { /* the banner says it */ }
     }
+    if (!document.hidden) await renew(rows.filter((x) => !x.finished && shown.has(x.txid) && !newest.includes(x)));
     if (!signal.aborted) setTimeout(fresh, REFRESH);
+  }
+
+  async function renew(some) {
+    if (some.length === 0) return;
+    const by = new Map((await Promise.all(some.map((x) => renewed(x, signal)))).map((x) => [x.txid, x]));
+    rows = rows.map((x) => by.get(x.txid) ?? x);
+    render();
   }
 
   // merge adds what is new. Under a pointer or a focus the rows stay where they are, and
   // what is new waits.
   function merge(newest, next) {
-    if (rows.length > 0 && (canvas.matches(":hover") || canvas.contains(document.activeElement))) {
+    if (rows.length > 0 && inUse(canvas)) {
       const by = new Map(newest.map((x) => [x.txid, x]));
       rows = rows.map((x) => by.get(x.txid) ?? x);
-      newer = newest.findIndex((x) => x.txid === rows[0].txid);
-      if (newer < 0) newer = newest.length;
+      newer = newest.filter((x) => x.txid > rows[0].txid).length;
       render();
       return;
     }
     newer = 0;
     const seam = newest.length ? rows.findIndex((x) => x.txid === newest[newest.length - 1].txid) : -1;
-    if (newest.length === 0 || (seam < 0 && newest.length === 100) || rows.length === 0) {
+    if (!next || seam < 0) { // without a next page, what is not among them has left the filter
+      chosen = newest.findIndex((x) => x.txid === rows[chosen]?.txid);
       rows = newest;
       token = next || null;
-      chosen = -1;
     } else {
       const grown = newest.length - (seam + 1);
       rows = [...newest, ...rows.slice(seam + 1)];
