@@ -70,7 +70,7 @@ function tools() {
 
 const shortcuts = [
   ["g then o, t, p, c", "Overview, transactions, participants, cluster"],
-  ["/", "Find a transaction by its txid"],
+  ["/", "Find a transaction by txid, participant, key or reason"],
   ["j, k", "Next, previous row"],
   ["Enter", "Open the row"],
   ["Esc", "Close a dialog; from a transaction, back to the list"],
@@ -133,16 +133,17 @@ function banner() {
     route();
   }
   const one = /^#\/tx\/./.test(location.hash); // a transaction says itself what it waits for
-  const [worst, ...more] = live.troubles.filter((t) => !one || !/damage|participant|lock/.test(t.kind));
+  const [worst, ...more] = live.troubles.filter((t) => !one || !/damage|participant|lock|transaction/.test(t.kind));
   const words =
     live.state === "lost" ? "This node does not answer. What is shown is what was known last; it goes on by itself when the node is back."
     : live.state === "denied" ? (session.signedIn ? `Not allowed: ${live.problem.message}.` : "Sign in to see this cluster.")
-    : worst && [told(worst), more.length > 0 && [" ", h("a", { href: "#/" }, `${more.length} more`)]];
+    : worst && [told(worst), more.length > 0 && [" ", h("a", { href: "#/" }, `(${more.length} more)`)]];
   update(document.getElementById("banner"), words && h("p", {}, words));
   document.body.classList.toggle("stale", live.state === "lost");
 }
 
 show(document.getElementById("nav"), screens.map((x) => h("a", { href: `#/${x.path}`, data: { path: x.path }, title: `g ${x.key}` }, x.name)));
+document.querySelector(".skip").addEventListener("click", (e) => { e.preventDefault(); main.focus(); }); // its address would be taken for a screen's
 tools();
 access.onChange(tools);
 session.onChange(tools);

@@ -54,7 +54,7 @@ export function transaction(main, signal, txid) {
       if (e.name === "AbortError") return;
       if (!answer || e.status === 404) {
         figure.hidden = table.hidden = true;
-        update(head, h("div", { class: "head" }, h("h1", {}, "No such transaction here")), h("p", { class: "empty" }, e.message), h("p", {}, h("a", { href: "#/tx" }, "All transactions")));
+        update(head, h("div", { class: "head" }, h("h1", {}, e.status === 404 || e.status === 400 ? "No such transaction here" : "This transaction can't be read now")), h("p", { class: "empty" }, e.message), h("p", {}, h("a", { href: "#/tx" }, "All transactions")));
       }
     }
   }
@@ -73,6 +73,7 @@ function heading(p, answer, refresh) {
   const x = answer.transaction;
   const name = word(x.state, "STATE");
   const bad = /HEURISTIC/.test(x.damage ?? "");
+  const v = verdict(x, p.branches);
   const copy = h("button", { class: "quiet", "aria-label": "Copy the txid", onclick: async ({ currentTarget: pressed }) => {
     await navigator.clipboard?.writeText(x.txid);
     pressed.textContent = "copied";
@@ -89,9 +90,9 @@ function heading(p, answer, refresh) {
   ].filter(Boolean);
   return [
     h("p", { class: "crumb" }, h("a", { href: "#/tx" }, "Transactions"), " / ", h("code", {}, x.txid), " ", copy),
-    h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}` }, bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
+    h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}${v?.participant ? " stuck" : ""}` }, bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
       !p.decided && operator("Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
-    said(verdict(x, p.branches)),
+    said(v),
     h("dl", { class: "facts" }, facts.map(([k, v]) => h("div", {}, h("dt", {}, k), h("dd", {}, v)))),
   ];
 }

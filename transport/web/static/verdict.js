@@ -7,7 +7,11 @@ import { live } from "./live.js";
 
 const ended = (b) => b.acknowledged !== undefined || b.earlier || (b.receipt && b.receipt !== "RECEIPT_UNSPECIFIED");
 const left = (b) => b.vote === "VOTE_READ_ONLY" || (b.resolved && b.resolved !== "OUTCOME_UNSPECIFIED");
-const silent = /refused|unreachable|no such host|deadline|timeout|timed out|reset by peer|EOF|no answer|unavailable/i;
+// These three are those of transport/troubles.
+const silent = /refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|go on once/i;
+const wrapping = /^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |\w+ [0-9a-f-]{36}\/\d+: )/;
+const grpcCode = /"? \([A-Z][A-Za-z]+\)$/;
+
 const of = (branches) => and([...new Set(branches.map((b) => b.participant))]);
 const haveOrHas = (branches) => (new Set(branches.map((b) => b.participant)).size === 1 ? "has" : "have");
 
@@ -43,9 +47,9 @@ function delivering(x, branches, what, done) {
   const troubled = failing.length ? failing : owed.filter((b) => loads.get(b.participant)?.failures > 0);
   const told = branches.filter((b) => ended(b));
   const lost = told.length ? `Nothing is lost: ${of(told)} ${haveOrHas(told)} ${done}.` : `Nothing is lost: the decision to ${what} stands.`;
-  if (troubled.length === 0) return { problem: `${owed.length ? of(owed) : "Nobody"} is still to confirm the ${what}, for ${waited(x.decided)}.`, lost, remedy: "decree goes on by itself." };
+  if (troubled.length === 0) return { problem: `${[...new Set(owed.map((b) => b.participant))].join(" or ") || "Nobody"} is still to confirm the ${what}, for ${waited(x.decided)}.`, lost, remedy: "decree goes on by itself." };
   const error = troubled.map((b) => b.error || b.last_error || loads.get(b.participant)?.last_error).find(Boolean) ?? "";
-  const away = !error || silent.test(error);
+  const away = !error || silent.test(cause(error));
   return {
     problem: `${of(troubled)} ${haveOrHas(troubled)} not ${away ? "answered" : done} for ${waited(x.decided)}${error && `: ${cause(error)}`}.`,
     lost, remedy: `${away ? "Start" : "Mend"} ${of(troubled)}; decree goes on by itself.`, participant: troubled[0].participant,
@@ -53,7 +57,7 @@ function delivering(x, branches, what, done) {
 }
 
 // cause is the end of an error, without the call that it came of.
-export const cause = (error) => error.replace(/^\w+ [0-9a-f-]{36}\/\d+: /, "").replace(/^.*(desc = |Error while dialing: |: connect: )/, "").replace(/[". ]+$/, "");
+export const cause = (error) => error.replace(wrapping, "").replace(grpcCode, "").replace(/^[". ]+|[". ]+$/g, "");
 
 const reasons = {
   ABORT_CODE_VOTE: (who) => `${who} voted no`,
@@ -91,7 +95,7 @@ function damage(branches) {
 }
 
 // place is where a trouble of the cluster can be looked at.
-export const place = ({ kind, subject }) => (kind === "damage" ? `#/tx/${subject}` : kind === "participant" || kind === "lock" ? `#/participants/${encodeURIComponent(subject)}` : "#/cluster");
+export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : kind === "participant" || kind === "lock" ? `#/participants/${encodeURIComponent(subject)}` : "#/cluster");
 
 // told is a trouble in its three sentences.
 export const told = (t) => [h("a", { href: place(t) }, t.problem), ` ${t.lost} ${t.remedy}`];

@@ -1,0 +1,124 @@
+package page
+
+// What is proven here: somebody who follows a stuck transaction from the overview to its end is
+// told the truth on every screen, finds it by what they have, and keeps what they hold.
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+func TestFollowingAStuckTransaction(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, "n1")
+	browser := newBrowser(t)
+	at := func(name, hash string, story func(p *tab)) {
+		t.Run(name, func(t *testing.T) { story(open(t, browser, "http://"+x.nodes[0].http+"/"+hash, desk)) })
+	}
+	at("first minute", "#/", firstMinute)
+
+	for _, name := range []string{"db", "billing"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+	}
+	stuck := x.submit("decision", "db={}", branch("billing", behaviour{FailCommits: -1}))
+	at("search", "#/tx", func(p *tab) { searchByWhatLooksLikeATxID(p, x, stuck) })
+	at("overview", "#/", func(p *tab) { latestStayUnderTheFocus(p, x) })
+	at("verdict", "#/tx/"+stuck, selectionInAVerdict)
+	at("not green", "#/tx/"+stuck, func(p *tab) {
+		p.reads(".verdict", "HTTP 503")
+		p.reads(".open", "not secured")
+		p.wants("a warning's colour", `getComputedStyle(document.querySelector("h1"), "::before").color === getComputedStyle(document.querySelector(".open")).color`)
+	})
+	at("skip to content", "#/tx/"+stuck, func(p *tab) {
+		p.reads("h1", "delivery pending")
+		p.press(tabKey, enter)
+		p.wants("the same screen", `document.activeElement.id === "main" && location.hash.startsWith("#/tx/")`)
+	})
+
+	x.decree("participant", "put", "mail", "--target", free(t))
+	owed := x.submit("decision", "mail={}")
+	at("cause", "#/tx/"+owed, func(p *tab) { p.reads(".verdict", ": connection refused. Nothing is lost") })
+	at("its end", "#/tx?state=unfinished", func(p *tab) {
+		p.lists(owed, stuck)
+		found := open(p.t, browser, "http://"+x.nodes[0].http+"/#/tx?find="+stuck, desk)
+		found.reads(".list .state", "committing")
+		x.service.heal()
+		found.reads(".list .state", "committed")
+		p.lists(owed)
+	})
+	at("resolved", "#/", func(p *tab) {
+		id := x.submit("decision", branch("billing", behaviour{FailCommits: -1}))
+		p.reads("#banner, .concerns", "Mend billing")
+		p.reads("#banner", "(1 more)") // apart from a command that may end the line
+		x.decree("tx", "resolve", id, "--branch", "1", "--as", "committed", "--reason", "done by hand", "--yes")
+		p.wants("no more of it", `!document.body.textContent.includes("Mend billing")`)
+	})
+	at("no node", "#/", func(p *tab) {
+		p.reads(".led", "n1 leads")
+		p.mayLose(true)
+		x.kill(x.nodes[0])
+		p.goTo("#/tx/" + stuck)
+		p.reads("h1", "This transaction can't be read now")
+	})
+}
+
+// lists waits until the list has just these transactions.
+func (p *tab) lists(txids ...string) {
+	p.t.Helper()
+	p.wants("the rows", fmt.Sprintf(`[...document.querySelectorAll(".list .trow")].sort((a, b) => a.dataset.row - b.dataset.row)
+		.map((row) => row.querySelector("code").textContent).join() === %q`, strings.Join(txids, ",")))
+}
+
+// firstMinute needs no command line that knows where the cluster is.
+func firstMinute(p *tab) {
+	p.reads(".first button", "Run a first transaction")
+	p.run(chromedp.Click(".first button", chromedp.ByQuery), chromedp.Click("dialog button.primary", chromedp.ByQuery))
+	p.reads("h1", "Committed")
+	p.reads("table", "hello")
+}
+
+func searchByWhatLooksLikeATxID(p *tab, x *testCluster, stuck string) {
+	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
+	wanted := map[string]string{"db": stuck, stuck[len(stuck)-6:]: stuck, x.service.url + "/billing": stuck}
+	for _, key := range []string{"order-1", "4711", "f47ac10b-58cc-4372-a567-0e02b2c3d479", newTxID()} {
+		_, told, _ := strings.Cut(x.decree("tx", "submit", "--key", key, "--branch", "orders={}"), "txid")
+		wanted[key] = strings.Fields(told)[0]
+	}
+	find := func(typed string) {
+		p.eval(fmt.Sprintf(`(() => { const f = document.getElementById("find"); f.value = %q; f.dispatchEvent(new Event("input")); })()`, typed))
+	}
+	p.run(chromedp.Reload())
+	p.reads("option", "orders")
+	for typed, txid := range wanted {
+		find("nothing like this")
+		p.reads(".list", "No transaction is like that.")
+		find(typed)
+		p.lists(txid)
+	}
+}
+
+func latestStayUnderTheFocus(p *tab, x *testCluster) {
+	p.reads(".latest", "billing has not committed for")
+	p.eval(`document.querySelector(".latest a").focus()`)
+	newer := x.submit("delivery", "db={}")
+	p.eval(`performance.clearResourceTimings()`)
+	p.wants("updates", `performance.getEntriesByType("resource").filter((r) => r.name.includes("/v1/transactions")).length >= 3`)
+	p.wants("the row in its place", `document.querySelector(".latest a") === document.activeElement`)
+	p.eval(`document.activeElement.blur()`)
+	p.wants("the newer one", fmt.Sprintf(`document.querySelector(".latest a").hash.endsWith(%q)`, newer))
+}
+
+// selectionInAVerdict selects the error in a sentence that counts seconds.
+func selectionInAVerdict(p *tab) {
+	p.reads(".verdict", "HTTP 503")
+	p.eval(`(() => {
+		const text = document.querySelector(".verdict strong").firstChild, at = text.data.indexOf("HTTP 503");
+		getSelection().setBaseAndExtent(text, at, text, at + 8);
+		window.before = text.data;
+	})()`)
+	p.wants("time to pass", `document.querySelector(".verdict strong").textContent !== window.before`)
+	p.wants("the selected error", `getSelection().toString() === "HTTP 503"`)
+}
