@@ -68,7 +68,8 @@ func (g *gallery) see(name string) {
 		g.run(emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
 			emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}))
 		g.run(chromedp.Evaluate(`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, nil, awaited))
-		g.wants(title+": nothing wider than the window", `document.documentElement.scrollWidth <= innerWidth`)
+		// Not innerWidth: that of a phone grows with what is too wide.
+		g.wants(title+": nothing wider than the window", fmt.Sprintf(`document.documentElement.scrollWidth <= %d`, l.width))
 		if *pictures != "" {
 			var png []byte
 			g.run(chromedp.FullScreenshot(&png, 100))

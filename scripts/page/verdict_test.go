@@ -31,12 +31,11 @@ func TestTroubles(t *testing.T) {
 	// A lock: somebody's transaction waits for a slow vote, and holds alice.
 	bank, at := x.serve("kv", "--path", filepath.Join(t.TempDir(), "bank"))
 	x.decree("participant", "put", "bank", "--target", at)
-	_, at = x.serve("sim", "--prepare-delay", "1m")
-	x.decree("participant", "put", "fraud-check", "--target", at)
+	x.decree("participant", "put", "fraud-check", "--url", x.service.url+"/fraud-check")
 	alice := `bank={"ops":[{"op":"add","key":"alice","amount":1}]}`
 	holder := newTxID()
 	go x.try("tx", "submit", "--txid", holder, "--timeout", "10m", "--patience", "10m", //nolint:errcheck // it is aborted below
-		"--branch", alice, "--branch", "fraud-check={}")
+		"--branch", alice, "--branch", branch("fraud-check", behaviour{PrepareMS: 600_000}))
 	await(t, "bank to hold alice", func() bool {
 		var told struct{ Prepared int }
 		out, err := x.try("participant", "check", "bank", "-o", "json")
@@ -71,7 +70,7 @@ func TestTroubles(t *testing.T) {
 	s := tell(x)
 	p.goTo("#/")
 	p.reads("#banner", "shipping has rolled back what was to be committed. That change is lost there. Mend the data there, then: decree tx resolve "+s.damage)
-	p.reads(".concerns", long+" does not answer")
+	p.reads(".concerns", "Start "+long)
 	p.run(chromedp.Click(".concerns a", chromedp.ByQuery))
 	p.reads("article.chosen", long)
 	p.goTo("#/tx/" + s.damage)
