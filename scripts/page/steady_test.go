@@ -57,9 +57,12 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 		}
 		return func() { t.Helper(); p.run(mouse(input.MouseReleased, 0)) }
 	}
+	// Under a press the page asks once at most, maybe before this test looks; the stream goes on.
+	p.run(chromedp.Evaluate(`import("/ui/live.js").then((m) => { window.live = m.live; })`, nil, awaited))
 	for range presses {
 		release := press()
-		updates(1)
+		p.eval(`window.pressed = performance.now()`)
+		p.wants("a second of updates", `window.live.at > window.pressed + 1000`)
 		release()
 		p.reads("dialog", "Resolve branch 2")
 		p.press(escape)
