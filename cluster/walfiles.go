@@ -30,7 +30,7 @@ var osFileSystem = &fileSystem{
 	remove:  os.RemoveAll,
 	syncDir: syncDir,
 	create:  createSegment,
-	file:    func(f *os.File) types.WritableFile { return f },
+	file:    newAppendFile,
 }
 
 func (f files) fileSystem() *fileSystem {
