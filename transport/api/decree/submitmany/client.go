@@ -152,7 +152,14 @@ func (c *Client) enqueue(ctx, untilDeposed context.Context, one *submission) (*s
 		if err != nil {
 			return nil, err
 		}
-		if err := s.enqueue(one, untilDeposed); !errors.Is(err, errClosing) {
+		switch err := s.enqueue(one, untilDeposed); {
+		case errors.Is(err, errOpening):
+			select {
+			case <-s.opened:
+			case <-ctx.Done():
+				return nil, &BrokenError{Err: ctx.Err()}
+			}
+		case !errors.Is(err, errClosing):
 			return s, err
 		}
 	}
@@ -177,7 +184,7 @@ func (c *Client) open(ctx, untilDeposed context.Context) (*stream, error) {
 	case c.stream != nil: // another was faster
 		return c.stream, nil
 	}
-	s := &stream{client: c, ready: make(chan struct{}, 1), window: firstWindow}
+	s := &stream{client: c, ready: make(chan struct{}, 1), opened: make(chan struct{}), window: firstWindow}
 	ctx, s.cut = context.WithCancelCause(c.alive)
 	c.stream, c.running[s] = s, struct{}{}
 	c.streams.Go(func() {

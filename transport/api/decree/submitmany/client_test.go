@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -267,5 +268,43 @@ func TestCutEndsTheWaitForAConnection(t *testing.T) {
 	}()
 	if _, err := client.Submit(t.Context(), untilDeposed, request(1)); !errors.Is(err, context.Canceled) {
 		t.Error(err)
+	}
+}
+
+// A crowd that comes before the server has said how many it takes waits for that, and only
+// those beyond become calls. Where the stream ends first, nobody is left waiting.
+func TestCrowdWaitsForTheWindow(t *testing.T) {
+	const crowd, window = 3 * firstWindow, 2 * firstWindow
+	for _, refuses := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			speak := make(chan struct{})
+			client := clientTo(t, func(stream wireEnd) error {
+				if <-speak; refuses {
+					return status.Error(codes.Unimplemented, "unknown method SubmitMany for service decree.v1.Transactions")
+				}
+				stream.Send(&decreev1.SubmitManyResponse{Window: window})
+				<-stream.Context().Done()
+				return nil
+			})
+			calls := make(chan struct{}, crowd)
+			for range crowd {
+				go func() {
+					if _, err := client.Submit(t.Context(), nil, request(1)); errors.Is(err, ErrByCall) {
+						calls <- struct{}{}
+					}
+				}()
+			}
+			synctest.Wait()
+			early := len(calls)
+			close(speak)
+			synctest.Wait()
+			want := crowd - window
+			if refuses {
+				want = crowd
+			}
+			if early != 0 || len(calls) != want {
+				t.Errorf("%d calls before the server spoke and %d in all, want none and %d", early, len(calls), want)
+			}
+		})
 	}
 }

@@ -23,12 +23,16 @@ const (
 	maxFrameBytes = 1 << 20
 	maxFrame      = 512
 	// firstWindow bounds the submissions without an answer until the server says how
-	// many it takes. Those beyond go as calls.
+	// many it takes. Those beyond wait for that: as calls they would cost it a goroutine each.
 	firstWindow = 256
 )
 
-// errClosing says that a stream takes nothing more.
-var errClosing = errors.New("the stream is closing")
+var (
+	// errOpening says that a stream takes nothing more before the server has answered.
+	errOpening = errors.New("the stream is opening")
+	// errClosing says that a stream takes nothing more.
+	errClosing = errors.New("the stream is closing")
+)
 
 // stream is one SubmitMany stream, from its opening to its end. What arrives while a
 // frame is sent is the next frame, so that frames grow with the load, and a single
@@ -38,6 +42,7 @@ type stream struct {
 	client *Client
 	cut    context.CancelCauseFunc // ends it at once
 	ready  chan struct{}           // holds a token while there is something for the sender
+	opened chan struct{}           // closed by the first frame of the server, or the end
 
 	answered bool // set and read by receive and what follows it
 
@@ -71,7 +76,12 @@ func (s *stream) enqueue(one *submission, untilDeposed context.Context) error {
 		one.message.Sequence = uint64(n)
 		s.slots = append(s.slots, one)
 	} else {
-		return ErrByCall
+		select {
+		case <-s.opened:
+			return ErrByCall
+		default:
+			return errOpening
+		}
 	}
 	s.waiting = append(s.waiting, one)
 	signal(s.ready)
@@ -227,9 +237,12 @@ func (s *stream) receive(w wire) error {
 		if err != nil {
 			return err //nolint:wrapcheck // end judges it
 		}
-		s.answered = true
 		if n := frame.GetWindow(); n > 0 {
 			s.setWindow(int(n))
+		}
+		if !s.answered {
+			s.answered = true
+			close(s.opened)
 		}
 		done = s.match(done[:0], frame.GetAnswers())
 		for _, one := range done {
@@ -285,6 +298,9 @@ func (s *stream) end(err, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closing = true
+	if !s.answered {
+		close(s.opened)
+	}
 	for _, one := range s.slots {
 		if one == nil {
 			continue
