@@ -195,7 +195,7 @@ func (x *WatchClusterResponse) GetTroubles() []*Trouble {
 // anything is lost, and one what to do.
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// certificate, majority, election, node, damage, disk, participant or lock.
+	// certificate, majority, election, node, damage, disk, participant, transaction or lock.
 	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant or transaction
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
