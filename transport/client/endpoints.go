@@ -45,6 +45,8 @@ const (
 	rewatchDelay = 200 * time.Millisecond
 	// connectErrorTimeout bounds asking why a connection does not stand.
 	connectErrorTimeout = 250 * time.Millisecond
+	// firstLeaderTimeout is how long the reads of a new client wait to hear who leads.
+	firstLeaderTimeout = 250 * time.Millisecond
 	// maxAnswerBytes bounds an answer: a page of a thousand transactions.
 	maxAnswerBytes = 64 << 20
 )
@@ -67,6 +69,9 @@ type endpoints struct {
 	cancel  context.CancelFunc
 	watches sync.WaitGroup // the health streams
 
+	searching context.Context    // ends with the first leader, or after firstLeaderTimeout
+	found     context.CancelFunc // ends searching
+
 	mu            sync.Mutex
 	next          int                // round robin; guarded by mu
 	last          *endpoint          // guarded by mu; the last leader that was known
@@ -83,6 +88,7 @@ func newEndpoints(addresses []string, options []grpc.DialOption) (*endpoints, er
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &endpoints{alive: ctx, cancel: cancel, leaderChanged: make(chan struct{})}
 	p.untilDeposed, p.depose = context.WithCancel(context.Background())
+	p.searching, p.found = context.WithTimeout(ctx, firstLeaderTimeout)
 	for _, address := range addresses {
 		conn, err := grpc.NewClient(targetOf(address), append(dialOptions(), options...)...)
 		if err != nil {
@@ -173,10 +179,23 @@ func (p *endpoints) noteHealth(e *endpoint, up, leads bool) {
 		}
 		p.untilDeposed, p.depose = context.WithCancel(context.Background())
 		p.leader, p.last = e, e
+		p.found()
 		close(p.leaderChanged)
 		p.leaderChanged = make(chan struct{})
 	case !leads && p.leader == e:
 		p.leader = nil // its calls go on: it may still answer them
+	}
+}
+
+// awaitFirstLeader gives a new client the time to hear who leads. A follower answers reads
+// itself, and may not yet know what the command before this one did.
+func (p *endpoints) awaitFirstLeader(ctx context.Context) {
+	if len(p.all) == 1 {
+		return
+	}
+	select {
+	case <-p.searching.Done():
+	case <-ctx.Done():
 	}
 }
 

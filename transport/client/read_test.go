@@ -1,13 +1,18 @@
 package client_test
 
 import (
+	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -27,6 +32,42 @@ func TestListPages(t *testing.T) {
 	}
 	for range c.List(t.Context(), client.Filter{}) {
 		break // an iterator may be left
+	}
+}
+
+// In virtual time, with a leader that is further away than its followers.
+func TestFirstReadGoesToTheLeader(t *testing.T) {
+	for _, elected := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			const leader = "n2:1"
+			endpoints := []string{"n1:1", leader, "n3:1"}
+			listeners := map[string]*bufconn.Listener{}
+			for _, address := range endpoints {
+				listeners[address] = bufconn.Listen(1 << 16)
+				n := &node{}
+				n.serve(listeners[address])
+				defer n.grpc.Stop()
+				n.addr = address
+				n.lead(elected && address == leader)
+			}
+			dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+				if address == leader {
+					time.Sleep(100 * time.Millisecond)
+				}
+				return listeners[address].DialContext(ctx)
+			})
+			for range 20 {
+				c, err := client.New(client.Config{Endpoints: endpoints, DialOptions: []grpc.DialOption{dialer}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				st, err := c.Status(within(t, 300*time.Millisecond))
+				if err != nil || elected && st.GetNode() != leader {
+					t.Errorf("elected %v: answered by %q, %v", elected, st.GetNode(), err)
+				}
+				c.Close()
+			}
+		})
 	}
 }
 

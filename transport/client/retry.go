@@ -61,6 +61,9 @@ func do[A any](ctx context.Context, c *Client, k *call, send func(ctx context.Co
 func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.Context, at target) (A, error)) (A, error) {
 	var none A
 	var avoid *endpoint
+	if k.mode == read {
+		c.endpoints.awaitFirstLeader(ctx)
+	}
 	for n := 0; ; n++ {
 		at := c.endpoints.pick(avoid)
 		if k.mode == once {
