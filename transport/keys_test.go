@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -35,6 +36,24 @@ func (x *testCluster) runs(key string) (txids []string) {
 		txids = append(txids, t.GetTxid())
 	}
 	return txids
+}
+
+// A follower hears of a decision later than the client does.
+func TestAKeyIsFoundAtAFollowerAtOnce(t *testing.T) {
+	x := newTestCluster(t)
+	x.upgraded()
+	follower := x.follower().dial(t)
+	for i := range 10 {
+		order := keyed(fmt.Sprintf("order-%d", i))
+		r, err := x.client.Submit(x.ctx(), order)
+		if err != nil {
+			t.Fatal(err)
+		}
+		page, err := follower.List(x.ctx(), &decreev1.ListRequest{Key: order.Key})
+		if runs := page.GetTransactions(); err != nil || len(runs) == 0 || runs[0].GetTxid() != r.TxID {
+			t.Errorf("%s ran as %s, and the follower finds %v, %v", order.Key, r.TxID, runs, err)
+		}
+	}
 }
 
 func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {

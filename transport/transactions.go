@@ -391,7 +391,9 @@ const (
 	maxPage     = 1000
 )
 
-// List implements the RPC, from this node's state.
+// List implements the RPC, from this node's state. For a key it asks the leader: who was
+// told of a commit a moment ago must not hear that nothing was submitted. A leader that may
+// know no keys is not asked, as it would list everything.
 func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*decreev1.ListResponse, error) {
 	var bad invalidError
 	q := fsm.Query{
@@ -404,6 +406,11 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 	}
 	if err := bad.err(); err != nil {
 		return nil, refuse(err, "")
+	}
+	if q.Key != "" && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() && s.checkKeys() == nil {
+		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.List, req)); err == nil {
+			return answer, nil
+		}
 	}
 	if caller := coordinator.CallerOf(ctx); !caller.All {
 		q.Owner = caller.Owner

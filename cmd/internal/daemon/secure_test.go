@@ -265,6 +265,37 @@ func TestRaftIsForNodes(t *testing.T) {
 	}
 }
 
+// A follower asks the leader for a key in the caller's name, not in its own.
+func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
+	f := startSecureCluster(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	defer cancel()
+	f.register(ctx, "a")
+	order := client.Transaction{Key: "order-4711", Branches: []client.Branch{client.JSON("a", 1)}}
+	for _, m := range f.members {
+		for _, who := range []string{"client/web", "client/shop"} {
+			files := f.files(who)
+			c := connect(t, []*member{m}, client.Security{CA: files.CA, Certificate: files.Certificate, Key: files.Key})
+			r, err := c.Submit(ctx, order)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var committed []string
+			for tx, err := range c.List(ctx, client.Filter{Key: order.Key}) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				if tx.GetReason() == nil {
+					committed = append(committed, tx.GetTxid())
+				}
+			}
+			if len(committed) != 1 || committed[0] != r.TxID {
+				t.Errorf("%s has committed %s, and finds %v", who, r.TxID, committed)
+			}
+		}
+	}
+}
+
 // TestAClientSeesAndEndsWhatItBegan, and nothing of another's, at every node.
 func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
 	f := startSecureCluster(t)
