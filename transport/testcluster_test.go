@@ -93,12 +93,16 @@ func newEmptyTestCluster(t *testing.T) *testCluster {
 	return x
 }
 
+// register returns once every member knows the fakes.
 func (x *testCluster) register() {
 	x.t.Helper()
 	for name := range x.fakes {
 		if _, err := x.client.PutParticipant(x.ctx(), &decreev1.Participant{Name: name, Driver: "fake"}); err != nil {
 			x.t.Fatal(err)
 		}
+	}
+	for _, m := range x.members {
+		x.await(m.id+" to know the participants", func() bool { return len(m.node.Machine.Participants()) == len(x.fakes) })
 	}
 }
 

@@ -29,10 +29,14 @@ func TestAKeyWaitsForTheUpgrade(t *testing.T) {
 	known := c.commitOne()
 	for _, s := range c.Nodes {
 		var ran []string
-		for tx, err := range c.at(s).List(ctx, client.Filter{}) {
-			c.must(err)
-			ran = append(ran, tx.GetTxid())
-		}
+		node := c.at(s)
+		c.await(s.Name()+" to list a transaction", func(context.Context) bool {
+			for tx, err := range node.List(ctx, client.Filter{}) {
+				c.must(err)
+				ran = append(ran, tx.GetTxid())
+			}
+			return len(ran) > 0
+		})
 		if len(ran) != 1 || ran[0] != known {
 			t.Errorf("beside %s ran %v", known, ran)
 		}
