@@ -32,13 +32,14 @@ type server struct {
 func (s *server) SubmitMany(stream wireEnd) error { return s.serve(stream) }
 
 // clientTo starts a server and a client to it.
-func clientTo(t *testing.T, serve func(wireEnd) error) *Client {
+func clientTo(t *testing.T, serve func(wireEnd) error, through ...grpc.StreamClientInterceptor) *Client {
 	t.Helper()
 	l, g := bufconn.Listen(1<<10), grpc.NewServer()
 	decreev1.RegisterTransactionsServer(g, &server{serve: serve})
 	go g.Serve(l)
 	t.Cleanup(g.Stop)
 	conn, err := grpc.NewClient("passthrough:///x", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithChainStreamInterceptor(through...),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 	if err != nil {
 		t.Fatal(err)
@@ -111,6 +112,33 @@ func TestWhatWasNotSentIsTold(t *testing.T) {
 	if got := len(client.stream.slots) - len(client.stream.free); got != sent {
 		t.Errorf("%d sequences are taken, %d submissions are without an answer", got, sent)
 	}
+}
+
+// lateStream sends late, and receives later still.
+type lateStream struct{ grpc.ClientStream }
+
+func (s lateStream) SendMsg(m any) error {
+	time.Sleep(time.Second)
+	return s.ClientStream.SendMsg(m)
+}
+
+func (s lateStream) RecvMsg(m any) error {
+	time.Sleep(2 * time.Second)
+	return s.ClientStream.RecvMsg(m)
+}
+
+// A node without the method has run nothing, also where the sender notices the end first.
+func TestRefusalThatTheSenderMeetsFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		late := func(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+			s, err := open(ctx, d, conn, method, o...)
+			return lateStream{s}, err
+		}
+		client := clientTo(t, decreev1.UnimplementedTransactionsServer{}.SubmitMany, late)
+		if _, err := client.Submit(t.Context(), nil, request(1)); !errors.Is(err, ErrByCall) {
+			t.Errorf("got %v, want it sent as a call", err)
+		}
+	})
 }
 
 // R5: a server that answers nonsense has told nothing.

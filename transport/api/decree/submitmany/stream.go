@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"runtime"
 	"slices"
 	"sync"
@@ -161,10 +162,13 @@ func (s *stream) send(ctx context.Context, w wire) {
 			return
 		}
 		runtime.Gosched() // whoever is about to submit may join the frame
-		if last, err := s.sendWaiting(w); err != nil {
+		switch last, err := s.sendWaiting(w); {
+		case errors.Is(err, io.EOF): // the server has ended it, and receive learns why
+			return
+		case err != nil:
 			s.cut(err)
 			return
-		} else if last {
+		case last:
 			w.CloseSend() //nolint:errcheck,gosec // receive gets the error
 			return
 		}
