@@ -104,7 +104,7 @@ func TestEveryMethodAndRole(t *testing.T) {
 				case letter == "-":
 					want = codes.Unauthenticated
 				}
-				err := probe(t, conn, "/"+name, method)
+				err := probe(t, conn, "/"+name, method, want == codes.OK)
 				got := status.Code(err)
 				if refused := got == codes.PermissionDenied || got == codes.Unauthenticated; refused != (want != codes.OK) || refused && got != want {
 					t.Errorf("%s by %s: %v, want %s", name, letter, err, want)
@@ -120,8 +120,9 @@ func TestEveryMethodAndRole(t *testing.T) {
 	}
 }
 
-// probe makes an empty call, and of a stream learns whether it was let in.
-func probe(t *testing.T, conn *grpc.ClientConn, name string, method grpc.MethodInfo) error {
+// probe makes an empty call, and of a stream learns whether it was let in. Where it is not
+// allowed, it waits for the refusal.
+func probe(t *testing.T, conn *grpc.ClientConn, name string, method grpc.MethodInfo, allowed bool) error {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	if !method.IsServerStream && !method.IsClientStream {
@@ -133,7 +134,7 @@ func probe(t *testing.T, conn *grpc.ClientConn, name string, method grpc.MethodI
 	}
 	stream.SendMsg(&emptypb.Empty{})
 	stream.CloseSend()
-	if strings.HasSuffix(name, "Transactions/Watch") {
+	if allowed && strings.HasSuffix(name, "Transactions/Watch") {
 		// Nothing comes until something changes: that it goes on is the answer.
 		header := make(chan error, 1)
 		go func() { header <- stream.RecvMsg(&emptypb.Empty{}) }()

@@ -296,9 +296,7 @@ func (r *fakeRegistrar) SetGroup(context.Context, fsm.Operator, group.Group) err
 	return coordinator.ErrNotLeader
 }
 
-func (r *fakeRegistrar) AcceptKeys(context.Context, fsm.Operator) error {
-	return coordinator.ErrNotLeader
-}
+func (r *fakeRegistrar) AcceptKeys(context.Context, fsm.Operator) error { return nil }
 
 func (r *fakeRegistrar) Resolve(context.Context, fsm.Operator, txn.Resolve) (*txn.Transaction, error) {
 	return nil, txn.ErrUnknown

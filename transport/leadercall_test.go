@@ -6,10 +6,10 @@ package transport
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,7 +18,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -263,7 +265,7 @@ func TestNoCallTravelsInCircles(t *testing.T) {
 	b.node.believe("n1")
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err := a.client(t).Submit(ctx, submission())
+	_, err := (&transactions{Server: a.Server}).Submit(ctx, submission())
 	// An attempt that the deadline cut off leaves nothing definite to say.
 	if r := reasonOf(err); r != reasonNotLeader && r != reasonOutcomeUnknown {
 		t.Fatal(err)
@@ -369,9 +371,28 @@ func TestUnreachableLeaderIsDefinite(t *testing.T) {
 	follower.node.believe("n1")
 	ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
 	defer cancel()
-	_, err = follower.client(t).Submit(ctx, submission())
+	_, err = (&transactions{Server: follower.Server}).Submit(ctx, submission())
 	wantReason(t, err, codes.Unavailable, reasonNotLeader)
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		t.Error("the answer came after the deadline")
-	}
+}
+
+// What a node knows is worth nothing after the client's deadline.
+func TestAnswerComesBeforeTheDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, err := New(Config{
+			Coordinator: &fakeCoordinator{}, Node: &fakeNode{id: "n1", network: &testNetwork{}}, Machine: fsm.New(fsm.Options{}),
+			Registrar: &fakeRegistrar{}, Drivers: participants.Drivers{"fake": fakeDriver{}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Abort()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		_, err = (&transactions{Server: s}).Submit(ctx, submission())
+		wantReason(t, err, codes.Unavailable, reasonNotLeader)
+		if took := time.Since(began); took != time.Second-answerMargin {
+			t.Errorf("it answered after %s of a second", took)
+		}
+	})
 }

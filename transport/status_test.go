@@ -15,11 +15,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
@@ -120,22 +122,26 @@ func (s *scripted) Submit(context.Context, *decreev1.SubmitRequest) (*decreev1.S
 	return nil, s.err.Load().(struct{ error }).error
 }
 
-func TestSDKKnowsEveryReason(t *testing.T) {
-	l := listen(t)
+func TestSDKKnowsEveryReason(t *testing.T) { synctest.Test(t, sdkKnowsEveryReason) }
+
+func sdkKnowsEveryReason(t *testing.T) {
+	l := bufconn.Listen(1 << 16)
 	backend := &scripted{}
 	g := grpc.NewServer()
 	decreev1.RegisterTransactionsServer(g, backend)
 	go g.Serve(l)
 	defer g.Stop()
-	c := sdk(t, l)
+	dialer := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) })
+	c, err := client.New(client.Config{Endpoints: []string{"n1:1"}, DialOptions: []grpc.DialOption{dialer}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
 
 	for _, row := range rows() {
 		backend.err.Store(struct{ error }{refuse(row.err, someTxID)})
 		// What the SDK retries ends with the context.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-		if f, _ := judge(row.err); f != answered {
-			ctx, cancel = context.WithTimeout(t.Context(), 100*time.Millisecond)
-		}
 		_, err := c.Submit(ctx, client.Transaction{TxID: someTxID, Branches: []client.Branch{client.Bytes("bank-a", nil)}})
 		cancel()
 		want := client.Reason(row.reason)
@@ -172,18 +178,4 @@ func TestSDKHasASentinelForEveryReason(t *testing.T) {
 			t.Errorf("transport/client has no sentinel for %s", row.reason)
 		}
 	}
-}
-
-func sdk(t *testing.T, listeners ...net.Listener) *client.Client {
-	t.Helper()
-	var cfg client.Config
-	for _, l := range listeners {
-		cfg.Endpoints = append(cfg.Endpoints, l.Addr().String())
-	}
-	c, err := client.New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	return c
 }

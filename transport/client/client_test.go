@@ -28,13 +28,8 @@ import (
 // Submissions travel in a stream, and as calls to a node that has none; what they
 // come to is the same.
 func TestSubmissions(t *testing.T) {
-	for _, way := range []struct {
-		name  string
-		start starter
-	}{
-		{"by stream", cluster},
-		{"by call", func(t *testing.T, n int) ([]*node, *client.Client) { t.Helper(); return start(t, n, true) }},
-	} {
+	for way, calls := range map[string]bool{"by stream": false, "by call": true} {
+		cluster := func(t *testing.T, n int) ([]*node, *client.Client) { return startInMemory(t, n, calls) }
 		for name, test := range map[string]func(*testing.T, starter){
 			"submit sends exact content":            submitSendsExactContent,
 			"submit repeats under one tx id":        submitRepeatsUnderOneTxID,
@@ -46,11 +41,11 @@ func TestSubmissions(t *testing.T) {
 			"broken text reaches the server":        brokenTextReachesTheServer,
 			"abort is an answer":                    abortIsAnAnswer,
 			"damage is told of a commit":            damageIsToldOfACommit,
-			"run repeats by policy":                 runRepeatsByPolicy,
 			"run never follows an unknown outcome":  runNeverFollowsAnUnknownOutcome,
 		} {
-			t.Run(name+" "+way.name, func(t *testing.T) { test(t, way.start) })
+			t.Run(name+" "+way, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, cluster) }) })
 		}
+		t.Run("run repeats by policy "+way, func(t *testing.T) { runRepeatsByPolicy(t, cluster) }) // it has subtests
 	}
 }
 
@@ -122,54 +117,23 @@ func submitSurvivesTheDeathOfItsNode(t *testing.T, cluster starter) {
 func submissionsGoToTheLeader(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 3)
 	nodes[1].lead(true)
-	others := func() int { return len(nodes[0].seen()) + len(nodes[2].seen()) }
-	// Until the client has heard, any node is right, and they take turns: three in a
-	// row at one node are at the leader.
-	for last, row := 0, 0; row < 3; row++ {
-		if _, err := c.Submit(within(t, 10*time.Second), transfer()); err != nil {
-			t.Fatal(err)
-		}
-		if n := others(); n != last {
-			last, row = n, -1
-		}
-	}
-	before := others()
+	synctest.Wait() // the client has heard
 	for range 20 {
 		if _, err := c.Submit(within(t, 10*time.Second), transfer()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if after := others(); after != before {
-		t.Errorf("%d of 20 submissions went to followers", after-before)
+	if others := len(nodes[0].seen()) + len(nodes[2].seen()); others != 0 {
+		t.Errorf("%d of 20 submissions went to followers", others)
 	}
 }
 
 // The leader hangs with the call, as a stopped process does, and another node
 // begins to lead: the call moves on.
 func submissionLeavesALeaderThatHangs(t *testing.T, cluster starter) {
-	nodes, _ := cluster(t, 2)
+	nodes, c := cluster(t, 2)
 	nodes[0].lead(true)
-	// A client that asks nodes[1] first comes to nodes[0] only once it has heard that
-	// it leads.
-	var c *client.Client
-	for c == nil {
-		fresh, err := client.New(client.Config{Endpoints: []string{nodes[0].addr, nodes[1].addr}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer fresh.Close()
-		if _, err := fresh.Submit(within(t, 10*time.Second), transfer()); err != nil {
-			t.Fatal(err)
-		}
-		if len(nodes[1].seen()) > 0 {
-			c = fresh
-		}
-	}
-	for before := len(nodes[0].seen()); len(nodes[0].seen()) == before; {
-		if _, err := c.Submit(within(t, 10*time.Second), transfer()); err != nil {
-			t.Fatal(err)
-		}
-	}
+	synctest.Wait() // the client has heard
 	nodes[0].script(func(ctx context.Context, _ *node) (*decreev1.Result, error) {
 		nodes[1].lead(true) // while nodes[0] goes on saying that it leads
 		<-ctx.Done()

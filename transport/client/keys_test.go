@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -28,8 +29,10 @@ func order() client.Transaction {
 
 // R11: it is asked again with the same key, through whatever brought no answer, and the last
 // word names the key.
-func TestAKeyIsAskedAgain(t *testing.T) {
-	nodes, c := cluster(t, 1)
+func TestAKeyIsAskedAgain(t *testing.T) { synctest.Test(t, aKeyIsAskedAgain) }
+
+func aKeyIsAskedAgain(t *testing.T) {
+	nodes, c := startInMemory(t, 1, false)
 	nodes[0].script(answer(outcomeUnknown), answer(busy))
 	if r, err := c.Submit(within(t, 10*time.Second), order()); err != nil || r.Outcome != client.Committed {
 		t.Fatal(r, err)

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/test/bufconn"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -40,21 +39,20 @@ func TestFirstReadGoesToTheLeader(t *testing.T) {
 	for _, elected := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			const leader = "n2:1"
-			endpoints := []string{"n1:1", leader, "n3:1"}
-			listeners := map[string]*bufconn.Listener{}
-			for _, address := range endpoints {
-				listeners[address] = bufconn.Listen(1 << 16)
+			var endpoints []string
+			listeners, dial := listenInMemory(t, 3)
+			for _, l := range listeners {
 				n := &node{}
-				n.serve(listeners[address])
+				n.serve(l)
 				defer n.grpc.Stop()
-				n.addr = address
-				n.lead(elected && address == leader)
+				n.lead(elected && n.addr == leader)
+				endpoints = append(endpoints, n.addr)
 			}
 			dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 				if address == leader {
 					time.Sleep(100 * time.Millisecond)
 				}
-				return listeners[address].DialContext(ctx)
+				return dial(ctx, address)
 			})
 			for range 20 {
 				c, err := client.New(client.Config{Endpoints: endpoints, DialOptions: []grpc.DialOption{dialer}})

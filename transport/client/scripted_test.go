@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"net"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/decree-tx/decree/cluster/clustertest"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -278,13 +280,45 @@ func cluster(t *testing.T, n int) ([]*node, *client.Client) { return start(t, n,
 
 func start(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
 	t.Helper()
-	var nodes []*node
-	var cfg client.Config
+	var listeners []net.Listener
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
+		listeners = append(listeners, l)
+	}
+	return startOn(t, listeners, calls)
+}
+
+// startInMemory is start for virtual time, where no deadline cuts an answer that is on its way.
+func startInMemory(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
+	t.Helper()
+	listeners, dial := listenInMemory(t, n)
+	return startOn(t, listeners, calls, grpc.WithContextDialer(dial))
+}
+
+// listenInMemory does without bufconn, whose connections begin with timers that are due: in
+// virtual time, two of those at once can crash Go 1.26's race detector.
+func listenInMemory(t *testing.T, n int) (listeners []net.Listener, dial func(context.Context, string) (net.Conn, error)) {
+	t.Helper()
+	network := clustertest.NewNetwork()
+	for i := range n {
+		host := "n" + strconv.Itoa(i+1)
+		l, err := network.Host(host).Listen(host + ":1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		listeners = append(listeners, l)
+	}
+	return listeners, network.Host("client").Dial
+}
+
+func startOn(t *testing.T, listeners []net.Listener, calls bool, options ...grpc.DialOption) ([]*node, *client.Client) {
+	t.Helper()
+	var nodes []*node
+	cfg := client.Config{DialOptions: options}
+	for _, l := range listeners {
 		nd := &node{calls: calls, say: make(chan struct{}), cut: make(chan struct{})}
 		nd.serve(l)
 		t.Cleanup(nd.grpc.Stop)

@@ -3,14 +3,17 @@ package bank
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
 	"github.com/decree-tx/decree/coordinator/history"
@@ -108,7 +111,7 @@ func committed() *decreev1.Result {
 // bankAt is a bank whose cluster is one scripted node.
 func bankAt(t *testing.T, node *scripted) *Bank {
 	t.Helper()
-	l := listen(t)
+	l := bufconn.Listen(1 << 16)
 	server := grpc.NewServer()
 	decreev1.RegisterTransactionsServer(server, node)
 	served := make(chan error, 1)
@@ -119,7 +122,8 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 			t.Error(err)
 		}
 	})
-	c, err := client.New(client.Config{Endpoints: []string{l.Addr().String()}})
+	dialer := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) })
+	c, err := client.New(client.Config{Endpoints: []string{"n1:1"}, DialOptions: []grpc.DialOption{dialer}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +136,9 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 // TestUnknownIsResolved: an order whose client waited in vain gets the outcome that
 // stands, and is remembered as one that was asked for; one that was refused is not
 // asked about.
-func TestUnknownIsResolved(t *testing.T) {
+func TestUnknownIsResolved(t *testing.T) { synctest.Test(t, unknownIsResolved) }
+
+func unknownIsResolved(t *testing.T) {
 	b := bankAt(t, &scripted{
 		submit: func(ctx context.Context, txid string) (*decreev1.Result, error) {
 			if txid == "reused" {
