@@ -172,6 +172,20 @@ func TestTheLogIsCutInSteps(t *testing.T) {
 	}
 }
 
+// Each step would cost a wal two syncs, and new entries would wait for all of them.
+func TestAWALIsCutAtOnce(t *testing.T) {
+	for steps, storage := range map[int]files{1: inWAL(t.TempDir()), 3: inBolt(t.TempDir())} {
+		store, _ := mustOpen(t, storage)
+		c, inner := newCountingCache(1<<40, 1<<40, 4096)
+		c.cutAtOnce = isWAL(store)
+		c.fill(t, 1, 2000, 1)
+		must(t, c.DeleteRange(1, 1200))
+		if len(inner.deletes) != steps {
+			t.Errorf("%T: deleted %v, want %d steps", store.logAndVote, inner.deletes, steps)
+		}
+	}
+}
+
 // TestTrailingIsBoundedInBytes holds R14 for the disk: behind a snapshot stay so many
 // entries as fit, at least some, and no more than the configuration's.
 func TestTrailingIsBoundedInBytes(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 type logCache struct {
 	raft.LogStore
 	compaction *compaction
+	cutAtOnce  bool // the store deletes many entries as quickly as few
 
 	mu          sync.RWMutex
 	ring        [cachedEntries]*raft.Log // guarded by mu: by index
@@ -84,7 +85,7 @@ func (c *logCache) forget(before uint64) {
 
 // DeleteRange implements [raft.LogStore]. Behind a snapshot it deletes in steps, the oldest
 // first, so that a crash leaves no hole in the log. A range that ends with the last entry
-// is deleted at once.
+// is deleted at once, as all are with cutAtOnce.
 func (c *logCache) DeleteRange(from, to uint64) error {
 	c.mu.Lock()
 	if from <= c.first {
@@ -101,7 +102,7 @@ func (c *logCache) DeleteRange(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	for from == oldest && to < newest && to-from >= deletedAtOnce {
+	for !c.cutAtOnce && from == oldest && to < newest && to-from >= deletedAtOnce {
 		next := from + deletedAtOnce
 		if err := c.LogStore.DeleteRange(from, next-1); err != nil {
 			return err

@@ -147,7 +147,7 @@ func (n *Node) startRaft(s testHooks) error {
 		noteUsed: func() error { return n.disk.advance(phaseMember) }, appended: n.cfg.OnLogWrite,
 	}
 	logs := &besideLog{
-		LogStore:    &logCache{LogStore: guarded, compaction: n.compaction},
+		LogStore:    &logCache{LogStore: guarded, compaction: n.compaction, cutAtOnce: isWAL(n.disk.store)},
 		needsOthers: n.needsOthers, run: n.work.Go,
 	}
 	r, err := newRaft(conf, n.fsm, logs, guarded, n.disk, besideTransport{n.trans, logs})

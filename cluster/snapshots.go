@@ -28,6 +28,8 @@ const (
 	// The library writes a snapshot, and its state, under these names.
 	unfinishedSuffix = ".tmp"
 	snapshotState    = "state.bin"
+	// syncedAtOnce is how much of a snapshot is written between two syncs.
+	syncedAtOnce = 1 << 20
 )
 
 // snapshotFiles are the snapshots in a node's directory. The library skips a snapshot whose
@@ -98,8 +100,24 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 
 type snapshotSink struct {
 	raft.SnapshotSink
-	dir   string // once it is complete
-	ended bool
+	dir      string // once it is complete
+	ended    bool
+	unsynced int // bytes
+}
+
+// Write implements [io.Writer]. It syncs as it goes: one sync of a whole state would keep the
+// disk from the log for as long as that takes.
+func (s *snapshotSink) Write(p []byte) (int, error) {
+	n, err := s.SnapshotSink.Write(p)
+	if s.unsynced += n; err != nil || s.unsynced < syncedAtOnce {
+		return n, err
+	}
+	s.unsynced = 0
+	state, err := os.OpenFile(filepath.Join(s.dir+unfinishedSuffix, snapshotState), os.O_WRONLY, 0) // the library keeps its own to itself
+	if err != nil {
+		return n, err
+	}
+	return n, errors.Join(state.Sync(), state.Close())
 }
 
 // Close implements [io.Closer]. A crash before the checksum is there leaves a snapshot as an

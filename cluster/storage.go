@@ -133,6 +133,15 @@ func (f files) Open(log hclog.Logger) (_ Store, err error) {
 	return o, nil
 }
 
+// isWAL reports whether a store's log is a wal, which is cut by noting where it begins.
+func isWAL(s Store) bool {
+	o, ok := s.(*openFiles)
+	if ok {
+		_, ok = o.logAndVote.(*walStore)
+	}
+	return ok
+}
+
 // logAndVote is what a log store is to a node.
 type logAndVote interface {
 	stores
