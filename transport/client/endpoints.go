@@ -188,9 +188,11 @@ func (p *endpoints) noteHealth(e *endpoint, up, leads bool) {
 }
 
 // awaitFirstLeader gives a new client the time to hear who leads. A follower answers reads
-// itself, and may not yet know what the command before this one did.
+// itself, and may not yet know what the command before this one did. A read in a hurry does
+// not wait, for there may be no leader.
 func (p *endpoints) awaitFirstLeader(ctx context.Context) {
-	if len(p.all) == 1 {
+	deadline, bounded := ctx.Deadline()
+	if len(p.all) == 1 || bounded && time.Until(deadline) < 2*firstLeaderTimeout {
 		return
 	}
 	select {

@@ -36,7 +36,7 @@ func TestListPages(t *testing.T) {
 
 // In virtual time, with a leader that is further away than its followers.
 func TestFirstReadGoesToTheLeader(t *testing.T) {
-	for _, elected := range []bool{true, false} {
+	for timeout, elected := range map[time.Duration]bool{time.Minute: true, time.Second: false, 200 * time.Millisecond: false} {
 		synctest.Test(t, func(t *testing.T) {
 			const leader = "n2:1"
 			var endpoints []string
@@ -50,7 +50,11 @@ func TestFirstReadGoesToTheLeader(t *testing.T) {
 			}
 			dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 				if address == leader {
-					time.Sleep(100 * time.Millisecond)
+					select {
+					case <-time.After(100 * time.Millisecond):
+					case <-ctx.Done():
+						return nil, ctx.Err()
+					}
 				}
 				return dial(ctx, address)
 			})
@@ -59,7 +63,7 @@ func TestFirstReadGoesToTheLeader(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				st, err := c.Status(within(t, 300*time.Millisecond))
+				st, err := c.Status(within(t, timeout))
 				if err != nil || elected && st.GetNode() != leader {
 					t.Errorf("elected %v: answered by %q, %v", elected, st.GetNode(), err)
 				}
