@@ -11,6 +11,7 @@ import (
 	"math"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -133,6 +134,20 @@ func TestBenchAgainstRaft(t *testing.T) {
 	}
 	if all := r.Steps[1].Summary; all.Aborted == 0 || all.Aborted > all.Committed {
 		t.Errorf("%d committed and %d aborted, want a fifth aborted", all.Committed, all.Aborted)
+	}
+}
+
+// TestBenchOfAnotherBinary holds that the nodes are the named program, and the report says so.
+func TestBenchOfAnotherBinary(t *testing.T) {
+	other := filepath.Join(t.TempDir(), "other")
+	script := "#!/bin/sh\necho \"$1\" >>\"$0.ran\"\nexec '" + build(t, "") + "' \"$@\"\n"
+	if err := os.WriteFile(other, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r := runBench(t, "--binary", other, "--clients", "4", "--warmup", "0s", "--duration", "500ms")
+	ran, err := os.ReadFile(other + ".ran")
+	if err != nil || strings.Count(string(ran), "server\n") != 3 || r.Version != other {
+		t.Errorf("the report is of %s, and the program ran as %q, %v", r.Version, ran, err)
 	}
 }
 
