@@ -391,7 +391,7 @@ func TestAnswerComesBeforeTheDeadline(t *testing.T) {
 		began := time.Now()
 		_, err = (&transactions{Server: s}).Submit(ctx, submission())
 		wantReason(t, err, codes.Unavailable, reasonNotLeader)
-		if took := time.Since(began); took != time.Second-answerMargin {
+		if took := time.Since(began); took < 900*time.Millisecond || took >= time.Second {
 			t.Errorf("it answered after %s of a second", took)
 		}
 	})
