@@ -25,6 +25,7 @@ func TestFollowingAStuckTransaction(t *testing.T) {
 	}
 	stuck := x.submit("decision", "db={}", branch("billing", behaviour{FailCommits: -1}))
 	at("search", "#/tx", func(p *tab) { searchByWhatLooksLikeATxID(p, x, stuck) })
+	at("search left", "#/tx", leavingASearch)
 	at("overview", "#/", func(p *tab) { latestStayUnderTheFocus(p, x) })
 	at("verdict", "#/tx/"+stuck, selectionInAVerdict)
 	at("not green", "#/tx/"+stuck, func(p *tab) {
@@ -83,7 +84,8 @@ func firstMinute(p *tab) {
 func searchByWhatLooksLikeATxID(p *tab, x *testCluster, stuck string) {
 	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
 	wanted := map[string]string{"db": stuck, stuck[len(stuck)-6:]: stuck, x.service.url + "/billing": stuck}
-	for _, key := range []string{"order-1", "4711", "f47ac10b-58cc-4372-a567-0e02b2c3d479", newTxID()} {
+	// Three of the keys have "db" by chance.
+	for _, key := range []string{"order-1", "4711", "f47ac1db-58cc-4372-a567-0e02b2c3d479", "0192f3aa-0000-7000-8000-0000000000db", "db41d8cd98f00b204e9800998ecf8427"} {
 		_, told, _ := strings.Cut(x.decree("tx", "submit", "--key", key, "--branch", "orders={}"), "txid")
 		wanted[key] = strings.Fields(told)[0]
 	}
@@ -97,6 +99,20 @@ func searchByWhatLooksLikeATxID(p *tab, x *testCluster, stuck string) {
 		p.reads(".list", "No transaction is like that.")
 		find(typed)
 		p.lists(txid)
+	}
+}
+
+// leavingASearch goes elsewhere before what was typed is looked for.
+func leavingASearch(p *tab) {
+	p.reads("option", "billing")
+	// Timers fire in their order: this one after the search's.
+	p.run(chromedp.Evaluate(`new Promise((done) => {
+		document.getElementById("find").dispatchEvent(new Event("input"));
+		location.hash = "#/cluster";
+		setTimeout(done, 500);
+	})`, nil, awaited))
+	if at := p.eval("location.hash"); at != "#/cluster" {
+		p.t.Errorf("the cluster's screen has the address %v", at)
 	}
 }
 

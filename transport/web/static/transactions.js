@@ -13,6 +13,7 @@ const PAGE = 500;
 const REFRESH = 2000;
 const SEARCHED = 10000; // the latest transactions, for words: no index has them
 const TAIL = 6; // characters of a txid that tell it from others; fewer are in many by chance
+const RANDOM = /[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{16,}/gi; // so it is with any UUID or hash
 const MARGIN = 8; // rows beyond those that can be seen
 
 // state is a transaction's, as a sign and a word: colour is never all there is.
@@ -52,6 +53,8 @@ export function sought(text) {
   const [, head, tail = ""] = /^(0[0-9a-f]{7}[0-9a-f-]*)(?:(?:…|\.\.\.)([0-9a-f]*))?$/i.exec(whole) ?? [];
   return head ? { prefix: head.toLowerCase().replaceAll("-", ""), tail: tail.toLowerCase(), words: "" } : { prefix: "", tail: "", words: whole };
 }
+
+const mentions = (text, words) => (words.length < TAIL ? text.replace(RANDOM, " ") : text).toLowerCase().includes(words.toLowerCase());
 
 export const olderThan = (ms) => hex(`${Math.max(0, Math.floor(ms)).toString(16).padStart(12, "0")}70008000000000000000`.padEnd(32, "0"));
 
@@ -105,8 +108,8 @@ export function transactions(main, signal) {
     return age.value ? olderThan(Date.now() - Number(age.value) * 1000) : undefined;
   }
   const mine = ({ prefix, tail, words }) => (x) => (words
-    ? x.txid.startsWith(words) || [...x.branches.flatMap((b) => [b.participant, words.includes(":") ? addresses.get(b.participant) : ""]), words.length >= TAIL ? x.txid : "", x.key, why(x)]
-      .some((t) => t?.toLowerCase().includes(words.toLowerCase()))
+    ? x.txid.startsWith(words) || [...x.branches.flatMap((b) => [b.participant, words.includes(":") ? addresses.get(b.participant) : ""]), x.txid, x.key, why(x)]
+      .some((t) => t && mentions(t, words))
     : x.txid.replaceAll("-", "").startsWith(prefix) && x.txid.endsWith(tail));
 
   async function more() {
@@ -149,6 +152,7 @@ export function transactions(main, signal) {
   }
 
   function reload() {
+    if (signal.aborted) return; // the address is another screen's
     generation++;
     rows = [];
     token = start();
