@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -72,6 +73,9 @@ func startNodesAt(t testing.TB, dir string, args []string, ids ...string) *testC
 		n := &node{id: id, raft: free(t), grpc: free(t), http: free(t), dir: filepath.Join(dir, id), log: filepath.Join(t.TempDir(), id)}
 		x.nodes = append(x.nodes, n)
 		peers = append(peers, id+"="+n.raft)
+	}
+	if len(ids) > 1 { // browsers starve the nodes at times, and a timeline goes with its leader
+		args = append(args, "--heartbeat-timeout=2s", "--election-timeout=2s", "--leader-lease=2s")
 	}
 	t.Cleanup(x.stop)
 	for _, n := range x.nodes {
@@ -232,11 +236,18 @@ func (x *testCluster) submit(wait string, branches ...string) string {
 		args = append(args, "--branch", b)
 	}
 	x.try(args...) //nolint:errcheck // that it aborts is told as an exit code
-	var got struct{ Transaction struct{ Txid string } }
-	await(x.t, "the transaction "+id, func() bool {
-		return x.api("/v1/transactions/"+id, &got) == nil && got.Transaction.Txid == id
-	})
+	x.awaitEverywhere(id)
 	return id
+}
+
+// awaitEverywhere waits until each node tells of a transaction: a page may be any node's.
+func (x *testCluster) awaitEverywhere(id string) {
+	x.t.Helper()
+	for _, n := range x.nodes {
+		await(x.t, n.id+" to know "+id, func() bool {
+			return strings.Contains(body(x.t, "http://"+n.http+"/v1/transactions/"+id), `"STATE_`)
+		})
+	}
 }
 
 func (x *testCluster) state(id string) string {
@@ -256,13 +267,23 @@ func await(t testing.TB, what string, holds func() bool) {
 	}
 }
 
+var portsTried sync.Map
+
+// free is an address that no other test gets, below those that the system gives to anybody.
 func free(t testing.TB) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+	t.Helper()
+	for range 1000 {
+		address := fmt.Sprintf("127.0.0.1:%d", 10_000+rand.N(21_000))
+		if _, again := portsTried.LoadOrStore(address, true); again {
+			continue
+		}
+		if l, err := net.Listen("tcp", address); err == nil {
+			l.Close()
+			return address
+		}
 	}
-	defer l.Close()
-	return l.Addr().String()
+	t.Fatal("no free port")
+	return ""
 }
 
 // service is a participant over HTTP that does what a branch's payload says.
@@ -290,7 +311,7 @@ type behaviour struct {
 func newService(t testing.TB) *service {
 	s := &service{wants: map[string]behaviour{}}
 	server := httptest.NewServer(s)
-	s.stop = func() { server.CloseClientConnections(); server.Close() }
+	s.stop = func() { server.Listener.Close(); server.CloseClientConnections(); server.Close() }
 	t.Cleanup(s.stop)
 	s.url = server.URL
 	return s

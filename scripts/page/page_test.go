@@ -174,7 +174,7 @@ func actions(t *testing.T, x *testCluster, browser ctx, home string, s stories) 
 	p.wants("four participants", `!document.querySelector("dialog") && document.querySelectorAll("article").length === 4`)
 
 	open := strings.TrimSpace(x.decree("tx", "begin", "--timeout", "10m", "-q"))
-	await(t, "the node of the page to know it", func() bool { return x.api("/v1/transactions/"+open, new(any)) == nil })
+	x.awaitEverywhere(open)
 	p.goTo("#/tx/" + open)
 	p.reads("h1", "Enlisting branches")
 	p.run(chromedp.Click(".danger-quiet", chromedp.ByQuery),
@@ -297,7 +297,7 @@ func failover(t *testing.T, x *testCluster, browser ctx) {
 	p.mayLose(true)
 	x.kill(leader)
 	p.wants("the next leader", fmt.Sprintf(`[...document.querySelectorAll("article.leads")].some((e) => !e.textContent.includes(%q))`, leader.id))
-	p.wants("calm again", `!document.querySelector("#banner").textContent`)
+	p.reads("#banner", "Start "+leader.id+" before another one fails.")
 	p.wants("the dead node", fmt.Sprintf(`[...document.querySelectorAll("article.node")].some((e) => e.textContent.includes(%q) && e.textContent.includes("no answer"))`, leader.id))
 	x.restart(leader)
 	p.wants("all three", `[...document.querySelectorAll("article.node")].every((e) => !e.textContent.includes("no answer"))`)

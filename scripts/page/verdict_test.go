@@ -50,6 +50,7 @@ func TestTroubles(t *testing.T) {
 	g.at("lock", "#/")
 	g.at("preparing", "#/tx/"+holder)
 	x.decree("tx", "abort", holder)
+	await(t, "alice to be free", func() bool { return x.state(holder) == "aborted" })
 	x.decree("tx", "submit", "--branch", alice)
 	p.wants("calm again", `!document.querySelector("#banner").textContent`)
 
