@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -16,31 +15,18 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 var failovers = flag.Int("failovers", 3, "how many failovers to measure")
-
-// freeAddresses were free a moment ago.
-func freeAddresses(t *testing.T, n int) []string {
-	t.Helper()
-	var addresses []string
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		addresses = append(addresses, l.Addr().String())
-	}
-	return addresses
-}
 
 // Three nodes over TCP, with real disks. The leader is stopped without handing over,
 // which to the others is a process that was killed: its connections close.
 func TestFailoverIsMeasured(t *testing.T) {
 	dir := t.TempDir()
 	var peers []cluster.Peer
-	for i, address := range freeAddresses(t, 3) {
+	for i := range 3 {
+		address := ports.ForTest(t)
 		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), RaftAddress: address})
 	}
 	leads := make(chan string, 10)

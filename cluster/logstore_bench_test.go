@@ -9,7 +9,6 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"net"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -18,6 +17,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // percentiles reports how long each of many took.
@@ -100,12 +101,7 @@ func threeNodes(b *testing.B, log LogStore) *Node {
 	b.Helper()
 	var peers []Peer
 	for i := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			b.Fatal(err)
-		}
-		peers = append(peers, Peer{ID: fmt.Sprintf("n%d", i+1), RaftAddress: l.Addr().String()})
-		l.Close()
+		peers = append(peers, Peer{ID: fmt.Sprintf("n%d", i+1), RaftAddress: ports.ForTest(b)})
 	}
 	leads := make(chan *Node, len(peers))
 	dir := b.TempDir()

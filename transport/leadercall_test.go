@@ -7,7 +7,6 @@ package transport
 import (
 	"context"
 	"fmt"
-	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 func TestFollowerForwardsUnderItsOwnTxID(t *testing.T) {
@@ -360,18 +360,13 @@ func TestSilentLeaderIsWaitedOut(t *testing.T) {
 
 // A connection that is refused is definite: nothing was sent.
 func TestUnreachableLeaderIsDefinite(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Close()
 	w := &testNetwork{}
-	w.set("raft-n1", l.Addr().String())
+	w.set("raft-n1", ports.ForTest(t))
 	follower := w.serve(t, "n2", nil)
 	follower.node.believe("n1")
 	ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
 	defer cancel()
-	_, err = (&transactions{Server: follower.Server}).Submit(ctx, submission())
+	_, err := (&transactions{Server: follower.Server}).Submit(ctx, submission())
 	wantReason(t, err, codes.Unavailable, reasonNotLeader)
 }
 

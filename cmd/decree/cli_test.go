@@ -3,7 +3,6 @@ package main
 import (
 	"encoding/json"
 	"errors"
-	"net"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: what a person or a script sees of the commands that talk
@@ -396,7 +396,7 @@ func TestClusterStatus(t *testing.T) {
 			{Id: "n2", RaftAddress: "127.0.0.1:7302", Voter: true},
 		},
 	}}
-	down := unusedAddress(t)
+	down := ports.ForTest(t)
 	both := "--endpoints=" + node.serve(t) + "," + down
 
 	got := run(t, nil, "", "cluster", "status", both)
@@ -477,15 +477,4 @@ func TestHelpAndCompletion(t *testing.T) {
 	if got := run(t, nil, "", "tx", "submit", "--help"); !strings.Contains(got.stdout, "4  the outcome is not known") {
 		t.Errorf("the exit codes are not in the help of submit:\n%s", got.stdout)
 	}
-}
-
-// unusedAddress is a loopback address on which nobody listens.
-func unusedAddress(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }

@@ -4,16 +4,18 @@ package main
 // started, and to no others.
 
 import (
+	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // scripted is a cluster of scripts/cluster.sh in a directory of the test's.
@@ -43,23 +45,23 @@ func newScripted(t *testing.T) *scripted {
 	return s
 }
 
-// freeBasePort is one from which all are free that the script counts.
+var basePorts atomic.Int32 // that were tried
+
+// freeBasePort is one from which all are free that the script and decree dev count. They lie
+// between those of package ports and those that the system chooses.
 func freeBasePort(t *testing.T) int {
 	t.Helper()
-	for port := 32000; port < 60000; port += 1000 {
-		free := true
-		for _, block := range []int{0, 100, 200, 400} {
+	const bases = 20 // five apart, they fill a block of a hundred
+	for range bases {
+		base := ports.Limit + 5*int(basePorts.Add(1)%bases)
+		var taken error
+		for block := 0; block <= 400; block += 100 {
 			for n := 1; n <= 3; n++ {
-				l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port+block+n))
-				if err != nil {
-					free = false
-					continue
-				}
-				l.Close()
+				taken = errors.Join(taken, ports.Check(fmt.Sprintf("127.0.0.1:%d", base+block+n)))
 			}
 		}
-		if free {
-			return port
+		if taken == nil {
+			return base
 		}
 	}
 	t.Fatal("no free ports")

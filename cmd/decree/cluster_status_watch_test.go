@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a watcher sees what goes on, on a terminal and in a file, and goes
@@ -104,7 +105,7 @@ func TestWatchCluster(t *testing.T) {
 	view := someFrame().views[1].live
 	view.Status = someFrame().best
 	node := &fakeNode{live: view}
-	endpoints := "--endpoints=" + node.serve(t) + "," + old.serve(t) + "," + unusedAddress(t)
+	endpoints := "--endpoints=" + node.serve(t) + "," + old.serve(t) + "," + ports.ForTest(t)
 
 	r := start(t, "cluster", "status", "--watch", "--interval", "100ms", endpoints)
 	r.await("three lines", func() bool { return strings.Count(r.stdout.String(), "\n") >= 3 })

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // composeFile is what is read of compose.yaml.
@@ -151,7 +152,7 @@ func TestComposeCommands(t *testing.T) {
 		}
 	})
 	network := composeNetwork{services: compose.Services, taken: map[string]string{}}
-	if network.free, err = freeAddresses(12); err != nil {
+	if network.free, err = ports.Free(12); err != nil {
 		t.Fatal(err)
 	}
 	// inside is what env(1) needs to run a command as in a service's container.

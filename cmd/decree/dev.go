@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,6 +21,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // devNodes is how many nodes dev runs: the fewest that survive one.
@@ -234,7 +233,7 @@ func devConfigs(flags devFlags, dir string, security devSecurity) ([]config.Serv
 	if flags.port == 0 {
 		// Peers must know one another's addresses before any of them listens.
 		var err error
-		if raft, err = freeAddresses(devNodes); err != nil {
+		if raft, err = ports.Free(devNodes); err != nil {
 			return nil, err
 		}
 	}
@@ -377,29 +376,3 @@ const devExamples = `  DECREE tx submit --branch bank-a='{"ops":[{"op":"add","ke
 
 Stop with ctrl-C.
 `
-
-// freeAddresses finds unused loopback addresses. They are held until all are found, so that
-// none comes twice. Their ports are below those from which systems choose for outgoing
-// connections: one of these could be taken before it is used.
-func freeAddresses(n int) ([]string, error) {
-	const lowest, highest, tries = 10_000, 31_000, 1000
-	var addresses []string
-	var held []net.Listener
-	var failure error
-	for try := 0; len(held) < n; try++ {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", lowest+rand.N(highest-lowest))) //nolint:gosec // no secret
-		if err != nil && try < tries {
-			continue
-		}
-		if err != nil {
-			failure = err
-			break
-		}
-		held = append(held, l)
-		addresses = append(addresses, l.Addr().String())
-	}
-	for _, l := range held {
-		failure = errors.Join(failure, l.Close())
-	}
-	return addresses, failure
-}

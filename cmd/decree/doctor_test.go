@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: doctor finds what was broken, each time for real, says what to do,
@@ -73,7 +74,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 
 	r := node.startAndLead(t)
 	run(t, nil, "", "participant", "put", "dice", "--driver", "sim", "--endpoints", node.grpc)
-	run(t, nil, "", "participant", "put", "mail", "--target", unusedAddress(t), "--endpoints", node.grpc)
+	run(t, nil, "", "participant", "put", "mail", "--target", ports.ForTest(t), "--endpoints", node.grpc)
 	while := diagnose(t, node.doctorArgs()...)
 	while.expect(t, "data "+node.dir, "ok", "in use")
 	while.expect(t, "node n1", "ok", "runs: leader")
@@ -124,7 +125,7 @@ func TestDoctorFindsAMachineUnfit(t *testing.T) {
 	if err := os.Chmod(open, 0o777); err != nil { //nolint:gosec // the mistake to find
 		t.Fatal(err)
 	}
-	nowhere := unusedAddress(t)
+	nowhere := ports.ForTest(t)
 	tests := []struct {
 		name, what, result, in string
 		flags                  []string

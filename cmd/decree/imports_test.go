@@ -52,7 +52,7 @@ var importRules = []importRule{
 	{"participants/mysql", "participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
 	// Commands start throwaway servers too.
 	{"participants/participanttest/databases", ""},
-	{"participants/participanttest/brokers", ""},
+	{"participants/participanttest/brokers", "transport/loopback/ports"},
 	{"participants/message", "participants participants/input participants/remote fsm/txn transport/loopback"},
 	// It holds both ends of the wire.
 	{"participants/grpc", "participants participants/input participants/remote fsm/txn transport/api/decree/participant/... transport/api/decree/window transport/loopback"},
@@ -78,16 +78,16 @@ var importRules = []importRule{
 	{"transport/branch/decreesql", "transport/branch transport/api/... participants/marker"},
 	// The tests of what both promise.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},
-	{"transport/loopback", ""},
+	{"transport/loopback/...", ""},
 	{"transport/web", ""},
 	// Load, bank and chaos reach a cluster as a user would.
 	{"cmd/internal/testcerts", "transport/certs transport/client"},
-	{"cmd/internal/testcluster", "transport/client transport/api/... cmd/internal/testcerts"},
+	{"cmd/internal/testcluster", "transport/client transport/api/... transport/loopback/ports cmd/internal/testcerts"},
 	{"cmd/internal/faults", "cmd/internal/testcluster"},
 	{"cmd/internal/bank", "cmd/internal/testcluster transport/client transport/branch transport/api/... participants participants/kv participants/marker participants/statements participants/participanttest/databases coordinator/history"},
 	{"cmd/internal/demo", "transport/client transport/api/... cmd/internal/bank cmd/internal/testcluster"},
-	{"cmd/internal/banktest", "transport/client transport/api/... participants/participanttest/databases coordinator/history cmd/internal/..."},
-	{"cmd/internal/bench", "transport/client transport/api/... cmd/internal/..."},
+	{"cmd/internal/banktest", "transport/client transport/api/... transport/loopback/ports participants/participanttest/databases coordinator/history cmd/internal/..."},
+	{"cmd/internal/bench", "transport/client transport/api/... transport/loopback/ports cmd/internal/..."},
 	{"cmd/internal/chaos", "transport/client transport/api/... coordinator/history cmd/internal/..."},
 	{"scripts/openapi", "transport/api/..."},
 	{"cmd/...", "..."},

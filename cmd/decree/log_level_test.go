@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/logs"
 	"github.com/decree-tx/decree/cmd/internal/operator"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a running process's log levels are seen and changed from the
@@ -35,7 +36,7 @@ func TestLogLevel(t *testing.T) {
 		{[]string{"--operator", at, "loud"}, exitUsage, "want trace, debug"},
 		{[]string{"--operator", at, "debug", "--logger", "nobody"}, exitUsage, "there are decree, decree.raft"},
 		{[]string{"--operator", at, "--logger", "raft"}, exitUsage, "--logger without a level"},
-		{[]string{"--operator", unusedAddress(t)}, exitFailed, "start it with --operator-addr"},
+		{[]string{"--operator", ports.ForTest(t)}, exitFailed, "start it with --operator-addr"},
 	} {
 		var stdout, stderr bytes.Buffer
 		exit := Run(t.Context(), append([]string{"log-level"}, tt.args...), strings.NewReader(""), &stdout, &stderr)

@@ -21,6 +21,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/metrics"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: the dashboard and the alerts ask for what a node really counts,
@@ -164,13 +165,13 @@ func TestAlertsAreExplainedAndTested(t *testing.T) {
 // metrics.
 func scrapeNode(t *testing.T) string {
 	t.Helper()
-	ports := make([]string, 3)
-	for i := range ports {
-		ports[i] = unusedAddress(t)
+	addresses := make([]string, 3)
+	for i := range addresses {
+		addresses[i] = ports.ForTest(t)
 	}
 	cfg := config.Default()
-	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: ports[0]}}
-	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = ports[0], ports[1], "", ports[2]
+	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
+	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = addresses[0], addresses[1], "", addresses[2]
 	counts := metrics.New(metricsBuild())
 	if err := counts.ObserveRaft(); err != nil {
 		t.Fatal(err)
@@ -193,7 +194,7 @@ func scrapeNode(t *testing.T) string {
 	if _, err := c.Submit(t.Context(), client.Transaction{Branches: []client.Branch{client.JSON("dice", struct{}{})}}); err != nil {
 		t.Fatal(err)
 	}
-	answer, err := http.Get("http://" + ports[2] + "/metrics")
+	answer, err := http.Get("http://" + addresses[2] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

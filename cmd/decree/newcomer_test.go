@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: the mistakes of somebody's first hour are told as what they are, with
@@ -60,7 +61,7 @@ func TestMistakesOfTheFirstHour(t *testing.T) {
 	}
 
 	// A participant whose address is wrong is owed an abort, and both ways out work.
-	try(exitOK, "is registered", "participant", "put", "mail", "--target", unusedAddress(t))
+	try(exitOK, "is registered", "participant", "put", "mail", "--target", ports.ForTest(t))
 	txid := mustTxID(t)
 	try(exitAborted, "unavailable", "tx", "submit", "--txid", txid, "--wait", "decision", "--branch", "mail={}")
 	try(exitFailed, "decree participant put mail --target HOST:PORT", "participant", "delete", "mail")

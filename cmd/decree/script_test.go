@@ -17,6 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: what a person and a script see of the real program against a
@@ -201,9 +202,9 @@ func scriptCluster(ts *testscript.TestScript, _ bool, _ []string) {
 }
 
 func scriptNode(ts *testscript.TestScript, _ bool, more []string) {
-	ports, err := freeAddresses(3)
+	addresses, err := ports.Free(3)
 	ts.Check(err)
-	node := lone{ts.MkAbs("n1"), ports[0], ports[1], ports[2]}
+	node := lone{ts.MkAbs("n1"), addresses[0], addresses[1], addresses[2]}
 	steadyOf(ts).ports("1", node.raft, node.grpc, node.http)
 	scriptStart(ts, node.args(append([]string{"--log-level", "off"}, more...)...)...)
 	ts.Setenv(endpointsEnv, node.grpc)

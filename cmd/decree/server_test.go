@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/transport/certs"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a node and a development cluster as an operator meets
@@ -98,11 +99,11 @@ type lone struct{ dir, raft, grpc, http string }
 
 func newLone(t *testing.T) lone {
 	t.Helper()
-	ports, err := freeAddresses(3)
+	addresses, err := ports.Free(3)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return lone{filepath.Join(t.TempDir(), "n1"), ports[0], ports[1], ports[2]}
+	return lone{filepath.Join(t.TempDir(), "n1"), addresses[0], addresses[1], addresses[2]}
 }
 
 func (l lone) args(more ...string) []string {
@@ -382,7 +383,7 @@ func testDev(t *testing.T, web *http.Client, flags ...string) {
 // TestDevKeepsItsData restarts a development cluster on its directory.
 func TestDevKeepsItsData(t *testing.T) {
 	dir := t.TempDir()
-	base := freeBase(t)
+	base := freeBasePort(t)
 	endpoint := fmt.Sprintf("127.0.0.1:%d", base+1)
 	for round, op := range []string{`{"op":"put","key":"k","value":"v"}`, `{"op":"check","key":"k","value":"v"}`} {
 		r := start(t, "dev", "--port", fmt.Sprint(base), "--data-dir", dir)
@@ -395,27 +396,6 @@ func TestDevKeepsItsData(t *testing.T) {
 			t.Errorf("round %d: exit %d: %s", round, code, r.stderr.String())
 		}
 	}
-}
-
-// freeBase finds a port from which those that dev counts are free.
-func freeBase(t *testing.T) int {
-	t.Helper()
-	for base := 20000; base < 60000; base += 1000 {
-		taken := false
-		for _, block := range []int{0, 100, 200} {
-			for n := 1; n <= 3 && !taken; n++ {
-				l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+block+n))
-				if taken = err != nil; !taken {
-					l.Close()
-				}
-			}
-		}
-		if !taken {
-			return base
-		}
-	}
-	t.Fatal("no free ports")
-	return 0
 }
 
 // TestDevMistakes tells what is wrong before anything starts.

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: the first line of decree status says whether all is well, and of each
@@ -159,7 +160,7 @@ func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 	node := newLone(t)
 	node.startAndLead(t)
 	statusSays(t, node.grpc, exitOK, "All is well. No participant is registered yet: decree participant put NAME")
-	nobody := unusedAddress(t)
+	nobody := ports.ForTest(t)
 	run(t, nil, "", "participant", "put", "mail", "--target", nobody, "--endpoints", node.grpc)
 	statusSays(t, node.grpc, exitFailed, "mail does not answer: connection refused. Nothing is lost", "Start mail ("+nobody+"); decree goes on by itself.")
 

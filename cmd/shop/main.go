@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 const (
@@ -119,7 +120,7 @@ func (s *shop) openDatabases(ctx context.Context, nodes *testcluster.Supervisor)
 
 // openServices starts the payment provider and the broker.
 func (s *shop) openServices(ctx context.Context, nodes *testcluster.Supervisor) error {
-	addresses, err := nodes.Addresses(2)
+	addresses, err := ports.Free(2)
 	if err != nil {
 		return err
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/sim"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // openKnown opens a driver and waits until it knows that the service lists its
@@ -279,7 +280,7 @@ func conform(t *testing.T, w way, c *tally) {
 		excused["PreparedOutlivesTheHorizon"] = "a commit that is repeated finds what is finished forgotten: the ways that do not break show it"
 	}
 	participanttest.Run(t, participanttest.Harness{Excused: excused, Start: func(t *testing.T) *participanttest.Subject {
-		b := &bank{path: filepath.Join(t.TempDir(), "bank.db"), addr: "127.0.0.1:0", opts: c.serverOptions(w)}
+		b := &bank{path: filepath.Join(t.TempDir(), "bank.db"), addr: ports.ForTest(t), opts: c.serverOptions(w)}
 		b.start(t)
 		t.Cleanup(func() { b.stop() })
 		opened := openKnown(t, b.addr)

@@ -27,6 +27,7 @@ import (
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // scripted is a participant whose every answer a test writes.
@@ -122,7 +123,7 @@ func serveRaw(t testing.TB, l net.Listener, svc participantv1.ParticipantServer)
 // serve runs p as a participant process does and returns its address.
 func serve(t *testing.T, p participants.Participant) string {
 	t.Helper()
-	l := listen(t, "127.0.0.1:0")
+	l := listen(t, ports.ForTest(t))
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- grpcparticipant.Serve(ctx, l, p) }()
@@ -207,7 +208,7 @@ func TestBranchAndVotesCrossTheWire(t *testing.T) {
 // the abort that follows ends what it has prepared. The other calls of its stream go on.
 func TestResultIsBounded(t *testing.T) {
 	long := strings.Repeat("x", 1<<20)
-	l := listen(t, "127.0.0.1:0")
+	l := listen(t, ports.ForTest(t))
 	serveRaw(t, l, streaming{&raw{
 		prepare: func(r *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			n, err := strconv.Atoi(string(r.GetPayload()))
@@ -281,7 +282,7 @@ func TestStaleEpochAndOnlyThat(t *testing.T) {
 		status.Error(codes.Aborted, "no"),
 		status.Error(codes.NotFound, "no such branch"),
 	} {
-		l := listen(t, "127.0.0.1:0")
+		l := listen(t, ports.ForTest(t))
 		serveRaw(t, l, &raw{
 			prepare: func(*participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) { return nil, answer },
 			commit:  func(*participantv1.CommitRequest) (*participantv1.CommitResponse, error) { return nil, answer },
@@ -339,7 +340,7 @@ func TestHeuristicsCrossTheWire(t *testing.T) {
 func TestNonsenseIsNoAnswer(t *testing.T) {
 	b := newBranch("")
 	for _, vote := range []participantv1.Vote{participantv1.Vote_VOTE_UNSPECIFIED, 99} {
-		l := listen(t, "127.0.0.1:0")
+		l := listen(t, ports.ForTest(t))
 		serveRaw(t, l, &raw{prepare: func(*participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			return &participantv1.PrepareResponse{Vote: vote}, nil
 		}})
@@ -351,7 +352,7 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 		"abort":  {0, participantv1.Receipt_RECEIPT_HEURISTIC_ABORT, 99},
 	} {
 		for _, receipt := range receipts {
-			l := listen(t, "127.0.0.1:0")
+			l := listen(t, ports.ForTest(t))
 			serveRaw(t, l, &raw{
 				commit: func(*participantv1.CommitRequest) (*participantv1.CommitResponse, error) {
 					return &participantv1.CommitResponse{Receipt: receipt}, nil
@@ -368,7 +369,7 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 			mustBeAmbiguous(t, fmt.Sprintf("%s answered with %s", call, receipt), err)
 		}
 	}
-	l := listen(t, "127.0.0.1:0")
+	l := listen(t, ports.ForTest(t))
 	serveRaw(t, l, &raw{status: func() (*participantv1.StatusResponse, error) {
 		return &participantv1.StatusResponse{Status: 99}, nil
 	}})
@@ -380,7 +381,7 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 // A server that is killed in the middle of prepare has not answered: the branch
 // may be prepared. When it is back on its address, the same driver finds it.
 func TestServerKilledInPrepare(t *testing.T) {
-	l := listen(t, "127.0.0.1:0")
+	l := listen(t, ports.ForTest(t))
 	addr := l.Addr().String()
 	arrived, gone := make(chan struct{}), make(chan struct{})
 	defer close(gone)
@@ -434,7 +435,7 @@ func TestConnectionCutUnderTheAnswer(t *testing.T) {
 		<-cut
 		return participants.Yes(), nil
 	}})
-	front := listen(t, "127.0.0.1:0")
+	front := listen(t, ports.ForTest(t))
 	defer front.Close()
 	sever := relay(t, front, backend)
 	p := open(t, front.Addr().String())

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"net/netip"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a service that moves to another address behind its name is found by the
@@ -75,12 +77,7 @@ func TestServiceMovesBehindItsName(t *testing.T) {
 		t.Cleanup(s.Stop)
 		return s
 	}
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := free.Addr().(*net.TCPAddr).Port
-	free.Close()
+	port := netip.MustParseAddrPort(ports.ForTest(t)).Port()
 
 	var address atomic.Pointer[net.IP]
 	first, second := net.IPv4(127, 0, 0, 1), net.IPv4(127, 0, 0, 2)

@@ -17,14 +17,13 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // R4: Open waits for nobody. Recovers is false until the service is up, has
 // been asked in the background, and has listed its branches.
 func TestRecoversIsLearntInTheBackground(t *testing.T) {
-	l := listen(t, "127.0.0.1:0")
-	addr := l.Addr().String()
-	l.Close()
+	addr := ports.ForTest(t)
 	p := open(t, addr)
 	if p.Recovers() {
 		t.Fatal("a service that never answered is taken to list its branches")

@@ -30,6 +30,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // signer is an authority.
@@ -126,7 +127,7 @@ func TestConnectionsAreMutuallyAuthenticated(t *testing.T) {
 	dir := t.TempDir()
 	first, second := newSigner(t), newSigner(t)
 	first.write(t, dir, "node")
-	address, stop := serveSecured(t, first, "127.0.0.1:0")
+	address, stop := serveSecured(t, first, ports.ForTest(t))
 	config := func(fields map[string]any) []byte {
 		fields["target"] = address
 		b, err := json.Marshal(fields)

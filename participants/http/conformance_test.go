@@ -18,6 +18,7 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/kv"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // bank is a kv store behind an HTTP server that can be started again on its
@@ -69,7 +70,7 @@ func (b *bank) start(t *testing.T) {
 func conforms(t *testing.T, newBank func(t *testing.T) (*bank, httpparticipant.Config)) {
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		b, config := newBank(t)
-		b.path, b.addr = filepath.Join(t.TempDir(), "bank.db"), "127.0.0.1:0"
+		b.path, b.addr = filepath.Join(t.TempDir(), "bank.db"), ports.ForTest(t)
 		b.start(t)
 		t.Cleanup(func() { b.stop() })
 		config.URL += b.addr

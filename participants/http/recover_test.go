@@ -21,23 +21,20 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // R4: Open waits for nobody. Recovers is false until the service is up, has been
 // asked in the background, and has listed its branches.
 func TestRecoversIsLearntInTheBackground(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := l.Addr().String()
-	l.Close() //nolint:errcheck // so that nobody answers there
+	addr := ports.ForTest(t)
 	p := open(t, httpparticipant.Config{URL: "http://" + addr})
 	if p.Recovers() {
 		t.Fatal("a service that never answered is taken to list its branches")
 	}
 	s := httptest.NewUnstartedServer(httpparticipant.Handler(&scripted{recovers: true}, httpparticipant.Options{}))
 	s.Listener.Close() //nolint:errcheck // it gets the address that the driver knows
+	var err error
 	if s.Listener, err = net.Listen("tcp", addr); err != nil {
 		t.Fatal(err)
 	}

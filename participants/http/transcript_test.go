@@ -2,13 +2,13 @@ package httpparticipant_test
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // A step is a fenced block of the example's README: a start of the service, or
@@ -66,7 +66,8 @@ func TestTranscript(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "counter.mjs"), program, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	steps := readTranscript(t, strings.ReplaceAll(string(text), "7311", freePort(t)))
+	_, port, _ := strings.Cut(ports.ForTest(t), ":")
+	steps := readTranscript(t, strings.ReplaceAll(string(text), "7311", port))
 	var service *counter
 	var before strings.Builder // what was typed so far defines what is typed next
 	checked := 0
@@ -97,15 +98,4 @@ func TestTranscript(t *testing.T) {
 	if checked < 10 {
 		t.Errorf("%d commands found, the README has more", checked)
 	}
-}
-
-// freePort is a port that nobody listened on a moment ago.
-func freePort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close() //nolint:errcheck // only its number was wanted
-	return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 }

@@ -23,6 +23,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/branch"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // Submissions travel in a stream, and as calls to a node that has none; what they
@@ -173,12 +174,7 @@ func unknownIsSaidPlainly(t *testing.T, cluster starter) {
 }
 
 func TestNobodyAtHomeIsDefinite(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Close()
-	c, err := client.New(client.Config{Endpoints: []string{l.Addr().String()}})
+	c, err := client.New(client.Config{Endpoints: []string{ports.ForTest(t)}})
 	if err != nil {
 		t.Fatal(err)
 	}

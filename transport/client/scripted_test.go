@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // node is one scripted node. A step that is nil, or past the end, commits.
@@ -282,7 +283,7 @@ func start(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
 	t.Helper()
 	var listeners []net.Listener
 	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := net.Listen("tcp", ports.ForTest(t))
 		if err != nil {
 			t.Fatal(err)
 		}

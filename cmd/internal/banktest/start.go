@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
 	"github.com/decree-tx/decree/coordinator/history"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // start runs the servers, the nodes and the services, and opens the accounts.
@@ -95,7 +96,7 @@ func (r *run) openDatabase(ctx context.Context, name string, engine databases.En
 	var options databases.Options
 	var address string
 	if r.links != nil {
-		free, err := r.supervisor.Addresses(1)
+		free, err := ports.Free(1)
 		if err != nil {
 			return nil, err
 		}

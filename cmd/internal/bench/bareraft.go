@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/bench/bare"
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // bareNode begins the names of the nodes that run only Raft.
@@ -29,7 +30,7 @@ type bareRaft struct {
 // startBare starts the bare nodes beside the others, and waits until one leads.
 func (c *cluster) startBare(ctx context.Context, cfg Config) (*bareRaft, error) {
 	b := &bareRaft{}
-	free, err := c.supervisor.Addresses(2 * cfg.Nodes)
+	free, err := ports.Free(2 * cfg.Nodes)
 	if err != nil {
 		return nil, err
 	}

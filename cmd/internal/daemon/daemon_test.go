@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"path/filepath"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/decree-tx/decree/participants/sim"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a node that is told to stop hands its work over. A client
@@ -118,21 +118,11 @@ func (m *member) end(t *testing.T) error {
 	}
 }
 
-// freeAddresses finds ports below those from which systems choose for outgoing connections:
-// one of these could be taken before it is used.
 func freeAddresses(t *testing.T, n int) []string {
 	t.Helper()
-	var addresses []string
-	for try := 0; len(addresses) < n; try++ {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10_000+rand.N(21_000)))
-		if err != nil && try < 1000 {
-			continue
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close() // held until all are known, so that none comes twice
-		addresses = append(addresses, l.Addr().String())
+	addresses, err := ports.Free(n)
+	if err != nil {
+		t.Fatal(err)
 	}
 	return addresses
 }
@@ -220,11 +210,11 @@ func leaderOf(ctx context.Context, t *testing.T, c *client.Client, txid string, 
 func TestOpenLeavesNothingBehind(t *testing.T) {
 	options := Options{Logger: hclog.NewNullLogger(), Exit: func(err error) { panic(err) }}
 	valid := func(t *testing.T) config.Server {
-		ports := freeAddresses(t, 3)
+		addresses := freeAddresses(t, 3)
 		cfg := config.Default()
 		cfg.NodeID, cfg.DataDir = "n1", filepath.Join(t.TempDir(), "n1")
-		cfg.Peers = config.Peers{{ID: "n1", Addr: ports[0]}}
-		cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = ports[0], ports[1], ports[2]
+		cfg.Peers = config.Peers{{ID: "n1", Addr: addresses[0]}}
+		cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = addresses[0], addresses[1], addresses[2]
 		return cfg
 	}
 	occupied, err := net.Listen("tcp", "127.0.0.1:0")

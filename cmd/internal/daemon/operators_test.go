@@ -20,11 +20,11 @@ import (
 // stopped: alive all the while, and ready only while it serves.
 
 func TestOperatorsSeeANodeStartAndStop(t *testing.T) {
-	ports := freeAddresses(t, 4)
+	addresses := freeAddresses(t, 4)
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir = "n1", filepath.Join(t.TempDir(), "n1")
-	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = ports[0], ports[1], ports[2], ports[3]
-	cfg.Peers = config.Peers{{ID: "n1", Addr: ports[0]}, {ID: "n2", Addr: "127.0.0.1:1"}} // nobody answers there
+	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = addresses[0], addresses[1], addresses[2], addresses[3]
+	cfg.Peers = config.Peers{{ID: "n1", Addr: addresses[0]}, {ID: "n2", Addr: "127.0.0.1:1"}} // nobody answers there
 	options := Options{
 		Drivers: participants.Drivers{"sim": &sim.Driver{}}, Logger: hclog.NewNullLogger(), Exit: func(err error) { panic(err) },
 	}
@@ -34,14 +34,14 @@ func TestOperatorsSeeANodeStartAndStop(t *testing.T) {
 		_, err := Open(ctx, cfg, options)
 		opened <- err
 	}()
-	awaitAnswer(t, ports[3], "/readyz", http.StatusServiceUnavailable, "waits for its peers")
-	awaitAnswer(t, ports[3], "/healthz", http.StatusOK, "ok")
+	awaitAnswer(t, addresses[3], "/readyz", http.StatusServiceUnavailable, "waits for its peers")
+	awaitAnswer(t, addresses[3], "/healthz", http.StatusOK, "ok")
 	cancel()
 	if err := <-opened; err == nil {
 		t.Fatal("it opened")
 	}
 
-	cfg.DataDir, cfg.Peers = filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: ports[0]}}
+	cfg.DataDir, cfg.Peers = filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
 	cfg.StopTimeout, cfg.DrainDelay = time.Hour, time.Hour-time.Second // until the test has looked
 	d, err := Open(t.Context(), cfg, options)
 	if err != nil {
@@ -49,22 +49,22 @@ func TestOperatorsSeeANodeStartAndStop(t *testing.T) {
 	}
 	served, stopped := make(chan error, 1), make(chan struct{})
 	go func() { served <- d.serve() }()
-	awaitAnswer(t, ports[3], "/readyz", http.StatusOK, "ready")
-	awaitAnswer(t, ports[3], "/metrics", http.StatusOK, "\ndecree_leader 1\n")
+	awaitAnswer(t, addresses[3], "/readyz", http.StatusOK, "ready")
+	awaitAnswer(t, addresses[3], "/metrics", http.StatusOK, "\ndecree_leader 1\n")
 	bound, end := context.WithCancel(t.Context())
 	go func() {
 		defer close(stopped)
 		d.stop(bound)
 	}()
-	awaitAnswer(t, ports[3], "/readyz", http.StatusServiceUnavailable, "stops")
-	awaitAnswer(t, ports[3], "/healthz", http.StatusOK, "ok")
+	awaitAnswer(t, addresses[3], "/readyz", http.StatusServiceUnavailable, "stops")
+	awaitAnswer(t, addresses[3], "/healthz", http.StatusOK, "ok")
 	end()
 	<-stopped
 	if err := <-served; err != nil {
 		t.Error(err)
 	}
 	d.closeOperators()
-	if answer, err := http.Get("http://" + ports[3] + "/healthz"); err == nil {
+	if answer, err := http.Get("http://" + addresses[3] + "/healthz"); err == nil {
 		answer.Body.Close()
 		t.Error("it has stopped, and answers")
 	}

@@ -26,10 +26,10 @@ import (
 )
 
 func TestStopServesOnWithoutHealth(t *testing.T) {
-	ports := freeAddresses(t, 3)
+	addresses := freeAddresses(t, 3)
 	cfg := config.Default()
-	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: ports[0]}}
-	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = ports[0], ports[1], ports[2]
+	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
+	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = addresses[0], addresses[1], addresses[2]
 	cfg.StopTimeout, cfg.DrainDelay = time.Hour, time.Hour-time.Second // until the test ends it
 	d, err := Open(t.Context(), cfg, Options{
 		Drivers: participants.Drivers{"sim": &sim.Driver{}}, Logger: hclog.NewNullLogger(), Exit: func(err error) { panic(err) },
@@ -198,10 +198,10 @@ func TestClusterThatEndsFinishesItsWork(t *testing.T) {
 }
 
 func TestLastNodeFinishesItsWork(t *testing.T) {
-	ports := freeAddresses(t, 3)
+	addresses := freeAddresses(t, 3)
 	cfg := config.Default()
-	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: ports[0]}}
-	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = ports[0], ports[1], ports[2]
+	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
+	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr = addresses[0], addresses[1], addresses[2]
 	fakes := participanttest.Fakes{"a": participanttest.NewFake(), "b": participanttest.NewFake()}
 	fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour})
 	d, err := Open(t.Context(), cfg, Options{

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/testcluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // pair is two processes with a proxy between them, and a connection to the one that
@@ -49,7 +50,7 @@ func startPair(t *testing.T) *pair {
 // addresses are two free ones.
 func addresses(t *testing.T, s *testcluster.Supervisor) (one, other string) {
 	t.Helper()
-	free, err := s.Addresses(2)
+	free, err := ports.Free(2)
 	if err != nil {
 		t.Fatal(err)
 	}

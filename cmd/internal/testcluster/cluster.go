@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // Config is what a cluster differs in from the usual one: three nodes with free ports,
@@ -64,7 +65,7 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 		cfg.Nodes = 3
 	}
 	c := &Cluster{Supervisor: s, cfg: cfg}
-	addresses, err := s.nodeAddresses(cfg)
+	addresses, err := nodeAddresses(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -91,18 +92,18 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 func (c *Cluster) nodeID(i int) string { return fmt.Sprintf("%sn%d", c.cfg.Prefix, i+1) }
 
 // nodeAddresses are the usual ones, or others where one of those is in use.
-func (s *Supervisor) nodeAddresses(cfg Config) ([]Node, error) {
+func nodeAddresses(cfg Config) ([]Node, error) {
 	var all []Node
 	usual := cfg.Port != 0
 	for n := cfg.Port + 1; n <= cfg.Port+cfg.Nodes; n++ {
 		at := Node{Endpoint: loopback(n), HTTP: loopback(n + 100), Raft: loopback(n + 200)}
-		usual = usual && isFree(at.Endpoint) && isFree(at.HTTP) && isFree(at.Raft)
+		usual = usual && errors.Join(ports.Check(at.Endpoint), ports.Check(at.HTTP), ports.Check(at.Raft)) == nil
 		all = append(all, at)
 	}
 	if usual {
 		return all, nil
 	}
-	free, err := s.Addresses(3 * cfg.Nodes)
+	free, err := ports.Free(3 * cfg.Nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -112,9 +113,11 @@ func (s *Supervisor) nodeAddresses(cfg Config) ([]Node, error) {
 	return all, nil
 }
 
+func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
+
 // AddNode starts one more node, with an empty directory, and has it admitted.
 func (c *Cluster) AddNode(ctx context.Context, id string) (*Node, error) {
-	at, err := c.nodeAddresses(Config{Nodes: 1})
+	at, err := nodeAddresses(Config{Nodes: 1})
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +164,7 @@ func (c *Cluster) startNode(id string, at Node, args ...string) error {
 // startProfiled starts a process that serves its profiles, where that is asked for.
 func (c *Cluster) startProfiled(p *Process) (*Process, error) {
 	if c.cfg.Profiles {
-		free, err := c.Addresses(1)
+		free, err := ports.Free(1)
 		if err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // Participant is a service that takes part over gRPC, and a connection to it beside the
@@ -66,7 +67,7 @@ func (c *Cluster) StartParticipant(ctx context.Context, name string, command ...
 	if c.cfg.PlainParticipants {
 		certs = nil
 	}
-	addresses, err := c.Addresses(1)
+	addresses, err := ports.Free(1)
 	if err != nil {
 		return nil, err
 	}

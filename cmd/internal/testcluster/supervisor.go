@@ -20,8 +20,6 @@ package testcluster
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,9 +38,8 @@ type Supervisor struct {
 	reaper *reaper
 
 	mu        sync.Mutex
-	processes []*Process      // guarded by mu
-	addresses map[string]bool // that were given out; guarded by mu
-	closers   []func() error  // guarded by mu
+	processes []*Process     // guarded by mu
+	closers   []func() error // guarded by mu
 }
 
 // New makes the directory, which stays. An empty one stands for a temporary directory,
@@ -53,7 +50,7 @@ func New(binary, dir string) (*Supervisor, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Supervisor{binary: binary, addresses: map[string]bool{}}
+	s := &Supervisor{binary: binary}
 	if s.dir, err = makeDirectory(dir); err != nil {
 		return nil, err
 	}
@@ -220,42 +217,4 @@ func Logs(dir string) string {
 		}
 	}
 	return all.String()
-}
-
-// Ports are below those from which systems choose for outgoing connections: a process
-// that is killed has to get its own back.
-const (
-	lowestPort  = 10_000
-	highestPort = 31_000
-	portTries   = 1000
-)
-
-// Addresses are so many free ones on loopback, which nobody else gets from the
-// supervisor.
-func (s *Supervisor) Addresses(count int) ([]string, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var found []string
-	for range portTries {
-		if len(found) == count {
-			return found, nil
-		}
-		address := loopback(lowestPort + rand.N(highestPort-lowestPort)) //nolint:gosec // no secret
-		if !s.addresses[address] && isFree(address) {
-			s.addresses[address] = true
-			found = append(found, address)
-		}
-	}
-	return nil, errors.New("no free ports on 127.0.0.1")
-}
-
-func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
-
-func isFree(address string) bool {
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return false
-	}
-	l.Close() //nolint:errcheck // nothing was accepted
-	return true
 }

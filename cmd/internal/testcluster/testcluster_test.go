@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a supervisor's processes can be killed and started again, and
@@ -158,16 +160,14 @@ func TestNothingOutlivesUs(t *testing.T) {
 // TestPorts holds that a cluster has the usual ports where they are free, and others
 // where one of them is in use.
 func TestPorts(t *testing.T) {
-	s := supervise(t, "")
-	defer s.Close()
 	for {
-		free, err := s.Addresses(3)
+		free, err := ports.Free(3)
 		if err != nil || len(slices.Compact(slices.Sorted(slices.Values(free)))) != 3 {
 			t.Fatalf("addresses %v (%v)", free, err)
 		}
 		_, digits, _ := net.SplitHostPort(free[0])
 		port, _ := strconv.Atoi(digits)
-		usual, err := s.nodeAddresses(Config{Nodes: 3, Port: port - 1})
+		usual, err := nodeAddresses(Config{Nodes: 3, Port: port - 1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -179,7 +179,7 @@ func TestPorts(t *testing.T) {
 			continue
 		}
 		defer l.Close()
-		if others, err := s.nodeAddresses(Config{Nodes: 3, Port: port - 1}); err != nil || others[0].Endpoint == free[0] {
+		if others, err := nodeAddresses(Config{Nodes: 3, Port: port - 1}); err != nil || others[0].Endpoint == free[0] {
 			t.Errorf("nodes at %+v (%v), though one of the ports is in use", others, err)
 		}
 		return

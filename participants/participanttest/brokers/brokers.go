@@ -15,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // Server is a broker of one test's.
@@ -44,7 +46,7 @@ func NATS(t testing.TB, settings string) *Server {
 	t.Helper()
 	program := find(t, "nats-server", "nats-2")
 	dir := t.TempDir()
-	s := &Server{t: t, Address: freeAddress(t)}
+	s := &Server{t: t, Address: ports.ForTest(t)}
 	config := write(t, dir, "nats.conf",
 		fmt.Sprintf("listen: %q\njetstream: {store_dir: %q}\n%s\n", s.Address, filepath.Join(dir, "data"), settings))
 	s.command = func() *exec.Cmd { return exec.Command("/bin/sh", "-c", guardScript, "guard", program, "-c", config) }
@@ -62,9 +64,9 @@ func RabbitMQ(t testing.TB) *Server {
 	// A wrapper of the package's leads to the server's own script, beside it.
 	program = filepath.Join(filepath.Dir(program), "rabbitmq-server")
 	dir := t.TempDir()
-	s := &Server{t: t, Address: freeAddress(t)}
+	s := &Server{t: t, Address: ports.ForTest(t)}
 	port := func() string {
-		_, port, _ := net.SplitHostPort(freeAddress(t))
+		_, port, _ := net.SplitHostPort(ports.ForTest(t))
 		return port
 	}
 	environment := []string{
@@ -172,16 +174,6 @@ func find(t testing.TB, program, server string) string {
 		t.Fatalf("no %s: install it, or leave the test out with -short: %s", program, said)
 	}
 	return filepath.Join(lines[len(lines)-1], program)
-}
-
-func freeAddress(t testing.TB) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close() //nolint:errcheck // it took nothing
-	return l.Addr().String()
 }
 
 // output keeps what a server prints.

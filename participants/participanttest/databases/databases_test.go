@@ -9,7 +9,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,6 +18,8 @@ import (
 
 	_ "github.com/go-sql-driver/mysql"
 	_ "github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 func TestMain(m *testing.M) { os.Exit(Run(m)) }
@@ -150,10 +152,7 @@ func TestSettings(t *testing.T) {
 func TestPort(t *testing.T) {
 	driver := map[Engine]string{Postgres: "pgx", MariaDB: "mysql", MySQL: "mysql"}
 	forEach(t, func(t *testing.T, e Engine) {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		must(t, err)
-		port := l.Addr().(*net.TCPAddr).Port
-		must(t, l.Close())
+		port := int(netip.MustParseAddrPort(ports.ForTest(t)).Port())
 		s := ForTest(t, e, Options{Port: port})
 		must(t, s.Create(t.Context(), "bank"))
 		run(t, s, "bank", "CREATE TABLE t (id int)") // its socket is there too

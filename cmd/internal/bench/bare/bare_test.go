@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"net"
 	"net/http"
 	"testing"
 	"time"
@@ -12,18 +11,14 @@ import (
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // What is proven here: a bare node applies what its callers propose and counts each
 // entry once, and refuses what is no order.
 
 func TestServe(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	control := l.Addr().String()
-	l.Close()
+	control := ports.ForTest(t)
 	ctx, stop := context.WithCancel(t.Context())
 	served := make(chan error, 1)
 	go func() {
