@@ -46,6 +46,8 @@ type Bounded interface {
 	// Reserve makes that at least so many bytes. Its error wraps errors.ErrUnsupported
 	// where the disk can't do that.
 	Reserve(bytes int64) error
+	// Cost is how many free bytes it takes to reserve so many more.
+	Cost(bytes int64) int64
 }
 
 // errNoRoom ends a snapshot.
@@ -130,7 +132,7 @@ func (s *diskSpace) topUp() error {
 	}
 	s.reserved.Store(min(has, s.reserve))
 	missing := s.reserve - has
-	if missing <= 0 || s.free.Load()-missing < s.lowUntil() {
+	if missing <= 0 || s.free.Load()-s.storage.Cost(missing) < s.lowUntil() {
 		return nil
 	}
 	if err := s.storage.Reserve(s.reserve); err != nil {

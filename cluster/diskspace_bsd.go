@@ -21,6 +21,9 @@ func (f files) Free() (int64, error) {
 // Reserved implements [Bounded].
 func (f files) Reserved() (int64, error) { return 0, nil }
 
+// Cost implements [Bounded].
+func (f files) Cost(bytes int64) int64 { return bytes }
+
 // Reserve implements [Bounded].
 func (f files) Reserve(int64) error {
 	return fmt.Errorf("reserve blocks on this system: %w", errors.ErrUnsupported)

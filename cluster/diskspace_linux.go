@@ -58,6 +58,15 @@ func (f files) Reserve(bytes int64) error {
 	return f.segments().reserve(bytes)
 }
 
+// Cost implements [Bounded]. A wal reserves whole files.
+func (f files) Cost(bytes int64) int64 {
+	if !exists(f.path(walDir)) {
+		return bytes
+	}
+	size := int64(f.segmentSize())
+	return metaReserve + min((bytes-1)/size+1, maxSpares)*(size+segmentSlack)
+}
+
 // metaReserve is more than votes and the list of files ever take.
 const metaReserve = 1 << 20
 

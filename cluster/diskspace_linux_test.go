@@ -92,6 +92,23 @@ func writeInTheReserve(t *testing.T, f files) {
 	t.Logf("%d bytes of entries found room in a reserve of %d", written, size)
 }
 
+// A spare file is larger than a small reserve. One that does not fit would fill the disk
+// at each try, and one that just fits would make the node refuse transactions.
+func TestReservingLeavesTheHeadroom(t *testing.T) {
+	const size = 4 << 20
+	for disk, reserved := range map[int]int64{32 << 20: 0, 43 << 20: 0, 48 << 20: size} {
+		f := files{dir: tmpfs(t, disk), log: WAL}
+		store, err := f.Open(hclog.NewNullLogger())
+		must(t, err)
+		s := newDiskSpace(f, Config{DiskHeadroom: size, DiskReserve: size, Logger: hclog.NewNullLogger()})
+		s.check()
+		if got := s.disk(); got.Low || got.Reserve != reserved || s.reserveFailed {
+			t.Errorf("a disk of %d MiB: %+v; tried in vain: %t", disk>>20, got, s.reserveFailed)
+		}
+		must(t, store.Close())
+	}
+}
+
 // A file that is ready to become part of a wal is one, whatever was left of it.
 func TestSpareFilesAreUsed(t *testing.T) {
 	f := inWAL(filepath.Join(t.TempDir(), "n1"))

@@ -73,6 +73,8 @@ func (d *smallDisk) Free() (int64, error) {
 	return max(0, capacity-d.others-d.reserved), d.failing
 }
 
+func (d *smallDisk) Cost(bytes int64) int64 { return bytes }
+
 func (d *smallDisk) Reserved() (int64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -21,6 +21,7 @@ type full struct{ cluster.Storage }
 
 func (full) Free() (int64, error)     { return 0, nil }
 func (full) Reserved() (int64, error) { return 1 << 30, nil }
+func (full) Cost(bytes int64) int64   { return bytes }
 func (full) Reserve(int64) error      { return nil }
 
 // The hazard "disk full", where cluster and coordinator meet: a leader whose disk is
