@@ -133,6 +133,7 @@ func TestKeyStopsWithItsClient(t *testing.T) {
 		if !w.answered() || w.err == nil && w.result.Decision() != txn.Abort || w.err != nil && !errors.Is(w.err, ErrOutcomeUnknown) {
 			t.Errorf("answered %t, with %v and %v", w.answered(), w.result.Transaction, w.err)
 		}
+		time.Sleep(100 * time.Millisecond) // a run that had begun may be on its way into the log
 		runs := r.written("txn.Stage")
 		time.Sleep(time.Minute)
 		if n := r.written("txn.Stage"); n != runs {

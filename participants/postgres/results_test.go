@@ -155,7 +155,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 
 func TestConflictsMayBeTriedAgain(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "100ms"}))
+	p := opened(t, b.registered(map[string]any{"raw_sql": true, "lock_timeout": "100ms"}))
 	holder := branchOf(one("add", "x"))
 	mustPrepare(t, p, holder)
 	aborted := branchOf(one("add", "y"))
@@ -167,7 +167,7 @@ func TestConflictsMayBeTriedAgain(t *testing.T) {
 		br    participants.Branch
 	}{
 		{"a lock timeout", true, branchOf(one("add", "x"))},
-		{"a statement timeout", true, branchOf(sqlOf("SELECT pg_sleep(10)"))},
+		{"a cancelled statement, which has the code of one that timed out", true, branchOf(sqlOf("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(10)"))},
 		{"an abort that came first", true, aborted},
 		{"a serialization failure with a long story", true, branchOf(sqlOf("DO $$BEGIN RAISE SQLSTATE '40001' USING MESSAGE = '" + long + "'; END$$"))},
 		{"a long rule", false, branchOf(sqlOf("DO $$BEGIN RAISE '" + long + "'; END$$"))},
