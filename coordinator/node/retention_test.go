@@ -62,6 +62,8 @@ func TestNewTransactionsAreSlowedEvenly(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := startNight(t, 10*bound, true)
 				defer n.close()
+				// Between the node's looks for room: at the same instant, chance says who is first.
+				time.Sleep(admitInterval / 4)
 				var first []txn.TxID // of each second
 				var paces []int
 				for second := range 240 {
