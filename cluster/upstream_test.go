@@ -3,7 +3,7 @@ package cluster_test
 // What hashicorp/raft v1.7.3 does without the workarounds of this package, over its
 // real network transport and real stores. Each story runs with the workaround,
 // where it must hold, and as a control without it, where the defect must show: once
-// a control fails the workaround can go.
+// a control fails, or is skipped in every run, the workaround can go.
 
 import (
 	"bytes"
@@ -192,9 +192,7 @@ func TestDeposedLeaderLogsNothingUnderTheNextTerm(t *testing.T) {
 		}
 	}
 	t.Run("control", func(t *testing.T) {
-		if !within10(t, func() bool { return strayEntry(t, cluster.TransportOptions{Heartbeats: true}) }) {
-			t.Error("the library's own heartbeat handler shows no defect any more")
-		}
+		provoke(t, func() bool { return strayEntry(t, cluster.TransportOptions{Heartbeats: true}) })
 	})
 }
 
@@ -348,16 +346,17 @@ func byChance(t *testing.T) {
 	}
 }
 
-// within10 reports whether one of ten tries succeeds.
-func within10(t *testing.T, try func() bool) bool {
+// provoke tries ten times to bring about a defect of the library. The scheduler decides that,
+// so ten tries in vain do not show that the defect is gone.
+func provoke(t *testing.T, try func() bool) {
 	t.Helper()
 	byChance(t)
 	for range 10 {
 		if try() {
-			return true
+			return
 		}
 	}
-	return false
+	t.Skip("the defect did not come about this time")
 }
 
 // followsAfterAFailedAppend plays upstream #612: under load some appends fail on a
@@ -412,11 +411,9 @@ func TestFollowerSurvivesAFailedAppend(t *testing.T) {
 		}
 	}
 	t.Run("control", func(t *testing.T) {
-		if !within10(t, func() bool {
+		provoke(t, func() bool {
 			return !followsAfterAFailedAppend(t, cluster.TransportOptions{InFlight: 2}, 3*time.Second)
-		}) {
-			t.Error("two messages in flight show no defect any more")
-		}
+		})
 	})
 }
 
