@@ -137,6 +137,9 @@ func (k *keyedWait) begin() error {
 // pause.
 func (k *keyedWait) Answered(r Result, err error) {
 	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry()
+	if err == nil && r.Transaction != nil && r.Transaction.Overtaken() {
+		r, err, again = Result{}, ErrOutcomeUnknown, true
+	}
 	k.mu.Lock()
 	pause := k.c.backoff(k.runs)
 	if again = again && k.stopped == nil && time.Until(k.until) > pause; again {

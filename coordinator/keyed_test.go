@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -139,6 +140,28 @@ func TestKeyStopsWithItsClient(t *testing.T) {
 		if n := r.written("txn.Stage"); n != runs {
 			t.Errorf("%d more runs", n-runs)
 		}
+	})
+}
+
+// An abort that reaches the log before its run leaves the key free. A client that was told
+// "aborted for good" would see a repetition commit.
+func TestAnAbortBeforeItsRunIsNoAnswer(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.log.latency = time.Second
+		overtaken := func(s Submission) (Result, error) {
+			go r.c.Abort(background, txn.KeyedID(s.Owner, s.Key, r.log.Now()), "", WaitDelivery) //nolint:errcheck // the run tells
+			synctest.Wait()
+			return r.run(background, s)
+		}
+		res, err := overtaken(order("o1", "a"))
+		r.mustDecide(res, err, txn.Commit)
+
+		hurried := order("o2", "a")
+		hurried.Timeout = time.Second
+		if res, err := overtaken(hurried); !errors.Is(err, ErrOutcomeUnknown) {
+			t.Errorf("without time for another run: %v, %v", res.Transaction, err)
+		}
+		r.mustRun(order("o2", "a"), txn.Commit)
 	})
 }
 

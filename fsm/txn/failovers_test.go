@@ -113,6 +113,13 @@ func TestFailovers(t *testing.T) {
 	total.report(t, time.Since(began))
 }
 
+// A client's abort overtakes the staging of a run under a key, in one of very many worlds.
+func TestWorldWhereAnAbortOvertakesARun(t *testing.T) {
+	if _, wrong := play(8382128359932927921, nil); wrong != "" {
+		t.Error(wrong)
+	}
+}
+
 // retell plays a world that failed again, leaves its story in a file, and returns how
 // it ends.
 func retell(seed uint64) string {

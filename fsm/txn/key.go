@@ -98,6 +98,12 @@ func (t *Transaction) NextRun(print Fingerprint) error {
 	return nil
 }
 
+// Overtaken reports whether somebody aborted a run before the log knew its key. Its reason reads
+// as a refusal for good, and yet the key is free: that is no answer for the key's client.
+func (t *Transaction) Overtaken() bool {
+	return t.Tombstone() && t.Decision() == Abort && !t.Reason.MayRetry()
+}
+
 // MayRetry reports whether the same content may commit under another txid: nobody has
 // refused it for good.
 func (r Reason) MayRetry() bool {

@@ -217,7 +217,13 @@ func lastRun(states map[txn.TxID]*txn.Transaction, name keyName) (last *txn.Tran
 
 // submitKeyed is Coordinator.Submit with a key. The client does itself what the server does for
 // it: it asks again where the run may be followed by another.
-func (l *leader) submitKeyed(s txn.Stage, until milestone, tell func(answer)) {
+func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) {
+	tell := func(a answer) {
+		if a.err == nil && a.tx.Overtaken() {
+			a = answer{err: errUnknown}
+		}
+		client(a)
+	}
 	if l.over() {
 		tell(answer{err: errNotLeader})
 		return
