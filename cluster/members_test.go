@@ -332,6 +332,9 @@ func TestUncommittedRemovalStopsNobody(t *testing.T) {
 		eventually(t, "n1 leads", func() bool { return c.WaitLeader().Status().ID == "n1" })
 		c.Apply([]byte("b"))
 		c.Disk("n2").Hang()
+		// Raft sends the entry a moment before it stops counting n3. An answer in that
+		// moment commits it, by a majority of the three.
+		c.Disk("n3").Slow(time.Millisecond, time.Millisecond)
 		if err := c.Node("n1").RemoveNode(within(t, 8*time.Second), "n3"); !errors.Is(err, cluster.ErrUnknown) {
 			t.Fatalf("got %v, want ErrUnknown", err)
 		}
