@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -67,11 +68,13 @@ func (u *neverSent) Start(c participants.Call, to participants.Listener) (partic
 // Cancel comes too late, unless it is silent: the listener is about to hear.
 func (u *neverSent) Cancel() bool { return u.silent }
 
-func (u *neverSent) release() {
+func (u *neverSent) release() { u.fail(participants.ErrNotStarted) }
+
+func (u *neverSent) fail(err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, to := range u.held {
-		to.Ended(participants.Vote{}, participants.ErrNotStarted)
+		to.Ended(participants.Vote{}, err)
 	}
 	u.held = nil
 }
@@ -115,6 +118,24 @@ func TestGivingUpACallThatIsAboutToEnd(t *testing.T) {
 		r.mustEnd(waiting, txn.Commit)
 		r.wantIdle("c")
 	})
+}
+
+// A participant is told the deadline, and may be the first to give up.
+func TestLimitIsNamedWhoeverGivesUpFirst(t *testing.T) {
+	cfg := Config{PrepareTimeout: time.Second}
+	for after, want := range map[time.Duration]bool{cfg.PrepareTimeout - 1: false, cfg.PrepareTimeout: true} {
+		play(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+			late := withNeverSent(r)
+			waiting := r.submit(background, transfer(r.id(), "c"))
+			time.Sleep(after)
+			late.fail(errors.New("out of time"))
+			r.mustEnd(waiting, txn.Abort)
+			why := waiting.result.Transaction.Reason.Detail
+			if strings.Contains(why, "--prepare-timeout") != want || !strings.Contains(why, "out of time") {
+				t.Errorf("after %s: %q", after, why)
+			}
+		})
+	}
 }
 
 // R14: calls that left together, to a participant that does not answer, are due together.

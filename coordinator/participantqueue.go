@@ -186,6 +186,11 @@ func (c *call) Ended(vote participants.Vote, err error) {
 		q.startAgain(c)
 		return
 	}
+	if err != nil { // the participant knows the deadline, and may have given up first
+		if limit := q.t.limitOf(c.work.Kind); time.Since(c.sentAt) >= limit.length {
+			err = limit.before(err)
+		}
+	}
 	q.callEnded(c, vote, err)
 }
 

@@ -49,15 +49,24 @@ func (e *limitError) Error() string {
 
 func (e *limitError) Unwrap() error { return context.DeadlineExceeded }
 
+// before names the limit before a driver's error. A report of damage is an answer, however
+// late, and stays as it is.
+func (e *limitError) before(err error) error {
+	if damageIn(err) != nil {
+		return err
+	}
+	return fmt.Errorf("%w (%s)", e, strings.TrimSuffix(err.Error(), ": "+context.DeadlineExceeded.Error()))
+}
+
 // limitOf is the error of a call that has met its limit.
-func (c *Coordinator) limitOf(kind txn.WorkKind) error {
+func (c *Coordinator) limitOf(kind txn.WorkKind) *limitError {
 	if kind == txn.PrepareBranch {
 		return &limitError{c.cfg.PrepareTimeout, "prepare-timeout"}
 	}
 	return &limitError{c.cfg.DeliveryTimeout, "delivery-timeout"}
 }
 
-// nameLimit names the limit that a call has met, before the driver's own error.
+// nameLimit names the limit that a call on a worker has met, if any.
 func nameLimit(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -66,7 +75,7 @@ func nameLimit(ctx context.Context, err error) error {
 	if !errors.As(context.Cause(ctx), &limit) || errors.Is(err, limit) {
 		return err
 	}
-	return fmt.Errorf("%w (%s)", limit, strings.TrimSuffix(err.Error(), ": "+context.DeadlineExceeded.Error()))
+	return limit.before(err)
 }
 
 // backoff is the pause before a retry, with full jitter: uniform between nothing and
