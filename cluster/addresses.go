@@ -73,7 +73,7 @@ func (m *mux) locate(ctx context.Context, known string) (string, error) {
 	found := make(chan string, len(places))
 	for _, place := range places {
 		asking.Go(func() {
-			a, _, err := ask(ctx, place, m.dialAt, infoRequest{})
+			a, err := ask(ctx, place, m.dialAt, infoRequest{})
 			if err == nil && (a.ID != is.ID || is.Incarnation != "" && a.Incarnation != is.Incarnation) {
 				err = fmt.Errorf("%w: node %s answers at %s, and not node %s with the disk that it had", ErrWrongNode, a.ID, place, is.ID)
 			}

@@ -66,14 +66,17 @@ type infoResponse struct {
 	// Level is Config.Level; 0 from nodes of before there were levels.
 	Level uint32 `json:"level,omitempty"`
 	Error string `json:"error,omitempty"` // why Admit was refused
+
+	// Noted by the asker, without dialling and hanging up.
+	asked time.Time
+	took  time.Duration
 }
 
 // errRefused is wrapped where the other node has refused an admission.
 var errRefused = errors.New("refused")
 
-// ask sends a request over a new connection. It returns the response and how long that
-// took. The context and handshakeTimeout bound it.
-func ask(ctx context.Context, to string, dial func(context.Context, string) (net.Conn, error), q infoRequest) (a infoResponse, took time.Duration, err error) {
+// ask sends a request over a new connection. The context and handshakeTimeout bound it.
+func ask(ctx context.Context, to string, dial func(context.Context, string) (net.Conn, error), q infoRequest) (a infoResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	defer func() {
@@ -83,7 +86,7 @@ func ask(ctx context.Context, to string, dial func(context.Context, string) (net
 	}()
 	conn, err := dial(ctx, to)
 	if err != nil {
-		return a, 0, err
+		return a, err
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
@@ -93,22 +96,21 @@ func ask(ctx context.Context, to string, dial func(context.Context, string) (net
 	if _, err = conn.Write([]byte{kindInfo}); err == nil {
 		err = errors.Join(writeFrame(conn, q), readFrame(conn, &a))
 	}
-	took = time.Since(asked)
+	a.asked, a.took = asked, time.Since(asked)
 	switch {
 	case err != nil:
-		return infoResponse{}, 0, errors.Join(ctx.Err(), err)
+		return infoResponse{}, errors.Join(ctx.Err(), err)
 	case a.Version != infoVersion:
-		return infoResponse{}, 0, fmt.Errorf("it speaks version %d, this program %d", a.Version, infoVersion)
+		return infoResponse{}, fmt.Errorf("it speaks version %d, this program %d", a.Version, infoVersion)
 	case a.Error != "":
-		return a, took, fmt.Errorf("%w: %s", errRefused, a.Error)
+		return a, fmt.Errorf("%w: %s", errRefused, a.Error)
 	}
-	return a, took, nil
+	return a, nil
 }
 
 // askPeer asks another node who it is, or admits it.
 func (m *mux) askPeer(ctx context.Context, to string, q infoRequest) (infoResponse, error) {
-	a, _, err := ask(ctx, to, m.dial, q)
-	return a, err
+	return ask(ctx, to, m.dial, q)
 }
 
 // answerInfoRequest serves one connection. The mux has set its deadline.
@@ -193,6 +195,7 @@ type PeerInfo struct {
 	// is zero where the node does not tell it.
 	Clock     time.Time
 	RoundTrip time.Duration
+	Halfway   time.Time // the asker's clock at half of RoundTrip
 }
 
 // AskPeer asks the node at a Raft address who it is; the caller need not be a node. A nil
@@ -201,13 +204,14 @@ func AskPeer(ctx context.Context, network Network, to string) (PeerInfo, error) 
 	if network == nil {
 		network = tcp{}
 	}
-	a, took, err := ask(ctx, to, network.Dial, infoRequest{})
+	a, err := ask(ctx, to, network.Dial, infoRequest{})
 	if err != nil {
 		return PeerInfo{}, err
 	}
 	g := PeerInfo{
 		ID: a.ID, RaftAddress: a.RaftAddress, APIAddress: a.APIAddress, Phase: string(a.Phase), Members: a.Members,
-		Leader: a.Leader, Term: a.Term, LastIndex: a.LastIndex, DiskLow: a.DiskLow, RoundTrip: took,
+		Leader: a.Leader, Term: a.Term, LastIndex: a.LastIndex, DiskLow: a.DiskLow,
+		RoundTrip: a.took, Halfway: a.asked.Add(a.took / 2),
 	}
 	if a.Clock != 0 {
 		g.Clock = time.Unix(0, a.Clock)

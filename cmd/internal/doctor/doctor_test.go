@@ -123,8 +123,15 @@ func TestClockOfAPeer(t *testing.T) {
 	e := &checker{Target: Target{Config: cfg}, tell: func(f Finding) { found = append(found, f) }, began: time.Now()}
 	e.peers(t.Context())
 	e.clocks()
-	if len(found) != 3 || found[1].Result != Fail || !strings.Contains(found[1].Measured, "10m0s ahead of this one, give or take ") {
-		t.Errorf("found %+v", found)
+	if len(found) != 3 || found[1].Result != Fail || !strings.Contains(found[1].Measured, "s ahead of this one, give or take ") {
+		t.Fatalf("found %+v", found)
+	}
+	const rounding = 10 * time.Millisecond
+	words := strings.Fields(found[1].Measured)
+	told, _ := time.ParseDuration(words[0])
+	give, _ := time.ParseDuration(words[len(words)-1])
+	if (told - ahead).Abs() > give+rounding {
+		t.Errorf("%s; it is %s", found[1].Measured, ahead)
 	}
 }
 

@@ -48,7 +48,7 @@ func (e *checker) ownNode(ctx context.Context) {
 		e.report("node", e.Config.NodeID, OK, "", "runs: %s", describe(g))
 	}
 	if err == nil {
-		e.nodes = append(e.nodes, nodeInfo{id: g.ID, address: address, timedInfo: g, self: e.running})
+		e.nodes = append(e.nodes, nodeInfo{id: g.ID, address: address, PeerInfo: g, self: e.running})
 	}
 }
 

@@ -31,32 +31,26 @@ const (
 type nodeInfo struct {
 	id, address string // as this node knows it
 	self        bool
-	timedInfo
+	cluster.PeerInfo
 	err error
 }
 
-// timedInfo is a node's answer, with the time here at which its clock was read.
-type timedInfo struct {
-	cluster.PeerInfo
-	heard time.Time
-}
-
 // askNode asks a node who it is, a few times: the fastest answer tells its clock best.
-func (e *checker) askNode(ctx context.Context, address string) (best timedInfo, err error) {
+func (e *checker) askNode(ctx context.Context, address string) (best cluster.PeerInfo, err error) {
 	for range clockReadings {
 		g, err := cluster.AskPeer(ctx, e.Network, address)
 		if err != nil {
-			return timedInfo{}, err
+			return cluster.PeerInfo{}, err
 		}
 		if best.RoundTrip == 0 || g.RoundTrip < best.RoundTrip {
-			best = timedInfo{g, time.Now().Add(-g.RoundTrip / 2)}
+			best = g
 		}
 	}
 	return best, nil
 }
 
 // describe is what a node says of itself, in words.
-func describe(g timedInfo) string {
+func describe(g cluster.PeerInfo) string {
 	role := g.Phase
 	switch {
 	case g.Leader:
@@ -79,7 +73,7 @@ func (e *checker) peers(ctx context.Context) {
 	for i, id := range slices.Sorted(maps.Keys(others)) {
 		meet.Go(func() {
 			m := nodeInfo{id: id, address: others[id]}
-			m.timedInfo, m.err = e.askNode(ctx, m.address)
+			m.PeerInfo, m.err = e.askNode(ctx, m.address)
 			found[i] = m
 		})
 	}
@@ -125,7 +119,7 @@ func (e *checker) checkPeer(m nodeInfo, alone bool) {
 		e.report("peer", m.id, Fail, "admit this node: decree cluster add "+e.Config.NodeID+" "+e.Config.AdvertisedRaft()+", or correct --peers",
 			"is of a cluster that does not know %s", e.Config.NodeID)
 	default:
-		e.report("peer", m.id, OK, "", "%s answers in %s: %s", m.address, short(m.RoundTrip), describe(m.timedInfo))
+		e.report("peer", m.id, OK, "", "%s answers in %s: %s", m.address, short(m.RoundTrip), describe(m.PeerInfo))
 	}
 }
 
@@ -148,7 +142,7 @@ func (e *checker) clocks() {
 			e.report("clock", m.ID, Skip, "", "does not tell its clock: an older version")
 			continue
 		}
-		ahead, give := m.Clock.Sub(m.heard.Round(0)), m.RoundTrip/2
+		ahead, give := m.Clock.Sub(m.Halfway.Round(0)), m.RoundTrip/2
 		r, remedy := rateClock(ahead, give)
 		e.report("clock", m.ID, r, remedy, "%s, give or take %s", offset(ahead), short(give))
 	}
