@@ -75,9 +75,9 @@ func TestTablesWithoutTransactions(t *testing.T) {
 	}
 	b.exec(t, "SET GLOBAL sql_mode = CONCAT(@@global.sql_mode, ',ANSI_QUOTES')")
 	quoting := b.open(t, rawSQL)
-	b.exec(t, "SET GLOBAL sql_mode = DEFAULT")
 	eventually(t, "the driver knows the tables", func() bool { return quoting.nontransactional.Load() != nil })
 	mustRefuse(t, quoting, branchOf(raw(`INSERT INTO "isam" VALUES ('second')`)), "knows no transactions")
+	b.exec(t, "SET GLOBAL sql_mode = DEFAULT")
 	// What only the server sees is told, with what it leaves.
 	mustRefuse(t, p, branchOf(raw("INSERT INTO taken VALUES ('bench')")), "what it wrote there stays")
 	mustRefuse(t, p, branchOf(raw("CALL tell()")), "what it wrote there stays")

@@ -227,9 +227,7 @@ func TestAnotherRoleIsToldWhich(t *testing.T) {
 		}
 	}
 	fit(t, p)
-	if !strings.Contains(j.String(), "another role has prepared branches") {
-		t.Errorf("the preflight does not warn of it: %s", j)
-	}
+	eventually(t, "the preflight warns of it", func() bool { return strings.Contains(j.String(), "another role has prepared branches") })
 	mustCommit(t, opened(t, r), br)
 }
 

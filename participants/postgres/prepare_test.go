@@ -277,12 +277,8 @@ func TestYesWaitsForStandbys(t *testing.T) {
 	warm := branchOf(one("add", "y"))
 	mustPrepare(t, p, warm)
 	mustCommit(t, p, warm)
-	standbys := func(names string) {
-		b.exec("ALTER SYSTEM SET synchronous_standby_names = '" + names + "'; SELECT pg_reload_conf()")
-		eventually(t, "the setting is in force", func() bool { return b.ask("SHOW synchronous_standby_names") == names })
-	}
 
-	standbys("nobody")
+	b.standbys("nobody")
 	stop := b.cancelWaits()
 	br := branchOf(one("add", "x"))
 	for range 2 {
@@ -297,7 +293,7 @@ func TestYesWaitsForStandbys(t *testing.T) {
 		t.Fatalf("commit: %v; no standby has it", err)
 	}
 	stop()
-	standbys("")
+	b.standbys("")
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	if n := b.count("x"); n != 1 {
@@ -311,8 +307,7 @@ func TestRequestCannotWeakenAYes(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))
 	mustAbort(t, p, branchOf(nil)) // the fence is stored by now
-	b.exec("ALTER SYSTEM SET synchronous_standby_names = 'nobody'; SELECT pg_reload_conf()")
-	eventually(t, "the setting is in force", func() bool { return b.ask("SHOW synchronous_standby_names") == "nobody" })
+	b.standbys("nobody")
 	defer b.cancelWaits()()
 	for _, setting := range []string{
 		"'synchronous_commit', 'off', true", "'synchronous_commit', 'local', false",
@@ -326,6 +321,15 @@ func TestRequestCannotWeakenAYes(t *testing.T) {
 			t.Errorf("%s: %s branches are prepared, want 1: the test has not met what it is about", setting, n)
 		}
 	}
+}
+
+// standbys names whom the server waits for. Sessions learn from the checkpointer whether
+// there are any, so that it must have read the setting too.
+func (b *testDatabase) standbys(names string) {
+	b.Helper()
+	b.exec("ALTER SYSTEM SET synchronous_standby_names = '" + names + "'; SELECT pg_reload_conf()")
+	eventually(b, "the setting is in force", func() bool { return b.ask("SHOW synchronous_standby_names") == names })
+	b.exec("CHECKPOINT")
 }
 
 // cancelWaits has an operator cancel whatever waits for a standby. The server then

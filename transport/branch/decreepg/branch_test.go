@@ -131,6 +131,7 @@ func TestYesWaitsForStandbys(t *testing.T) {
 		branchtest.Until(t, "the setting is in force", func() bool {
 			return s.Number("SELECT count(*) FROM pg_settings WHERE name = 'synchronous_standby_names' AND setting = ?", names) == 1
 		})
+		s.Exec("CHECKPOINT") // sessions learn from the checkpointer whether there are any
 	}
 	for _, setting := range []string{"off", "local"} {
 		s.Exec("DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET synchronous_commit = " + setting + "', current_database()); END $$")
