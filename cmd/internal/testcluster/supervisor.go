@@ -141,11 +141,12 @@ func (s *Supervisor) start(p *Process) (*Process, error) {
 	if err := os.MkdirAll(p.Dir(), 0o755); err != nil {
 		return nil, err
 	}
+	// Whoever the process dials at once finds it among the processes.
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if err := p.Start(); err != nil {
 		return nil, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.processes = append(s.processes, p)
 	return p, nil
 }
