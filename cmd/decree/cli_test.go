@@ -75,7 +75,7 @@ func TestOutcomes(t *testing.T) {
 		},
 		{
 			"outcome unknown", &fakeNode{refusal: refuse(codes.Unknown, "OUTCOME_UNKNOWN", "leadership was lost")},
-			append(submit, "--txid", someTxID, "--patience", "300ms"),
+			append(submit, "--txid", someTxID, "--patience", "2s"),
 			ran{exitUnknown, "", "ask again: decree tx inquire " + someTxID},
 		},
 		{
@@ -94,8 +94,8 @@ func TestOutcomes(t *testing.T) {
 			ran{exitFailed, "", `"reason":"TXID_REUSED","txid":"` + someTxID + `","exit":1}`},
 		},
 		{
-			"nobody can take it", &fakeNode{refusal: refuse(codes.Unavailable, "NOT_LEADER", "no leader")},
-			append(submit, "--patience", "300ms"),
+			"nobody can take it", &fakeNode{refusal: forAnHour(refuse(codes.Unavailable, "NOT_LEADER", "no leader"))},
+			append(submit, "--patience", "2s"),
 			ran{exitUnavailable, "", "no leader"},
 		},
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -180,6 +182,16 @@ func refuse(code codes.Code, reason, message string) error {
 	st, err := status.New(code, message).WithDetails(&errdetails.ErrorInfo{
 		Domain: "decree", Reason: reason, Metadata: map[string]string{"txid": someTxID},
 	})
+	if err != nil {
+		panic(err)
+	}
+	return st.Err()
+}
+
+// forAnHour adds to a refusal when to come back. So no attempt is under way, with an unknown
+// outcome, when the client's patience ends.
+func forAnHour(refusal error) error {
+	st, err := status.Convert(refusal).WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Hour)})
 	if err != nil {
 		panic(err)
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
+	"github.com/decree-tx/decree/transport/loopback/ports"
 )
 
 // exchange answers the n-th request of a connection, counted from 1, byte by byte,
@@ -235,8 +236,20 @@ func TestConnectionClosedUnderTheFirstRequest(t *testing.T) {
 // A service that is killed and started again on its address is found by the same
 // driver.
 func TestServiceComesBack(t *testing.T) {
-	first := httptest.NewServer(saysJSON(200, `{"vote": "commit"}`))
-	addr := first.Listener.Addr().String()
+	addr := ports.ForTest(t)
+	serve := func() *httptest.Server {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := httptest.NewUnstartedServer(saysJSON(200, `{"vote": "commit"}`))
+		s.Listener.Close() //nolint:errcheck // it has another one
+		s.Listener = l
+		s.Start()
+		t.Cleanup(s.Close)
+		return s
+	}
+	first := serve()
 	p := open(t, httpparticipant.Config{URL: first.URL})
 	if _, err := p.Prepare(bounded(t), newBranch("")); err != nil {
 		t.Fatal(err)
@@ -245,15 +258,7 @@ func TestServiceComesBack(t *testing.T) {
 	first.Close()
 	_, err := p.Prepare(bounded(t), newBranch(""))
 	mustBeAmbiguous(t, "while the service is down", err)
-	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	second := httptest.NewUnstartedServer(saysJSON(200, `{"vote": "commit"}`))
-	second.Listener.Close() //nolint:errcheck // it has another one
-	second.Listener = l
-	second.Start()
-	t.Cleanup(second.Close)
+	serve()
 	if _, err := p.Prepare(bounded(t), newBranch("")); err != nil {
 		t.Errorf("after the restart: %v", err)
 	}

@@ -180,7 +180,7 @@ func TestNobodyAtHomeIsDefinite(t *testing.T) {
 	}
 	defer c.Close()
 	var unknown *client.UnknownError
-	if _, err = c.Submit(within(t, 200*time.Millisecond), transfer()); !errors.Is(err, client.ErrUnavailable) || errors.As(err, &unknown) {
+	if _, err = c.Submit(within(t, time.Second), transfer()); !errors.Is(err, client.ErrUnavailable) || errors.As(err, &unknown) {
 		t.Errorf("got %v", err)
 	}
 	if _, err = c.Get(t.Context(), "x"); !errors.Is(err, client.ErrUnavailable) { // without a deadline
