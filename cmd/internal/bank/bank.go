@@ -145,13 +145,13 @@ func (b *Bank) AwaitSettled(ctx context.Context, waiting func(open string)) (ope
 		// What a look finds that time cuts short says nothing of what is under way. A node
 		// may tell that the time is over a moment before that is so here.
 		now := b.Unsettled(call)
-		if cut := call.Err() != nil || strings.Contains(now, context.DeadlineExceeded.Error()); now == "" || !cut {
+		if cut := testcluster.Ended(call) || strings.Contains(now, context.DeadlineExceeded.Error()); now == "" || !cut {
 			open = now
 		}
 		if open != "" && waiting != nil {
 			waiting(open)
 		}
-		return open == "" && call.Err() == nil, nil
+		return now == "" && call.Err() == nil, nil
 	})
 	if err != nil && open == "" {
 		return err.Error()

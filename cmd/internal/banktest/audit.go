@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/bank"
+	"github.com/decree-tx/decree/cmd/internal/testcluster"
 	"github.com/decree-tx/decree/coordinator/history"
 )
 
@@ -40,7 +41,7 @@ func (r *run) auditLive(ctx context.Context) error {
 			if !ok || ctx.Err() != nil {
 				continue
 			}
-			if err := r.auditOffice(ctx, live); err != nil && ctx.Err() == nil && len(r.cfg.Faults) == 0 {
+			if err := r.auditOffice(ctx, live); err != nil && !testcluster.Ended(ctx) && len(r.cfg.Faults) == 0 {
 				return fmt.Errorf("read %s: %w", o.Name(), err)
 			}
 		}

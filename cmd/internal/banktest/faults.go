@@ -111,7 +111,7 @@ func (r *run) runQueue(ctx context.Context, queue <-chan fault) error {
 func (r *run) runFault(ctx context.Context, f fault) error {
 	undo, hit, err := r.inject(ctx, f)
 	switch {
-	case err != nil && ctx.Err() != nil:
+	case err != nil && testcluster.Ended(ctx):
 		return nil // the phase is over
 	case err != nil:
 		return err
@@ -126,7 +126,7 @@ func (r *run) runFault(ctx context.Context, f fault) error {
 	if f.target() != clusterTarget || ctx.Err() != nil {
 		return nil
 	}
-	if err := r.awaitRecovery(ctx); err != nil && ctx.Err() == nil {
+	if err := r.awaitRecovery(ctx); err != nil && !testcluster.Ended(ctx) {
 		return fmt.Errorf("%w from fault %d, %s: %w", errNotRecovered, f.number, f, err)
 	}
 	return nil

@@ -56,7 +56,7 @@ func (r *run) traffic(ctx context.Context) error {
 		s := r.settle(context.WithoutCancel(ctx))
 		r.phases[len(r.phases)-1].settling = s
 		enough := r.cfg.Failovers > 0 && r.epochs.failovers() >= r.cfg.Failovers
-		over = open.Err() != nil || enough || s.open != ""
+		over = testcluster.Ended(open) || enough || s.open != ""
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func (r *run) killLeaders(ctx context.Context) error {
 		case <-tick.C:
 		}
 		if err := r.killLeader(ctx); err != nil {
-			if ctx.Err() != nil {
+			if testcluster.Ended(ctx) {
 				return nil // the phase is over; what has not come back is started to settle
 			}
 			return fmt.Errorf("kill a leader: %w", err)

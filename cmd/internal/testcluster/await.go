@@ -17,6 +17,13 @@ const (
 	statusTimeout = 500 * time.Millisecond
 )
 
+// Ended reports whether ctx has ended, or is due to. A socket that was given its deadline
+// may fail before ctx.Err tells of it.
+func Ended(ctx context.Context) bool {
+	deadline, has := ctx.Deadline()
+	return ctx.Err() != nil || has && !time.Now().Before(deadline)
+}
+
 // Await calls holds until it is true, or fails, or ctx ends. Each call has a few seconds;
 // what fails because they are over is tried again.
 func Await(ctx context.Context, what string, holds func(context.Context) (bool, error)) error {
@@ -25,7 +32,7 @@ func Await(ctx context.Context, what string, holds func(context.Context) (bool, 
 	for {
 		call, done := context.WithTimeout(ctx, pollTimeout)
 		ok, err := holds(call)
-		cut := call.Err() != nil
+		cut := Ended(call)
 		done()
 		if ok || err != nil && !cut {
 			return err
