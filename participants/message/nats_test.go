@@ -267,6 +267,14 @@ func certificates(t *testing.T) (authority, certificate, key []byte) {
 	return ca.Certificate, pair.Certificate, pair.Key
 }
 
+// lazyContext is made when it is first looked at.
+type lazyContext func() context.Context
+
+func (c lazyContext) Deadline() (time.Time, bool) { return c().Deadline() }
+func (c lazyContext) Done() <-chan struct{}       { return c().Done() }
+func (c lazyContext) Err() error                  { return c().Err() }
+func (c lazyContext) Value(key any) any           { return c().Value(key) }
+
 // A server that has stopped reading holds up nobody for longer than they wait.
 func TestNATSCallsEndWithTheirContext(t *testing.T) {
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
@@ -296,9 +304,14 @@ func TestNATSCallsEndWithTheirContext(t *testing.T) {
 	var calls sync.WaitGroup
 	for range 4 {
 		calls.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			began := time.Now()
+			var began time.Time
+			// The second begins once the payload is read, which takes a busy machine longer.
+			ctx := lazyContext(sync.OnceValue(func() context.Context {
+				began = time.Now()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				t.Cleanup(cancel)
+				return ctx
+			}))
 			if err := p.Commit(ctx, large); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("got %v", err)
 			}

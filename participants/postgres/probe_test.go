@@ -64,7 +64,7 @@ func TestProbesAtOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for range 8 {
 		all.Go(func() {
-			if _, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil)); err != nil {
+			if _, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), slowLocks())); err != nil {
 				t.Error(err)
 			}
 		})
