@@ -138,6 +138,14 @@ func TestLimitIsNamedWhoeverGivesUpFirst(t *testing.T) {
 	}
 }
 
+func TestLateDamageIsNotTakenForATimeout(t *testing.T) {
+	damage := &participants.Heuristic{Receipt: txn.HeuristicAbort}
+	limit := &limitError{time.Second, "delivery-timeout"}
+	if err := limit.before(damage); damageIn(err) != damage {
+		t.Errorf("the report is lost in %v", err)
+	}
+}
+
 // R14: calls that left together, to a participant that does not answer, are due together.
 // They are given up some at a time, and others have their turn between.
 func TestCallsAreGivenUpInTurns(t *testing.T) {
