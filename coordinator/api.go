@@ -41,6 +41,9 @@ type Result struct {
 	Delivered bool
 	// Owed are the participants that have yet to acknowledge it.
 	Owed []string
+	// Replayed reports that the request did not start the transaction that answers it: an
+	// earlier request with the same key or txid did. Only Submit and SubmitAsync set it.
+	Replayed bool
 }
 
 // ResultOf is the result of a transaction that is not driven, from the applied state alone.
@@ -145,6 +148,26 @@ type BusyError struct {
 func (e *BusyError) Error() string {
 	return fmt.Sprintf("%s: try again in %s", e.What, e.RetryAfter)
 }
+
+// KeyReusedError rejects a request whose key was first used with other content. It describes
+// the latest run of that first request, and unwraps to [txn.ErrKeyReused].
+type KeyReusedError struct {
+	TxID     txn.TxID
+	Decision txn.Decision // txn.Undecided while the run is in progress
+}
+
+func (e *KeyReusedError) Error() string {
+	outcome := "is still in progress"
+	switch e.Decision {
+	case txn.Commit:
+		outcome = "committed"
+	case txn.Abort:
+		outcome = "was aborted"
+	}
+	return fmt.Sprintf("%v in transaction %s, which %s", txn.ErrKeyReused, e.TxID, outcome)
+}
+
+func (e *KeyReusedError) Unwrap() error { return txn.ErrKeyReused }
 
 // Caller says on whose behalf a call is made. The zero Caller sees all transactions, and is
 // for servers that do not authenticate.

@@ -23,9 +23,10 @@ func (c *Coordinator) Begin(ctx context.Context, id txn.TxID, timeout time.Durat
 	if err := c.checkTimeout(&timeout, c.cfg.MaxInteractiveTimeout); err != nil {
 		return nil, err
 	}
-	d, tx, err := t.admit(txn.Stage{ID: id, Interactive: true, Timeout: timeout, Owner: CallerOf(ctx).Owner}, "", nil)
-	if d != nil {
-		tx, err = d.awaitStaged(ctx)
+	a, err := t.admit(txn.Stage{ID: id, Interactive: true, Timeout: timeout, Owner: CallerOf(ctx).Owner}, "", nil)
+	tx := a.finished
+	if a.drive != nil {
+		tx, err = a.drive.awaitStaged(ctx)
 	}
 	switch {
 	case err != nil:
@@ -130,7 +131,7 @@ func (c *Coordinator) Commit(ctx context.Context, id txn.TxID, votes []txn.Branc
 			return Result{}, err
 		}
 	}
-	return d.await(ctx, until)
+	return d.await(ctx, until, false)
 }
 
 // Abort decides abort, unless the transaction is decided: a committed one answers
@@ -149,7 +150,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	t.mu.Unlock()
 	switch {
 	case d != nil:
-		r, err = d.await(ctx, until)
+		r, err = d.await(ctx, until, false)
 	case errors.Is(err, txn.ErrUnknown):
 		finished, err = t.tombstone(ctx, id, why)
 	}

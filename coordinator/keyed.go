@@ -25,42 +25,43 @@ type keyName struct {
 func nameOfKey(owner txn.Owner, id txn.TxID) keyName { return keyName{owner, [8]byte(id[8:])} }
 
 // admitKeyed is admit for a submission with a key, whose txid is yet to be made.
-func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (d *drive, finished *txn.Transaction, err error) {
+func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (admission, error) {
 	print := txn.ContentFingerprint(false, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
-		return nil, nil, ErrNotLeader
+		return admission{}, ErrNotLeader
 	}
 	begin := t.log.Now()
 	last, known := t.view.LastRun(s.Owner, s.Key)
-	d = t.keyed[nameOfKey(s.Owner, txn.KeyedID(s.Owner, s.Key, begin))]
+	d := t.keyed[nameOfKey(s.Owner, txn.KeyedID(s.Owner, s.Key, begin))]
 	if d != nil && known && d.id.Time() < last.ID.Time() {
 		d = nil // an older run, whose abort has not reached every participant
 	}
 	if d != nil {
 		if !d.Same(print) {
-			return nil, nil, txn.ErrKeyReused
+			return admission{}, d.keyReused()
 		}
 		if !d.Decided() || d.Transaction().NextRun(print) != nil {
-			return d, nil, nil
+			return admission{drive: d}, nil
 		}
 		if d.owesAny(txn.WithPayload) {
 			// A service may name what it undoes by the payload, which all runs share: a late undo
 			// would take back the next run's work.
-			return d, nil, nil
+			return admission{drive: d}, nil
 		}
 		last, known = d.Transaction(), true
 	}
 	if !known && t.view.Cluster().KeysLost() {
-		return nil, nil, txn.ErrKeysLost
+		return admission{}, txn.ErrKeysLost
 	}
 	if known {
 		switch err := last.NextRun(print); {
 		case errors.Is(err, txn.ErrKeyHeld):
-			return t.lookup(last.ID)
+			d, finished, err := t.lookup(last.ID)
+			return admission{drive: d, finished: finished}, err
 		case err != nil:
-			return nil, nil, err
+			return admission{}, keyReused(last)
 		}
 		begin = max(begin, last.ID.Time().Add(time.Millisecond))
 	}
@@ -71,11 +72,24 @@ func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (d *driv
 	}
 	if err := cmp.Or(t.admissible(s), unfit); err != nil {
 		t.cfg.Meter.Refused(err)
-		return nil, nil, err
+		return admission{}, err
 	}
 	d = t.begin(s, traceparent)
 	d.registerKey()
-	return d, nil, nil
+	return admission{drive: d, started: true}, nil
+}
+
+// keyReused is the error for a request that reuses the key of a run with other content.
+func keyReused(run *txn.Transaction) error {
+	return &KeyReusedError{TxID: run.ID, Decision: run.Decision()}
+}
+
+// keyReused is the same for a run that may not be staged yet. mu is held.
+func (d *drive) keyReused() error {
+	if tx := d.Transaction(); tx != nil {
+		return keyReused(tx)
+	}
+	return &KeyReusedError{TxID: d.id}
 }
 
 // taken reports whether a txid has a transaction: a run of another owner whose txids look the
@@ -94,7 +108,8 @@ type keyedWait struct {
 	until time.Time // the end of the request's time
 	to    Listener
 
-	run Waiter // of the run under way
+	run     Waiter   // of the run under way
+	started txn.TxID // the latest run that this request started; owned by begin
 
 	mu      sync.Mutex
 	runs    int
@@ -115,15 +130,19 @@ func (c *Coordinator) submitKeyed(s Submission, w *Waiter, to Listener) error {
 
 // begin begins a run, or joins one. Where the error is nil, Answered hears of its end.
 func (k *keyedWait) begin() error {
-	d, finished, err := k.c.accept(&k.s)
+	a, err := k.c.accept(&k.s)
 	switch {
 	case err != nil:
 		return err
-	case finished != nil:
-		k.Answered(ResultOf(finished), nil)
+	case a.finished != nil:
+		r := ResultOf(a.finished)
+		r.Replayed = a.finished.ID != k.started
+		k.Answered(r, nil)
 		return nil
+	case a.started:
+		k.started = a.drive.id
 	}
-	d.addWaiter(&k.run, k.s.Wait, k)
+	a.drive.addWaiter(&k.run, k.s.Wait, a.drive.id != k.started, k)
 	k.mu.Lock()
 	stopped := k.stopped
 	k.mu.Unlock()
@@ -136,6 +155,11 @@ func (k *keyedWait) begin() error {
 // Answered implements Listener: it answers the client, or has another run begin after a
 // pause.
 func (k *keyedWait) Answered(r Result, err error) {
+	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
+		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
+			err = keyReused(last)
+		}
+	}
 	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry()
 	if err == nil && r.Transaction != nil && r.Transaction.Overtaken() {
 		r, err, again = Result{}, ErrOutcomeUnknown, true

@@ -278,3 +278,54 @@ func TestWaiterIsUsedAgainAfterAKey(t *testing.T) {
 		}
 	})
 }
+
+func TestKeyReusedNamesTheFirstRequest(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		reuse := func() KeyReusedError {
+			t.Helper()
+			var reused *KeyReusedError
+			if _, err := r.run(background, order("o1", "b")); !errors.As(err, &reused) {
+				t.Fatalf("got %v, want a KeyReusedError", err)
+			}
+			return *reused
+		}
+		held := make(chan struct{})
+		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: held})
+		first := r.submit(background, order("o1", "a"))
+		synctest.Wait()
+		running := reuse()
+		close(held)
+		r.mustEnd(first, txn.Commit)
+		id := first.result.Transaction.ID
+		if want := (KeyReusedError{TxID: id}); running != want {
+			t.Errorf("while the run is in progress: got %+v, want %+v", running, want)
+		}
+		for range 2 { // before and after the transaction finishes
+			if got, want := reuse(), (KeyReusedError{id, txn.Commit}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		for _, s := range []Submission{order("o1", "a"), transfer(r.id(), "a")} {
+			r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Yes(), Delay: time.Second})
+			first := r.submit(background, s)
+			synctest.Wait()
+			joined := r.mustRun(s, txn.Commit)
+			r.mustEnd(first, txn.Commit)
+			time.Sleep(time.Minute)
+			late := r.mustRun(s, txn.Commit)
+			if first.result.Replayed || !joined.Replayed || !late.Replayed {
+				t.Errorf("key %q: Replayed is %t, %t, %t; want false, true, true", s.Key, first.result.Replayed, joined.Replayed, late.Replayed)
+			}
+		}
+		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		if r.mustRun(order("o2", "a"), txn.Commit).Replayed {
+			t.Error("the second run of one request is marked as replayed")
+		}
+	})
+}

@@ -21,14 +21,14 @@ func (c *Coordinator) Submit(ctx context.Context, s Submission) (Result, error) 
 	if s.Key != "" {
 		return c.awaitKeyed(ctx, s)
 	}
-	d, finished, err := c.accept(&s)
+	a, err := c.accept(&s)
 	switch {
 	case err != nil:
 		return Result{}, err
-	case finished != nil:
-		return ResultOf(finished), nil
+	case a.finished != nil:
+		return a.replay(), nil
 	}
-	return d.await(ctx, s.Wait)
+	return a.drive.await(ctx, s.Wait, !a.started)
 }
 
 // SubmitAsync is Submit without a goroutine that waits. Where the error is nil the
@@ -39,26 +39,40 @@ func (c *Coordinator) SubmitAsync(s Submission, w *Waiter, to Listener) error {
 		return c.submitKeyed(s, w, to)
 	}
 	w.keyed.Store(nil)
-	d, finished, err := c.accept(&s)
+	a, err := c.accept(&s)
 	switch {
 	case err != nil:
 		return err
-	case finished != nil:
-		to.Answered(ResultOf(finished), nil)
+	case a.finished != nil:
+		to.Answered(a.replay(), nil)
 		return nil
 	}
-	d.addWaiter(w, s.Wait, to)
+	a.drive.addWaiter(w, s.Wait, !a.started, to)
 	return nil
 }
 
+// admission is the transaction that answers a request. Either drive or finished is set.
+type admission struct {
+	drive    *drive
+	finished *txn.Transaction
+	started  bool // this request started the drive
+}
+
+// replay is the response to a request whose transaction had already finished.
+func (a admission) replay() Result {
+	r := ResultOf(a.finished)
+	r.Replayed = true
+	return r
+}
+
 // accept checks a submission and has the present term admit it.
-func (c *Coordinator) accept(s *Submission) (d *drive, finished *txn.Transaction, err error) {
+func (c *Coordinator) accept(s *Submission) (admission, error) {
 	t := c.current()
 	if t == nil { // before the checks, which a follower's older state could fail
-		return nil, nil, ErrNotLeader
+		return admission{}, ErrNotLeader
 	}
 	if err := c.checkSubmission(s); err != nil {
-		return nil, nil, err
+		return admission{}, err
 	}
 	stage := txn.Stage{ID: s.ID, Branches: s.Branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	unfit := t.checkPayloads(s.Branches)
@@ -86,32 +100,32 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 // admit begins to drive a transaction, or finds the drive or the finished transaction
 // that has its txid. unfit is what is wrong with the payloads. Nothing has left this node when
 // err is not nil.
-func (t *term) admit(s txn.Stage, traceparent string, unfit error) (d *drive, finished *txn.Transaction, err error) {
+func (t *term) admit(s txn.Stage, traceparent string, unfit error) (admission, error) {
 	print := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	d, finished, err = t.lookup(s.ID)
+	d, finished, err := t.lookup(s.ID)
 	switch {
 	case errors.Is(err, txn.ErrUnknown): // a new one
 	case err != nil:
 		if errors.Is(err, txn.ErrOtherGroup) {
 			t.cfg.Meter.Refused(err)
 		}
-		return nil, nil, err
+		return admission{}, err
 	case !sameContent(d, finished, s.Owner, print):
-		return nil, nil, txn.ErrContentMismatch
+		return admission{}, txn.ErrContentMismatch
 	default:
 		if d != nil && traceparent != "" {
 			d.beginTrace(traceparent)
 		}
-		return d, finished, nil
+		return admission{drive: d, finished: finished}, nil
 	}
 	if err := cmp.Or(t.admissible(s), unfit); err != nil {
 		t.cfg.Meter.Refused(err)
-		return nil, nil, err
+		return admission{}, err
 	}
 	failpoint("before-stage")
-	return t.begin(s, traceparent), nil, nil
+	return admission{drive: t.begin(s, traceparent), started: true}, nil
 }
 
 // sameContent reports whether a submission repeats what is driven or finished under its

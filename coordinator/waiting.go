@@ -14,11 +14,12 @@ import (
 // may wait while a participant does not answer. Give SubmitAsync a zero Waiter for each
 // call; it may be used again once the listener has heard.
 type Waiter struct {
-	drive atomic.Pointer[drive]     // set last by add, once until and to are
+	drive atomic.Pointer[drive]     // set last by add, once the next three are
 	keyed atomic.Pointer[keyedWait] // of a submission with a key, which has waiters of its own
 
-	until Wait
-	to    Listener
+	until    Wait
+	replayed bool // an earlier request started the transaction
+	to       Listener
 
 	// guarded by term.mu
 	waiting    bool // it is in the drive's waiters, between prev and next
@@ -35,9 +36,9 @@ type Listener interface {
 }
 
 // await waits for as much of a drive as until says, or for the end of ctx or the term.
-func (d *drive) await(ctx context.Context, until Wait) (Result, error) {
+func (d *drive) await(ctx context.Context, until Wait, replayed bool) (Result, error) {
 	w, results := &Waiter{}, make(resultChan, 1)
-	d.addWaiter(w, until, results)
+	d.addWaiter(w, until, replayed, results)
 	select {
 	case a := <-results:
 		return a.result, a.err
@@ -62,10 +63,10 @@ type waitResult struct {
 func (c resultChan) Answered(r Result, err error) { c <- waitResult{r, err} }
 
 // addWaiter has a listener hear of a drive, perhaps at once.
-func (d *drive) addWaiter(w *Waiter, until Wait, to Listener) {
+func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
-	w.until, w.to, w.graceEnds = until, to, time.Time{}
+	w.until, w.replayed, w.to, w.graceEnds = until, replayed, to, time.Time{}
 	w.drive.Store(d)
 	if !w.answer(d) {
 		d.waiters.add(w)
@@ -122,6 +123,7 @@ func (w *Waiter) finish(r Result, err error) {
 		w.graceTimer.Stop()
 		w.graceTimer = nil
 	}
+	r.Replayed = w.replayed && err == nil
 	w.to.Answered(r, err)
 }
 
