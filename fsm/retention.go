@@ -119,15 +119,3 @@ func (r *retentionQueue) pop(one expiry) {
 		r.queue = r.queue[1:]
 	}
 }
-
-// before counts what expires before a time, without the few in the tree.
-func (r *retentionQueue) before(at txn.Time) (n int) {
-	for _, chunk := range r.queue {
-		if chunk[len(chunk)-1].at >= at {
-			first, _ := slices.BinarySearchFunc(chunk, at, func(one expiry, at txn.Time) int { return cmp.Compare(one.at, at) })
-			return n + first
-		}
-		n += len(chunk)
-	}
-	return n
-}

@@ -203,19 +203,6 @@ func TestRetentionQueueIsInOrder(t *testing.T) {
 		restored.flush()
 		slices.SortFunc(want, compareExpiry)
 		want = slices.Compact(want)
-		for _, at := range []txn.Time{beginning, beginning.Add(3 * time.Millisecond), now.Add(time.Second)} {
-			for _, r := range []*retentionQueue{&live, &restored} {
-				queued := 0
-				for _, one := range want {
-					if one.at < at && !r.tree.Has(one) {
-						queued++
-					}
-				}
-				if got := r.before(at); got != queued {
-					t.Fatalf("%d expire before %v, want %d", got, at, queued)
-				}
-			}
-		}
 		for n, one := range want {
 			for _, r := range []*retentionQueue{&live, &restored} {
 				if got, ok := r.first(); !ok || got != one || r.len() != len(want)-n {

@@ -92,6 +92,7 @@ type Stats struct {
 	Retained         int // all that are known, unfinished and finished
 	Damaged          int // those with a heuristic branch
 	Finished         int // those that retention will end: finished, and not damaged
+	Keys             int // those in memory that have an idempotency key
 	Participants     int
 	Watches          int // subscribers to changes
 	// Oldest is where the horizon must pass for the first of Finished to go; zero
@@ -120,17 +121,17 @@ func (m *Machine) Stats() Stats {
 	if first, ok := m.state.retention.first(); ok {
 		s.Oldest = first.at
 	}
+	s.Keys = m.state.keyed.Len()
 	s.Participants = len(m.state.participants)
 	s.Watches = m.feed.len()
 	return s
 }
 
-// FinishedBefore counts those of [Stats.Finished] that a horizon at this time lets go, but for
-// a few whose txids are ahead of their end.
-func (m *Machine) FinishedBefore(horizon txn.Time) int {
+// InMemory counts the finished transactions that are held in memory.
+func (m *Machine) InMemory() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.retention.before(horizon)
+	return m.state.retention.len()
 }
 
 // view is a copy of the state for reading.

@@ -39,9 +39,8 @@ type Config struct {
 	// outcome, 24h. Older txids are refused as expired.
 	Retention time.Duration
 	// MaxRetained bounds the finished transactions kept, 1,000,000, at some 400 bytes each.
-	// Past it the oldest are forgotten early, but not before MinRetention. With a quarter more
-	// they are kept for a minute only, and new transactions are slowed, so that there are never
-	// twice as many (rule R14).
+	// Past it the oldest are forgotten early, unless idempotency keys are kept. At twice as many,
+	// new transactions are rejected (rule R14).
 	MaxRetained int
 
 	// Wall tells wall time, time.Now by default. It is read once in an epoch, and ignored where
@@ -96,7 +95,6 @@ type Node struct {
 	logger hclog.Logger
 	writer *writer
 	clock  *clock
-	full   *atomic.Bool // as leader: there is no room for more finished transactions
 	// levelBlocked is why the level did not rise when this node last led and tried to raise it.
 	levelBlocked *atomic.Pointer[error]
 }
@@ -108,7 +106,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	n := &Node{cfg: cfg, logger: cfg.Logger.With("node", cfg.Cluster.ID), clock: newClock(asleep), full: new(atomic.Bool), levelBlocked: new(atomic.Pointer[error])}
+	n := &Node{cfg: cfg, logger: cfg.Logger.With("node", cfg.Cluster.ID), clock: newClock(asleep), levelBlocked: new(atomic.Pointer[error])}
 	n.Machine = fsm.New(fsm.Options{Logger: n.logger, Halt: cfg.Cluster.Exit, Heard: n.clock.observe})
 
 	member := cfg.Cluster
@@ -212,8 +210,8 @@ func (n *Node) admit() error {
 	switch {
 	case n.Cluster.Disk().Low:
 		return &coordinator.BusyError{What: "the leader's disk is nearly full", RetryAfter: fullDiskDelay}
-	case n.full.Load():
-		return &coordinator.BusyError{What: "too many finished transactions are kept", RetryAfter: fullDelay}
+	case n.memoryFull():
+		return &coordinator.BusyError{What: "there is no room to remember another transaction (max_retained)", RetryAfter: fullDelay}
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"github.com/decree-tx/decree/fsm"
@@ -15,9 +14,6 @@ const (
 	// bring as many again.
 	retentionInterval = time.Minute
 	overfullInterval  = time.Second
-	// admitInterval is how often new transactions are let in, or held back, where the room for
-	// their outcomes is running out.
-	admitInterval = 100 * time.Millisecond
 	// collectLimit is how many transactions one entry forgets, which takes about a
 	// millisecond. No other entry is applied meanwhile.
 	collectLimit = 1000
@@ -29,33 +25,15 @@ const (
 // fullDelay is when a client that found no room for its outcome tries again.
 const fullDelay = time.Second
 
-// retain moves the horizon and forgets what lies before it, until the leadership ends. Where the
-// room for outcomes runs out it slows new transactions.
+// retain moves the horizon and forgets what lies before it, until the leadership ends.
 func (n *Node) retain(ctx context.Context, epoch uint64) {
-	const steps = int(overfullInterval / admitInterval)
-	ticker := time.NewTicker(admitInterval)
+	const steps = int(retentionInterval / overfullInterval)
+	ticker := time.NewTicker(overfullInterval)
 	defer ticker.Stop()
-	overfull := false
-	most, pace := math.Inf(1), 0.0 // how many may be kept now, and by how many a second that grows
-	for step := 0; ; step++ {
-		if step%steps == 0 {
-			kept := n.Machine.Stats().Finished
-			if now := n.cfg.leastRetention(kept) == overfullRetention; now != overfull {
-				if overfull = now; now {
-					n.logger.Warn("more transactions finish than there is room for: their outcomes are kept for less than ten minutes",
-						"kept", kept, "max-retained", n.cfg.MaxRetained)
-				}
-			}
-			forgotten := 0
-			if minute := (step/steps+1)%int(retentionInterval/overfullInterval) == 0; minute || kept > n.cfg.MaxRetained {
-				forgotten = n.forget(ctx, epoch)
-			}
-			// Those that came too many in the last second count in this one.
-			most = max(n.cfg.unhurried(), min(most-float64(forgotten), float64(n.Machine.Stats().Finished)))
-			pace = n.pace(most)
+	for step := 1; ; step++ {
+		if step%steps == 0 || n.Machine.Stats().Finished > n.cfg.MaxRetained {
+			n.forget(ctx, epoch)
 		}
-		most += pace * admitInterval.Seconds()
-		n.full.Store(float64(n.Machine.Stats().Finished) >= most)
 		select {
 		case <-ctx.Done():
 			return
@@ -64,13 +42,12 @@ func (n *Node) retain(ctx context.Context, epoch uint64) {
 	}
 }
 
-// forget collects all that lies before the horizon, and returns how many that were.
-func (n *Node) forget(ctx context.Context, epoch uint64) (all int) {
-	for {
-		collected := n.collect(ctx, epoch)
-		if all += collected; collected < collectLimit {
-			return all
-		}
+// memoryFull reports whether there is no room to remember another outcome.
+func (n *Node) memoryFull() bool { return n.Machine.InMemory() >= 2*n.cfg.MaxRetained }
+
+// forget collects all that lies before the horizon.
+func (n *Node) forget(ctx context.Context, epoch uint64) {
+	for n.collect(ctx, epoch) == collectLimit {
 	}
 }
 
@@ -91,10 +68,15 @@ func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	}
 }
 
-// horizon is where the horizon should lie now.
+// horizon is where the horizon should lie now. An idempotency key is forgotten with its
+// transaction, so the horizon never moves early while any key is kept: a retry would commit a
+// second time.
 func (n *Node) horizon(now txn.Time) txn.Time {
-	stats := n.Machine.Stats()
-	return n.cfg.horizon(now, n.Machine.Cluster().Horizon, stats.Finished, stats.Oldest)
+	stats, before := n.Machine.Stats(), n.Machine.Cluster().Horizon
+	if stats.Keys > 0 {
+		return max(now.Add(-n.cfg.Retention), before)
+	}
+	return n.cfg.horizon(now, before, stats.Finished, stats.Oldest)
 }
 
 // horizon is where Retention ends, or later if more transactions are kept than MaxRetained. It
@@ -116,24 +98,4 @@ func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Tim
 func (c Config) leastRetention(kept int) time.Duration {
 	over := float64(kept-c.MaxRetained) / (float64(c.MaxRetained) / 4)
 	return MinRetention - time.Duration(float64(MinRetention-overfullRetention)*max(0, min(over, 1)))
-}
-
-// unhurried is up to how many kept transactions new ones come as they like: from there on
-// outcomes are kept for overfullRetention.
-func (c Config) unhurried() float64 { return float64(c.MaxRetained) * 5 / 4 }
-
-func (n *Node) pace(kept float64) float64 {
-	now := n.writer.Now()
-	return n.cfg.pace(kept, func(in time.Duration) int { return n.Machine.FinishedBefore(now.Add(in - overfullRetention)) })
-}
-
-// pace is how many new transactions a second there will be room for: twice MaxRetained, and what
-// is forgotten by then. So they are slowed early and evenly, rather than all refused until the
-// oldest have been kept for overfullRetention. forgotten tells how many will be after a time.
-func (c Config) pace(kept float64, forgotten func(in time.Duration) int) float64 {
-	pace := math.Inf(1)
-	for in := overfullInterval; in <= overfullRetention; in += overfullInterval {
-		pace = min(pace, (float64(2*c.MaxRetained+forgotten(in))-kept)/in.Seconds())
-	}
-	return max(pace, 0)
 }

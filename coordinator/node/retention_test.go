@@ -41,88 +41,39 @@ func TestTheHorizonIsBoundedByRoom(t *testing.T) {
 	}
 }
 
-// TestNewTransactionsAreSlowedEvenly holds R14 and R10 where more transactions finish than can
-// be kept. Below the bound nobody is refused. Past it as many are let in as are forgotten, in
-// every ten seconds, and every outcome stays for a minute at least.
-func TestNewTransactionsAreSlowedEvenly(t *testing.T) {
-	const (
-		bound   = 3000 // MaxRetained
-		lasting = 2 * bound / 60
-		window  = 10 // seconds
-	)
-	for name, c := range map[string]struct {
-		wanted      int // a second
-		least, most int // let in, a second, once the first two minutes are over
-	}{
-		"half of what can be kept":      {lasting / 2, lasting / 2, lasting / 2},
-		"three times what can be kept":  {lasting * 3, lasting * 8 / 10, lasting * 12 / 10},
-		"thirty times what can be kept": {lasting * 30, lasting * 8 / 10, lasting * 12 / 10},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				n := startNight(t, 10*bound, true)
-				defer n.close()
-				// Between the node's looks for room: at the same instant, chance says who is first.
-				time.Sleep(admitInterval / 4)
-				var first []txn.TxID // of each second
-				var paces []int
-				for second := range 240 {
-					in := 0
-					for step := range 20 {
-						time.Sleep(50 * time.Millisecond)
-						if want := c.wanted*(step+1)/20 - c.wanted*step/20; n.admit() == nil {
-							ids := n.write(want)
-							if in += want; len(first) == second {
-								first = append(first, ids[0])
-							}
-						}
-					}
-					if len(first) == second {
-						first = append(first, txn.TxID{})
-					}
-					if second%window == 0 {
-						paces = append(paces, 0)
-					}
-					paces[len(paces)-1] += in
-					if old := second - 58; old >= 0 && first[old] != (txn.TxID{}) {
-						if _, ok := n.Machine.Transaction(first[old]); !ok {
-							t.Fatalf("second %d: an outcome is gone after less than a minute", second)
-						}
-					}
-					if kept := n.Machine.Stats().Finished; kept > 2*bound+c.wanted/5 {
-						t.Fatalf("second %d: %d are kept", second, kept)
-					}
-				}
-				t.Logf("let in, in each %d seconds: %v", window, paces)
-				for i, in := range paces {
-					if i*window >= 120 && (in < c.least*window || in > c.most*window) || in == 0 {
-						t.Errorf("from second %d on: %d a second, want %d to %d", i*window, in/window, c.least, c.most)
-					}
-				}
-				if got := n.Machine.Stats().Unfinished; got != n.open {
-					t.Errorf("%d are unfinished, and were %d", got, n.open)
-				}
-			})
-		})
-	}
+// TestAFullMemoryRejectsTransactionsAndKeepsKeys checks that a node never makes room by
+// forgetting an idempotency key early (rules R11 and R14).
+func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNight(t, 1000, true)
+		defer n.close()
+		first := n.mustPay("order-1")
+		n.write(2 * n.most)
+		time.Sleep(time.Hour)
+
+		if again := n.mustPay("order-1"); again != first {
+			t.Errorf("the key committed as %s and again as %s", first, again)
+		}
+		var busy *coordinator.BusyError
+		if _, err := n.pay("order-2"); !errors.As(err, &busy) {
+			t.Errorf("a new key without room for it: %v, want a BusyError", err)
+		}
+		time.Sleep(n.cfg.Retention)
+		n.mustPay("order-2")
+	})
 }
 
-// TestFullNodesRefuse holds R14: a node that has no room for outcomes refuses what is new, with
-// a time to come back, until it looks again as the leader.
-func TestFullNodesRefuse(t *testing.T) {
-	x := newTrio(t, nil)
-	leader := x.leader(nil)
-	for _, n := range x.nodes {
-		if n == leader {
-			continue // it looks by itself
-		}
-		n.full.Store(true)
-		var busy *coordinator.BusyError
-		if err := n.admit(); !errors.As(err, &busy) || busy.RetryAfter != fullDelay {
-			t.Errorf("a new transaction where there is no room: %v", err)
-		}
+// pay submits a transaction with an idempotency key.
+func (n *night) pay(key string) (coordinator.Result, error) {
+	return n.Coordinator.Submit(n.t.Context(), coordinator.Submission{Key: key, Branches: []txn.Branch{txn.NewBranch("a", payload)}})
+}
+
+// mustPay returns the txid under which a key has committed.
+func (n *night) mustPay(key string) txn.TxID {
+	n.t.Helper()
+	r, err := n.pay(key)
+	if err != nil || r.Decision() != txn.Commit {
+		n.t.Fatalf("pay %s: %+v, %v", key, r, err)
 	}
-	leader.full.Store(true)
-	x.await("the next look, which finds room", func() bool { return !leader.full.Load() })
-	x.submit(transfer(newID()))
+	return r.Transaction.ID
 }
