@@ -95,6 +95,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.Var(&f.wait, "wait", "clients wait for the decision, or for delivery to every branch")
 	flags.StringVar(&f.abort, "abort", "0%", "the `share` of transactions in which a branch votes no")
 	flags.StringVar(&f.readOnly, "read-only", "0%", "the `share` of transactions that have nothing to commit")
+	flags.BoolVar(&c.Keys, "keys", false, "put a distinct idempotency key on every transaction")
 	flags.IntVar(&c.InFlight, "in-flight", c.InFlight, "shed what is due while this `number` is under way (--rate)")
 	flags.IntVar(&c.Connections, "connections", c.Connections, "the `number` of SDK clients that all clients share")
 	flags.IntVar(&c.Nodes, "nodes", c.Nodes, "the `number` of nodes to start")

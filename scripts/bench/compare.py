@@ -2,6 +2,7 @@
 """Measures binaries of decree by turns, so that what the machine does meanwhile is the same for all.
 
 scripts/bench/compare.py --flags '--ramp 1,64' ./decree-old bin/decree 'bin/decree --log-store boltdb'
+scripts/bench/compare.py --flags '--clients 64 --keys' ./decree-old bin/decree
 
 Clients are those of the last one. Figures are medians; switches are those of leader, followers,
 participants and clients, for a transaction.

@@ -96,7 +96,7 @@ func setting(cfg Config) Setting {
 	s := Setting{
 		Own: len(cfg.Endpoints) == 0, Nodes: cfg.Nodes, Groups: cfg.Groups, ServerArgs: strings.Join(cfg.serverArgs(), " "),
 		Participants: cfg.Participants, ParticipantsCount: cfg.ParticipantsCount,
-		Branches: cfg.Branches, PayloadBytes: cfg.Payload, Abort: cfg.Abort, ReadOnly: cfg.ReadOnly, Wait: "delivery",
+		Branches: cfg.Branches, PayloadBytes: cfg.Payload, Abort: cfg.Abort, ReadOnly: cfg.ReadOnly, Keys: cfg.Keys, Wait: "delivery",
 		Connections: cfg.Connections, InFlight: cfg.InFlight,
 		WarmupSeconds: cfg.Warmup.Seconds(), DurationSeconds: cfg.Duration.Seconds(), Rounds: cfg.Rounds,
 	}

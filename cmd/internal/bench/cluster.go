@@ -72,7 +72,25 @@ func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	if err := c.startParticipants(ctx, cfg); err != nil {
 		return c, c.explain(err)
 	}
+	if cfg.Keys {
+		if err := c.awaitNewestLevel(ctx); err != nil {
+			return c, c.explain(err)
+		}
+	}
 	return c, nil
+}
+
+// awaitNewestLevel waits until every group uses all features of its release. A new cluster
+// rejects idempotency keys until its leader has learned the version of every node.
+func (c *cluster) awaitNewestLevel(ctx context.Context) error {
+	return testcluster.Await(ctx, "the cluster to reach its newest level", func(ctx context.Context) (bool, error) {
+		for _, admin := range c.admins {
+			if view, err := leaderOf(ctx, admin); err != nil || view.GetLevel() < view.GetNewestLevel() {
+				return false, err
+			}
+		}
+		return true, nil
+	})
 }
 
 // newDirectory is a new directory below one that the user named, for a cluster must not

@@ -79,6 +79,8 @@ type Config struct {
 	// Abort and ReadOnly are the shares, from 0 to 1, of transactions in which one
 	// branch votes no, and in which all have nothing to do.
 	Abort, ReadOnly float64
+	// Keys puts a distinct idempotency key on every transaction.
+	Keys bool
 
 	// Duration is measured, after Warmup, which is not.
 	Duration, Warmup time.Duration

@@ -35,7 +35,8 @@ type Setting struct {
 	PayloadBytes      int     `json:"payload_bytes,omitempty"`
 	Abort             float64 `json:"abort"`
 	ReadOnly          float64 `json:"read_only"`
-	Wait              string  `json:"wait"` // decision or delivery
+	Keys              bool    `json:"keys,omitempty"` // every transaction has an idempotency key
+	Wait              string  `json:"wait"`           // decision or delivery
 	Connections       int     `json:"connections"`
 	InFlight          int     `json:"in_flight"` // at most, in an open loop
 	WarmupSeconds     float64 `json:"warmup_s"`

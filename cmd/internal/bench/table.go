@@ -104,6 +104,9 @@ func (s Setting) describe() string {
 	if s.ServerArgs != "" {
 		fmt.Fprintf(&b, " with %s", s.ServerArgs)
 	}
+	if s.Keys {
+		b.WriteString(", with idempotency keys")
+	}
 	fmt.Fprintf(&b, ", answered at the %s", s.Wait)
 	if s.Abort > 0 || s.ReadOnly > 0 {
 		fmt.Fprintf(&b, ", %.3g%% to abort, %.3g%% read-only", 100*s.Abort, 100*s.ReadOnly)

@@ -2,10 +2,14 @@ package bench
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/decree-tx/decree/cmd/internal/bench/trivial"
 	"github.com/decree-tx/decree/transport/client"
@@ -24,6 +28,8 @@ type traffic struct {
 	abort, readOnly float64  // shares of transactions
 	names           []string // of the participants
 	payload         payloads
+	keys            bool   // whether transactions have idempotency keys
+	seed            uint64 // of the keys; random, so that no load repeats an earlier load's keys
 }
 
 // payloads makes the payload of a branch of the n-th transaction, which is at the
@@ -42,7 +48,7 @@ const (
 func newTraffic(cfg Config, clients []submitter) *traffic {
 	t := &traffic{
 		clients: clients, wait: cfg.Wait, branches: cfg.Branches, abort: cfg.Abort, readOnly: cfg.ReadOnly,
-		names: names(cfg.ParticipantsCount), payload: trivialPayloads(cfg.Payload),
+		names: names(cfg.ParticipantsCount), payload: trivialPayloads(cfg.Payload), keys: cfg.Keys, seed: rand.Uint64(),
 	}
 	switch {
 	case len(cfg.Targets) > 0:
@@ -78,6 +84,9 @@ func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 // beginning at another one each time.
 func (t *traffic) transaction(n uint64) client.Transaction {
 	tx := client.Transaction{Wait: t.wait, Branches: make([]client.Branch, t.branches)}
+	if t.keys {
+		tx.Key = t.key(n)
+	}
 	first := n * uint64(t.branches)
 	kind := t.kind(n)
 	for i := range tx.Branches {
@@ -89,6 +98,16 @@ func (t *traffic) transaction(n uint64) client.Transaction {
 		tx.Branches[i] = client.Bytes(t.names[place], t.payload(n, i, place, v))
 	}
 	return tx
+}
+
+// key returns the idempotency key of the n-th transaction. It looks like a random UUID, but
+// depends only on the seed and n, so a key can be sent again without having been stored.
+func (t *traffic) key(n uint64) string {
+	var id uuid.UUID
+	high := scramble(t.seed + n)
+	binary.BigEndian.PutUint64(id[:8], high)
+	binary.BigEndian.PutUint64(id[8:], scramble(high^t.seed))
+	return id.String()
 }
 
 // kind is how the n-th transaction ends: chance by its number, so that every run has
@@ -104,12 +123,15 @@ func (t *traffic) kind(n uint64) vote {
 	}
 }
 
-// fraction spreads numbers evenly from 0 to 1 (splitmix64).
-func fraction(n uint64) float64 {
+// fraction spreads numbers evenly from 0 to 1.
+func fraction(n uint64) float64 { return float64(scramble(n)>>11) / (1 << 53) }
+
+// scramble maps distinct numbers to distinct numbers that look random (splitmix64).
+func scramble(n uint64) uint64 {
 	n += 0x9e3779b97f4a7c15
 	n = (n ^ n>>30) * 0xbf58476d1ce4e5b9
 	n = (n ^ n>>27) * 0x94d049bb133111eb
-	return float64((n^n>>31)>>11) / (1 << 53)
+	return n ^ n>>31
 }
 
 // trivialPayloads are bytes of no meaning but the first.

@@ -94,3 +94,24 @@ func TestPayloads(t *testing.T) {
 		t.Errorf("payload %q", got)
 	}
 }
+
+// Each round makes new traffic for the same cluster. If it repeated a key, the round would
+// measure replays.
+func TestKeysAreDistinctAndReproducible(t *testing.T) {
+	cfg := Defaults()
+	if key := newTraffic(cfg, nil).transaction(1).Key; key != "" {
+		t.Errorf("got key %q without asking for keys", key)
+	}
+	cfg.Keys = true
+	seen := map[string]bool{}
+	for range 2 {
+		traffic := newTraffic(cfg, nil)
+		for n := range uint64(1000) {
+			key := traffic.transaction(n).Key
+			if len(key) != 36 || seen[key] || traffic.transaction(n).Key != key {
+				t.Fatalf("seed %d: key %q of transaction %d is malformed, repeated or not reproducible", traffic.seed, key, n)
+			}
+			seen[key] = true
+		}
+	}
+}
