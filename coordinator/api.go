@@ -104,6 +104,9 @@ type View interface {
 	Transaction(id txn.TxID) (*txn.Transaction, bool)
 	// LastRun finds the youngest transaction that an owner began under a key.
 	LastRun(owner txn.Owner, key string) (*txn.Transaction, bool)
+	// LastRuns finds that transaction for each owner that has used the key, in any order and
+	// in a slice that the caller may change.
+	LastRuns(key string) []*txn.Transaction
 	// HoldsResults reports whether the log can hold keys, what branches answer, and that an
 	// abort may be tried again: not before all nodes are upgraded.
 	HoldsResults() bool
@@ -150,7 +153,8 @@ func (e *BusyError) Error() string {
 }
 
 // KeyReusedError rejects a request whose key was first used with other content. It describes
-// the latest run of that first request, and unwraps to [txn.ErrKeyReused].
+// the latest run of that first request, and unwraps to [txn.ErrKeyReused]. A caller who may not
+// see that run gets a plain [txn.ErrKeyReused] instead.
 type KeyReusedError struct {
 	TxID     txn.TxID
 	Decision txn.Decision // txn.Undecided while the run is in progress

@@ -408,6 +408,17 @@ func (l *memLog) LastRun(owner txn.Owner, key string) (last *txn.Transaction, ok
 	return last, last != nil
 }
 
+func (l *memLog) LastRuns(key string) (runs []*txn.Transaction) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, tx := range l.state {
+		if tx.Key() == key && tx == l.lastRun(tx.Owner, key) {
+			runs = append(runs, tx)
+		}
+	}
+	return runs
+}
+
 func (l *memLog) lastRun(owner txn.Owner, key string) (last *txn.Transaction) {
 	for _, tx := range l.state {
 		if tx.Owner == owner && tx.Key() == key && (last == nil || last.ID.Time() < tx.ID.Time()) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,14 +17,6 @@ import (
 // one where the last was aborted for want of time, by a lock or by a participant that was
 // not there.
 
-// keyName is a key with its owner. Of the key there is what txn.KeyedID puts into each txid.
-type keyName struct {
-	owner txn.Owner
-	key   [8]byte
-}
-
-func nameOfKey(owner txn.Owner, id txn.TxID) keyName { return keyName{owner, [8]byte(id[8:])} }
-
 // admitKeyed is admit for a submission with a key, whose txid is yet to be made.
 func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (admission, error) {
 	print := txn.ContentFingerprint(false, s.Branches)
@@ -33,37 +26,31 @@ func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (admissi
 		return admission{}, ErrNotLeader
 	}
 	begin := t.log.Now()
-	last, known := t.view.LastRun(s.Owner, s.Key)
-	d := t.keyed[nameOfKey(s.Owner, txn.KeyedID(s.Owner, s.Key, begin))]
-	if d != nil && known && d.id.Time() < last.ID.Time() {
-		d = nil // an older run, whose abort has not reached every participant
+	driven := t.keyed[txn.KeyedID(s.Owner, s.Key, begin).KeyHash()]
+	runs := t.appliedRuns(s.Owner, s.Key)
+	for _, d := range driven {
+		runs = append(runs, d.Run())
 	}
-	if d != nil {
-		if !d.Same(print) {
-			return admission{}, d.keyReused()
+	for _, run := range runs {
+		if run.Owner == s.Owner {
+			begin = max(begin, run.ID.Time().Add(time.Millisecond))
 		}
-		if !d.Decided() || d.Transaction().NextRun(print) != nil {
+	}
+	switch run, err := t.view.Cluster().ResolveKey(s.Owner, print, runs); {
+	case errors.Is(err, txn.ErrKeyHeld):
+		d, finished, err := t.lookup(run.ID)
+		return admission{drive: d, finished: finished}, err
+	case errors.Is(err, txn.ErrKeyReused):
+		return admission{}, keyReused(s.Owner, run)
+	case err != nil:
+		return admission{}, err
+	}
+	for _, d := range driven {
+		// A service may name what it undoes by the payload, which all runs share: a late undo
+		// would take back the next run's work.
+		if !d.Owner().Foreign(s.Owner) && d.Same(print) && d.owesAny(txn.WithPayload) {
 			return admission{drive: d}, nil
 		}
-		if d.owesAny(txn.WithPayload) {
-			// A service may name what it undoes by the payload, which all runs share: a late undo
-			// would take back the next run's work.
-			return admission{drive: d}, nil
-		}
-		last, known = d.Transaction(), true
-	}
-	if !known && t.view.Cluster().KeysLost() {
-		return admission{}, txn.ErrKeysLost
-	}
-	if known {
-		switch err := last.NextRun(print); {
-		case errors.Is(err, txn.ErrKeyHeld):
-			d, finished, err := t.lookup(last.ID)
-			return admission{drive: d, finished: finished}, err
-		case err != nil:
-			return admission{}, keyReused(last)
-		}
-		begin = max(begin, last.ID.Time().Add(time.Millisecond))
 	}
 	s.ID = txn.KeyedID(s.Owner, s.Key, begin)
 	for t.taken(s.ID) {
@@ -74,22 +61,59 @@ func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (admissi
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
-	d = t.begin(s, traceparent)
+	d := t.begin(s, traceparent)
 	d.registerKey()
 	return admission{drive: d, started: true}, nil
 }
 
-// keyReused is the error for a request that reuses the key of a run with other content.
-func keyReused(run *txn.Transaction) error {
+// appliedRuns returns the latest applied run of each owner whose use of a key counts for a
+// request (see [txn.Cluster.ResolveKey]).
+func (t *term) appliedRuns(owner txn.Owner, key string) (runs []*txn.Transaction) {
+	if !owner.Known() {
+		return t.view.LastRuns(key)
+	}
+	for _, o := range []txn.Owner{owner, {}} {
+		if run, ok := t.view.LastRun(o, key); ok {
+			runs = append(runs, run)
+		}
+	}
+	return runs
+}
+
+// keyReused is the error for a request that reuses the key of a run with other content. A run
+// from before authentication may be another application's, so an authenticated caller is not
+// told its txid or outcome.
+func keyReused(by txn.Owner, run *txn.Transaction) error {
+	if by.Known() && run.Owner != by {
+		return txn.ErrKeyReused
+	}
 	return &KeyReusedError{TxID: run.ID, Decision: run.Decision()}
 }
 
-// keyReused is the same for a run that may not be staged yet. mu is held.
-func (d *drive) keyReused() error {
-	if tx := d.Transaction(); tx != nil {
-		return keyReused(tx)
+// registerKey records a drive as its owner's latest run of its key, unless there is a later
+// one. mu is held.
+func (d *drive) registerKey() {
+	key := d.id.KeyHash()
+	runs := d.t.keyed[key]
+	switch i := slices.IndexFunc(runs, func(other *drive) bool { return other.Owner() == d.Owner() }); {
+	case i < 0:
+		d.t.keyed[key] = append(runs, d)
+	case runs[i].id.Time() <= d.id.Time():
+		runs[i] = d
 	}
-	return &KeyReusedError{TxID: d.id}
+}
+
+// unregisterKey undoes registerKey. mu is held.
+func (d *drive) unregisterKey() {
+	key := d.id.KeyHash()
+	runs := d.t.keyed[key]
+	switch i := slices.Index(runs, d); {
+	case i < 0:
+	case len(runs) == 1:
+		delete(d.t.keyed, key)
+	default:
+		d.t.keyed[key] = slices.Delete(runs, i, i+1)
+	}
 }
 
 // taken reports whether a txid has a transaction: a run of another owner whose txids look the
@@ -157,7 +181,7 @@ func (k *keyedWait) begin() error {
 func (k *keyedWait) Answered(r Result, err error) {
 	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
 		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
-			err = keyReused(last)
+			err = keyReused(k.s.Owner, last)
 		}
 	}
 	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry()

@@ -84,9 +84,6 @@ func TestKeyRunsOnce(t *testing.T) {
 		if n := r.fakes["a"].Count(commitOp, participanttest.AnyTx); n != 1 {
 			t.Errorf("%d commits", n)
 		}
-		owned := order("o1", "a")
-		owned.Owner = txn.OwnerOf("client/shop")
-		r.mustRun(owned, txn.Commit) // another's key
 	})
 }
 
@@ -207,30 +204,23 @@ func TestKeysAreLostWithARestore(t *testing.T) {
 // Of two owners in some thousands the txids of one key differ in nothing. Each has runs of its
 // own all the same, in the same millisecond too.
 func TestOwnersShareAKeyAndNoRun(t *testing.T) {
-	for _, one := range []txn.Owner{{}, txn.OwnerOf("client/ann")} {
-		other := txn.OwnerOf("client/bob")
-		for n := 0; txn.KeyedID(one, "o1", 0) != txn.KeyedID(other, "o1", 0); n++ {
-			other = txn.OwnerOf(fmt.Sprint("client/bob", n))
-		}
-		run(t, Config{}, func(r *rig) {
-			by := func(o txn.Owner) *submission {
-				s := order("o1", "a", "b")
-				s.Owner = o
-				return r.submit(background, s)
-			}
-			for range 2 {
-				first, second := by(one), by(other)
-				r.mustEnd(first, txn.Commit)
-				r.mustEnd(second, txn.Commit)
-				if first.result.Transaction.ID == second.result.Transaction.ID {
-					t.Fatalf("both are told of %s", first.result.Transaction.ID)
-				}
-			}
-			if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != 2 {
-				t.Errorf("%d runs, want 2", n)
-			}
-		})
+	other := bob
+	for n := 0; txn.KeyedID(ann, "o1", 0) != txn.KeyedID(other, "o1", 0); n++ {
+		other = txn.OwnerOf(fmt.Sprint("client/bob", n))
 	}
+	run(t, Config{}, func(r *rig) {
+		for range 2 {
+			first, second := r.submit(background, orderBy(ann, "o1", "a", "b")), r.submit(background, orderBy(other, "o1", "a", "b"))
+			r.mustEnd(first, txn.Commit)
+			r.mustEnd(second, txn.Commit)
+			if first.result.Transaction.ID == second.result.Transaction.ID {
+				t.Fatalf("both are told of %s", first.result.Transaction.ID)
+			}
+		}
+		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != 2 {
+			t.Errorf("%d runs, want 2", n)
+		}
+	})
 }
 
 // A service that knows nothing of decree may name what it undoes by the payload, which all runs

@@ -33,7 +33,7 @@ type term struct {
 	mu     sync.Mutex // guards what follows
 	ended  bool
 	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
-	keyed  map[keyName]*drive           // the last of those that have a key
+	keyed  map[txn.KeyHash][]*drive     // of those with a key, each owner's latest
 	queues map[string]*participantQueue // by participant
 
 	bytes           int                 // payloads of undecided transactions
@@ -55,7 +55,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		ctx:             ctx,
 		logger:          c.logger.With("epoch", epoch),
 		live:            make(map[txn.TxID]*drive),
-		keyed:           make(map[keyName]*drive),
+		keyed:           make(map[txn.KeyHash][]*drive),
 		queues:          make(map[string]*participantQueue),
 		deliveryTimeout: sharedTimeout{parent: ctx, length: c.cfg.DeliveryTimeout, cause: c.limitOf(txn.CommitBranch)},
 		receipts:        make(map[*drive]struct{}),
@@ -190,14 +190,6 @@ func (d *drive) register() {
 	d.countBranches()
 }
 
-// registerKey makes a drive that of its key, unless there is a younger one. mu is held.
-func (d *drive) registerKey() {
-	name := nameOfKey(d.Owner(), d.id)
-	if last := d.t.keyed[name]; last == nil || last.id.Time() <= d.id.Time() {
-		d.t.keyed[name] = d
-	}
-}
-
 // countBranches counts the branches of a drive at their participants, and their payloads.
 // They change while an interactive transaction enlists. mu is held.
 func (d *drive) countBranches() {
@@ -222,9 +214,7 @@ func (d *drive) unregister() {
 	}
 	d.stopPreparing()
 	delete(d.t.live, d.id)
-	if name := nameOfKey(d.Owner(), d.id); d.t.keyed[name] == d {
-		delete(d.t.keyed, name)
-	}
+	d.unregisterKey()
 	delete(d.t.receipts, d)
 	d.releaseBytes()
 	d.countOwed(nil)

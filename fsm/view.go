@@ -27,6 +27,25 @@ func (m *Machine) LastRun(owner txn.Owner, key string) (*txn.Transaction, bool) 
 	return t, t != nil
 }
 
+// LastRuns finds the latest transaction of each owner that has used a key.
+func (m *Machine) LastRuns(key string) (last []*txn.Transaction) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	end := txn.KeyedID(txn.Owner{}, key, maxTime)
+	end[6], end[7] = 0xff, 0xff // past every owner
+	m.state.keyed.DescendLessOrEqual(end, func(id txn.TxID) bool {
+		if id.KeyHash() != end.KeyHash() {
+			return false
+		}
+		t := m.state.transaction(id)
+		if t.Key() == key && !slices.ContainsFunc(last, func(later *txn.Transaction) bool { return later.Owner == t.Owner }) {
+			last = append(last, t)
+		}
+		return true
+	})
+	return last
+}
+
 // Open yields every unfinished transaction, oldest id first, as they stand at the
 // call, until yield returns false.
 func (m *Machine) Open(yield func(*txn.Transaction) bool) {

@@ -41,6 +41,7 @@ func (w *World) startOrder(in time.Duration) {
 	case 0:
 		o.contents = append(o.contents, w.newContent(orderMark))
 	case 1:
+		o.owner = txn.OwnerOf("bob") // without an owner it would share the key with ann
 		orders = append(orders, &order{owner: txn.OwnerOf("ann"), key: o.key, contents: []content{w.newContent(orderMark)}})
 	case 2, 3:
 		w.client(in+w.shortDelay(), txn.TxID{}, func(c *client) { c.meddle(o) })

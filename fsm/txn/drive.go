@@ -448,6 +448,15 @@ func (d *Drive) Branches() []Branch { return d.branches }
 // Transaction is the state last applied; nil until staged.
 func (d *Drive) Transaction() *Transaction { return d.tx }
 
+// Run describes the drive to [Cluster.ResolveKey]. It is the applied state or, before staging,
+// an undecided transaction that has only a txid, an owner and a fingerprint.
+func (d *Drive) Run() *Transaction {
+	if d.tx != nil {
+		return d.tx
+	}
+	return &Transaction{ID: d.id, State: Preparing, Owner: d.owner, Fingerprint: d.print}
+}
+
 // Decided reports whether the decision is applied, which is when it may be told
 // (rule R2).
 func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }

@@ -2,9 +2,11 @@ package txn
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -54,6 +56,13 @@ func KeyedID(owner Owner, key string, at Time) TxID {
 	return id
 }
 
+// KeyHash is the part of a txid that [KeyedID] derives from the key. All runs of a key have the
+// same one, whoever owns them.
+type KeyHash [8]byte
+
+// KeyHash returns the hash of the key that a txid was made for. It is random in other txids.
+func (id TxID) KeyHash() KeyHash { return KeyHash(id[8:]) }
+
 // ofKey reports whether a txid is one of [KeyedID].
 func ofKey(id TxID, owner Owner, key string) bool {
 	return KeyedID(owner, key, id.Time()) == id
@@ -96,6 +105,52 @@ func (t *Transaction) NextRun(print Fingerprint) error {
 		return ErrKeyHeld
 	}
 	return nil
+}
+
+// ResolveKey tells a leader what to do with a request under a key. runs holds at least the
+// latest run of every owner whose use of the key counts, including runs that are not staged yet.
+// ResolveKey reorders and overwrites the slice.
+//
+// Keys are scoped to their owner. A request without an owner could have come from any caller,
+// so it shares its scope with all of them. The state machine checks only runs of the same owner
+// ([CheckRun]), and does not check for lost keys.
+//
+// A nil error means that a new run may start. [ErrKeyHeld] comes with the run that answers the
+// request, [ErrKeyReused] with the run that has other content, and [ErrKeysLost] with none.
+func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction) (*Transaction, error) {
+	runs = slices.DeleteFunc(runs, func(t *Transaction) bool { return t.Tombstone() || t.Owner.Foreign(owner) })
+	slices.SortFunc(runs, func(a, b *Transaction) int { // the owner's runs first, then the latest
+		switch own := a.Owner == owner; {
+		case own == (b.Owner == owner):
+			return cmp.Compare(b.ID.Time(), a.ID.Time())
+		case own:
+			return -1
+		default:
+			return 1
+		}
+	})
+	for _, t := range runs {
+		if errors.Is(t.NextRun(print), ErrKeyHeld) && !c.MayHaveLostRun(t) {
+			return t, ErrKeyHeld
+		}
+	}
+	switch {
+	case c.KeysLost() && (len(runs) == 0 || slices.ContainsFunc(runs, c.MayHaveLostRun)):
+		return nil, ErrKeysLost
+	case len(runs) == 0:
+		return nil, nil
+	case runs[0].Owner == owner && runs[0].Fingerprint != print,
+		!slices.ContainsFunc(runs, func(t *Transaction) bool { return t.Fingerprint == print }):
+		return runs[0], ErrKeyReused
+	}
+	return nil, nil
+}
+
+// MayHaveLostRun reports whether a restore may have lost a later run of a transaction's key,
+// which may have committed. That is possible after an abort that allows a retry, and after an
+// operator's abort, which may stand in for such an abort.
+func (c Cluster) MayHaveLostRun(t *Transaction) bool {
+	return c.KeysLost() && t.Decision() == Abort && (t.Reason.MayRetry() || t.Reason.Code == ReasonOperator)
 }
 
 // Overtaken reports whether somebody aborted a run before the log knew its key. Its reason reads

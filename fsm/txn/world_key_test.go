@@ -31,9 +31,15 @@ var owners = func() []txn.Owner {
 	return []txn.Owner{ann, bob, {}}
 }()
 
+// overlaps reports whether two callers share a key: they are the same, or one is anonymous.
+func (n keyName) overlaps(other keyName) bool {
+	return n.key == other.key && !n.owner.Foreign(other.owner)
+}
+
 // order is what is asked for under a key, with what the judge knows of it.
 type order struct {
 	keyName
+	first    []txn.Branch      // the content of the first request
 	contents []txn.Fingerprint // that were asked for
 	runs     int               // that were begun
 	answer   *txn.Transaction  // told for good; nil while there is none
@@ -66,6 +72,12 @@ func (w *world) nextOrder() {
 		w.orders = append(w.orders, o)
 	}
 	content := w.newBranches()
+	if i := slices.IndexFunc(w.orders, func(other *order) bool { return other.key == key }); w.orders[i].first != nil && w.chance(500) {
+		content = w.orders[i].first // the same request, perhaps after authentication was turned on or off
+	}
+	if o.first == nil {
+		o.first = content
+	}
 	for range 1 + w.rng.IntN(3) {
 		if w.often(50, 200) {
 			content = w.otherContent(content)
@@ -144,8 +156,15 @@ func (e *errand) hear(a answer, print txn.Fingerprint, before *txn.Transaction) 
 	case errors.Is(a.err, txn.ErrLost):
 		w.after(shift, e.call)
 		return
+	case errors.Is(a.err, txn.ErrKeysLost):
+		if e.tries < 30 {
+			w.after(shift, e.call)
+		}
+		return
 	case errors.Is(a.err, txn.ErrKeyReused):
-		if len(o.contents) == 1 {
+		if !slices.ContainsFunc(w.orders, func(other *order) bool {
+			return other.overlaps(o.keyName) && slices.ContainsFunc(other.contents, func(p txn.Fingerprint) bool { return p != print })
+		}) {
 			w.violate("R11: %s was used with one content, and is refused for another", o.key)
 		}
 		return
@@ -157,6 +176,12 @@ func (e *errand) hear(a answer, print txn.Fingerprint, before *txn.Transaction) 
 		return
 	}
 	w.told(a.tx.ID, a)
+	if a.tx.Key() != "" && a.tx.Owner != o.owner { // several such runs may answer the same request
+		if !nameOf(a.tx).overlaps(o.keyName) || a.tx.Fingerprint != print {
+			w.violate("R11: %s is answered with %s, which has another owner or other content", o.key, w.name(a.tx.ID))
+		}
+		return
+	}
 	switch again := a.tx.NextRun(print) == nil; {
 	case again != (a.tx.Decision() == txn.Abort && a.tx.Reason.MayRetry()):
 		w.violate("R11: %s may be tried again: %t, and the reason of %s says something else: %s", o.key, again, w.name(a.tx.ID), a.tx.Reason)
@@ -190,8 +215,12 @@ func (w *world) mayRun(prev, next *txn.Transaction) {
 	if next.Key() == "" || prev != nil && prev.Decision() == next.Decision() {
 		return
 	}
+	if prev == nil && w.cluster.KeysLost() {
+		w.violate("R15: %s starts as %s while keys are lost", next.Key(), w.name(next.ID))
+	}
 	for _, tx := range w.states {
-		if tx.Decision() == txn.Commit && next.Decision() == txn.Commit && tx.ID != next.ID && nameOf(tx) == nameOf(next) {
+		same := nameOf(tx) == nameOf(next) || nameOf(tx).overlaps(nameOf(next)) && tx.Fingerprint == next.Fingerprint
+		if tx.Decision() == txn.Commit && next.Decision() == txn.Commit && tx.ID != next.ID && same {
 			w.violate("R11: %s commits twice, as %s and as %s", next.Key(), w.name(tx.ID), w.name(next.ID))
 		}
 	}
@@ -228,43 +257,27 @@ func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) 
 		tell(answer{err: errNotLeader})
 		return
 	}
-	name, print, begin := keyName{s.Owner, s.Key}, txn.ContentFingerprint(false, s.Branches), l.clock()
-	states := l.states
-	if states == nil {
-		states = l.w.states
-	}
-	last := lastRun(states, name)
-	for _, d := range l.drives {
-		if d.Owner() != s.Owner || txn.KeyedID(s.Owner, s.Key, d.id.Time()) != d.id || last != nil && d.id.Time() < last.ID.Time() {
-			continue
+	print, begin := txn.ContentFingerprint(false, s.Branches), l.clock()
+	runs := l.runsOf(s.Key)
+	for _, run := range runs {
+		if run.Owner == s.Owner {
+			begin = max(begin, run.ID.Time().Add(time.Millisecond))
 		}
-		switch {
-		case !d.Same(print):
-			tell(answer{err: txn.ErrKeyReused})
-			return
-		case !d.Decided() || d.Transaction().NextRun(print) != nil:
+	}
+	switch run, err := l.w.cluster.ResolveKey(s.Owner, print, runs); {
+	case errors.Is(err, txn.ErrKeyHeld):
+		switch d, known := l.lookup(run.ID); {
+		case d != nil:
 			d.await(until, tell)
-			return
+		case l.inDoubt(known):
+			tell(answer{err: txn.ErrLost})
+		default:
+			tell(answer{tx: known, delivered: true})
 		}
-		last = d.Transaction()
-	}
-	if last != nil {
-		switch err := last.NextRun(print); {
-		case errors.Is(err, txn.ErrKeyHeld):
-			switch d, known := l.lookup(last.ID); {
-			case d != nil:
-				d.await(until, tell)
-			case l.inDoubt(known):
-				tell(answer{err: txn.ErrLost})
-			default:
-				tell(answer{tx: known, delivered: true})
-			}
-			return
-		case err != nil:
-			tell(answer{err: err})
-			return
-		}
-		begin = max(begin, last.ID.Time().Add(time.Millisecond))
+		return
+	case err != nil:
+		tell(answer{err: err})
+		return
 	}
 	s.ID = txn.KeyedID(s.Owner, s.Key, begin)
 	for l.view(s.ID) != nil || l.find(s.ID) != nil {
@@ -279,6 +292,26 @@ func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) 
 	}
 	l.w.nameRun(s)
 	l.begin(s).await(until, tell)
+}
+
+// runsOf returns each owner's latest applied run of a key, and the runs that the leader drives.
+func (l *leader) runsOf(key string) (runs []*txn.Transaction) {
+	states := l.states
+	if states == nil {
+		states = l.w.states
+	}
+	for _, owner := range owners {
+		if last := lastRun(states, keyName{owner, key}); last != nil {
+			runs = append(runs, last)
+		}
+	}
+	hash := txn.KeyedID(txn.Owner{}, key, 0).KeyHash()
+	for _, d := range l.drives {
+		if d.id.KeyHash() == hash {
+			runs = append(runs, d.Run())
+		}
+	}
+	return runs
 }
 
 // nameRun has the story call a run by its key.

@@ -20,6 +20,10 @@ func (w *world) operate() {
 	if w.leader == nil {
 		return
 	}
+	if w.cluster.KeysLost() && w.rng.IntN(2) == 0 { // decree cluster accept-keys
+		w.cluster.Restored.KeysAccepted = true
+		w.say("--- an operator accepts keys")
+	}
 	for _, id := range w.unresolved() {
 		if word := w.word(id); word != txn.Undecided {
 			w.leader.arbitrate(id, word)

@@ -103,6 +103,16 @@ var mutants = []mutant{
 		in:     "fsm/txn Transaction.NextRun", from: "t.Decision() != Abort ||", to: "t.Decision() == Undecided || t.Decision() == Abort &&",
 	},
 	{
+		name: "retryable-key-runs-after-a-restore", rules: "R11 R15", levels: "12", test: "coordinator.TestOnlyFinalAnswersAreReplayedWhileKeysAreLost",
+		breaks: "A key that the backup knows as retryable runs again while keys are lost.",
+		in:     "fsm/txn Cluster.MayHaveLostRun", from: "t.Reason.MayRetry() ||", to: "",
+	},
+	{
+		name: "key-ignored-across-authentication", rules: "R11", levels: "12", test: "coordinator.TestKeyIsReplayedAfterAuthenticationChanges",
+		breaks: "A key that was used without authentication commits again for an authenticated caller.",
+		in:     "fsm/txn Cluster.ResolveKey", from: "t.Owner.Foreign(owner)", to: "t.Owner != owner",
+	},
+	{
 		name: "clock-in-apply", rules: "R12", levels: "12", test: "TestWorldsPlayAgain",
 		breaks: "Cluster time is read from the clock of the node that applies an entry.",
 		in:     "fsm/txn Cluster.advance", from: "max(c.Now, h.Time)", to: "max(c.Now, h.Time, Time(time.Now().UnixNano()))",
