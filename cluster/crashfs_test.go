@@ -120,7 +120,9 @@ func (d *crashFS) system() *fileSystem {
 				return os.Rename(path, to)
 			})
 		},
-		syncDir: func(path string) error { return d.sync(path) },
+		syncDir:   d.sync,
+		syncFile:  d.sync,
+		dropCache: func(string) error { return nil },
 		create: func(path string, size int64) error {
 			return d.call(func() error {
 				d.named(path, func() error { return os.Remove(path) })
@@ -152,6 +154,14 @@ func (d *crashFS) sync(what string) error {
 	}
 	d.pending = kept
 	return nil
+}
+
+// restart lets a new process use the file system after the last one was killed. Changes that
+// were not synced stay readable, and a later crash can still undo them.
+func (d *crashFS) restart() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.at, d.crashed = 0, false
 }
 
 // unsynced are the changes that may be lost.

@@ -22,6 +22,9 @@ type disk struct {
 // openDisk opens a node's storage, and creates it on first use. Where it fails nothing has
 // changed.
 func openDisk(cfg Config) (*disk, error) {
+	if err := cfg.Storage.Sync(); err != nil {
+		return nil, err
+	}
 	found, err := cfg.Storage.Inspect()
 	if err != nil {
 		return nil, err

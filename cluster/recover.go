@@ -34,10 +34,13 @@ func OpenSurvivor(dir string, log hclog.Logger) (s *Survivor, done bool, err err
 	if _, err := os.Stat(dir); err != nil {
 		return nil, false, fmt.Errorf("data directory: %w", err)
 	}
+	f := files{dir: dir}
+	if err := f.Sync(); err != nil {
+		return nil, false, err
+	}
 	if done, err := finish(dir, log); done || err != nil {
 		return nil, done, err
 	}
-	f := files{dir: dir}
 	is, err := f.currentLog()
 	if err != nil {
 		return nil, false, err

@@ -13,6 +13,11 @@ import (
 // Storage is where a node keeps what must outlive its process. Other log stores go here,
 // and tests crash, wipe and break disks here. One process at a time holds it open.
 type Storage interface {
+	// Sync makes everything that Inspect and Open will read durable. A process that was killed
+	// inside a write leaves data that can be read and that a power cut would still lose. Call
+	// Sync first, so that the node never acknowledges or builds on such data. Its error wraps
+	// [ErrDirInUse] if another process has the storage open.
+	Sync() error
 	// Inspect reads what an earlier process left, and changes nothing. Its errors wrap
 	// [ErrCorruptDir] or [ErrDirInUse] where they apply.
 	Inspect() (Contents, error)
@@ -110,7 +115,7 @@ func (f files) inspectLog() (used bool, err error) {
 
 // Open implements [Storage].
 func (f files) Open(log hclog.Logger) (_ Store, err error) {
-	if err := os.MkdirAll(f.dir, 0o700); err != nil {
+	if err := f.makeDir(); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	lock, err := lockDir(f.dir)

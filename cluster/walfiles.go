@@ -17,6 +17,9 @@ type fileSystem struct {
 	rename  func(from, to string) error
 	remove  func(path string) error // with all that is in it, and where there is nothing
 	syncDir func(path string) error
+	// syncFile and dropCache deal with the writes of an earlier process: see [files.Sync].
+	syncFile  func(path string) error
+	dropCache func(path string) error
 	// create makes a file of zeros with so many bytes allocated, where the file system can
 	// do that. The file is durable, but not yet its name.
 	create func(path string, size int64) error
@@ -25,12 +28,14 @@ type fileSystem struct {
 }
 
 var osFileSystem = &fileSystem{
-	mkdir:   func(path string) error { return os.Mkdir(path, 0o700) },
-	rename:  os.Rename,
-	remove:  os.RemoveAll,
-	syncDir: syncDir,
-	create:  createSegment,
-	file:    newAppendFile,
+	mkdir:     func(path string) error { return os.Mkdir(path, 0o700) },
+	rename:    os.Rename,
+	remove:    os.RemoveAll,
+	syncDir:   syncDir,
+	syncFile:  syncFile,
+	dropCache: dropCache,
+	create:    createSegment,
+	file:      newAppendFile,
 }
 
 func (f files) fileSystem() *fileSystem {

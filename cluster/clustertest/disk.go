@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -22,8 +23,10 @@ import (
 )
 
 // Disk is a cluster.Storage in memory. It survives the process that writes to it,
-// as a disk does: a write that was acknowledged is there for the next process, and
-// one under way when the process was killed is there or is not.
+// as a disk does: a write that was acknowledged is there for the next process. A
+// write that was in progress when the process was killed is lost, durable, or
+// unsynced. An unsynced write can be read, as if from the page cache, until Sync
+// makes it durable or PowerCut loses it.
 //
 // Like bbolt it takes entries with gaps between them, and makes each write as a
 // whole or not at all. Under testing/synctest its waits are durable, and no
@@ -34,6 +37,8 @@ type Disk struct {
 	mu       sync.Mutex
 	chance   *rand.Rand    // guarded by mu
 	kept     contents      // guarded by mu: what is durable
+	cached   contents      // guarded by mu: what a process reads, which is kept plus unsynced
+	unsynced []*write      // guarded by mu: oldest first
 	owner    *openDisk     // guarded by mu: nil while no process has it open
 	least    time.Duration // guarded by mu: of a write
 	most     time.Duration // guarded by mu
@@ -51,6 +56,20 @@ type contents struct {
 	snapshots []snapshot        // newest first
 }
 
+func (c contents) clone() contents {
+	return contents{c.identity, maps.Clone(c.values), slices.Clone(c.log), slices.Clone(c.snapshots)}
+}
+
+// file is a part of the contents that is synced on its own. Syncing a write also
+// syncs the earlier writes to the same file, and no others.
+type file int
+
+const (
+	valuesFile file = iota
+	logFile
+	snapshotFile
+)
+
 type snapshot struct {
 	meta  raft.SnapshotMeta
 	state []byte
@@ -63,7 +82,7 @@ const keptSnapshots = 1
 func NewDisk(name string, seed uint64) *Disk {
 	return &Disk{
 		name: name, chance: rand.New(rand.NewPCG(seed, 0)),
-		kept: contents{values: map[string][]byte{}},
+		kept: contents{values: map[string][]byte{}}, cached: contents{values: map[string][]byte{}},
 	}
 }
 
@@ -77,8 +96,8 @@ func (d *Disk) Slow(least, most time.Duration) {
 	d.least, d.most = least, most
 }
 
-// Break has every write fail with EIO from now on. Whether what it should have
-// written is there is left to chance.
+// Break has every write fail with EIO from now on. Chance decides whether a failed
+// write is lost, unsynced or durable.
 func (d *Disk) Break() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -107,7 +126,7 @@ func (d *Disk) Repair() {
 
 // Kill takes the disk away from the process that has it open, as the kernel does
 // when a process dies: it writes nothing more, and another may open the disk.
-// Whether a write under way is there is left to chance.
+// Chance decides whether a write in progress is lost, unsynced or durable.
 func (d *Disk) Kill() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -116,15 +135,69 @@ func (d *Disk) Kill() {
 	}
 }
 
+// PowerCut kills the process that has the disk open, if there is one, and loses every
+// unsynced write, including those of earlier processes.
+func (d *Disk) PowerCut() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.owner != nil {
+		d.take()
+	}
+	d.cached, d.unsynced = d.kept.clone(), nil
+}
+
 // take ends the owner. d.mu is held.
 func (d *Disk) take() {
 	for _, w := range d.owner.underway {
-		if d.chance.IntN(2) == 0 {
-			w.change(&d.kept)
-		}
+		d.interrupt(w)
 	}
 	close(d.owner.gone)
 	d.owner, d.writing = nil, 0
+}
+
+// interrupt decides what remains of a write that was not acknowledged. d.mu is held.
+func (d *Disk) interrupt(w *write) {
+	switch d.chance.IntN(3) {
+	case 0: // The write is lost.
+	case 1:
+		d.cache(w)
+	default:
+		d.cache(w)
+		d.syncFile(w.file)
+	}
+}
+
+// cache makes a write readable, but not durable. d.mu is held.
+func (d *Disk) cache(w *write) {
+	w.change(&d.cached)
+	d.unsynced = append(d.unsynced, w)
+}
+
+// syncFile makes the unsynced writes to one file durable. d.mu is held.
+func (d *Disk) syncFile(f file) {
+	var others []*write
+	for _, w := range d.unsynced {
+		if w.file == f {
+			w.change(&d.kept)
+		} else {
+			others = append(others, w)
+		}
+	}
+	d.unsynced = others
+}
+
+// Unsynced returns the number of writes that can be read and that a power cut would lose.
+func (d *Disk) Unsynced() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.unsynced)
+}
+
+// Busy reports whether a write is in progress.
+func (d *Disk) Busy() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.owner != nil && len(d.owner.underway) > 0
 }
 
 // Writing is how many snapshots are being written.
@@ -134,7 +207,7 @@ func (d *Disk) Writing() int {
 	return d.writing
 }
 
-// Last is the last entry that the log has, or a snapshot stands for.
+// Last returns the index of the last durable entry, in the log or in a snapshot.
 func (d *Disk) Last() (index uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -167,6 +240,20 @@ func (d *Disk) Contents() string {
 	return b.String()
 }
 
+// Sync implements cluster.Storage. It takes no time.
+func (d *Disk) Sync() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case d.owner != nil:
+		return fmt.Errorf("%w: %s", cluster.ErrDirInUse, d.name)
+	case d.broken != nil:
+		return d.broken
+	}
+	d.kept, d.unsynced = d.cached.clone(), nil
+	return nil
+}
+
 // Inspect implements cluster.Storage.
 func (d *Disk) Inspect() (cluster.Contents, error) {
 	d.mu.Lock()
@@ -174,7 +261,7 @@ func (d *Disk) Inspect() (cluster.Contents, error) {
 	if d.owner != nil {
 		return cluster.Contents{}, fmt.Errorf("%w: %s", cluster.ErrDirInUse, d.name)
 	}
-	k := &d.kept
+	k := &d.cached
 	return cluster.Contents{
 		Identity: bytes.Clone(k.identity),
 		Used:     len(k.log)+len(k.values) > 0,
@@ -199,30 +286,37 @@ type openDisk struct {
 	underway []*write      // guarded by disk.mu
 }
 
-// write is a change that is not durable yet.
-type write struct{ change func(*contents) }
+// write is a change that is not durable yet. It is applied twice: first to the cached
+// contents, and then to the durable ones.
+type write struct {
+	file   file
+	change func(*contents)
+}
 
 // errGone answers a process that should be dead.
 var errGone = errors.New("the disk is gone with its process")
 
 // write makes one change durable, and returns nil only then.
-func (o *openDisk) write(change func(*contents)) error {
+func (o *openDisk) write(f file, change func(*contents)) error {
 	d := o.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner != o {
 		return errGone
 	}
-	w := &write{change}
+	w := &write{f, change}
 	o.underway = append(o.underway, w)
 	if !o.linger() {
 		return errGone // and Kill has dealt with it
 	}
 	o.underway = slices.DeleteFunc(o.underway, func(other *write) bool { return other == w })
-	if d.broken == nil || d.chance.IntN(2) == 0 {
-		change(&d.kept)
+	if d.broken != nil {
+		d.interrupt(w)
+		return d.broken
 	}
-	return d.broken
+	d.cache(w)
+	d.syncFile(f)
+	return nil
 }
 
 // linger is the time that a write takes; false once the process is gone. d.mu is
@@ -250,7 +344,7 @@ func await[T any](o *openDisk, until <-chan T) bool {
 	return o.disk.owner == o
 }
 
-// read looks at what is durable.
+// read looks at the contents, including unsynced writes.
 func (o *openDisk) read(look func(*contents)) error {
 	d := o.disk
 	d.mu.Lock()
@@ -258,7 +352,7 @@ func (o *openDisk) read(look func(*contents)) error {
 	if d.owner != o {
 		return errGone
 	}
-	look(&d.kept)
+	look(&d.cached)
 	return nil
 }
 
@@ -276,6 +370,7 @@ func (o *openDisk) PutIdentity(raw []byte) error {
 		return d.broken
 	}
 	d.kept.identity = bytes.Clone(raw)
+	d.cached.identity = d.kept.identity
 	return nil
 }
 
@@ -296,7 +391,7 @@ var errNotFound = errors.New("not found")
 // Set implements raft.StableStore.
 func (o *openDisk) Set(key, value []byte) error {
 	value = bytes.Clone(value)
-	return o.write(func(c *contents) { c.values[string(key)] = value })
+	return o.write(valuesFile, func(c *contents) { c.values[string(key)] = value })
 }
 
 // Get implements raft.StableStore.
@@ -373,7 +468,7 @@ func (o *openDisk) StoreLogs(ls []*raft.Log) error {
 	for i, l := range ls {
 		copies[i] = copyOf(l)
 	}
-	return o.write(func(c *contents) {
+	return o.write(logFile, func(c *contents) {
 		for _, l := range copies {
 			if at, found := c.find(l.Index); found {
 				c.log[at] = l
@@ -386,7 +481,7 @@ func (o *openDisk) StoreLogs(ls []*raft.Log) error {
 
 // DeleteRange implements raft.LogStore.
 func (o *openDisk) DeleteRange(from, to uint64) error {
-	return o.write(func(c *contents) {
+	return o.write(logFile, func(c *contents) {
 		c.log = slices.DeleteFunc(c.log, func(l *raft.Log) bool { return from <= l.Index && l.Index <= to })
 	})
 }
@@ -494,7 +589,7 @@ func (s *sink) Close() error {
 		return nil
 	}
 	s.meta.Size = int64(s.state.Len())
-	return s.disk.write(func(c *contents) {
+	return s.disk.write(snapshotFile, func(c *contents) {
 		c.snapshots = append(c.snapshots, snapshot{s.meta, s.state.Bytes()})
 		slices.SortStableFunc(c.snapshots, func(a, b snapshot) int {
 			return cmp.Or(cmp.Compare(b.meta.Term, a.meta.Term), cmp.Compare(b.meta.Index, a.meta.Index))

@@ -203,6 +203,45 @@ func TestDiskOverACrash(t *testing.T) {
 	}
 }
 
+// A write that a killed process left unsynced is readable, and a power cut loses it unless
+// the disk or the same file was synced in between.
+func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
+	for name, tt := range map[string]struct {
+		between func(*testing.T, *Disk) error
+		want    uint64
+	}{
+		"nothing":  {func(*testing.T, *Disk) error { return nil }, 0},
+		"a sync":   {func(_ *testing.T, d *Disk) error { return d.Sync() }, 1},
+		"a vote":   {func(t *testing.T, d *Disk) error { return opened(t, d).SetUint64([]byte("term"), 2) }, 0},
+		"an entry": {func(t *testing.T, d *Disk) error { return opened(t, d).StoreLog(&raft.Log{Index: 2}) }, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var d *Disk
+				for seed := uint64(0); d == nil || d.Unsynced() == 0; seed++ {
+					d = NewDisk("d", seed)
+					d.Hang()
+					go opened(t, d).StoreLog(&raft.Log{Index: 1})
+					synctest.Wait()
+					d.Kill()
+					d.Repair()
+				}
+				if first, err := opened(t, d).FirstIndex(); first != 1 || err != nil {
+					t.Fatalf("after the kill the log starts at %d (%v), want 1", first, err)
+				}
+				d.Kill()
+				if err := tt.between(t, d); err != nil {
+					t.Fatal(err)
+				}
+				d.PowerCut()
+				if first, err := opened(t, d).FirstIndex(); first != tt.want || err != nil {
+					t.Errorf("after the power cut the log starts at %d (%v), want %d", first, err, tt.want)
+				}
+			})
+		})
+	}
+}
+
 // R10: a node whose disk fails, or hangs, exits; the others go on; and it comes
 // back on the disk that it had.
 func TestNodeOnADiskThatFailsOrHangs(t *testing.T) {

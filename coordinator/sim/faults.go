@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
@@ -35,7 +36,8 @@ const (
 
 // faults are drawn by weight; those that end a term are done more often.
 var faults = []fault{
-	{"the leader crashes", 22, leaderTimeout, (*World).crashNode},
+	{"the leader crashes", 14, leaderTimeout, (*World).crashNode},
+	{"the leader loses power", 8, leaderTimeout, (*World).cutPower},
 	{"a follower crashes", 4, soon, toFollower((*World).crashNode)},
 	{"the leader is isolated", 14, leaderTimeout, (*World).isolate},
 	{"a follower is isolated", 3, soon, toFollower((*World).isolate)},
@@ -50,6 +52,7 @@ var faults = []fault{
 	{"the leader's disk hangs", 4, leaderTimeout, (*World).hangLeadersDisk},
 	{"the leader stalls", 8, leaderTimeout, (*World).stallLeader},
 	{"the leader loses what it has sent", 6, leaderTimeout, (*World).loseUnwritten},
+	{"power fails after followers restart", 6, leaderTimeout, (*World).loseUnsynced},
 	{"a follower's disk fails", 2, soon, toFollower((*World).breakDisk)},
 	{"the followers' disks stall", 4, soon, (*World).stallFollowersDisks},
 	{"the leader stops while it sends a snapshot", 6, leaderTimeout, (*World).stopWhileSending},
@@ -197,6 +200,13 @@ func toFollower(do func(*World, *process) repair) func(*World, *process) repair 
 
 func (w *World) crashNode(proc *process) repair {
 	w.crash(proc)
+	return healed
+}
+
+// cutPower crashes a node and loses the writes that its disk has not synced.
+func (w *World) cutPower(proc *process) repair {
+	w.crash(proc)
+	proc.member.disk.PowerCut()
 	return healed
 }
 
@@ -352,6 +362,59 @@ func (w *World) loseUnwritten(leader *process) repair {
 	leader.member.disk.Repair()
 	w.restart(leader.member)
 	return healed
+}
+
+// loseUnsynced kills followers inside a write and restarts them, so that they find entries
+// that were never synced. The other followers' disks hang, which makes the leader depend on
+// the restarted ones for a majority. Then every node loses power, and the leader stays down.
+// Whatever was committed in between must survive.
+func (w *World) loseUnsynced(leader *process) repair {
+	w.awaitStep(Deciding, soon)
+	followers := slices.DeleteFunc(w.running(), func(proc *process) bool { return proc == leader })
+	for _, proc := range followers {
+		proc.member.disk.Hang()
+	}
+	for _, proc := range followers[:(len(followers)+1)/2] {
+		m := proc.member
+		w.await(lease, m.disk.Busy)
+		w.crash(proc)
+		if m.disk.Unsynced() > 0 {
+			w.log("%s leaves an unsynced write", m.id)
+			w.Unsynced++
+		}
+		m.disk.Repair()
+		w.restart(m)
+		m.disk.Hang() // A later append would sync the earlier one too.
+	}
+	w.sleep(between(w.rng, lease, election))
+	w.checkCommittedIsDurable(leader)
+	w.log("all nodes lose power")
+	for _, proc := range w.running() {
+		w.cutPower(proc)
+	}
+	for _, proc := range followers {
+		proc.member.disk.Repair()
+		if slices.Contains(w.all(), proc.member) { // It may have been removed meanwhile.
+			w.restart(proc.member)
+		}
+	}
+	return healed
+}
+
+// checkCommittedIsDurable checks that a majority of disks has synced what a node has applied.
+// The audit would rarely notice a lost decision, because the next leader prepares the
+// transaction again and usually reaches the same one.
+func (w *World) checkCommittedIsDurable(proc *process) {
+	applied, disks := proc.node.Machine.AppliedIndex(), 0
+	for _, m := range w.all() {
+		if m.disk.Last() >= applied {
+			disks++
+		}
+	}
+	// The entry may have been committed before the newest voter was added.
+	if need := (votersAt(proc)-1)/2 + 1; disks < need {
+		w.violation("%s has applied entry %d, which is durable on %d disks; it needs %d", proc.member.id, applied, disks, need)
+	}
 }
 
 // stallLeader is as close as one process comes to a node that is stopped and goes on

@@ -198,6 +198,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && t.Halves == 0 {
 		test.Error("no leader ever stopped in the middle of a snapshot")
 	}
+	if t.Failovers >= 2000 && t.Unsynced == 0 {
+		test.Error("no follower ever restarted with an unsynced write")
+	}
 	for s := range steps {
 		if t.Failovers >= 2000 && t.Struck[s]*20 < t.Failovers {
 			test.Errorf("only %d of %d failovers struck a transaction that was %s", t.Struck[s], t.Failovers, s)
@@ -212,7 +215,8 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d histories of %d calls judged: %d committed, %d aborted, %d never known; clients were told %v\n",
 		total.Histories, total.Calls, total.Committed, total.Aborted, total.Never, total.Told)
 	fmt.Fprintf(&b, "%d orders with a key took %d runs\n", total.Orders, total.Runs)
-	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d snapshots sent by half\n", total.Starts, total.Spontaneous, total.Halves)
+	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d snapshots sent by half, %d restarts with an unsynced write\n",
+		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "failovers that struck transactions at a step (transactions there):")
 	for s := range steps {
 		fmt.Fprintf(&b, " %s %d (%d)", s, total.Struck[s], total.At[s])

@@ -51,6 +51,7 @@ type Tally struct {
 	Spontaneous int // terms that began although nothing was done to the cluster
 	Starts      int // of nodes
 	Halves      int // snapshots whose sender stopped when it had begun
+	Unsynced    int // followers that restarted with an unsynced write before a power cut
 	// Struck are the failovers that had a transaction at the step when the fault
 	// came, and At all such transactions.
 	Struck, At stepCounts
@@ -74,6 +75,7 @@ func (t *Tally) Add(o Tally) {
 	t.Spontaneous += o.Spontaneous
 	t.Starts += o.Starts
 	t.Halves += o.Halves
+	t.Unsynced += o.Unsynced
 	for s := range steps {
 		t.Struck[s] += o.Struck[s]
 		t.At[s] += o.At[s]

@@ -208,6 +208,16 @@ var mutants = []mutant{
 		in:     "cluster failStop.write", from: "err != nil", to: "err != nil && step() != nil",
 	},
 	{
+		name: "unsynced-tail-is-counted", rules: "R1", levels: "13", test: "TestRestartedFollowerSyncsBeforeItAcknowledges",
+		breaks: "A restarted follower acknowledges entries that the killed process wrote but never synced.",
+		in:     "cluster openDisk", from: "cfg.Storage.Sync()", to: "error(nil)",
+	},
+	{
+		name: "data-directory-is-not-synced", rules: "R1", levels: "1", test: "TestLogSurvivesPowerCutAfterKill",
+		breaks: "The sync at startup skips the content of files.",
+		in:     "cluster syncTree", from: "return syncFile(path)", to: "return nil",
+	},
+	{
 		name: "leaders-disk-is-not-awaited", rules: "R1", levels: "13", test: "TestNothingIsCommittedThatTheLeaderCouldLose",
 		breaks: "Entries are committed while the leader's disk still writes them.",
 		in:     "cluster besideTransport.AppendEntries", from: "t.log.await(m.Entries[n-1].Index)", to: "",
