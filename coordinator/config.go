@@ -50,8 +50,8 @@ type Config struct {
 
 	// ScanInterval is the pause between two orphan scans, 30s. OrphanGrace, 5s, is the pause
 	// before a term's first one: the client's retry may take up what was prepared early under
-	// the leader before. It is also the pause after which a participant that could not be
-	// reached is scanned again.
+	// the leader before. A retry with a key does not wait for it (see keyedScan). It is also the
+	// pause after which a participant that could not be reached is scanned again.
 	ScanInterval time.Duration
 	OrphanGrace  time.Duration
 	// ReceiptDelay is how long receipts wait for a decision, whose entry they share, before they

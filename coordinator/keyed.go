@@ -63,6 +63,7 @@ func (t *term) admitKeyed(s txn.Stage, traceparent string, unfit error) (admissi
 	}
 	d := t.begin(s, traceparent)
 	d.registerKey()
+	t.orphans.runStarted(d)
 	return admission{drive: d, started: true}, nil
 }
 

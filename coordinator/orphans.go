@@ -20,6 +20,14 @@ import (
 type orphanScanner struct {
 	t     *term
 	found map[string]scanResult // by participant; guarded by term.mu
+	keyed keyedScan             // guarded by term.mu
+}
+
+func newOrphanScanner(t *term) *orphanScanner {
+	return &orphanScanner{
+		t: t, found: make(map[string]scanResult),
+		keyed: keyedScan{keys: make(map[txn.KeyHash]struct{}), due: make(map[string]bool)},
+	}
 }
 
 // scanResult is how many orphans a scan found, and when.
@@ -38,6 +46,7 @@ func (s *orphanScanner) run() {
 	for pause := s.t.cfg.OrphanGrace; sleep(s.t.ctx, pause); {
 		s.closeUnregistered()
 		unreachable := s.each(participantNames(s.t.view), s.scan)
+		s.stopKeyedScans()
 		pause = s.t.cfg.ScanInterval
 		// One that comes back may hold what nobody else will end: it is not kept waiting.
 		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
@@ -103,39 +112,45 @@ type branchKey struct {
 	number int
 }
 
-// scan lists a participant's prepared branches, passes a barrier, and lists them again. It
-// ends only orphans in both lists. One that is missing in the second list has ended
-// meanwhile. One that is missing in the first may be younger than the state that the barrier
-// has shown, from which its outcome is taken.
+// scan ends all orphans at a participant.
 func (s *orphanScanner) scan(ctx context.Context, name string) error {
 	q := s.t.queueFor(name)
-	first, err := q.listPrepared(ctx)
+	prepared, err := q.listPrepared(ctx)
 	if err != nil {
 		return err
 	}
-	if len(first) == 0 {
-		s.note(name, 0)
-		return nil
-	}
-	if err := s.t.log.Barrier(ctx); err != nil {
+	orphans, err := s.confirm(ctx, q, prepared)
+	if err != nil {
 		return err
 	}
-	orphans := s.undriven(name, first)
+	s.note(name, len(orphans))
+	return s.endAll(ctx, q, orphans)
+}
+
+// confirm finds the orphans in a list of prepared branches. It passes a barrier, lists the
+// branches again, and returns only orphans in both lists. One that is missing in the second list
+// has ended meanwhile. One that is missing in the first may be younger than the state that the
+// barrier has shown, from which its outcome is taken.
+func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first []participants.Branch) ([]branchKey, error) {
+	if len(first) == 0 {
+		return nil, nil
+	}
+	if err := s.t.log.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	orphans := s.undriven(q.name, first)
 	if len(orphans) == 0 {
-		s.note(name, 0)
-		return nil
+		return nil, nil
 	}
 	second, err := q.listPrepared(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	still := make(map[branchKey]bool, len(second))
 	for _, b := range second {
 		still[branchKey{b.TxID, b.Number}] = true
 	}
-	orphans = slices.DeleteFunc(orphans, func(b branchKey) bool { return !still[b] })
-	s.note(name, len(orphans))
-	return s.endAll(ctx, q, orphans)
+	return slices.DeleteFunc(orphans, func(b branchKey) bool { return !still[b] }), nil
 }
 
 // note keeps the result of a scan.

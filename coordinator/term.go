@@ -62,7 +62,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		endedDone:       make(chan struct{}),
 	}
 	t.workers = newWorkerPool(&t.work, t.endedDone)
-	t.orphans = &orphanScanner{t: t, found: make(map[string]scanResult)}
+	t.orphans = newOrphanScanner(t)
 	return t
 }
 

@@ -291,6 +291,7 @@ func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) 
 		return
 	}
 	l.w.nameRun(s)
+	l.scanKeyed(s)
 	l.begin(s).await(until, tell)
 }
 

@@ -487,7 +487,23 @@ func (l *leader) scan(r *resource) {
 		return
 	}
 	l.w.after(scanInterval, func() { l.scan(r) })
-	first := slices.Clone(r.held)
+	l.endOrphans(r, slices.Clone(r.held))
+}
+
+// scanKeyed ends the orphans of a key that has a new run, ahead of the first scan.
+func (l *leader) scanKeyed(run txn.Stage) {
+	if l.w.now.Sub(l.since) > orphanGrace {
+		return
+	}
+	for _, b := range run.Branches {
+		if r := l.w.resource(b.Participant); r.lists {
+			l.endOrphans(r, slices.DeleteFunc(slices.Clone(r.held), func(k branchID) bool { return k.txid.KeyHash() != run.ID.KeyHash() }))
+		}
+	}
+}
+
+// endOrphans ends the orphans among branches that a participant has listed.
+func (l *leader) endOrphans(r *resource, first []branchID) {
 	if len(first) == 0 || l.w.chance(50) {
 		return
 	}

@@ -296,7 +296,7 @@ var mutants = []mutant{
 	{
 		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "TestScanActsOnWhatBothListsHold",
 		breaks: "The scan acts on what its first list alone holds.",
-		in:     "coordinator orphanScanner.scan", from: "!still[b]", to: "!still[b] && len(first) == 0",
+		in:     "coordinator orphanScanner.confirm", from: "!still[b]", to: "!still[b] && len(first) == 0",
 	},
 	{
 		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "TestHorizonWaitsForWhatIsOwed",
