@@ -67,7 +67,7 @@ func TestOutcomes(t *testing.T) {
 				Txid: someTxID, Outcome: decreev1.Outcome_OUTCOME_COMMITTED, Delivered: true,
 				Damage: decreev1.Receipt_RECEIPT_HEURISTIC_ABORT,
 			}}, submit,
-			ran{exitDamaged, "txid       " + someTxID + "\noutcome    committed\ndelivered  yes\ndamage     heuristic abort\n", ""},
+			ran{exitDamaged, "txid       " + someTxID + "\noutcome    committed\ndelivered  yes\ndamage     heuristic abort\n", "warning: the transaction is damaged"},
 		},
 		{
 			"still running", &fakeNode{result: &decreev1.Result{Txid: someTxID}}, []string{"tx", "inquire", someTxID},

@@ -327,6 +327,10 @@ func (p *program) showResult(r client.Result) {
 		lines = append(lines, resultLine(participant, answer)...)
 	}
 	p.out.fields(lines...)
+	if r.Damage != client.NoDamage {
+		p.warn("warning: the transaction is damaged: a branch did not follow the outcome, or cannot prove that it did\n" +
+			"do not submit it again; decree tx show " + r.TxID + " shows which branch needs repair")
+	}
 }
 
 // resultLine is what a branch has answered, as a field.

@@ -22,6 +22,9 @@ var (
 	results = of("type", "object", "additionalProperties", result)
 )
 
+const damageText = "Present if a branch ended against the outcome, or may have: for example, a payment provider refused the capture of a committed order. " +
+	"Do not treat the transaction as a success and do not retry it. An operator must repair the data."
+
 // summary are the fields with which an answer about a transaction begins. Those without a value
 // are left out.
 func (s schemas) summary() object {
@@ -35,14 +38,14 @@ func (s schemas) summary() object {
 		))
 	})
 	return of(
-		"outcome", of("type", "string", "description", "What was decided, for good.", "enum", []string{"committed", "aborted", "undecided"}),
+		"outcome", of("type", "string", "description", "The decision, which never changes once it is made. Check `damage` before you act on it: a commit has taken effect in every branch only if there is no damage and every participant has acknowledged it (see `owed` or `state`).", "enum", []string{"committed", "aborted", "undecided"}),
 		"txid", of("type", "string"),
 		"state", wordsOf(state, state.Values[1:]),
 		"key", of("type", "string", "description", "The key that it was submitted with."),
 		"results", append(of("description", "What branches answered, by participant."), results...),
 		"reason", reason,
-		"damage", wordsOf(receipt, receipt.Values[2:]),
-		"owed", of("type", "array", "description", "Participants that have yet to acknowledge the decision.", "items", of("type", "string")),
+		"damage", describe(damageText, wordsOf(receipt, receipt.Values[2:])),
+		"owed", of("type", "array", "description", "Participants that have not acknowledged the decision yet. decree keeps delivering it, and they can still report `damage`. Repeat the request later to learn the final result.", "items", of("type", "string")),
 	)
 }
 

@@ -163,6 +163,11 @@ func described(f *protogen.Field, schema object) object {
 	if about == "" && f.Oneof != nil {
 		about = sentences(f.Oneof.Comments.Leading)
 	}
+	return describe(about, schema)
+}
+
+// describe puts a text before the description that a schema already has.
+func describe(about string, schema object) object {
 	if len(schema) > 0 && schema[0].name == "description" {
 		about = strings.TrimSpace(about + "\n" + schema[0].value.(string))
 		schema = schema[1:]

@@ -324,6 +324,11 @@ func runRepeatsByPolicy(t *testing.T, cluster starter) {
 		why := &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_VOTE, Retry: true}
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_ABORTED, Reason: why}, nil
 	}
+	damaged := func(ctx context.Context, n *node) (*decreev1.Result, error) {
+		r, err := timeout(ctx, n)
+		r.Damage = decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT
+		return r, err
+	}
 	for _, story := range []struct {
 		name  string
 		steps []step
@@ -334,6 +339,7 @@ func runRepeatsByPolicy(t *testing.T, cluster starter) {
 		{"bad luck passes", []step{timeout, timeout}, 3, nil, nil},
 		{"bad luck stays", []step{timeout, timeout, timeout, timeout}, 3, client.ErrAborted, nil},
 		{"a no is a no", []step{vote}, 1, client.ErrAborted, nil},
+		{"an abort with damage is not retried", []step{damaged}, 1, client.ErrAborted, nil},
 		{"a lock passes", []step{locked}, 2, nil, nil},
 		{"unless the policy says so", []step{vote}, 2, nil, client.OnCodes(client.AbortVote)},
 		{"a refusal is an error", []step{answer(refusal(codes.NotFound, "UNKNOWN_PARTICIPANT", 0))}, 1, client.ErrUnknownParticipant, nil},

@@ -20,6 +20,10 @@
 // may still commit. Before you do anything that would be wrong if it did, submit the same again
 // with the same key or txid, or ask about the txid with [Client.Inquire].
 //
+// Test for success with [Result.Err], not with the Outcome alone. A participant can fail to carry
+// out a commit, for example when a payment provider refuses the capture. The Outcome is then
+// still Committed, [Result.Damage] is set, and Err returns an error that wraps [ErrDamaged].
+//
 // What branches answered, such as a new balance, is in [Result.Results] of a commit.
 //
 // A Result comes once every participant that can be reached has acknowledged the decision. A

@@ -31,6 +31,8 @@ func Example() {
 		fmt.Println("ask again with", unknown.TxID)
 	case err != nil:
 		fmt.Println("not run:", err)
+	case r.Damage != client.NoDamage:
+		fmt.Println("alert an operator:", r.Err())
 	case r.Outcome == client.Aborted:
 		fmt.Println("aborted:", r.Reason)
 	default:
@@ -61,6 +63,9 @@ func ExampleClient_Begin() {
 	r, err := tx.Commit(ctx)
 	if err != nil {
 		log.Fatal(err)
+	}
+	if err := r.Err(); err != nil {
+		log.Fatal(err) // aborted, or committed with damage
 	}
 	fmt.Println(r.Outcome)
 	// Output: committed
@@ -102,6 +107,9 @@ func ExampleGroups() {
 	r, err := g.Submit(ctx, client.Transaction{Branches: []client.Branch{client.Bytes("bank-a", []byte("debit"))}})
 	if err != nil {
 		log.Fatal(err) // refused, or *client.UnknownError: ask again with its txid
+	}
+	if err := r.Err(); err != nil {
+		log.Fatal(err) // aborted, or committed with damage
 	}
 	fmt.Println(r.Outcome)
 	// Output: committed

@@ -33,7 +33,8 @@ func OnCodes(retry ...AbortCode) func(AbortReason) bool {
 //
 // The error is nil only if an attempt committed, without damage. It is
 // [Result.Err] of the last attempt otherwise, or Submit's. An outcome that is not
-// known is never followed by another attempt: the first may yet commit.
+// known is never followed by another attempt: the first may yet commit. Neither is an
+// abort with [Damage], because one of its branches may have taken effect.
 func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (Result, error) {
 	if p.Retry == nil {
 		p.Retry = func(why AbortReason) bool { return why.Retry }
@@ -46,7 +47,7 @@ func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (R
 		if err == nil {
 			err = r.Err()
 		}
-		if r.Outcome != Aborted || n+1 >= cmp.Or(p.Attempts, 3) || !p.Retry(r.Reason) {
+		if r.Outcome != Aborted || r.Damage != NoDamage || n+1 >= cmp.Or(p.Attempts, 3) || !p.Retry(r.Reason) {
 			return r, err
 		}
 		sleep(ctx, jitter(n, cmp.Or(base, 50*time.Millisecond), cmp.Or(most, 2*time.Second)))

@@ -214,7 +214,8 @@ func (d Damage) String() string {
 	}
 }
 
-// Result is what became of a transaction.
+// Result is what became of a transaction. Use [Result.Err] to test for success: Outcome is
+// Committed even if a branch was lost afterwards, which only Damage shows.
 type Result struct {
 	TxID    string // with a Key, that of the run which brought the outcome
 	Outcome Outcome
@@ -222,8 +223,11 @@ type Result struct {
 	// decree goes on delivering, without the client, until it is done.
 	Delivered bool
 	Reason    AbortReason // of an abort
-	Damage    Damage
-	// Owed names the participants that have yet to acknowledge, as in "bank-a, bank-b".
+	// Damage is set if a branch ended against the Outcome, or may have. Do not treat the
+	// transaction as a success and do not retry it: an operator must repair the data.
+	Damage Damage
+	// Owed names the participants that have yet to acknowledge, as in "bank-a, bank-b". They
+	// can still report Damage.
 	Owed string
 	// Results are what branches answered, of a commit.
 	Results Results

@@ -11,12 +11,18 @@ import java.util.Scanner;
  * Moves money between two banks, each order once, whatever breaks on the way.
  *
  * <p>java Transfer.java [NODE...] reads orders as "KEY PAYER PAYEE AMOUNT", one a line, and prints
- * the answer to each. The JDK has no JSON: use the library that your program has for it.
+ * the answer to each, or "damaged TXID" if the transaction needs an operator. The JDK has no JSON:
+ * use the library that your program has for it.
  */
 class Transfer {
     static final HttpClient http = HttpClient.newHttpClient();
     static String[] nodes = {"http://127.0.0.1:7201", "http://127.0.0.1:7202", "http://127.0.0.1:7203"};
     static int turn = 0; // whose it is to be asked; the next request begins with the node that answered
+
+    /** Reports whether a branch may have ended against the outcome. Check this before the outcome. */
+    static boolean damaged(String answer) {
+        return answer.contains("\"damage\":\"heuristic-");
+    }
 
     /** Asks one node after the other until the answer is definite: with the key that is safe. */
     static String submit(String key, String transaction) throws InterruptedException {
@@ -28,7 +34,9 @@ class Transfer {
                 var answer = response.body().strip();
                 int status = response.statusCode();
                 boolean again = answer.startsWith("{\"outcome\":\"aborted\"") && answer.contains("\"retry\":true");
-                if (status == 200 && !again) return answer; // committed, or refused for good
+                // While a commit is owed to a participant, its branch can still be lost.
+                boolean pending = answer.startsWith("{\"outcome\":\"committed\"") && answer.contains("\"owed\":{\"participants\":");
+                if (status == 200 && (damaged(answer) || !again && !pending)) return answer; // damaged, committed everywhere, or refused for good
                 if (status != 200 && status < 500 && status != 429) throw new IllegalArgumentException(answer); // a mistake in the request
             } catch (IOException lost) {
                 // The node is gone, or its answer is lost: the next node knows.
@@ -42,11 +50,16 @@ class Transfer {
         if (args.length > 0) nodes = args;
         for (var orders = new Scanner(System.in); orders.hasNext(); ) {
             String key = orders.next(), payer = orders.next(), payee = orders.next(), amount = orders.next();
-            System.out.println(key + " " + submit(key, """
+            var answer = submit(key, """
                 {"branches": [
                   {"participant": "bank-a", "json": {"ops": [{"op": "add", "key": "%1$s", "amount": -%3$s, "min": 0}, {"op": "get", "key": "%1$s"}]}},
                   {"participant": "bank-b", "json": {"ops": [{"op": "add", "key": "%2$s", "amount": %3$s}]}}]}
-                """.formatted(payer, payee, amount)));
+                """.formatted(payer, payee, amount));
+            if (damaged(answer)) { // only one bank may have booked it: alert an operator
+                System.out.println(key + " damaged " + answer.replaceFirst("(?s).*?\"txid\":\"([^\"]+)\".*", "$1"));
+            } else {
+                System.out.println(key + " " + answer);
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ let turn = 0; // whose it is to be asked; the next request begins with the node 
  * Asks one node after the other until the answer is definite: with the key that is safe.
  * @param {string} key
  * @param {object} transaction
- * @returns {Promise<{outcome: string, results?: any, reason?: {detail: string}}>}
+ * @returns {Promise<{outcome: string, txid: string, damage?: string, results?: any, reason?: {detail: string}}>}
  */
 async function submit(key, transaction) {
   while (true) {
@@ -22,7 +22,10 @@ async function submit(key, transaction) {
     })
       .then(async (response) => [response.status, await response.json()])
       .catch(() => [503]); // the node is gone, or its answer is lost: the next node knows
-    if (status === 200 && !answer.reason?.retry) return answer; // committed, or refused for good
+    if (status === 200) {
+      const pending = answer.outcome === 'committed' && answer.owed; // a branch can still be lost
+      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed everywhere, or refused for good
+    }
     if (status !== 200 && status < 500 && status !== 429) throw new Error(answer.message); // a mistake in the request
     turn++;
     await setTimeout(500);
@@ -33,9 +36,10 @@ for await (const line of createInterface({ input: process.stdin })) {
   const [key, payer, payee, amount] = line.split(' ');
   const debit = [{ op: 'add', key: payer, amount: -amount, min: 0 }, { op: 'get', key: payer }];
   const credit = [{ op: 'add', key: payee, amount: +amount }];
-  const { outcome, results, reason } = await submit(key, {
+  const { outcome, txid, damage, results, reason } = await submit(key, {
     branches: [{ participant: 'bank-a', json: { ops: debit } }, { participant: 'bank-b', json: { ops: credit } }],
   });
-  // After an abort nothing has moved, and asking again changes nothing.
-  console.log(key, outcome, outcome === 'committed' ? results['bank-a'][payer] : reason?.detail);
+  if (damage) console.log(key, 'damaged', txid); // only one bank may have booked it: alert an operator
+  else if (outcome === 'committed') console.log(key, 'committed', results['bank-a'][payer]);
+  else console.log(key, 'aborted', reason?.detail); // nothing has moved, and asking again changes nothing
 }

@@ -23,8 +23,9 @@ def submit(key: str, transaction: dict[str, Any]) -> dict[str, Any]:
         try:
             with urlopen(Request(NODES[turn % len(NODES)] + "/v1/transactions", body, headers), timeout=10) as response:
                 answer: dict[str, Any] = json.load(response)
-            if not answer.get("reason", {}).get("retry"):
-                return answer  # committed, or refused for good
+            pending = answer["outcome"] == "committed" and "owed" in answer  # a branch can still be lost
+            if "damage" in answer or not (pending or answer.get("reason", {}).get("retry")):
+                return answer  # damaged, committed everywhere, or refused for good
         except HTTPError as error:
             if error.code < 500 and error.code != 429:  # a mistake in the request
                 raise ValueError(error.read().decode()) from None
@@ -42,7 +43,9 @@ for line in sys.stdin:
         {"participant": "bank-a", "json": {"ops": debit}},
         {"participant": "bank-b", "json": {"ops": credit}},
     ]})
-    if answer["outcome"] == "committed":
+    if "damage" in answer:  # only one bank may have booked it: alert an operator
+        print(key, "damaged", answer["txid"], flush=True)
+    elif answer["outcome"] == "committed":
         print(key, "committed", answer["results"]["bank-a"][payer], flush=True)
     else:  # nothing has moved, and asking again changes nothing
         print(key, "aborted", answer["reason"]["detail"], flush=True)

@@ -12,7 +12,7 @@ const nodes = process.argv.length > 2 ? process.argv.slice(2) : ['http://127.0.0
  * Asks one node after the other until the answer is definite: with the key that is safe.
  * @param {string} key
  * @param {object} transaction
- * @returns {Promise<{outcome: string, results?: any, reason?: {detail: string}}>}
+ * @returns {Promise<{outcome: string, txid: string, damage?: string, results?: any, reason?: {detail: string}}>}
  */
 async function submit(key, transaction) {
   for (; ; await setTimeout(500), nodes.push(String(nodes.shift()))) {
@@ -21,7 +21,11 @@ async function submit(key, transaction) {
     })
       .then(async (response) => [response.status, await response.json()])
       .catch(() => [503]); // the node is gone, or its answer is lost: the next node knows
-    if (status === 200 && !answer.reason?.retry) return answer; // committed, or refused for good
+    if (status === 200) {
+      // A capture that is still owed can be lost. The warehouse's message can only be late.
+      const pending = answer.outcome === 'committed' && answer.owed?.some((/** @type {string} */ name) => name !== 'warehouse');
+      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed and paid, or refused for good
+    }
     if (status !== 200 && status < 500 && status !== 429) throw new Error(answer.message); // a mistake in the request
   }
 }
@@ -31,11 +35,13 @@ for await (const line of createInterface({ input: process.stdin })) {
   const goods = { item, quantity: +quantity };
   const parcel = { number, ...goods };
   // One request: an order, its goods, its payment and its parcel, or nothing of them.
-  const { outcome, results, reason } = await submit(number, { branches: [
+  const { outcome, txid, damage, results, reason } = await submit(number, { branches: [
     { participant: 'orders', json: { name: 'order', args: { number, item, cents: +cents } } },
     { participant: 'stock', json: { statements: [{ name: 'take', args: goods }, { name: 'note', args: parcel }] } },
     { participant: 'payments', json: { number, cents: +cents } },
     { participant: 'warehouse', json: { destination: 'orders.placed', key: number, body: parcel } },
   ] });
-  console.log(number, outcome, outcome === 'committed' ? results.orders.order[0].id : reason?.detail);
+  if (damage) console.log(number, 'damaged', txid); // the payment may be lost: hold the parcel and alert an operator
+  else if (outcome === 'committed') console.log(number, 'committed', results.orders.order[0].id);
+  else console.log(number, 'aborted', reason?.detail);
 }

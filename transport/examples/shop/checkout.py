@@ -21,8 +21,10 @@ def submit(key: str, transaction: dict[str, Any]) -> dict[str, Any]:
         try:
             with urlopen(Request(NODES[0] + "/v1/transactions", body, headers), timeout=10) as response:
                 answer: dict[str, Any] = json.load(response)
-            if not answer.get("reason", {}).get("retry"):
-                return answer  # committed, or refused for good
+            # A capture that is still owed can be lost. The warehouse's message can only be late.
+            pending = answer["outcome"] == "committed" and set(answer.get("owed", [])) - {"warehouse"}
+            if "damage" in answer or not (pending or answer.get("reason", {}).get("retry")):
+                return answer  # damaged, committed and paid, or refused for good
         except HTTPError as error:
             if error.code < 500 and error.code != 429:  # a mistake in the request
                 raise ValueError(error.read().decode()) from None
@@ -47,7 +49,9 @@ def checkout(number: str, item: str, quantity: int, cents: int) -> dict[str, Any
 for line in sys.stdin:
     number, item, quantity, cents = line.split()
     answer = checkout(number, item, int(quantity), int(cents))
-    if answer["outcome"] == "committed":
+    if "damage" in answer:  # the payment may be lost: hold the parcel and alert an operator
+        print(number, "damaged", answer["txid"], flush=True)
+    elif answer["outcome"] == "committed":
         print(number, "committed", answer["results"]["orders"]["order"][0]["id"], flush=True)
     else:
         print(number, "aborted", answer["reason"]["detail"], flush=True)

@@ -246,15 +246,16 @@ func (Vote) EnumDescriptor() ([]byte, []int) {
 	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{3}
 }
 
-// How phase two ended in a branch, or in a transaction as its worst.
+// How phase two ended in a branch, or in a transaction as its worst. A heuristic receipt is
+// damage, which XA calls a heuristic outcome.
 type Receipt int32
 
 const (
 	Receipt_RECEIPT_UNSPECIFIED      Receipt = 0 // not acknowledged
 	Receipt_RECEIPT_DONE             Receipt = 1
-	Receipt_RECEIPT_HEURISTIC_COMMIT Receipt = 2
-	Receipt_RECEIPT_HEURISTIC_ABORT  Receipt = 3
-	Receipt_RECEIPT_HEURISTIC_HAZARD Receipt = 4
+	Receipt_RECEIPT_HEURISTIC_COMMIT Receipt = 2 // the branch committed although the decision was abort
+	Receipt_RECEIPT_HEURISTIC_ABORT  Receipt = 3 // the branch did not commit although the decision was commit
+	Receipt_RECEIPT_HEURISTIC_HAZARD Receipt = 4 // the participant cannot prove how the branch ended
 )
 
 // Enum value maps for Receipt.
@@ -543,16 +544,23 @@ func (x *AbortReason) GetRetry() bool {
 
 // What a client learns of a transaction.
 type Result struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Txid    string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
-	Outcome Outcome                `protobuf:"varint,2,opt,name=outcome,proto3,enum=decree.v1.Outcome" json:"outcome,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Txid  string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	// The decision, which never changes. A commit has taken effect in every branch only if
+	// damage is not set and nothing is owed.
+	Outcome Outcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=decree.v1.Outcome" json:"outcome,omitempty"`
 	// Every branch has acknowledged the decision. False means that delivery goes
-	// on without the client, until it is done.
+	// on without the client, until it is done. A branch that reported damage counts as
+	// having acknowledged.
 	Delivered bool         `protobuf:"varint,3,opt,name=delivered,proto3" json:"delivered,omitempty"`
 	Reason    *AbortReason `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"` // of an abort
-	// Set when a branch ended against the decision, or its end cannot be known.
+	// Set when a branch ended against the decision, or its end cannot be known: for example,
+	// a payment provider refused the capture of a committed order. Do not treat the transaction
+	// as a success and do not retry it. An operator must repair the data.
 	Damage Receipt `protobuf:"varint,5,opt,name=damage,proto3,enum=decree.v1.Receipt" json:"damage,omitempty"`
-	Owed   *Owed   `protobuf:"bytes,6,opt,name=owed,proto3" json:"owed,omitempty"` // while the decision is not delivered
+	// Set while participants have not acknowledged the decision. They can still report damage,
+	// so repeat the request later to learn the final result.
+	Owed *Owed `protobuf:"bytes,6,opt,name=owed,proto3" json:"owed,omitempty"`
 	// What branches answered, by participant: JSON, or bytes as the participant made them.
 	// Only a commit has them.
 	Results       map[string][]byte `protobuf:"bytes,7,rep,name=results,proto3" json:"results,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -2015,7 +2023,7 @@ type Transaction struct {
 	Branches      []*Branch              `protobuf:"bytes,4,rep,name=branches,proto3" json:"branches,omitempty"`
 	Timeout       *durationpb.Duration   `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	Reason        *AbortReason           `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	Damage        Receipt                `protobuf:"varint,7,opt,name=damage,proto3,enum=decree.v1.Receipt" json:"damage,omitempty"`
+	Damage        Receipt                `protobuf:"varint,7,opt,name=damage,proto3,enum=decree.v1.Receipt" json:"damage,omitempty"` // as in Result
 	Staged        *Stamp                 `protobuf:"bytes,8,opt,name=staged,proto3" json:"staged,omitempty"`
 	Decided       *Stamp                 `protobuf:"bytes,9,opt,name=decided,proto3" json:"decided,omitempty"`
 	Finished      *Stamp                 `protobuf:"bytes,10,opt,name=finished,proto3" json:"finished,omitempty"`

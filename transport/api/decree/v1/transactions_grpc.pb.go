@@ -47,7 +47,8 @@ const (
 type TransactionsClient interface {
 	// Submit runs a one-shot transaction: prepare every branch, decide, deliver.
 	// It answers with the outcome; that a transaction aborted is an answer and not
-	// an error. Submitting a txid again joins or answers the first run.
+	// an error. Check damage and owed before you act on the outcome. Submitting a
+	// txid again joins or answers the first run.
 	Submit(ctx context.Context, in *SubmitRequest, opts ...grpc.CallOption) (*SubmitResponse, error)
 	// SubmitMany is Submit for many transactions over one stream, at a fraction of
 	// the cost of as many calls. Each submission is carried out and answered as if
@@ -218,7 +219,8 @@ type Transactions_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 type TransactionsServer interface {
 	// Submit runs a one-shot transaction: prepare every branch, decide, deliver.
 	// It answers with the outcome; that a transaction aborted is an answer and not
-	// an error. Submitting a txid again joins or answers the first run.
+	// an error. Check damage and owed before you act on the outcome. Submitting a
+	// txid again joins or answers the first run.
 	Submit(context.Context, *SubmitRequest) (*SubmitResponse, error)
 	// SubmitMany is Submit for many transactions over one stream, at a fraction of
 	// the cost of as many calls. Each submission is carried out and answered as if
