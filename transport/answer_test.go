@@ -94,6 +94,42 @@ func TestReadingATransaction(t *testing.T) {
 	}
 }
 
+// TestTxIDOverridesIdempotencyKeyHeader checks that a submission with a txid runs under that txid,
+// whatever header the client's HTTP library adds.
+func TestTxIDOverridesIdempotencyKeyHeader(t *testing.T) {
+	n := (&testNetwork{}).leader(t, "n1")
+	for i, key := range []string{"order-1", "", "not ASCII: ä"} {
+		id := txid(t)
+		res, body := n.submitJSON(t, key, `{"txid":"`+id.String()+`",`+twoBranches[1:])
+		if res.StatusCode != http.StatusOK {
+			t.Fatalf("header %q: %s %s", key, res.Status, body)
+		}
+		if got := n.coordinator.submits[i]; got.ID != id || got.Key != "" {
+			t.Errorf("header %q: submitted txid %s with key %q, want %s and no key", key, got.ID, got.Key, id)
+		}
+	}
+}
+
+// submitJSON posts a transaction with an Idempotency-Key header, and returns the response and its body.
+func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Response, string) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.web+"/v1/transactions", strings.NewReader(transaction))
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set(keyHeader, key)
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return res, string(body)
+}
+
 // TestIdempotencyKey: the header is the submission's key, bare or quoted, and means nothing
 // elsewhere.
 func TestIdempotencyKey(t *testing.T) {
@@ -115,7 +151,8 @@ func TestIdempotencyKey(t *testing.T) {
 		{tx, []string{"a", "b"}, twoBranches, `Idempotency-Key: \"b\", and another key is \"a\": send one`},
 		{tx, []string{""}, twoBranches, "Idempotency-Key: a key has 1 to 255"},
 		{tx, []string{"märz"}, twoBranches, "Idempotency-Key: a key has 1 to 255"},
-		{tx, []string{"a"}, `{"txid":"` + someTxID + `",` + twoBranches[1:], "excludes a txid"},
+		{tx, []string{"order 4711"}, `{"txid":"-",` + twoBranches[1:], "order 4711"},
+		{tx, []string{"a"}, `{"key":"a","txid":"` + someTxID + `",` + twoBranches[1:], "excludes a txid"},
 		{other, []string{"a", "b"}, `{}`, `"txid":`},
 	} {
 		before := len(n.coordinator.ids())

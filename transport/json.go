@@ -382,8 +382,8 @@ func (j *jsonMessages) NewDecoder(r io.Reader) runtime.Decoder {
 	})
 }
 
-// keyHeader names a submission, as the field key does. It is ignored in other requests: some
-// programs send one with all that they post.
+// keyHeader names a submission, as the field key does. Some HTTP libraries send it with every
+// POST, so it is ignored in other requests, and in a submission that has its own txid.
 const keyHeader = "Idempotency-Key"
 
 // quotedKey is the form that the IETF's draft of the header has; most programs send the bare key.
@@ -391,6 +391,9 @@ var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
 
 // takeKey puts the key of a request's header into the submission.
 func takeKey(req *decreev1.SubmitRequest, sent []string, bad *invalidError) {
+	if txid := req.GetTxid(); txid != "" && txid != noTxID {
+		return // the txid already makes a retry safe
+	}
 	for _, key := range sent {
 		if m := quotedKey.FindStringSubmatch(key); m != nil {
 			key = strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(m[1])

@@ -5,7 +5,7 @@ package main
 // keyHeader is a parameter of Submit.
 var keyHeader = of(
 	"name", "Idempotency-Key", "in", "header",
-	"description", "The field `key` of the request: send it in one of the two places. Ignored in other requests.",
+	"description", "The field `key` of the request: send it in one of the two places. It is ignored if the body has a `txid`, and in other requests.",
 	"schema", of("type", "string", "maxLength", 255),
 	"example", "order-4711",
 )
