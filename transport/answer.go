@@ -29,6 +29,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.Branch.result":          true,
 	"decree.v1.CheckResponse.warnings": true,
 	"decree.v1.Participant.warnings":   true,
+	"decree.v1.Result.replayed":        true,
 	"decree.v1.Result.results":         true,
 	"decree.v1.Transaction.key":        true,
 }
@@ -41,14 +42,15 @@ var resultFields = map[protoreflect.FullName]bool{
 
 // summary tells of a transaction what people ask first, in words, and without what is empty.
 type summary struct {
-	Outcome string                    `json:"outcome"` // committed, aborted or undecided
-	TxID    string                    `json:"txid,omitzero"`
-	State   string                    `json:"state,omitzero"` // not of a Result, which has none
-	Key     string                    `json:"key,omitzero"`
-	Results map[string]jsontext.Value `json:"results,omitempty"` // by participant
-	Reason  *reasonSummary            `json:"reason,omitzero"`   // of an abort
-	Damage  string                    `json:"damage,omitzero"`
-	Owed    []string                  `json:"owed,omitempty"` // participants that have yet to acknowledge
+	Outcome  string                    `json:"outcome"` // committed, aborted or undecided
+	TxID     string                    `json:"txid,omitzero"`
+	State    string                    `json:"state,omitzero"` // not of a Result, which has none
+	Key      string                    `json:"key,omitzero"`
+	Results  map[string]jsontext.Value `json:"results,omitempty"` // by participant
+	Reason   *reasonSummary            `json:"reason,omitzero"`   // of an abort
+	Damage   string                    `json:"damage,omitzero"`
+	Owed     []string                  `json:"owed,omitempty"` // participants that have yet to acknowledge
+	Replayed bool                      `json:"replayed,omitzero"`
 }
 
 type reasonSummary struct {
@@ -66,6 +68,7 @@ func summaryOf(m proto.Message) *summary {
 		s := &summary{
 			Outcome: outcomeWord(r.GetOutcome()), TxID: r.GetTxid(),
 			Reason: summarizeReason(r.GetReason()), Damage: word(r.GetDamage()), Owed: r.GetOwed().GetParticipants(),
+			Replayed: r.GetReplayed(),
 		}
 		for participant, result := range r.GetResults() {
 			s.addResult(participant, result)

@@ -77,6 +77,7 @@ func (s *Server) openGateway() error {
 		runtime.WithRoutingErrorHandler(routingError),
 		runtime.WithIncomingHeaderMatcher(func(string) (string, bool) { return "", false }),
 		runtime.WithOutgoingHeaderMatcher(func(string) (string, bool) { return "", false }),
+		runtime.WithForwardResponseOption(markReplay),
 		runtime.WithMetadata(gatewayMetadata),
 		runtime.WithDisablePathLengthFallback(),
 		runtime.WithDisableHTTPMethodOverride(),
@@ -115,6 +116,16 @@ func (s *Server) openGateway() error {
 		s.http.TLSConfig = c.Server("h2", "http/1.1")
 	} else {
 		s.http.Handler = loopback.Guard(s.http.Handler)
+	}
+	return nil
+}
+
+// replayedHeader marks the response to a repeated submission, as the field replayed does.
+const replayedHeader = "Idempotent-Replayed"
+
+func markReplay(_ context.Context, w http.ResponseWriter, response proto.Message) error {
+	if r, ok := response.(*decreev1.SubmitResponse); ok && r.GetResult().GetReplayed() {
+		w.Header().Set(replayedHeader, "true")
 	}
 	return nil
 }
@@ -288,12 +299,14 @@ func (e eventMessages) Marshal(v any) ([]byte, error) {
 
 // errorBody is an error as JSON.
 type errorBody struct {
-	Code       string          `json:"code"`
-	Reason     string          `json:"reason"`
-	Message    string          `json:"message"`
-	TxID       string          `json:"txid,omitempty"`
-	RetryAfter string          `json:"retry_after,omitempty"`
-	Violations []violationBody `json:"violations,omitempty"`
+	Code         string          `json:"code"`
+	Reason       string          `json:"reason"`
+	Message      string          `json:"message"`
+	TxID         string          `json:"txid,omitempty"`
+	FirstTxID    string          `json:"first_txid,omitempty"`
+	FirstOutcome string          `json:"first_outcome,omitempty"`
+	RetryAfter   string          `json:"retry_after,omitempty"`
+	Violations   []violationBody `json:"violations,omitempty"`
 }
 
 type violationBody struct {
@@ -310,6 +323,7 @@ func bodyOf(st *status.Status) errorBody {
 		switch d := d.(type) {
 		case *errdetails.ErrorInfo:
 			b.Reason, b.TxID = d.GetReason(), d.GetMetadata()[metadataTxID]
+			b.FirstTxID, b.FirstOutcome = d.GetMetadata()[metadataFirstTxID], d.GetMetadata()[metadataFirstOutcome]
 		case *errdetails.RetryInfo:
 			b.RetryAfter = d.GetRetryDelay().AsDuration().String()
 		case *errdetails.BadRequest:

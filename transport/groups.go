@@ -55,8 +55,5 @@ func groupMessage(g group.Group) *decreev1.Group {
 // noteGroup tells, with a refusal, which group the cluster is, so that a client which made
 // the txid itself can make one that is the cluster's.
 func noteGroup(info *errdetails.ErrorInfo, g group.Group) {
-	if info.Metadata == nil {
-		info.Metadata = map[string]string{}
-	}
 	info.Metadata["group"], info.Metadata["groups"] = strconv.Itoa(g.Number), strconv.Itoa(g.Of)
 }

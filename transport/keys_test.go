@@ -6,12 +6,20 @@ package transport_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -167,6 +175,92 @@ func TestADefiniteNoStays(t *testing.T) {
 	if _, err := x.client.Submit(x.ctx(), other); !errors.Is(err, client.ErrKeyReused) {
 		t.Errorf("other content under the key: %v", err)
 	}
+}
+
+// TestRepeatedRequestsDescribeTheFirst checks that a replay is marked, and that KEY_REUSED names the
+// first transaction, at the leader and through a follower, by every protocol.
+func TestRepeatedRequestsDescribeTheFirst(t *testing.T) {
+	x := newTestCluster(t)
+	x.upgraded()
+	for role, m := range map[string]*member{"leader": x.leader(nil), "follower": x.follower()} {
+		for protocol, submit := range map[string]submitter{"SDK": m.submitBySDK, "gRPC": m.submitByGRPC, "HTTP": m.submitByHTTP} {
+			t.Run(role+"/"+protocol, func(t *testing.T) {
+				byKey := transferRequest(newID(t))
+				byKey.Txid, byKey.Key = "", t.Name()
+				var first reply
+				for _, req := range []*decreev1.SubmitRequest{transferRequest(newID(t)), byKey} {
+					if first = submit(t, req); first.txid == "" || first.replayed {
+						t.Fatalf("the first request got %+v", first)
+					}
+					if got, want := submit(t, req), (reply{txid: first.txid, replayed: true}); got != want {
+						t.Errorf("the repeated request got %+v, want %+v", got, want)
+					}
+				}
+				slices.Reverse(byKey.Branches)
+				if got, want := submit(t, byKey), (reply{reason: "KEY_REUSED", firstTxID: first.txid, firstOutcome: "committed"}); got != want {
+					t.Errorf("the branches in another order got %+v, want %+v", got, want)
+				}
+			})
+		}
+	}
+}
+
+// reply is what a client reads from a response or an error.
+type reply struct {
+	txid                            string
+	replayed                        bool
+	reason, firstTxID, firstOutcome string
+}
+
+type submitter func(*testing.T, *decreev1.SubmitRequest) reply
+
+// submitBySDK uses the stream SubmitMany.
+func (m *member) submitBySDK(t *testing.T, req *decreev1.SubmitRequest) reply {
+	c, err := client.New(client.Config{Endpoints: []string{m.api}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	tx := client.Transaction{TxID: req.GetTxid(), Key: req.GetKey()}
+	for _, b := range req.GetBranches() {
+		tx.Branches = append(tx.Branches, client.Bytes(b.GetParticipant(), b.GetPayload()))
+	}
+	r, err := c.Submit(t.Context(), tx)
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		return reply{reason: string(e.Reason), firstTxID: e.FirstTxID, firstOutcome: e.FirstOutcome.String()}
+	}
+	return reply{txid: r.TxID, replayed: r.Replayed}
+}
+
+func (m *member) submitByGRPC(t *testing.T, req *decreev1.SubmitRequest) reply {
+	res, err := m.dial(t).Submit(t.Context(), req)
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return reply{reason: info.GetReason(), firstTxID: info.GetMetadata()["first_txid"], firstOutcome: info.GetMetadata()["first_outcome"]}
+		}
+	}
+	return reply{txid: res.GetResult().GetTxid(), replayed: res.GetResult().GetReplayed()}
+}
+
+func (m *member) submitByHTTP(t *testing.T, req *decreev1.SubmitRequest) reply {
+	res, err := http.Post(m.web+"/v1/transactions", "application/json", strings.NewReader(protojson.Format(req)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	var body struct {
+		TxID, Reason string
+		Replayed     bool
+		FirstTxID    string `json:"first_txid"`
+		FirstOutcome string `json:"first_outcome"`
+	}
+	if err := json.NewDecoder(res.Body).Decode(&body); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := res.Header.Get("Idempotent-Replayed"), map[bool]string{true: "true"}[body.Replayed]; got != want {
+		t.Errorf("the header Idempotent-Replayed is %q, want %q", got, want)
+	}
+	return reply{body.TxID, body.Replayed, body.Reason, body.FirstTxID, body.FirstOutcome}
 }
 
 // Whoever gives up is told the key to ask again with.

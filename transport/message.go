@@ -30,7 +30,7 @@ func resultMessage(r coordinator.Result) *decreev1.Result {
 // fillResult writes a result into an empty message, all but its txid.
 func fillResult(m *decreev1.Result, r coordinator.Result) {
 	t := r.Transaction
-	m.Outcome, m.Delivered = decreev1.Outcome(t.Decision()), r.Delivered
+	m.Outcome, m.Delivered, m.Replayed = decreev1.Outcome(t.Decision()), r.Delivered, r.Replayed
 	m.Reason, m.Damage = reasonMessage(t), decreev1.Receipt(t.Damage())
 	if len(r.Owed) > 0 {
 		m.Owed = &decreev1.Owed{Participants: r.Owed}

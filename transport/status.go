@@ -19,6 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport/api/decree/unread"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // This file is the only one that knows both errors and gRPC codes.
@@ -42,6 +43,9 @@ import (
 // OUTCOME_UNKNOWN is DEADLINE_EXCEEDED and not UNAVAILABLE: the latter invites a
 // generic client to send the call again, which without a txid of its own would be
 // a second run.
+//
+// KEY_REUSED describes the request that first used the key in the metadata first_txid and
+// first_outcome (committed, aborted or undecided), if the caller may see that request.
 //
 // Inwards, judge reads a status that another node sent, or an error of this one,
 // and says what it tells about the attempt.
@@ -99,6 +103,8 @@ const (
 	maxMessage                = 2048          // bytes of a message: errors of participants may be long
 	retryLeader               = 200 * time.Millisecond
 	metadataTxID, metadataHop = "txid", "decree-hops"
+	metadataFirstTxID         = "first_txid"
+	metadataFirstOutcome      = "first_outcome"
 )
 
 // refusal is one row of the mapping.
@@ -238,9 +244,13 @@ func classify(err error) (codes.Code, string) {
 }
 
 func detailed(code codes.Code, reason string, err error, txid string) *status.Status {
-	info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: reason}
+	info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: reason, Metadata: map[string]string{}}
 	if txid != "" {
-		info.Metadata = map[string]string{metadataTxID: strings.ToValidUTF8(txid, "�")}
+		info.Metadata[metadataTxID] = strings.ToValidUTF8(txid, "�")
+	}
+	if first, ok := errors.AsType[*coordinator.KeyReusedError](err); ok {
+		info.Metadata[metadataFirstTxID] = first.TxID.String()
+		info.Metadata[metadataFirstOutcome] = outcomeWord(decreev1.Outcome(first.Decision))
 	}
 	var elsewhere *txn.GroupError
 	if errors.As(err, &elsewhere) {

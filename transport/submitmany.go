@@ -254,8 +254,8 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 		case c.submit.submission.Key != "": // the leader has named it
 		case c.named:
 			result.Txid = "" // the client knows it
-		default:
-			result.Txid = c.submit.call.txid
+		default: // this node made the txid, so only its own retry can have repeated the request
+			result.Txid, result.Replayed = c.submit.call.txid, false
 		}
 		c.answer.Result = result
 	}

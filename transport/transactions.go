@@ -26,6 +26,7 @@ type transactions struct {
 // there, and submitCall.local calls Coordinator.Submit.
 func (s *transactions) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*decreev1.SubmitResponse, error) {
 	c := newSubmitCall(s)
+	named := req.GetTxid() != "" || req.GetKey() != ""
 	if err := c.begin(req, coordinator.CallerOf(ctx)); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
@@ -36,6 +37,7 @@ func (s *transactions) Submit(ctx context.Context, req *decreev1.SubmitRequest) 
 	if req.GetKey() == "" {
 		r.Txid = req.GetTxid()
 	}
+	r.Replayed = r.Replayed && named // otherwise only this node's own retry can have repeated it
 	return &decreev1.SubmitResponse{Result: r}, nil
 }
 
@@ -128,7 +130,7 @@ func (c *submitCall) fromState() (*decreev1.Result, bool) {
 	if !same {
 		return nil, false
 	}
-	return c.answer(r), true
+	return c.replay(r), true
 }
 
 // lastRun answers from this node's state what was submitted with a key, unless another run may
@@ -138,7 +140,13 @@ func (c *submitCall) lastRun() (*decreev1.Result, bool) {
 	if !ok || !t.State.Decided() || !errors.Is(t.NextRun(txn.ContentFingerprint(false, c.submission.Branches)), txn.ErrKeyHeld) {
 		return nil, false
 	}
-	return c.answer(coordinator.ResultOf(t)), true
+	return c.replay(coordinator.ResultOf(t)), true
+}
+
+// replay is answer for a result that was read from this node's state.
+func (c *submitCall) replay(r coordinator.Result) *decreev1.Result {
+	r.Replayed = true
+	return c.answer(r)
 }
 
 // answer is the result without its txid where the request has it.

@@ -116,13 +116,15 @@ func (p *program) report(err error) int {
 // reportJSON is report for programs: one object on stderr.
 func (p *program) reportJSON(err error, exit int) {
 	report := struct {
-		Error    string   `json:"error"`
-		Problems []string `json:"problems,omitempty"`
-		Hint     string   `json:"hint,omitempty"`
-		Reason   string   `json:"reason,omitempty"`
-		TxID     string   `json:"txid,omitempty"`
-		Key      string   `json:"key,omitempty"` // of a request without an answer
-		Exit     int      `json:"exit"`
+		Error        string   `json:"error"`
+		Problems     []string `json:"problems,omitempty"`
+		Hint         string   `json:"hint,omitempty"`
+		Reason       string   `json:"reason,omitempty"`
+		TxID         string   `json:"txid,omitempty"`
+		Key          string   `json:"key,omitempty"`        // of a request without an answer
+		FirstTxID    string   `json:"first_txid,omitempty"` // of the request that first used a reused key
+		FirstOutcome string   `json:"first_outcome,omitempty"`
+		Exit         int      `json:"exit"`
 	}{Exit: exit, Hint: p.hint(err)}
 	problems := flatten(err)
 	report.Error = strings.Join(problems, "; ")
@@ -132,6 +134,9 @@ func (p *program) reportJSON(err error, exit int) {
 	var refusal *client.Error
 	if errors.As(err, &refusal) {
 		report.Reason, report.TxID = string(refusal.Reason), refusal.TxID
+		if refusal.FirstTxID != "" {
+			report.FirstTxID, report.FirstOutcome = refusal.FirstTxID, refusal.FirstOutcome.String()
+		}
 	}
 	var unknown *client.UnknownError
 	if errors.As(err, &unknown) {

@@ -50,7 +50,7 @@ With --idempotency-key, a name of your own for the request, submit again until t
 answer is definite: it commits once at the most, however often it is sent, and each
 time the answer is that of the first commit, with what the branches answered. After a
 lock or a timeout it is tried again. --txid does the same for one run, which is over
-once it is aborted.
+once it is aborted. The answer to a repeated request is marked "replayed".
 
 The exit code tells the outcome:
 
@@ -307,7 +307,10 @@ func (p *program) showResult(r client.Result) {
 		p.out.message(resultMessage(r))
 		return
 	}
-	reason, retry, damage := "", "", ""
+	reason, retry, damage, replayed := "", "", "", ""
+	if r.Replayed {
+		replayed = "yes"
+	}
 	if r.Outcome == client.Aborted {
 		reason, retry = r.Reason.String(), yesNo(r.Reason.Retry)
 	}
@@ -322,7 +325,7 @@ func (p *program) showResult(r client.Result) {
 		}
 	}
 	lines := []string{"txid", r.TxID, "outcome", r.Outcome.String(), "delivered", delivered,
-		"reason", reason, "retry", retry, "damage", damage}
+		"reason", reason, "retry", retry, "damage", damage, "replayed", replayed}
 	for participant, answer := range r.Results.All() {
 		lines = append(lines, resultLine(participant, answer)...)
 	}
@@ -344,7 +347,7 @@ func resultLine(participant string, answer []byte) []string {
 // resultMessage turns a result back into the API's message. The SDK's enums are in the
 // order of the API's.
 func resultMessage(r client.Result) *decreev1.Result {
-	m := &decreev1.Result{Txid: r.TxID, Outcome: decreev1.Outcome(r.Outcome), Delivered: r.Delivered}
+	m := &decreev1.Result{Txid: r.TxID, Outcome: decreev1.Outcome(r.Outcome), Delivered: r.Delivered, Replayed: r.Replayed}
 	if r.Outcome == client.Aborted {
 		m.Reason = &decreev1.AbortReason{
 			Code:        decreev1.AbortCode(r.Reason.Code),

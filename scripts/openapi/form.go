@@ -10,6 +10,12 @@ var keyHeader = of(
 	"example", "order-4711",
 )
 
+// replayedHeader is a header of Submit's response.
+var replayedHeader = of("Idempotent-Replayed", of(
+	"description", "Present if the response has `replayed`.",
+	"schema", of("type", "string", "enum", []string{"true"}),
+))
+
 // transfer is an example of a submission.
 var transfer = of("branches", []object{
 	of("participant", "bank-a", "json", of("ops", []object{of("op", "add", "key", "alice", "amount", -30, "min", 0)})),
@@ -21,6 +27,8 @@ var (
 	result  = of("description", "What is no JSON stands in base64.")
 	results = of("type", "object", "additionalProperties", result)
 )
+
+var outcomes = []string{"committed", "aborted", "undecided"}
 
 const damageText = "Present if a branch ended against the outcome, or may have: for example, a payment provider refused the capture of a committed order. " +
 	"Do not treat the transaction as a success and do not retry it. An operator must repair the data."
@@ -38,7 +46,7 @@ func (s schemas) summary() object {
 		))
 	})
 	return of(
-		"outcome", of("type", "string", "description", "The decision, which never changes once it is made. Check `damage` before you act on it: a commit has taken effect in every branch only if there is no damage and every participant has acknowledged it (see `owed` or `state`).", "enum", []string{"committed", "aborted", "undecided"}),
+		"outcome", of("type", "string", "description", "The decision, which never changes once it is made. Check `damage` before you act on it: a commit has taken effect in every branch only if there is no damage and every participant has acknowledged it (see `owed` or `state`).", "enum", outcomes),
 		"txid", of("type", "string"),
 		"state", wordsOf(state, state.Values[1:]),
 		"key", of("type", "string", "description", "The key that it was submitted with."),
@@ -46,6 +54,7 @@ func (s schemas) summary() object {
 		"reason", reason,
 		"damage", describe(damageText, wordsOf(receipt, receipt.Values[2:])),
 		"owed", of("type", "array", "description", "Participants that have not acknowledged the decision yet. decree keeps delivering it, and they can still report `damage`. Repeat the request later to learn the final result.", "items", of("type", "string")),
+		"replayed", of("type", "boolean", "description", "True if an earlier request with the same key or txid started this transaction. That can be an earlier attempt of this same request, which the node retried after a failover."),
 	)
 }
 
@@ -54,6 +63,8 @@ var errorSchema = of("type", "object", "required", []string{"code", "reason", "m
 	"reason", of("type", "string", "description", "What happened, for programs. It never changes its meaning."),
 	"message", of("type", "string", "description", "What happened, for people."),
 	"txid", of("type", "string", "description", "The transaction that the request was about. After OUTCOME_UNKNOWN ask for its outcome, or submit it again with this txid or its key."),
+	"first_txid", of("type", "string", "description", "With KEY_REUSED, the transaction of the request that first used the key, if the caller may see it."),
+	"first_outcome", of("type", "string", "description", "The outcome of `first_txid`. Read that transaction for its results and damage.", "enum", outcomes),
 	"retry_after", of("type", "string", "description", "When to try again, as in the header Retry-After."),
 	"violations", of("type", "array", "description", "All that is wrong with the request.", "items", of(
 		"type", "object", "required", []string{"field", "description"}, "properties", of(

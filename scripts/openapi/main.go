@@ -138,8 +138,10 @@ func (d *document) addOperation(verb, path, body string, method *protogen.Method
 			}
 		}
 	}
+	response := d.response(method)
 	if method.Desc.FullName() == "decree.v1.Transactions.Submit" {
 		parameters = append(parameters, keyHeader)
+		response = append(response, field{"headers", replayedHeader})
 	}
 	if len(parameters) > 0 {
 		operation = append(operation, field{"parameters", parameters})
@@ -153,7 +155,7 @@ func (d *document) addOperation(verb, path, body string, method *protogen.Method
 		operation = append(operation, field{"requestBody", of("required", len(required[input.Desc.Name()]) > 0, "content", jsonOf(schema))})
 	}
 	failed := of("$ref", "#/components/responses/Error")
-	operation = append(operation, field{"responses", of("200", d.response(method), "4XX", failed, "5XX", failed)})
+	operation = append(operation, field{"responses", of("200", response, "4XX", failed, "5XX", failed)})
 	d.addPath(path, field{verb, operation})
 	return nil
 }

@@ -88,7 +88,7 @@ func (s schemas) sent(f *protogen.Field) object {
 // leftOut are the fields that answers have only where they are not empty, as in transport/answer.go.
 var leftOut = []protoreflect.FullName{
 	"decree.v1.AbortReason.retry", "decree.v1.Branch.result", "decree.v1.CheckResponse.warnings",
-	"decree.v1.Participant.warnings", "decree.v1.Result.results", "decree.v1.Transaction.key",
+	"decree.v1.Participant.warnings", "decree.v1.Result.replayed", "decree.v1.Result.results", "decree.v1.Transaction.key",
 }
 
 // answer describes a message as the API answers it.
@@ -100,7 +100,7 @@ func (s schemas) answer(m *protogen.Message) object {
 			}
 			switch f.Message.Desc.Name() {
 			case "Result":
-				return s.summarized(m, "outcome", "txid", "results", "reason", "damage", "owed")
+				return s.summarized(m, "outcome", "txid", "results", "reason", "damage", "owed", "replayed")
 			case "Transaction":
 				return s.summarized(m, "outcome", "txid", "state", "key", "results", "reason", "damage")
 			}

@@ -40,7 +40,7 @@ const (
 	ErrLost             = Reason("TXID_LOST")
 	ErrNotLost          = Reason("TXID_NOT_LOST") // it is not an operator's to decide
 	ErrReused           = Reason("TXID_REUSED")   // the txid ran with other content
-	ErrKeyReused        = Reason("KEY_REUSED")    // the key was used with other content
+	ErrKeyReused        = Reason("KEY_REUSED")    // the key was used with other content; see Error.FirstTxID
 	ErrKeysLost         = Reason("KEYS_LOST")     // the cluster was restored, and does not know whether the key has committed
 	ErrEmptyTransaction = Reason("EMPTY_TRANSACTION")
 	ErrTooManyBranches  = Reason("TOO_MANY_BRANCHES")
@@ -96,6 +96,11 @@ type Error struct {
 	Group      Group         // of the cluster that answered, with ErrOtherGroup
 	RetryAfter time.Duration // when waiting helps
 	Violations []Violation   // of a request that is not well formed, all of them
+	// FirstTxID and FirstOutcome describe, with ErrKeyReused, the request that first used the
+	// key. [Client.Inquire] returns its whole Result. FirstTxID is empty if the node is too
+	// old to report it, or the caller may not see that request.
+	FirstTxID    string
+	FirstOutcome Outcome
 
 	fromNode bool // and not made by gRPC or a proxy on the way
 }
@@ -163,6 +168,7 @@ func fromStatus(err error) *Error {
 				e.fromNode, e.Reason = true, Reason(d.GetReason())
 				e.TxID = d.GetMetadata()["txid"]
 				e.Group = groupOf(d.GetMetadata())
+				e.FirstTxID, e.FirstOutcome = d.GetMetadata()["first_txid"], parseOutcome(d.GetMetadata()["first_outcome"])
 			}
 		case *errdetails.RetryInfo:
 			e.RetryAfter = d.GetRetryDelay().AsDuration()

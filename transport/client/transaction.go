@@ -130,6 +130,16 @@ func (o Outcome) String() string {
 	}
 }
 
+// parseOutcome is the inverse of [Outcome.String].
+func parseOutcome(word string) Outcome {
+	for _, o := range []Outcome{Committed, Aborted} {
+		if word == o.String() {
+			return o
+		}
+	}
+	return Undecided
+}
+
 // AbortCode classifies why a transaction was aborted.
 type AbortCode uint8
 
@@ -231,6 +241,11 @@ type Result struct {
 	Owed string
 	// Results are what branches answered, of a commit.
 	Results Results
+	// Replayed reports that an earlier request with the same Key or TxID started the
+	// transaction. That can be an earlier attempt of this same Submit, retried after a failover,
+	// so it does not prove that any caller has seen the outcome before. Like Delivered and
+	// Owed, it can differ between two Results of one transaction.
+	Replayed bool
 }
 
 // Err is nil for a committed transaction without damage, an *[AbortedError] for
@@ -278,7 +293,7 @@ func (e *AbortedError) Is(target error) bool { return target == ErrAborted }
 // order of the wire's.
 func resultOf(p *decreev1.Result) Result {
 	r := Result{
-		TxID: p.GetTxid(), Outcome: Outcome(p.GetOutcome()), Delivered: p.GetDelivered(),
+		TxID: p.GetTxid(), Outcome: Outcome(p.GetOutcome()), Delivered: p.GetDelivered(), Replayed: p.GetReplayed(),
 		Owed: strings.Join(p.GetOwed().GetParticipants(), ", "), Results: resultsOf(p.GetResults()),
 	}
 	if why := p.GetReason(); why != nil {

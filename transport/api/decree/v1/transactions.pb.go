@@ -563,7 +563,12 @@ type Result struct {
 	Owed *Owed `protobuf:"bytes,6,opt,name=owed,proto3" json:"owed,omitempty"`
 	// What branches answered, by participant: JSON, or bytes as the participant made them.
 	// Only a commit has them.
-	Results       map[string][]byte `protobuf:"bytes,7,rep,name=results,proto3" json:"results,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Results map[string][]byte `protobuf:"bytes,7,rep,name=results,proto3" json:"results,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Set when a submission is answered from a transaction that an earlier request with the
+	// same key or txid started. That can be an earlier attempt of this same call, which a
+	// node or the SDK retried after a failover, so it does not prove that any client has
+	// seen the outcome before.
+	Replayed      bool `protobuf:"varint,8,opt,name=replayed,proto3" json:"replayed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -647,6 +652,13 @@ func (x *Result) GetResults() map[string][]byte {
 	return nil
 }
 
+func (x *Result) GetReplayed() bool {
+	if x != nil {
+		return x.Replayed
+	}
+	return false
+}
+
 // Who has yet to acknowledge a decision.
 type Owed struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -708,8 +720,10 @@ type SubmitRequest struct {
 	// characters of ASCII. However often a request is sent with a key, it commits once at the
 	// most, and each repetition gets the answer of the first: the outcome, and its results.
 	// An abort that may be tried again (AbortReason.retry) is, while the timeout lasts and by
-	// the next request. Other branches under the same key are refused (KEY_REUSED). A key is
-	// kept as long as the transaction. Over HTTP it is the header Idempotency-Key.
+	// the next request. Other branches under the same key, or the same ones in another order,
+	// are refused with KEY_REUSED; the error's first_txid and first_outcome describe the first
+	// request. A key is scoped to the caller's identity, and kept as long as the transaction.
+	// Over HTTP it is the header Idempotency-Key.
 	// A server that is too old to know keys would run each repetition: set txid to "-", which
 	// it refuses (MALFORMED_TXID).
 	Key           string `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
@@ -2378,7 +2392,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
 	"\vparticipant\x18\x03 \x01(\tR\vparticipant\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x14\n" +
-	"\x05retry\x18\x05 \x01(\bR\x05retry\"\xdf\x02\n" +
+	"\x05retry\x18\x05 \x01(\bR\x05retry\"\xfb\x02\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x12.decree.v1.OutcomeR\aoutcome\x12\x1c\n" +
@@ -2386,7 +2400,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\v2\x16.decree.v1.AbortReasonR\x06reason\x12*\n" +
 	"\x06damage\x18\x05 \x01(\x0e2\x12.decree.v1.ReceiptR\x06damage\x12#\n" +
 	"\x04owed\x18\x06 \x01(\v2\x0f.decree.v1.OwedR\x04owed\x128\n" +
-	"\aresults\x18\a \x03(\v2\x1e.decree.v1.Result.ResultsEntryR\aresults\x1a:\n" +
+	"\aresults\x18\a \x03(\v2\x1e.decree.v1.Result.ResultsEntryR\aresults\x12\x1a\n" +
+	"\breplayed\x18\b \x01(\bR\breplayed\x1a:\n" +
 	"\fResultsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"*\n" +
