@@ -224,7 +224,7 @@ func (d Damage) String() string {
 	}
 }
 
-// Result is what became of a transaction. Use [Result.Err] to test for success: Outcome is
+// Result is the outcome of a transaction. Use [Result.Err] to test for success: Outcome is
 // Committed even if a branch was lost afterwards, which only Damage shows.
 type Result struct {
 	TxID    string // with a Key, that of the run which brought the outcome

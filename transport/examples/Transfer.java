@@ -36,7 +36,7 @@ class Transfer {
                 boolean again = answer.startsWith("{\"outcome\":\"aborted\"") && answer.contains("\"retry\":true");
                 // While a commit is owed to a participant, its branch can still be lost.
                 boolean pending = answer.startsWith("{\"outcome\":\"committed\"") && answer.contains("\"owed\":{\"participants\":");
-                if (status == 200 && (damaged(answer) || !again && !pending)) return answer; // damaged, committed everywhere, or refused for good
+                if (status == 200 && (damaged(answer) || !again && !pending)) return answer; // damaged, committed everywhere, or rejected permanently
                 if (status != 200 && status < 500 && status != 429) throw new IllegalArgumentException(answer); // a mistake in the request
             } catch (IOException lost) {
                 // The node is gone, or its answer is lost: the next node knows.

@@ -24,7 +24,7 @@ async function submit(key, transaction) {
       .catch(() => [503]); // the node is gone, or its answer is lost: the next node knows
     if (status === 200) {
       const pending = answer.outcome === 'committed' && answer.owed; // a branch can still be lost
-      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed everywhere, or refused for good
+      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed everywhere, or rejected permanently
     }
     if (status !== 200 && status < 500 && status !== 429) throw new Error(answer.message); // a mistake in the request
     turn++;

@@ -25,7 +25,7 @@ def submit(key: str, transaction: dict[str, Any]) -> dict[str, Any]:
                 answer: dict[str, Any] = json.load(response)
             pending = answer["outcome"] == "committed" and "owed" in answer  # a branch can still be lost
             if "damage" in answer or not (pending or answer.get("reason", {}).get("retry")):
-                return answer  # damaged, committed everywhere, or refused for good
+                return answer  # damaged, committed everywhere, or rejected permanently
         except HTTPError as error:
             if error.code < 500 and error.code != 429:  # a mistake in the request
                 raise ValueError(error.read().decode()) from None

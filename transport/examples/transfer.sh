@@ -21,7 +21,7 @@ while read -r key payer payee amount; do
         continue 2 ;;
       '{"outcome":"committed"'*'"owed":{"participants":'*200) ;; # a branch can still be lost
       '{"outcome":"aborted"'*'"retry":true'*200 | *429 | *5??) ;;
-      *200) break ;; # committed everywhere, or refused for good
+      *200) break ;; # committed everywhere, or rejected permanently
       *) printf '%s\n' "$answer" >&2; exit 1 ;; # a mistake in the request
     esac
     node=$1

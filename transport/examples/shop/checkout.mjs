@@ -24,7 +24,7 @@ async function submit(key, transaction) {
     if (status === 200) {
       // A capture that is still owed can be lost. The warehouse's message can only be late.
       const pending = answer.outcome === 'committed' && answer.owed?.some((/** @type {string} */ name) => name !== 'warehouse');
-      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed and paid, or refused for good
+      if (answer.damage || !(pending || answer.reason?.retry)) return answer; // damaged, committed and paid, or rejected permanently
     }
     if (status !== 200 && status < 500 && status !== 429) throw new Error(answer.message); // a mistake in the request
   }

@@ -24,7 +24,7 @@ def submit(key: str, transaction: dict[str, Any]) -> dict[str, Any]:
             # A capture that is still owed can be lost. The warehouse's message can only be late.
             pending = answer["outcome"] == "committed" and set(answer.get("owed", [])) - {"warehouse"}
             if "damage" in answer or not (pending or answer.get("reason", {}).get("retry")):
-                return answer  # damaged, committed and paid, or refused for good
+                return answer  # damaged, committed and paid, or rejected permanently
         except HTTPError as error:
             if error.code < 500 and error.code != 429:  # a mistake in the request
                 raise ValueError(error.read().decode()) from None
