@@ -111,7 +111,13 @@ func TestReservingLeavesTheHeadroom(t *testing.T) {
 
 // A file that is ready to become part of a wal is one, whatever was left of it.
 func TestSpareFilesAreUsed(t *testing.T) {
-	f := inWAL(filepath.Join(t.TempDir(), "n1"))
+	// The path is not a pattern, whatever characters it has.
+	for _, name := range []string{"n1", "decree [prod]", "decree [old", `back\slash`} {
+		t.Run(name, func(t *testing.T) { useSpareFiles(t, inWAL(filepath.Join(t.TempDir(), name))) })
+	}
+}
+
+func useSpareFiles(t *testing.T, f files) {
 	s, closeIt := mustOpen(t, f)
 	must(t, os.WriteFile(filepath.Join(f.path(walDir), spareNew), []byte("half"), 0o600))
 	for range 2 { // the second has nothing to do

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"github.com/hashicorp/raft-wal/types"
@@ -115,8 +116,17 @@ func (s segments) make(name string) error {
 	return s.fs.syncDir(s.dir)
 }
 
-// spares are the paths of the spare files.
-func (s segments) spares() ([]string, error) { return filepath.Glob(filepath.Join(s.dir, spare+"*")) }
+// spares returns the paths of the spare files. It does not use filepath.Glob, which would
+// read brackets in the directory's path as a pattern.
+func (s segments) spares() (paths []string, err error) {
+	names, err := s.ListDir(s.dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, spare) {
+			paths = append(paths, filepath.Join(s.dir, name))
+		}
+	}
+	return paths, err
+}
 
 // reserve makes spare files for at least so many bytes.
 func (s segments) reserve(bytes int64) error {

@@ -28,7 +28,7 @@ func Greatest(a, b int) int { return max(a, b) }
 const keptTest = "package kept\n\nimport \"testing\"\n\nfunc TestLeast(*testing.T) {}\n"
 
 func TestCheckFindsWhatFellBehind(t *testing.T) {
-	root := t.TempDir()
+	root := filepath.Join(t.TempDir(), "decree [copy]") // The path is not a pattern.
 	for name, text := range map[string]string{
 		"go.mod": "module example.com/kept\n\ngo 1.26.0\n", "kept/other.go": "package kept\n\nconst lowest = 0\n",
 		"kept/kept.go": kept, "kept/kept_test.go": keptTest,

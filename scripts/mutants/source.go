@@ -12,6 +12,7 @@ import (
 	"go/token"
 	"go/types"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -222,12 +223,13 @@ func (t *tree) check(ms []mutant) error {
 // there is nothing to run.
 func (t *tree) hasTest(m mutant) error {
 	pkg, test := m.caughtBy()
-	files, err := filepath.Glob(filepath.Join(t.root, pkg, "*_test.go"))
+	dir := os.DirFS(filepath.Join(t.root, pkg))
+	files, err := fs.Glob(dir, "*_test.go")
 	if err != nil {
 		return err
 	}
 	for _, file := range files {
-		text, err := os.ReadFile(file)
+		text, err := fs.ReadFile(dir, file)
 		if err != nil {
 			return err
 		}

@@ -20,6 +20,7 @@ package testcluster
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -211,10 +212,10 @@ func (s *Supervisor) Logs() string { return Logs(s.dir) }
 // Logs is that of a supervisor's directory.
 func Logs(dir string) string {
 	var all strings.Builder
-	names, _ := filepath.Glob(filepath.Join(dir, "*.log")) // the pattern is well formed
+	names, _ := fs.Glob(os.DirFS(dir), "*.log") // The pattern is well formed, and dir is not part of it.
 	for _, name := range names {
-		if content, err := os.ReadFile(name); err == nil {
-			fmt.Fprintf(&all, "%s:\n%s\n", filepath.Base(name), content[max(0, len(content)-logTail):])
+		if content, err := os.ReadFile(filepath.Join(dir, name)); err == nil {
+			fmt.Fprintf(&all, "%s:\n%s\n", name, content[max(0, len(content)-logTail):])
 		}
 	}
 	return all.String()

@@ -199,3 +199,13 @@ func TestAwaitTellsWhatItWaitedFor(t *testing.T) {
 		t.Errorf("error %v, want the one of the question", err)
 	}
 }
+
+func TestLogsFindsFilesInDirectoryWithBrackets(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "decree [prod]")
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "n1.log"), []byte("started"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := Logs(dir), "n1.log:\nstarted\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
