@@ -7,10 +7,9 @@ import (
 	"time"
 )
 
-// WakeFewer makes the process as thrifty as it can be. The first thing that a program does is
-// to call it, for the process may begin anew.
+// WakeFewer runs the process on one processor while its load is low, unless GOMAXPROCS is set.
+// Call it once, at the start of the program. It does not block.
 func WakeFewer() {
-	raiseSlack()
 	if _, own := os.LookupEnv("GOMAXPROCS"); !own {
 		go followLoad()
 	}

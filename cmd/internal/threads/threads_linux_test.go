@@ -1,11 +1,12 @@
 package threads
 
 import (
-	"runtime"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // What is proven here: a load that one processor can't carry gets all, a quiet one does not
@@ -34,17 +35,24 @@ func TestProcessorTimeIsWhatWasUsed(t *testing.T) {
 	}
 }
 
-// The process begins anew only where that changes something: else it would do so for ever.
-func TestTimerSlackIsSetOnce(t *testing.T) {
-	runtime.LockOSThread() // never unlocked: the thread ends with the test
-	before, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
-	if err != nil {
-		t.Skip(err)
+// A process that executes its binary again loses the name that it was started under.
+func TestWakeFewerKeepsProcessName(t *testing.T) {
+	const name, inChild = "linked-name", "THREADS_TEST_CHILD"
+	if os.Getenv(inChild) != "" {
+		WakeFewer()
+		if got, err := os.ReadFile("/proc/self/comm"); err != nil || string(got) != name+"\n" {
+			t.Fatalf("the process is named %q (%v), want %q", got, err, name)
+		}
+		return
 	}
-	if first := setTimerSlack(); first != (before < int(timerSlack)) {
-		t.Errorf("with a slack of %d ns: %v", before, first)
+	self, err := os.Executable()
+	link := filepath.Join(t.TempDir(), name)
+	if err := errors.Join(err, os.Symlink(self, link)); err != nil {
+		t.Fatal(err)
 	}
-	if setTimerSlack() {
-		t.Error("set a second time")
+	child := exec.CommandContext(t.Context(), link, "-test.run=^"+t.Name()+"$")
+	child.Env = append(os.Environ(), inChild+"=1")
+	if out, err := child.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
 	}
 }
