@@ -112,6 +112,14 @@ type branchKey struct {
 	number int
 }
 
+// orphan is a prepared branch that the term does not drive at the participant that lists it.
+type orphan struct {
+	branchKey
+	// These hold the answer of the branch's [txn.Claimant], if it has one.
+	disclaimed bool  // the claimant's branch has ended in a different resource
+	doubt      error // why it is unknown whose branch this is
+}
+
 // scan ends all orphans at a participant.
 func (s *orphanScanner) scan(ctx context.Context, name string) error {
 	q := s.t.queueFor(name)
@@ -131,7 +139,7 @@ func (s *orphanScanner) scan(ctx context.Context, name string) error {
 // branches again, and returns only orphans in both lists. One that is missing in the second list
 // has ended meanwhile. One that is missing in the first may be younger than the state that the
 // barrier has shown, from which its outcome is taken.
-func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first []participants.Branch) ([]branchKey, error) {
+func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first []participants.Branch) ([]orphan, error) {
 	if len(first) == 0 {
 		return nil, nil
 	}
@@ -142,6 +150,7 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 	if len(orphans) == 0 {
 		return nil, nil
 	}
+	s.askClaimants(ctx, q, orphans)
 	second, err := q.listPrepared(ctx)
 	if err != nil {
 		return nil, err
@@ -150,7 +159,7 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 	for _, b := range second {
 		still[branchKey{b.TxID, b.Number}] = true
 	}
-	return slices.DeleteFunc(orphans, func(b branchKey) bool { return !still[b] }), nil
+	return slices.DeleteFunc(orphans, func(b orphan) bool { return !still[b.branchKey] }), nil
 }
 
 // note keeps the result of a scan.
@@ -161,12 +170,12 @@ func (s *orphanScanner) note(participant string, orphans int) {
 }
 
 // undriven are the branches that no transaction of the term drives.
-func (s *orphanScanner) undriven(participant string, prepared []participants.Branch) (found []branchKey) {
+func (s *orphanScanner) undriven(participant string, prepared []participants.Branch) (found []orphan) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	for _, b := range prepared {
 		if d, ok := s.t.live[b.TxID]; !ok || !d.Drives(participant, b.Number) {
-			found = append(found, branchKey{b.TxID, b.Number})
+			found = append(found, orphan{branchKey: branchKey{b.TxID, b.Number}})
 		}
 	}
 	return found
@@ -175,9 +184,9 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 // endAll ends orphans at one participant, and gives up for now where several in a row can't
 // be ended. Their order is random, so that these never keep it from the others. Once a scan
 // it logs how many only an operator may end.
-func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []branchKey) error {
+func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan) error {
 	logger := s.t.logger
-	var unresolved []branchKey
+	var unresolved []orphan
 	defer func() {
 		if len(unresolved) > 0 {
 			logger.Error("prepared branches wait for an operator, for their outcome is forgotten or lost (decree tx unresolved)",
@@ -211,7 +220,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 // end tells a prepared branch its transaction's decision. A transaction that the log does not
 // know behind the scan's barrier is aborted first (rule R6), unless its txid is older than the
 // horizon or its decision may have been lost: then an operator decides.
-func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b branchKey) (err error) {
+func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan) (err error) {
 	t := s.t
 	tx, known := t.view.Transaction(b.txid)
 	if !known {
@@ -226,24 +235,34 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b branchKe
 	if err != nil {
 		return err
 	}
-	call := participants.Participant.Abort
-	switch txn.Orphan(tx, q.name, b.number) {
+	logger := t.logger.With("txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
+	call, done := participants.Participant.Abort, "rolled back an orphaned branch"
+	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
 		if txn.Contradicted(tx, q.name, b.number) {
-			t.logger.Error("a branch is prepared, although an operator has said that it ended against the decision; an operator must end it",
-				"txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
+			logger.Error("a branch is prepared, although an operator has said that it ended against the decision; an operator must end it")
+		} else if b.doubt != nil {
+			logger.Error("left a branch prepared because it may belong to another participant in the same resource; if this persists, end it manually",
+				"other_participant", txn.Claimant(tx, q.name, b.number), "error", b.doubt)
 		}
 		return nil
 	case txn.CommitBranch:
-		call = participants.Participant.Commit
+		call, done = participants.Participant.Commit, "committed an orphaned branch"
+	default:
+		if tx.Decision() == txn.Commit {
+			done = "rolled back an orphaned branch that is not part of the transaction that committed under its txid"
+		}
 	}
-	t.logger.Warn("ending an orphaned branch", "txid", b.txid, "participant", q.name, "branch", b.number, "decision", tx.Decision())
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.DeliveryTimeout)
 	defer cancel()
 	t.mu.Lock()
 	branch := q.branch(b.txid, b.number, txn.Branch{})
 	t.mu.Unlock()
-	return q.driver.call(ctx, func(p participants.Participant) error { return call(p, ctx, branch) })
+	if err := q.driver.call(ctx, func(p participants.Participant) error { return call(p, ctx, branch) }); err != nil {
+		return err
+	}
+	logger.Warn(done)
+	return nil
 }
 
 // listPrepared asks the participant for this cluster's prepared branches.

@@ -345,6 +345,11 @@ func TestOrphan(t *testing.T) {
 	reader.apply(staging())
 	reading := reader.apply(txn.Decide{ID: id, Decision: txn.Commit, ReadOnly: []int{1}})
 	read := reader.apply(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 2, Receipt: txn.Done}}})
+	// An operator has said that its first branch committed, against the decision.
+	operator := newMachine(t)
+	operator.apply(staging())
+	operator.apply(txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.TimeIsUp})
+	resolved := operator.apply(txn.Resolve{ID: id, Branch: 1, As: txn.Commit})
 	for _, tt := range []struct {
 		tx     *txn.Transaction
 		at     string
@@ -355,16 +360,23 @@ func TestOrphan(t *testing.T) {
 		{committing, "bank", 1, txn.CommitBranch},
 		{committed, "bank", 1, txn.CommitBranch},
 		{committing, "bank-by-another-name", 1, 0},
-		{committed, "bank-by-another-name", 1, txn.AbortBranch},
-		{committed, "bank", 2, txn.AbortBranch},
+		{committed, "bank-by-another-name", 1, 0},
+		{committed, "bank", 2, 0},
+		{committed, "bank", 3, txn.AbortBranch},
+		{read, "shop", 1, txn.AbortBranch},
+		{resolved, "bank-by-another-name", 1, 0},
+		{resolved, "bank-by-another-name", 2, txn.AbortBranch},
 		{tombstone, "bank", 1, txn.AbortBranch},
 		{reading, "bank", 1, 0},
 		{read, "bank", 1, txn.AbortBranch},
 		{read, "shop", 2, txn.CommitBranch},
 	} {
-		if got := txn.Orphan(tt.tx, tt.at, tt.branch); got != tt.want {
+		if got := txn.Orphan(tt.tx, tt.at, tt.branch, false); got != tt.want {
 			t.Errorf("branch %d at %s of one that is %s: %s, want %s", tt.branch, tt.at, tt.tx.State, got, tt.want)
 		}
+	}
+	if got := txn.Orphan(committed, "bank", 2, true); got != txn.AbortBranch {
+		t.Errorf("a branch that is proven not to be the claimant's: %s, want %s", got, txn.AbortBranch)
 	}
 }
 

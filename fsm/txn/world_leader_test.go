@@ -529,7 +529,7 @@ func (l *leader) endOrphan(r *resource, b branchID) {
 		if l.over() || err != nil {
 			return
 		}
-		kind := txn.Orphan(tx, r.name, b.number)
+		kind := txn.Orphan(tx, r.name, b.number, true) // no resource here has two names
 		if kind == 0 {
 			return
 		}

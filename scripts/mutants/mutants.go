@@ -83,6 +83,11 @@ var mutants = []mutant{
 		in:     "fsm/txn Orphan", from: "&& tx.Branches[branch-1].Vote != VoteReadOnly", to: "",
 	},
 	{
+		name: "second-name-rolls-back-a-commit", rules: "R1 R7", levels: "1", test: "coordinator.TestSecondNameNeverRollsBackACommit",
+		breaks: "The scan under a resource's second name rolls back a committed branch that is prepared again.",
+		in:     "fsm/txn Orphan", from: "!disclaimed &&", to: "false &&",
+	},
+	{
 		name: "finished-on-first-receipt", rules: "R10", levels: "123", test: "TestTranscripts",
 		breaks: "The receipt of one branch finishes the transaction.",
 		in:     "fsm/txn settle", from: "if b.Owed() { return next }", to: "if !b.Owed() { break }; return next",
@@ -296,7 +301,7 @@ var mutants = []mutant{
 	{
 		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "TestScanActsOnWhatBothListsHold",
 		breaks: "The scan acts on what its first list alone holds.",
-		in:     "coordinator orphanScanner.confirm", from: "!still[b]", to: "!still[b] && len(first) == 0",
+		in:     "coordinator orphanScanner.confirm", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
 	},
 	{
 		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "TestHorizonWaitsForWhatIsOwed",

@@ -1,0 +1,73 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// askClaimants finds out which orphans at a participant are another participant's branches, in a
+// resource that is registered under both names (see [txn.Claimant]). Such a branch is left to
+// the scan of its own participant, which commits it.
+//
+// The caller must list the participant's branches again afterwards. A branch that is still
+// prepared here after the claimant has reported its end cannot be the same branch.
+func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, orphans []orphan) {
+	unreachable := make(map[string]error) // each is waited for only once
+	for i := range orphans {
+		o := &orphans[i]
+		tx, known := s.t.view.Transaction(o.txid)
+		if !known || !tx.State.Finished() {
+			continue
+		}
+		claimant := txn.Claimant(tx, q.name, o.number)
+		if claimant == "" {
+			continue
+		}
+		if o.doubt = unreachable[claimant]; o.doubt != nil {
+			continue
+		}
+		switch status, err := s.statusAt(ctx, claimant, tx, o.number); {
+		case errors.Is(err, errNoEvidence), errors.Is(err, errors.ErrUnsupported):
+			// It keeps no records and does not list the branch, as the same resource would.
+			o.doubt = s.checkDistinct(q.name, claimant)
+		case err != nil:
+			o.doubt, unreachable[claimant] = err, err
+		case status == participants.StatusPrepared:
+			continue
+		case status == participants.StatusCommitted:
+			o.doubt = s.checkDistinct(q.name, claimant)
+		default: // Its record may have expired, or the name may lead to a new resource by now.
+			o.doubt = fmt.Errorf("%q reports the branch as %s", claimant, status)
+		}
+		o.disclaimed = o.doubt == nil
+	}
+}
+
+// statusAt asks a participant for the status of its branch of a transaction.
+func (s *orphanScanner) statusAt(ctx context.Context, name string, tx *txn.Transaction, number int) (participants.Status, error) {
+	if _, ok := s.t.view.Participant(name); !ok {
+		return participants.StatusUnknown, fmt.Errorf("%w %q", ErrUnknownParticipant, name)
+	}
+	for _, e := range (resolver{s.t}).evidenceAt(ctx, name, tx.ID, tx) {
+		if e.Branch == number {
+			return e.Status, e.Err
+		}
+	}
+	return participants.StatusUnknown, errNoEvidence
+}
+
+// checkDistinct returns an error if two participants are registered with the same identity.
+// During a failover one of them may still reach the old primary, where the branch has committed,
+// while the other reaches the promoted standby, where it is prepared.
+func (s *orphanScanner) checkDistinct(name, other string) error {
+	a, _ := s.t.view.Participant(name)
+	b, _ := s.t.view.Participant(other)
+	if a.Identity != "" && a.Identity == b.Identity {
+		return fmt.Errorf("%q and %q are both registered as %s, but only %[1]q has the branch prepared", name, other, a.Identity)
+	}
+	return nil
+}
