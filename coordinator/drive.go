@@ -149,11 +149,7 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 		}
 		return
 	}
-	if holds := d.t.view.HoldsResults(); !holds && v.Result != "" {
-		v = participants.No("it answered with a result, which decree can't keep before all its nodes are upgraded")
-	} else if !holds {
-		v.Retry = false
-	}
+	v = d.storable(number, v)
 	why := txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: clip(v.Reason), Retry: v.Retry}
 	if err != nil {
 		v = participants.Vote{Kind: txn.VoteAbort}
@@ -171,6 +167,39 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 	}
 	failpoint("after-prepare")
 	d.carryOut(acts, nil)
+}
+
+// omittedResultLogInterval keeps a participant whose every result is omitted from flooding the log.
+const omittedResultLogInterval = time.Minute
+
+// storable removes from a vote what the log cannot store, as far as the participant's
+// [participants.ResultPolicy] allows. mu is held.
+func (d *drive) storable(number int, v participants.Vote) participants.Vote {
+	upgraded := d.t.view.HoldsResults()
+	v.Retry = v.Retry && upgraded
+	if v.Result == "" {
+		return v
+	}
+	problem := d.CheckResult(len(v.Result))
+	if !upgraded {
+		problem = errors.New("it answered with a result, which decree can't keep before all its nodes are upgraded")
+	}
+	if problem == nil {
+		return v
+	}
+	q := d.t.queue(d.Branches()[number-1].Participant)
+	r, _ := d.t.view.Participant(q.name)
+	switch policy := d.t.drivers.ResultPolicy(r); {
+	case policy == participants.ResultOptional, policy == participants.ResultOptionalUntilUpgraded && !upgraded:
+		if suppressed, ok := q.omittedResultLog.allow(time.Now(), omittedResultLogInterval); ok {
+			d.t.logger.Warn("omitted a participant's result; its vote still counts",
+				"txid", d.id, "participant", q.name, "error", problem, "suppressed", suppressed)
+		}
+		v.Result = ""
+		return v
+	default:
+		return participants.No("%v", problem)
+	}
 }
 
 // prepareFailed is the reason of an abort for a prepare without an answer. The name of the

@@ -45,7 +45,8 @@ type participantQueue struct {
 	pausedUntil       time.Time    // no delivery leaves before, because it is down
 	expeditedAt       time.Time    // when all deliveries were last made due
 
-	failureLog logLimiter
+	failureLog       logLimiter
+	omittedResultLog logLimiter
 }
 
 // call is one call to a participant, which prepares, commits or aborts a branch.

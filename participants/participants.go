@@ -55,8 +55,8 @@ type Vote struct {
 	// succeed in another transaction. A no without it is for good.
 	Retry bool
 	// Result is what the client is told of the branch once it has committed: JSON, or any
-	// bytes, at most txn.MaxResult of them. The same branch prepared again gives the same,
-	// until it has ended.
+	// bytes, at most txn.MaxResult of them (but see [ResultOptional]). The same branch prepared
+	// again gives the same, until it has ended.
 	Result string
 }
 

@@ -74,6 +74,27 @@ type ResultsDriver interface {
 	NamesResults(config []byte) bool
 }
 
+// ResultPolicy says what happens to a branch whose result the cluster cannot store, because the
+// result is too large or because some nodes have not been upgraded yet.
+type ResultPolicy uint8
+
+const (
+	// ResultRequired aborts the transaction. It suits results that the client asked for.
+	ResultRequired ResultPolicy = iota
+	// ResultOptionalUntilUpgraded omits results until all nodes are upgraded, as an older
+	// leader would. A result that is too large aborts the transaction.
+	ResultOptionalUntilUpgraded
+	// ResultOptional omits the result in both cases. The driver may return results of more
+	// than txn.MaxResult bytes.
+	ResultOptional
+)
+
+// ResultPolicyDriver is implemented by drivers whose policy is not [ResultRequired].
+type ResultPolicyDriver interface {
+	Driver
+	ResultPolicy() ResultPolicy
+}
+
 // PayloadChecker is implemented by drivers that can tell from a payload alone that it will never
 // do. Such a branch is refused when it is submitted. A driver whose participants are asked
 // nothing before the commit needs it: later there is nobody to refuse.
@@ -145,6 +166,14 @@ func (d Drivers) Probe(ctx context.Context, r Registration, log hclog.Logger) (R
 func (d Drivers) NamesResults(r Registration) bool {
 	driver, ok := d[r.Driver].(ResultsDriver)
 	return ok && driver.NamesResults(r.Config)
+}
+
+// ResultPolicy returns the policy of a registration's driver.
+func (d Drivers) ResultPolicy(r Registration) ResultPolicy {
+	if driver, ok := d[r.Driver].(ResultPolicyDriver); ok {
+		return driver.ResultPolicy()
+	}
+	return ResultRequired
 }
 
 // Promise is what a registration promises of its participant, where its driver relies on that.

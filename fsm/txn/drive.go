@@ -347,22 +347,26 @@ func (d *Drive) Voted(branch int, v Vote, result []byte, why Reason) Acts {
 
 // answered keeps a branch's result for the decision. One past the bounds is a reason to abort.
 func (d *Drive) answered(branch int, result []byte) {
-	why := Reason{Code: ReasonVote, Branch: branch}
-	size := len(result)
+	if err := d.CheckResult(len(result)); err != nil {
+		d.ballot.Withdraw(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
+		return
+	}
+	d.said = append(d.said, BranchVote{Branch: branch, Result: result})
+}
+
+// CheckResult returns an error if the transaction has no room for another result of size bytes.
+func (d *Drive) CheckResult(size int) error {
+	total := size + sizeOf(d.results())
 	if d.tx != nil {
-		size += sizeOf(d.tx.Results())
+		total += sizeOf(d.tx.Results())
 	}
-	size += sizeOf(d.results())
 	switch {
-	case len(result) > MaxResult:
-		why.Detail = fmt.Sprintf("a result of %d bytes, at most %d", len(result), MaxResult)
-		d.ballot.Withdraw(why)
-	case size > MaxResults:
-		why.Detail = fmt.Sprintf("results of %d bytes in all, at most %d", size, MaxResults)
-		d.ballot.Withdraw(why)
-	default:
-		d.said = append(d.said, BranchVote{Branch: branch, Result: result})
+	case size > MaxResult:
+		return fmt.Errorf("a result of %d bytes, at most %d", size, MaxResult)
+	case total > MaxResults:
+		return fmt.Errorf("results of %d bytes in all, at most %d", total, MaxResults)
 	}
+	return nil
 }
 
 // results are those that no entry has yet: of the branches that the leader has prepared.

@@ -44,7 +44,13 @@ type Driver struct {
 	Networks remote.Networks // in which services may be
 }
 
-var _ participants.Driver = Driver{}
+var _ participants.ResultPolicyDriver = Driver{}
+
+// ResultPolicy implements participants.ResultPolicyDriver. A service may be upgraded to return
+// results before the cluster is.
+func (Driver) ResultPolicy() participants.ResultPolicy {
+	return participants.ResultOptionalUntilUpgraded
+}
 
 // Check implements participants.Driver.
 func (Driver) Check(config []byte) error {

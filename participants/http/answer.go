@@ -97,7 +97,8 @@ func (a answer) withResult(v participants.Vote) (participants.Vote, error) {
 	case len(raw) > 0 && value.Len() > 0:
 		return participants.Vote{}, errors.New("both a result and a result_base64, want at most one")
 	}
-	return v.With(value.String() + string(raw)), nil
+	v.Result = value.String() + string(raw) // the coordinator omits it if it is too large
+	return v, nil
 }
 
 // receipt reads the answer to a commit or abort. done is the status that says so, and against the

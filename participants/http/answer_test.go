@@ -207,7 +207,7 @@ func FuzzReply(f *testing.F) {
 		}
 		vote, err := r.vote()
 		mustBeLegible(t, vote.Reason)
-		if len(vote.Result) > txn.MaxResult {
+		if len(vote.Result) > len(r.body) {
 			t.Fatalf("a result of %d bytes", len(vote.Result))
 		}
 		mustBeLegible(t, fmt.Sprint(err))

@@ -141,7 +141,12 @@ type Driver struct {
 	Networks remote.Networks // in which services may be
 }
 
-var _ participants.Driver = Driver{}
+var _ participants.ResultPolicyDriver = Driver{}
+
+// ResultPolicy implements participants.ResultPolicyDriver. A service may have used a field named
+// "result" for its own purposes since before decree read it, so the field never aborts a
+// transaction.
+func (Driver) ResultPolicy() participants.ResultPolicy { return participants.ResultOptional }
 
 // Check implements participants.Driver.
 func (Driver) Check(config []byte) error {

@@ -401,9 +401,10 @@ components:
         result:
           description: |
             What the client is told of the branch once the transaction has committed, any
-            JSON value: a generated id, a new balance. Numbers stay as they are written. It
-            has at most 4 KiB, and those of all branches together 16 KiB; with more the
-            transaction aborts. null is none. Not with abort.
+            JSON value: a generated id, a new balance. Numbers stay as they are written. decree
+            stores at most 4 KiB for a branch and 16 KiB for a transaction. If a result does
+            not fit, the vote still counts, the client does not get the result, and the
+            leader logs a warning. null is none. Not with abort.
         result_base64:
           type: string
           contentEncoding: base64

@@ -1,0 +1,48 @@
+package coordinator
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+type policyDriver struct {
+	participants.Driver
+	policy participants.ResultPolicy
+}
+
+func (d policyDriver) ResultPolicy() participants.ResultPolicy { return d.policy }
+
+func TestResultThatCannotBeStoredFollowsThePolicy(t *testing.T) {
+	large := strings.Repeat("x", txn.MaxResult+1)
+	for name, tt := range map[string]struct {
+		policy    participants.ResultPolicy
+		upgrading bool
+		result    string
+		want      txn.Decision
+		stored    string
+	}{
+		"required, upgrading":       {participants.ResultRequired, true, "ok", txn.Abort, ""},
+		"required, too large":       {participants.ResultRequired, false, large, txn.Abort, ""},
+		"until upgraded, upgrading": {participants.ResultOptionalUntilUpgraded, true, "ok", txn.Commit, ""},
+		"until upgraded, too large": {participants.ResultOptionalUntilUpgraded, false, large, txn.Abort, ""},
+		"optional, upgrading":       {participants.ResultOptional, true, "ok", txn.Commit, ""},
+		"optional, too large":       {participants.ResultOptional, false, large, txn.Commit, ""},
+		"optional, fits":            {participants.ResultOptional, false, "ok", txn.Commit, "ok"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPolicy := func(d participants.Driver) participants.Driver { return policyDriver{d, tt.policy} }
+			play(t, Config{}, false, withPolicy, func(r *rig) {
+				r.log.old = tt.upgrading
+				r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: answer(tt.result)})
+				res := r.mustRun(transfer(r.id(), "a"), tt.want)
+				if got := string(res.Transaction.Result(1)); got != tt.stored {
+					t.Errorf("the stored result is %.20q, want %q", got, tt.stored)
+				}
+			})
+		})
+	}
+}
