@@ -46,7 +46,7 @@ func TestKeyIsReplayedAfterAuthenticationChanges(t *testing.T) {
 			r.t.Fatalf("other content: got %v, want ErrKeyReused", err)
 		}
 		if _, named := errors.AsType[*KeyReusedError](err); named == after.Known() {
-			r.t.Errorf("caller %q got %q; only a caller who may see the first run is told its txid", after, err)
+			r.t.Errorf("caller %q got %q; only a caller who may see the first run receives its txid", after, err)
 		}
 	})
 }
@@ -124,7 +124,7 @@ func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 }
 
 // The run that an operator aborts may have been followed by one that committed and was lost. A
-// client that was told "aborted" would pay again under a new key.
+// client that received "aborted" would pay again under a new key.
 func TestOperatorAbortIsNotReplayedWhileKeysAreLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})

@@ -450,25 +450,26 @@ func (fakeDriver) Check(config []byte) error {
 
 // testLog applies entries to a machine, as a leader of epoch 1 would.
 type testLog struct {
+	epoch   uint64
 	t       testing.TB
 	machine *fsm.Machine
 	index   uint64
 }
 
 func newTestLog(t testing.TB, m *fsm.Machine) *testLog {
-	l := &testLog{t: t, machine: m}
+	l := &testLog{t: t, machine: m, epoch: 1}
 	l.apply(fsm.Lead{Node: "n1", Cluster: "test"})
 	return l
 }
 
 func (l *testLog) apply(commands ...fsm.Command) {
 	l.t.Helper()
-	data, err := fsm.Encode(fsm.Entry{Header: txn.Header{Epoch: 1, Time: txn.Time(time.Now().UnixNano())}, Commands: commands})
+	data, err := fsm.Encode(fsm.Entry{Header: txn.Header{Epoch: l.epoch, Time: txn.Time(time.Now().UnixNano())}, Commands: commands})
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	l.index++
-	applied := l.machine.Apply(&raft.Log{Type: raft.LogCommand, Index: l.index, Term: 1, Data: data}).(fsm.Applied)
+	applied := l.machine.Apply(&raft.Log{Type: raft.LogCommand, Index: l.index, Term: l.epoch, Data: data}).(fsm.Applied)
 	if applied.Err != nil {
 		l.t.Fatal(applied.Err)
 	}

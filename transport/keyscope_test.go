@@ -2,10 +2,13 @@ package transport
 
 import (
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -41,5 +44,29 @@ func TestCredentialsOfOneIdentityShareAKeyScope(t *testing.T) {
 		if owner.String() != tt.owner {
 			t.Errorf("request %d has owner %q, want %q", i, owner, tt.owner)
 		}
+	}
+}
+
+// A node that cannot reach the leader answers from its own state, by the leader's rules.
+func TestOperatorAbortIsNotReplayedFromStateWhileKeysAreLost(t *testing.T) {
+	m := fsm.New(fsm.Options{})
+	log := newTestLog(t, m)
+	log.register("a")
+	log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
+	s := coordinator.Submission{Key: "order-4711", Branches: []txn.Branch{txn.NewBranch("a", nil)}}
+	id := txn.KeyedID(s.Owner, s.Key, m.Cluster().Now)
+	log.apply(txn.Stage{ID: id, Key: s.Key, Branches: s.Branches, Timeout: time.Second})
+	if err := m.Reopen(txn.Restored{Epoch: 2, Until: m.Cluster().Now}); err != nil {
+		t.Fatal(err)
+	}
+	log.epoch = 2
+	log.apply(fsm.Audited{Who: "ada", Action: "decide", Command: txn.Arbitrate{ID: id, Decision: txn.Abort}})
+	call := &submitCall{server: &transactions{Server: &Server{cfg: Config{Machine: m}}}, submission: s}
+	if _, ok := call.fromState(); ok {
+		t.Error("the abort is replayed although a later run may have been lost")
+	}
+	log.apply(fsm.Audited{Who: "ada", Action: "accept keys", Command: fsm.AcceptKeys{}})
+	if _, ok := call.fromState(); !ok {
+		t.Error("the abort is not replayed after keys were accepted")
 	}
 }

@@ -137,7 +137,8 @@ func (c *submitCall) fromState() (*decreev1.Result, bool) {
 // follow.
 func (c *submitCall) lastRun() (*decreev1.Result, bool) {
 	t, ok := c.server.cfg.Machine.LastRun(c.submission.Owner, c.submission.Key)
-	if !ok || !t.State.Decided() || !errors.Is(t.NextRun(txn.ContentFingerprint(false, c.submission.Branches)), txn.ErrKeyHeld) {
+	if !ok || !t.State.Decided() || c.server.cfg.Machine.Cluster().MayHaveLostRun(t) ||
+		!errors.Is(t.NextRun(txn.ContentFingerprint(false, c.submission.Branches)), txn.ErrKeyHeld) {
 		return nil, false
 	}
 	return c.replay(coordinator.ResultOf(t)), true

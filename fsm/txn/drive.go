@@ -354,7 +354,7 @@ func (d *Drive) answered(branch int, result []byte) {
 	d.said = append(d.said, BranchVote{Branch: branch, Result: result})
 }
 
-// CheckResult returns an error if the transaction has no room for another result of size bytes.
+// CheckResult returns an error if the transaction has no space for another result of size bytes.
 func (d *Drive) CheckResult(size int) error {
 	total := size + sizeOf(d.results())
 	if d.tx != nil {
@@ -547,7 +547,7 @@ func owed(t *Transaction) int {
 //
 // A prepared branch is identified only by its txid and number. It may therefore be the
 // claimant's branch, in a resource that is registered under two names, or it may be left over
-// from a submission with the same txid and other content. The log cannot tell which.
+// from a submission with the same txid and other content. The log does not record which.
 func Claimant(tx *Transaction, participant string, branch int) string {
 	if branch < 1 || branch > len(tx.Branches) {
 		return ""

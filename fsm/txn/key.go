@@ -57,7 +57,7 @@ func KeyedID(owner Owner, key string, at Time) TxID {
 }
 
 // KeyHash is the part of a txid that [KeyedID] derives from the key. All runs of a key have the
-// same one, whoever owns them.
+// same one, regardless of their owner.
 type KeyHash [8]byte
 
 // KeyHash returns the hash of the key that a txid was made for. It is random in other txids.
@@ -107,7 +107,7 @@ func (t *Transaction) NextRun(print Fingerprint) error {
 	return nil
 }
 
-// ResolveKey tells a leader what to do with a request under a key. runs holds at least the
+// ResolveKey decides what a leader does with a request under a key. runs holds at least the
 // latest run of every owner whose use of the key counts, including runs that are not staged yet.
 // ResolveKey reorders and overwrites the slice.
 //
