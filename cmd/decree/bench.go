@@ -31,7 +31,14 @@ real one (--dir): where /tmp is in memory, fsync costs nothing and the figures a
 nobody's.
 
 --against-raft has three further processes run nothing but Raft, by the same settings
-and on the same disk, before each round: the ratio tells what is decree's own.`
+and on the same disk, before each round: the ratio tells what is decree's own.
+
+--history runs that many transactions, each with an idempotency key, instead of running
+for --duration. After each tenth it prints the throughput and each node's memory and disk
+use. It then sends 10,000 of the keys again, restarts a follower twice and adds a node
+under load, and checks the keys again with the new node as leader. The command fails if a
+key does not return its first response or a client sees an error. A missed speed or memory
+goal is only printed.`
 
 const benchExamples = `  decree bench
   decree bench --clients 256 --duration 30s --wait delivery
@@ -40,6 +47,7 @@ const benchExamples = `  decree bench
   decree bench --kill-leader-at 5s --duration 15s --rounds 5
   decree bench --groups 3 --clients 1024
   decree bench --stuck 10000 --rate 2000
+  decree bench --history 10000000 --abort 1% --dir /var/tmp/bench
   decree bench --endpoints 10.0.0.1:7101,10.0.0.2:7101 --participant bank-a='{"ops": [{"op": "add", "key": "k{n}", "amount": 1}]}'`
 
 // benchFlags are those of a bench.
@@ -111,6 +119,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.DurationVar(&c.KillLeaderAt, "kill-leader-at", 0, "kill -9 the leader at this `time` of the measurement, and tell when decisions came back")
 	flags.DurationVar(&c.TransferLeaderAt, "transfer-leader-at", 0, "have it hand over at this `time` instead")
 	flags.IntVar(&c.Stuck, "stuck", 0, "measure again while this `number` of transactions wait at participants that do not answer")
+	flags.Uint64Var(&c.History, "history", 0, "run this `number` of keyed transactions, and measure memory, disk, restarts and a join")
 	flags.StringVar(&c.Profile, "profile", "", "write CPU profiles of all processes to this `directory`")
 	flags.StringVar(&f.plot, "plot", "", "draw latency and rate of each step into this SVG `file`")
 	flags.StringVar(&c.Dir, "dir", "", "keep the nodes' data and logs below this `directory` (default: a temporary one, which goes)")
@@ -120,6 +129,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 func (f *benchFlags) config() (benchmark.Config, error) {
 	cfg := f.cfg
 	cfg.Wait = client.Wait(f.wait)
+	cfg.Keys = cfg.Keys || cfg.History > 0
 	var errs []error
 	var err error
 	if cfg.Steps, err = f.steps(); err != nil {
@@ -140,6 +150,9 @@ func (f *benchFlags) config() (benchmark.Config, error) {
 	}
 	if len(cfg.Targets) > 0 && !f.given("branches") {
 		cfg.Branches = len(cfg.Targets)
+	}
+	if cfg.History > 0 && (f.plot != "" || f.given("duration") || f.given("warmup")) {
+		errs = append(errs, errors.New("--history cannot be combined with --duration, --warmup or --plot"))
 	}
 	return cfg, errors.Join(append(errs, cfg.Validate())...)
 }
@@ -222,7 +235,8 @@ func (p *program) bench(ctx context.Context, cfg benchmark.Config, plot string) 
 	}
 	cfg.Out = p.progressOut()
 	report, err := benchmark.Run(ctx, cfg)
-	if err != nil {
+	// A history run takes long, so its figures are printed even if it fails.
+	if err != nil && (report == nil || report.History == nil) {
 		return err
 	}
 	if plot != "" {
@@ -232,7 +246,7 @@ func (p *program) bench(ctx context.Context, cfg benchmark.Config, plot string) 
 	}
 	if p.out.format == formatJSON {
 		p.out.object(report)
-		return nil
+		return err
 	}
-	return report.Write(p.out.w)
+	return errors.Join(err, report.Write(p.out.w))
 }

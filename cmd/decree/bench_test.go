@@ -170,6 +170,29 @@ func TestBenchStuck(t *testing.T) {
 	}
 }
 
+func TestBenchHistoryRunsEveryPhase(t *testing.T) {
+	const transactions = 2000
+	h := runBench(t, "--history", fmt.Sprint(transactions), "--clients", "8", "--abort", "10%").History
+	if len(h.Tenths) != 10 || len(h.Replays) != 2 || len(h.Restarts) != 2 || h.Join == nil {
+		t.Fatalf("a phase is missing from %+v", h)
+	}
+	last := h.Tenths[9]
+	if last.Transactions != transactions || len(last.Nodes) != 3 {
+		t.Errorf("the last tenth is %+v", last)
+	}
+	for _, n := range last.Nodes {
+		if n.MemoryBytes <= 0 || n.PeakMemoryBytes < n.MemoryBytes || n.DataBytes <= n.HistoryBytes {
+			t.Errorf("implausible usage: %+v", n)
+		}
+	}
+	if h.Replays[0].Same != transactions || h.Replays[1].Same != transactions || h.Replays[1].Leader != h.Join.Node {
+		t.Errorf("replays %+v, want all keys to match, the second time at %s", h.Replays, h.Join.Node)
+	}
+	if n := h.Replays[1].WithResults; n == 0 || n == transactions {
+		t.Errorf("%d responses had results, want the commits but not the aborts", n)
+	}
+}
+
 // TestBenchElsewhere measures a cluster that runs already.
 func TestBenchElsewhere(t *testing.T) {
 	c := startCluster(t)

@@ -33,6 +33,8 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	b := &bench{cfg: cfg, report: &Report{Version: cfg.Version, Started: time.Now(), Setting: setting(cfg)}}
 	var err error
 	switch {
+	case cfg.History > 0:
+		err = b.onCluster(ctx, b.history)
 	case cfg.Stuck > 0:
 		err = b.onEachCluster(ctx, b.stuck)
 	case cfg.KillLeaderAt > 0 || cfg.TransferLeaderAt > 0:
@@ -99,6 +101,9 @@ func setting(cfg Config) Setting {
 		Branches: cfg.Branches, PayloadBytes: cfg.Payload, Abort: cfg.Abort, ReadOnly: cfg.ReadOnly, Keys: cfg.Keys, Wait: "delivery",
 		Connections: cfg.Connections, InFlight: cfg.InFlight,
 		WarmupSeconds: cfg.Warmup.Seconds(), DurationSeconds: cfg.Duration.Seconds(), Rounds: cfg.Rounds,
+	}
+	if cfg.History > 0 {
+		s.Transactions, s.WarmupSeconds, s.DurationSeconds = cfg.History, 0, 0
 	}
 	if cfg.Groups == 1 {
 		s.Groups = 0

@@ -29,6 +29,7 @@ const (
 	maxNodes        = 5
 	maxGroups       = 12
 	maxStuck        = 100_000
+	maxHistory      = 1_000_000_000
 )
 
 // Config says what is measured. Defaults gives one that works.
@@ -97,6 +98,9 @@ type Config struct {
 	// Stuck is how many transactions wait, in a second measurement, at a participant
 	// that never answers and at one that answers late.
 	Stuck int
+	// History is the number of transactions of a history run, which replaces the timed
+	// measurement and requires Keys; 0 for none.
+	History uint64
 
 	// Profile is the directory for a CPU profile of each process; empty for none.
 	Profile string
@@ -157,6 +161,7 @@ func (c Config) Validate() error {
 	c.validateSteps(&p)
 	c.validateMix(&p)
 	c.validateKind(&p)
+	c.validateHistory(&p)
 	return errors.Join(p...)
 }
 
@@ -221,6 +226,23 @@ func (c Config) validateKind(p *problems) {
 	}
 	if c.AgainstRaft && (len(c.Endpoints) > 0 || slices.ContainsFunc(c.Steps, Step.open)) {
 		p.add("against-raft", "needs a cluster of the bench's own, and clients, not a rate")
+	}
+}
+
+func (c Config) validateHistory(p *problems) {
+	if c.History == 0 {
+		return
+	}
+	if c.History < tenths || c.History > maxHistory {
+		p.add("history", "%d: want %d to %d", c.History, tenths, maxHistory)
+	}
+	if !c.Keys || c.Nodes < 3 {
+		p.add("history", "needs --keys and at least three nodes")
+	}
+	if len(c.Steps) > 1 || slices.ContainsFunc(c.Steps, Step.open) || c.Rounds > 1 || c.Groups > 1 || len(c.Endpoints) > 0 ||
+		c.AgainstRaft || c.KillLeaderAt > 0 || c.TransferLeaderAt > 0 || c.Stuck > 0 || c.Profile != "" {
+		p.add("history", "cannot be combined with --ramp, --rate, --rounds, --groups, --endpoints, --against-raft, "+
+			"--kill-leader-at, --transfer-leader-at, --stuck or --profile")
 	}
 }
 

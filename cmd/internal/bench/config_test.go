@@ -47,6 +47,10 @@ func TestValidate(t *testing.T) {
 			c.Groups, c.Endpoints, c.Targets = 2, []string{"a:1"}, []Target{{"a", ""}}
 		}, "--groups goes without"},
 		{"groups against raft", func(c *Config) { c.Groups, c.AgainstRaft = 3, true }, "--groups goes without"},
+		{"history", func(c *Config) { c.History, c.Keys = 1000, true }, ""},
+		{"history too short", func(c *Config) { c.History, c.Keys = 9, true }, "--history 9: want 10 to"},
+		{"history on one node", func(c *Config) { c.History, c.Keys, c.Nodes = 1000, true, 1 }, "at least three nodes"},
+		{"history at a rate", func(c *Config) { c.History, c.Keys, c.Steps = 1000, true, []Step{{Rate: 5}} }, "--history cannot be combined"},
 		{"a stranger", func(c *Config) { c.Participants = "postgres" }, `--participants "postgres": want trivial or kv`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -21,6 +21,8 @@ type Report struct {
 	Failovers []Failover `json:"failovers,omitempty"`
 	// Stuck is what others feel of transactions that wait, a round each.
 	Stuck []Stuck `json:"stuck,omitempty"`
+	// History is the result of a history run.
+	History *History `json:"history,omitempty"`
 }
 
 // Setting is what was asked for.
@@ -42,6 +44,7 @@ type Setting struct {
 	WarmupSeconds     float64 `json:"warmup_s"`
 	DurationSeconds   float64 `json:"duration_s"`
 	Rounds            int     `json:"rounds"`
+	Transactions      uint64  `json:"transactions,omitempty"` // of a history run, which has no duration
 }
 
 // StepReport is one load.

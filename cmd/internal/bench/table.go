@@ -65,6 +65,8 @@ func (r *Report) Write(w io.Writer) error {
 	t.row("machine", "%s", r.Machine)
 	t.row("load", "%s", r.Setting.describe())
 	switch {
+	case r.History != nil:
+		t.history(r.History)
 	case len(r.Failovers) > 0:
 		t.failovers(r.Failovers)
 	case len(r.Stuck) > 0:
@@ -111,7 +113,11 @@ func (s Setting) describe() string {
 	if s.Abort > 0 || s.ReadOnly > 0 {
 		fmt.Fprintf(&b, ", %.3g%% to abort, %.3g%% read-only", 100*s.Abort, 100*s.ReadOnly)
 	}
-	fmt.Fprintf(&b, "; %.3gs after %.3gs", s.DurationSeconds, s.WarmupSeconds)
+	if s.Transactions > 0 {
+		fmt.Fprintf(&b, "; %s transactions", Thousands(float64(s.Transactions)))
+	} else {
+		fmt.Fprintf(&b, "; %.3gs after %.3gs", s.DurationSeconds, s.WarmupSeconds)
+	}
 	if s.Rounds > 1 {
 		fmt.Fprintf(&b, ", medians of %d rounds (least to most)", s.Rounds)
 	}

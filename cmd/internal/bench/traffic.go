@@ -48,7 +48,7 @@ const (
 func newTraffic(cfg Config, clients []submitter) *traffic {
 	t := &traffic{
 		clients: clients, wait: cfg.Wait, branches: cfg.Branches, abort: cfg.Abort, readOnly: cfg.ReadOnly,
-		names: names(cfg.ParticipantsCount), payload: trivialPayloads(cfg.Payload), keys: cfg.Keys, seed: rand.Uint64(),
+		names: names(cfg.ParticipantsCount), payload: trivialPayloads(cfg.Payload, 'y'), keys: cfg.Keys, seed: rand.Uint64(),
 	}
 	switch {
 	case len(cfg.Targets) > 0:
@@ -59,15 +59,15 @@ func newTraffic(cfg Config, clients []submitter) *traffic {
 		t.payload = targetPayloads(cfg.Targets)
 	case cfg.Participants == KV:
 		t.payload = kvPayloads(cfg.Payload)
+	case cfg.History > 0: // the history must have results to store and to return
+		t.payload = trivialPayloads(cfg.Payload, trivial.VoteWithResult)
 	}
 	return t
 }
 
 // run is the n-th transaction.
 func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, callPatience)
-	defer cancel()
-	r, err := t.clients[n%uint64(len(t.clients))].Submit(ctx, t.transaction(n))
+	r, err := t.submit(ctx, t.client(n), n)
 	switch {
 	case err != nil:
 		return failed, err
@@ -78,6 +78,16 @@ func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 	default:
 		return committed, nil
 	}
+}
+
+// client returns the client that sends the n-th transaction.
+func (t *traffic) client(n uint64) submitter { return t.clients[n%uint64(len(t.clients))] }
+
+// submit sends the n-th transaction and waits at most callPatience for its result.
+func (t *traffic) submit(ctx context.Context, via submitter, n uint64) (client.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, callPatience)
+	defer cancel()
+	return via.Submit(ctx, t.transaction(n))
 }
 
 // transaction is the n-th. Its branches lie at participants next to one another,
@@ -134,10 +144,10 @@ func scramble(n uint64) uint64 {
 	return n ^ n>>31
 }
 
-// trivialPayloads are bytes of no meaning but the first.
-func trivialPayloads(size int) payloads {
+// trivialPayloads are bytes of no meaning but the first, which is agree for a yes vote.
+func trivialPayloads(size int, agree byte) payloads {
 	of := func(first byte) []byte { return append([]byte{first}, strings.Repeat(".", size-1)...) }
-	all := [...][]byte{yes: of('y'), no: of(trivial.VoteNo), readOnly: of(trivial.VoteReadOnly)}
+	all := [...][]byte{yes: of(agree), no: of(trivial.VoteNo), readOnly: of(trivial.VoteReadOnly)}
 	return func(_ uint64, _, _ int, v vote) []byte { return all[v] }
 }
 

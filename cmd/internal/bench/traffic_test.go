@@ -69,7 +69,7 @@ func TestParticipantsTakeTurns(t *testing.T) {
 }
 
 func TestPayloads(t *testing.T) {
-	simple := trivialPayloads(10)
+	simple := trivialPayloads(10, 'y')
 	for v, first := range map[vote]byte{yes: 'y', no: trivial.VoteNo, readOnly: trivial.VoteReadOnly} {
 		if got := simple(1, 0, 0, v); len(got) != 10 || got[0] != first {
 			t.Errorf("vote %d is %q", v, got)

@@ -115,7 +115,8 @@ func nodeAddresses(cfg Config) ([]Node, error) {
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
-// AddNode starts one more node, with an empty directory, and has it admitted.
+// AddNode starts one more node, with an empty directory, and has it admitted. It repeats
+// the call until the node votes, because catching up can take longer than one call may.
 func (c *Cluster) AddNode(ctx context.Context, id string) (*Node, error) {
 	at, err := nodeAddresses(Config{Nodes: 1})
 	if err != nil {
@@ -124,8 +125,14 @@ func (c *Cluster) AddNode(ctx context.Context, id string) (*Node, error) {
 	if err := c.startNode(id, at[0], "--join"); err != nil {
 		return nil, err
 	}
-	return c.Nodes[len(c.Nodes)-1], Await(ctx, id+" to be a member", func(ctx context.Context) (bool, error) {
-		return c.Admin.AddNode(ctx, id, at[0].Raft) == nil, nil
+	n := c.Nodes[len(c.Nodes)-1]
+	return n, Await(ctx, id+" to be a member", func(ctx context.Context) (bool, error) {
+		if !n.Alive() {
+			return false, fmt.Errorf("node %s exited while it was joining", id)
+		}
+		// A call that timed out may have succeeded.
+		err := c.Admin.AddNode(ctx, id, n.Raft)
+		return err == nil || errors.Is(err, client.ErrAlreadyMember), nil
 	})
 }
 

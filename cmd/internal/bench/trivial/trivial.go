@@ -17,6 +17,8 @@ import (
 const (
 	VoteNo       = 'n'
 	VoteReadOnly = 'r'
+	// VoteWithResult is a yes vote with a small result that differs between transactions.
+	VoteWithResult = 'a'
 )
 
 // Participant answers every call at once, or as late as it is told to.
@@ -38,6 +40,10 @@ func (p Participant) Prepare(ctx context.Context, b participants.Branch) (partic
 			return participants.No("the payload asked for it"), nil
 		case VoteReadOnly:
 			return participants.ReadOnly(), nil
+		case VoteWithResult:
+			vote, id := participants.Yes(), b.TxID.String()
+			vote.Result = `{"id":"` + id[len(id)-12:] + `"}`
+			return vote, nil
 		}
 	}
 	return participants.Yes(), nil
