@@ -94,6 +94,11 @@ type Config struct {
 	MaxTimeout            time.Duration
 	MaxInteractiveTimeout time.Duration
 
+	// LeaderTimeout is how long a call waits while this node cannot reach a leader and sees no
+	// election advance. The default is DefaultLeaderTimeout. It must be longer than it takes
+	// to notice a failed leader and to hold one round of an election.
+	LeaderTimeout time.Duration
+
 	// MaxRequestBytes bounds one request, 4 MiB: room for the coordinator's own
 	// bound on payloads, 1 MiB, also where JSON carries them as base64, so that it is
 	// that bound which answers.
@@ -115,7 +120,11 @@ type Config struct {
 	MaxWatches int
 }
 
+// DefaultLeaderTimeout is twice the sum of the default heartbeat and election timeouts.
+const DefaultLeaderTimeout = 2 * (cluster.DefaultHeartbeatTimeout + cluster.DefaultElectionTimeout)
+
 func (c Config) withDefaults() Config {
+	c.LeaderTimeout = orDefault(c.LeaderTimeout, DefaultLeaderTimeout)
 	c.DefaultTimeout = orDefault(c.DefaultTimeout, 15*time.Second)
 	c.MaxTimeout = orDefault(c.MaxTimeout, time.Hour)
 	c.MaxInteractiveTimeout = orDefault(c.MaxInteractiveTimeout, 24*time.Hour)
@@ -166,6 +175,7 @@ func (c Config) Validate() error {
 		{"DefaultTimeout", int64(c.DefaultTimeout)},
 		{"MaxTimeout", int64(c.MaxTimeout)},
 		{"MaxInteractiveTimeout", int64(c.MaxInteractiveTimeout)},
+		{"LeaderTimeout", int64(c.LeaderTimeout)},
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)},
 		{"MaxConnections", int64(c.MaxConnections)},
 		{"MaxStreams", int64(c.MaxStreams)},

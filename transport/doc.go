@@ -2,7 +2,8 @@
 // health and reflection, and the same API as JSON over HTTP. Every node serves all of it.
 // What only the leader can do is forwarded to it, and repeated under the same txid when
 // the leader changes, so that a client need not know who leads and gets one definite
-// outcome.
+// outcome. A node that cannot reach a leader for Config.LeaderTimeout fails the call, so that
+// the client can try another node (leaderprobe.go).
 //
 // A submission goes from Submit (transactions.go) through callLeader (leadercall.go), on
 // this node or on the leader, to the coordinator's Submit. The SDK, and nodes that

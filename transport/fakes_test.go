@@ -203,6 +203,8 @@ type fakeNode struct {
 	watchers map[chan struct{}]struct{}
 	behind   atomic.Bool // it has not caught up
 
+	elections atomic.Uint64 // Each one raises the term.
+
 	addNode, removeNode, transfer func(ctx context.Context, id string) error
 }
 
@@ -250,7 +252,7 @@ func (n *fakeNode) APIAddress(_ context.Context, raftAddress string) (string, er
 func (n *fakeNode) Status() cluster.Status {
 	leader, _ := n.Leader()
 	room := cluster.Disk{Free: 3 << 30, Reserve: 64 << 20, Low: true}
-	return cluster.Status{ID: n.id, Leader: leader, Term: 7, CommitIndex: 41, LastIndex: 42, Disk: room, Members: []cluster.Member{
+	return cluster.Status{ID: n.id, Leader: leader, Term: 7 + n.elections.Load(), CommitIndex: 41, LastIndex: 42, Disk: room, Members: []cluster.Member{
 		{Peer: cluster.Peer{ID: n.id, RaftAddress: "raft-" + n.id}, Voter: true, Leader: leader.ID == n.id},
 	}}
 }

@@ -44,7 +44,8 @@ func rpc[C, Q, A any](
 
 // callLeader has the leader carry out a call: this node, or the one that leads. While
 // there is no leader, or an attempt ends without a definite answer, it waits for a
-// change and tries again, until the client's time is up. The error is a status.
+// change and tries again, until the client's time is up or this node has been out of
+// touch with the leader for Config.LeaderTimeout. The error is a status.
 func callLeader[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
 	ctx, cancel := withBudget(ctx, call.budget)
 	defer cancel()
@@ -72,9 +73,10 @@ func runLeaderCall[A any](ctx context.Context, s *Server, hops int, call *leader
 // retry makes attempts until one has a definite answer or the time is up.
 func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
 	var none A
+	began := time.Now()
 	for n := 0; ; n++ { // attempts under one leader
 		now := s.observer.view() // before the attempt, so that no change is missed after it
-		answer, err := attempt(ctx, s, call, now)
+		answer, err := attempt(ctx, s, call, now, began)
 		if err == nil {
 			return answer, nil
 		}
@@ -90,7 +92,7 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 		case reasonOf(err) == reasonBusy && !call.mayHaveRun:
 			return none, err // the client waits: it knows what else it has to do
 		}
-		if !pause(ctx, n, after, now.changed) {
+		if !pause(ctx, n, after, now.changed) || !time.Now().Before(s.leaderDeadline(began)) {
 			return giveUp(call, err)
 		}
 		if closed(now.changed) {
@@ -99,8 +101,18 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 	}
 }
 
-// attempt makes one attempt, where the leader is believed to be.
-func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now leadership) (A, error) {
+// leaderDeadline returns when a call stops waiting for a leader, so that its client can try
+// another node. The deadline moves for as long as the leader answers or an election advances.
+func (s *Server) leaderDeadline(began time.Time) time.Time {
+	if progress := s.observer.lastProgress(); progress.After(began) {
+		began = progress
+	}
+	return began.Add(s.cfg.LeaderTimeout)
+}
+
+// attempt makes one attempt, where the leader is believed to be. began is when the call
+// started.
+func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now leadership, began time.Time) (A, error) {
 	var none A
 	if err := call.takeFailed(); err != nil {
 		return none, err
@@ -113,7 +125,9 @@ func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now lea
 	case now.leader.ID == s.observer.self:
 		return none, fmt.Errorf("%w yet", coordinator.ErrNotLeader)
 	}
-	conn, err := s.leaderLink.connect(ctx, now.leader)
+	connecting, cancel := context.WithDeadline(ctx, s.leaderDeadline(began))
+	conn, err := s.leaderLink.connect(connecting, now.leader)
+	cancel()
 	if err != nil {
 		return none, err
 	}
@@ -136,7 +150,7 @@ func askLeader[A any](ctx context.Context, s *Server, remote func(context.Contex
 	ctx, cancel := context.WithTimeout(ctx, askLeaderTimeout)
 	defer cancel()
 	local := func(context.Context) (none A, err error) { return none, coordinator.ErrNotLeader } // the caller has that state
-	return attempt(ctx, s, &leaderCall[A]{local: local, remote: remote}, s.observer.view())
+	return attempt(ctx, s, &leaderCall[A]{local: local, remote: remote}, s.observer.view(), time.Now())
 }
 
 // takeFailed returns the error of the attempt that was already made, once.
@@ -233,7 +247,8 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// giveUp answers when time is up.
+// giveUp answers when time is up or the leader is out of reach. The error is definite only if
+// no attempt may have run.
 func giveUp[A any](call *leaderCall[A], last error) (A, error) {
 	var none A
 	if call.fromState != nil {

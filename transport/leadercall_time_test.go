@@ -21,7 +21,7 @@ import (
 func offline(t *testing.T) *testNode {
 	n := &testNode{coordinator: &fakeCoordinator{}, node: &fakeNode{id: "n1", network: &testNetwork{}}}
 	n.Server = &Server{
-		cfg:        Config{Coordinator: n.coordinator, Node: n.node},
+		cfg:        Config{Coordinator: n.coordinator, Node: n.node}.withDefaults(),
 		calls:      make(chan struct{}, 2),
 		leaderLink: newPeerLink(n.node, 1<<20, Security{}),
 	}
@@ -52,8 +52,8 @@ func TestWithoutALeaderNothingRanAndTheClientIsTold(t *testing.T) {
 		if delayOf(st, err) <= 0 {
 			t.Error("no RetryInfo")
 		}
-		if took := time.Since(start); took != callBudget {
-			t.Errorf("waited %s, the bound is %s", took, callBudget)
+		if took := time.Since(start); took < DefaultLeaderTimeout || took > DefaultLeaderTimeout+retryCap {
+			t.Errorf("waited %s, the bound is %s", took, DefaultLeaderTimeout)
 		}
 	})
 }
@@ -119,6 +119,7 @@ func TestNewLeaderIsAskedAgainSoon(t *testing.T) {
 	for range 20 {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
+			n.cfg.LeaderTimeout = callBudget
 			elected := 5 * time.Second
 			time.AfterFunc(elected, func() {
 				n.node.believe("n1")

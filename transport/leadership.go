@@ -37,10 +37,15 @@ type observer struct {
 	leads    func() bool
 	onChange func(leads bool) // called by run alone
 
+	term uint64 // owned by run; Raft's term when it was last read
+
 	mu     sync.Mutex
 	now    leadership         // guarded by mu
 	last   cluster.Peer       // guarded by mu; the last leader that was known
 	depose context.CancelFunc // guarded by mu; ends now.untilDeposed
+	// progress is the last time at which this node led, reached its leader or saw an election
+	// advance. It is guarded by mu.
+	progress time.Time
 }
 
 func newObserver(node Node, leads func() bool, onChange func(bool)) *observer {
@@ -55,6 +60,27 @@ func (o *observer) view() leadership {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.now
+}
+
+// lastProgress returns the last time at which there was reason to expect a reachable leader.
+func (o *observer) lastProgress() time.Time {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.progress
+}
+
+func (o *observer) noteProgress() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.progress = time.Now()
+}
+
+// heardFrom notes that a node's API has answered. That counts as progress only if it is the
+// leader, because calls are not forwarded to any other node.
+func (o *observer) heardFrom(p cluster.Peer) {
+	if o.view().leader == p {
+		o.noteProgress()
+	}
 }
 
 // run follows the leadership until ctx ends.
@@ -86,6 +112,17 @@ func (o *observer) refresh() time.Duration {
 		leader = cluster.Peer{}
 	}
 	leads := o.leads()
+	newLeader := known && leader != o.view().leader
+	newTerm := false
+	if newLeader || !known {
+		// Each round of an election raises the term. A node that is cut off keeps its term,
+		// because it cannot win Raft's pre-vote.
+		term := o.node.Status().Term
+		newTerm, o.term = term != o.term, term
+	}
+	if leads || leader.ID == o.self || newLeader || newTerm {
+		o.noteProgress() // This comes before update, which wakes the waiting calls.
+	}
 	if o.update(leader, leads) {
 		o.onChange(leads)
 	}

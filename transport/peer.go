@@ -31,8 +31,8 @@ const (
 	addressRetry = 250 * time.Millisecond
 	// peerReconnectCap is short, because a call waits for it.
 	peerReconnectCap = 500 * time.Millisecond
-	// peerPingAfter and peerPingTimeout find a dead connection to the leader. A new
-	// leader is noticed sooner; this is for a link that is cut in one direction.
+	// peerPingAfter and peerPingTimeout find a dead connection to a node that can still be
+	// reached on other connections. probeLeader finds a broken link sooner.
 	peerPingAfter   = 10 * time.Second
 	peerPingTimeout = 3 * time.Second
 )
@@ -87,22 +87,73 @@ func (p *peerLink) connect(ctx context.Context, leader cluster.Peer) (*grpc.Clie
 // connection returns the connection to a leader, made anew when the leader is another one
 // or serves at another address than before.
 func (p *peerLink) connection(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
+	if err := p.acquire(ctx); err != nil {
+		return nil, err
+	}
+	if p.leader == leader && !p.stale() {
+		defer p.release()
+		return p.conn, p.err
+	}
+	// The lookup serves all callers, so it continues if this one stops waiting. It keeps the
+	// lock until it ends, which makes close wait for it.
+	var conn *grpc.ClientConn
+	done := make(chan error, 1)
+	go func() {
+		defer p.release()
+		p.lookUp(context.WithoutCancel(ctx), leader)
+		conn = p.conn
+		done <- p.err
+	}()
 	select {
-	case p.lock <- struct{}{}:
-		defer func() { <-p.lock }()
-	case <-p.closed:
-		return nil, errStopping
+	case err := <-done:
+		return conn, err
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// acquire takes the lock, unless ctx ends or the link is closed first.
+func (p *peerLink) acquire(ctx context.Context) error {
+	select {
+	case p.lock <- struct{}{}:
+	case <-p.closed:
+		return errStopping
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	if closed(p.closed) {
-		return nil, errStopping
+		p.release()
+		return errStopping
 	}
-	if p.leader == leader && !p.stale() {
-		return p.conn, p.err
+	return nil
+}
+
+func (p *peerLink) release() { <-p.lock }
+
+// established returns the connection and its peer if the connection is up, and nil otherwise.
+// It does not connect.
+func (p *peerLink) established(ctx context.Context) (cluster.Peer, *grpc.ClientConn) {
+	if p.acquire(ctx) != nil {
+		return cluster.Peer{}, nil
 	}
-	p.lookUp(ctx, leader)
-	return p.conn, p.err
+	defer p.release()
+	if p.conn == nil || p.conn.GetState() != connectivity.Ready {
+		return cluster.Peer{}, nil
+	}
+	return p.leader, p.conn
+}
+
+// drop closes conn, unless it has been replaced already. The calls on it fail, and the next
+// call connects again.
+func (p *peerLink) drop(ctx context.Context, conn *grpc.ClientConn) {
+	if p.acquire(ctx) != nil {
+		return
+	}
+	defer p.release()
+	if p.conn == conn {
+		p.disconnect()
+		p.lookedUp = time.Time{}
+	}
 }
 
 // stale reports whether the address should be asked for again.
@@ -111,10 +162,9 @@ func (p *peerLink) stale() bool {
 	return broken && time.Since(p.lookedUp) > addressRetry
 }
 
-// lookUp asks for the address and connects to it. That serves all callers, so it goes on
-// when the first one's context ends.
+// lookUp asks for the address and connects to it. The lock is held.
 func (p *peerLink) lookUp(ctx context.Context, leader cluster.Peer) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), addressTimeout)
+	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()
 	address, err := p.node.APIAddress(ctx, leader.RaftAddress)
 	if err == nil && address == "" {
@@ -194,7 +244,7 @@ func (p *peerLink) dial(address string) (*grpc.ClientConn, error) {
 func (p *peerLink) close() {
 	p.closing.Do(func() { close(p.closed) })
 	p.lock <- struct{}{}
-	defer func() { <-p.lock }()
+	defer p.release()
 	if p.conn != nil {
 		p.disconnect()
 	}

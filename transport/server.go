@@ -178,6 +178,7 @@ func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 
 	failed := make(chan error, 3)
 	if !s.begin(func() { s.observer.run(s.drained) },
+		func() { s.probeLeader(s.drained) },
 		func() { failed <- s.serveGRPC(gatewayListener{s.fromGateway}) },
 		func() { failed <- s.serveGRPC(grpcListener) },
 		func() { failed <- s.serveHTTP(httpListener) }) {

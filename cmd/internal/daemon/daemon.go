@@ -124,6 +124,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Security:       d.security.ofAPI(cfg),
 		Pulse:          d.metrics.Pulse,
 		Page:           web.Handler(),
+		LeaderTimeout:  max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout: cfg.DefaultTimeout,
 		MaxTimeout:     cfg.MaxTimeout,
 		// Room for JSON's quoting and base64, so that it is the bound on payloads

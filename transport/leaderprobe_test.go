@@ -1,0 +1,238 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+
+	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/coordinator"
+)
+
+// lossyLink is a TCP proxy in front of the leader's API.
+type lossyLink struct {
+	net.Listener
+	dropping atomic.Bool  // All connections silently lose their data.
+	stalled  sync.RWMutex // While it is locked, the first connection delays its data.
+
+	mu    sync.Mutex
+	conns []net.Conn // guarded by mu
+}
+
+func newLossyLink(t *testing.T, to string) *lossyLink {
+	l := &lossyLink{Listener: listen(t)}
+	t.Cleanup(l.refuse)
+	go func() {
+		for first := true; ; first = false {
+			from, err := l.Accept()
+			if err != nil {
+				return
+			}
+			onward, err := net.Dial("tcp", to)
+			if err != nil {
+				from.Close()
+				continue
+			}
+			l.mu.Lock()
+			l.conns = append(l.conns, from, onward)
+			l.mu.Unlock()
+			go l.carry(from, onward, first)
+			go l.carry(onward, from, first)
+		}
+	}()
+	return l
+}
+
+func (l *lossyLink) carry(from, to net.Conn, first bool) {
+	defer to.Close()
+	buffer := make([]byte, 1<<15)
+	for {
+		n, err := from.Read(buffer)
+		if err != nil {
+			return
+		}
+		if first {
+			l.stalled.RLock()
+		}
+		if !l.dropping.Load() {
+			to.Write(buffer[:n])
+		}
+		if first {
+			l.stalled.RUnlock()
+		}
+	}
+}
+
+// refuse closes the link's connections and refuses new ones.
+func (l *lossyLink) refuse() {
+	l.Close()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range l.conns {
+		c.Close()
+	}
+}
+
+// followerBehindLink returns a follower that has forwarded one submission over a link.
+func followerBehindLink(t *testing.T) (leader, follower *testNode, link *lossyLink) {
+	t.Helper()
+	w := &testNetwork{}
+	leader, follower = w.leader(t, "n1"), w.serve(t, "n2", nil)
+	link = newLossyLink(t, leader.api)
+	w.set("raft-n1", link.Addr().String())
+	follower.follow("n1")
+	if err := submitPatiently(t, follower); err != nil {
+		t.Fatal(err)
+	}
+	return leader, follower, link
+}
+
+// onSubmit replaces what the coordinator does with submissions while its server runs.
+func (c *fakeCoordinator) onSubmit(f func(context.Context, coordinator.Submission) (coordinator.Result, error)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.submit = f
+}
+
+// submitPatiently submits with a deadline that no test reaches, and fails the test if the
+// node holds the call.
+func submitPatiently(t *testing.T, n *testNode) error {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	defer time.AfterFunc(time.Minute, cancel).Stop()
+	_, err := n.client(t).Submit(ctx, submission())
+	if ctx.Err() != nil {
+		t.Fatalf("the node held the call: %v", err)
+	}
+	return err
+}
+
+func TestFollowerAnswersWhenLinkToLeaderRefuses(t *testing.T) {
+	t.Parallel()
+	leader, follower, link := followerBehindLink(t)
+	leader.coordinator.onSubmit(func(ctx context.Context, _ coordinator.Submission) (coordinator.Result, error) {
+		link.refuse()
+		<-ctx.Done()
+		return coordinator.Result{}, coordinator.ErrOutcomeUnknown
+	})
+	// The first call reached the leader, so it may have run. The second was never sent.
+	wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, reasonOutcomeUnknown)
+	wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+}
+
+func TestFollowerAnswersWhenLinkToLeaderDropsPackets(t *testing.T) {
+	t.Parallel()
+	for name, raftLeader := range map[string]string{"only the API's link": "n1", "Raft's link too": ""} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			leader, follower, link := followerBehindLink(t)
+			leader.coordinator.onSubmit(func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
+				if len(leader.coordinator.ids()) == 2 { // The leader commits, and its answer is lost.
+					link.dropping.Store(true)
+					follower.node.believe(raftLeader)
+				}
+				return committed(s.ID), nil
+			})
+			wantReason(t, submitPatiently(t, follower), codes.DeadlineExceeded, reasonOutcomeUnknown)
+			wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+
+			link.dropping.Store(false)
+			follower.follow("n1")
+			if err := submitPatiently(t, follower); err != nil {
+				t.Errorf("after the link was repaired: %v", err)
+			}
+		})
+	}
+}
+
+// The probe finds a silent connection before a call is sent on it, so the call gets a definite
+// error. Nothing else would close that connection before gRPC's keepalive does.
+func TestProbeClosesIdleConnectionThatIsSilent(t *testing.T) {
+	t.Parallel()
+	_, follower, link := followerBehindLink(t)
+	_, conn := follower.leaderLink.established(t.Context())
+	link.dropping.Store(true)
+	for state := conn.GetState(); state != connectivity.Shutdown; state = conn.GetState() {
+		if state != connectivity.Ready || !conn.WaitForStateChange(t.Context(), state) {
+			t.Fatalf("the connection is %s; the probe did not close it", state)
+		}
+	}
+	wantReason(t, submitPatiently(t, follower), codes.Unavailable, reasonNotLeader)
+}
+
+// A transaction may take longer than LeaderTimeout, and so may a request that is queued on the
+// forwarding connection. Neither is interrupted while the leader can be reached.
+func TestSlowCallIsNotMistakenForBrokenLink(t *testing.T) {
+	t.Parallel()
+	for _, congested := range []bool{false, true} {
+		t.Run(fmt.Sprint("congested=", congested), func(t *testing.T) {
+			t.Parallel()
+			leader, follower, link := followerBehindLink(t)
+			leader.coordinator.onSubmit(func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
+				if congested {
+					link.stalled.Lock()
+					defer link.stalled.Unlock()
+				}
+				time.Sleep(DefaultLeaderTimeout * 3 / 2)
+				return committed(s.ID), nil
+			})
+			if err := submitPatiently(t, follower); err != nil {
+				t.Fatal(err)
+			}
+			if got := len(leader.coordinator.ids()); got != 2 {
+				t.Errorf("two submissions reached the leader %d times", got)
+			}
+		})
+	}
+}
+
+// Split votes make an election take longer than LeaderTimeout. Each round raises the term.
+func TestCallWaitsThroughSeveralElectionRounds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := offline(t)
+		go func() {
+			for range 4 {
+				time.Sleep(DefaultLeaderTimeout * 3 / 4)
+				n.node.elections.Add(1)
+			}
+			n.node.believe("n1")
+			time.Sleep(DefaultLeaderTimeout * 3 / 2) // The new leader applies its backlog.
+			n.coordinator.lead(true)
+		}()
+		if _, err := callLeader(t.Context(), n.Server, local(func(context.Context) (int, error) { return 0, nil })); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// silentNode is a node whose questions to other nodes are never answered.
+type silentNode struct{ *fakeNode }
+
+func (silentNode) APIAddress(ctx context.Context, _ string) (string, error) {
+	<-ctx.Done()
+	return "", ctx.Err()
+}
+
+// A caller's deadline also bounds the wait for the leader's address.
+func TestCallDoesNotWaitForAddressLookup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link := newPeerLink(silentNode{}, 1<<20, Security{})
+		defer link.close()
+		ctx, cancel := context.WithTimeout(t.Context(), addressTimeout/2)
+		defer cancel()
+		_, err := link.connect(ctx, cluster.Peer{ID: "n1"})
+		if !errors.Is(err, errUnreachable) || len(link.lock) == 0 {
+			t.Errorf("got %v, want errUnreachable while the lookup is still in progress", err)
+		}
+	})
+}
