@@ -83,6 +83,8 @@ type openOptions struct {
 	existing bool
 	// node is where the file is. It becomes part of a new identity.
 	node string
+	// sync replaces bbolt's Sync in tests.
+	sync func(*bbolt.DB) error
 }
 
 // openFile opens or creates the bbolt file and makes sure that it is the one that is
@@ -135,6 +137,9 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	case err != nil:
 		return file{}, err
 	}
+	if err := syncOpened(f.db, how); err != nil {
+		return file{}, errors.Join(err, f.db.Close())
+	}
 	err = catchPanic(log, func() (err error) {
 		f.identity, err = initialise(f.db, how.node)
 		return err
@@ -152,6 +157,15 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 		return file{}, errors.Join(err, f.db.Close())
 	}
 	return f, nil
+}
+
+// syncOpened makes the last write of a killed process durable. A repeated prepare or commit is
+// answered from its record without a new write, so the record must survive a power cut.
+func syncOpened(db *bbolt.DB, how openOptions) error {
+	if how.sync != nil {
+		return how.sync(db)
+	}
+	return db.Sync()
 }
 
 // initialise lays out an empty file, and checks the format of any other. A file gets an

@@ -252,3 +252,14 @@ func TestDriverCheck(t *testing.T) {
 		t.Error("opened without a path")
 	}
 }
+
+// A store must not answer from records that a killed process wrote but never synced.
+func TestOpenFailsIfExistingFileCannotBeSynced(t *testing.T) {
+	path, _ := written(t)
+	failure := errors.New("the disk failed")
+	how := openOptions{sync: func(*bbolt.DB) error { return failure }}
+	if _, err := openFile(t.Context(), path, how, hclog.NewNullLogger()); !errors.Is(err, failure) {
+		t.Fatalf("got %v, want the error of the sync", err)
+	}
+	openStore(t, path) // The failed attempt has released the file.
+}
