@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -198,6 +199,15 @@ func (s *countedSink) end(complete bool) {
 	}
 }
 
+// Snapshot takes a snapshot now, unless nothing has been applied, and waits for it.
+func (n *Node) Snapshot(ctx context.Context) error {
+	_, _, err := n.propose(func() raft.Future { return n.raft.Snapshot() }).Wait(ctx)
+	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		return nil
+	}
+	return err
+}
+
 // snapshotWhenDue takes the snapshots that are due by bytes, and tries again where that
 // fails. Raft takes those that are due by entries.
 func (n *Node) snapshotWhenDue() {
@@ -208,8 +218,8 @@ func (n *Node) snapshotWhenDue() {
 		case <-n.compaction.due:
 		}
 		for n.compaction.isDue() {
-			_, _, err := n.propose(func() raft.Future { return n.raft.Snapshot() }).Wait(n.ctx)
-			if err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot) {
+			err := n.Snapshot(n.ctx)
+			if err == nil {
 				break // the next entry asks again if it is still due, as where none was applied yet
 			}
 			if n.ctx.Err() == nil && !errors.Is(err, ErrNotLeader) { // that is how closing reads

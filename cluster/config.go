@@ -79,8 +79,9 @@ type Config struct {
 	Level      uint32
 	LevelInUse func() uint32
 
-	FSM    raft.FSM     // best a raft.BatchingFSM, which must answer configuration entries too
-	Logger hclog.Logger // default: none
+	FSM     raft.FSM     // best a raft.BatchingFSM, which must answer configuration entries too
+	History History      // of the FSM; nil if its snapshots hold the whole state
+	Logger  hclog.Logger // default: none
 
 	HeartbeatTimeout time.Duration // a follower that hears nothing for so long asks for an election
 	ElectionTimeout  time.Duration // at least HeartbeatTimeout

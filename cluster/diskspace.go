@@ -25,6 +25,11 @@ const (
 
 	// checkInterval is how often an idle disk is checked. Each write checks it too.
 	checkInterval = time.Second
+	// voterCheckInterval is how often a leader asks the other voters about their disks.
+	voterCheckInterval = 2 * time.Second
+	// maxCompactionRoom bounds what a History adds to the headroom: a quarter of its size, for
+	// the files that a compaction writes before it deletes those that they replace.
+	maxCompactionRoom = 512 << 20
 	// snapshotStep is how much of a snapshot is written between two checks.
 	snapshotStep = 1 << 20
 )
@@ -35,6 +40,12 @@ type Disk struct {
 	Reserve int64 // bytes that only the node's log may
 	// Low asks for no new transactions: what is left is for those under way.
 	Low bool
+	// MajorityLow asks the same of a leader whose own disk has room: without the voters whose disks
+	// are low, too few are left to decide.
+	MajorityLow bool
+	History     int64 // bytes that the History takes
+	// LowIn estimates when the History will make the disk low; 0 if that is not soon, or has happened.
+	LowIn time.Duration
 }
 
 // Bounded is a [Storage] whose disk may fill up.
@@ -64,11 +75,13 @@ type diskSpace struct {
 	// Set once by newDiskSpace.
 	storage           Bounded
 	headroom, reserve int64
+	history           HistorySize // may be nil
 	log               hclog.Logger
 
 	// What the last check found.
-	free, reserved atomic.Int64
-	low            atomic.Bool
+	free, reserved      atomic.Int64
+	historyBytes, lowIn atomic.Int64
+	low, majorityLow    atomic.Bool
 
 	mu            sync.Mutex
 	measureFailed bool // guarded by mu: the last check failed, and that was logged
@@ -76,7 +89,7 @@ type diskSpace struct {
 }
 
 func newDiskSpace(on Bounded, cfg Config) *diskSpace {
-	return &diskSpace{storage: on, headroom: cfg.DiskHeadroom, reserve: cfg.DiskReserve, log: cfg.Logger}
+	return &diskSpace{storage: on, headroom: cfg.DiskHeadroom, reserve: cfg.DiskReserve, history: cfg.History, log: cfg.Logger}
 }
 
 // disk is what the last check found.
@@ -84,7 +97,10 @@ func (s *diskSpace) disk() Disk {
 	if s == nil {
 		return Disk{}
 	}
-	return Disk{Free: s.free.Load(), Reserve: s.reserved.Load(), Low: s.low.Load()}
+	return Disk{
+		Free: s.free.Load(), Reserve: s.reserved.Load(), Low: s.low.Load(), MajorityLow: s.majorityLow.Load(),
+		History: s.historyBytes.Load(), LowIn: time.Duration(s.lowIn.Load()),
+	}
 }
 
 // run checks the disk until ctx ends, and calls then after each check.
@@ -93,6 +109,7 @@ func (s *diskSpace) run(ctx context.Context, then func()) {
 	defer every.Stop()
 	for {
 		s.check()
+		s.measureHistory()
 		then()
 		select {
 		case <-every.C:
@@ -122,6 +139,19 @@ func (s *diskSpace) check() {
 	if s.free.Load() >= s.lowUntil() && s.low.Swap(false) {
 		s.log.Info("the disk has room again", "free", s.free.Load())
 	}
+}
+
+// measureHistory notes the history's size, and when its growth will make the disk low.
+func (s *diskSpace) measureHistory() {
+	if s.history == nil {
+		return
+	}
+	s.historyBytes.Store(s.history.HistoryBytes())
+	var in time.Duration
+	if room := s.free.Load() - s.lowBelow(); room > 0 && !s.low.Load() {
+		in = s.history.FillsIn(room)
+	}
+	s.lowIn.Store(int64(in))
 }
 
 // topUp reserves anew what the log has used up. s.mu must be held.
@@ -165,9 +195,9 @@ func (s *diskSpace) measure() error {
 		return err
 	}
 	s.free.Store(free)
-	if free < s.headroom && !s.low.Swap(true) {
+	if free < s.lowBelow() && !s.low.Swap(true) {
 		s.log.Warn("the disk is nearly full: this node as leader admits no new transactions",
-			"free", free, "headroom", s.headroom, "reserve", s.reserved.Load())
+			"free", free, "headroom", s.lowBelow(), "reserve", s.reserved.Load())
 	}
 	return nil
 }
@@ -175,8 +205,24 @@ func (s *diskSpace) measure() error {
 // snapshotFloor is how far this node's own snapshots may fill the disk.
 func (s *diskSpace) snapshotFloor() int64 { return s.headroom / 2 }
 
+// checkRoomForSnapshot fails if the disk is too full for a snapshot or a history that arrives.
+func (s *diskSpace) checkRoomForSnapshot() error {
+	if s == nil {
+		return nil
+	}
+	if free, err := s.storage.Free(); err == nil && free < s.snapshotFloor() {
+		return fmt.Errorf("%w (%d bytes are free)", errNoRoom, free)
+	}
+	return nil
+}
+
+// lowBelow is below how many free bytes the disk is low.
+func (s *diskSpace) lowBelow() int64 {
+	return s.headroom + min(s.historyBytes.Load()/4, maxCompactionRoom)
+}
+
 // lowUntil is from how many free bytes on the disk is no longer low.
-func (s *diskSpace) lowUntil() int64 { return s.headroom + s.headroom/4 }
+func (s *diskSpace) lowUntil() int64 { return s.lowBelow() + s.headroom/4 }
 
 // boundedSnapshots is a snapshot store that leaves the lower half of the headroom to the
 // log. A snapshot that is given up costs little, and Raft tries again later; a decision
@@ -207,8 +253,8 @@ type boundedSink struct {
 func (s *boundedSink) Write(p []byte) (int, error) {
 	if s.since >= snapshotStep {
 		s.since = 0
-		if free, err := s.space.storage.Free(); err == nil && free < s.space.snapshotFloor() {
-			return 0, fmt.Errorf("%w (%d bytes are free)", errNoRoom, free)
+		if err := s.space.checkRoomForSnapshot(); err != nil {
+			return 0, err
 		}
 	}
 	s.since += len(p)
@@ -258,4 +304,44 @@ func (n *Node) yieldLeadership(done bool) bool {
 		return true
 	}
 	return false
+}
+
+// watchVoterDisks keeps Disk.MajorityLow up to date until the node stops. The history fills all
+// disks at the same rate, so a leader that only watched its own would fill the smaller disks of its
+// followers, and the cluster would lose its majority.
+func (n *Node) watchVoterDisks() {
+	every := time.NewTicker(voterCheckInterval)
+	defer every.Stop()
+	for {
+		select {
+		case <-every.C:
+			n.space.majorityLow.Store(n.leads() && n.majorityLacksRoom())
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+func (n *Node) majorityLacksRoom() bool {
+	ctx, cancel := context.WithTimeout(n.ctx, voterCheckInterval)
+	defer cancel()
+	members := n.Status().Members
+	var low, withRoom atomic.Int32
+	var asking sync.WaitGroup
+	for _, m := range members {
+		if !m.Voter || m.ID == n.cfg.ID {
+			continue
+		}
+		asking.Go(func() {
+			switch a, err := n.mux.askPeer(ctx, m.RaftAddress, n.infoRequest()); {
+			case err != nil || a.ID != m.ID:
+			case a.DiskLow:
+				low.Add(1)
+			default:
+				withRoom.Add(1)
+			}
+		})
+	}
+	asking.Wait()
+	return low.Load() > 0 && 1+int(withRoom.Load()) <= voters(members)/2
 }

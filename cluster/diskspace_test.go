@@ -7,6 +7,7 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -306,5 +307,30 @@ func TestLeadershipGoesWhereThereIsRoom(t *testing.T) {
 			break
 		}
 		c.Apply([]byte("the last"))
+	})
+}
+
+// The history fills every disk, so a leader with room must not fill those of the majority.
+func TestLeaderNoticesThatTheMajorityLacksRoom(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		c, disks := onSmallDisks(t, 3)
+		leader := c.WaitLeader()
+		delete(disks, leader.Status().ID)
+		check := func(what string, want bool) {
+			time.Sleep(10 * time.Second)
+			if got := leader.Disk(); got.MajorityLow != want || got.Low {
+				t.Errorf("%s: %+v, want MajorityLow %t", what, got, want)
+			}
+		}
+		low := 0
+		for _, disk := range disks {
+			disk.fill(capacity - reserve)
+			low++
+			check(fmt.Sprint(low, " followers are low"), low == 2)
+		}
+		for _, disk := range disks {
+			disk.fill(0)
+			check("a follower has room again", false)
+		}
 	})
 }

@@ -38,7 +38,7 @@ func NewTransport(network Network, address string, o TransportOptions) (t raft.T
 		return withoutHeartbeats{bare}, p.wait, nil
 	}
 	always := newFollowers(func(raft.ServerID, uint64) bool { return true })
-	return transport{bare, make(chan raft.RPC), always, p, 5 * time.Second}, p.wait, nil
+	return wrapTransport(bare, p, 5*time.Second, always), p.wait, nil
 }
 
 // Receive has a transport's messages pass through what makes up for the library's

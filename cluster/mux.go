@@ -17,6 +17,7 @@ const (
 	kindRaft    byte = 'R' // Raft's messages, for as long as the connection lives
 	kindInfo    byte = 'H' // one infoRequest and its infoResponse
 	kindLineage byte = 'L' // as R, in a cluster that was restored: its lineage comes first
+	kindHistory byte = 'S' // one transfer of the state machine's history
 )
 
 const (
@@ -38,9 +39,10 @@ type mux struct {
 	listener  net.Listener
 	advertise address
 	// whereIs tells which member is known by an address, and where it is; set once by keepName.
-	whereIs    func(known string) (now founder, moved bool, err error)
-	answerInfo func(net.Conn) // answers one infoRequest; set once by serveInfo
-	log        hclog.Logger
+	whereIs       func(known string) (now founder, moved bool, err error)
+	answerInfo    func(net.Conn) // answers one infoRequest; set once by serveInfo
+	answerHistory func(net.Conn) // receives one history; set once before serveInfo
+	log           hclog.Logger
 
 	ctx    context.Context // ends with close
 	cancel context.CancelFunc
@@ -70,7 +72,7 @@ func listen(cfg Config) (*mux, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &mux{
 		network: cfg.Network, listener: l, advertise: address(advertise), log: cfg.Logger,
-		ctx: ctx, cancel: cancel, conns: make(map[*muxConn]struct{}),
+		ctx: ctx, cancel: cancel, conns: make(map[*muxConn]struct{}), answerHistory: func(net.Conn) {},
 	}
 	return m, nil
 }
@@ -134,6 +136,9 @@ func (m *mux) route(raw net.Conn) {
 	switch kind[0] {
 	case kindInfo:
 		m.answerInfo(conn)
+		conn.Close()
+	case kindHistory:
+		m.answerHistory(conn)
 		conn.Close()
 	case kindRaft, kindLineage:
 		if err := m.checkLineage(conn, kind[0]); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -43,7 +44,8 @@ type Node struct {
 	cancel context.CancelFunc
 	work   sync.WaitGroup // the node's own goroutines; they end with ctx
 
-	reconfiguring sync.Mutex // held while Raft's configuration is read and written back
+	reconfiguring    sync.Mutex  // held while Raft's configuration is read and written back
+	receivingHistory atomic.Bool // a transfer is in progress
 
 	mu        sync.Mutex
 	raft      *raft.Raft     // written once by start, under mu; nil before
@@ -99,6 +101,11 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	if n.disk, err = openDisk(n.cfg); err != nil {
 		return err
 	}
+	if n.cfg.History != nil {
+		if err := n.cfg.History.Open(); err != nil {
+			return err
+		}
+	}
 	n.watchSpace()
 	n.compaction = newCompaction(n.cfg, n.disk.newestSnapshot().Index)
 	n.disk.snapshots = countedSnapshots{n.disk.snapshots, n.compaction}
@@ -107,12 +114,14 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 		return err
 	}
 	n.keepName()
+	n.mux.answerHistory = n.receiveHistory
 	n.mux.serveInfo(n.answerInfoRequest)
 	if err := n.joinCluster(ctx); err != nil {
 		return err
 	}
 	n.mux.setLineage(n.disk.identity().Lineage)
 	n.trans = newTransport(n.mux, n.cfg.RPCTimeout, n.log.Named("transport"), newFollowers(n.replicatesTo))
+	n.trans.beforeSnapshot = n.sendHistory
 	if err := n.startRaft(s); err != nil {
 		return errors.Join(err, n.trans.Close())
 	}
@@ -123,6 +132,9 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	n.work.Go(n.watchRemoval)
 	n.work.Go(n.snapshotWhenDue)
 	n.work.Go(n.runElectionTimer)
+	if n.space != nil {
+		n.work.Go(n.watchVoterDisks)
+	}
 	go n.terms.run()
 	return nil
 }
@@ -284,6 +296,9 @@ func (n *Node) release() error {
 	if n.mux != nil {
 		problems = append(problems, n.mux.close())
 		n.mux.wait()
+	}
+	if n.cfg.History != nil {
+		problems = append(problems, n.cfg.History.Close())
 	}
 	if n.disk != nil {
 		problems = append(problems, n.disk.close())

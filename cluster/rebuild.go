@@ -51,13 +51,30 @@ func (l SingleNode) validate() error {
 	return errors.Join(problems...)
 }
 
-// Restore makes a data directory for a cluster of one node. The directory must be empty or
-// missing. Errors: [ErrNotEmpty], [ErrDirInUse]. After a crash no node starts in it, and
-// [OpenSurvivor] finishes it if it was complete.
+// Builder makes the content of a rebuilt data directory. It leaves the state's [History], if there
+// is one, in historyDir, calls write once, and closes the history before it returns.
+type Builder func(historyDir string, write func(SingleNode) error) error
+
+// withoutHistory is the Builder of a node whose snapshot holds its whole state.
+func withoutHistory(node SingleNode) Builder {
+	return func(_ string, write func(SingleNode) error) error { return write(node) }
+}
+
+// Restore is RestoreWith for a state without a history.
 func Restore(dir string, node SingleNode, log hclog.Logger) error {
-	node.LogStore = cmp.Or(node.LogStore, BoltDB)
-	if err := node.validate(); err != nil {
-		return err
+	return RestoreWith(dir, withoutHistory(node), log)
+}
+
+// RestoreWith makes a data directory for a cluster of one node. The directory must be empty or
+// missing, and stays so if build fails. Errors: [ErrNotEmpty], [ErrDirInUse], and those of build.
+// After a crash no node starts in it, and [OpenSurvivor] finishes it if it was complete.
+func RestoreWith(dir string, build Builder, log hclog.Logger) (err error) {
+	if !exists(dir) {
+		defer func() {
+			if names, _ := os.ReadDir(dir); err != nil && len(names) == 1 && names[0].Name() == lockFile {
+				err = errors.Join(err, os.RemoveAll(dir))
+			}
+		}()
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("data directory: %w", err)
@@ -78,7 +95,7 @@ func Restore(dir string, node SingleNode, log hclog.Logger) error {
 		return err
 	}
 	r := rebuild{dir: dir, log: log, fs: osFileSystem}
-	if err := r.build(node); err != nil {
+	if err := r.buildWith(build); err != nil {
 		return err
 	}
 	return r.install()
@@ -100,7 +117,7 @@ func content(dir string) (names []string, err error) {
 
 // kept are the names of what a node keeps, its identity first: no node starts with the
 // rest alone.
-var kept = []string{identityFile, boltFile, boltMoved, walDir, walNew, snapshotDir}
+var kept = []string{identityFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
 type rebuild struct {
@@ -114,10 +131,21 @@ type rebuild struct {
 func (r rebuild) stage() string   { return filepath.Join(r.dir, rebuildDir) }
 func (r rebuild) rebuilt() string { return filepath.Join(r.dir, rebuiltDir) }
 
-// build writes the new content to rebuildDir. The identity comes last, and says that all is
+// buildWith writes the new content to rebuildDir. The identity comes last, and says that all is
 // there.
-func (r rebuild) build(node SingleNode) error {
+func (r rebuild) buildWith(build Builder) error {
 	if err := r.fs.remove(r.stage()); err != nil {
+		return err
+	}
+	if err := build(filepath.Join(r.stage(), HistoryDir), r.write); err != nil {
+		return errors.Join(err, r.fs.remove(r.stage()))
+	}
+	return nil
+}
+
+func (r rebuild) write(node SingleNode) error {
+	node.LogStore = cmp.Or(node.LogStore, BoltDB)
+	if err := node.validate(); err != nil {
 		return err
 	}
 	store, err := files{dir: r.stage(), log: node.LogStore, fs: r.fs, segment: r.segment}.Open(r.log)

@@ -218,7 +218,7 @@ func onCopy(t *testing.T, dir string, do func(string)) {
 
 // replace is what Survivor.Recover does with its directory.
 func (r rebuild) replace(node SingleNode) error {
-	if err := r.build(node); err != nil {
+	if err := r.buildWith(withoutHistory(node)); err != nil {
 		return err
 	}
 	if _, err := r.setAside(); err != nil {

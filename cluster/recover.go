@@ -171,21 +171,28 @@ func (s *Survivor) restore(machine raft.FSM) (next uint64, err error) {
 	return meta.Index + 1, nil
 }
 
-// Recover replaces the directory's content by that of a cluster of one node, and returns
-// where the old content is kept. The log store is the one that is there.
+// Recover is RecoverWith for a state without a history.
 func (s *Survivor) Recover(node SingleNode) (replaced string, err error) {
-	node.LogStore = s.kind
-	if err := node.validate(); err != nil {
-		return "", err
-	}
-	if node.Term <= s.Term {
-		return "", fmt.Errorf("term %d: the node has seen %d", node.Term, s.Term)
-	}
+	return s.RecoverWith(withoutHistory(node))
+}
+
+// RecoverWith replaces the directory's content by that of a cluster of one node, and returns
+// where the old content is kept. The log store is the one that is there. The builder must also
+// close the old history, which is moved.
+func (s *Survivor) RecoverWith(build Builder) (replaced string, err error) {
 	if err := s.keepLockOnly(); err != nil {
 		return "", err
 	}
 	r := rebuild{dir: s.dir, log: s.log, fs: osFileSystem}
-	if err := r.build(node); err != nil {
+	err = r.buildWith(func(historyDir string, write func(SingleNode) error) error {
+		return build(historyDir, func(node SingleNode) error {
+			if node.LogStore = s.kind; node.Term <= s.Term {
+				return fmt.Errorf("term %d: the node has seen %d", node.Term, s.Term)
+			}
+			return write(node)
+		})
+	})
+	if err != nil {
 		return "", err
 	}
 	if replaced, err = r.setAside(); err != nil {

@@ -84,6 +84,10 @@ func (f files) Inspect() (Contents, error) {
 	if err := inspectSnapshots(f.dir); err != nil {
 		return Contents{}, err
 	}
+	if raw == nil && exists(f.path(HistoryDir)) {
+		// Another cluster's records must not become this node's.
+		return Contents{}, fmt.Errorf("%w: %s has a transaction history but no %s; use an empty directory for a new node", ErrCorruptDir, f.dir, identityFile)
+	}
 	used, err := f.inspectLog()
 	return Contents{Identity: raw, Used: used}, err
 }

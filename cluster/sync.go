@@ -19,6 +19,9 @@ func (f files) Sync() error {
 	}
 	on := f.fileSystem()
 	for _, name := range slices.Concat(kept, []string{rebuildDir, rebuiltDir}) {
+		if name == HistoryDir {
+			continue // it may have many files, and its owner syncs what a snapshot relies on
+		}
 		syncFile := on.syncFile
 		if name == boltFile || name == walDir {
 			// After a failed sync Linux keeps the pages readable, marks them clean and

@@ -54,6 +54,8 @@ type transport struct {
 	followers *followers
 	mux       *mux
 	timeout   time.Duration
+	// beforeSnapshot prepares a follower for a snapshot, and returns a reader of the same bytes.
+	beforeSnapshot func(raft.ServerID, raft.ServerAddress, io.Reader) (io.Reader, error)
 }
 
 // Consumer implements [raft.Transport].
@@ -93,7 +95,10 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *r
 		}
 		return errors.Join(errAway, t.followers.await(t.mux.ctx, id, m.Term))
 	}
-	err := t.NetworkTransport.InstallSnapshot(id, to, m, answer, data)
+	data, err := t.beforeSnapshot(id, to, data)
+	if err == nil {
+		err = t.NetworkTransport.InstallSnapshot(id, to, m, answer, data)
+	}
 	t.followers.replicated(id, m.Term, 0, 0, t.timeout, err)
 	return err
 }
@@ -129,7 +134,15 @@ func again(call func() error) error {
 }
 
 func newTransport(p *mux, timeout time.Duration, log hclog.Logger, f *followers) transport {
-	return transport{newNetworkTransport(p, maxRPCsInFlight, timeout, log), make(chan raft.RPC), f, p, timeout}
+	return wrapTransport(newNetworkTransport(p, maxRPCsInFlight, timeout, log), p, timeout, f)
+}
+
+func wrapTransport(bare *raft.NetworkTransport, p *mux, timeout time.Duration, f *followers) transport {
+	return transport{
+		NetworkTransport: bare,
+		toRaft:           make(chan raft.RPC), followers: f, mux: p, timeout: timeout,
+		beforeSnapshot: func(_ raft.ServerID, _ raft.ServerAddress, data io.Reader) (io.Reader, error) { return data, nil },
+	}
 }
 
 // newNetworkTransport is the bare transport. It takes the number in flight so that

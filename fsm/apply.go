@@ -38,6 +38,10 @@ func inUse(name string, n int) error {
 	return fmt.Errorf("%w: %s has %d", ErrParticipantInUse, name, n)
 }
 
+// readError is a failed read of the history store. It is no answer to a command: other nodes may
+// succeed where this one has failed.
+type readError struct{ error }
+
 // Applied is the response of an applied Raft log entry, as a value.
 type Applied struct {
 	Index uint64
@@ -71,18 +75,18 @@ func (m *Machine) ApplyBatch(logs []*raft.Log) []any {
 
 // Apply implements raft.FSM. It returns an [Applied].
 func (m *Machine) Apply(l *raft.Log) any {
-	if m.stopped != nil {
-		return Applied{Index: l.Index, Err: m.stopped}
+	if err := m.err(); err != nil {
+		return Applied{Index: l.Index, Err: err}
 	}
 	if l.Index <= m.state.index {
-		return m.stop(l, fmt.Errorf("entry %d was applied already, the last one is %d: "+
+		return m.stopAt(l, fmt.Errorf("entry %d was applied already, the last one is %d: "+
 			"stop this node and report it as a fault of decree", l.Index, m.state.index))
 	}
 	var e Entry
 	if l.Type == raft.LogCommand {
 		var err error
 		if e, err = decode(l.Data, m.state.participants); err != nil {
-			return m.stop(l, unreadable(err))
+			return m.stopAt(l, unreadable(err))
 		}
 	}
 	m.mu.Lock()
@@ -90,11 +94,18 @@ func (m *Machine) Apply(l *raft.Log) any {
 	before := m.state.cluster.Now
 	out := Applied{Index: l.Index}
 	var changed []*txn.Transaction
+	var err error
 	if l.Type == raft.LogCommand {
-		changed = m.applyEntry(l, e, &out)
+		changed, err = m.applyEntry(l, e, &out)
 	}
 	now := m.state.cluster.Now
 	m.mu.Unlock()
+	if err == nil {
+		err = m.moveToDisk(len(e.Commands))
+	}
+	if err != nil {
+		return m.stopAt(l, storeFailed(err))
+	}
 	if now > before {
 		m.heard(now)
 	}
@@ -102,14 +113,10 @@ func (m *Machine) Apply(l *raft.Log) any {
 	return out
 }
 
-// stop halts the node on an entry.
-func (m *Machine) stop(l *raft.Log, err error) Applied {
+// stopAt halts the node on an entry.
+func (m *Machine) stopAt(l *raft.Log, err error) Applied {
 	err = fmt.Errorf("log entry %d of term %d: %w", l.Index, l.Term, err)
-	m.mu.Lock()
-	m.stopped = err
-	m.mu.Unlock()
-	m.log.Error("the state machine stops", "index", l.Index, "epoch", l.Term, "error", err)
-	m.halt(err)
+	m.stop(err)
 	return Applied{Index: l.Index, Err: err}
 }
 
@@ -123,13 +130,17 @@ func unreadable(err error) error {
 }
 
 // applyEntry carries out one entry of the log and returns the transactions that
-// it changed, in order. m.mu is held.
-func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn.Transaction) {
+// it changed, in order. The error is that of a failed read, after which the entry is
+// only partly applied and the node must stop. m.mu is held.
+func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn.Transaction, _ error) {
 	cluster, err := m.admit(l, e)
 	if err != nil {
 		m.stats.Refused++
 		out.Err = err
-		return nil
+		return nil, nil
+	}
+	if before := m.state.cluster; cluster.Epoch != before.Epoch && m.state.level >= LevelHistory {
+		m.state.stored.addGap(before.Now, cluster.Now)
 	}
 	m.state.cluster = cluster
 	m.stats.Entries++
@@ -147,10 +158,12 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 		if *r, moved = m.state.applyCommand(at, c); moved {
 			changed = append(changed, r.Transaction)
 		}
+		if failed, ok := r.Err.(readError); ok {
+			return nil, failed.error
+		}
 	}
-	m.state.retention.flush()
 	m.level.Store(uint32(m.state.level))
-	return changed
+	return changed, nil
 }
 
 // applyCommand applies a command, and tells whether it changed a transaction.
@@ -195,7 +208,10 @@ func (m *Machine) admit(l *raft.Log, e Entry) (txn.Cluster, error) {
 
 // step applies a transaction's command, and tells whether it changed anything.
 func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
-	prev := s.transaction(c.Transaction())
+	prev, err := s.reader().transaction(c.Transaction())
+	if err != nil {
+		return Result{Err: readError{err}}, false
+	}
 	next, due, err := txn.Step(at, prev, c)
 	if err == nil && next != prev {
 		err = s.checkStep(c, next)
@@ -220,7 +236,11 @@ func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 			return err
 		}
 		if next.Key() != "" {
-			if err := txn.CheckRun(s.lastRun(next.Owner, next.Key()), next); err != nil {
+			last, err := s.reader().lastRun(next.Owner, next.Key(), next.ID)
+			if err != nil {
+				return readError{err}
+			}
+			if err := txn.CheckRun(last, next); err != nil {
 				return err
 			}
 		}
@@ -258,9 +278,12 @@ func (s *state) applyAdmin(c Command) Result {
 	case DeleteParticipant:
 		return Result{Err: s.deleteParticipant(c.Name)}
 	case Collect:
-		return Result{Collected: s.collect(c.Limit)}
+		return Result{Collected: s.collect(c)}
 	case RaiseLevel:
 		s.level = max(s.level, c.Level)
+		if s.level >= LevelHistory && s.cluster.Forgotten == 0 {
+			s.cluster.Forgotten = max(s.cluster.Horizon, 1)
+		}
 		return Result{}
 	case SetGroup:
 		return Result{Err: s.setGroup(c.Group)}

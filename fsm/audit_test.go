@@ -21,7 +21,7 @@ import (
 func newAuditedJournal(t tester) *journal {
 	t.Helper()
 	j := newJournal(t)
-	j.must(RaiseLevel{Level: Newest})
+	j.must(RaiseLevel{Level: LevelKey})
 	return j
 }
 

@@ -55,7 +55,6 @@ func filled(b *testing.B, n int) *journal {
 			Staged:   stamp, Decided: stamp, Finished: stamp,
 		})
 	}
-	j.m.state.retention.flush()
 	j.now = beginning.Add(time.Duration(n) * time.Millisecond)
 	return j
 }
@@ -89,7 +88,7 @@ func BenchmarkSnapshotStall(b *testing.B) {
 // BenchmarkPersist writes a million transactions, beside apply; BenchmarkRestore
 // reads them, while the node waits.
 func BenchmarkPersist(b *testing.B) {
-	s := filled(b, 1_000_000).m.state.snapshot()
+	s := filled(b, 1_000_000).m.snapshot()
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {

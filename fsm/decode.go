@@ -366,7 +366,10 @@ func collectFromProto(pb *fsmpb.Collect) (Collect, error) {
 	if pb.Limit < 1 || pb.Limit > MaxCollect {
 		return Collect{}, fmt.Errorf("limit %d lies outside of 1 to %d", pb.Limit, MaxCollect)
 	}
-	return Collect{Limit: int(pb.Limit)}, nil
+	if pb.Retention < 0 {
+		return Collect{}, fmt.Errorf("retention %s is negative", time.Duration(pb.Retention))
+	}
+	return Collect{Limit: int(pb.Limit), Retention: time.Duration(pb.Retention)}, nil
 }
 
 func raiseLevelFromProto(pb *fsmpb.RaiseLevel) (RaiseLevel, error) {

@@ -48,7 +48,7 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 	case DeleteParticipant:
 		return &fsmpb.Command{Kind: &fsmpb.Command_DeleteParticipant{DeleteParticipant: &fsmpb.DeleteParticipant{Name: c.Name}}}, nil
 	case Collect:
-		return &fsmpb.Command{Kind: &fsmpb.Command_Collect{Collect: &fsmpb.Collect{Limit: number(c.Limit)}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_Collect{Collect: &fsmpb.Collect{Limit: number(c.Limit), Retention: int64(c.Retention)}}}, nil
 	case RaiseLevel:
 		return &fsmpb.Command{Kind: &fsmpb.Command_RaiseLevel{RaiseLevel: &fsmpb.RaiseLevel{Level: uint32(c.Level)}}}, nil
 	case SetGroup:

@@ -75,11 +75,14 @@ type DeleteParticipant struct {
 	Name string
 }
 
-// Collect forgets finished transactions whose id and whose end lie before the
-// retention horizon, at most Limit of them, in the order in which they became
-// old enough. Damaged transactions stay.
+// Collect forgets finished transactions whose id and whose end are both old enough. Damaged
+// transactions stay.
+//
+// Below LevelHistory, old enough means before the horizon. From that level on it means before
+// txn.Cluster.Forgotten, which Retention advances, and all of them are forgotten at once.
 type Collect struct {
-	Limit int // from 1 to MaxCollect
+	Limit     int           // of those removed from memory, oldest first; from 1 to MaxCollect
+	Retention time.Duration // 0 leaves Forgotten unchanged
 }
 
 // AcceptKeys says, by an operator's word, that after a restore no request from before is

@@ -34,7 +34,7 @@ func (s *state) setGroup(g group.Group) error {
 		return nil
 	case is != group.Group{}:
 		return fmt.Errorf("%w: this is %s", ErrGroupStays, is)
-	case s.revision > 0, s.transactions.len() > 0, s.cluster.Restored != txn.Restored{}:
+	case s.revision > 0, s.transactions.len() > 0, s.stored.index > 0, s.cluster.Restored != txn.Restored{}:
 		return ErrTooLateForGroup
 	}
 	s.cluster.Group = g

@@ -128,7 +128,7 @@ func TestTooLateForAGroup(t *testing.T) {
 			j.now = j.now.Add(time.Hour)
 			h := j.header()
 			h.Horizon = j.now
-			j.write(h, Collect{Limit: 10}, DeleteParticipant{Name: "bank"})
+			j.write(h, Collect{Limit: 10, Retention: time.Minute}, DeleteParticipant{Name: "bank"})
 			if n := j.m.Stats().Retained; n != 0 {
 				t.Fatalf("%d transactions are left", n)
 			}
@@ -199,7 +199,7 @@ func TestNoTransactionOfAnotherGroup(t *testing.T) {
 		if j.m.Cluster().Group != g {
 			t.Fatalf("it has become %s", j.m.Cluster().Group)
 		}
-		j.m.state.transactions.ascend(func(i item) bool {
+		j.m.state.transactions.ascend()(func(i item) bool {
 			if !g.Takes(i.id) {
 				t.Fatalf("%s has %s", g, i.id)
 			}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"testing"
@@ -30,6 +31,8 @@ type journal struct {
 	term  uint64
 	now   txn.Time
 	logs  []*raft.Log
+
+	highest Level // that a random command raises to; zero is Newest
 }
 
 // newJournal begins with an epoch entry of term 1 and three participants.
@@ -248,7 +251,7 @@ func (j *journal) anyCommand(t *rapid.T) Command {
 			return Audited{Who: "ann", Action: "resolve", Target: id.String(), Command: c}
 		}
 		if rapid.IntRange(0, 5).Draw(t, "raise") == 0 {
-			return RaiseLevel{Level: Level(rapid.IntRange(int(LevelRaise), int(Newest)).Draw(t, "level"))}
+			return RaiseLevel{Level: Level(rapid.IntRange(int(LevelRaise), int(cmp.Or(j.highest, Newest))).Draw(t, "level"))}
 		}
 		var c Command = put(anyName.Draw(t, "name"))
 		if rapid.Bool().Draw(t, "delete") {
@@ -270,7 +273,7 @@ func anyBranches(t *rapid.T) (list []txn.Branch) {
 
 // nth is the id of a known transaction.
 func nth(m *Machine, n int) (id txn.TxID) {
-	m.state.transactions.ascend(func(i item) bool {
+	m.state.transactions.ascend()(func(i item) bool {
 		id = i.id
 		n--
 		return n >= 0

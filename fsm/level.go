@@ -51,9 +51,12 @@ const (
 	// Stage's key, the results of Decide and Prepare, the retry of a reason, AcceptKeys, and
 	// the mode of participants and branches.
 	LevelKey Level = 9
+	// LevelHistory moves finished transactions from memory and snapshots to the node's history
+	// store, where they outlive the horizon: Collect's Retention.
+	LevelHistory Level = 10
 
 	// Newest is this binary's.
-	Newest = LevelKey
+	Newest = LevelHistory
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -78,6 +81,11 @@ func NeededLevel(c Command) Level {
 		return LevelGroup
 	case AcceptKeys:
 		return LevelKey
+	case Collect:
+		if c.Retention != 0 {
+			return LevelHistory
+		}
+		return LevelFirst
 	case PutParticipant:
 		switch {
 		case c.Participant.Mode != txn.Prepared:

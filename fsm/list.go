@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"bytes"
+	"errors"
 	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -39,7 +39,7 @@ func (m *Machine) List(q Query) (page []*txn.Transaction, next txn.TxID, more bo
 		limit = defaultPage
 	}
 	scanned := 0
-	v.descend(q, func(t *txn.Transaction) bool {
+	err := v.descend(q, func(t *txn.Transaction) bool {
 		if len(page) == limit || scanned == scanLimit {
 			more = true
 			return false
@@ -51,6 +51,7 @@ func (m *Machine) List(q Query) (page []*txn.Transaction, next txn.TxID, more bo
 		}
 		return true
 	})
+	m.checkRead(err)
 	if !more {
 		next = txn.TxID{}
 	}
@@ -88,41 +89,41 @@ func greatestID() (id txn.TxID) {
 
 // descend walks the smallest index that holds all that q selects, from the
 // youngest id below the cursor.
-func (v view) descend(q Query, visit func(*txn.Transaction) bool) {
-	byID := func(id txn.TxID) bool { return id == q.Before || visit(v.transaction(id)) }
-	byItem := func(i item) bool { return i.id == q.Before || visit(i.transaction(v.registered)) }
+func (r reader) descend(q Query, visit func(*txn.Transaction) bool) (err error) {
 	start := q.Before
 	if start == (txn.TxID{}) {
 		start = greatestID()
 	}
+	each := func(i item) bool {
+		if i.id == q.Before || start.Before(i.id) {
+			return true
+		}
+		var t *txn.Transaction
+		t, err = r.resolve(i)
+		return err == nil && (t == nil || visit(t))
+	}
 	switch {
 	case q.Key != "":
-		for _, id := range v.runs(q.Key) {
-			if !start.Before(id) && !byID(id) {
-				return
+		like := txn.KeyedID(txn.Owner{}, q.Key, 0)
+		runs, failed := r.withStoredRuns(r.runsInMemory(like), like)
+		for _, run := range runs {
+			if !each(run) {
+				break
 			}
 		}
+		return errors.Join(err, failed)
 	case q.Damaged:
-		v.damaged.DescendLessOrEqual(start, byID)
+		r.damaged.DescendLessOrEqual(start, func(id txn.TxID) bool { return each(r.transactions.get(id)) })
 	case q.unfinishedOnly():
-		v.transactions.live.DescendLessOrEqual(item{id: start}, byItem)
+		r.transactions.live.DescendLessOrEqual(item{id: start}, each)
 	default:
-		v.transactions.descend(start, byItem)
-	}
-}
-
-// runs are the transactions under a key, of all owners, from the youngest; of more than
-// scanLimit the rest is left out.
-func (v view) runs(key string) (ids []txn.TxID) {
-	first := txn.KeyedID(txn.Owner{}, key, 0)
-	first[6], first[7] = 0, 0
-	v.keyed.AscendGreaterOrEqual(first, func(id txn.TxID) bool {
-		if [8]byte(id[8:]) != [8]byte(first[8:]) || len(ids) == scanLimit {
-			return false
+		var failed error
+		for i := range merge(r.transactions.descend(start), r.descendStored(start, &failed), youngerFirst) {
+			if !each(i) {
+				break
+			}
 		}
-		ids = append(ids, id)
-		return true
-	})
-	slices.SortFunc(ids, func(a, b txn.TxID) int { return bytes.Compare(b[:], a[:]) })
-	return ids
+		return errors.Join(err, failed)
+	}
+	return err
 }

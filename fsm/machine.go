@@ -14,9 +14,9 @@ import (
 type Options struct {
 	// Logger gets what an operator should know; the default discards it.
 	Logger hclog.Logger
-	// Halt is called, from Raft's goroutine, with what makes it impossible to go
-	// on: a committed entry that this binary cannot read, or an invariant that is
-	// broken. It must end the process, because a node that skipped an entry would
+	// Halt is called, from any goroutine, with what makes it impossible to go on: a
+	// committed entry that this binary cannot read, a history store that fails, or a
+	// broken invariant. It must end the process, because a node that skipped an entry would
 	// differ from the others for ever. The default panics. Should it return, every
 	// later entry is refused with the same error and no snapshot is made.
 	Halt func(error)
@@ -33,14 +33,19 @@ type Machine struct {
 	heard func(txn.Time)
 	feed  feed
 
-	level atomic.Uint32 // the state's, for those who ask about each command
+	level   atomic.Uint32         // the state's, for those who ask about each command
+	stopped atomic.Pointer[error] // the first error that went to halt
+	// snapshotted is Cluster.Forgotten of the newest durable snapshot.
+	snapshotted atomic.Int64
+
+	// frozen keeps finished transactions in memory; set once by OpenHistory.
+	frozen bool
 
 	// Written by Raft's goroutine alone, with mu held; read by it without, and by
 	// all others with mu held for reading, or for a clone (see view) for writing.
-	mu      sync.RWMutex
-	state   *state
-	stats   Stats
-	stopped error // what went to halt
+	mu    sync.RWMutex
+	state *state
+	stats Stats
 }
 
 var _ raft.BatchingFSM = (*Machine)(nil)
@@ -59,4 +64,20 @@ func New(o Options) *Machine {
 	m := &Machine{log: o.Logger, halt: o.Halt, heard: o.Heard, state: newState()}
 	m.level.Store(uint32(m.state.level))
 	return m
+}
+
+// stop halts the node.
+func (m *Machine) stop(err error) {
+	if m.stopped.CompareAndSwap(nil, &err) {
+		m.log.Error("the state machine stops", "error", err)
+	}
+	m.halt(err)
+}
+
+// err returns why the machine has stopped, or nil.
+func (m *Machine) err() error {
+	if err := m.stopped.Load(); err != nil {
+		return *err
+	}
+	return nil
 }

@@ -17,12 +17,12 @@ import (
 // cannot read halts the node, with a text that says which entry, of which term,
 // and what to do; and nothing is applied or kept after it.
 func TestWhatCannotBeReadStopsTheNode(t *testing.T) {
-	newer := []byte{0x08, 10} // version 10
+	newer := []byte{0x08, 11} // version 11
 	for name, c := range map[string]struct {
 		data []byte
 		want []string
 	}{
-		"a newer version": {newer, []string{"log entry 3 of term 1", "too old for entry version 10", "upgrade decree"}},
+		"a newer version": {newer, []string{"log entry 3 of term 1", "too old for entry version 11", "upgrade decree"}},
 		"no entry":        {[]byte("garbage"), []string{"log entry 3 of term 1", "can't be decoded", "add a new node"}},
 		"an empty entry":  {nil, []string{"log entry 3 of term 1", "no version", "add a new node"}},
 	} {

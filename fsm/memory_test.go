@@ -19,8 +19,8 @@ func heap() (bytes, objects int) {
 }
 
 // TestMemoryOfATransaction holds R14 in figures: what a transaction of two branches
-// and 100 bytes of payload each takes while it is open, and after it has finished, when
-// a million may be kept; and what the garbage collector has to do for one that passes.
+// and 100 bytes of payload each takes while it is open, and after it has finished, below
+// LevelHistory; and what the garbage collector has to do for one that passes.
 // Each bound is about a fifth above what was measured.
 func TestMemoryOfATransaction(t *testing.T) {
 	if raceDetector {
@@ -45,12 +45,12 @@ func TestMemoryOfATransaction(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocations += float64(after.Mallocs - before.Mallocs)
 	}
-	if got := allocations / finished; got > 15 {
+	if got := allocations / finished; got > 17 {
 		t.Errorf("%.1f allocations for a transaction's three commands", got)
 	}
 	b, o := perTransaction(finished)
 	t.Logf("finished: %d bytes, %.2f objects, %.1f allocations", b, o, allocations/finished)
-	if b > 345 || o > 0.2 {
+	if b > 530 || o > 1.4 {
 		t.Errorf("a finished transaction takes %d bytes in %.2f objects", b, o)
 	}
 

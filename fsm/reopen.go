@@ -16,8 +16,8 @@ var ErrNoCluster = errors.New("the state is that of a cluster that has never had
 func (m *Machine) Reopen(r txn.Restored) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.stopped != nil {
-		return m.stopped
+	if err := m.err(); err != nil {
+		return err
 	}
 	if m.state.clusterID == "" {
 		return ErrNoCluster
@@ -34,14 +34,15 @@ func (m *Machine) Reopen(r txn.Restored) error {
 // Doubt takes back the decisions that were applied after an index, and returns how many:
 // the cluster may never have committed a log's last entries, and another leader may have
 // decided otherwise (rule R15). All else that is known of these transactions stays, and
-// after Reopen an operator decides them. The machine must not belong to a running node.
+// after Reopen an operator decides them. The machine must not belong to a running node,
+// and those entries must have left its history store unchanged; see HistoryOptions.Frozen.
 func (m *Machine) Doubt(after uint64) (decisions int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, fresh := m.state, newState()
 	again := *old
 	again.transactions, again.unfinished, again.damaged, again.retention, again.openAt, again.keyed = fresh.transactions, fresh.unfinished, fresh.damaged, fresh.retention, fresh.openAt, fresh.keyed
-	old.transactions.ascend(func(i item) bool {
+	for i := range old.transactions.ascend() {
 		t := i.transaction(old.participants)
 		if t.Decided.Index > after {
 			decisions++
@@ -50,9 +51,7 @@ func (m *Machine) Doubt(after uint64) (decisions int) {
 		if t != nil {
 			again.put(nil, t)
 		}
-		return true
-	})
-	again.retention.flush()
+	}
 	m.state = &again
 	return decisions
 }

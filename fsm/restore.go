@@ -4,153 +4,241 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
-	"time"
-
-	"google.golang.org/protobuf/proto"
+	"slices"
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// recordReader reads length-prefixed records and sums them up.
-type recordReader struct {
-	r    *bufio.Reader
-	crc  uint32
-	last []byte       // the record that was read last; a part of r's buffer or of buf
-	buf  bytes.Buffer // for one that is larger than r's buffer
+// Restore implements raft.FSM. It reads and verifies the whole snapshot before it
+// gives up the state that is there; an error leaves that as it was.
+//
+// The history store must already have the records that the snapshot refers to, unless they follow
+// it, as in a backup.
+func (m *Machine) Restore(from io.ReadCloser) error {
+	defer from.Close() //nolint:errcheck // nothing is written
+	store := m.state.store
+	s, err := readSnapshot(from, func(_ *state, r io.Reader) error {
+		if store == nil {
+			return errNoStore
+		}
+		return store.Import(r)
+	})
+	if errors.Is(err, errNewer) {
+		// Raft would try an older snapshot, or be sent this one again and again.
+		err = unreadable(err)
+		m.halt(err)
+	}
+	if err != nil {
+		return fmt.Errorf("read snapshot: %w", err)
+	}
+	if err := checkStoreHas(store, s.stored.index); err != nil {
+		m.stop(err)
+		return err
+	}
+	s.store = store
+	m.replaceState(s)
+	m.snapshotIsDurable(store, s.cluster.Forgotten)
+	m.log.Info("restored a snapshot", "index", s.index, "epoch", s.cluster.Epoch,
+		"transactions", m.Stats().Retained, "unfinished", s.unfinished, "participants", len(s.participants))
+	return nil
 }
 
-// bytes reads a record, which is valid until the next one is read.
-func (r *recordReader) bytes() ([]byte, error) {
-	prefix, err := r.take(recordPrefix)
+func (m *Machine) replaceState(s *state) {
+	m.mu.Lock()
+	m.state = s
+	m.mu.Unlock()
+	m.level.Store(uint32(s.level))
+	m.feed.endAll()
+}
+
+// readSnapshot builds the state that a snapshot holds. It keeps nothing of the
+// input but that state and one record. If a history follows, readHistory must consume it.
+func readSnapshot(from io.Reader, readHistory func(*state, io.Reader) error) (*state, error) {
+	r := &recordReader{r: bufio.NewReaderSize(from, 64<<10)}
+	s, follows, err := readRecords(r)
+	if err == nil && follows {
+		err = readHistory(s, r.r)
+	}
 	if err != nil {
 		return nil, err
 	}
-	n := binary.BigEndian.Uint32(prefix)
-	if n > maxRecordBytes {
-		return nil, fmt.Errorf("a length of %d bytes, at most %d", n, maxRecordBytes)
+	if _, err := r.r.ReadByte(); err != io.EOF {
+		return nil, errors.Join(errors.New("something follows the trailer"), err)
 	}
-	r.last, err = r.take(int(n))
-	return r.last, err
+	return s, nil
 }
 
-// take reads n bytes and adds them to the checksum. Its buffer grows with what arrives, not
-// with what a damaged length claims.
-func (r *recordReader) take(n int) ([]byte, error) {
-	if n <= r.r.Size() {
-		b, err := r.r.Peek(n)
+// readRecords reads from the header to the trailer, and reports whether a history follows.
+func readRecords(r *recordReader) (_ *state, historyFollows bool, _ error) {
+	first, err := r.record()
+	if err != nil {
+		return nil, false, err
+	}
+	s := newState()
+	if err := s.restoreHeader(first.GetHeader()); err != nil {
+		return nil, false, err
+	}
+	var scratch txn.Transaction
+	for n := 2; ; n++ {
+		sum := r.crc // of all before this record, as the trailer has it
+		b, err := r.bytes()
 		if err != nil {
-			return nil, cutShort(err)
+			return nil, false, fmt.Errorf("record %d: %w", n, err)
 		}
-		r.crc = crc32.Update(r.crc, castagnoli, b)
-		_, err = r.r.Discard(n)
-		return b, err
+		if readTransaction(b, s.participants, &scratch) && checkTransaction(&scratch) == nil {
+			if err := s.restoreTransaction(&scratch); err != nil {
+				return nil, false, fmt.Errorf("record %d: %w", n, err)
+			}
+			continue
+		}
+		record, err := recordFromProto(b)
+		if err != nil {
+			return nil, false, fmt.Errorf("record %d: %w", n, err)
+		}
+		switch kind := record.Kind.(type) {
+		case *fsmpb.Record_Participant:
+			err = s.restoreParticipant(kind.Participant)
+		case *fsmpb.Record_Audit:
+			err = s.restoreAudit(kind.Audit)
+		case *fsmpb.Record_Transaction:
+			var t *txn.Transaction
+			if t, err = transactionFromProto(kind.Transaction); err == nil {
+				err = s.restoreTransaction(t)
+			}
+		case *fsmpb.Record_History:
+			err = s.restoreSummary(kind.History)
+		case *fsmpb.Record_Trailer:
+			if err := s.checkTrailer(kind.Trailer, sum, r); err != nil {
+				return nil, false, fmt.Errorf("trailer: %w", err)
+			}
+			return s, first.GetHeader().HistoryFollows, nil
+		default:
+			err = fmt.Errorf("a %T has no place here", record.Kind)
+		}
+		if err != nil {
+			return nil, false, fmt.Errorf("record %d: %w", n, err)
+		}
 	}
-	r.buf.Reset()
-	if _, err := io.CopyN(&r.buf, r.r, int64(n)); err != nil {
-		return nil, cutShort(err)
-	}
-	r.crc = crc32.Update(r.crc, castagnoli, r.buf.Bytes())
-	return r.buf.Bytes(), nil
 }
 
-func (r *recordReader) record() (*fsmpb.Record, error) {
-	b, err := r.bytes()
-	if err != nil {
-		return nil, err
+func (s *state) restoreHeader(h *fsmpb.Header) error {
+	if h == nil {
+		return fmt.Errorf("it does not begin with a header: it was not written by decree")
 	}
-	return recordFromProto(b)
+	if err := checkVersion("snapshot", h.Version); err != nil {
+		return err
+	}
+	if err := known(h); err != nil {
+		return err
+	}
+	s.cluster = txn.Cluster{Epoch: h.Epoch, Now: txn.Time(h.Time), Horizon: txn.Time(h.Horizon), Forgotten: txn.Time(h.Forgotten)}
+	s.clusterID, s.revision, s.index = h.Cluster, h.Revision, h.Index
+	s.level, s.stored.index = Level(h.Version), h.HistoryIndex
+	if s.cluster.Epoch == 0 {
+		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.HistoryIndex != 0 || h.HistoryFollows {
+			return fmt.Errorf("header: cluster time, or a group, without an epoch")
+		}
+		return nil // taken before there was a leader
+	}
+	if err := s.restoreRestored(h); err != nil {
+		return fmt.Errorf("header: %w", err)
+	}
+	if err := s.restoreGroup(h.Group); err != nil {
+		return fmt.Errorf("header: %w", err)
+	}
+	switch {
+	case s.level < LevelHistory && (h.HistoryIndex != 0 || h.Forgotten != 0 || h.HistoryFollows):
+		return fmt.Errorf("header: a history at level %d, which needs %d", s.level, LevelHistory)
+	case h.HistoryIndex > h.Index, h.Forgotten < 0, h.Forgotten > max(h.Horizon, 1):
+		return fmt.Errorf("header: history index %d or forgotten time %d is out of range", h.HistoryIndex, h.Forgotten)
+	}
+	header := txn.Header{Epoch: s.cluster.Epoch, Time: s.cluster.Now, Horizon: s.cluster.Horizon}
+	if err := checkHeader(header); err != nil {
+		return fmt.Errorf("header: %w", err)
+	}
+	return checkName("cluster", s.clusterID)
 }
 
-func recordFromProto(b []byte) (*fsmpb.Record, error) {
-	record := new(fsmpb.Record)
-	if err := proto.Unmarshal(b, record); err != nil {
-		return nil, err
+func (s *state) restoreRestored(h *fsmpb.Header) error {
+	r := txn.Restored{Epoch: h.RestoredEpoch, Until: txn.Time(h.RestoredUntil), KeysAccepted: h.KeysAccepted}
+	switch {
+	case r == txn.Restored{}:
+		return nil
+	case s.level < LevelRestore:
+		return fmt.Errorf("a restore at level %d, which needs %d", s.level, LevelRestore)
+	case r.Epoch == 0 || r.Epoch > s.cluster.Epoch || r.Until <= 0 || r.Until > maxTime:
+		return fmt.Errorf("a restore in epoch %d of %d, at time %d", r.Epoch, s.cluster.Epoch, r.Until)
 	}
-	return record, known(record)
+	s.cluster.Restored = r
+	return nil
 }
 
-func cutShort(err error) error {
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("it ends before its trailer: %w", io.ErrUnexpectedEOF)
-	}
-	return err
-}
-
-func transactionFromProto(pb *fsmpb.Transaction) (*txn.Transaction, error) {
-	id, err := idFromProto(pb.Txid)
-	if err != nil {
-		return nil, err
-	}
-	t := &txn.Transaction{ID: id, State: txn.State(pb.State), Interactive: pb.Interactive, Timeout: time.Duration(pb.Timeout)}
-	if err := fillTransaction(t, pb); err != nil {
-		return nil, fmt.Errorf("transaction %s: %w", id, err)
-	}
-	return t, nil
-}
-
-// checkTransaction checks a transaction that was read by hand as fillTransaction does.
-func checkTransaction(t *txn.Transaction) error {
-	return cmp.Or(t.ID.Validate(), checkTimeout(t.Timeout), t.Check())
-}
-
-func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
+func (s *state) restoreParticipant(pb *fsmpb.Participant) error {
 	if err := known(pb); err != nil {
 		return err
 	}
-	if pb.State < uint32(txn.Active) || pb.State > uint32(txn.Aborted) {
-		return fmt.Errorf("state %d is unknown", pb.State)
-	}
-	if err := checkTimeout(t.Timeout); err != nil {
+	p := Participant{Name: pb.Name, Driver: pb.Driver, Config: pb.Config, Revision: pb.Revision, Identity: pb.Identity, Mode: txn.Mode(pb.Mode)}
+	if err := cmp.Or(checkMode(pb.Mode), checkParticipant(p)); err != nil {
 		return err
 	}
-	if n := len(pb.Fingerprint); n != 0 && n != len(t.Fingerprint) {
-		return fmt.Errorf("the fingerprint has %d bytes, want %d", n, len(t.Fingerprint))
+	last := len(s.participants) - 1
+	switch {
+	case s.transactions.len() > 0 || len(s.audits.records) > 0:
+		return fmt.Errorf("participant %q comes after a transaction or an audit record", p.Name)
+	case last >= 0 && s.participants[last].Name >= p.Name:
+		return fmt.Errorf("participant %q comes after %q", p.Name, s.participants[last].Name)
+	case last+1 == MaxParticipants:
+		return ErrTooManyParticipants
+	case p.Revision == 0 || p.Revision > s.revision:
+		return fmt.Errorf("participant %q has revision %d of %d", p.Name, p.Revision, s.revision)
 	}
-	copy(t.Fingerprint[:], pb.Fingerprint)
-	if t.Branches, err = branchesFromProto(pb.Branches, branchFromProto); err != nil {
-		return err
-	}
-	if t.Reason, err = reasonFromProto(pb.Reason); err != nil {
-		return err
-	}
-	if t.Owner, err = ownerFromProto(pb.Owner); err != nil {
-		return err
-	}
-	if pb.Key != "" || len(pb.Results) > 0 {
-		t.Extra = new(txn.Extra)
-		if t.Extra.Key, err = keyFromProto(pb.Key); err != nil {
-			return err
-		}
-		if t.Extra.Results, err = resultsFromProto(pb.Results); err != nil {
-			return err
-		}
-	}
-	for _, s := range []struct {
-		to   *txn.Stamp
-		from *fsmpb.Stamp
-	}{{&t.Staged, pb.Staged}, {&t.Decided, pb.Decided}, {&t.Finished, pb.Finished}} {
-		if *s.to, err = stampFromProto(s.from); err != nil {
-			return err
-		}
-	}
-	return t.Check()
+	s.participants = append(s.participants, p)
+	return nil
 }
 
-func stampFromProto(pb *fsmpb.Stamp) (txn.Stamp, error) {
-	if pb == nil {
-		return txn.Stamp{}, nil
+func (s *state) restoreAudit(pb *fsmpb.Audit) error {
+	if s.transactions.len() > 0 {
+		return fmt.Errorf("audit record %d comes after a transaction", pb.Number)
+	}
+	return s.audits.restore(pb)
+}
+
+// restoreTransaction takes a transaction over; t may be overwritten afterwards.
+func (s *state) restoreTransaction(t *txn.Transaction) error {
+	if last := s.transactions.max(); !last.Before(t.ID) {
+		return fmt.Errorf("transaction %s comes after %s", t.ID, last)
+	}
+	if !expires(t) {
+		own := *t
+		own.Branches = slices.Clone(t.Branches)
+		ownPayloads(own.Branches)
+		t = &own
+	}
+	s.put(nil, t)
+	return nil
+}
+
+func (s *state) checkTrailer(pb *fsmpb.Trailer, sum uint32, r *recordReader) error {
+	participants, transactions, audits := uint64(len(s.participants)), uint64(s.transactions.len()), uint64(len(s.audits.records))
+	switch {
+	case pb.Crc32C != sum:
+		return fmt.Errorf("checksum %08x, the records give %08x", pb.Crc32C, sum)
+	case pb.Participants != participants || pb.Transactions != transactions:
+		return fmt.Errorf("the trailer counts %d participants and %d transactions, there are %d and %d",
+			pb.Participants, pb.Transactions, participants, transactions)
+	case pb.Audits != audits:
+		return fmt.Errorf("the trailer counts %d audit records, there are %d", pb.Audits, audits)
 	}
 	if err := known(pb); err != nil {
-		return txn.Stamp{}, err
+		return err
 	}
-	if pb.Time < 0 || txn.Time(pb.Time) > maxTime {
-		return txn.Stamp{}, fmt.Errorf("stamp: time %d lies outside of 0 to %d", pb.Time, maxTime)
+	// No sum covers the trailer itself, and protobuf reads some damage as nothing.
+	if again, err := marshal.Marshal(&fsmpb.Record{Kind: &fsmpb.Record_Trailer{Trailer: pb}}); err != nil || !bytes.Equal(again, r.last) {
+		return errors.New("it is damaged")
 	}
-	return txn.Stamp{Index: pb.Index, Epoch: pb.Epoch, At: txn.Time(pb.Time)}, nil
+	return nil
 }

@@ -2,10 +2,11 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"time"
 
-	"github.com/google/btree"
-
+	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -16,20 +17,19 @@ type expiry struct {
 	at    txn.Time
 	index uint64 // of the entry that finished it
 	id    txn.TxID
+	keyed bool
+	ended txn.Time
 }
 
 func expiryOf(t *txn.Transaction) expiry {
-	return expiry{at: max(t.Finished.At, t.ID.Time()), index: t.Finished.Index, id: t.ID}
+	return expiry{at: max(t.Finished.At, t.ID.Time()), index: t.Finished.Index, id: t.ID, keyed: t.Key() != "", ended: t.Finished.At}
 }
 
-func compareExpiry(a, b expiry) int {
-	if c := cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.index, b.index)); c != 0 || a.id == b.id {
-		return c
+func (a expiry) before(b expiry) bool {
+	if c := cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.index, b.index)); c != 0 {
+		return c < 0
 	}
-	if a.id.Before(b.id) {
-		return -1
-	}
-	return 1
+	return a.id.Before(b.id)
 }
 
 // expires reports whether retention may end t one day.
@@ -37,85 +37,200 @@ func expires(t *txn.Transaction) bool {
 	return t.State.Finished() && !t.Troubled()
 }
 
-// retentionQueue orders the transactions that retention will end by their expiry. Nearly
-// all come in that order and are never taken out: they wait in a queue, which takes half
-// of a tree's memory and less time. The others are in a tree.
-type retentionQueue struct {
-	pending []expiry   // of the entry that is being applied, or of a snapshot
-	queue   [][]expiry // in order, in chunks; none is empty
-	n       int        // in pending and queue
-	tree    *btree.BTreeG[expiry]
+// collect applies a Collect, and returns how many transactions it removed from memory.
+func (s *state) collect(c Collect) (n int) {
+	if c.Retention > 0 {
+		// A forgotten txid must be before the horizon, or it could run again (rule R11).
+		before := min(s.stored.retentionBegins(s.cluster.Now, c.Retention), s.cluster.Horizon)
+		s.cluster.Forgotten = max(s.cluster.Forgotten, before)
+		s.stored.forget(s.cluster.Forgotten)
+	}
+	for ; n < c.Limit; n++ {
+		oldest, ok := s.retention.Min()
+		if !ok || oldest.at >= cmp.Or(s.cluster.Forgotten, s.cluster.Horizon) {
+			break
+		}
+		s.remove(oldest)
+	}
+	return n
 }
 
-// queueChunk is how many wait in one piece of memory, of 32 bytes each.
-const queueChunk = 1024
-
-func newRetentionQueue() retentionQueue {
-	return retentionQueue{tree: btree.NewG(degree, func(a, b expiry) bool { return compareExpiry(a, b) < 0 })}
+// remove takes a finished transaction out of memory.
+func (s *state) remove(e expiry) {
+	s.retention.Delete(e)
+	s.transactions.finished.Delete(item{id: e.id})
+	if e.keyed {
+		s.keyed.Delete(e.id)
+	}
 }
 
-// outOfOrder reports a transaction whose id is ahead of its end, or that may be owed something
-// again: an abort of unknown content takes over branches.
-func outOfOrder(t *txn.Transaction) bool { return t.ID.Time() > t.Finished.At || t.Tombstone() }
+// evict takes the finished transaction with an id out of memory, if there is one.
+func (s *state) evict(id txn.TxID) {
+	if found, ok := s.transactions.finished.Get(item{id: id}); ok {
+		s.remove(expiryOf(found.transaction(s.participants)))
+	}
+}
 
-// add takes a transaction that expires; flush must follow.
-func (r *retentionQueue) add(t *txn.Transaction) {
-	if outOfOrder(t) {
-		r.tree.ReplaceOrInsert(expiryOf(t))
+// storedSummary is what the replicated state says about the transactions on disk. Its size is
+// bounded, whatever their number.
+type storedSummary struct {
+	index uint64 // of the last entry that stored any
+	// finished counts them by the time of their end, oldest first. Recent periods are a second
+	// long, and older ones are merged. Only statistics and the leader's choice of the horizon
+	// depend on it.
+	finished []period
+	total    uint64 // the sum of their counts
+	// gaps are the steps that cluster time took when a leader opened its epoch, oldest first. They
+	// come from that leader's wall clock, which may be hours ahead, so they do not count towards
+	// the retention. Within an epoch, cluster time follows a monotonic clock.
+	gaps []period
+	// lastExpired is the greatest Forgotten that has made any of them expire. It is not in
+	// snapshots, because it only says when the node should take one.
+	lastExpired txn.Time
+}
+
+type period struct {
+	first, last txn.Time
+	count       uint64
+}
+
+const (
+	// mergeShare lets two periods merge if together they hold at most this fraction of the
+	// transactions after them. That bounds the error of an estimate, and leaves fewer than
+	// 2 * mergeShare * ln(transactions) periods, which is less than maxPeriods.
+	mergeShare = 32
+	maxPeriods = 3000
+	// maxGaps bounds the gaps. Merging the oldest keeps some transactions a little longer.
+	maxGaps = 256
+)
+
+func (s storedSummary) clone() storedSummary {
+	s.finished, s.gaps = slices.Clone(s.finished), slices.Clone(s.gaps)
+	return s
+}
+
+// add counts a transaction that ended at a time.
+func (s *storedSummary) add(ended txn.Time) {
+	s.total++
+	if n := len(s.finished); n > 0 && (ended.Sub(s.finished[n-1].first) < time.Second || ended <= s.finished[n-1].last) {
+		p := &s.finished[n-1]
+		p.last, p.count = max(p.last, ended), p.count+1
 		return
 	}
-	r.pending = append(r.pending, expiryOf(t))
-	r.n++
+	if len(s.finished) >= maxPeriods {
+		s.mergePeriods()
+	}
+	s.finished = append(s.finished, period{first: ended, last: ended, count: 1})
 }
 
-// remove takes a tombstone out again. No other transaction is taken out.
-func (r *retentionQueue) remove(t *txn.Transaction) { r.tree.Delete(expiryOf(t)) }
-
-// flush moves what was added to the end of the queue: it finished in a later entry than
-// what is there, at no earlier time, unless a snapshot's clock was ahead of its own header.
-func (r *retentionQueue) flush() {
-	if len(r.pending) == 0 {
-		return
-	}
-	slices.SortFunc(r.pending, compareExpiry)
-	for _, one := range r.pending {
-		last := len(r.queue) - 1
-		if last >= 0 && compareExpiry(one, r.queue[last][len(r.queue[last])-1]) < 0 {
-			r.tree.ReplaceOrInsert(one)
-			r.n--
+func (s *storedSummary) mergePeriods() {
+	var later uint64 // transactions after the period at to
+	to := len(s.finished) - 1
+	for from := to - 1; from >= 0; from-- {
+		p, into := s.finished[from], &s.finished[to]
+		if p.count+into.count <= later/mergeShare {
+			into.first, into.count = p.first, into.count+p.count
 			continue
 		}
-		if last < 0 || len(r.queue[last]) == queueChunk {
-			r.queue = append(r.queue, make([]expiry, 0, queueChunk))
-			last++
+		later += into.count
+		to--
+		s.finished[to] = p
+	}
+	s.finished = slices.Delete(s.finished, 0, to)
+}
+
+// since estimates how many transactions ended at or after a time, and when the first of them did.
+func (s *storedSummary) since(t txn.Time) (n int, first txn.Time) {
+	count := s.total
+	for _, p := range s.finished {
+		switch {
+		case p.last < t:
+			count -= p.count
+		case p.first >= t:
+			return int(count), p.first
+		default:
+			return int(count) - int(float64(p.count)*float64(t-p.first)/float64(p.last-p.first)), t
 		}
-		r.queue[last] = append(r.queue[last], one)
 	}
-	if r.pending = r.pending[:0]; cap(r.pending) > queueChunk {
-		r.pending = nil // a snapshot's
-	}
+	return 0, 0
 }
 
-func (r *retentionQueue) len() int { return r.n + r.tree.Len() }
-
-// first is what expires first, of all that was flushed.
-func (r *retentionQueue) first() (expiry, bool) {
-	one, ok := r.tree.Min()
-	if len(r.queue) > 0 && (!ok || compareExpiry(r.queue[0][0], one) < 0) {
-		return r.queue[0][0], true
-	}
-	return one, ok
-}
-
-// pop removes what first returned.
-func (r *retentionQueue) pop(one expiry) {
-	if len(r.queue) == 0 || r.queue[0][0] != one {
-		r.tree.Delete(one)
+// addGap notes that cluster time has jumped.
+func (s *storedSummary) addGap(from, to txn.Time) {
+	if to <= from {
 		return
 	}
-	r.n--
-	if r.queue[0] = r.queue[0][1:]; len(r.queue[0]) == 0 {
-		r.queue[0] = nil
-		r.queue = r.queue[1:]
+	if len(s.gaps) == maxGaps {
+		s.gaps[1].first -= s.gaps[0].last - s.gaps[0].first
+		s.gaps = slices.Delete(s.gaps, 0, 1)
 	}
+	s.gaps = append(s.gaps, period{first: from, last: to})
+}
+
+// retentionBegins is the time since which the cluster has run for the retention, without the gaps.
+func (s *storedSummary) retentionBegins(now txn.Time, retention time.Duration) txn.Time {
+	begins := now.Add(-retention)
+	for _, gap := range slices.Backward(s.gaps) {
+		if gap.last <= begins || begins < 0 {
+			break
+		}
+		begins -= gap.last - gap.first
+	}
+	return begins
+}
+
+// forget drops what concerns only the time before t.
+func (s *storedSummary) forget(t txn.Time) {
+	if len(s.finished) > 0 && s.finished[0].first < t {
+		s.lastExpired = t
+	}
+	for len(s.finished) > 0 && s.finished[0].last < t {
+		s.total -= s.finished[0].count
+		s.finished = s.finished[1:]
+	}
+	s.gaps = slices.DeleteFunc(s.gaps, func(gap period) bool { return gap.last <= t })
+}
+
+func (s *storedSummary) proto() *fsmpb.History {
+	convert := func(periods []period) (pb []*fsmpb.Period) {
+		for _, p := range periods {
+			pb = append(pb, &fsmpb.Period{First: int64(p.first), Last: int64(p.last), Count: p.count})
+		}
+		return pb
+	}
+	return &fsmpb.History{Finished: convert(s.finished), Gaps: convert(s.gaps)}
+}
+
+func (s *state) restoreSummary(pb *fsmpb.History) (err error) {
+	if s.level < LevelHistory {
+		return fmt.Errorf("a history at level %d, which needs %d", s.level, LevelHistory)
+	}
+	if err := known(pb); err != nil {
+		return err
+	}
+	if s.stored.finished, err = periodsFromProto(pb.Finished, maxPeriods); err != nil {
+		return err
+	}
+	s.stored.total = 0
+	for _, p := range s.stored.finished {
+		s.stored.total += p.count
+	}
+	s.stored.gaps, err = periodsFromProto(pb.Gaps, maxGaps)
+	return err
+}
+
+func periodsFromProto(pbs []*fsmpb.Period, most int) (periods []period, _ error) {
+	if len(pbs) > most {
+		return nil, fmt.Errorf("%d periods, at most %d", len(pbs), most)
+	}
+	for _, pb := range pbs {
+		if err := known(pb); err != nil {
+			return nil, err
+		}
+		if pb.First < 0 || pb.Last < pb.First || txn.Time(pb.Last) > maxTime {
+			return nil, fmt.Errorf("invalid period from %d to %d", pb.First, pb.Last)
+		}
+		periods = append(periods, period{first: txn.Time(pb.First), last: txn.Time(pb.Last), count: pb.Count})
+	}
+	return periods, nil
 }

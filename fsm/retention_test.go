@@ -15,7 +15,11 @@ func (j *journal) collectTo(horizon txn.Time, limit int) int {
 	j.t.Helper()
 	h := j.header()
 	h.Horizon = horizon
-	out := j.write(h, Collect{Limit: limit})
+	c := Collect{Limit: limit}
+	if j.m.Level() >= LevelHistory {
+		c.Retention = max(j.now.Sub(horizon), 1)
+	}
+	out := j.write(h, c)
 	if out.Err != nil || out.Results[0].Err != nil {
 		j.t.Fatalf("collect: %+v", out)
 	}
@@ -138,12 +142,13 @@ func TestAnAbortThatTakesOverBranchesIsNotCollected(t *testing.T) {
 func TestCollectAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
+		j.highest = LevelKey // later levels have TestHistoryOnDiskAnswersLikeMemory
 		for range rapid.IntRange(5, 30).Draw(t, "entries") {
 			j.draw(t)
 		}
 		horizon := max(j.m.Cluster().Horizon, j.now.Add(-time.Duration(rapid.Int64Range(0, int64(5*time.Minute)).Draw(t, "retention"))))
 		var want []txn.TxID
-		j.m.state.transactions.ascend(func(i item) bool {
+		j.m.state.transactions.ascend()(func(i item) bool {
 			tx := i.transaction(nil)
 			if tx.State.Finished() && !tx.Troubled() && i.id.Time() < horizon && tx.Finished.At < horizon {
 				want = append(want, i.id)
@@ -157,7 +162,7 @@ func TestCollectAgainstAModel(t *testing.T) {
 			t.Fatalf("%d collected with limit %d, want %d", n, limit, len(want))
 		}
 		j.collectTo(horizon, MaxCollect)
-		j.m.state.transactions.ascend(func(i item) bool {
+		j.m.state.transactions.ascend()(func(i item) bool {
 			if slices.Contains(want, i.id) {
 				t.Fatalf("%s was not collected", i.id)
 			}
@@ -168,66 +173,4 @@ func TestCollectAgainstAModel(t *testing.T) {
 		}
 		checkIndices(t, j.m)
 	})
-}
-
-// TestRetentionQueueIsInOrder holds that what finished comes out when its time is over, on a
-// node that applied every entry and on one that restored a snapshot alike (R12):
-// whatever waits where, ids ahead of their time and tombstones among them, some of
-// which are taken out again.
-func TestRetentionQueueIsInOrder(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		live, restored := newRetentionQueue(), newRetentionQueue()
-		var want []expiry
-		now := beginning
-		for index := range rapid.IntRange(1, 12).Draw(t, "entries") {
-			now = now.Add(time.Duration(rapid.IntRange(0, 2).Draw(t, "pause")) * time.Millisecond)
-			for i := range rapid.IntRange(0, rapid.SampledFrom([]int{2, 2 * queueChunk}).Draw(t, "most")).Draw(t, "finished") {
-				age := time.Duration((i*7919)%13-1) * time.Millisecond
-				tx := &txn.Transaction{
-					ID: idAt(now.Add(-age), index*queueChunk*2+(i*31)%queueChunk*2), State: txn.Committed,
-					Fingerprint: txn.Fingerprint{1}, Finished: txn.Stamp{Index: uint64(index + 1), At: now},
-				}
-				if i%11 == 0 {
-					tx.Fingerprint = txn.Fingerprint{}
-				}
-				live.add(tx)
-				if tx.Tombstone() && i%2 == 0 {
-					live.remove(tx)
-					continue
-				}
-				restored.add(tx)
-				want = append(want, expiryOf(tx))
-			}
-			live.flush()
-		}
-		restored.flush()
-		slices.SortFunc(want, compareExpiry)
-		want = slices.Compact(want)
-		for n, one := range want {
-			for _, r := range []*retentionQueue{&live, &restored} {
-				if got, ok := r.first(); !ok || got != one || r.len() != len(want)-n {
-					t.Fatalf("number %d of %d: %+v, want %+v, %d left", n+1, len(want), got, one, r.len())
-				}
-				r.pop(one)
-			}
-		}
-		for _, r := range []*retentionQueue{&live, &restored} {
-			if got, ok := r.first(); ok || r.len() != 0 {
-				t.Fatalf("at the end there is %+v, %d left", got, r.len())
-			}
-		}
-	})
-}
-
-// TestRetentionQueueSurvivesAClock holds that what finished at a time before the one before
-// it, which only a wrong snapshot can say, still goes in its turn.
-func TestRetentionQueueSurvivesAClock(t *testing.T) {
-	r := newRetentionQueue()
-	for n, at := range []txn.Time{beginning.Add(time.Hour), beginning} {
-		r.add(&txn.Transaction{ID: idAt(at, n), State: txn.Committed, Fingerprint: txn.Fingerprint{1}, Finished: txn.Stamp{Index: uint64(n + 1), At: at}})
-		r.flush()
-	}
-	if got, ok := r.first(); !ok || got.at != beginning || r.len() != 2 {
-		t.Errorf("%+v is first of %d", got, r.len())
-	}
 }

@@ -80,17 +80,12 @@ func checkIndices(t tester, m *Machine) {
 	t.Helper()
 	var unfinished, damaged, expiring int
 	waiting := map[expiry]bool{}
-	for _, chunk := range m.state.retention.queue {
-		for _, one := range chunk {
-			waiting[one] = true
-		}
-	}
-	m.state.retention.tree.Ascend(func(one expiry) bool {
+	m.state.retention.Ascend(func(one expiry) bool {
 		waiting[one] = true
 		return true
 	})
 	open := map[string]int{}
-	m.state.transactions.ascend(func(i item) bool {
+	m.state.transactions.ascend()(func(i item) bool {
 		tx := i.transaction(m.state.participants)
 		if (i.live == nil) != expires(tx) {
 			t.Fatalf("%s is %s, and kept as a record: %t", i.id, tx.State, i.live == nil)
@@ -120,9 +115,9 @@ func checkIndices(t tester, m *Machine) {
 		return true
 	})
 	s := m.state
-	if unfinished != s.unfinished || damaged != s.damaged.Len() || expiring != s.retention.len() || expiring != len(waiting) || len(open) != len(s.openAt) {
+	if unfinished != s.unfinished || damaged != s.damaged.Len() || expiring != s.retention.Len() || expiring != len(waiting) || len(open) != len(s.openAt) {
 		t.Fatalf("indices of %d, %d, %d, %d for %d unfinished, %d damaged, %d expiring, %d participants in use",
-			s.unfinished, s.damaged.Len(), s.retention.len(), len(s.openAt), unfinished, damaged, expiring, len(open))
+			s.unfinished, s.damaged.Len(), s.retention.Len(), len(s.openAt), unfinished, damaged, expiring, len(open))
 	}
 	for name, n := range open {
 		if m.OpenAt(name) != n {
@@ -301,7 +296,7 @@ func TestWrongSnapshotsAreRefused(t *testing.T) {
 		"no header":          {func(r list) list { return r[1:] }, "begin with a header"},
 		"two headers":        {func(r list) list { return append(list{r[0]}, r...) }, "has no place here"},
 		"no version":         {func(r list) list { r[0].GetHeader().Version = 0; return r }, "has no version"},
-		"a newer version":    {func(r list) list { r[0].GetHeader().Version = 10; return r }, "too old for snapshot version 10"},
+		"a newer version":    {func(r list) list { r[0].GetHeader().Version = 11; return r }, "too old for snapshot version 11"},
 		"time, no epoch":     {func(r list) list { r[0].GetHeader().Epoch = 0; return r }, "without an epoch"},
 		"negative time":      {func(r list) list { r[0].GetHeader().Time = -1; return r }, "time -1"},
 		"horizon ahead":      {func(r list) list { r[0].GetHeader().Horizon = 1 << 62; return r }, "horizon"},
@@ -414,7 +409,7 @@ func TestAnUnreadableRecordIsNeverWritten(t *testing.T) {
 		Branches: []txn.Branch{txn.NewBranch("bank", make([]byte, maxRecordBytes))}})
 	s.put(nil, &txn.Transaction{ID: idAt(beginning, 2), State: txn.Preparing})
 	var out sink
-	if err := s.snapshot().Persist(&out); err == nil || !out.cancelled {
+	if err := (&Machine{state: s}).snapshot().Persist(&out); err == nil || !out.cancelled {
 		t.Errorf("%v, cancelled %t", err, out.cancelled)
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/btree"
 
+	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -22,14 +23,18 @@ type state struct {
 	revision     uint64        // the last one given to a participant
 	participants []Participant // by name; replaced as a whole, never changed
 	audits       audits
-	transactions transactionStore
+	transactions transactionTable // those in memory
+	stored       storedSummary    // of those on disk
 
 	// Derived, and rebuilt by restore.
 	unfinished int                     // how many transactions are owed something
 	damaged    *btree.BTreeG[txn.TxID] // with a heuristic branch that is not resolved; never collected
-	retention  retentionQueue          // finished and undamaged: what retention ends
+	retention  *btree.BTreeG[expiry]   // finished and undamaged, in the order in which they expire
 	openAt     map[string]int          // unfinished transactions by participant; only ever looked up
 	keyed      *btree.BTreeG[txn.TxID] // with a key; see lastRun
+
+	// store is this node's history store. Without one, finished transactions stay in memory.
+	store *history.Store
 }
 
 // degree of the trees: nodes of up to 63 items. After a snapshot the next write copies one
@@ -39,22 +44,20 @@ const degree = 32
 func newState() *state {
 	return &state{
 		level:        LevelFirst,
-		transactions: transactionStore{transactionTable: newTransactionTable()},
+		transactions: newTransactionTable(),
 		damaged:      btree.NewG(degree, txn.TxID.Before),
-		retention:    newRetentionQueue(),
+		retention:    btree.NewG(degree, expiry.before),
 		openAt:       make(map[string]int),
 		keyed:        btree.NewG(degree, txn.LessByKey),
 	}
 }
 
-// transaction finds a transaction; nil where the log does not know it.
-func (s *state) transaction(id txn.TxID) *txn.Transaction {
-	return s.transactions.get(id).transaction(s.participants)
-}
-
 // put replaces prev, which is nil for a new transaction, by next.
 func (s *state) put(prev, next *txn.Transaction) {
-	s.transactions.put(prev, next)
+	if prev == nil || expires(prev) {
+		s.evict(next.ID) // it was forgotten, or it is an abort that adopts branches
+	}
+	s.transactions.put(next)
 	if prev == nil && next.Key() != "" {
 		s.keyed.ReplaceOrInsert(next.ID)
 	}
@@ -66,11 +69,8 @@ func (s *state) put(prev, next *txn.Transaction) {
 		s.unfinished++
 		s.countOpen(next, +1)
 	}
-	if prev != nil && expires(prev) {
-		s.retention.remove(prev) // an aborted one took over branches: it is owed again
-	}
 	if expires(next) {
-		s.retention.add(next)
+		s.retention.ReplaceOrInsert(expiryOf(next))
 	}
 	switch {
 	case next.Troubled():
@@ -92,38 +92,6 @@ func (s *state) countOpen(t *txn.Transaction, by int) {
 			delete(s.openAt, name)
 		}
 	}
-}
-
-// collect forgets at most limit transactions that lie before the horizon, and
-// looks at no other.
-func (s *state) collect(limit int) (n int) {
-	for ; n < limit; n++ {
-		oldest, ok := s.retention.first()
-		if !ok || oldest.at >= s.cluster.Horizon {
-			break
-		}
-		s.retention.pop(oldest)
-		s.transactions.forget(oldest.id)
-		s.keyed.Delete(oldest.id)
-	}
-	return n
-}
-
-// lastRun finds the youngest transaction that an owner began under a key; nil for none.
-func (s *state) lastRun(owner txn.Owner, key string) (last *txn.Transaction) {
-	first, end := txn.KeyedID(owner, key, 0), txn.KeyedID(owner, key, maxTime)
-	s.keyed.DescendLessOrEqual(end, func(id txn.TxID) bool {
-		if txn.LessByKey(id, first) {
-			return false
-		}
-		t := s.transaction(id)
-		if t.Key() != key || t.Owner != owner {
-			return true // another's, whose id happens to have the same end
-		}
-		last = t
-		return false
-	})
-	return last
 }
 
 // find returns where a participant is, or where it would be inserted.

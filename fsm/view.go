@@ -1,56 +1,65 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
-
-	"github.com/google/btree"
 
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Transaction finds a transaction. What it shows as decided is final.
+// Transaction finds a transaction. What it shows as decided is final. It may read the disk; if
+// that fails, the node stops.
 func (m *Machine) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 	m.mu.RLock()
-	defer m.mu.RUnlock()
-	t := m.state.transaction(id)
+	r := m.state.reader()
+	found := r.transactions.get(id)
+	m.mu.RUnlock()
+	t, err := r.resolve(found)
+	m.checkRead(err)
 	return t, t != nil
 }
 
 // HoldsResults reports whether the cluster's level has keys and results.
 func (m *Machine) HoldsResults() bool { return m.Level() >= LevelKey }
 
-// LastRun finds the youngest transaction that an owner began under a key.
+// LastRun finds the youngest transaction that an owner began under a key. It reads the disk; if
+// that fails, the node stops.
 func (m *Machine) LastRun(owner txn.Owner, key string) (*txn.Transaction, bool) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	t := m.state.lastRun(owner, key)
+	like := txn.KeyedID(owner, key, 0)
+	r, inMemory := m.runsInMemory(like)
+	t, err := r.lastOf(inMemory, owner, key, like)
+	m.checkRead(err)
 	return t, t != nil
 }
 
-// LastRuns finds the latest transaction of each owner that has used a key.
+// LastRuns is LastRun for each owner that has used a key.
 func (m *Machine) LastRuns(key string) (last []*txn.Transaction) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	end := txn.KeyedID(txn.Owner{}, key, maxTime)
-	end[6], end[7] = 0xff, 0xff // past every owner
-	m.state.keyed.DescendLessOrEqual(end, func(id txn.TxID) bool {
-		if id.KeyHash() != end.KeyHash() {
-			return false
-		}
-		t := m.state.transaction(id)
-		if t.Key() == key && !slices.ContainsFunc(last, func(later *txn.Transaction) bool { return later.Owner == t.Owner }) {
+	like := txn.KeyedID(txn.Owner{}, key, 0)
+	r, inMemory := m.runsInMemory(like)
+	runs, err := r.withStoredRuns(inMemory, like)
+	m.checkRead(err)
+	for _, run := range runs {
+		t, err := r.resolve(run)
+		m.checkRead(err)
+		if t != nil && t.Key() == key && !slices.ContainsFunc(last, func(later *txn.Transaction) bool { return later.Owner == t.Owner }) {
 			last = append(last, t)
 		}
-		return true
-	})
+	}
 	return last
+}
+
+// runsInMemory holds the lock only for the part of a lookup that needs it.
+func (m *Machine) runsInMemory(like txn.TxID) (reader, []item) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	r := m.state.reader()
+	return r, r.runsInMemory(like)
 }
 
 // Open yields every unfinished transaction, oldest id first, as they stand at the
 // call, until yield returns false.
 func (m *Machine) Open(yield func(*txn.Transaction) bool) {
-	v := m.view()
-	v.transactions.unfinished(yield)
+	m.view().transactions.unfinished(yield)
 }
 
 // Participant finds a registration.
@@ -108,14 +117,17 @@ type Stats struct {
 	// OldestUnfinished is when the first of them began, by its txid; zero where there
 	// is none.
 	OldestUnfinished txn.Time
-	Retained         int // all that are known, unfinished and finished
-	Damaged          int // those with a heuristic branch
-	Finished         int // those that retention will end: finished, and not damaged
-	Keys             int // those in memory that have an idempotency key
-	Participants     int
-	Watches          int // subscribers to changes
-	// Oldest is where the horizon must pass for the first of Finished to go; zero
-	// where there is none.
+	// Retained counts all that are known, and Finished those of them that retention will end:
+	// finished, and not damaged. While the oldest on disk expire, both are estimates within 3 %.
+	Retained, Finished int
+	Damaged            int // those with a heuristic branch
+	InMemory           int // those of Finished that are not on disk
+	Keys               int // transactions in memory that have an idempotency key
+	Participants       int
+	Watches            int // subscribers to changes
+	// Recent estimates how many of Finished the horizon has not passed, and Oldest when the first
+	// of those ended; zero where there is none.
+	Recent int
 	Oldest txn.Time
 
 	Entries  uint64 // entries applied, without those that were refused
@@ -134,11 +146,13 @@ func (m *Machine) Stats() Stats {
 		s.OldestUnfinished = first.ID.Time()
 		return false
 	})
-	s.Retained = m.state.transactions.len()
 	s.Damaged = m.state.damaged.Len()
-	s.Finished = m.state.retention.len()
-	if first, ok := m.state.retention.first(); ok {
-		s.Oldest = first.at
+	s.InMemory = m.state.retention.Len()
+	onDisk, _ := m.state.stored.since(m.state.cluster.Forgotten)
+	s.Retained, s.Finished = m.state.transactions.len()+onDisk, s.InMemory+onDisk
+	s.Recent, s.Oldest = m.state.stored.since(m.state.cluster.Horizon)
+	if first, ok := m.state.retention.Min(); ok {
+		s.Recent, s.Oldest = s.Recent+s.InMemory, cmp.Or(s.Oldest, first.at)
 	}
 	s.Keys = m.state.keyed.Len()
 	s.Participants = len(m.state.participants)
@@ -150,30 +164,16 @@ func (m *Machine) Stats() Stats {
 func (m *Machine) InMemory() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.retention.len()
+	return m.state.retention.Len()
 }
 
-// view is a copy of the state for reading.
-type view struct {
-	registered   names
-	transactions transactionTable
-	damaged      *btree.BTreeG[txn.TxID]
-	keyed        *btree.BTreeG[txn.TxID]
-}
-
-func (v view) transaction(id txn.TxID) *txn.Transaction {
-	return v.transactions.get(id).transaction(v.registered)
-}
-
-// view clones the trees, which copies some pointers. A clone marks the original's
-// nodes as shared, so it is taken with the lock held for writing.
-func (m *Machine) view() view {
+// view returns a reader of the present state that needs no lock. It clones the trees, which copies
+// some pointers. A clone marks the original's nodes as shared, so it is taken with the lock held
+// for writing.
+func (m *Machine) view() reader {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return view{
-		registered:   m.state.participants,
-		transactions: m.state.transactions.clone(),
-		damaged:      m.state.damaged.Clone(),
-		keyed:        m.state.keyed.Clone(),
-	}
+	r := m.state.reader()
+	r.transactions, r.damaged, r.keyed = r.transactions.clone(), r.damaged.Clone(), r.keyed.Clone()
+	return r
 }

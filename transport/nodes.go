@@ -25,27 +25,29 @@ func (s *Server) status() *decreev1.StatusResponse {
 	m := s.cfg.Machine
 	now, stats := m.Cluster(), m.Stats()
 	answer := &decreev1.StatusResponse{
-		Cluster:      m.ClusterID(),
-		Node:         st.ID,
-		Leader:       st.Leader.ID,
-		Epoch:        now.Epoch,
-		CommitIndex:  st.CommitIndex,
-		AppliedIndex: m.AppliedIndex(),
-		LastIndex:    st.LastIndex,
-		ClusterTime:  timeMessage(now.Now),
-		Horizon:      timeMessage(now.Horizon),
-		Unfinished:   uint64(stats.Unfinished), //nolint:gosec // a count
-		Retained:     uint64(stats.Retained),   //nolint:gosec // a count
-		Damaged:      uint64(stats.Damaged),    //nolint:gosec // a count
-		Entries:      stats.Entries,
-		EntryBytes:   stats.Bytes,
-		Version:      s.cfg.Version,
-		DiskFree:     uint64(max(0, st.Disk.Free)),    //nolint:gosec // not negative
-		DiskReserve:  uint64(max(0, st.Disk.Reserve)), //nolint:gosec // not negative
-		DiskLow:      st.Disk.Low,
-		Level:        uint32(m.Level()),
-		NewestLevel:  uint32(fsm.Newest),
-		Group:        groupMessage(now.Group),
+		Cluster:          m.ClusterID(),
+		Node:             st.ID,
+		Leader:           st.Leader.ID,
+		Epoch:            now.Epoch,
+		CommitIndex:      st.CommitIndex,
+		AppliedIndex:     m.AppliedIndex(),
+		LastIndex:        st.LastIndex,
+		ClusterTime:      timeMessage(now.Now),
+		Horizon:          timeMessage(now.Horizon),
+		Unfinished:       uint64(stats.Unfinished), //nolint:gosec // a count
+		Retained:         uint64(stats.Retained),   //nolint:gosec // a count
+		Damaged:          uint64(stats.Damaged),    //nolint:gosec // a count
+		Entries:          stats.Entries,
+		EntryBytes:       stats.Bytes,
+		Version:          s.cfg.Version,
+		DiskFree:         uint64(max(0, st.Disk.Free)),    //nolint:gosec // not negative
+		DiskReserve:      uint64(max(0, st.Disk.Reserve)), //nolint:gosec // not negative
+		DiskLow:          st.Disk.Low,
+		HistoryBytes:     uint64(st.Disk.History), //nolint:gosec // not negative
+		DiskLowInSeconds: uint64(st.Disk.LowIn.Seconds()),
+		Level:            uint32(m.Level()),
+		NewestLevel:      uint32(fsm.Newest),
+		Group:            groupMessage(now.Group),
 	}
 	for _, n := range st.Members {
 		answer.Nodes = append(answer.Nodes, &decreev1.Node{

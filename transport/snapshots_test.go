@@ -35,6 +35,10 @@ func TestSnapshotFromEveryNode(t *testing.T) {
 		for _, local := range []bool{false, true} {
 			header, state := saved(t, x, one, local)
 			restored := fsm.New(fsm.Options{})
+			if err := restored.OpenHistory(fsm.HistoryOptions{Dir: t.TempDir()}); err != nil {
+				t.Fatal(err)
+			}
+			defer restored.CloseHistory()
 			if err := restored.Restore(io.NopCloser(state)); err != nil {
 				t.Fatal(err)
 			}

@@ -72,8 +72,11 @@ func nodeTroubles(best *decreev1.StatusResponse, views []*decreev1.View, now tim
 
 func diskTroubles(views []*decreev1.View) (found []troubles.Trouble) {
 	for _, v := range views {
-		if v.GetStatus().GetDiskLow() {
-			found = append(found, troubles.Disk(v.GetStatus()))
+		switch s := v.GetStatus(); {
+		case s.GetDiskLow():
+			found = append(found, troubles.Disk(s))
+		case s.GetDiskLowInSeconds() > 0:
+			found = append(found, troubles.DiskFilling(s))
 		}
 	}
 	return found

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
@@ -39,6 +40,7 @@ type Disk struct {
 	kept     contents      // guarded by mu: what is durable
 	cached   contents      // guarded by mu: what a process reads, which is kept plus unsynced
 	unsynced []*write      // guarded by mu: oldest first
+	files    *vfs.MemFS    // guarded by mu: see Files; nil until it is used
 	owner    *openDisk     // guarded by mu: nil while no process has it open
 	least    time.Duration // guarded by mu: of a write
 	most     time.Duration // guarded by mu
@@ -151,6 +153,7 @@ func (d *Disk) take() {
 	for _, w := range d.owner.underway {
 		d.interrupt(w)
 	}
+	d.crashFiles()
 	close(d.owner.gone)
 	d.owner, d.writing = nil, 0
 }
@@ -284,6 +287,10 @@ type openDisk struct {
 	disk     *Disk
 	gone     chan struct{} // closed when the process has lost or closed it
 	underway []*write      // guarded by disk.mu
+
+	// Guarded by disk.mu; see KillAtFileWrite.
+	fileWritesLeft int
+	killedAtWrite  chan struct{}
 }
 
 // write is a change that is not durable yet. It is applied twice: first to the cached

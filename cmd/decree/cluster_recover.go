@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -152,8 +154,13 @@ func (p *program) recoverNode(r recoveryFlags) (err error) {
 		return nil
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	m, err := p.replay(s)
-	if err != nil {
+	var stopped atomic.Pointer[error]
+	m := &node.Proven{Machine: fsm.New(fsm.Options{Halt: func(err error) { stopped.CompareAndSwap(nil, &err) }})}
+	defer func() { err = errors.Join(err, m.CloseHistory()) }()
+	err = p.replay(s, r.dir, m)
+	if halted := stopped.Load(); halted != nil {
+		return *halted
+	} else if err != nil {
 		return err
 	}
 	if r.advertise == "" {
@@ -164,15 +171,17 @@ func (p *program) recoverNode(r recoveryFlags) (err error) {
 	if n := m.Doubt(m.Index()); n > 0 {
 		fmt.Fprintf(p.stderr, "%d decisions in its last entries may never have been made: an operator decides those too.\n", n)
 	}
-	p.warnOfLoss(m.Machine, restored, r.skew)
-	if err := p.confirm(r, m.ClusterID()); err != nil {
-		return err
-	}
-	if err := m.Reopen(restored); err != nil {
+	if err := p.confirmAndReopen(m.Machine, restored, r); err != nil {
 		return err
 	}
 	defer p.progress("writing the directory")()
-	replaced, err := s.Recover(cluster.SingleNode{ID: s.ID, RaftAddress: r.advertise, Term: restored.Epoch, Index: s.Last, State: m.Machine})
+	replaced, err := s.RecoverWith(func(historyDir string, write func(cluster.SingleNode) error) error {
+		if err := m.ForkHistory(historyDir); err != nil {
+			return err
+		}
+		single := cluster.SingleNode{ID: s.ID, RaftAddress: r.advertise, Term: restored.Epoch, Index: s.Last, State: m.Machine}
+		return errors.Join(write(single), m.CloseHistory())
+	})
 	if err != nil {
 		return err
 	}
@@ -180,15 +189,23 @@ func (p *program) recoverNode(r recoveryFlags) (err error) {
 	return nil
 }
 
-// replay brings a state machine to the end of a survivor's log.
-func (p *program) replay(s *cluster.Survivor) (*node.Proven, error) {
+// replay brings a state machine to the end of a survivor's log. The last entries may not have been
+// committed, so they must not reach the history on disk.
+func (p *program) replay(s *cluster.Survivor, dir string, m *node.Proven) error {
 	defer p.progress("reading the log")()
-	var stopped error
-	m := &node.Proven{Machine: fsm.New(fsm.Options{Halt: func(err error) { stopped = err }})}
-	if err := s.Replay(m, nil); err != nil {
-		return nil, err
+	if err := m.OpenHistory(fsm.HistoryOptions{Dir: filepath.Join(dir, cluster.HistoryDir), Frozen: true}); err != nil {
+		return err
 	}
-	return m, stopped
+	return s.Replay(m, nil)
+}
+
+// confirmAndReopen says what will be lost, asks whether to continue, and starts the new epoch.
+func (p *program) confirmAndReopen(m *fsm.Machine, restored txn.Restored, r recoveryFlags) error {
+	p.warnOfLoss(m, restored, r.skew)
+	if err := p.confirm(r, m.ClusterID()); err != nil {
+		return err
+	}
+	return m.Reopen(restored)
 }
 
 // quietLogger logs warnings and errors.

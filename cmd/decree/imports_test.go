@@ -39,7 +39,8 @@ var importRules = []importRule{
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
 	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/api/decree/unread"},
 	{"transport/api/...", ""},
-	{"fsm", "fsm/txn fsm/group fsm/fsmpb"},
+	{"fsm/internal/history", "fsm/txn"},
+	{"fsm", "fsm/txn fsm/group fsm/fsmpb fsm/internal/history"},
 	{"participants", "fsm/txn participants/input"},
 	{"participants/marker", "fsm/txn"},
 	// What people and programs give is read alike at every way in.

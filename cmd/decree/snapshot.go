@@ -145,26 +145,25 @@ func (p *program) showSaved(path string, s snapshotSave) {
 		s.header.Epoch, shortTime(s.header.Time), s.end.Bytes)
 }
 
-// readBackup loads a file into a state machine, and verifies every checksum.
-func readBackup(path string) (*backup.Reader, *fsm.Machine, error) {
+// readBackup opens a file and gives its state to load, which must read it to the end so that every
+// checksum is verified.
+func readBackup(path string, load func(io.Reader) error) (*backup.Reader, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	defer f.Close() //nolint:errcheck // it is only read
 	r, err := backup.NewReader(f)
+	if err == nil {
+		err = load(r)
+	}
+	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
+		err = damage
+	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore answers with the error
-	if err := m.Restore(io.NopCloser(r)); err != nil {
-		var damage *backup.DamageError
-		if errors.As(err, &damage) {
-			err = damage
-		}
-		return nil, nil, fmt.Errorf("%s: %w", path, err)
-	}
-	return r, m, nil
+	return r, nil
 }
 
 func (p *program) inspectCommand() *cobra.Command {
@@ -175,12 +174,17 @@ func (p *program) inspectCommand() *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			done := p.progress("reading the file")
-			r, m, err := readBackup(args[0])
+			var m *fsm.Machine
+			var states map[txn.State]int
+			r, err := readBackup(args[0], func(from io.Reader) (err error) {
+				m, states, err = fsm.Inspect(from)
+				return err
+			})
 			done()
 			if err != nil {
 				return err
 			}
-			p.showInspection(inspect(r, m))
+			p.showInspection(inspect(r, m, states))
 			return nil
 		},
 	}
@@ -204,12 +208,15 @@ type inspection struct {
 	Group string `json:"group,omitempty"`
 }
 
-func inspect(r *backup.Reader, m *fsm.Machine) inspection {
+func inspect(r *backup.Reader, m *fsm.Machine, states map[txn.State]int) inspection {
 	stats := m.Stats()
 	i := inspection{
 		Header: r.Header, End: r.End(),
-		Transactions: stats.Retained, Unfinished: stats.Unfinished, Damaged: stats.Damaged, States: states(m),
+		Unfinished: stats.Unfinished, Damaged: stats.Damaged, States: map[string]int{},
 		Group: m.Cluster().Group.String(),
+	}
+	for state, n := range states {
+		i.Transactions, i.States[state.String()] = i.Transactions+n, n
 	}
 	for _, participant := range m.Participants() {
 		i.Participants = append(i.Participants, participant.Name+" ("+participant.Driver+")")
@@ -224,22 +231,6 @@ func inspect(r *backup.Reader, m *fsm.Machine) inspection {
 		i.Restored = &at
 	}
 	return i
-}
-
-// states counts the transactions by state.
-func states(m *fsm.Machine) map[string]int {
-	counts := map[string]int{}
-	q := fsm.Query{Limit: 1000}
-	for {
-		page, next, more := m.List(q)
-		for _, t := range page {
-			counts[t.State.String()]++
-		}
-		if !more {
-			return counts
-		}
-		q.Before = next
-	}
 }
 
 func (p *program) showInspection(i inspection) {
@@ -311,26 +302,26 @@ func (p *program) restoreCommand() *cobra.Command {
 }
 
 func (p *program) restore(file, id string, log cluster.LogStore, r recoveryFlags) error {
-	done := p.progress("reading the file")
-	_, m, err := readBackup(file)
-	done()
+	var restored txn.Restored
+	err := cluster.RestoreWith(r.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
+		m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore answers with the error
+		if err := m.OpenHistory(fsm.HistoryOptions{Dir: historyDir}); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, m.CloseHistory()) }()
+		done := p.progress("reading the file")
+		_, err = readBackup(file, func(from io.Reader) error { return m.Restore(io.NopCloser(from)) })
+		if done(); err != nil {
+			return err
+		}
+		restored = r.restored(m.Cluster().Epoch, time.Now())
+		if err := p.confirmAndReopen(m, restored, r); err != nil {
+			return err
+		}
+		defer p.progress("writing the directory")()
+		return write(cluster.SingleNode{ID: id, RaftAddress: r.advertise, LogStore: log, Term: restored.Epoch, Index: m.AppliedIndex(), State: m})
+	}, p.quietLogger())
 	if err != nil {
-		return err
-	}
-	restored := r.restored(m.Cluster().Epoch, time.Now())
-	p.warnOfLoss(m, restored, r.skew)
-	if err := p.confirm(r, m.ClusterID()); err != nil {
-		return err
-	}
-	if err := m.Reopen(restored); err != nil {
-		return err
-	}
-	defer p.progress("writing the directory")()
-	single := cluster.SingleNode{
-		ID: id, RaftAddress: r.advertise, LogStore: log,
-		Term: restored.Epoch, Index: m.AppliedIndex(), State: m,
-	}
-	if err := cluster.Restore(r.dir, single, p.quietLogger()); err != nil {
 		return err
 	}
 	p.showRecovered(id, r.dir, "", restored)

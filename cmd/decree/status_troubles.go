@@ -154,6 +154,9 @@ func (s sighting) damageTroubles() []trouble {
 func (s sighting) diskTroubles() []trouble {
 	var found []trouble
 	for _, v := range s.views {
+		if v.status.GetDiskLowInSeconds() > 0 {
+			found = append(found, trouble{troubles.DiskFilling(v.status), errTrouble})
+		}
 		if v.err != nil || !v.status.GetDiskLow() {
 			continue
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // full is a disk without a free byte, on which everything can be written all the same.
-type full struct{ cluster.Storage }
+type full struct{ *clustertest.Disk }
 
 func (full) Free() (int64, error)     { return 0, nil }
 func (full) Reserved() (int64, error) { return 1 << 30, nil }

@@ -28,19 +28,18 @@ import (
 
 // Config of a node. Zero values mean defaults.
 type Config struct {
-	// Cluster is the Raft member's; FSM, LevelInUse and Logger are filled in here, Level
+	// Cluster is the Raft member's; FSM, History, LevelInUse and Logger are filled in here, Level
 	// where it is 0, and Admit of the Coordinator's.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
 	Logger      hclog.Logger
 
-	// Retention is how long a finished transaction answers retries with its
-	// outcome, 24h. Older txids are refused as expired.
+	// Retention is how long a finished transaction and its idempotency key are kept, 24h.
 	Retention time.Duration
-	// MaxRetained bounds the finished transactions kept, 1,000,000, at some 400 bytes each.
-	// Past it the oldest are forgotten early, unless idempotency keys are kept. At twice as many,
-	// new transactions are rejected (rule R14).
+	// MaxRetained, 1,000,000, bounds the finished transactions that the horizon has not passed, and
+	// with them the marker rows that participants keep. Until all nodes support the history on
+	// disk, it also bounds those in memory: new transactions are rejected at twice as many.
 	MaxRetained int
 
 	// Wall tells wall time, time.Now by default. It is read once in an epoch, and ignored where
@@ -95,6 +94,8 @@ type Node struct {
 	logger hclog.Logger
 	writer *writer
 	clock  *clock
+	stop   context.CancelFunc // ends upkeep
+	upkeep *sync.WaitGroup
 	// levelBlocked is why the level did not rise when this node last led and tried to raise it.
 	levelBlocked *atomic.Pointer[error]
 }
@@ -110,7 +111,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.Machine = fsm.New(fsm.Options{Logger: n.logger, Halt: cfg.Cluster.Exit, Heard: n.clock.observe})
 
 	member := cfg.Cluster
-	member.FSM = n.Machine
+	member.FSM, member.History = n.Machine, history{n.Machine, cfg}
 	member.LevelInUse = func() uint32 { return uint32(n.Machine.Level()) }
 	member.Logger = n.logger
 	var err error
@@ -126,12 +127,17 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, errors.Join(err, n.Cluster.Close(ctx))
 	}
 	n.Cluster.Lead(n.lead)
+	running, stop := context.WithCancel(context.Background())
+	n.stop, n.upkeep = stop, new(sync.WaitGroup)
+	n.upkeep.Go(func() { n.reclaim(running) })
 	return n, nil
 }
 
 // Close hands over the leadership, if this node has it, ends all work and releases the data
 // directory. ctx bounds the handover.
 func (n *Node) Close(ctx context.Context) error {
+	n.stop()
+	n.upkeep.Wait()
 	err := n.Cluster.Close(ctx)
 	n.writer.close()
 	return err
@@ -204,14 +210,15 @@ func (n *Node) clusterTime() txn.Time {
 // room first.
 const fullDiskDelay = 5 * time.Second
 
-// admit refuses new transactions while this node's disk has room for decisions only, and while
-// its memory has no room for more outcomes.
+// admit rejects new transactions while there is no room to remember them.
 func (n *Node) admit() error {
-	switch {
-	case n.Cluster.Disk().Low:
+	switch disk := n.Cluster.Disk(); {
+	case disk.Low:
 		return &coordinator.BusyError{What: "the leader's disk is nearly full", RetryAfter: fullDiskDelay}
+	case disk.MajorityLow:
+		return &coordinator.BusyError{What: "too few nodes have free disk space", RetryAfter: fullDiskDelay}
 	case n.memoryFull():
-		return &coordinator.BusyError{What: "there is no room to remember another transaction (max_retained)", RetryAfter: fullDelay}
+		return &coordinator.BusyError{What: "there is no memory for another finished transaction (upgrade all nodes, or raise max_retained)", RetryAfter: fullDelay}
 	}
 	return nil
 }

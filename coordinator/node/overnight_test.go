@@ -23,9 +23,9 @@ import (
 
 var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvernight writes")
 
-// TestOvernight holds R14 for a log that grows all night: however many transactions
-// finish, memory and disk stay what they were when the bound on their number was
-// reached; and what is unfinished is still there at the end (R10).
+// TestOvernight checks rule R14 for a cluster that runs all night. Every finished transaction is
+// kept, but memory and the snapshot stop growing, and so does the number of transactions ahead of
+// the horizon, whose marker rows participants keep. What is unfinished is still there at the end (R10).
 //
 // The node and its files are real, and time is virtual: 20,000 transactions a second
 // at the default bounds, and at bounds that are as much smaller as -overnight is than
@@ -35,7 +35,7 @@ var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvern
 //	go test ./coordinator/node -run TestOvernight -v -timeout 1h -overnight 10000000
 func TestOvernight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNight(t, *overnight, false)
+		n := startNight(t, *overnight, false, fsm.Newest)
 		defer n.close()
 		var evening, morning weight
 		for step := 1; step <= nightSteps; step++ {
@@ -46,8 +46,8 @@ func TestOvernight(t *testing.T) {
 			}
 			w := n.weigh()
 			t.Logf("after %9d transactions: %v", step*(*overnight/nightSteps), w)
-			if w.finished > n.most*13/10 {
-				t.Fatalf("%d finished transactions are kept, of at most %d", w.finished, n.most)
+			if w.recent > n.most*13/10 {
+				t.Fatalf("%d finished transactions are ahead of the horizon, of at most %d", w.recent, n.most)
 			}
 			switch {
 			case step > nightSteps*6/10:
@@ -61,8 +61,8 @@ func TestOvernight(t *testing.T) {
 		if morning.heap > evening.heap*115/100+little || morning.disk > evening.disk*115/100+little {
 			t.Errorf("in the evening %v, in the morning %v", evening, morning)
 		}
-		if perTransaction := (morning.heap - little) / morning.finished; perTransaction > 450 && *overnight >= 1_000_000 {
-			t.Errorf("%d bytes of memory for each transaction kept", perTransaction)
+		if s := n.Machine.Stats(); s.Finished != *overnight || s.InMemory != 0 {
+			t.Errorf("%d of %d finished transactions are kept, %d of them in memory", s.Finished, *overnight, s.InMemory)
 		}
 		if got := n.Machine.Stats().Unfinished; got != n.open {
 			t.Errorf("%d are unfinished, and were %d", got, n.open)
@@ -83,21 +83,21 @@ type night struct {
 	t    *testing.T
 	dir  string
 	ids  uint64
-	most int // finished transactions that it may keep
+	most int // MaxRetained
 	open int // transactions that stay unfinished
 }
 
 // weight is what a night has come to.
 type weight struct {
-	finished   int
-	heap, disk int // bytes
+	recent     int
+	heap, disk int // bytes, without the history
 }
 
 func (w weight) or(other weight) weight {
-	return weight{max(w.finished, other.finished), max(w.heap, other.heap), max(w.disk, other.disk)}
+	return weight{max(w.recent, other.recent), max(w.heap, other.heap), max(w.disk, other.disk)}
 }
 
-func startNight(t *testing.T, n int, memory bool) *night {
+func startNight(t *testing.T, n int, memory bool, level fsm.Level) *night {
 	t.Helper()
 	const whole = 10_000_000 // at which the bounds are the defaults
 	net := clustertest.Prepare(t, clustertest.Options{
@@ -108,10 +108,11 @@ func startNight(t *testing.T, n int, memory bool) *night {
 		},
 	})
 	member := net.Config("n1")
+	member.Level = uint32(level)
 	x := &night{t: t, dir: member.Dir, most: n / 10, open: n / 100}
 	var err error
 	x.Node, err = Open(t.Context(), Config{
-		Cluster: member, MaxRetained: x.most, Logger: hclog.NewNullLogger(),
+		Cluster: member, Retention: 90 * time.Minute, MaxRetained: x.most, Logger: hclog.NewNullLogger(),
 		Drivers: participants.Drivers{"instant": instant{}},
 	})
 	if err != nil {
@@ -180,12 +181,15 @@ func (n *night) each(ids []txn.TxID, command func(txn.TxID) txn.Command) {
 }
 
 func (n *night) weigh() (w weight) {
-	w.finished = n.Machine.Stats().Finished
+	w.recent = n.Machine.Stats().Recent
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	w.heap = int(m.HeapAlloc)
 	err := filepath.WalkDir(n.dir, func(_ string, d fs.DirEntry, err error) error {
+		if err == nil && d.Name() == cluster.HistoryDir {
+			return fs.SkipDir
+		}
 		if err != nil || d.IsDir() {
 			return nil // a snapshot that went meanwhile
 		}

@@ -31,7 +31,7 @@ func (n *Node) retain(ctx context.Context, epoch uint64) {
 	ticker := time.NewTicker(overfullInterval)
 	defer ticker.Stop()
 	for step := 1; ; step++ {
-		if step%steps == 0 || n.Machine.Stats().Finished > n.cfg.MaxRetained {
+		if step%steps == 0 || n.behind() {
 			n.forget(ctx, epoch)
 		}
 		select {
@@ -42,21 +42,39 @@ func (n *Node) retain(ctx context.Context, epoch uint64) {
 	}
 }
 
-// memoryFull reports whether there is no room to remember another outcome.
-func (n *Node) memoryFull() bool { return n.Machine.InMemory() >= 2*n.cfg.MaxRetained }
+// behind reports whether the next Collect should not wait for retentionInterval.
+func (n *Node) behind() bool {
+	stats := n.Machine.Stats()
+	return stats.Recent > n.cfg.MaxRetained || n.onDisk() && stats.InMemory > collectLimit
+}
 
-// forget collects all that lies before the horizon.
+// onDisk reports whether the cluster keeps finished transactions on disk.
+func (n *Node) onDisk() bool { return n.Machine.Level() >= fsm.LevelHistory }
+
+// memoryFull reports whether there is no room to remember another outcome.
+func (n *Node) memoryFull() bool { return !n.onDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained }
+
+// forget collects all that has expired. After an upgrade it also writes the entries with which the
+// state machine moves the finished transactions from memory to the disk.
 func (n *Node) forget(ctx context.Context, epoch uint64) {
-	for n.collect(ctx, epoch) == collectLimit {
+	for {
+		before := n.Machine.InMemory()
+		if n.collect(ctx, epoch) < collectLimit && before-n.Machine.InMemory() < collectLimit {
+			return
+		}
 	}
 }
 
 // collect writes one entry and returns how many transactions it forgot.
 func (n *Node) collect(ctx context.Context, epoch uint64) int {
+	command := fsm.Collect{Limit: collectLimit}
+	if n.onDisk() {
+		command.Retention = n.cfg.Retention
+	}
 	collected := make(chan int, 1)
 	n.writer.propose(proposal{
 		epoch:   epoch,
-		command: fsm.Collect{Limit: collectLimit},
+		command: command,
 		horizon: n.horizon(n.writer.Now()),
 		done:    func(r fsm.Result, _ error) { collected <- r.Collected },
 	})
@@ -68,15 +86,15 @@ func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	}
 }
 
-// horizon is where the horizon should lie now. An idempotency key is forgotten with its
-// transaction, so the horizon never moves early while any key is kept: a retry would commit a
-// second time.
+// horizon is where the horizon should lie now. Below fsm.LevelHistory an idempotency key is
+// forgotten when the horizon passes it, so the horizon then never moves early while any key is
+// kept: a retry would commit a second time.
 func (n *Node) horizon(now txn.Time) txn.Time {
 	stats, before := n.Machine.Stats(), n.Machine.Cluster().Horizon
-	if stats.Keys > 0 {
+	if !n.onDisk() && stats.Keys > 0 {
 		return max(now.Add(-n.cfg.Retention), before)
 	}
-	return n.cfg.horizon(now, before, stats.Finished, stats.Oldest)
+	return n.cfg.horizon(now, before, stats.Recent, stats.Oldest)
 }
 
 // horizon is where Retention ends, or later if more transactions are kept than MaxRetained. It
@@ -91,10 +109,9 @@ func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Tim
 	return max(h, min(early, now.Add(-c.leastRetention(kept))))
 }
 
-// leastRetention is for how long a finished transaction is kept in any case: MinRetention while
-// no more than MaxRetained are kept, overfullRetention from a quarter more on, and in between
-// evenly less. So memory is bounded, and a retry that comes later is refused, never run (rules
-// R11 and R14).
+// leastRetention is how far the horizon lies back in any case: MinRetention while it has no more
+// than MaxRetained transactions ahead of it, overfullRetention from a quarter more on, and in
+// between evenly less. That bounds the participants' marker rows (rule R14).
 func (c Config) leastRetention(kept int) time.Duration {
 	over := float64(kept-c.MaxRetained) / (float64(c.MaxRetained) / 4)
 	return MinRetention - time.Duration(float64(MinRetention-overfullRetention)*max(0, min(over, 1)))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -41,11 +42,11 @@ func TestTheHorizonIsBoundedByRoom(t *testing.T) {
 	}
 }
 
-// TestAFullMemoryRejectsTransactionsAndKeepsKeys checks that a node never makes room by
-// forgetting an idempotency key early (rules R11 and R14).
+// TestAFullMemoryRejectsTransactionsAndKeepsKeys checks that a cluster without a history on disk
+// never makes room by forgetting an idempotency key early (rules R11 and R14).
 func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNight(t, 1000, true)
+		n := startNight(t, 1000, true, fsm.LevelKey)
 		defer n.close()
 		first := n.mustPay("order-1")
 		n.write(2 * n.most)
@@ -76,4 +77,54 @@ func (n *night) mustPay(key string) txn.TxID {
 		n.t.Fatalf("pay %s: %+v, %v", key, r, err)
 	}
 	return r.Transaction.ID
+}
+
+// TestKeysAreKeptForTheRetentionAtAnyRate checks that MaxRetained moves only the horizon, and that
+// an idle node frees the disk once the retention has passed.
+func TestKeysAreKeptForTheRetentionAtAnyRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNight(t, 1000, true, fsm.Newest)
+		defer n.close()
+		first := n.mustPay("order-1")
+		n.write(50 * n.most)
+		time.Sleep(time.Hour)
+		if horizon := n.Machine.Cluster().Horizon; horizon <= first.Time() {
+			t.Errorf("the horizon is at %s, so participants keep too many marker rows", horizon.Std())
+		}
+		if again := n.mustPay("order-1"); again != first {
+			t.Errorf("the key committed as %s and again as %s", first, again)
+		}
+		n.mustPay("order-2")
+
+		if err := n.Cluster.Snapshot(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		full := n.Machine.HistoryBytes()
+		time.Sleep(n.cfg.Retention + time.Hour)
+		if left := n.Machine.HistoryBytes(); left > full/4 || n.Machine.Stats().Finished != 0 {
+			t.Errorf("after the retention %d of %d bytes are left: %+v", left, full, n.Machine.Stats())
+		}
+	})
+}
+
+func TestTheForecastAllowsForExpiry(t *testing.T) {
+	const rate, perTransaction, gigabyte = 1000, 200, 1e9 // a day takes 17.3 GB
+	now := txn.Time(1_700_000_000 * int64(time.Second))
+	for name, c := range map[string]struct {
+		running, retention time.Duration
+		room               int64
+		want               time.Duration
+	}{
+		"a new cluster on a small disk":       {time.Hour, 24 * time.Hour, 2 * gigabyte, 170 * time.Minute},
+		"a new cluster on a large disk":       {time.Hour, 24 * time.Hour, 17 * gigabyte, 0},
+		"as many expire as finish":            {24 * time.Hour, 24 * time.Hour, gigabyte, 0},
+		"expiry begins before the disk fills": {23 * time.Hour, 24 * time.Hour, gigabyte, 0},
+		"the retention was raised":            {24 * time.Hour, 720 * time.Hour, 7 * gigabyte, 590 * time.Minute},
+		"the disk fills in two days":          {24 * time.Hour, 720 * time.Hour, 35 * gigabyte, 0},
+	} {
+		since := func(t txn.Time) int { return int(rate * max(0, min(now.Sub(t), c.running)).Seconds()) }
+		if got := fillsIn(c.room, int64(since(0))*perTransaction, now, c.retention, since); got != c.want {
+			t.Errorf("%s: the disk fills in %s, want %s", name, got, c.want)
+		}
+	}
 }

@@ -53,6 +53,8 @@ var faults = []fault{
 	{"the leader stalls", 8, leaderTimeout, (*World).stallLeader},
 	{"the leader loses what it has sent", 6, leaderTimeout, (*World).loseUnwritten},
 	{"power fails after followers restart", 6, leaderTimeout, (*World).loseUnsynced},
+	{"the leader loses power while it flushes its history", 6, leaderTimeout, (*World).crashInFlush},
+	{"a follower loses power while it receives the history", 3, soon, (*World).crashInTransfer},
 	{"a follower's disk fails", 2, soon, toFollower((*World).breakDisk)},
 	{"the followers' disks stall", 4, soon, (*World).stallFollowersDisks},
 	{"the leader stops while it sends a snapshot", 6, leaderTimeout, (*World).stopWhileSending},
@@ -478,15 +480,9 @@ func (w *World) stopWhileSending(leader *process) repair {
 	if behind == leader {
 		return nil
 	}
-	w.crash(behind)
-	ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
-	defer cancel()
-	for range snapshotThreshold + trailingLogs { // each is an entry
-		if leader.node.Cluster.Barrier(ctx) != nil {
-			return healed
-		}
+	if !w.leaveBehind(behind, leader) {
+		return healed
 	}
-	w.sleep(2 * snapshotInterval)
 	w.network.Narrow(leader.member.id, behind.member.id, narrow)
 	w.restart(behind.member)
 	if w.await(election, func() bool { return behind.member.disk.Writing() > 0 }) {

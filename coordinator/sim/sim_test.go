@@ -198,6 +198,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && t.Halves == 0 {
 		test.Error("no leader ever stopped in the middle of a snapshot")
 	}
+	if t.Failovers >= 2000 && (t.InFlush == 0 || t.InTransfer == 0) {
+		test.Errorf("%d power cuts inside a flush of the history and %d inside a transfer; want some of each", t.InFlush, t.InTransfer)
+	}
 	if t.Failovers >= 2000 && t.Unsynced == 0 {
 		test.Error("no follower ever restarted with an unsynced write")
 	}
@@ -217,6 +220,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d orders with a key took %d runs\n", total.Orders, total.Runs)
 	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d snapshots sent by half, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
+	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
 	fmt.Fprintf(&b, "failovers that struck transactions at a step (transactions there):")
 	for s := range steps {
 		fmt.Fprintf(&b, " %s %d (%d)", s, total.Struck[s], total.At[s])

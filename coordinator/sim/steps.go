@@ -52,6 +52,8 @@ type Tally struct {
 	Starts      int // of nodes
 	Halves      int // snapshots whose sender stopped when it had begun
 	Unsynced    int // followers that restarted with an unsynced write before a power cut
+	InFlush     int // power cuts inside a flush of the history
+	InTransfer  int // power cuts while a follower stored a history that it was sent
 	// Struck are the failovers that had a transaction at the step when the fault
 	// came, and At all such transactions.
 	Struck, At stepCounts
@@ -76,6 +78,8 @@ func (t *Tally) Add(o Tally) {
 	t.Starts += o.Starts
 	t.Halves += o.Halves
 	t.Unsynced += o.Unsynced
+	t.InFlush += o.InFlush
+	t.InTransfer += o.InTransfer
 	for s := range steps {
 		t.Struck[s] += o.Struck[s]
 		t.At[s] += o.At[s]

@@ -1242,11 +1242,11 @@ func (x *DeleteParticipant) GetName() string {
 	return ""
 }
 
-// Collect forgets finished transactions that lie before the horizon, at most
-// this many.
+// Collect forgets finished transactions that have expired.
 type Collect struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Limit         uint32                 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit         uint32                 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`         // of those in memory
+	Retention     int64                  `protobuf:"varint,2,opt,name=retention,proto3" json:"retention,omitempty"` // nanoseconds; from version 10
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1284,6 +1284,13 @@ func (*Collect) Descriptor() ([]byte, []int) {
 func (x *Collect) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *Collect) GetRetention() int64 {
+	if x != nil {
+		return x.Retention
 	}
 	return 0
 }
@@ -2125,8 +2132,8 @@ func (x *Audit) GetRefused() bool {
 }
 
 // A snapshot is a stream of length-prefixed Records: one header, the
-// participants by name, the audit trail by number, the transactions by id, and a
-// trailer with counts and a checksum.
+// participants by name, the audit trail by number, the transactions in memory by
+// id, a summary of those on disk, and a trailer with counts and a checksum.
 type Record struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -2136,6 +2143,7 @@ type Record struct {
 	//	*Record_Transaction
 	//	*Record_Trailer
 	//	*Record_Audit
+	//	*Record_History
 	Kind          isRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2223,6 +2231,15 @@ func (x *Record) GetAudit() *Audit {
 	return nil
 }
 
+func (x *Record) GetHistory() *History {
+	if x != nil {
+		if x, ok := x.Kind.(*Record_History); ok {
+			return x.History
+		}
+	}
+	return nil
+}
+
 type isRecord_Kind interface {
 	isRecord_Kind()
 }
@@ -2247,6 +2264,10 @@ type Record_Audit struct {
 	Audit *Audit `protobuf:"bytes,5,opt,name=audit,proto3,oneof"` // from version 4
 }
 
+type Record_History struct {
+	History *History `protobuf:"bytes,6,opt,name=history,proto3,oneof"` // from version 10
+}
+
 func (*Record_Header) isRecord_Kind() {}
 
 func (*Record_Participant) isRecord_Kind() {}
@@ -2256,6 +2277,8 @@ func (*Record_Transaction) isRecord_Kind() {}
 func (*Record_Trailer) isRecord_Kind() {}
 
 func (*Record_Audit) isRecord_Kind() {}
+
+func (*Record_History) isRecord_Kind() {}
 
 type Header struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2272,8 +2295,14 @@ type Header struct {
 	RestoredUntil int64  `protobuf:"varint,11,opt,name=restored_until,json=restoredUntil,proto3" json:"restored_until,omitempty"`
 	Group         *Group `protobuf:"bytes,12,opt,name=group,proto3" json:"group,omitempty"`                                    // from version 7, where the cluster is one of several
 	KeysAccepted  bool   `protobuf:"varint,13,opt,name=keys_accepted,json=keysAccepted,proto3" json:"keys_accepted,omitempty"` // after a restore; from version 9
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// From version 10. The state includes the records that the node's history store has up to
+	// history_index, except those that expire before the time forgotten.
+	HistoryIndex uint64 `protobuf:"varint,14,opt,name=history_index,json=historyIndex,proto3" json:"history_index,omitempty"`
+	Forgotten    int64  `protobuf:"varint,15,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	// In a backup, those records follow the trailer; see fsm/internal/history/stream.go.
+	HistoryFollows bool `protobuf:"varint,16,opt,name=history_follows,json=historyFollows,proto3" json:"history_follows,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Header) Reset() {
@@ -2383,6 +2412,140 @@ func (x *Header) GetKeysAccepted() bool {
 	return false
 }
 
+func (x *Header) GetHistoryIndex() uint64 {
+	if x != nil {
+		return x.HistoryIndex
+	}
+	return 0
+}
+
+func (x *Header) GetForgotten() int64 {
+	if x != nil {
+		return x.Forgotten
+	}
+	return 0
+}
+
+func (x *Header) GetHistoryFollows() bool {
+	if x != nil {
+		return x.HistoryFollows
+	}
+	return false
+}
+
+// History summarizes the finished transactions on disk.
+type History struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Finished      []*Period              `protobuf:"bytes,1,rep,name=finished,proto3" json:"finished,omitempty"` // how many finished in which period, oldest first
+	Gaps          []*Period              `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`         // cluster time that does not count towards retention
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *History) Reset() {
+	*x = History{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *History) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*History) ProtoMessage() {}
+
+func (x *History) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use History.ProtoReflect.Descriptor instead.
+func (*History) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *History) GetFinished() []*Period {
+	if x != nil {
+		return x.Finished
+	}
+	return nil
+}
+
+func (x *History) GetGaps() []*Period {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+type Period struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         int64                  `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          int64                  `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Count         uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Period) Reset() {
+	*x = Period{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Period) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Period) ProtoMessage() {}
+
+func (x *Period) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Period.ProtoReflect.Descriptor instead.
+func (*Period) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *Period) GetFirst() int64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *Period) GetLast() int64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *Period) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 type Trailer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participants  uint64                 `protobuf:"varint,1,opt,name=participants,proto3" json:"participants,omitempty"`
@@ -2395,7 +2558,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2570,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2583,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -2539,9 +2702,10 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\breplaces\x18\x05 \x01(\bR\breplaces\x12\x12\n" +
 	"\x04mode\x18\x06 \x01(\rR\x04mode\"'\n" +
 	"\x11DeleteParticipant\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x1f\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
 	"\aCollect\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\"\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1c\n" +
+	"\tretention\x18\x02 \x01(\x03R\tretention\"\"\n" +
 	"\n" +
 	"RaiseLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"3\n" +
@@ -2610,14 +2774,15 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06detail\x18\b \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\t \x01(\tR\x03why\x12\x18\n" +
 	"\arefused\x18\n" +
-	" \x01(\bR\arefused\"\x94\x02\n" +
+	" \x01(\bR\arefused\"\xc5\x02\n" +
 	"\x06Record\x12,\n" +
 	"\x06header\x18\x01 \x01(\v2\x12.decree.fsm.HeaderH\x00R\x06header\x12;\n" +
 	"\vparticipant\x18\x02 \x01(\v2\x17.decree.fsm.ParticipantH\x00R\vparticipant\x12;\n" +
 	"\vtransaction\x18\x03 \x01(\v2\x17.decree.fsm.TransactionH\x00R\vtransaction\x12/\n" +
 	"\atrailer\x18\x04 \x01(\v2\x13.decree.fsm.TrailerH\x00R\atrailer\x12)\n" +
-	"\x05audit\x18\x05 \x01(\v2\x11.decree.fsm.AuditH\x00R\x05auditB\x06\n" +
-	"\x04kind\"\xce\x02\n" +
+	"\x05audit\x18\x05 \x01(\v2\x11.decree.fsm.AuditH\x00R\x05audit\x12/\n" +
+	"\ahistory\x18\x06 \x01(\v2\x13.decree.fsm.HistoryH\x00R\ahistoryB\x06\n" +
+	"\x04kind\"\xba\x03\n" +
 	"\x06Header\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -2630,7 +2795,17 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	" \x01(\x04R\rrestoredEpoch\x12%\n" +
 	"\x0erestored_until\x18\v \x01(\x03R\rrestoredUntil\x12'\n" +
 	"\x05group\x18\f \x01(\v2\x11.decree.fsm.GroupR\x05group\x12#\n" +
-	"\rkeys_accepted\x18\r \x01(\bR\fkeysAccepted\"\x81\x01\n" +
+	"\rkeys_accepted\x18\r \x01(\bR\fkeysAccepted\x12#\n" +
+	"\rhistory_index\x18\x0e \x01(\x04R\fhistoryIndex\x12\x1c\n" +
+	"\tforgotten\x18\x0f \x01(\x03R\tforgotten\x12'\n" +
+	"\x0fhistory_follows\x18\x10 \x01(\bR\x0ehistoryFollows\"a\n" +
+	"\aHistory\x12.\n" +
+	"\bfinished\x18\x01 \x03(\v2\x12.decree.fsm.PeriodR\bfinished\x12&\n" +
+	"\x04gaps\x18\x02 \x03(\v2\x12.decree.fsm.PeriodR\x04gaps\"H\n" +
+	"\x06Period\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\x03R\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\x03R\x04last\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\x81\x01\n" +
 	"\aTrailer\x12\"\n" +
 	"\fparticipants\x18\x01 \x01(\x04R\fparticipants\x12\"\n" +
 	"\ftransactions\x18\x02 \x01(\x04R\ftransactions\x12\x16\n" +
@@ -2649,7 +2824,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -2681,7 +2856,9 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Audit)(nil),             // 27: decree.fsm.Audit
 	(*Record)(nil),            // 28: decree.fsm.Record
 	(*Header)(nil),            // 29: decree.fsm.Header
-	(*Trailer)(nil),           // 30: decree.fsm.Trailer
+	(*History)(nil),           // 30: decree.fsm.History
+	(*Period)(nil),            // 31: decree.fsm.Period
+	(*Trailer)(nil),           // 32: decree.fsm.Trailer
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -2719,14 +2896,17 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	29, // 32: decree.fsm.Record.header:type_name -> decree.fsm.Header
 	26, // 33: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
 	25, // 34: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	30, // 35: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	32, // 35: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
 	27, // 36: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	19, // 37: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	38, // [38:38] is the sub-list for method output_type
-	38, // [38:38] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	30, // 37: decree.fsm.Record.history:type_name -> decree.fsm.History
+	19, // 38: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	31, // 39: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	31, // 40: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -2758,6 +2938,7 @@ func file_fsmpb_fsm_proto_init() {
 		(*Record_Transaction)(nil),
 		(*Record_Trailer)(nil),
 		(*Record_Audit)(nil),
+		(*Record_History)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2765,7 +2946,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -46,7 +47,10 @@ var (
 type Cluster struct {
 	Epoch   uint64 // the Raft term of the leader that may drive (rule R3)
 	Now     Time   // cluster time; never goes back
-	Horizon Time   // txids before it are expired; never goes back
+	Horizon Time   // unknown txids before it are expired; never goes back
+	// Forgotten is the time before which finished transactions and their keys are gone. It never
+	// goes back and never passes Horizon. Zero means that they go with the horizon.
+	Forgotten Time
 
 	Group group.Group // which txids are the cluster's; once told it never changes
 
@@ -117,9 +121,9 @@ func (c Cluster) Lost(id TxID) bool {
 }
 
 // KeysLost reports whether a key that the log does not know may have been used before a
-// restore. Past the horizon it would be forgotten in any case.
+// restore. After the retention it would be forgotten in any case.
 func (c Cluster) KeysLost() bool {
-	return c.Restored != (Restored{}) && !c.Restored.KeysAccepted && c.Horizon <= c.Restored.Until
+	return c.Restored != (Restored{}) && !c.Restored.KeysAccepted && cmp.Or(c.Forgotten, c.Horizon) <= c.Restored.Until
 }
 
 // Held reports whether a transaction that is undecided here may have been decided

@@ -314,6 +314,51 @@ var mutants = []mutant{
 		in:     "coordinator participantQueue.branch", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
 	},
 	{
+		name: "key-is-not-stored", rules: "R11", levels: "13", test: "TestAKeyOutlivesTheHorizonUntilTheRetentionEnds",
+		breaks: "A finished transaction moves to the disk without its key.",
+		in:     "fsm Machine.moveToDisk", from: "Keyed: e.keyed", to: "Keyed: false",
+	},
+	{
+		name: "key-goes-with-the-horizon", rules: "R11", levels: "1", test: "TestAKeyOutlivesTheHorizonUntilTheRetentionEnds",
+		breaks: "A key is forgotten when the horizon passes it, before the retention has ended.",
+		in:     "fsm state.collect", from: "before := min(", to: "before := max(",
+	},
+	{
+		name: "wall-clock-expires-keys", rules: "R11", levels: "1", test: "TestALeadersWallClockDoesNotExpireKeys",
+		breaks: "A jump of cluster time counts towards the retention.",
+		in:     "fsm storedSummary.addGap", from: "to <= from", to: "true",
+	},
+	{
+		name: "replay-reads-the-future", rules: "R12", levels: "13", test: "TestHistoryOnDiskAnswersLikeMemory",
+		breaks: "A node that replays its log sees records that later entries stored.",
+		in:     "fsm state.reader", from: "Index: s.stored.index,", to: "Index: s.stored.index << 20,",
+	},
+	{
+		name: "snapshot-without-a-flush", rules: "R12", levels: "13", test: "TestHistoryOnDiskAnswersLikeMemory",
+		breaks: "A snapshot is complete before the history that it refers to is durable.",
+		in:     "fsm snapshot.Persist", from: "s.header.HistoryIndex > 0", to: "false",
+	},
+	{
+		name: "failed-read-is-not-found", rules: "R12", levels: "1", test: "TestAFailedReadStopsTheNode",
+		breaks: "A node goes on after it has failed to read its history during apply.",
+		in:     "fsm Machine.applyEntry", from: "return nil, failed.error", to: "_ = failed",
+	},
+	{
+		name: "records-are-not-flushed", rules: "R12", levels: "13", test: "fsm.TestHistoryOnDiskAnswersLikeMemory",
+		breaks: "The history claims to be complete although only its keys were flushed.",
+		in:     "fsm/internal/history Store.Sync", from: "s.flush(s.records)", to: "error(nil)",
+	},
+	{
+		name: "sweep-deletes-late-finishers", rules: "R11", levels: "1", test: "fsm.TestExpiredHistoryIsDeletedOnlyAfterASnapshot",
+		breaks: "A transaction that ended late is deleted by the age of its id.",
+		in:     "fsm/internal/history Store.sweep", from: "r.Expires < before", to: "r.ID.Time() < before",
+	},
+	{
+		name: "snapshot-without-its-history", rules: "R12", levels: "3",
+		breaks: "A leader sends a snapshot without the history that it refers to.",
+		in:     "cluster Node.sendHistory", from: "!n.cfg.History.NeedsHistory(head)", to: "head != nil",
+	},
+	{
 		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "TestNewTermNeedsNoClient",
 		breaks: "A new leader leaves transactions that were preparing.",
 		in:     "coordinator term.takeOver", from: "t.resume(tx)", to: "if tx.State != txn.Preparing { t.resume(tx) }",

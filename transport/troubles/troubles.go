@@ -89,6 +89,17 @@ func Disk(s *decreev1.StatusResponse) Trouble {
 	return t
 }
 
+// DiskFilling is the warning for a node whose history will fill its disk within a day.
+func DiskFilling(s *decreev1.StatusResponse) Trouble {
+	return Trouble{
+		Kind: "disk-filling", Subject: s.GetNode(),
+		Problem: fmt.Sprintf("At the current rate, the disk of %s will be full in about %s (%s free, %s of transaction history).",
+			s.GetNode(), spoken(time.Duration(s.GetDiskLowInSeconds())*time.Second), Room(s.GetDiskFree()), Room(s.GetHistoryBytes())),
+		Lost:   "Nothing is lost, but new transactions will be rejected then.",
+		Remedy: "Add disk space, or lower the retention setting on every node.",
+	}
+}
+
 // Room is an amount of disk in words.
 func Room(free uint64) string {
 	if free >= 10<<30 {

@@ -116,10 +116,8 @@ type Server struct {
 	// registration says; none are any.
 	ParticipantNetworks remote.Networks
 
-	// Retention is how long a finished transaction answers retries with its
-	// outcome; older txids are refused as expired. MaxRetained bounds how many are
-	// kept, at some 400 bytes each: past it the oldest go earlier, and with a
-	// quarter more a leader slows new transactions.
+	// Retention is how long a finished transaction and its idempotency key are kept.
+	// MaxRetained bounds the finished transactions whose marker rows participants keep.
 	Retention   time.Duration
 	MaxRetained int
 
@@ -203,8 +201,8 @@ func (c *Server) settings() []setting {
 		{"max-unfinished-per-participant", count(&c.MaxUnfinishedPerParticipant), "most transactions under way that touch one participant"},
 		{"max-payload", size(&c.MaxPayload), "most `bytes` of one branch's payload, such as 512KiB"},
 		{"participant-networks", field(&c.ParticipantNetworks, "networks", remote.ParseNetworks, remote.Networks.String), "only reach services at these `addresses`, such as 10.0.0.0/8,192.168.1.7; empty for any"},
-		{"retention", duration(&c.Retention), "`time` for which a finished transaction answers retries"},
-		{"max-retained", count(&c.MaxRetained), "most finished transactions to keep"},
+		{"retention", duration(&c.Retention), "`time` for which finished transactions and their idempotency keys are kept on disk"},
+		{"max-retained", count(&c.MaxRetained), "number of recent transactions whose marker rows participants must keep"},
 		{"disk-headroom", size(&c.DiskHeadroom), "admit no new transactions below these free `bytes` of the data directory"},
 		{"disk-reserve", size(&c.DiskReserve), "`bytes` of the disk that only this node's log may write, for decisions on a full one"},
 		{"stop-timeout", duration(&c.StopTimeout), "longest `time` of a graceful stop"},

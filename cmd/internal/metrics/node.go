@@ -90,6 +90,10 @@ var nodeMetrics = []nodeMetric{
 		func(m *nodeState) float64 { return float64(m.status.Disk.Reserve) }),
 	gauge("disk_low", "1 where this node as leader admits no new transactions, because its disk is nearly full.",
 		func(m *nodeState) float64 { return one(m.status.Disk.Low) }),
+	gauge("disk_low_in_seconds", "Estimated time until the growing history makes the disk low; 0 if that is more than a day away.",
+		func(m *nodeState) float64 { return m.status.Disk.LowIn.Seconds() }),
+	gauge("history_bytes", "Size of the finished transactions on this node's disk.",
+		func(m *nodeState) float64 { return float64(m.status.Disk.History) }),
 }
 
 // What is told of each participant: unfinished by every node, the rest by the leader.

@@ -35,7 +35,7 @@ function card(v, own, leader) {
       fact("applied", count(v.status.applied_index)), fact("committed", count(v.status.commit_index)), fact("in its log", count(v.status.last_index)),
       behind !== undefined && !v.leading && fact("behind", behind === 0 ? "nothing" : count(behind)),
       fact("disk", v.status.disk_low ? h("strong", { class: "bad" }, bytes(v.status.disk_free)) : bytes(v.status.disk_free), "free"),
-      fact("reserve", bytes(v.status.disk_reserve)), fact("version", v.status.version || "–")),
+      fact("history", bytes(v.status.history_bytes)), fact("reserve", bytes(v.status.disk_reserve)), fact("version", v.status.version || "–")),
     leader && h("div", { class: "row" },
       !v.leading && !v.error && role === "follower" && operator("Make it lead…", () => handOver(v.node), { id: `lead-${v.node}` }),
       !v.leading && operator("Remove…", () => removeNode(v.node), { class: "danger-quiet", id: `remove-${v.node}` })));

@@ -151,11 +151,15 @@ type StatusResponse struct {
 	EntryBytes uint64 `protobuf:"varint,19,opt,name=entry_bytes,json=entryBytes,proto3" json:"entry_bytes,omitempty"` // of the entries counted above
 	// What the log may hold: it rises by itself to the lowest newest_level of the nodes.
 	// Operations that need more are refused until then.
-	Level         uint32 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`
-	NewestLevel   uint32 `protobuf:"varint,21,opt,name=newest_level,json=newestLevel,proto3" json:"newest_level,omitempty"` // that this node's binary reads
-	Group         *Group `protobuf:"bytes,22,opt,name=group,proto3" json:"group,omitempty"`                                 // unset where the cluster takes every txid
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Level        uint32 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`
+	NewestLevel  uint32 `protobuf:"varint,21,opt,name=newest_level,json=newestLevel,proto3" json:"newest_level,omitempty"`    // that this node's binary reads
+	Group        *Group `protobuf:"bytes,22,opt,name=group,proto3" json:"group,omitempty"`                                    // unset where the cluster takes every txid
+	HistoryBytes uint64 `protobuf:"varint,23,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"` // the size of the finished transactions on this node's disk
+	// An estimate of the seconds until the growing history sets disk_low, at the rate of the last
+	// 15 minutes. It is 0 if that is more than a day away.
+	DiskLowInSeconds uint64 `protobuf:"varint,24,opt,name=disk_low_in_seconds,json=diskLowInSeconds,proto3" json:"disk_low_in_seconds,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -340,6 +344,20 @@ func (x *StatusResponse) GetGroup() *Group {
 		return x.Group
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetHistoryBytes() uint64 {
+	if x != nil {
+		return x.HistoryBytes
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetDiskLowInSeconds() uint64 {
+	if x != nil {
+		return x.DiskLowInSeconds
+	}
+	return 0
 }
 
 type AddNodeRequest struct {
@@ -624,7 +642,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x14\n" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\"\x0f\n" +
-	"\rStatusRequest\"\xd6\x05\n" +
+	"\rStatusRequest\"\xaa\x06\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -652,7 +670,9 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"entryBytes\x12\x14\n" +
 	"\x05level\x18\x14 \x01(\rR\x05level\x12!\n" +
 	"\fnewest_level\x18\x15 \x01(\rR\vnewestLevel\x12&\n" +
-	"\x05group\x18\x16 \x01(\v2\x10.decree.v1.GroupR\x05group\"[\n" +
+	"\x05group\x18\x16 \x01(\v2\x10.decree.v1.GroupR\x05group\x12#\n" +
+	"\rhistory_bytes\x18\x17 \x01(\x04R\fhistoryBytes\x12-\n" +
+	"\x13disk_low_in_seconds\x18\x18 \x01(\x04R\x10diskLowInSeconds\"[\n" +
 	"\x0eAddNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x16\n" +

@@ -1,0 +1,203 @@
+package cluster
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// HistoryDir is where the state machine keeps its [History], inside the data directory.
+const HistoryDir = "history"
+
+// History is the part of the state machine's state that stays on disk. Snapshots refer to it
+// instead of holding it, so a leader sends a follower what it lacks of the history before it sends
+// a snapshot. The methods between Open and Close are called concurrently, also with the FSM's.
+type History interface {
+	// Open is called once the node holds its storage, before Raft starts. Close is called after
+	// Raft has stopped, even if Open was not called or has failed.
+	Open() error
+	Close() error
+	HistorySender
+	HistoryReceiver
+	HistorySize
+}
+
+// HistorySender is the leader's side of a transfer. Each method gets the first bytes of the
+// snapshot that is about to be sent.
+type HistorySender interface {
+	NeedsHistory(snapshot []byte) bool
+	SendHistory(to io.Writer, snapshot []byte, has uint64) error
+}
+
+// HistoryReceiver is the follower's side of a transfer.
+type HistoryReceiver interface {
+	// HistoryIndex is passed to the sender, as has.
+	HistoryIndex() uint64
+	// ReceiveHistory returns nil once what was sent is durable. It must be harmless to receive
+	// only a part, to receive it twice, or to receive it from a deposed leader.
+	ReceiveHistory(from io.Reader) error
+}
+
+// HistorySize says how much of the disk the history needs. Neither method may block for long.
+type HistorySize interface {
+	HistoryBytes() int64
+	// FillsIn estimates when the history will have grown by so many bytes; 0 is not soon.
+	FillsIn(bytes int64) time.Duration
+}
+
+// snapshotHead is how much of a snapshot a HistorySender sees.
+const snapshotHead = 4 << 10
+
+// A transfer has a connection of its own. The leader sends a historyOffer, the follower answers
+// with a historyReply, the leader sends the history, and the follower replies again.
+type historyOffer struct {
+	To      string `json:"to"` // the follower's id
+	Lineage string `json:"lineage,omitempty"`
+}
+
+type historyReply struct {
+	Has   uint64 `json:"has"`
+	Error string `json:"error,omitempty"`
+}
+
+// historyPatience bounds each read and write of a transfer, which may wait for a peer's disk.
+func (n *Node) historyPatience() time.Duration { return n.cfg.RPCTimeout + n.cfg.StoreTimeout }
+
+// sendHistory makes sure that a follower has the history that a snapshot refers to. It returns a
+// reader of the whole snapshot.
+func (n *Node) sendHistory(id raft.ServerID, to raft.ServerAddress, snapshot io.Reader) (io.Reader, error) {
+	if n.cfg.History == nil {
+		return snapshot, nil
+	}
+	whole := bufio.NewReaderSize(snapshot, snapshotHead)
+	head, err := whole.Peek(snapshotHead)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	if !n.cfg.History.NeedsHistory(head) {
+		return whole, nil
+	}
+	if err := n.offerHistory(string(id), string(to), head); err != nil {
+		return nil, fmt.Errorf("send the transaction history to %s: %w", id, err)
+	}
+	return whole, nil
+}
+
+func (n *Node) offerHistory(id, to string, snapshot []byte) error {
+	ctx, cancel := context.WithTimeout(n.mux.ctx, n.cfg.RPCTimeout)
+	defer cancel()
+	raw, err := n.mux.dial(ctx, to)
+	if err != nil {
+		return err
+	}
+	defer raw.Close() //nolint:errcheck // the follower's reply says whether all has arrived
+	conn := &patientConn{Conn: raw, patience: n.cfg.RPCTimeout}
+	if _, err := conn.Write([]byte{kindHistory}); err != nil {
+		return err
+	}
+	if err := writeFrame(conn, historyOffer{To: id, Lineage: n.mux.currentLineage()}); err != nil {
+		return err
+	}
+	has, err := readHistoryReply(conn)
+	if err != nil {
+		return err
+	}
+	n.log.Info("sending the transaction history", "to", id, "after", has)
+	conn.patience = n.historyPatience()
+	if err := n.cfg.History.SendHistory(conn, snapshot, has); err != nil {
+		return err
+	}
+	_, err = readHistoryReply(conn)
+	return err
+}
+
+func readHistoryReply(from io.Reader) (has uint64, _ error) {
+	var reply historyReply
+	if err := readFrame(from, &reply); err != nil {
+		return 0, err
+	}
+	if reply.Error != "" {
+		return 0, fmt.Errorf("%w: %s", errRefused, reply.Error)
+	}
+	return reply.Has, nil
+}
+
+// receiveHistory serves one transfer.
+func (n *Node) receiveHistory(raw net.Conn) {
+	conn := &patientConn{Conn: raw, patience: n.historyPatience()}
+	var reply historyReply
+	if err := n.acceptHistory(conn); err != nil {
+		n.log.Warn("cannot receive the transaction history", "from", conn.RemoteAddr(), "error", err)
+		reply.Error = err.Error()
+	}
+	_ = writeFrame(conn, reply) // without the reply the leader sends it again
+}
+
+func (n *Node) acceptHistory(conn net.Conn) error {
+	var offer historyOffer
+	if err := readFrame(conn, &offer); err != nil {
+		return err
+	}
+	switch {
+	case n.cfg.History == nil || n.running() == nil:
+		return errors.New("this node is not a member yet")
+	case offer.To != n.cfg.ID:
+		return fmt.Errorf("this is node %s, not %q", n.cfg.ID, offer.To)
+	case offer.Lineage != n.mux.currentLineage():
+		return errOtherLineage
+	case !n.receivingHistory.CompareAndSwap(false, true):
+		// A former leader's transfer may be nearly done, and is as good as this one.
+		return errors.New("another transfer is in progress")
+	}
+	defer n.receivingHistory.Store(false)
+	if err := n.space.checkRoomForSnapshot(); err != nil {
+		return err
+	}
+	if err := writeFrame(conn, historyReply{Has: n.cfg.History.HistoryIndex()}); err != nil {
+		return err
+	}
+	return n.cfg.History.ReceiveHistory(whileRoom{conn, n.space})
+}
+
+// whileRoom reads until the disk is nearly full.
+type whileRoom struct {
+	from  io.Reader
+	space *diskSpace
+}
+
+func (r whileRoom) Read(p []byte) (int, error) {
+	if err := r.space.checkRoomForSnapshot(); err != nil {
+		return 0, err
+	}
+	return r.from.Read(p)
+}
+
+// patientConn lets a transfer take any time, as long as it makes progress.
+type patientConn struct {
+	net.Conn
+	patience time.Duration
+}
+
+func (c *patientConn) Read(p []byte) (int, error) {
+	if err := c.SetReadDeadline(time.Now().Add(c.patience)); err != nil {
+		return 0, err
+	}
+	return c.Conn.Read(p)
+}
+
+func (c *patientConn) Write(p []byte) (written int, err error) {
+	for written < len(p) && err == nil {
+		if err = c.SetWriteDeadline(time.Now().Add(c.patience)); err == nil {
+			var n int
+			n, err = c.Conn.Write(p[written:min(written+slowLink, len(p))])
+			written += n
+		}
+	}
+	return written, err
+}

@@ -1,0 +1,91 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// simulatedDisk is a cluster.Storage that has a file system of its own for the history.
+type simulatedDisk interface{ Files() vfs.FS }
+
+// history implements cluster.History with the state machine's store.
+type history struct {
+	*fsm.Machine
+	cfg Config
+}
+
+func (h history) Open() error {
+	o := fsm.HistoryOptions{Dir: filepath.Join(h.cfg.Cluster.Dir, cluster.HistoryDir)}
+	if disk, ok := h.cfg.Cluster.Storage.(simulatedDisk); ok {
+		o.FS, o.Dir = disk.Files(), cluster.HistoryDir
+	} else if h.cfg.Cluster.Dir == "" {
+		return errors.New("the history needs a data directory")
+	}
+	return h.OpenHistory(o)
+}
+
+func (h history) Close() error { return h.CloseHistory() }
+
+const (
+	// forecastRange is how far ahead a node warns of a full disk: long enough to add space during
+	// working hours.
+	forecastRange = 24 * time.Hour
+	forecastStep  = 10 * time.Minute
+	// forecastWindow is the recent time whose rate is assumed to continue.
+	forecastWindow = 15 * time.Minute
+)
+
+// FillsIn implements cluster.HistorySize.
+func (h history) FillsIn(bytes int64) time.Duration {
+	return fillsIn(bytes, h.HistoryBytes(), h.Cluster().Now, h.cfg.Retention, h.FinishedSince)
+}
+
+// fillsIn estimates when a history of a size will have grown by so many bytes, from the rate at
+// which transactions finish and the number that expire meanwhile. It returns 0 if that is beyond
+// forecastRange.
+func fillsIn(bytes, size int64, now txn.Time, retention time.Duration, finishedSince func(txn.Time) int) time.Duration {
+	stored := float64(finishedSince(0))
+	if size == 0 || stored == 0 {
+		return 0
+	}
+	limit := stored * float64(size+bytes) / float64(size)
+	rate := float64(finishedSince(now.Add(-forecastWindow))) / forecastWindow.Seconds()
+	if stored+rate*forecastRange.Seconds() <= limit {
+		return 0 // even if nothing expires
+	}
+	for in := forecastStep; in <= forecastRange; in += forecastStep {
+		if float64(finishedSince(now.Add(in-retention)))+rate*min(in, retention).Seconds() > limit {
+			return in
+		}
+	}
+	return 0
+}
+
+// reclaim takes a snapshot whenever history has expired, until ctx ends. Expired records can only
+// be deleted after a snapshot, and a cluster that is idle, or that rejects transactions because
+// its disks are full, would not take one for days.
+func (n *Node) reclaim(ctx context.Context) {
+	ticker := time.NewTicker(retentionInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		if !n.Machine.WantsSnapshot() {
+			continue
+		}
+		if err := n.Cluster.Snapshot(ctx); err != nil && ctx.Err() == nil {
+			n.logger.Warn("cannot take the snapshot that frees expired history", "error", err)
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/decree-tx/decree/fsm/internal/history"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// Copy is the state at one entry, with its history. It never changes, and may be written while
+// entries are applied. What is deleted meanwhile takes memory until the copy is dropped.
+type Copy struct {
+	Cluster string // the cluster's id; empty before the first epoch
+	Index   uint64 // of the last entry applied
+	Epoch   uint64
+	Time    txn.Time
+	Level   Level
+
+	state *snapshot
+}
+
+// Copy takes a copy. Entries wait for that for some microseconds.
+func (m *Machine) Copy() (Copy, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.err(); err != nil {
+		return Copy{}, err
+	}
+	s, taken := m.state, m.snapshot()
+	taken.header.HistoryFollows = s.stored.index > 0
+	return Copy{Cluster: s.clusterID, Index: s.index, Epoch: s.cluster.Epoch, Time: s.cluster.Now, Level: s.level, state: taken}, nil
+}
+
+// WriteSnapshot writes a backup, which Restore and Inspect read. Call it soon after Copy: it fails
+// if a part of the history has expired and been deleted before it begins.
+func (c Copy) WriteSnapshot(to io.Writer) error {
+	s := c.state
+	if !s.header.HistoryFollows {
+		return s.write(to)
+	}
+	release, err := s.store.Hold(headerView(s.header))
+	if err != nil {
+		return err
+	}
+	defer release()
+	if err := s.write(to); err != nil {
+		return err
+	}
+	return s.store.Export(to, headerView(s.header), 0)
+}
+
+// Inspect verifies a backup without storing its history. It returns a machine that has the rest of
+// the state, and the number of transactions in each state, those of the history included.
+func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
+	counts := map[txn.State]int{}
+	var t txn.Transaction
+	var last txn.TxID
+	s, err := readSnapshot(from, func(s *state, r io.Reader) error {
+		_, _, err := history.Scan(r, func(records []history.Record) error {
+			for _, record := range records {
+				if !readTransaction(record.Data, nil, &t) || checkTransaction(&t) != nil || t.ID != record.ID {
+					return fmt.Errorf("cannot decode the record of transaction %s", record.ID)
+				}
+				// An abort that has adopted branches has a second record, or is in memory again.
+				if newer := s.transactions.get(t.ID); t.ID != last && newer.live == nil && newer.record == nil {
+					counts[t.State]++
+				}
+				last = t.ID
+			}
+			return nil
+		})
+		return err
+	})
+	if errors.Is(err, errNewer) {
+		err = unreadable(err)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("read snapshot: %w", err)
+	}
+	for i := range s.transactions.ascend() {
+		counts[i.transaction(s.participants).State]++
+	}
+	s.stored = storedSummary{}
+	m := New(Options{})
+	m.replaceState(s)
+	return m, counts, nil
+}

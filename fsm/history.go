@@ -1,0 +1,202 @@
+package fsm
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/decree-tx/decree/fsm/fsmpb"
+	"github.com/decree-tx/decree/fsm/internal/history"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// This file connects the state machine with the node's history store, which holds the finished
+// transactions from LevelHistory on.
+
+var errNoStore = errors.New("the state has a history, but no history store is open")
+
+// HistoryOptions say where a machine keeps its history.
+type HistoryOptions struct {
+	Dir string
+	FS  vfs.FS // nil is the operating system's
+	// Frozen only reads the history, and keeps what finishes from now on in memory. It is for
+	// replaying entries that may not have been committed.
+	Frozen bool
+}
+
+// OpenHistory opens the history store, and creates it if it is missing. Call it before the first
+// Apply or Restore. Every member of a cluster needs one; a machine without one keeps all
+// transactions in memory.
+func (m *Machine) OpenHistory(o HistoryOptions) error {
+	if o.FS == nil {
+		o.FS = vfs.Default
+	}
+	store, err := history.Open(history.Options{
+		FS: o.FS, Dir: o.Dir, Logger: m.log.Named("history"), Fail: func(err error) { m.stop(storeFailed(err)) },
+	})
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.state.store, m.frozen = store, o.Frozen
+	return nil
+}
+
+// CloseHistory closes the history store, if there is one. Reads find nothing on disk afterwards.
+func (m *Machine) CloseHistory() error {
+	if store := m.store(); store != nil {
+		return store.Close()
+	}
+	return nil
+}
+
+func (m *Machine) store() *history.Store {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.state.store
+}
+
+// storeFailed says what an operator can do about a history store that fails.
+func storeFailed(err error) error {
+	return fmt.Errorf("the disk failed to read or write the transaction history: %w; "+
+		"free some space or repair the disk and restart the node, or replace the node if that does not help", err)
+}
+
+// checkRead stops the node after a failed read, because "not found" would be a wrong answer
+// (rule R12).
+func (m *Machine) checkRead(err error) {
+	if err != nil && !errors.Is(err, history.ErrClosed) {
+		m.stop(storeFailed(err))
+	}
+}
+
+// checkStoreHas fails if a store lacks records up to a log index.
+func checkStoreHas(store *history.Store, index uint64) error {
+	switch {
+	case index == 0:
+		return nil
+	case store == nil:
+		return errNoStore
+	case store.Index() < index:
+		return fmt.Errorf("the snapshot needs the transaction history up to log entry %d, but the data directory has it only up to entry %d; "+
+			"files were deleted or damaged, so replace this node with one that has a new id and an empty data directory", index, store.Index())
+	}
+	return nil
+}
+
+// backlogPerEntry is how many transactions an entry moves to the disk besides its own. Only an
+// upgrade to LevelHistory leaves such a backlog, and moving it all at once would stall the cluster.
+// The number is part of the format, because nodes must store each record at the same entry.
+const backlogPerEntry = 1000
+
+// moveToDisk stores the finished transactions that are in memory, after an entry with so many
+// commands. Readers find them in memory while the store is written without the lock.
+func (m *Machine) moveToDisk(commands int) error {
+	s := m.state
+	if commands == 0 || s.level < LevelHistory || s.store == nil || m.frozen || s.retention.Len() == 0 {
+		return nil
+	}
+	n := min(s.retention.Len(), commands+backlogPerEntry)
+	moved, records := make([]expiry, 0, n), make([]history.Record, 0, n)
+	s.retention.Ascend(func(e expiry) bool {
+		moved = append(moved, e)
+		records = append(records, history.Record{ID: e.id, Index: s.index, Expires: e.at, Keyed: e.keyed, Data: s.transactions.get(e.id).record})
+		return len(moved) < n
+	})
+	if err := s.store.Put(records, s.index); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s.stored.index = s.index
+	for _, e := range moved {
+		s.remove(e)
+		s.stored.add(e.ended)
+	}
+	return nil
+}
+
+// snapshotIsDurable lets the store delete what the snapshot has forgotten. No replay can begin
+// before that snapshot any more.
+func (m *Machine) snapshotIsDurable(store *history.Store, forgotten txn.Time) {
+	m.snapshotted.Store(int64(forgotten))
+	if store != nil && !m.frozen {
+		store.Expire(forgotten)
+	}
+}
+
+// WantsSnapshot reports whether a snapshot would let the history store delete expired records.
+func (m *Machine) WantsSnapshot() bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return int64(m.state.stored.lastExpired) > m.snapshotted.Load()
+}
+
+// FinishedSince estimates how many of the transactions on disk ended at or after a time.
+func (m *Machine) FinishedSince(t txn.Time) int {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	n, _ := m.state.stored.since(max(t, m.state.cluster.Forgotten))
+	return n
+}
+
+// HistoryBytes is the size of the history on disk.
+func (m *Machine) HistoryBytes() int64 {
+	if store := m.store(); store != nil {
+		return store.Bytes()
+	}
+	return 0
+}
+
+// HistoryIndex is the log index up to which this node's history store is complete.
+func (m *Machine) HistoryIndex() uint64 { return m.store().Index() }
+
+// NeedsHistory reports whether a snapshot that begins with these bytes refers to a history.
+func (m *Machine) NeedsHistory(snapshot []byte) bool {
+	v, err := viewOf(snapshot)
+	return err == nil && v.Index > 0
+}
+
+// SendHistory writes what another node needs before it can restore a snapshot that begins with
+// these bytes, given that node's HistoryIndex.
+func (m *Machine) SendHistory(to io.Writer, snapshot []byte, has uint64) error {
+	v, err := viewOf(snapshot)
+	if err != nil {
+		return err
+	}
+	return m.store().Export(to, v, has)
+}
+
+// ReceiveHistory durably stores what SendHistory wrote. It may run beside Apply, and changes nothing
+// that the state shows.
+func (m *Machine) ReceiveHistory(from io.Reader) error { return m.store().Import(from) }
+
+// viewOf reads the part of the history that a snapshot refers to from the snapshot's header.
+func viewOf(snapshot []byte) (history.View, error) {
+	first, err := (&recordReader{r: bufio.NewReader(bytes.NewReader(snapshot))}).record()
+	if err != nil {
+		return history.View{}, fmt.Errorf("read the snapshot's header: %w", err)
+	}
+	return headerView(first.GetHeader()), nil
+}
+
+func headerView(h *fsmpb.Header) history.View {
+	return history.View{Index: h.GetHistoryIndex(), Forgotten: txn.Time(h.GetForgotten())}
+}
+
+// ForkHistory makes a history store for the present state in a directory that must not exist, so
+// that a cluster with a different log can continue from it.
+func (m *Machine) ForkHistory(dir string) error {
+	m.mu.RLock()
+	r := m.state.reader()
+	m.mu.RUnlock()
+	if r.view.Index == 0 {
+		return nil
+	}
+	return r.store.Fork(r.view, dir)
+}

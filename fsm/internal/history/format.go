@@ -1,0 +1,93 @@
+package history
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// The format on disk, which belongs to level 10. Numbers are big-endian.
+//
+//	records/  txid (16), index (8)             ->  expires (8), keyed (1), data
+//	keys/     txid[8:], txid[6:8], txid[:6]    ->  nothing
+//	keys/     a zero byte                      ->  the synced index, as a varint
+//
+// A txid has a second record when an abort of unknown content later adopts branches, or when an
+// expired txid is decided again. The record with the greatest visible index counts.
+const (
+	recordsDir = "records"
+	keysDir    = "keys"
+
+	idBytes        = len(txn.TxID{})
+	recordKeyBytes = idBytes + 8
+	recordHead     = recordKeyBytes + 8 + 1
+
+	// keyHashAt and ownerHashAt are where txn.KeyedID puts the hashes of the key and the owner.
+	keyHashAt    = 8
+	ownerHashAt  = 6
+	keyHashBytes = idBytes - keyHashAt
+
+	// syncedKey cannot be a run's key, whose first byte holds the variant bits of a UUID.
+	syncedKey = "\x00"
+)
+
+func recordKey(id txn.TxID, index uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, recordKeyBytes), id[:]...), index)
+}
+
+// appendRecord appends a record's key, of recordKeyBytes, and then its value.
+func appendRecord(b []byte, r Record) []byte {
+	b = binary.BigEndian.AppendUint64(append(b, r.ID[:]...), r.Index)
+	b = binary.BigEndian.AppendUint64(b, uint64(r.Expires))
+	keyed := byte(0)
+	if r.Keyed {
+		keyed = 1
+	}
+	return append(append(b, keyed), r.Data...)
+}
+
+// parseRecord returns a record whose data is a part of value.
+func parseRecord(key, value []byte) (Record, error) {
+	if len(key) != recordKeyBytes || len(key)+len(value) <= recordHead {
+		return Record{}, fmt.Errorf("malformed history record %x with a value of %d bytes", key, len(value))
+	}
+	return Record{
+		ID:      txn.TxID(key),
+		Index:   binary.BigEndian.Uint64(key[idBytes:]),
+		Expires: txn.Time(binary.BigEndian.Uint64(value)),
+		Keyed:   value[8] != 0,
+		Data:    value[recordHead-recordKeyBytes:],
+	}, nil
+}
+
+// recordAt returns the record at an iterator. Its data is valid until the iterator moves.
+func recordAt(it *pebble.Iterator) (Record, error) {
+	value, err := it.ValueAndErr()
+	if err != nil {
+		return Record{}, err
+	}
+	return parseRecord(it.Key(), value)
+}
+
+func appendRunKey(b []byte, id txn.TxID) []byte {
+	return append(append(append(b, id[keyHashAt:]...), id[ownerHashAt:keyHashAt]...), id[:ownerHashAt]...)
+}
+
+func parseRunKey(key []byte) (id txn.TxID, err error) {
+	if len(key) != idBytes {
+		return id, fmt.Errorf("malformed history key %x", key)
+	}
+	rest := key[copy(id[keyHashAt:], key):]
+	copy(id[:ownerHashAt], rest[copy(id[ownerHashAt:keyHashAt], rest):])
+	return id, nil
+}
+
+// firstKeyAfter is greater than the key of every record whose id is not later than t.
+func firstKeyAfter(t txn.Time) []byte {
+	var id txn.TxID
+	binary.BigEndian.PutUint64(id[:], uint64(t.Std().UnixMilli()+1)<<16)
+	return recordKey(id, 0)
+}

@@ -1,0 +1,151 @@
+package history
+
+import (
+	"encoding/binary"
+	"errors"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// keysPerFlush is how many keys collect in memory before they are written as one table.
+const keysPerFlush = 64 << 10
+
+// recentKeys holds the txids of keyed records until they are in a table of the keys database.
+// Every new key is looked up on every node, and a search in Pebble's memtable misses the
+// processor's cache at each step. It took a third of a follower's time; a hash map does not.
+type recentKeys struct {
+	mu      sync.RWMutex
+	filling *keySet // guarded by mu
+	sealed  *keySet // guarded by mu: being flushed; nil for none
+}
+
+// keySet is a multimap without pointers, so that the garbage collector skips it.
+type keySet struct {
+	last map[[keyHashBytes]byte]int32 // by key hash: 1 + the place of its last run
+	runs []keyRun
+}
+
+type keyRun struct {
+	id      txn.TxID
+	earlier int32 // 1 + the place of the previous run with the same hash; 0 for none
+}
+
+func (k *keySet) appendRuns(ids []txn.TxID, like txn.TxID) []txn.TxID {
+	if k == nil {
+		return ids
+	}
+	for n := k.last[like.KeyHash()]; n > 0; n = k.runs[n-1].earlier {
+		ids = append(ids, k.runs[n-1].id)
+	}
+	return ids
+}
+
+// add takes the keyed ones of some records, and reports whether a flush is due.
+func (r *recentKeys) add(records []Record) (due bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, record := range records {
+		if !record.Keyed {
+			continue
+		}
+		if r.filling == nil {
+			r.filling = &keySet{last: map[[keyHashBytes]byte]int32{}}
+		}
+		k, hash := r.filling, record.ID.KeyHash()
+		k.runs = append(k.runs, keyRun{id: record.ID, earlier: k.last[hash]})
+		k.last[hash] = int32(len(k.runs))
+	}
+	return r.filling != nil && len(r.filling.runs) >= keysPerFlush
+}
+
+// seal returns the set to flush next, which is the last one again if its flush has failed.
+func (r *recentKeys) seal() (k *keySet, again bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.sealed != nil {
+		return r.sealed, true
+	}
+	r.sealed, r.filling = r.filling, nil
+	return r.sealed, false
+}
+
+func (r *recentKeys) dropSealed() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sealed = nil
+}
+
+// Runs returns the txids that were made for the same idempotency key as like (see txn.KeyedID), by
+// any owner, in any order and possibly repeated. It knows no view: Get says whether a txid is
+// visible.
+func (s *Store) Runs(like txn.TxID) (ids []txn.TxID, err error) {
+	// Memory is read first, because a key leaves it only after it is in a table.
+	s.recent.mu.RLock()
+	ids = s.recent.sealed.appendRuns(s.recent.filling.appendRuns(nil, like), like)
+	s.recent.mu.RUnlock()
+	o := pebble.IterOptions{
+		OnlyReadGuaranteedDurable: true, // skips the memtables
+		// Pebble skips the bloom filters of its largest level by default. They spare each new key a
+		// block read for as long as they fit in the cache.
+		UseL6Filters: s.keyBytes.Load() < filteredKeyBytes,
+	}
+	err = s.iterate(s.keys, &o, func(it *pebble.Iterator) error {
+		for it.SeekPrefixGE(like[keyHashAt:]); it.Valid(); it.Next() {
+			run, err := parseRunKey(it.Key())
+			if err != nil {
+				return err
+			}
+			ids = append(ids, run)
+		}
+		return nil
+	})
+	return ids, err
+}
+
+// flushKeys makes all keys durable that were added before the call. It also raises the index that
+// the store has after a restart to synced, up to which all records must be durable.
+func (s *Store) flushKeys(synced uint64) error {
+	s.flushingKeys.Lock()
+	defer s.flushingKeys.Unlock()
+	for again := true; again; {
+		var set *keySet
+		set, again = s.recent.seal()
+		var err error
+		if again {
+			err = s.flush(s.keys) // its batch is in a memtable already
+		} else {
+			s.synced = max(s.synced, synced) // calls may overtake each other
+			if err = s.writeKeys(set); err == nil {
+				err = s.flush(s.keys)
+			}
+		}
+		if err != nil {
+			return err
+		}
+		s.recent.dropSealed()
+	}
+	return nil
+}
+
+// writeKeys writes a set, which may be nil, and the synced index in one atomic batch.
+func (s *Store) writeKeys(set *keySet) error {
+	return s.use(func() error {
+		b := s.keys.NewBatch()
+		defer b.Close() //nolint:errcheck // it only returns the batch to its pool
+		err := b.Set([]byte(syncedKey), binary.AppendUvarint(nil, s.synced), nil)
+		if set != nil {
+			var key []byte
+			for _, run := range set.runs {
+				key = appendRunKey(key[:0], run.id)
+				err = errors.Join(err, b.Set(key, nil, nil))
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return commit(b)
+	})
+}

@@ -1,0 +1,309 @@
+// Package history stores finished transactions on disk, in Pebble.
+//
+// A record never changes, and carries the index of the log entry that stored it. Every node
+// stores the same records at the same entries, so a record is a fact about the committed log.
+// That is why the store needs no write-ahead log, no checkpoints and no rollback:
+//
+//   - Readers pass a [View], which hides records of later entries and expired records. A node
+//     that replays its log after a crash reads exactly what it read the first time.
+//   - Storing a record again, or receiving it early from another node, does no harm.
+//   - A Raft snapshot only needs [Store.Sync] to have returned.
+//
+// fsm/DESIGN.md has the reasons and the rejected alternatives.
+package history
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// Record is one finished transaction.
+type Record struct {
+	ID      txn.TxID
+	Index   uint64   // of the log entry that stored it
+	Expires txn.Time // it is visible until View.Forgotten passes this time
+	Keyed   bool     // it has an idempotency key, so [Store.Runs] finds it
+	Data    []byte   // the encoded transaction, opaque to this package
+}
+
+// View selects the records that belong to one state of the state machine. The zero View selects
+// none.
+type View struct {
+	Index     uint64   // records stored by later entries are hidden
+	Forgotten txn.Time // records that expire before this time are hidden
+}
+
+func (v View) shows(r Record) bool { return r.Index <= v.Index && r.Expires >= v.Forgotten }
+
+// Options of a Store. All are required.
+type Options struct {
+	FS     vfs.FS
+	Dir    string
+	Logger hclog.Logger
+	// Fail is called, from any goroutine, when background work meets an error that it cannot
+	// retry. It should end the process.
+	Fail func(error)
+}
+
+// ErrClosed is returned by every call after Close.
+var ErrClosed = errors.New("the history store is closed")
+
+// Store is safe for concurrent use.
+type Store struct {
+	// Set once by Open.
+	opts    Options
+	records *pebble.DB // by txid and index; written almost in order
+	keys    *pebble.DB // the txids of keyed records, by key; written in random order
+	health  *health
+	keysDue chan struct{} // holds a token while recent should be flushed
+	stop    chan struct{} // closed by Close
+
+	stopOnce sync.Once
+	workers  sync.WaitGroup
+
+	// open is held for reading by every use of the databases, and for writing by Close.
+	open   sync.RWMutex
+	closed bool // guarded by open
+
+	writing sync.Mutex // held by each write, so that a sweep never deletes what it has not seen
+
+	recent       recentKeys
+	flushingKeys sync.Mutex // held by flushKeys
+	synced       uint64     // guarded by flushingKeys: the last value of syncedKey
+
+	index  atomic.Uint64            // see Index; written with writing held
+	newest atomic.Pointer[txn.TxID] // no record has a greater id; written with writing held
+
+	recordBytes, keyBytes atomic.Int64 // as Bytes last measured them
+
+	sweeper
+}
+
+// Open opens the store in a directory, and creates it if it is missing.
+func Open(o Options) (_ *Store, err error) {
+	s := &Store{opts: o, health: newHealth(o)}
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("open the history in %s: %w", o.Dir, errors.Join(err, s.closeDatabases()))
+		}
+	}()
+	// Pebble's files are readable by everyone, and results may be confidential.
+	if err := o.FS.MkdirAll(o.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	if s.records, err = pebble.Open(o.FS.PathJoin(o.Dir, recordsDir), recordsOptions(o, s.health)); err != nil {
+		return nil, err
+	}
+	if s.keys, err = pebble.Open(o.FS.PathJoin(o.Dir, keysDir), keysOptions(o, s.health)); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(syncDir(o.FS, o.FS.PathDir(o.Dir)), s.load()); err != nil {
+		return nil, err
+	}
+	s.wake, s.keysDue, s.stop = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
+	s.background(s.wake, s.sweep)
+	s.background(s.keysDue, func() error { return s.flushKeys(0) })
+	return s, nil
+}
+
+// background calls work after each signal on wake, until Close.
+func (s *Store) background(wake <-chan struct{}, work func() error) {
+	s.workers.Go(func() {
+		for {
+			select {
+			case <-s.stop:
+				return
+			case <-wake:
+			}
+			if err := work(); err != nil && !errors.Is(err, ErrClosed) && !errors.Is(err, syscall.ENOSPC) {
+				s.health.fail(err)
+			}
+		}
+	})
+}
+
+func signal(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}
+
+func syncDir(fs vfs.FS, name string) error {
+	dir, err := fs.OpenDir(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// load reads the synced index and the greatest id.
+func (s *Store) load() error {
+	switch value, closer, err := s.keys.Get([]byte(syncedKey)); {
+	case errors.Is(err, pebble.ErrNotFound):
+	case err != nil:
+		return err
+	default:
+		index, _ := binary.Uvarint(value)
+		s.index.Store(index)
+		s.synced = index
+		if err := closer.Close(); err != nil {
+			return err
+		}
+	}
+	var newest txn.TxID
+	s.newest.Store(&newest)
+	return s.iterate(s.records, nil, func(it *pebble.Iterator) error {
+		if it.Last() {
+			copy(newest[:], it.Key())
+		}
+		return nil
+	})
+}
+
+// Close stops background work and closes the files. What was stored since the last Sync may be
+// lost; the log replays it.
+func (s *Store) Close() error {
+	s.stopOnce.Do(func() { close(s.stop) })
+	s.workers.Wait()
+	s.open.Lock()
+	defer s.open.Unlock()
+	if s.closed {
+		return nil
+	}
+	s.closed = true
+	return s.closeDatabases()
+}
+
+func (s *Store) closeDatabases() (err error) {
+	for _, db := range []*pebble.DB{s.records, s.keys} {
+		if db != nil {
+			err = errors.Join(err, db.Close())
+		}
+	}
+	return err
+}
+
+// use calls f unless the store is closed. Calls must not be nested.
+func (s *Store) use(f func() error) error {
+	s.open.RLock()
+	defer s.open.RUnlock()
+	if s.closed {
+		return ErrClosed
+	}
+	return f()
+}
+
+// iterate calls f with an iterator, and returns the iterator's error as well as f's.
+func (s *Store) iterate(db *pebble.DB, o *pebble.IterOptions, f func(*pebble.Iterator) error) error {
+	return s.use(func() error {
+		it, err := db.NewIter(o)
+		if err != nil {
+			return err
+		}
+		return errors.Join(f(it), it.Close())
+	})
+}
+
+// Index is the log index up to which the store has every record that has not expired.
+func (s *Store) Index() uint64 { return s.index.Load() }
+
+// Put stores records and raises Index to complete. The caller must have stored all other records
+// up to that index. They are readable at once, and durable after Sync.
+func (s *Store) Put(records []Record, complete uint64) error {
+	keysDue, err := s.put(records, complete)
+	if keysDue {
+		signal(s.keysDue)
+	}
+	return err
+}
+
+func (s *Store) put(records []Record, complete uint64) (keysDue bool, err error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	err = s.use(func() error {
+		b := s.records.NewBatch()
+		defer b.Close() //nolint:errcheck // it only returns the batch to its pool
+		newest := *s.newest.Load()
+		var buf []byte
+		for _, r := range records {
+			buf = appendRecord(buf[:0], r)
+			if err := b.Set(buf[:recordKeyBytes], buf[recordKeyBytes:], nil); err != nil {
+				return err
+			}
+			if newest.Before(r.ID) {
+				newest = r.ID
+			}
+		}
+		s.newest.Store(&newest)
+		return commit(b)
+	})
+	if err != nil {
+		return false, err
+	}
+	keysDue = s.recent.add(records)
+	s.index.Store(max(complete, s.index.Load()))
+	return keysDue, nil
+}
+
+func commit(b *pebble.Batch) error {
+	if b.Empty() {
+		return nil
+	}
+	return b.Commit(pebble.NoSync)
+}
+
+// Sync blocks until all that was stored before the call survives a power loss. It fails, and
+// loses nothing, while the disk is full.
+func (s *Store) Sync() error {
+	index := s.Index()
+	if err := s.flush(s.records); err != nil {
+		return err
+	}
+	return s.flushKeys(index)
+}
+
+func (s *Store) flush(db *pebble.DB) error {
+	trouble := s.health.trouble()
+	var flushed <-chan struct{}
+	err := s.use(func() (err error) {
+		if trouble.Err() == nil { // otherwise one more memtable would wait for the disk
+			flushed, err = db.AsyncFlush()
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	select {
+	case <-flushed:
+		return nil
+	case <-trouble.Done():
+		return fmt.Errorf("flush the history: %w", context.Cause(trouble))
+	case <-s.stop:
+		return ErrClosed
+	}
+}
+
+// Bytes is the size of the store's tables.
+func (s *Store) Bytes() int64 {
+	if s.health.stale.Swap(false) {
+		_ = s.use(func() error { // a closed store keeps its last size
+			s.recordBytes.Store(s.records.Metrics().Total().TablesSize)
+			s.keyBytes.Store(s.keys.Metrics().Total().TablesSize)
+			return nil
+		})
+	}
+	return s.recordBytes.Load() + s.keyBytes.Load()
+}

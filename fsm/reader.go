@@ -1,0 +1,122 @@
+package fsm
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/google/btree"
+
+	"github.com/decree-tx/decree/fsm/internal/history"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// reader finds the transactions of one state, first in memory and then on disk. Its trees are the
+// state's, and need the state's lock unless they are cloned. Reading the disk needs no lock,
+// because the view does not change.
+type reader struct {
+	registered   names
+	transactions transactionTable
+	damaged      *btree.BTreeG[txn.TxID]
+	keyed        *btree.BTreeG[txn.TxID]
+
+	store *history.Store
+	view  history.View // selects nothing if store is nil
+}
+
+func (s *state) reader() reader {
+	return reader{
+		registered: s.participants, transactions: s.transactions, damaged: s.damaged, keyed: s.keyed,
+		store: s.store, view: history.View{Index: s.stored.index, Forgotten: s.cluster.Forgotten},
+	}
+}
+
+// transaction finds a transaction; nil where the log does not know it.
+func (r reader) transaction(id txn.TxID) (*txn.Transaction, error) {
+	return r.resolve(r.transactions.get(id))
+}
+
+// resolve returns an item's transaction, from the disk if the item has none. It returns nil for a
+// transaction that is unknown or forgotten. It does not use the trees.
+func (r reader) resolve(i item) (_ *txn.Transaction, err error) {
+	switch {
+	case i.live != nil:
+		return i.live, nil
+	case i.record != nil && i.expiry < r.view.Forgotten:
+		return nil, nil
+	case i.record == nil && r.view.Index > 0:
+		i.record, err = r.store.Get(r.view, i.id)
+	}
+	if i.record == nil {
+		return nil, err
+	}
+	t := new(txn.Transaction)
+	if !readTransaction(i.record, r.registered, t) || t.ID != i.id {
+		return nil, fmt.Errorf("cannot decode the record of transaction %s", i.id)
+	}
+	return t, nil
+}
+
+// descendStored yields the transactions on disk up to an id, from the greatest, and sets *err when
+// it ends.
+func (r reader) descendStored(from txn.TxID, err *error) iter.Seq[item] {
+	return func(yield func(item) bool) {
+		if r.view.Index > 0 {
+			*err = r.store.Descend(r.view, from, func(stored history.Record) bool {
+				return yield(item{id: stored.ID, record: bytes.Clone(stored.Data), expiry: stored.Expires})
+			})
+		}
+	}
+}
+
+// lastRun finds the youngest transaction that an owner began under a key; nil for none. like is
+// any txid that txn.KeyedID makes for them.
+func (r reader) lastRun(owner txn.Owner, key string, like txn.TxID) (*txn.Transaction, error) {
+	return r.lastOf(r.runsInMemory(like), owner, key, like)
+}
+
+// lastOf is lastRun after the trees have been read.
+func (r reader) lastOf(inMemory []item, owner txn.Owner, key string, like txn.TxID) (*txn.Transaction, error) {
+	runs, err := r.withStoredRuns(inMemory, like)
+	for _, run := range runs {
+		if [2]byte(run.id[6:]) != [2]byte(like[6:]) {
+			continue // another owner's
+		}
+		// Hashes can collide, so the transaction itself must be compared.
+		if t, err := r.resolve(run); err != nil || t != nil && t.Key() == key && t.Owner == owner {
+			return t, err
+		}
+	}
+	return nil, err
+}
+
+// runsInMemory returns the transactions of all owners whose key has the same hash as that of like.
+func (r reader) runsInMemory(like txn.TxID) (runs []item) {
+	var first txn.TxID
+	copy(first[8:], like[8:])
+	r.keyed.AscendGreaterOrEqual(first, func(id txn.TxID) bool {
+		same := id.KeyHash() == like.KeyHash()
+		if same {
+			runs = append(runs, r.transactions.get(id))
+		}
+		return same
+	})
+	return runs
+}
+
+// withStoredRuns adds the runs on disk to those in memory, and sorts all from the youngest.
+func (r reader) withStoredRuns(runs []item, like txn.TxID) ([]item, error) {
+	if r.view.Index > 0 {
+		ids, err := r.store.Runs(like)
+		if err != nil {
+			return nil, err
+		}
+		for _, id := range ids {
+			runs = append(runs, item{id: id})
+		}
+	}
+	// During a replay the store has runs that are still in memory. Those in memory come first.
+	slices.SortStableFunc(runs, func(a, b item) int { return bytes.Compare(b.id[:], a.id[:]) })
+	return slices.CompactFunc(runs, func(a, b item) bool { return a.id == b.id }), nil
+}
