@@ -185,7 +185,8 @@ func (k *keyedWait) Answered(r Result, err error) {
 			err = keyReused(k.s.Owner, last)
 		}
 	}
-	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry()
+	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry() &&
+		r.Transaction.Damage() == txn.ReceiptNone
 	if err == nil && r.Transaction != nil && r.Transaction.Overtaken() {
 		r, err, again = Result{}, ErrOutcomeUnknown, true
 	}

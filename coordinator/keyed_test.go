@@ -319,3 +319,20 @@ func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 		}
 	})
 }
+
+// A participant that committed its part of an aborted run would be charged again by the next run.
+func TestADamagedAbortIsNotRetried(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
+		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
+		for range 2 {
+			if got := r.mustRun(order("o1", "a", "b"), txn.Abort); got.Transaction.Damage() != txn.HeuristicCommit {
+				t.Errorf("the response reports damage %s", got.Transaction.Damage())
+			}
+			time.Sleep(time.Minute)
+		}
+		if n := r.fakes["b"].Count(prepareOp, participanttest.AnyTx); n != 1 {
+			t.Errorf("%d runs, want 1", n)
+		}
+	})
+}

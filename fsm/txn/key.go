@@ -130,7 +130,9 @@ func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction)
 		}
 	})
 	for _, t := range runs {
-		if errors.Is(t.NextRun(print), ErrKeyHeld) && !c.MayHaveLostRun(t) {
+		// An abort with damage may have taken effect at a participant, so it is not retried.
+		damaged := t.Fingerprint == print && t.Damage() != ReceiptNone
+		if damaged || errors.Is(t.NextRun(print), ErrKeyHeld) && !c.MayHaveLostRun(t) {
 			return t, ErrKeyHeld
 		}
 	}
