@@ -7,19 +7,16 @@
 // [txn.Step], every header through [txn.Cluster].
 //
 // It refuses whatever could make two nodes differ (rule R12): there is no clock,
-// no randomness, no map iteration and no I/O in [Machine.Apply]. A committed entry
+// no randomness and no map iteration in [Machine.Apply], and no I/O but the history store. A committed entry
 // that cannot be read stops the node through [Options.Halt], and so that no such
 // entry is ever committed, [Encode] reads back what it has written before a leader
 // may propose it.
 //
 // # What a transaction costs
 //
-// A million finished transactions are kept for those who ask again. Each is there as
-// the record that a snapshot has of it, end to end with others in blocks, and the tree
-// that finds it holds no pointers: the garbage collector has little to follow, and a
-// snapshot nothing to encode. The commands that make up nearly all of the log, and the
-// records, are read and written by hand (wire.go), to the byte as the generated types
-// would.
+// Finished transactions are kept for those who ask again, as encoded records in a store on
+// disk (history.go). The commands that make up nearly all of the log, and the records, are
+// read and written by hand (wire.go), to the byte as the generated types would.
 //
 // # Who may call what
 //

@@ -158,10 +158,9 @@ func newLogger(w io.Writer, level, format string) (hclog.Logger, *logs.Levels) {
 	return logs.New(w, hclog.LevelFromString(level), format == "json")
 }
 
-// A node's memory is what it keeps, up to a million finished transactions, and what the
-// garbage collector lets it waste before it collects. By default that is as much again: too
-// much where much is kept, and far too little where little is, at some hundred megabytes of
-// garbage a second.
+// A node's memory is what it keeps, mostly the history's caches, and what the garbage collector
+// lets it waste before it collects. By default that is as much again: too much where much is kept,
+// and far too little where little is, at some hundred megabytes of garbage a second.
 const (
 	// collectAt is the waste in percent of what is kept and of the ballast.
 	collectAt = 50

@@ -107,6 +107,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full in four hours"
           description: "At the pace of the last hour the file system of a data directory is full within four hours."
           runbook_url: https://github.com/decree-tx/decree/blob/main/cmd/decree/OPERATIONS.md#decreediskfilling
+      - alert: DecreeHistoryFillsDisk
+        expr: 'decree_disk_low_in_seconds > 0'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The transaction history will fill the disk of {{ $labels.instance }} within a day"
+          description: "At the rate of the last 15 minutes, and allowing for what expires, the transaction history fills the disk within a day. New transactions are rejected then."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/cmd/decree/OPERATIONS.md#decreehistoryfillsdisk
       - alert: DecreeApplyLag
         expr: 'decree_log_apply_lag_entries > 1000'
         for: 2m

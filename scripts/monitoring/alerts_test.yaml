@@ -356,6 +356,27 @@ tests:
       - eval_time: 110m
         alertname: DecreeDiskFilling
         exp_alerts: []
+  - name: DecreeHistoryFillsDisk fires
+    interval: 1m
+    input_series:
+      - {series: 'decree_disk_low_in_seconds{job="decree", instance="n1"}', values: '36000x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: DecreeHistoryFillsDisk
+        exp_alerts:
+          - exp_labels: {"job": "decree", "instance": "n1", "severity": "warning"}
+            exp_annotations:
+              summary: "The transaction history will fill the disk of n1 within a day"
+              description: "At the rate of the last 15 minutes, and allowing for what expires, the transaction history fills the disk within a day. New transactions are rejected then."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/cmd/decree/OPERATIONS.md#decreehistoryfillsdisk
+  - name: DecreeHistoryFillsDisk is quiet
+    interval: 1m
+    input_series:
+      - {series: 'decree_disk_low_in_seconds{job="decree", instance="n1"}', values: '0x10 36000x5 0x15'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: DecreeHistoryFillsDisk
+        exp_alerts: []
   - name: DecreeApplyLag fires
     interval: 1m
     input_series:
