@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -90,6 +91,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 		sink.Cancel() //nolint:errcheck // the first error is the one that counts
 		return fmt.Errorf("write snapshot: %w", err)
 	}
+	failpoints.Hold("after-flush")
 	if err := sink.Close(); err != nil {
 		return err
 	}

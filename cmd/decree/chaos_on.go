@@ -15,7 +15,7 @@ import (
 )
 
 // testVariables are DECREE_ variables that only test builds read.
-var testVariables = []string{"DECREE_FAILPOINT_DIR"}
+var testVariables = []string{"DECREE_FAILPOINT_DIR", "DECREE_FAILPOINT_SNAPSHOT_ENTRIES"}
 
 // testCommands are commands that only test builds have.
 func (p *program) testCommands() []*cobra.Command { return []*cobra.Command{p.chaosCommand()} }
@@ -29,6 +29,9 @@ func (p *program) chaosCommand() *cobra.Command {
 stops, cuts off, or breaks the disk of the leader, a follower or a participant, while
 clients transfer money. Every cell of the matrix (step x fault x victim) is audited; a
 failed one leaves all that is known of it, and says how to play it again.
+
+Further cells crash a leader or a follower while the transaction history is flushed, while
+a snapshot is taken, and while a follower receives the history.
 
 Everything runs on this machine, on loopback and free ports, and nothing of it is left,
 however the command ends. What this machine does not allow (root, loop devices, strace)

@@ -34,13 +34,14 @@ var importRules = []importRule{
 	{"fsm/group", ""},
 	{"fsm/txn", "fsm/group"},
 	{"fsm/fsmpb", ""},
+	{"fsm/failpoints", ""},
 	{"cluster", ""},
 	// The service's end of a stream of calls, for every kind of server.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
 	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/api/decree/unread"},
 	{"transport/api/...", ""},
-	{"fsm/internal/history", "fsm/txn"},
-	{"fsm", "fsm/txn fsm/group fsm/fsmpb fsm/internal/history"},
+	{"fsm/internal/history", "fsm/txn fsm/failpoints"},
+	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
 	{"participants", "fsm/txn participants/input"},
 	{"participants/marker", "fsm/txn"},
 	// What people and programs give is read alike at every way in.
@@ -61,7 +62,7 @@ var importRules = []importRule{
 	// Services are reached in one way, whatever they speak.
 	{"participants/service", "participants participants/input participants/http participants/remote fsm/txn"},
 	{"participants/*", "participants participants/input fsm/txn"},
-	{"coordinator", "fsm/txn participants"},
+	{"coordinator", "fsm/txn fsm/failpoints participants"},
 	{"coordinator/node", "coordinator cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster"},
 	// One format for what the simulation, the chaos and the bank saw.

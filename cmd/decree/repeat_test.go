@@ -95,7 +95,7 @@ func TestReleaseBinaryHasNoFailpoints(t *testing.T) {
 		}
 		contents[tags] = content
 	}
-	for _, name := range []string{"DECREE_FAILPOINT_DIR", "before-receipts", module + "/cmd/internal/chaos"} {
+	for _, name := range []string{"DECREE_FAILPOINT_DIR", "before-receipts", "during-transfer", module + "/cmd/internal/chaos"} {
 		if !bytes.Contains(contents["failpoints"], []byte(name)) {
 			t.Errorf("%s is not in a build with failpoints: this test proves nothing", name)
 		}

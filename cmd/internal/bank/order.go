@@ -33,6 +33,7 @@ const (
 // Order is one transaction: some moves, and perhaps a branch at a simulated service.
 type Order struct {
 	TxID    string
+	Key     string // an idempotency key, for SubmitKeyed
 	Moves   []Move
 	Opening bool       // the moves open their accounts
 	Sim     *SimBranch // nil for none
@@ -97,7 +98,7 @@ func (o Order) at(bank string) []Move {
 
 // Transaction is the order as the SDK takes it.
 func (b *Bank) Transaction(o Order) client.Transaction {
-	t := client.Transaction{TxID: o.TxID, Wait: o.Wait}
+	t := client.Transaction{TxID: o.TxID, Key: o.Key, Wait: o.Wait}
 	for _, name := range o.Participants() {
 		if office := b.office(name); office != nil {
 			t.Branches = append(t.Branches, client.JSON(name, office.Payload(o.at(name), o.Opening)))

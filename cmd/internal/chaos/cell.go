@@ -36,6 +36,10 @@ type step struct {
 	voted bool
 	// told says that a participant may have been told the decision.
 	told bool
+	// history says that the step belongs to the history store, not to a transaction.
+	history bool
+	// transfer says that only a follower that is sent a snapshot reaches the step.
+	transfer bool
 }
 
 // steps, in the order in which a transaction goes through them.
@@ -50,6 +54,9 @@ var steps = []step{
 	{name: "before-receipts", voted: true, told: true},
 	{name: "after-receipts", voted: true, told: true},
 }
+
+// allSteps are the rows of the matrix.
+func allSteps() []step { return slices.Concat(steps, historySteps) }
 
 // fault is what can happen to a victim.
 type fault struct {
@@ -137,9 +144,15 @@ func Cells() []Cell {
 }
 
 // slice is the k-th part of the matrix. Each has every fault with every victim
-// once, and every step several times; together they are the whole.
+// once, and every step several times; together they are the whole. Its share of the
+// history cells comes first, so that a time budget does not cut them off.
 func slice(k int) []Cell {
 	var cells []Cell
+	for i, c := range historyCells() {
+		if i%len(steps) == k {
+			cells = append(cells, c)
+		}
+	}
 	for i, c := range columns() {
 		if redundant[c] == "" {
 			cells = append(cells, Cell{steps[(i+k)%len(steps)].name, c.fault, c.victim})
@@ -165,7 +178,7 @@ func pick(cells []Cell, pattern string) ([]Cell, error) {
 	}
 	if len(picked) == 0 {
 		return nil, fmt.Errorf("cells %q: there are none; steps are %s; faults %s; victims %s", pattern,
-			strings.Join(names(steps, func(s step) string { return s.name }), ", "),
+			strings.Join(names(allSteps(), func(s step) string { return s.name }), ", "),
 			strings.Join(names(allFaults(), func(f fault) string { return f.name }), ", "), strings.Join(victims, ", "))
 	}
 	return picked, nil
@@ -181,7 +194,8 @@ func names[T any](all []T, name func(T) string) []string {
 
 // step and fault find what the cell names.
 func (c Cell) step() step {
-	return steps[slices.IndexFunc(steps, func(s step) bool { return s.name == c.Step })]
+	all := allSteps()
+	return all[slices.IndexFunc(all, func(s step) bool { return s.name == c.Step })]
 }
 
 func (c Cell) fault() fault {
@@ -203,6 +217,6 @@ func (c Cell) skip(s faults.Support) error {
 // number counts cells in rows, so that neighbours can differ in what they leave
 // open.
 func (c Cell) number() int {
-	row := slices.IndexFunc(steps, func(s step) bool { return s.name == c.Step })
+	row := slices.IndexFunc(allSteps(), func(s step) bool { return s.name == c.Step })
 	return row + slices.Index(columns(), column{c.Fault, c.Victim})
 }

@@ -15,6 +15,10 @@
 // what was said to all clients can be true of one decision a transaction; that
 // nothing is left prepared (R7, R10), no branch went against its decision (R9), and
 // the participants hold what the log says, to the last coin.
+//
+// The history cells hold a node in a flush, a snapshot or a transfer of the transaction
+// history instead. They also check that every node answers every idempotency key with its
+// first response.
 package chaos
 
 import (

@@ -34,6 +34,10 @@ var nodeArgs = []string{
 	"--disk-headroom", "8MiB", "--disk-reserve", "8MiB", // the disks are small
 }
 
+// frequentSnapshots makes the nodes flush their history and compact their log several times a
+// second, so that every fault can interrupt that too.
+const frequentSnapshots = "DECREE_FAILPOINT_SNAPSHOT_ENTRIES=64"
+
 // The bank that the clients use: few accounts, so that transfers meet.
 const (
 	accounts = 8
@@ -96,8 +100,10 @@ func (c *cluster) startNodes(logStore string) (err error) {
 	cfg := testcluster.Config{
 		Args:    nodeArgs,
 		DataDir: func(id string) string { return filepath.Join(c.disk(id), "data") },
-		Env:     func(id string) []string { return []string{"DECREE_FAILPOINT_DIR=" + c.failpoints(id)} },
-		Certs:   c.certs,
+		Env: func(id string) []string {
+			return []string{"DECREE_FAILPOINT_DIR=" + c.failpoints(id), frequentSnapshots}
+		},
+		Certs: c.certs,
 	}
 	if logStore != "" {
 		cfg.Args = append(slices.Clip(cfg.Args), "--log-store", logStore)
@@ -148,7 +154,7 @@ func (c *cluster) disk(name string) string {
 	return filepath.Join(c.Dir(), "data", name)
 }
 
-// failpoints is the directory of a node's: see package coordinator.
+// failpoints is the directory of a node's: see package failpoints.
 func (c *cluster) failpoints(id string) string { return filepath.Join(c.Dir(), "failpoints", id) }
 
 // awaitReady waits until the leader reaches every participant and has nothing under way:

@@ -26,7 +26,7 @@ var update = flag.Bool("update", false, "write the golden files anew")
 
 func TestCellsAreTheWholeMatrix(t *testing.T) {
 	cells := Cells()
-	if want := len(steps) * (len(columns()) - len(redundant)); len(cells) != want {
+	if want := len(steps)*(len(columns())-len(redundant)) + len(historyCells()); len(cells) != want {
 		t.Errorf("%d cells, want %d", len(cells), want)
 	}
 	seen := map[Cell]bool{}
@@ -46,13 +46,18 @@ func TestEachSliceHasEveryFaultAndStep(t *testing.T) {
 	for k := range steps {
 		columnsSeen, stepsSeen := map[column]int{}, map[string]int{}
 		for _, c := range slice(k) {
-			columnsSeen[column{c.Fault, c.Victim}]++
+			if !c.step().history {
+				columnsSeen[column{c.Fault, c.Victim}]++
+			}
 			stepsSeen[c.Step]++
 		}
 		for _, c := range columns() {
 			if want := map[bool]int{true: 1, false: 0}[redundant[c] == ""]; columnsSeen[c] != want {
 				t.Errorf("slice %d has %v %d times, want %d", k, c, columnsSeen[c], want)
 			}
+		}
+		if !slice(k)[0].step().history {
+			t.Errorf("slice %d does not begin with a history cell", k)
 		}
 		for _, s := range steps {
 			if stepsSeen[s.name] < 2 {
@@ -62,12 +67,16 @@ func TestEachSliceHasEveryFaultAndStep(t *testing.T) {
 	}
 }
 
-// TestStepsAreTheCoordinatorsFailpoints reads the code: a step that is renamed there
+// TestStepsAreTheFailpoints reads the code: a step that is renamed there
 // would be waited for in vain here, and a new one forgotten.
-func TestStepsAreTheCoordinatorsFailpoints(t *testing.T) {
-	files, err := filepath.Glob("../../../coordinator/*.go")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("%d files of the coordinator (%v)", len(files), err)
+func TestStepsAreTheFailpoints(t *testing.T) {
+	var files []string
+	for _, dir := range []string{"coordinator", "fsm", "fsm/internal/history"} {
+		found, err := filepath.Glob("../../../" + dir + "/*.go")
+		if err != nil || len(found) == 0 {
+			t.Fatalf("%d files in %s (%v)", len(found), dir, err)
+		}
+		files = append(files, found...)
 	}
 	var there []string
 	for _, path := range files {
@@ -75,15 +84,15 @@ func TestStepsAreTheCoordinatorsFailpoints(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, match := range regexp.MustCompile(`\bfailpoint\("([a-z-]+)"\)`).FindAllSubmatch(source, -1) {
+		for _, match := range regexp.MustCompile(`\bfailpoint(?:s\.Hold)?\("([a-z-]+)"\)`).FindAllSubmatch(source, -1) {
 			there = append(there, string(match[1]))
 		}
 	}
-	here := names(steps, func(s step) string { return s.name })
+	here := names(allSteps(), func(s step) string { return s.name })
 	slices.Sort(here)
 	slices.Sort(there)
 	if !slices.Equal(here, there) {
-		t.Errorf("the matrix has the steps %v, the coordinator the failpoints %v", here, there)
+		t.Errorf("the matrix has the steps %v, the code has the failpoints %v", here, there)
 	}
 }
 
@@ -94,7 +103,7 @@ func TestPick(t *testing.T) {
 		wrong   string
 	}{
 		{"after-votes/kill/leader", 1, ""},
-		{"*/kill/leader", len(steps), ""},
+		{"*/kill/leader", len(allSteps()), ""},
 		{"after-votes/*/leader", len(allFaults()), ""},
 		{"*/*/*", len(Cells()), ""},
 		{"after-votes", 0, "want step/fault/victim"},
@@ -217,11 +226,11 @@ func TestVerdicts(t *testing.T) {
 		want   string
 	}{
 		{"clean, some skipped", someResult(false), true, "0 lost, 0 flipped"},
-		{"clean, skipped ones are required", someResult(true), false, "3 cells were required and skipped"},
+		{"clean, skipped ones are required", someResult(true), false, "4 cells were required and skipped"},
 		{"all skipped", nothing, true, "no cell can be played on this machine"},
 		{"nothing played", newResult(Config{}), false, "no cell was played"},
-		{"too few failovers", few, false, "8 failovers, 9 were wanted"},
-		{"a failed one", wrong, false, "3 findings in 1 of 30 plays"},
+		{"too few failovers", few, false, "9 failovers, 10 were wanted"},
+		{"a failed one", wrong, false, "3 findings in 1 of 32 plays"},
 	} {
 		tt.r.end(time.Second)
 		if tt.r.Passed != tt.passed || tt.r.verdict() != tt.want {

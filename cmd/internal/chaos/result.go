@@ -65,6 +65,9 @@ func newResult(cfg Config) *Result {
 			r.Matrix = append(r.Matrix, f)
 		}
 	}
+	for _, c := range historyCells() {
+		r.Matrix = append(r.Matrix, Field{Cell: c, State: NotPlayed})
+	}
 	for i := range r.Matrix {
 		r.fields[r.Matrix[i].Cell] = &r.Matrix[i]
 	}
@@ -131,7 +134,10 @@ func (r *Result) print(out *testcluster.Console) {
 	for _, v := range victims {
 		row()
 		row(append([]string{strings.ToUpper(v)}, names(allFaults(), func(f fault) string { return f.name })...)...)
-		for _, s := range steps {
+		for _, s := range allSteps() {
+			if s.history && v == Participant {
+				continue
+			}
 			cells := []string{s.name}
 			for _, f := range allFaults() {
 				cells = append(cells, r.fields[Cell{s.name, f.name, v}].word())
@@ -149,7 +155,10 @@ func (r *Result) print(out *testcluster.Console) {
 
 // word is a field in the table: how often a good one was run says how much it is
 // worth.
-func (f Field) word() string {
+func (f *Field) word() string {
+	if f == nil {
+		return Redundant // a history step is only combined with crashes
+	}
 	if f.State == OK && f.Times > 1 {
 		return fmt.Sprintf("%s %d", OK, f.Times)
 	}

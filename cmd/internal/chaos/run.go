@@ -35,11 +35,12 @@ type cellRun struct {
 	cell  Cell
 	round int
 
-	leader *testcluster.Node // that was held
+	leader *testcluster.Node // when the cell began
+	held   *testcluster.Node // at the step; the leader, except in some history cells
 	epoch  uint64            // its epoch
 	victim *testcluster.Process
 	txid   string          // the probe's
-	probe  chan bank.Entry // its answer
+	probe  chan bank.Entry // its answer; nil in history cells, which have no probe
 }
 
 // run runs a cell: it holds the leader at the step, with the probe transaction, has the
@@ -53,15 +54,19 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 	began := time.Now()
 	defer func() { result.Seconds = time.Since(began).Seconds() }()
 
-	if err := r.hold(ctx); err != nil {
+	begin, fault := r.hold, r.applyFault
+	if cell.step().history {
+		begin, fault = r.chooseHeld, r.crashAtHistoryStep
+	}
+	if err := begin(ctx); err != nil {
 		return result, err
 	}
-	if !cell.step().told {
+	if r.probe != nil && !cell.step().told {
 		result.found.Add(r.auditUndecided(ctx))
 	}
 	traffic := bank.Traffic{Seed: seed, AtLeast: transfers, Workers: clients, Pace: pace, InterfereEvery: interfereEvery}
 	err = c.bank.RunDuring(ctx, traffic, func(bank.Entry) {}, func(ctx context.Context) error {
-		return errors.Join(r.applyFault(ctx), c.StartEnded())
+		return errors.Join(fault(ctx), c.StartEnded())
 	})
 	if err == nil {
 		err = r.awaitSettled(ctx)
@@ -70,6 +75,9 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 		result.Failovers = 1
 	}
 	result.count(c.bank.Ledger.Entries()[first:])
+	if err == nil && cell.step().history {
+		err = r.auditKeys(ctx, &result)
+	}
 	if err != nil {
 		return result, err
 	}
@@ -97,6 +105,7 @@ func (r *cellRun) tryHold(ctx context.Context) (held bool, err error) {
 	if r.leader, r.epoch, err = r.AwaitLeader(ctx, 0, nil); err != nil {
 		return false, err
 	}
+	r.held = r.leader
 	if err := r.awaitReady(ctx, r.leader); err != nil {
 		return false, err
 	}
@@ -122,13 +131,13 @@ func (r *cellRun) tryHold(ctx context.Context) (held bool, err error) {
 // afterAnswer is how long after its answer the probe's last steps may take.
 const afterAnswer = 2 * time.Second
 
-// failpoint is the file that arms the step at the leader, and with the suffix .hit
-// the one that holds it there: see package coordinator.
+// failpoint is the file that arms the step at the held node, and with the suffix .hit
+// the one that holds it there: see package failpoints.
 func (r *cellRun) failpoint(suffix string) string {
-	return filepath.Join(r.failpoints(r.leader.Name()), r.cell.Step+suffix)
+	return filepath.Join(r.failpoints(r.held.Name()), r.cell.Step+suffix)
 }
 
-// release lets the leader go on at its step, if it lives.
+// release lets the held node go on at its step, if it lives.
 func (r *cellRun) release() error { return remove(r.failpoint(".hit")) }
 
 func remove(path string) error {
@@ -144,12 +153,10 @@ func (r *cellRun) submit(ctx context.Context) (err error) {
 	if r.txid, err = client.NewTxID(); err != nil {
 		return err
 	}
-	o := bank.Order{TxID: r.txid, Expect: bank.MustCommit}
+	o := probeOrder()
+	o.TxID = r.txid
 	if r.cell.Victim == Participant && !r.cell.step().voted {
 		o.Expect = bank.Either
-	}
-	for i, name := range bankNames {
-		o.Moves = append(o.Moves, bank.Move{Account: bank.Account{Bank: name, Name: probeAccount}, Amount: int64(2*i - 1)})
 	}
 	probe := make(chan bank.Entry, 1)
 	r.probe = probe
@@ -161,6 +168,15 @@ func (r *cellRun) submit(ctx context.Context) (err error) {
 		probe <- e
 	}()
 	return nil
+}
+
+// probeOrder moves a coin between the accounts that no other transfer touches.
+func probeOrder() bank.Order {
+	o := bank.Order{Expect: bank.MustCommit}
+	for i, name := range bankNames {
+		o.Moves = append(o.Moves, bank.Move{Account: bank.Account{Bank: name, Name: probeAccount}, Amount: int64(2*i - 1)})
+	}
+	return o
 }
 
 // choice changes from one round to the next, and from one cell to its neighbour: by it
@@ -270,6 +286,9 @@ func (r *cellRun) awaitGone(ctx context.Context) error {
 }
 
 func (r *cellRun) awaitAnswer(ctx context.Context) error {
+	if r.probe == nil {
+		return nil
+	}
 	select {
 	case e := <-r.probe:
 		r.probe <- e // for whoever else waits

@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/operator"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/node"
+	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport"
 	"github.com/decree-tx/decree/transport/web"
@@ -156,6 +157,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 	for _, p := range cfg.Peers {
 		peers = append(peers, cluster.Peer{ID: p.ID, RaftAddress: p.Addr})
 	}
+	snapshotEntries, snapshotInterval := failpoints.Snapshots()
 	return node.Config{
 		Cluster: cluster.Config{
 			ID:               cfg.NodeID,
@@ -174,6 +176,10 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			StoreTimeout:     cfg.StoreTimeout,
 			OnLogWrite:       o.Metrics.LogWritten,
 			Exit:             o.Exit,
+
+			SnapshotThreshold: snapshotEntries,
+			SnapshotInterval:  snapshotInterval,
+			TrailingLogs:      snapshotEntries,
 		},
 		Coordinator: coordinator.Config{
 			DefaultTimeout:              cfg.DefaultTimeout,

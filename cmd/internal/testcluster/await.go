@@ -71,6 +71,18 @@ func (c *Cluster) AwaitLeader(ctx context.Context, after uint64, except *Node) (
 	return leader, epoch, err
 }
 
+// MakeLeader transfers the leadership to a node and waits until it leads. It repeats a transfer
+// that fails, as one does while the node is catching up.
+func (c *Cluster) MakeLeader(ctx context.Context, n *Node) error {
+	return Await(ctx, n.Name()+" to lead", func(ctx context.Context) (bool, error) {
+		leader, _, err := c.AwaitLeader(ctx, 0, nil)
+		if err == nil && leader != n {
+			_ = c.Admin.TransferLeadership(ctx, n.Name()) // the next poll shows whether it worked
+		}
+		return leader == n, err
+	})
+}
+
 // Unsettled names one thing that is still under way; it is empty where every node runs,
 // follows a leader, has finished every transaction and has applied the same.
 func (c *Cluster) Unsettled(ctx context.Context) string {

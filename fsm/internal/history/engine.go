@@ -14,6 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/decree-tx/decree/fsm/failpoints"
 )
 
 // These sizes bound the store's memory, whatever the size of the history. Pebble counts memtables
@@ -137,6 +139,11 @@ func (h *health) listener() *pebble.EventListener {
 		BackgroundError: h.backgroundError,
 		DataCorruption:  func(info pebble.DataCorruptionInfo) { h.fail(info.Details) },
 		FlushEnd:        func(info pebble.FlushInfo) { h.flushEnded(info.Err) },
+		TableCreated: func(info pebble.TableCreateInfo) {
+			if info.Reason == "flushing" {
+				failpoints.Hold("during-flush")
+			}
+		},
 		TableDeleted:    func(pebble.TableDeleteInfo) { h.stale.Store(true) },
 		WriteStallBegin: func(pebble.WriteStallBeginInfo) { h.stall(+1) },
 		WriteStallEnd:   func() { h.stall(-1) },

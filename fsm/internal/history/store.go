@@ -25,6 +25,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -271,6 +272,7 @@ func (s *Store) Sync() error {
 	if err := s.flush(s.records); err != nil {
 		return err
 	}
+	failpoints.Hold("between-flushes")
 	return s.flushKeys(index)
 }
 

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/decree-tx/decree/fsm/failpoints"
 )
 
 // A stream carries records to another node or into a backup. It is a sequence of frames, each a
@@ -79,6 +81,7 @@ func (s *Store) Import(r io.Reader) error {
 	has := s.Index()
 	after, through, err := Scan(r, func(records []Record) error {
 		keysDue, err := s.put(records, 0)
+		failpoints.Hold("during-transfer")
 		if keysDue {
 			return s.flushKeys(0) // here and not in the background, so that the sender waits
 		}
@@ -93,7 +96,9 @@ func (s *Store) Import(r io.Reader) error {
 	if err := s.Put(nil, through); err != nil {
 		return err
 	}
-	return s.Sync()
+	err = s.Sync()
+	failpoints.Hold("after-transfer")
+	return err
 }
 
 // Scan reads a stream to its end, and calls visit with the records of each frame once it has

@@ -1,0 +1,6 @@
+package coordinator
+
+import "github.com/decree-tx/decree/fsm/failpoints"
+
+// failpoint marks a protocol step at which tests can hold a node.
+func failpoint(step string) { failpoints.Hold(step) }
