@@ -10,6 +10,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -85,6 +86,8 @@ func (c *testCluster) addNode(ctx context.Context, id string) {
 	c.t.Helper()
 	_, err := c.AddNode(ctx, id)
 	c.must(err)
+	c.Admin, err = c.Dial(client.Security{}) // a client only asks the nodes that it was configured with
+	c.must(err)
 }
 
 // prepared is what a participant holds.
@@ -117,10 +120,73 @@ func (c *testCluster) refusesEpoch(ctx context.Context, bank, cluster, txid stri
 	}
 }
 
+// frequentSnapshots configures nodes that take a snapshot every few transactions.
+func frequentSnapshots() testcluster.Config {
+	return testcluster.Config{Env: func(string) []string { return []string{"DECREE_FAILPOINT_SNAPSHOT_ENTRIES=32"} }}
+}
+
+// keyed is a transaction that counts its commits and returns the count.
+func keyed(key string) client.Transaction {
+	ops := []map[string]any{{"op": "add", "key": key, "amount": 1}, {"op": "get", "key": key}}
+	return client.Transaction{Key: key, Timeout: patience, Branches: []client.Branch{client.JSON("bank-a", map[string]any{"ops": ops})}}
+}
+
+// commitKeys commits a few keyed transactions and returns their responses by key.
+func (c *testCluster) commitKeys(ctx context.Context) map[string]client.Result {
+	c.t.Helper()
+	first := map[string]client.Result{}
+	for i := range 5 {
+		key := fmt.Sprintf("order-%d", i)
+		r, err := c.Client.Submit(ctx, keyed(key))
+		if err != nil || r.Err() != nil || r.Results == (client.Results{}) {
+			c.t.Fatalf("key %s returned %+v, %v; want a commit with a result", key, r, err)
+		}
+		first[key] = r
+	}
+	return first
+}
+
+// compactLogs runs transactions until every node has deleted the present entries from its log.
+// That is certain once the fourth snapshot has begun, because the first may be under way and the
+// log keeps the entries of one more.
+func (c *testCluster) compactLogs(ctx context.Context) {
+	c.t.Helper()
+	const step = "after-flush"
+	for range 4 {
+		for _, n := range c.Nodes {
+			c.hold(n, step)
+		}
+		for _, n := range c.Nodes {
+			c.await(n.Name()+" to take a snapshot", func(context.Context) bool {
+				_, err := c.Client.Submit(ctx, client.Transaction{Branches: []client.Branch{client.JSON("bank-b", add("filler", 1))}})
+				c.must(err)
+				return os.Remove(c.failpoint(n, step+".hit")) == nil
+			})
+		}
+	}
+}
+
+// checkKeys makes a node the leader, and checks that it answers each key with its first response.
+func (c *testCluster) checkKeys(ctx context.Context, n *testcluster.Node, first map[string]client.Result) {
+	c.t.Helper()
+	c.must(c.MakeLeader(ctx, n))
+	direct, err := c.DialNode(n)
+	c.must(err)
+	defer direct.Close()
+	for key, want := range first {
+		want.Replayed = true
+		if got, err := direct.Submit(ctx, keyed(key)); err != nil || got != want {
+			c.t.Errorf("%s answered key %s with %+v, %v; want %+v", n.Name(), key, got, err, want)
+		}
+	}
+}
+
 func TestRestoreAfterAllIsLost(t *testing.T) {
-	c := startCluster(t)
+	c := startClusterOf(t, frequentSnapshots())
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
+	keys := c.commitKeys(ctx)
+	c.compactLogs(ctx)
 	finished := c.mustTransfer(ctx)
 	open, err := c.Client.Begin(ctx, patience)
 	if err != nil {
@@ -164,6 +230,11 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 	if _, err := os.Stat(c.dataDir(n1)); unsure.exit != exitUsage || !errors.Is(err, os.ErrNotExist) || !strings.Contains(unsure.stderr, "EVERY DECISION MADE AFTER IT IS LOST") {
 		t.Errorf("without the word: %+v, %v", unsure, err)
 	}
+	empty := t.TempDir()
+	declined := c.command("no\n", append(args, "--data-dir", empty)...)
+	if left, err := filepath.Glob(filepath.Join(empty, "*", "*")); declined.exit != exitUsage || err != nil || len(left) > 0 {
+		t.Errorf("a declined restore into an existing directory left %v (%v): %+v", left, err, declined)
+	}
 	c.mustRun(append(args, "--yes")...)
 	c.must(n1.Start())
 	leader, newEpoch := c.leader(epoch, nil)
@@ -171,6 +242,7 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 		t.Errorf("epoch %d follows %d", newEpoch, epoch)
 	}
 
+	c.checkKeys(ctx, leader, keys)
 	c.logged(leader, "prepared branches wait for an operator")
 	c.logged(leader, "transactions were undecided when the cluster was restored")
 	if got := c.get(leader, finished); got.GetState() != decreev1.State_STATE_COMMITTED {
@@ -226,12 +298,26 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 
 	c.addNode(ctx, "n4")
 	c.mustTransfer(ctx)
+	c.checkKeys(ctx, c.Nodes[1], keys)
 }
 
 func TestRecoverFromALostQuorum(t *testing.T) {
-	c := startCluster(t)
+	t.Run("keys in the log", func(t *testing.T) { recoverFromALostQuorum(t, false) })
+	t.Run("keys behind a snapshot", func(t *testing.T) { recoverFromALostQuorum(t, true) })
+}
+
+func recoverFromALostQuorum(t *testing.T, snapshots bool) {
+	var cfg testcluster.Config
+	if snapshots {
+		cfg = frequentSnapshots()
+	}
+	c := startClusterOf(t, cfg)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
+	keys := c.commitKeys(ctx)
+	if snapshots {
+		c.compactLogs(ctx)
+	}
 	finished := c.mustTransfer(ctx)
 	lost := c.holdPrepared(ctx)
 	leader, epoch := c.leader(0, nil)
@@ -297,5 +383,8 @@ func TestRecoverFromALostQuorum(t *testing.T) {
 	status, err := c.Client.Status(ctx)
 	if err != nil || len(status.GetNodes()) != 3 {
 		t.Errorf("%v, %v", status.GetNodes(), err)
+	}
+	for _, n := range c.Nodes {
+		c.checkKeys(ctx, n, keys)
 	}
 }

@@ -94,10 +94,14 @@ func startClusterOf(t testing.TB, cfg testcluster.Config) *testCluster {
 		}
 	})
 	if cfg.Binary == "" {
-		cfg.Env = func(id string) []string {
+		env := cfg.Env
+		cfg.Env = func(id string) (all []string) {
+			if env != nil {
+				all = env(id)
+			}
 			dir := s.Path(id + "-failpoints")
 			c.must(os.MkdirAll(dir, 0o755))
-			return []string{"DECREE_FAILPOINT_DIR=" + dir}
+			return append(all, "DECREE_FAILPOINT_DIR="+dir)
 		}
 	}
 	c.Cluster, err = s.StartCluster(cfg)
