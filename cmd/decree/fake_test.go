@@ -26,6 +26,8 @@ import (
 // fakeNode scripts what a cluster answers, and keeps what it was asked. Set the
 // answers before it serves; read the requests after the command has ended.
 type fakeNode struct {
+	endlessHistory bool // List always has another page
+
 	result      *decreev1.Result // of submit, commit, abort and inquire
 	refusal     error            // of every call, if set
 	transaction *decreev1.Transaction
@@ -96,7 +98,20 @@ func (f fakeTransactions) Get(_ context.Context, r *decreev1.GetRequest) (*decre
 }
 
 func (f fakeTransactions) List(_ context.Context, r *decreev1.ListRequest) (*decreev1.ListResponse, error) {
-	return &decreev1.ListResponse{Transactions: f.list}, f.heard(r)
+	page, token := &decreev1.ListResponse{}, r.GetPageToken()
+	for _, t := range f.list {
+		if token == "" || t.GetTxid() < token {
+			page.Transactions = append(page.Transactions, t)
+		}
+	}
+	if f.endlessHistory { // each page covers an hour
+		from, known := madeAt(token)
+		if !known {
+			from = time.Now()
+		}
+		page.NextPageToken = txidAt(from.Add(-time.Hour), 0)
+	}
+	return page, f.heard(r)
 }
 
 func (f fakeTransactions) Watch(r *decreev1.WatchRequest, s grpc.ServerStreamingServer[decreev1.WatchResponse]) error {

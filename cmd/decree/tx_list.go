@@ -60,27 +60,16 @@ func (f *listFlags) resolve() (err error) {
 	if f.stuck {
 		f.filter.States = deliveringStates
 	}
+	f.filter.Since, f.filter.Before = f.since.Time, f.before.Time
 	if !f.before.Time.IsZero() && f.before.Before(f.since.Time) {
 		return usagef("--before %s: is before --since %s, so that nothing can be found", f.before.text, f.since.text)
 	}
 	return nil
 }
 
-// match reports whether a transaction is wanted, and whether no older one can be: lists go
-// from the youngest id to the oldest.
-func (f *listFlags) match(t *decreev1.Transaction) (wanted, last bool) {
-	if f.stuck && time.Since(asTime(t.GetDecided().GetTime())) < troubles.StuckAfter {
-		return false, false
-	}
-	if f.since.IsZero() && f.before.IsZero() {
-		return true, false
-	}
-	made, known := madeAt(t.GetTxid())
-	if !known {
-		return false, false
-	}
-	last = made.Before(f.since.Time)
-	return !last && (f.before.IsZero() || made.Before(f.before.Time)), last
+// match applies the flags that the server does not know.
+func (f *listFlags) match(t *decreev1.Transaction) bool {
+	return !f.stuck || time.Since(asTime(t.GetDecided().GetTime())) >= troubles.StuckAfter
 }
 
 // madeAt is when a txid was made: a UUIDv7 begins with its time, in milliseconds
@@ -170,16 +159,17 @@ func (p *program) listCommand() *cobra.Command {
 
 func (p *program) list(ctx context.Context, c *client.Client, f *listFlags, limit int, quiet bool) error {
 	var found []*decreev1.Transaction
+	var cutShort error
 	more := false
 	for t, err := range c.List(ctx, f.filter) {
-		if err != nil {
+		if err != nil && (len(found) == 0 || ctx.Err() == nil) {
 			return err
 		}
-		wanted, last := f.match(t)
-		if last {
+		if err != nil {
+			cutShort = fmt.Errorf("the search of older transactions did not finish; narrow it with --since or --before, or raise --patience: %w", err)
 			break
 		}
-		if !wanted {
+		if !f.match(t) {
 			continue
 		}
 		if more = len(found) == limit; more {
@@ -217,7 +207,7 @@ func (p *program) list(ctx context.Context, c *client.Client, f *listFlags, limi
 			p.warnOfUnregistered(ctx, c, f.filter.Participant)
 		}
 	}
-	return nil
+	return cutShort
 }
 
 // warnOfUnregistered says of an empty list that nothing else was to be expected.

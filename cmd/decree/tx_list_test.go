@@ -47,6 +47,12 @@ func TestListByTime(t *testing.T) {
 	}
 }
 
+func TestListStopsAtSinceWithoutAMatch(t *testing.T) {
+	if got := run(t, &fakeNode{endlessHistory: true}, "", "tx", "list", "--state", "aborted", "--since", "5h"); got.exit != exitOK {
+		t.Errorf("exit %d: %s", got.exit, got.stderr)
+	}
+}
+
 func TestListUnfinished(t *testing.T) {
 	node := &fakeNode{}
 	run(t, node, "", "tx", "list", "--unfinished")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -34,6 +35,19 @@ type Filter struct {
 	Participant string // only transactions with a branch there
 	Damaged     bool   // only those of which a branch went against the decision
 	Key         string // only the runs of what was submitted with it
+	// Since and Before, unless zero, select by the time in the txid: at or after Since, and before
+	// Before. They also limit how much of the history the server has to read.
+	Since, Before time.Time
+}
+
+// firstTxIDAt is the least txid whose time is not before t, or empty for the zero time. Txids sort
+// by their time, as text too.
+func firstTxIDAt(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	ms := min(max(t.Add(time.Millisecond-1).UnixMilli(), 0), 1<<48-1)
+	return fmt.Sprintf("%08x-%04x-7000-8000-000000000000", ms>>16, ms&0xffff)
 }
 
 // listPage is how many transactions List asks for at a time.
@@ -44,6 +58,8 @@ const listPage = 200
 func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transaction, error] {
 	return func(yield func(*decreev1.Transaction, error) bool) {
 		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), PageSize: listPage}
+		req.PageToken = firstTxIDAt(f.Before) // a page token is the txid below which the page begins
+		least := firstTxIDAt(f.Since)
 		for {
 			page, err := do(ctx, c, &call{mode: read}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.List, req))
 			if err != nil {
@@ -54,11 +70,11 @@ func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transac
 				if f.Key != "" && t.GetKey() != f.Key { // of a node that is too old to look for keys
 					continue
 				}
-				if !yield(t, nil) {
+				if t.GetTxid() < least || !yield(t, nil) {
 					return
 				}
 			}
-			if req.PageToken = page.GetNextPageToken(); req.PageToken == "" {
+			if req.PageToken = page.GetNextPageToken(); req.PageToken <= least {
 				return
 			}
 		}

@@ -14,6 +14,7 @@ const REFRESH = 2000;
 const SEARCHED = 10000; // the latest transactions, for words: no index has them
 const TAIL = 6; // characters of a txid that tell it from others; fewer are in many by chance
 const RANDOM = /[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{16,}/gi; // so it is with any UUID or hash
+const EMPTY_PAGES = 25; // in a row, of 20,000 transactions each, before a search gives up
 const MARGIN = 8; // rows beyond those that can be seen
 
 // state is a transaction's, as a sign and a word: colour is never all there is.
@@ -95,6 +96,7 @@ export function transactions(main, signal) {
   let generation = 0;
   let problem = "";
   let searched = 0;
+  let emptyPages = 0;
   let newer = 0; // what came while somebody points at the rows
   const shown = new Map(); // the row of a txid
 
@@ -136,8 +138,13 @@ export function transactions(main, signal) {
         searched += page.transactions.length;
         const passed = what.words ? searched >= SEARCHED : page.transactions.some((x) => !x.txid.replaceAll("-", "").startsWith(what.prefix));
         token = passed ? null : page.next_page_token || null;
+        emptyPages = page.transactions.length === 0 ? emptyPages + 1 : 0;
       }
       problem = "";
+      if (token !== null && emptyPages >= EMPTY_PAGES) {
+        token = null;
+        problem = "The search stopped after 500,000 transactions without a match. Use decree tx list --before to search older ones.";
+      }
     } catch (e) {
       if (e.name === "AbortError") return;
       problem = e.status === 404 ? "" : e.message;
@@ -158,7 +165,7 @@ export function transactions(main, signal) {
     token = start();
     loading = false;
     chosen = -1;
-    newer = searched = 0;
+    newer = searched = emptyPages = 0;
     list.scrollTop = 0;
     const asking = query({ find: find.value.trim(), state: kind.value, at: where.value, age: age.value }) ;
     history.replaceState(null, "", `#/tx${damaged.checked ? (asking ? `${asking}&damaged` : "?damaged") : asking}`);
