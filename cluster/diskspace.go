@@ -240,13 +240,18 @@ func (s boundedSnapshots) Create(version raft.SnapshotVersion, index, term uint6
 	if err != nil {
 		return nil, err
 	}
-	return &boundedSink{SnapshotSink: sink, space: s.space, since: snapshotStep}, nil
+	bounded := &boundedSink{SnapshotSink: sink, space: s.space, since: snapshotStep}
+	if s.space.history != nil {
+		// Such a snapshot is usually small, and expired history is only freed after one.
+		bounded.since = 0
+	}
+	return bounded, nil
 }
 
 type boundedSink struct {
 	raft.SnapshotSink
 	space *diskSpace
-	since int // bytes since the last check; the first write checks
+	since int // bytes since the last check
 }
 
 // Write implements [raft.SnapshotSink].

@@ -67,7 +67,8 @@ type historyReply struct {
 }
 
 // historyPatience bounds each read and write of a transfer, which may wait for a peer's disk.
-func (n *Node) historyPatience() time.Duration { return n.cfg.RPCTimeout + n.cfg.StoreTimeout }
+// Before its first record a sender may have to open thousands of tables.
+func (n *Node) historyPatience() time.Duration { return 4 * (n.cfg.RPCTimeout + n.cfg.StoreTimeout) }
 
 // sendHistory makes sure that a follower has the history that a snapshot refers to. It returns a
 // reader of the whole snapshot.

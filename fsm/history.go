@@ -75,18 +75,22 @@ func (m *Machine) checkRead(err error) {
 	}
 }
 
-// checkStoreHas fails if a store lacks records up to a log index.
-func checkStoreHas(store *history.Store, index uint64) error {
+// checkStoreHas fails if a store lacks records of a view.
+func checkStoreHas(store *history.Store, v history.View) error {
 	switch {
-	case index == 0:
+	case v.Index == 0:
 		return nil
 	case store == nil:
 		return errNoStore
-	case store.Index() < index:
+	case store.Index() < v.Index:
 		return fmt.Errorf("the snapshot needs the transaction history up to log entry %d, but the data directory has it only up to entry %d; "+
-			"files were deleted or damaged, so replace this node with one that has a new id and an empty data directory", index, store.Index())
+			"files were deleted or damaged, so replace this node with one that has a new id and an empty data directory", v.Index, store.Index())
 	}
-	return nil
+	release, err := store.Hold(v)
+	if err == nil {
+		release()
+	}
+	return err
 }
 
 // backlogPerEntry is how many transactions an entry moves to the disk besides its own. Only an
@@ -153,8 +157,14 @@ func (m *Machine) HistoryBytes() int64 {
 	return 0
 }
 
-// HistoryIndex is the log index up to which this node's history store is complete.
-func (m *Machine) HistoryIndex() uint64 { return m.store().Index() }
+// HistoryIndex is the log index up to which this node needs no history from a leader. It is the
+// state's and not the store's, which may be greater after a transfer: that transfer left out what
+// its own snapshot had forgotten, and the next leader's snapshot may be older.
+func (m *Machine) HistoryIndex() uint64 {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.state.stored.index
+}
 
 // NeedsHistory reports whether a snapshot that begins with these bytes refers to a history.
 func (m *Machine) NeedsHistory(snapshot []byte) bool {

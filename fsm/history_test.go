@@ -369,7 +369,7 @@ func TestAnUpgradeMovesTheBacklogToDiskInSteps(t *testing.T) {
 	j.lead()
 	j.must(put("bank"), RaiseLevel{Level: LevelKey})
 	j.payMany("order", 2500)
-	if r.m.HistoryIndex() != 0 {
+	if r.m.store().Index() != 0 {
 		t.Fatal("the store was written at a level that older nodes share")
 	}
 	j.must(RaiseLevel{Level: LevelHistory})
@@ -576,5 +576,27 @@ func TestTheSummaryStaysSmallAndAccurate(t *testing.T) {
 		if want := back * perSecond; got < want*97/100 || got > want*103/100 {
 			t.Errorf("%d transactions in the last %d seconds, want %d", got, back, want)
 		}
+	}
+}
+
+// TestATransferForANewerSnapshotHidesNothing covers a leader that fails between sending its history
+// and its snapshot. The next leader's snapshot is older, and needs records that the first left out.
+func TestATransferForANewerSnapshotHidesNothing(t *testing.T) {
+	j, first := historyJournal(t)
+	defer first.close()
+	j.pay("order")
+	second, follower := newReplica(t), newReplica(t)
+	defer second.close()
+	defer follower.close()
+	second.m.ApplyBatch(j.logs)
+	second.snapshot = persist(t, second.m)
+	j.now = j.now.Add(time.Hour)
+	j.expire(time.Minute)
+	first.snapshot = persist(t, first.m)
+
+	follower.must(follower.m.ReceiveHistory(first.transferTo(follower)))
+	follower.install(second)
+	if len(follower.m.LastRuns("order")) != 1 {
+		t.Error("the follower lacks a transaction that its state has not forgotten")
 	}
 }

@@ -39,14 +39,14 @@ func (m *Machine) List(q Query) (page []*txn.Transaction, next txn.TxID, more bo
 		limit = defaultPage
 	}
 	scanned := 0
-	err := v.descend(q, func(t *txn.Transaction) bool {
+	err := v.descend(q, func(id txn.TxID, t *txn.Transaction) bool {
 		if len(page) == limit || scanned == scanLimit {
 			more = true
 			return false
 		}
 		scanned++
-		next = t.ID
-		if q.selects(t) {
+		next = id
+		if t != nil && q.selects(t) {
 			page = append(page, t)
 		}
 		return true
@@ -88,8 +88,8 @@ func greatestID() (id txn.TxID) {
 }
 
 // descend walks the smallest index that holds all that q selects, from the
-// youngest id below the cursor.
-func (r reader) descend(q Query, visit func(*txn.Transaction) bool) (err error) {
+// youngest id below the cursor. A transaction that is forgotten is visited as nil.
+func (r reader) descend(q Query, visit func(txn.TxID, *txn.Transaction) bool) (err error) {
 	start := q.Before
 	if start == (txn.TxID{}) {
 		start = greatestID()
@@ -100,7 +100,7 @@ func (r reader) descend(q Query, visit func(*txn.Transaction) bool) (err error) 
 		}
 		var t *txn.Transaction
 		t, err = r.resolve(i)
-		return err == nil && (t == nil || visit(t))
+		return err == nil && visit(i.id, t)
 	}
 	switch {
 	case q.Key != "":

@@ -80,8 +80,8 @@ func (r reader) lastRun(owner txn.Owner, key string, like txn.TxID) (*txn.Transa
 func (r reader) lastOf(inMemory []item, owner txn.Owner, key string, like txn.TxID) (*txn.Transaction, error) {
 	runs, err := r.withStoredRuns(inMemory, like)
 	for _, run := range runs {
-		if [2]byte(run.id[6:]) != [2]byte(like[6:]) {
-			continue // another owner's
+		if !sameOwnerHash(run.id, like) {
+			continue
 		}
 		// Hashes can collide, so the transaction itself must be compared.
 		if t, err := r.resolve(run); err != nil || t != nil && t.Key() == key && t.Owner == owner {
@@ -90,6 +90,9 @@ func (r reader) lastOf(inMemory []item, owner txn.Owner, key string, like txn.Tx
 	}
 	return nil, err
 }
+
+// sameOwnerHash compares the bits that txn.KeyedID derives from the owner.
+func sameOwnerHash(a, b txn.TxID) bool { return [2]byte(a[6:]) == [2]byte(b[6:]) }
 
 // runsInMemory returns the transactions of all owners whose key has the same hash as that of like.
 func (r reader) runsInMemory(like txn.TxID) (runs []item) {

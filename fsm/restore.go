@@ -35,7 +35,7 @@ func (m *Machine) Restore(from io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("read snapshot: %w", err)
 	}
-	if err := checkStoreHas(store, s.stored.index); err != nil {
+	if err := checkStoreHas(store, s.reader().view); err != nil {
 		m.stop(err)
 		return err
 	}

@@ -38,9 +38,16 @@ func (m *Machine) LastRuns(key string) (last []*txn.Transaction) {
 	r, inMemory := m.runsInMemory(like)
 	runs, err := r.withStoredRuns(inMemory, like)
 	m.checkRead(err)
+	ownerless := false
 	for _, run := range runs {
+		// A key may have been retried for hours. A run without an owner began only after the leader had
+		// checked all earlier runs, so those with its owner's hash need not be read.
+		if ownerless && sameOwnerHash(run.id, like) {
+			continue
+		}
 		t, err := r.resolve(run)
 		m.checkRead(err)
+		ownerless = ownerless || t != nil && t.Key() == key && !t.Owner.Known()
 		if t != nil && t.Key() == key && !slices.ContainsFunc(last, func(later *txn.Transaction) bool { return later.Owner == t.Owner }) {
 			last = append(last, t)
 		}

@@ -32,7 +32,7 @@ const (
 	// waitingMemtables may wait for a slow or full disk before writes block.
 	waitingMemtables = 16
 	// openFiles bounds the open tables of each database.
-	openFiles = 400
+	openFiles = 2000
 	// fullDiskPause is how long Pebble waits before it writes to a full disk again.
 	fullDiskPause = time.Second
 )
@@ -70,7 +70,7 @@ func recordsOptions(o Options, h *health) *pebble.Options {
 	return opts
 }
 
-func keysOptions(o Options, h *health) *pebble.Options {
+func keysOptions(o Options, h *health, size *atomic.Int64) *pebble.Options {
 	opts := commonOptions(o, h)
 	opts.MemTableSize, opts.CacheSize = keysMemtable, keysCache
 	// A bloom filter holds the hash of the idempotency key, which is all that a lookup knows.
@@ -78,12 +78,42 @@ func keysOptions(o Options, h *health) *pebble.Options {
 	byKeyHash.Name = "decree.keys.v1"
 	byKeyHash.Split = func(key []byte) int { return min(len(key), keyHashBytes) }
 	opts.Comparer = &byKeyHash
-	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
+	limit := int64(filteredKeyBytes)
+	for level := len(opts.Levels) - 1; level >= 0; level-- {
+		opts.Levels[level].FilterPolicy = whileSmall{bloom.FilterPolicy(10), size, limit}
+		limit *= 10 // each level is a tenth of the one below
+	}
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	opts.L0CompactionThreshold = 8
 	opts.LBaseMaxBytes = 32 << 20
 	return opts
 }
+
+// whileSmall gives a level's tables bloom filters while the database is smaller than a limit. A
+// table has one filter, which is read whole, so a filter that is not cached costs far more than
+// the block read that it saves.
+type whileSmall struct {
+	pebble.FilterPolicy
+	size  *atomic.Int64
+	limit int64
+}
+
+func (p whileSmall) NewWriter(t pebble.FilterType) pebble.FilterWriter {
+	if p.size.Load() < p.limit {
+		return p.FilterPolicy.NewWriter(t)
+	}
+	return noFilter{}
+}
+
+func (p whileSmall) MayContain(t pebble.FilterType, filter, key []byte) bool {
+	return len(filter) == 1 || p.FilterPolicy.MayContain(t, filter, key)
+}
+
+// noFilter writes a filter of one byte, which matches every key. A bloom filter is always longer.
+type noFilter struct{}
+
+func (noFilter) AddKey([]byte)            {}
+func (noFilter) Finish(dst []byte) []byte { return append(dst, 0) }
 
 // indexProperty records the range of log indexes in each block and table. A node that was away
 // for a minute can then be sent what it lacks without a scan of the whole history.

@@ -29,7 +29,7 @@ func (s *Store) Get(v View, id txn.TxID) (data []byte, err error) {
 }
 
 // Descend visits the transactions of a view whose id is at most from, the greatest first, until
-// visit returns false. The record's data is valid only during the call, which must not use the
+// visit returns false. It includes expired ones, so that the caller can bound its work. The record's data is valid only during the call, which must not use the
 // store.
 func (s *Store) Descend(v View, from txn.TxID, visit func(Record) bool) error {
 	if v.Index == 0 {
@@ -45,7 +45,7 @@ func (s *Store) Descend(v View, from txn.TxID, visit func(Record) bool) error {
 			if r.Index > v.Index || r.ID == last {
 				continue // a later or an earlier version of the transaction
 			}
-			if last = r.ID; v.shows(r) && !visit(r) {
+			if last = r.ID; !visit(r) {
 				break
 			}
 		}

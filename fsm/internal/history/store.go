@@ -103,15 +103,23 @@ func Open(o Options) (_ *Store, err error) {
 	if err := o.FS.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, err
 	}
+	reserve := o.FS.PathJoin(o.Dir, reserveFile)
+	if err := o.FS.RemoveAll(reserve); err != nil {
+		return nil, err
+	}
 	if s.records, err = pebble.Open(o.FS.PathJoin(o.Dir, recordsDir), recordsOptions(o, s.health)); err != nil {
 		return nil, err
 	}
-	if s.keys, err = pebble.Open(o.FS.PathJoin(o.Dir, keysDir), keysOptions(o, s.health)); err != nil {
+	if s.keys, err = pebble.Open(o.FS.PathJoin(o.Dir, keysDir), keysOptions(o, s.health, &s.keyBytes)); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(syncDir(o.FS, o.FS.PathDir(o.Dir)), s.load()); err != nil {
 		return nil, err
 	}
+	if err := allocate(o.FS, reserve, reserveBytes); err != nil {
+		o.Logger.Debug("cannot reserve disk space for the next start", "error", err)
+	}
+	s.Bytes()
 	s.wake, s.keysDue, s.stop = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
 	s.background(s.wake, s.sweep)
 	s.background(s.keysDue, func() error { return s.flushKeys(0) })
@@ -139,6 +147,21 @@ func signal(wake chan<- struct{}) {
 	case wake <- struct{}{}:
 	default:
 	}
+}
+
+// Pebble writes a new manifest when it opens. The reserve is deleted just before that, so that a
+// node can start on a full disk.
+const (
+	reserveFile  = "reserve"
+	reserveBytes = 4 << 20
+)
+
+func allocate(fs vfs.FS, name string, bytes int64) error {
+	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Preallocate(0, bytes), f.Close())
 }
 
 func syncDir(fs vfs.FS, name string) error {

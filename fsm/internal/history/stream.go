@@ -1,6 +1,7 @@
 package history
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -80,6 +81,9 @@ func writeFrame(w io.Writer, payload []byte) error {
 func (s *Store) Import(r io.Reader) error {
 	has := s.Index()
 	after, through, err := Scan(r, func(records []Record) error {
+		if trouble := s.health.trouble(); trouble.Err() != nil {
+			return fmt.Errorf("write the history: %w", context.Cause(trouble))
+		}
 		keysDue, err := s.put(records, 0)
 		failpoints.Hold("during-transfer")
 		if keysDue {
