@@ -29,6 +29,9 @@ type Drive struct {
 	proposing bool // a decision is on its way through the log, perhaps behind its staging
 	stopped   bool // it met an unknown outcome, or failed: it goes no further
 
+	contention *Contention // says which prepares wait for each other; may be nil
+	inOrder    bool        // a prepare was held back
+
 	said  []BranchVote // what came with votes: the application's reasons, and results
 	asked []WorkKind   // by branch: the work last asked for
 	heard []Receipt    // by branch: phase two's answers, replicated or not
@@ -70,9 +73,12 @@ const (
 // Open begins a new transaction. Where early is set its prepares leave beside the
 // staging entry, which is right only where every branch's participant can list
 // what it holds prepared (rule R4). An interactive transaction has no prepares yet.
-func Open(s Stage, early bool) (*Drive, Acts) {
+func Open(s Stage, early bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, early) }
+
+// Open is the function [Open] for a drive that prepares contended participants in order.
+func (c *Contention) Open(s Stage, early bool) (*Drive, Acts) {
 	d := newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
-	d.owner, d.timeout = s.Owner, s.Timeout
+	d.owner, d.timeout, d.contention = s.Owner, s.Timeout, c
 	a := Acts{Propose: s}
 	if d.early = early && len(s.Branches) > 0; d.early {
 		for i := range s.Branches {
@@ -106,9 +112,12 @@ func (d *Drive) timeIsUp() Reason {
 
 // Resume takes a transaction up from its applied state: at the beginning of an
 // epoch, and after an unknown outcome. now is cluster time.
-func Resume(tx *Transaction, now Time) (*Drive, Acts) {
+func Resume(tx *Transaction, now Time) (*Drive, Acts) { return (*Contention)(nil).Resume(tx, now) }
+
+// Resume is the function [Resume] for a drive that prepares contended participants in order.
+func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	d := newDrive(tx.ID, tx.Branches, tx.Fingerprint)
-	d.owner, d.timeout = tx.Owner, tx.Timeout
+	d.owner, d.timeout, d.contention = tx.Owner, tx.Timeout, c
 	if !tx.State.Decided() && now >= tx.Deadline() {
 		d.ballot.Withdraw(d.timeIsUp())
 	}
@@ -248,7 +257,7 @@ func (d *Drive) AfterBarrier(tx *Transaction, now Time) (*Drive, Acts) {
 		next.early, next.owner, next.timeout = true, d.owner, d.timeout
 		return next, next.refused(nil)
 	case tx != nil && !tx.State.Finished():
-		return Resume(tx, now)
+		return d.contention.Resume(tx, now)
 	default:
 		return nil, Acts{}
 	}
@@ -293,9 +302,9 @@ func (d *Drive) absorb(tx *Transaction) {
 }
 
 // ask appends work for a branch, unless it was asked for already, or is a prepare
-// that could not change the decision any more.
+// that could not change the decision any more or must wait for its turn.
 func (d *Drive) ask(calls []Work, w Work) []Work {
-	if w.Branch == 0 || d.asked[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && d.proposing {
+	if w.Branch == 0 || d.asked[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.heldBack(w.Branch)) {
 		return calls
 	}
 	d.asked[w.Branch-1] = w.Kind
@@ -342,7 +351,7 @@ func (d *Drive) Voted(branch int, v Vote, result []byte, why Reason) Acts {
 		d.answered(branch, result)
 	}
 	d.ballot.Cast(branch, v, why)
-	return Acts{Propose: d.consider()}
+	return Acts{Propose: d.consider(), Calls: d.release()}
 }
 
 // answered keeps a branch's result for the decision. One past the bounds is a reason to abort.

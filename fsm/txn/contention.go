@@ -1,0 +1,272 @@
+package txn
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Contention is what one leader has learned about lock waits at its participants. It decides which
+// participants are prepared one after the other, and which transactions are aborted to end a
+// deadlock. It is volatile: the next leader starts with parallel prepares and learns again.
+//
+// Parallel prepares can deadlock: T1 is prepared at A and waits for a lock at B, while T2 is
+// prepared at B and waits at A. If every transaction prepares A before B, nobody waits at A while
+// holding B, and no cycle can form. So participants between which transactions wait in a cycle
+// are put in order, by name, for as long as lock waits continue there.
+//
+// Only a participant's own word that a prepare waits for a lock leads to an abort, never the time
+// that it takes. The zero Contention is ready for use, and a nil one orders nothing. It is not safe
+// for concurrent use.
+type Contention struct {
+	reports map[string]lockReport  // the latest of each participant
+	ordered map[string]*orderedSet // by member
+}
+
+// LockWait is a prepare that its participant reports as waiting for a lock.
+type LockWait struct {
+	Drive    *Drive
+	Branch   int    // from 1
+	Blockers []TxID // the unprepared transactions that it waits for at the same participant, if known
+
+	again bool // the previous report listed it too
+}
+
+// Victim is a transaction to abort, with [Drive.Withdraw], because it is in a deadlock.
+type Victim struct {
+	Drive  *Drive
+	Reason Reason
+}
+
+type lockReport struct {
+	at    Time
+	waits []LockWait
+}
+
+// orderedSet is participants that are prepared in order until a time.
+type orderedSet struct{ until Time }
+
+const (
+	// orderedFor is how long participants stay in order after the last sign of contention.
+	orderedFor = 2 * time.Second
+	// waitCredit is how much each report of a lock wait prolongs the order, up to orderedFor. It is
+	// four times OrderedPollInterval, so the occasional wait of an uncontended load does not keep it.
+	waitCredit = 400 * time.Millisecond
+	// reportLifetime is how long a report counts as the present state.
+	reportLifetime = 250 * time.Millisecond
+	// conflictWait is how long a prepare must have taken for a retryable no to count as a lock timeout.
+	conflictWait = 100 * time.Millisecond
+
+	// PollInterval is how often a participant is asked for lock waits while a deadlock is suspected.
+	PollInterval = 10 * time.Millisecond
+	// OrderedPollInterval is how often it is asked otherwise, if it is asked at all.
+	OrderedPollInterval = 100 * time.Millisecond
+)
+
+// DeadlockDetail begins the detail of the reason with which a deadlock's victim is aborted.
+const DeadlockDetail = "deadlock: "
+
+// Deadlock reports whether the leader aborted a transaction to end a deadlock.
+func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Detail, DeadlockDetail) }
+
+// Ordered reports whether a participant is prepared in order with others at present.
+func (c *Contention) Ordered(participant string) bool {
+	return c != nil && c.ordered[participant] != nil
+}
+
+// before reports whether a must have voted before b is asked to prepare.
+func (c *Contention) before(a, b string) bool {
+	return a < b && c.Ordered(a) && c.ordered[a] == c.ordered[b]
+}
+
+// Advance returns participants to parallel prepares once their contention has ended.
+func (c *Contention) Advance(now Time) {
+	maps.DeleteFunc(c.ordered, func(_ string, set *orderedSet) bool { return set.until <= now })
+}
+
+// order puts participants in order, together with those that any of them is in order with already.
+func (c *Contention) order(now Time, participants []string) {
+	if c.ordered == nil {
+		c.ordered = map[string]*orderedSet{}
+	}
+	set := &orderedSet{until: now.Add(orderedFor)}
+	for _, p := range participants {
+		if old := c.ordered[p]; old != nil && old != set {
+			for member := range c.ordered {
+				if c.ordered[member] == old {
+					c.ordered[member] = set
+				}
+			}
+		}
+		c.ordered[p] = set
+	}
+}
+
+// StillContended keeps a participant in order a little longer, if it is.
+func (c *Contention) StillContended(now Time, participant string) {
+	if set := c.ordered[participant]; set != nil {
+		set.until = min(set.until.Add(waitCredit), now.Add(orderedFor))
+	}
+}
+
+// Conflicted notes that a branch has voted a retryable no after a time. From a participant that
+// cannot report lock waits, such a lock timeout is the only sign of a deadlock. Call it before
+// [Drive.Voted].
+func (c *Contention) Conflicted(now Time, d *Drive, branch int, took time.Duration) {
+	if held := d.held(); took >= conflictWait && len(held) > 0 {
+		c.order(now, append(held, d.branches[branch-1].Participant))
+	}
+}
+
+// NextPoll says how long after its last report a participant should be asked for lock waits again,
+// and false if there is no reason to ask. oldest is the age of its oldest prepare, and usual is how
+// long its prepares have taken lately.
+func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (time.Duration, bool) {
+	for _, w := range c.reports[participant].waits {
+		if w.waiting() && (w.outOfOrder() || len(w.Blockers) > 0 && !w.again) {
+			// The longer a wait lasts without a deadlock, the less often it is worth a look.
+			return min(max(oldest/8, PollInterval), OrderedPollInterval), true
+		}
+	}
+	switch {
+	case oldest >= max(PollInterval, 3*usual):
+		return min(max(oldest/4, PollInterval), OrderedPollInterval), true
+	case c.Ordered(participant), oldest >= OrderedPollInterval:
+		return OrderedPollInterval, true
+	}
+	return 0, false
+}
+
+// waiting reports whether a prepare that was reported is still outstanding, and still matters.
+func (w LockWait) waiting() bool {
+	d := w.Drive
+	return d.preparing() && w.Branch >= 1 && w.Branch <= len(d.branches) && d.outstanding(w.Branch)
+}
+
+func (w LockWait) participant() string { return w.Drive.branches[w.Branch-1].Participant }
+
+// outOfOrder reports whether the transaction holds, or may soon hold, locks at a participant that
+// comes after the one at which it waits. Every cycle has such a wait.
+func (w LockWait) outOfOrder() bool { return w.later(func(string) bool { return true }) != "" }
+
+// later returns such a participant among those that count, or "".
+func (w LockWait) later(counts func(string) bool) string {
+	d := w.Drive
+	for i, b := range d.branches {
+		if b.Participant > w.participant() && counts(b.Participant) && (d.holds(i+1) || d.outstanding(i+1)) {
+			return b.Participant
+		}
+	}
+	return ""
+}
+
+// Report takes the lock waits that a participant has just reported, and returns the transactions to
+// abort. It keeps the slice.
+func (c *Contention) Report(now Time, participant string, waits []LockWait) []Victim {
+	waits = slices.DeleteFunc(waits, func(w LockWait) bool { return !w.waiting() || w.participant() != participant })
+	earlier := map[*Drive]bool{}
+	for _, w := range c.reports[participant].waits {
+		earlier[w.Drive] = true
+	}
+	for i := range waits {
+		waits[i].again = earlier[waits[i].Drive]
+	}
+	if len(waits) == 0 {
+		delete(c.reports, participant)
+		return nil
+	}
+	if c.reports == nil {
+		c.reports = map[string]lockReport{}
+	}
+	c.reports[participant] = lockReport{at: now, waits: waits}
+	c.StillContended(now, participant)
+
+	victims := localVictims(waits)
+	current := c.currentWaits(now)
+	cycle := cycleThrough(participant, current)
+	if len(cycle) == 0 {
+		return victims
+	}
+	c.order(now, cycle)
+	// Waits that cross for a moment are ordinary. Only those that outlast a report are a deadlock.
+	cycle = cycleThrough(participant, slices.DeleteFunc(slices.Clone(current), func(w LockWait) bool { return !w.again }))
+	// All waits against the order end at once. If only one did, the next in the queue for its lock
+	// would take its place, and the deadlock would last for as many reports as there are clients.
+	inCycle := func(p string) bool { return slices.Contains(cycle, p) }
+	for _, w := range current {
+		if later := w.later(inCycle); later != "" && inCycle(w.participant()) {
+			victims = append(victims, w.victim("transactions were waiting for each other's locks at %s and %s; "+
+				"these participants are now prepared in order", w.participant(), later))
+		}
+	}
+	return victims
+}
+
+func (w LockWait) victim(format string, args ...any) Victim {
+	return Victim{w.Drive, Reason{Code: ReasonVote, Retry: true, Branch: w.Branch, Detail: DeadlockDetail + fmt.Sprintf(format, args...)}}
+}
+
+// currentWaits are the reported waits that may still last, by participant. It drops old reports.
+func (c *Contention) currentWaits(now Time) (waits []LockWait) {
+	maps.DeleteFunc(c.reports, func(_ string, r lockReport) bool { return now.Sub(r.at) > reportLifetime })
+	for _, participant := range slices.Sorted(maps.Keys(c.reports)) {
+		for _, w := range c.reports[participant].waits {
+			if w.waiting() {
+				waits = append(waits, w)
+			}
+		}
+	}
+	return waits
+}
+
+// cycleThrough returns the participants on cycles through one of them, where each step is a
+// transaction that is prepared at one participant and waits at the next. Participants do not say
+// whose lock a prepare waits for, so such a cycle may not be a deadlock, but every deadlock between
+// participants is one.
+func cycleThrough(participant string, waits []LockWait) (cycle []string) {
+	next := map[string][]string{}
+	for _, w := range waits {
+		for _, held := range w.Drive.held() {
+			if !slices.Contains(next[held], w.participant()) {
+				next[held] = append(next[held], w.participant())
+			}
+		}
+	}
+	for _, p := range reachable(next, participant) {
+		if slices.Contains(reachable(next, p), participant) {
+			cycle = append(cycle, p)
+		}
+	}
+	return cycle
+}
+
+// localVictims returns the youngest transaction of each cycle within one participant, as when two
+// branches update the same rows in opposite order.
+func localVictims(waits []LockWait) (victims []Victim) {
+	next := map[TxID][]TxID{}
+	for _, w := range waits {
+		next[w.Drive.id] = w.Blockers
+	}
+	for _, w := range slices.SortedFunc(slices.Values(waits), func(a, b LockWait) int { return slices.Compare(b.Drive.id[:], a.Drive.id[:]) }) {
+		// A report may be put together from several moments, so it must say so twice.
+		if id := w.Drive.id; w.again && slices.Contains(reachable(next, id), id) {
+			victims = append(victims, w.victim("transactions were waiting for each other's locks within %s; "+
+				"lock rows in the same order in every branch", w.participant()))
+			delete(next, id)
+		}
+	}
+	return victims
+}
+
+// reachable lists the nodes at the end of one or more steps from a node.
+func reachable[T comparable](next map[T][]T, from T) (nodes []T) {
+	seen := map[T]bool{}
+	for queue := slices.Clone(next[from]); len(queue) > 0; queue = queue[1:] {
+		if n := queue[0]; !seen[n] {
+			seen[n], nodes, queue = true, append(nodes, n), append(queue, next[n]...)
+		}
+	}
+	return nodes
+}
