@@ -124,6 +124,7 @@ type Fake struct {
 	violations []string
 	changed    chan struct{} // closed and replaced whenever calls changes
 	onCommit   func(participants.Branch)
+	locks      lockTable
 }
 
 // NewFake makes a participant that lists what it holds prepared and has no
@@ -205,6 +206,7 @@ func (f *Fake) Lose(b participants.Branch) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.records, idOf(b))
+	f.releaseRows(idOf(b))
 }
 
 // Calls lists the calls so far, in the order of their arrival.

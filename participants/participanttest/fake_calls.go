@@ -21,8 +21,8 @@ type result struct {
 
 // Prepare implements participants.Participant.
 func (f *Fake) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
-	r := f.call(ctx, Prepare, b, func(a Answer) result {
-		vote, err := f.prepare(b, a.Vote)
+	r := f.call(ctx, Prepare, b, func(ctx context.Context, a Answer) result {
+		vote, err := f.prepare(ctx, b, a.Vote)
 		return result{vote: vote, err: err}
 	})
 	return r.vote, r.err
@@ -30,18 +30,18 @@ func (f *Fake) Prepare(ctx context.Context, b participants.Branch) (participants
 
 // Commit implements participants.Participant.
 func (f *Fake) Commit(ctx context.Context, b participants.Branch) error {
-	return f.call(ctx, Commit, b, func(Answer) result { return result{err: f.commit(b)} }).err
+	return f.call(ctx, Commit, b, func(context.Context, Answer) result { return result{err: f.commit(b)} }).err
 }
 
 // Abort implements participants.Participant.
 func (f *Fake) Abort(ctx context.Context, b participants.Branch) error {
-	return f.call(ctx, Abort, b, func(Answer) result { return result{err: f.abort(b)} }).err
+	return f.call(ctx, Abort, b, func(context.Context, Answer) result { return result{err: f.abort(b)} }).err
 }
 
 // Recover implements participants.Participant. The list is in the order of
 // txids.
 func (f *Fake) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
-	r := f.call(ctx, Recover, participants.Branch{Cluster: cluster}, func(Answer) result {
+	r := f.call(ctx, Recover, participants.Branch{Cluster: cluster}, func(context.Context, Answer) result {
 		return result{list: f.prepared(cluster)}
 	})
 	return r.list, r.err
@@ -133,9 +133,9 @@ func (f *Fake) checkCaller(op Op, b participants.Branch) {
 }
 
 // call records a call, plays its script around the work, and records its answer.
-func (f *Fake) call(ctx context.Context, op Op, b participants.Branch, work func(Answer) result) result {
+func (f *Fake) call(ctx context.Context, op Op, b participants.Branch, work func(context.Context, Answer) result) result {
 	n, a := f.record(op, b)
-	r := f.play(ctx, a, func() result { return work(a) })
+	r := f.play(ctx, a, func(ctx context.Context) result { return work(ctx, a) })
 	if r.err != nil {
 		r = result{err: r.err}
 	}
@@ -149,7 +149,7 @@ func (f *Fake) call(ctx context.Context, op Op, b participants.Branch, work func
 	return r
 }
 
-func (f *Fake) play(ctx context.Context, a Answer, work func() result) result {
+func (f *Fake) play(ctx context.Context, a Answer, work func(context.Context) result) result {
 	if a.Fate == Belated {
 		return f.playBelated(ctx, a, work)
 	}
@@ -159,17 +159,17 @@ func (f *Fake) play(ctx context.Context, a Answer, work func() result) result {
 	if a.Fate == Dropped {
 		return result{err: cmp.Or(a.Err, ErrCut)}
 	}
-	r := work()
+	r := work(ctx)
 	r.err = cmp.Or(a.Err, r.err) // carried out, though its answer may be lost
 	return r
 }
 
-func (f *Fake) playBelated(ctx context.Context, a Answer, work func() result) result {
+func (f *Fake) playBelated(ctx context.Context, a Answer, work func(context.Context) result) result {
 	done := make(chan result, 1)
 	f.belated.Go(func() {
 		// The request is on its way: only the fake's end can stop it.
 		if f.pause(context.Background(), a) == nil {
-			done <- work()
+			done <- work(context.Background())
 		}
 	})
 	if a.Err != nil {
@@ -215,14 +215,21 @@ func (f *Fake) pause(ctx context.Context, a Answer) error {
 	}
 }
 
-func (f *Fake) prepare(b participants.Branch, scripted participants.Vote) (participants.Vote, error) {
+func (f *Fake) prepare(ctx context.Context, b participants.Branch, scripted participants.Vote) (participants.Vote, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	fence, err := f.admit(b)
-	if err != nil {
+	if _, err := f.admit(b); err != nil {
 		return participants.Vote{}, err
 	}
 	k := idOf(b)
+	defer f.releaseRows(k)
+	if err := f.lockRows(ctx, b); err != nil {
+		return participants.Vote{}, err
+	}
+	fence, err := f.admit(b) // A newer leader may have called during a lock wait.
+	if err != nil {
+		return participants.Vote{}, err
+	}
 	if v, known := f.records[k].Prepare(fence, b); known {
 		return v, nil
 	}
@@ -274,6 +281,7 @@ func (f *Fake) abort(b participants.Branch) error {
 func (f *Fake) remember(k branchID, r participants.Record) {
 	if r.Status != participants.StatusUnknown {
 		f.records[k] = r
+		f.releaseRows(k)
 	}
 }
 

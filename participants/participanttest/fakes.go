@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -26,7 +27,13 @@ func (d Fakes) Open(_ context.Context, r participants.Registration, _ hclog.Logg
 	if !ok {
 		return nil, fmt.Errorf("no fake is called %q, have %v", r.Name, slices.Sorted(maps.Keys(d)))
 	}
-	return &nodeFake{Fake: f, name: r.Name}, nil
+	h := &nodeFake{Fake: f, name: r.Name, preparing: map[txn.TxID]int{}}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.locks.Report {
+		return reportingFake{h}, nil
+	}
+	return h, nil
 }
 
 // nodeFake is one node's use of a fake. It watches the promise of Close: no call is
@@ -35,9 +42,10 @@ type nodeFake struct {
 	*Fake
 	name string
 
-	hmu    sync.Mutex // guards what follows
-	active int
-	closed bool
+	hmu       sync.Mutex // guards what follows
+	active    int
+	closed    bool
+	preparing map[txn.TxID]int // calls of Prepare under way
 }
 
 func (h *nodeFake) enter(op Op) {
@@ -64,7 +72,17 @@ func (h *nodeFake) violation(format string, args ...any) {
 func (h *nodeFake) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 	h.enter(Prepare)
 	defer h.exit()
+	h.countPrepare(b.TxID, 1)
+	defer h.countPrepare(b.TxID, -1)
 	return h.Fake.Prepare(ctx, b)
+}
+
+func (h *nodeFake) countPrepare(id txn.TxID, n int) {
+	h.hmu.Lock()
+	defer h.hmu.Unlock()
+	if h.preparing[id] += n; h.preparing[id] == 0 {
+		delete(h.preparing, id)
+	}
 }
 
 func (h *nodeFake) Commit(ctx context.Context, b participants.Branch) error {
