@@ -150,12 +150,12 @@ var mutants = []mutant{
 	{
 		name: "unreadable-entries-are-skipped", rules: "R12", levels: "1", test: "TestWhatCannotBeReadStopsTheNode",
 		breaks: "A committed entry that cannot be decoded is skipped.",
-		in:     "fsm Machine.Apply", from: "return m.stop(l, unreadable(err))", to: "return Applied{Index: l.Index, Err: unreadable(err)}",
+		in:     "fsm Machine.Apply", from: "return m.stopAt(l, unreadable(err))", to: "return Applied{Index: l.Index, Err: unreadable(err)}",
 	},
 	{
 		name: "snapshot-of-a-tree-that-changes", rules: "R12", levels: "1", test: "TestSnapshotWhileApplying",
 		breaks: "A snapshot shares the tree that later entries change.",
-		in:     "fsm state.snapshot", from: "s.transactions.clone()", to: "s.transactions.transactionTable",
+		in:     "fsm Machine.snapshot", from: "s.transactions.clone()", to: "s.transactions",
 	},
 	{
 		name: "prepared-after-the-abort", rules: "R8", levels: "12", test: "TestRecordPrepare",
@@ -354,7 +354,7 @@ var mutants = []mutant{
 		in:     "fsm/internal/history Store.sweep", from: "r.Expires < before", to: "r.ID.Time() < before",
 	},
 	{
-		name: "snapshot-without-its-history", rules: "R12", levels: "3",
+		name: "snapshot-without-its-history", rules: "R12", levels: "13", test: "coordinator/node.TestAFollowerThatWasAwayGetsTheHistory",
 		breaks: "A leader sends a snapshot without the history that it refers to.",
 		in:     "cluster Node.sendHistory", from: "!n.cfg.History.NeedsHistory(head)", to: "head != nil",
 	},

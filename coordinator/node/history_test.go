@@ -1,0 +1,44 @@
+package node
+
+import (
+	"testing"
+
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// TestAFollowerThatWasAwayGetsTheHistory checks that a follower receives the transactions which are
+// neither in the leader's log nor in its snapshot, and keeps them through a restart.
+func TestAFollowerThatWasAwayGetsTheHistory(t *testing.T) {
+	x := newTrio(t, func(x *trio) {
+		x.adjust = func(_ string, c *Config) { c.Cluster.TrailingLogs = 1 }
+	})
+	x.await("the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
+	away := "n1"
+	if x.leader(nil).cfg.Cluster.ID == away {
+		away = "n2"
+	}
+	x.stop(away)
+	var ids []txn.TxID
+	for range 10 {
+		s := transfer(newID())
+		x.submit(s)
+		ids = append(ids, s.ID)
+	}
+	for _, n := range x.all() {
+		x.await("all transactions to finish", func() bool { return n.Machine.Stats().Finished == len(ids) })
+		if err := n.Cluster.Snapshot(x.ctx()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 2 {
+		n := x.start(away)
+		x.await("the follower to have every transaction", func() bool { return len(listed(n)) == len(ids) })
+		x.stop(away)
+	}
+}
+
+func listed(n *Node) []*txn.Transaction {
+	page, _, _ := n.Machine.List(fsm.Query{States: []txn.State{txn.Committed, txn.Aborted}})
+	return page
+}
