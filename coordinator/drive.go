@@ -57,7 +57,8 @@ func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive { return &drive{Driv
 // begin drives a new transaction. Its prepares leave at once if every participant can
 // list what it holds prepared, and else once staging is applied (rule R4). mu is held.
 func (t *term) begin(s txn.Stage, traceparent string) *drive {
-	core, acts := txn.Open(s, t.allRecover(s.Branches))
+	t.advanceContention()
+	core, acts := t.contention.Open(s, t.allRecover(s.Branches))
 	d := newDrive(t, s.ID, core)
 	d.recording.begun = t.now()
 	d.beginTrace(traceparent)
@@ -92,6 +93,9 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	}
 	for _, w := range a.Calls {
 		d.t.queue(d.Branches()[w.Branch-1].Participant).add(d, w)
+	}
+	if d.InOrder() {
+		d.noteHeldBack()
 	}
 	switch a.End {
 	case txn.AwaitBarrier:
@@ -351,7 +355,7 @@ func (d *drive) writeHeldStaging() {
 // where a command of a caller's has made the state. mu is held.
 func (t *term) resume(tx *txn.Transaction) *drive {
 	now := t.log.Now()
-	core, acts := txn.Resume(tx, now)
+	core, acts := t.contention.Resume(tx, now)
 	d := newDrive(t, tx.ID, core)
 	d.recording.begun, d.recording.takenOver = t.now(), tx.Staged.Epoch != t.epoch
 	d.addResumed(now, acts)

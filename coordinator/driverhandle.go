@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/decree-tx/decree/participants"
 )
@@ -17,6 +18,8 @@ type driverHandle struct {
 	t       *term
 	name    string
 	opening chan struct{} // has room for one: who opens or closes the driver
+
+	hidesLocks atomic.Bool // the driver that was opened last is no participants.LockReporter
 
 	mu          sync.Mutex               // held for moments only
 	participant participants.Participant // guarded by mu; nil while none is open, or it is about to be closed
@@ -72,6 +75,25 @@ func (h *driverHandle) start(c participants.Call, staged bool, to participants.L
 	return nil
 }
 
+// errNotOpen answers lockWaits while no driver is open that can report them.
+var errNotOpen = errors.New("the participant's driver is not open")
+
+// lockWaits asks the open driver for its lock waits. Unlike call it never opens one, and it also
+// asks one whose registration has changed, because its prepares may still be waiting.
+func (h *driverHandle) lockWaits(ctx context.Context) ([]participants.LockWait, error) {
+	h.mu.Lock()
+	reporter, ok := h.participant.(participants.LockReporter)
+	if ok {
+		h.calls++
+	}
+	h.mu.Unlock()
+	if !ok {
+		return nil, errNotOpen
+	}
+	defer h.release()
+	return reporter.LockWaits(ctx)
+}
+
 // use counts a call of the participant, and returns it if it is open at a revision; else nil.
 func (h *driverHandle) use(revision uint64) participants.Participant {
 	h.mu.Lock()
@@ -120,6 +142,8 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.participant, h.revision = p, r.Revision
+	_, reports := p.(participants.LockReporter)
+	h.hidesLocks.Store(!reports)
 	return nil
 }
 

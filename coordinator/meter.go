@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -42,6 +43,9 @@ type Decided struct {
 	// interactive, or taken over by this leader. It is zero where an interactive transaction is
 	// aborted before it is sealed.
 	Preparing, Deciding time.Duration
+	// InOrder says that a prepare was held back until another branch had voted, LockWait that a
+	// participant reported a prepare waiting for a lock, and Deadlock that it was aborted to end one.
+	InOrder, LockWait, Deadlock bool
 	// Tombstone is the abort of a txid that nobody had submitted (rule R6).
 	Tombstone bool
 }
@@ -118,6 +122,15 @@ func (d *drive) noteProposal(c txn.Command) {
 // noteStaging notes that a staging was applied. mu is held.
 func (d *drive) noteStaging() { d.recording.staged.setOnce(d.t.now()) }
 
+// noteHeldBack notes the prepares that wait for their turn. mu is held.
+func (d *drive) noteHeldBack() {
+	for branch := 1; branch <= len(d.Branches()); branch++ {
+		if d.HeldBack(branch) {
+			d.branchRecording(branch).heldBack.setOnce(d.t.now())
+		}
+	}
+}
+
 // noteSeal notes when an interactive transaction was sealed. mu is held.
 func (d *drive) noteSeal(tx *txn.Transaction) {
 	if d.accounted != nil && d.accounted.State == txn.Active && tx.State != txn.Active {
@@ -135,6 +148,8 @@ func (d *drive) noteDecision(tx *txn.Transaction) {
 	proposed := cmp.Or(r.deciding, r.decided) // a caller's command decides without a proposal of the drive's
 	d.t.cfg.Meter.Decided(Decided{
 		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code,
+		InOrder: d.InOrder(), Deadlock: tx.Reason.Deadlock(),
+		LockWait:  slices.ContainsFunc(r.branches, func(b branchRecording) bool { return b.lockWait != 0 }),
 		Preparing: time.Duration(proposed - cmp.Or(d.sealedAt, r.begun)), Deciding: time.Duration(r.decided - proposed),
 	})
 }

@@ -33,6 +33,7 @@ type participantQueue struct {
 	preparing       int           // prepares under way
 	startedPrepares startedCalls  // those of them that have no goroutine
 	prepareTime     movingAverage // how long a prepare takes
+	locks           lockWatch
 
 	deliveries        schedule
 	delivering        int          // deliveries under way
@@ -55,6 +56,7 @@ type call struct {
 	d         *drive
 	work      txn.Work
 	sentAt    time.Time
+	answered  bool      // of a prepare: it has ended
 	notBefore time.Time // when a delivery is due
 	seq       uint64    // order of arrival among deliveries that are due together
 
@@ -96,6 +98,7 @@ func (q *participantQueue) dispatch() {
 		q.preparing++
 		c.sentAt = time.Now()
 		c.d.branchRecording(c.work.Branch).sentPrepare(q.t.timeOf(c.sentAt))
+		q.watchPrepare(c)
 		if !q.start(c) {
 			q.runOnWorker(c)
 		}
@@ -229,6 +232,8 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	}
 	took := time.Since(c.sentAt)
 	q.prepareTime.add(took)
+	c.answered = true
+	q.noteVote(c, vote, took)
 	q.meter.Called(c.work.Kind, prepareResult(vote, err), took)
 	c.d.voted(c.work.Branch, vote, err)
 	q.preparing--
@@ -279,6 +284,8 @@ type fifo struct {
 func (q *fifo) push(c *call) { q.calls = append(q.calls, c) }
 
 func (q *fifo) len() int { return len(q.calls) - q.head }
+
+func (q *fifo) waiting() []*call { return q.calls[q.head:] }
 
 func (q *fifo) pop() *call {
 	if q.head == len(q.calls) {

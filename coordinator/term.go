@@ -36,6 +36,7 @@ type term struct {
 	keyed  map[txn.KeyHash][]*drive     // of those with a key, each owner's latest
 	queues map[string]*participantQueue // by participant
 
+	contention      txn.Contention
 	bytes           int                 // payloads of undecided transactions
 	callerCommands  int                 // commands of propose's on their way
 	deliveryTimeout sharedTimeout       // of deliveries that have a goroutine
@@ -107,6 +108,7 @@ func (t *term) end() {
 	}
 	for _, q := range t.queues {
 		q.stopDeliveryTimer()
+		q.stopLooking()
 		q.cancelStarted()
 	}
 	close(t.endedDone)

@@ -37,6 +37,8 @@ type Timeline struct {
 type BranchTimeline struct {
 	Branch int // from 1
 
+	HeldBack   txn.Time // its prepare began to wait for another branch's vote, to avoid deadlocks
+	LockWait   txn.Time // its participant first reported that the prepare waits for a lock
 	Prepared   txn.Time // the first prepare left
 	Prepares   int      // how many did
 	Voted      txn.Time // the vote was heard, or the prepare failed: VoteAbort then
@@ -147,6 +149,7 @@ type recording struct {
 // branchRecording is a BranchTimeline in a recording.
 type branchRecording struct {
 	prepared, voted, firstSent, lastSent, answered termTime
+	heldBack, lockWait                             termTime
 
 	attempts uint32 // deliveries
 	prepares uint16
@@ -280,6 +283,7 @@ func (r *recording) timeline(start epochStart) Timeline {
 	for i, b := range r.branches {
 		told := BranchTimeline{
 			Branch: i + 1, Prepared: start.clusterTime(b.prepared), Prepares: int(b.prepares),
+			HeldBack: start.clusterTime(b.heldBack), LockWait: start.clusterTime(b.lockWait),
 			Voted: start.clusterTime(b.voted), Vote: b.vote,
 			FirstSent: start.clusterTime(b.firstSent), LastSent: start.clusterTime(b.lastSent), Attempts: int(b.attempts),
 			Answered: start.clusterTime(b.answered), Receipt: b.receipt,

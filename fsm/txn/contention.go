@@ -23,6 +23,9 @@ import (
 type Contention struct {
 	reports map[string]lockReport  // the latest of each participant
 	ordered map[string]*orderedSet // by member
+	// suspects are the participants at which a transaction is prepared that was reported waiting
+	// elsewhere since their own last report.
+	suspects map[string]bool
 }
 
 // LockWait is a prepare that its participant reports as waiting for a lock.
@@ -75,6 +78,9 @@ func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Det
 func (c *Contention) Ordered(participant string) bool {
 	return c != nil && c.ordered[participant] != nil
 }
+
+// AnyOrdered reports whether any participant is.
+func (c *Contention) AnyOrdered() bool { return len(c.ordered) > 0 }
 
 // before reports whether a must have voted before b is asked to prepare.
 func (c *Contention) before(a, b string) bool {
@@ -131,6 +137,8 @@ func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (
 		}
 	}
 	switch {
+	case c.suspects[participant]:
+		return PollInterval, true
 	case oldest >= max(PollInterval, 3*usual):
 		return min(max(oldest/4, PollInterval), OrderedPollInterval), true
 	case c.Ordered(participant), oldest >= OrderedPollInterval:
@@ -173,12 +181,18 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 	for i := range waits {
 		waits[i].again = earlier[waits[i].Drive]
 	}
+	delete(c.suspects, participant)
 	if len(waits) == 0 {
 		delete(c.reports, participant)
 		return nil
 	}
 	if c.reports == nil {
-		c.reports = map[string]lockReport{}
+		c.reports, c.suspects = map[string]lockReport{}, map[string]bool{}
+	}
+	for _, w := range waits {
+		for _, held := range w.Drive.held() {
+			c.suspects[held] = true
+		}
 	}
 	c.reports[participant] = lockReport{at: now, waits: waits}
 	c.StillContended(now, participant)

@@ -31,6 +31,11 @@ func (d *Drive) release() (calls []Work) {
 	return calls
 }
 
+// HeldBack reports whether a branch's prepare is waiting for the vote of another branch now.
+func (d *Drive) HeldBack(branch int) bool {
+	return d.inOrder && d.preparing() && d.asked[branch-1] == 0 && !d.ballot.heard(branch)
+}
+
 // InOrder reports whether the drive has held back a prepare until another branch had voted.
 func (d *Drive) InOrder() bool { return d.inOrder }
 

@@ -21,6 +21,8 @@ type meter struct {
 	outcomes  [txn.ReasonRefused + 1]prometheus.Counter // by reason; none is a commit
 	refused   *prometheus.CounterVec
 
+	inOrder, lockWaits, deadlocks prometheus.Counter
+
 	calls   *prometheus.CounterVec
 	latency *prometheus.HistogramVec
 
@@ -66,7 +68,15 @@ func newMeter(r prometheus.Registerer) *meter {
 		Namespace: namespace, Name: "transactions_total",
 		Help: "Transactions that were decided under this leader, by outcome and the reason of an abort.",
 	}, []string{"outcome", "reason"})
+	counter := func(name, help string) prometheus.Counter {
+		c := prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help})
+		r.MustRegister(c)
+		return c
+	}
 	m := &meter{
+		inOrder:   counter("prepared_in_order_total", "Transactions whose branches were prepared one after the other because of contention."),
+		lockWaits: counter("lock_waits_total", "Transactions that were seen waiting for a lock. Waits of a few milliseconds are usually missed."),
+		deadlocks: counter("deadlock_aborts_total", "Transactions that this leader aborted to end a deadlock."),
 		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: namespace, Name: "submissions_refused_total",
 			Help: "New transactions that this leader did not admit, by reason.",
@@ -115,6 +125,15 @@ func (m *meter) Decided(d coordinator.Decided) {
 	}
 	if int(reason) < len(m.outcomes) {
 		m.outcomes[reason].Inc()
+	}
+	if d.InOrder {
+		m.inOrder.Inc()
+	}
+	if d.LockWait {
+		m.lockWaits.Inc()
+	}
+	if d.Deadlock {
+		m.deadlocks.Inc()
 	}
 	if d.Tombstone {
 		return // there was nothing to take time

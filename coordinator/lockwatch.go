@@ -1,0 +1,159 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+const (
+	// pollTimeout bounds one request for lock waits, and is the pause after one that has failed.
+	pollTimeout = time.Second
+	// pollFailureLogInterval keeps a participant that cannot report from flooding the log.
+	pollFailureLogInterval = time.Minute
+	// queueingFactor is how many times longer than the fastest one a prepare must take to count as
+	// queued, at a participant that cannot report lock waits.
+	queueingFactor = 3
+)
+
+// lockWatch asks one participant which of its prepares wait for locks, whenever txn.Contention wants
+// to know, and carries out what that decides. It does nothing while no prepare is in progress.
+// All fields are guarded by term.mu.
+type lockWatch struct {
+	prepares []*call     // in progress, oldest first; those that have ended go at the next look
+	timer    *time.Timer // for the next look; nil while there is none, or a poll is in progress
+	polling  bool
+	polledAt time.Time // of the last poll; in the future after one that has failed
+	fastest  time.Duration
+
+	failureLog logLimiter
+}
+
+// watchPrepare notes a prepare that is sent. mu is held.
+func (q *participantQueue) watchPrepare(c *call) {
+	if q.driver.hidesLocks.Load() && !q.t.contention.Ordered(q.name) {
+		return
+	}
+	q.locks.prepares = append(q.locks.prepares, c)
+	q.scheduleLook()
+}
+
+// noteVote lets the contention learn from a vote. mu is held.
+func (q *participantQueue) noteVote(c *call, vote participants.Vote, took time.Duration) {
+	switch {
+	case vote.Kind == txn.VoteAbort && vote.Retry:
+		q.t.contention.Conflicted(q.t.log.Now(), c.d.Drive, c.work.Branch, took)
+	case vote.Kind == txn.VoteCommit && (q.locks.fastest == 0 || took < q.locks.fastest):
+		q.locks.fastest = took
+	}
+}
+
+// scheduleLook sets the timer, if it is needed and not set. mu is held.
+func (q *participantQueue) scheduleLook() {
+	if w := &q.locks; w.timer == nil && !w.polling && len(w.prepares) > 0 {
+		w.timer = time.AfterFunc(txn.PollInterval, q.look)
+	}
+}
+
+// stopLooking ends the watch with the term. mu is held.
+func (q *participantQueue) stopLooking() {
+	if q.locks.timer != nil {
+		q.locks.timer.Stop()
+	}
+}
+
+// look starts a poll if one is due. It runs on the timer's goroutine.
+func (q *participantQueue) look() {
+	t, w := q.t, &q.locks
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w.timer = nil
+	w.prepares = slices.DeleteFunc(w.prepares, func(c *call) bool { return c.answered || !c.d.Wants(c.work) })
+	if t.ended || len(w.prepares) == 0 {
+		return
+	}
+	now := time.Now()
+	oldest := now.Sub(w.prepares[0].sentAt)
+	interval, wanted := t.contention.NextPoll(q.name, oldest, time.Duration(q.prepareTime))
+	switch {
+	case !wanted || now.Sub(w.polledAt) < interval:
+	case !q.driver.hidesLocks.Load():
+		w.polling, w.polledAt = true, now
+		t.work.Go(q.poll)
+	case len(w.prepares) > 1 && oldest > queueingFactor*w.fastest:
+		// This may be load and not locks. It only keeps an order that a lock timeout has begun.
+		w.polledAt = now
+		t.contention.StillContended(t.log.Now(), q.name)
+	}
+	q.scheduleLook()
+}
+
+// poll asks the participant for its lock waits.
+func (q *participantQueue) poll() {
+	t, w := q.t, &q.locks
+	ctx, cancel := context.WithTimeout(t.ctx, pollTimeout)
+	defer cancel()
+	waits, err := q.driver.lockWaits(ctx)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w.polling = false
+	switch {
+	case t.ended:
+		return
+	case err == nil:
+		q.reportLocks(waits)
+	case !errors.Is(err, errNotOpen):
+		w.polledAt = time.Now().Add(pollTimeout)
+		if suppressed, ok := w.failureLog.allow(time.Now(), pollFailureLogInterval); ok {
+			t.logger.Warn("cannot ask a participant for lock waits; deadlocks with it last until its lock timeout",
+				"participant", q.name, "error", err, "suppressed", suppressed)
+		}
+	}
+	q.scheduleLook()
+}
+
+// reportLocks hands a participant's report to the contention, and aborts its victims. mu is held.
+func (q *participantQueue) reportLocks(reported []participants.LockWait) {
+	t := q.t
+	var waits []txn.LockWait
+	add := func(d *drive, branch int, blockers []txn.TxID) {
+		if d == nil || branch < 1 || branch > len(d.Branches()) || d.Branches()[branch-1].Participant != q.name {
+			return
+		}
+		if r := d.branchRecording(branch); r.voted == 0 {
+			r.lockWait.setOnce(t.now())
+		}
+		waits = append(waits, txn.LockWait{Drive: d.Drive, Branch: branch, Blockers: blockers})
+	}
+	for _, r := range reported {
+		add(t.live[r.TxID], r.Number, r.Blockers)
+	}
+	if len(reported) >= t.cfg.PreparesInFlight { // those in the queue wait for the same locks
+		for _, c := range q.prepares.waiting() {
+			add(c.d, c.work.Branch, nil)
+		}
+	}
+	for _, victim := range t.contention.Report(t.log.Now(), q.name, waits) {
+		d := t.live[victim.Drive.Run().ID]
+		if d == nil || d.Drive != victim.Drive {
+			continue
+		}
+		if !t.view.HoldsResults() { // older nodes know no vote that allows a retry
+			victim.Reason.Code, victim.Reason.Retry = txn.ReasonUnavailable, false
+		}
+		d.writeHeldStaging() // an abort waits for its staging
+		d.carryOut(d.Withdraw(victim.Reason), nil)
+	}
+}
+
+// advanceContention ends the orders that are no longer needed. mu is held.
+func (t *term) advanceContention() {
+	if t.contention.AnyOrdered() {
+		t.contention.Advance(t.log.Now())
+	}
+}
