@@ -21,6 +21,18 @@ clients run transactions, and tells how many there were, how long they took, and
 they cost: processor time by role, entries of the log, bytes on disk. With --endpoints
 it measures a cluster that runs already, at participants registered there.
 
+The default participants do nothing, so their figures describe the coordinator alone.
+--participants postgres, postgres+mariadb or postgres+mysql starts two throwaway database
+servers in TMPDIR instead. Each transaction is then a transfer that updates one row in each
+database and lists its branches in random order. --rows and --zipf set the contention.
+Clients wait for delivery and do not retry aborts. The command fails unless the balances
+match the commits at the end and nothing is left prepared.
+
+--hot-for moves all transfers to one row per database after the warm-up, and then back for
+--duration. It reports how soon commits resume and how soon prepares are parallel again.
+--against-no-log makes the same transfers before each round with a hand-written client that
+keeps no log and cannot recover from a crash.
+
 Clients are a closed loop: each begins a transaction when its last is answered. --rate
 is an open one: transactions begin when they are due, and latency counts from then, so
 that a stall shows as what users would feel. Past --in-flight what is due is shed, and
@@ -41,6 +53,9 @@ key does not return its first response or a client sees an error. A missed speed
 goal is only printed.`
 
 const benchExamples = `  decree bench
+  decree bench --participants postgres --ramp 1,64 --against-no-log
+  decree bench --participants postgres+mariadb --rows 1 --clients 8
+  decree bench --participants postgres --hot-for 3s
   decree bench --clients 256 --duration 30s --wait delivery
   decree bench --ramp 1,16,64,256 --against-raft --rounds 5 --plot ramp.svg
   decree bench --rate 3000 --abort 5% --read-only 10%
@@ -108,7 +123,11 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.IntVar(&c.Connections, "connections", c.Connections, "the `number` of SDK clients that all clients share")
 	flags.IntVar(&c.Nodes, "nodes", c.Nodes, "the `number` of nodes to start")
 	flags.IntVar(&c.Groups, "groups", c.Groups, "the `number` of clusters of so many nodes, each transaction on the one of its txid")
-	flags.StringVar(&c.Participants, "participants", c.Participants, "`kind` of the participants to start: trivial or kv")
+	flags.StringVar(&c.Participants, "participants", c.Participants, "`kind` of the participants to start: trivial, kv, postgres, postgres+mariadb or postgres+mysql")
+	flags.IntVar(&c.Rows, "rows", c.Rows, "the `number` of rows in each database; fewer rows mean more contention")
+	flags.Float64Var(&c.Zipf, "zipf", 0, "choose rows by a Zipf distribution with this `exponent`, such as 0.99 (default: uniformly)")
+	flags.DurationVar(&c.HotFor, "hot-for", 0, "move all transfers to one row per database for this `time`, and report how decree adapts")
+	flags.BoolVar(&c.AgainstNoLog, "against-no-log", false, "measure a hand-written database client that keeps no log before each round")
 	flags.IntVar(&c.ParticipantsCount, "participants-count", c.ParticipantsCount, "the `number` of participants, in two processes")
 	flags.StringVar(&c.LogStore, "log-store", "", "the nodes' log `store`, as decree server --log-store takes it")
 	flags.StringVar(&c.Binary, "binary", "", "run nodes and participants from this `file`, to compare versions (default: this program)")
@@ -129,6 +148,9 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 func (f *benchFlags) config() (benchmark.Config, error) {
 	cfg := f.cfg
 	cfg.Wait = client.Wait(f.wait)
+	if cfg.Databases() && !f.given("wait") {
+		cfg.Wait = client.WaitDelivery // the SDK's default: a transfer is visible when its client gets the answer
+	}
 	cfg.Keys = cfg.Keys || cfg.History > 0
 	var errs []error
 	var err error

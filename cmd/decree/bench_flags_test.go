@@ -53,14 +53,14 @@ func TestBenchTargets(t *testing.T) {
 func TestBenchMistakes(t *testing.T) {
 	var out, problems bytes.Buffer
 	code := Run(t.Context(), []string{
-		"bench", "--ramp", "64,fast", "--abort", "some", "--branches", "65", "--participants", "postgres", "--participant", "x",
+		"bench", "--ramp", "64,fast", "--abort", "some", "--branches", "65", "--participants", "oracle", "--participant", "x",
 	}, nil, &out, &problems)
 	if code != exitUsage {
 		t.Errorf("exit code %d", code)
 	}
 	for _, want := range []string{
 		`--ramp "fast": want clients, such as 64, or a rate`, `--abort "some": want a share`, "--branches 65: want 1 to 64",
-		`--participants "postgres": want trivial or kv`, `--participant "x": want name=payload`, "--endpoints and --participant go together",
+		`--participants "oracle": want trivial, kv, postgres`, `--participant "x": want name=payload`, "--endpoints and --participant go together",
 	} {
 		if !strings.Contains(problems.String(), want) {
 			t.Errorf("%q is not in:\n%s", want, problems.String())

@@ -89,7 +89,7 @@ var importRules = []importRule{
 	{"cmd/internal/bank", "cmd/internal/testcluster transport/client transport/branch transport/api/... participants participants/kv participants/marker participants/statements participants/participanttest/databases coordinator/history"},
 	{"cmd/internal/demo", "transport/client transport/api/... cmd/internal/bank cmd/internal/testcluster"},
 	{"cmd/internal/banktest", "transport/client transport/api/... transport/loopback/ports participants/participanttest/databases coordinator/history cmd/internal/..."},
-	{"cmd/internal/bench", "transport/client transport/api/... transport/loopback/ports cmd/internal/..."},
+	{"cmd/internal/bench", "transport/client transport/api/... transport/loopback/ports participants/participanttest/databases cmd/internal/..."},
 	{"cmd/internal/chaos", "transport/client transport/api/... coordinator/history cmd/internal/..."},
 	{"scripts/openapi", "transport/api/..."},
 	{"cmd/...", "..."},

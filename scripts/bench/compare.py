@@ -3,6 +3,7 @@
 
 scripts/bench/compare.py --flags '--ramp 1,64' ./decree-old bin/decree 'bin/decree --log-store boltdb'
 scripts/bench/compare.py --flags '--clients 64 --keys' ./decree-old bin/decree
+scripts/bench/compare.py --flags '--participants postgres --ramp 1,64' ./decree-old bin/decree
 
 Clients are those of the last one. Figures are medians; switches are those of leader, followers,
 participants and clients, for a transaction.
@@ -40,11 +41,14 @@ def measure(command: list[str]) -> list[tuple[str, Measured]]:
 def figures(rounds: list[Measured]) -> str:
     """The cells of a line."""
     def middle(group: str, name: str) -> float:
-        return float(median(one[group][name] for one in rounds))
+        return float(median([one[group][name] for one in rounds if group in one] or [0]))
 
-    rates = [one["tx_per_s"] for one in rounds]
+    rates = [one["committed"] / one["seconds"] for one in rounds]
+    aborted = sum(one["aborted"] for one in rounds)
+    outcomes = aborted + sum(one["committed"] for one in rounds)
     return " | ".join([
         f"{median(rates):.0f} ({min(rates):.0f} to {max(rates):.0f})",
+        f"{aborted / max(outcomes, 1):.2%}", f"{median(one.get('prepared_in_order', 0) for one in rounds):.2%}",
         f"{middle('latency_us', 'p50') / 1000:.2f}", f"{middle('latency_us', 'p99') / 1000:.2f}",
         f"{middle('cpu_us_per_tx', 'all'):.0f}", ", ".join(f"{middle('switches_per_tx', role):.1f}" for role in ROLES),
     ])
@@ -64,7 +68,8 @@ def main() -> None:
         for binary in args.binaries[::-1 if turn % 2 else 1]:
             for load, one in measure([*bench, *shlex.split(args.flags), "--binary", *shlex.split(binary)]):
                 loads.setdefault(load, {}).setdefault(binary, []).append(one)
-    print("| load | binary | tx/s | p50 ms | p99 ms | CPU µs/tx | switches |\n|---|---|--:|--:|--:|--:|--:|")
+    print("| load | binary | commits/s | aborted | in order | p50 ms | p99 ms | CPU µs/tx | switches |")
+    print("|---|---|--:|--:|--:|--:|--:|--:|--:|")
     for load, binaries in loads.items():
         for binary, rounds in binaries.items():
             print(f"| {load} | {binary} | {figures(rounds)} |")

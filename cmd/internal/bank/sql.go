@@ -114,24 +114,24 @@ type sqlOffice struct {
 	db        *sql.DB
 }
 
-// sqlDatabase is the name of an office's database on its server.
-const sqlDatabase = "bank"
+// SQLDatabase is the name of an office's database on its server.
+const SQLDatabase = "bank"
 
 // OpenSQL is the office in a new database on a server, which no other office shares. Nodes
 // reach the server at an address, or where that is empty by its socket, and find the data
 // source name in a file, as they would a secret.
 func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *databases.Server, address string) (Office, error) {
-	if err := server.Create(ctx, sqlDatabase); err != nil {
+	if err := server.Create(ctx, SQLDatabase); err != nil {
 		return nil, err
 	}
-	dsn, secret := server.DSN(sqlDatabase), c.Path(name+".dsn")
+	dsn, secret := server.DSN(SQLDatabase), c.Path(name+".dsn")
 	if address != "" {
-		dsn = server.DSNAt(address, sqlDatabase)
+		dsn = server.DSNAt(address, SQLDatabase)
 	}
 	if err := os.WriteFile(secret, []byte(dsn+"\n"), 0o600); err != nil {
 		return nil, err
 	}
-	o, err := newSQLOffice(ctx, server, sqlDatabase, name, "file:"+secret)
+	o, err := newSQLOffice(ctx, server, SQLDatabase, name, "file:"+secret)
 	if err != nil {
 		return nil, err
 	}

@@ -35,6 +35,8 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	switch {
 	case cfg.History > 0:
 		err = b.onCluster(ctx, b.history)
+	case cfg.HotFor > 0:
+		err = b.onEachCluster(ctx, b.burst)
 	case cfg.Stuck > 0:
 		err = b.onEachCluster(ctx, b.stuck)
 	case cfg.KillLeaderAt > 0 || cfg.TransferLeaderAt > 0:
@@ -69,7 +71,14 @@ func (b *bench) onCluster(ctx context.Context, measure func(context.Context) err
 	if err := b.describe(ctx); err != nil {
 		return err
 	}
-	return measure(ctx)
+	if err := measure(ctx); err != nil || b.cluster.ledgers == nil {
+		return err
+	}
+	if err := b.cluster.ledgers.audit(ctx); err != nil {
+		return err
+	}
+	b.say("audit: the balances match %s commits, and nothing is left prepared", Thousands(float64(b.cluster.ledgers.committed.Load())))
+	return nil
 }
 
 // describe writes down where the run takes place.
@@ -88,8 +97,31 @@ func (b *bench) describe(ctx context.Context) error {
 	if b.report.Machine.FileSystem == "tmpfs" {
 		b.say("WARNING: %s is in memory (tmpfs): no fsync there is real; set --dir", dir)
 	}
+	if b.cluster.ledgers != nil {
+		return b.warnOfDatabasesInMemory()
+	}
 	b.report.Machine.RoundTripMicros, err = measureRoundTrip(ctx, b.cluster.participant)
 	return err
+}
+
+// warnOfDatabasesInMemory checks the temporary directory. The database servers always keep their
+// data there, because their socket paths must be short and reachable by the servers' own user.
+func (b *bench) warnOfDatabasesInMemory() (err error) {
+	machine := b.report.Machine
+	if b.cfg.Dir != "" {
+		machine, err = describeMachine(os.TempDir())
+	}
+	if machine.FileSystem == "tmpfs" {
+		b.say("WARNING: the databases are in %s, which is in memory (tmpfs); set TMPDIR to a directory on a disk", os.TempDir())
+	}
+	return err
+}
+
+// traffic returns a new source of the configured transactions.
+func (b *bench) traffic() *traffic {
+	t := newTraffic(b.cfg, b.cluster.clients)
+	t.ledgers = b.cluster.ledgers
+	return t
 }
 
 func (b *bench) say(format string, args ...any) { fmt.Fprintf(b.cfg.Out, format+"\n", args...) }
@@ -104,6 +136,9 @@ func setting(cfg Config) Setting {
 	}
 	if cfg.History > 0 {
 		s.Transactions, s.WarmupSeconds, s.DurationSeconds = cfg.History, 0, 0
+	}
+	if cfg.Databases() {
+		s.PayloadBytes, s.Rows, s.Zipf, s.HotSeconds = 0, cfg.Rows, cfg.Zipf, cfg.HotFor.Seconds()
 	}
 	if cfg.Groups == 1 {
 		s.Groups = 0
@@ -162,7 +197,7 @@ func (b *bench) entryBytes(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	t := newTraffic(b.cfg, b.cluster.clients)
+	t := b.traffic()
 	for n := range uint64(samples) {
 		if _, err := t.run(ctx, n); err != nil {
 			return 0, err
@@ -190,6 +225,14 @@ func (b *bench) round(ctx context.Context, step Step, raft *bareRaft, n int) (r 
 		b.say("        %9s entries/s  p50 %s  p99 %s", Thousands(m.Throughput), Micros(m.Latency.P50), Micros(m.Latency.P99))
 		r.Bare = &m
 	}
+	if b.cfg.AgainstNoLog {
+		b.say("client without a log: %s%s", step, of)
+		m, err := b.measureNoLog(ctx, step)
+		if err != nil {
+			return r, err
+		}
+		r.NoLog = &m
+	}
 	b.say("decree: %s%s", step, of)
 	r.Decree, err = b.measure(ctx, step, b.profileDir(step, n))
 	return r, err
@@ -207,7 +250,12 @@ func (b *bench) profileDir(step Step, n int) string {
 
 // measure puts the cluster under a load, and measures once it is warm.
 func (b *bench) measure(ctx context.Context, step Step, profiles string) (Measured, error) {
-	l := newLoad(newTraffic(b.cfg, b.cluster.clients).run)
+	return b.measureLoad(ctx, step, profiles, b.traffic().run)
+}
+
+// measureLoad is measure with another function that runs the n-th transaction.
+func (b *bench) measureLoad(ctx context.Context, step Step, profiles string, run func(context.Context, uint64) (answer, error)) (Measured, error) {
+	l := newLoad(run)
 	l.start(ctx, step, b.cfg.InFlight)
 	m, err := b.observe(ctx, l, profiles)
 	l.stop()
@@ -224,8 +272,11 @@ func (b *bench) observe(ctx context.Context, l *load, profiles string) (Measured
 	profiled := make(chan error, 1)
 	go func() { profiled <- b.profile(ctx, profiles) }()
 	l.tally.cut()
+	began := time.Now()
 	c := b.watch(ctx, l, b.cfg.Duration, "")
+	ended := time.Now()
 	to, err := b.cluster.read(ctx)
+	from.at, to.at = began, ended // rates must not include the time that the readings take
 	if err := errors.Join(err, <-profiled); err != nil {
 		return Measured{}, err
 	}

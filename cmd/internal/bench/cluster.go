@@ -30,6 +30,7 @@ type cluster struct {
 	supervisor  *testcluster.Supervisor // nil where the cluster is somebody else's
 	groups      []*testcluster.Cluster
 	participant string           // the address of one, to measure a call to it
+	ledgers     *ledgers         // nil unless the participants are databases
 	clients     []submitter      // of the load
 	admins      []*client.Client // one of each group, for what is not the load's
 	security    client.Security  // of all clients
@@ -69,7 +70,11 @@ func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	if err := c.tellGroups(ctx); err != nil {
 		return c, c.explain(err)
 	}
-	if err := c.startParticipants(ctx, cfg); err != nil {
+	start := c.startParticipants
+	if cfg.Databases() {
+		start = c.startDatabases
+	}
+	if err := start(ctx, cfg); err != nil {
 		return c, c.explain(err)
 	}
 	if cfg.Keys {
@@ -225,6 +230,7 @@ type reading struct {
 	at      time.Time
 	leaders []*decreev1.StatusResponse // of the groups
 	process map[string]usage           // by name
+	inOrder float64                    // transactions prepared in order; read only if the participants are databases
 }
 
 // own is the name of this process among the others.
@@ -240,8 +246,16 @@ func (c *cluster) read(ctx context.Context) (reading, error) {
 		}
 		r.leaders = append(r.leaders, view)
 	}
-	r.at = time.Now()
 	var err error
+	if c.ledgers != nil {
+		for i, server := range c.ledgers.servers {
+			r.process[c.ledgers.bank.Offices[i].Name()] = usage{cpu: server.ProcessorTime()}
+		}
+		if r.inOrder, err = c.preparedInOrder(ctx); err != nil {
+			return r, err
+		}
+	}
+	r.at = time.Now()
 	if r.process[own], err = usageOf(os.Getpid()); err != nil || c.supervisor == nil {
 		return r, err
 	}

@@ -14,6 +14,11 @@ import (
 const (
 	Trivial = "trivial" // keeps nothing, agrees at once
 	KV      = "kv"      // decree's durable key-value store
+
+	// These kinds are two throwaway database servers, between which the load makes transfers.
+	Postgres        = "postgres" // two PostgreSQL servers
+	PostgresMariaDB = "postgres+mariadb"
+	PostgresMySQL   = "postgres+mysql"
 )
 
 // Bounds of a configuration: past them a figure would be the load generator's, or the
@@ -30,7 +35,13 @@ const (
 	maxGroups       = 12
 	maxStuck        = 100_000
 	maxHistory      = 1_000_000_000
+	maxRows         = 1_000_000 // more could not be inserted within the timeout of the start
+	maxZipf         = 10
+	maxNoLogClients = 128 // each needs a connection and a prepared transaction on the throwaway servers
 )
+
+// defaultRows is enough rows that uniformly chosen transfers almost never wait for each other.
+const defaultRows = 100_000
 
 // Config says what is measured. Defaults gives one that works.
 type Config struct {
@@ -60,10 +71,19 @@ type Config struct {
 	TLS bool
 	// ServerArgs are further arguments of every node.
 	ServerArgs []string
-	// Participants are Trivial or KV, and ParticipantsCount how many are registered.
-	// They live in participantProcesses processes at most.
+	// Participants is one of the kinds above, and ParticipantsCount how many are registered.
+	// Trivial and KV participants live in participantProcesses processes at most.
 	Participants      string
 	ParticipantsCount int
+	// Rows is the number of accounts in each database. Transfers choose among them uniformly, or
+	// by a Zipf distribution with the exponent Zipf if that is not 0.
+	Rows int
+	Zipf float64
+	// HotFor, if not 0, moves all transfers to one row per database for this long, between
+	// Warmup and Duration.
+	HotFor time.Duration
+	// AgainstNoLog measures a hand-written client that keeps no log before each round.
+	AgainstNoLog bool
 
 	// Steps are the loads, one after the other.
 	Steps []Step
@@ -133,7 +153,7 @@ type Target struct{ Participant, Payload string }
 // Defaults is what `decree bench` measures when nothing is said.
 func Defaults() Config {
 	return Config{
-		Nodes: 3, Groups: 1, Participants: Trivial, ParticipantsCount: 2,
+		Nodes: 3, Groups: 1, Participants: Trivial, ParticipantsCount: 2, Rows: defaultRows,
 		Steps: []Step{{Clients: 64}}, InFlight: 10_000, Connections: 1,
 		Branches: 2, Payload: 100, Wait: client.WaitDecision,
 		Duration: 10 * time.Second, Warmup: 2 * time.Second, Rounds: 1,
@@ -143,8 +163,8 @@ func Defaults() Config {
 // Validate reports every problem at once, each under its flag's name.
 func (c Config) Validate() error {
 	var p problems
-	if !slices.Contains([]string{Trivial, KV}, c.Participants) {
-		p.add("participants", "%q: want trivial or kv", c.Participants)
+	if !slices.Contains([]string{Trivial, KV}, c.Participants) && !c.Databases() {
+		p.add("participants", "%q: want trivial, kv, postgres, postgres+mariadb or postgres+mysql", c.Participants)
 	}
 	p.count("nodes", c.Nodes, 1, maxNodes)
 	p.count("groups", c.Groups, 1, maxGroups)
@@ -162,6 +182,7 @@ func (c Config) Validate() error {
 	c.validateMix(&p)
 	c.validateKind(&p)
 	c.validateHistory(&p)
+	c.validateDatabases(&p)
 	return errors.Join(p...)
 }
 
@@ -243,6 +264,44 @@ func (c Config) validateHistory(p *problems) {
 		c.AgainstRaft || c.KillLeaderAt > 0 || c.TransferLeaderAt > 0 || c.Stuck > 0 || c.Profile != "" {
 		p.add("history", "cannot be combined with --ramp, --rate, --rounds, --groups, --endpoints, --against-raft, "+
 			"--kill-leader-at, --transfer-leader-at, --stuck or --profile")
+	}
+}
+
+// Databases reports whether the participants are database servers that the bench starts.
+func (c Config) Databases() bool {
+	_, ok := secondEngine(c.Participants)
+	return ok
+}
+
+func (c Config) validateDatabases(p *problems) {
+	if !c.Databases() {
+		if c.Rows != defaultRows || c.Zipf != 0 || c.HotFor != 0 || c.AgainstNoLog {
+			p.add("participants", "must name databases, such as postgres, for --rows, --zipf, --hot-for and --against-no-log")
+		}
+		return
+	}
+	p.count("rows", c.Rows, 1, maxRows)
+	p.time("hot-for", c.HotFor, 0, maxDuration)
+	if !(c.Zipf >= 0 && c.Zipf <= maxZipf) {
+		p.add("zipf", "%g: want 0 to %d", c.Zipf, maxZipf)
+	}
+	if d := Defaults(); c.Branches != d.Branches || c.Payload != d.Payload || c.ParticipantsCount != d.ParticipantsCount ||
+		c.Abort+c.ReadOnly > 0 || c.Groups > 1 || len(c.Endpoints) > 0 || c.Stuck > 0 || c.History > 0 {
+		p.add("participants", "%s cannot be combined with --branches, --payload, --participants-count, --abort, --read-only, "+
+			"--groups, --endpoints, --stuck or --history", c.Participants)
+	}
+	failover := c.KillLeaderAt > 0 || c.TransferLeaderAt > 0
+	if c.HotFor > 0 && (len(c.Steps) > 1 || c.AgainstRaft || c.AgainstNoLog || failover || c.Profile != "") {
+		p.add("hot-for", "cannot be combined with --ramp, --against-raft, --against-no-log, --kill-leader-at, --transfer-leader-at or --profile")
+	}
+	if !c.AgainstNoLog {
+		return
+	}
+	if c.Rows < defaultRows || c.Zipf != 0 || failover {
+		p.add("against-no-log", "needs at least %d rows, and cannot be combined with --zipf, --kill-leader-at or --transfer-leader-at", defaultRows)
+	}
+	if slices.ContainsFunc(c.Steps, func(s Step) bool { return s.open() || s.Clients > maxNoLogClients }) {
+		p.add("against-no-log", "needs at most %d clients, and cannot be combined with --rate", maxNoLogClients)
 	}
 }
 

@@ -51,7 +51,15 @@ func TestValidate(t *testing.T) {
 		{"history too short", func(c *Config) { c.History, c.Keys = 9, true }, "--history 9: want 10 to"},
 		{"history on one node", func(c *Config) { c.History, c.Keys, c.Nodes = 1000, true, 1 }, "at least three nodes"},
 		{"history at a rate", func(c *Config) { c.History, c.Keys, c.Steps = 1000, true, []Step{{Rate: 5}} }, "--history cannot be combined"},
-		{"a stranger", func(c *Config) { c.Participants = "postgres" }, `--participants "postgres": want trivial or kv`},
+		{"a stranger", func(c *Config) { c.Participants = "oracle" }, `--participants "oracle": want trivial, kv, postgres`},
+		{"databases", func(c *Config) { c.Participants, c.Rows, c.Zipf = PostgresMariaDB, 4, 0.99 }, ""},
+		{"rows without databases", func(c *Config) { c.Rows = 4 }, "--participants must name databases"},
+		{"no rows", func(c *Config) { c.Participants, c.Rows = Postgres, 0 }, "--rows 0: want 1 to"},
+		{"a negative exponent", func(c *Config) { c.Participants, c.Zipf = Postgres, -1 }, "--zipf -1: want 0 to"},
+		{"databases with three branches", func(c *Config) { c.Participants, c.Branches = Postgres, 3 }, "cannot be combined with --branches"},
+		{"a burst with a kill", func(c *Config) { c.Participants, c.HotFor, c.KillLeaderAt = Postgres, 1, 1 }, "--hot-for cannot be combined"},
+		{"no log under contention", func(c *Config) { c.Participants, c.AgainstNoLog, c.Rows = Postgres, true, 1 }, "needs at least 100000 rows"},
+		{"no log at a rate", func(c *Config) { c.Participants, c.AgainstNoLog, c.Steps = Postgres, true, []Step{{Rate: 5}} }, "needs at most 128 clients"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cfg := Defaults()

@@ -42,7 +42,7 @@ const (
 // failover puts the cluster under load, has the leader fall, and looks at what clients
 // learnt around that moment.
 func (b *bench) failover(ctx context.Context) error {
-	l := newLoad(newTraffic(b.cfg, b.cluster.clients).run)
+	l := newLoad(b.traffic().run)
 	l.spans = &spanLog{}
 	l.start(ctx, b.cfg.Steps[0], b.cfg.InFlight)
 	f, err := b.measureFailover(ctx, l)

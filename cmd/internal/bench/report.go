@@ -21,6 +21,8 @@ type Report struct {
 	Failovers []Failover `json:"failovers,omitempty"`
 	// Stuck is what others feel of transactions that wait, a round each.
 	Stuck []Stuck `json:"stuck,omitempty"`
+	// Bursts are the rounds of a run in which contention starts and then stops.
+	Bursts []Burst `json:"bursts,omitempty"`
 	// History is the result of a history run.
 	History *History `json:"history,omitempty"`
 }
@@ -31,8 +33,11 @@ type Setting struct {
 	Nodes             int     `json:"nodes,omitempty"`
 	Groups            int     `json:"groups,omitempty"` // clusters of so many nodes; absent for one
 	ServerArgs        string  `json:"server_args,omitempty"`
-	Participants      string  `json:"participants"` // trivial, kv, or the names of others
+	Participants      string  `json:"participants"` // a kind, such as trivial or postgres, or the names of others
 	ParticipantsCount int     `json:"participants_count"`
+	Rows              int     `json:"rows,omitempty"` // in each database; absent unless the participants are databases
+	Zipf              float64 `json:"zipf,omitempty"`
+	HotSeconds        float64 `json:"hot_s,omitempty"`
 	Branches          int     `json:"branches"`
 	PayloadBytes      int     `json:"payload_bytes,omitempty"`
 	Abort             float64 `json:"abort"`
@@ -56,8 +61,9 @@ type StepReport struct {
 
 // Round is one measurement of a load, and of bare Raft just before it.
 type Round struct {
-	Bare   *Bare    `json:"bare,omitempty"`
-	Decree Measured `json:"decree"`
+	Bare   *Bare     `json:"bare,omitempty"`
+	NoLog  *Measured `json:"no_log,omitempty"` // the hand-written client
+	Decree Measured  `json:"decree"`
 }
 
 // Bare is what Raft does with nothing around it, for as many callers in the leader's
@@ -74,11 +80,15 @@ type Bare struct {
 type Measured struct {
 	Seconds    float64 `json:"seconds"`
 	Throughput float64 `json:"tx_per_s"` // transactions that got an outcome
+	CommitRate float64 `json:"commits_per_s"`
 	Committed  uint64  `json:"committed"`
 	Aborted    uint64  `json:"aborted"`
 	Failed     uint64  `json:"failed"` // no outcome in time
 	Shed       uint64  `json:"shed"`   // due in an open loop and never begun
 	Fault      string  `json:"fault,omitempty"`
+	// InOrder is the share of transactions that the leader prepared in order. It is measured
+	// only if the participants are databases.
+	InOrder float64 `json:"prepared_in_order,omitempty"`
 
 	Latency Latency `json:"latency_us"`
 	// CPU is in microseconds a transaction; absent where the cluster is somebody
@@ -136,7 +146,7 @@ func (c *cluster) measured(load *counted, from, to reading) Measured {
 	span := to.at.Sub(from.at)
 	done := load.done()
 	m := Measured{
-		Seconds: span.Seconds(), Throughput: float64(done) / span.Seconds(),
+		Seconds: span.Seconds(), Throughput: float64(done) / span.Seconds(), CommitRate: float64(load.answers[committed]) / span.Seconds(),
 		Committed: load.answers[committed], Aborted: load.answers[aborted], Failed: load.answers[failed], Shed: load.shed,
 		Latency: latencyOf(load.latency),
 	}
@@ -157,7 +167,8 @@ func (c *cluster) measured(load *counted, from, to reading) Measured {
 		return m
 	}
 	each := func(n float64) float64 { return n / float64(done) }
-	if m.Elections == 0 { // another node counts from its own start
+	m.InOrder = min(max(each(to.inOrder-from.inOrder), 0), 1) // reruns count twice, and a dead node not at all
+	if m.Elections == 0 {                                     // another node counts from its own start
 		m.Log.Entries, m.Log.Bytes = each(float64(entries)), each(float64(bytes))
 	}
 	if c.supervisor == nil {

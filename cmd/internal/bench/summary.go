@@ -35,6 +35,9 @@ func FigureOver[T any](all []T, of func(T) float64) Figure {
 // Summary is a step over its rounds.
 type Summary struct {
 	Throughput Figure        `json:"tx_per_s"`
+	CommitRate Figure        `json:"commits_per_s"`
+	AbortShare float64       `json:"aborted_share"` // of the transactions with an outcome, in all rounds
+	InOrder    Figure        `json:"prepared_in_order"`
 	Latency    LatencyFigure `json:"latency_us"`
 	CPU        *ByRole       `json:"cpu_us_per_tx,omitempty"` // medians
 	Switches   *ByRole       `json:"switches_per_tx,omitempty"`
@@ -46,7 +49,16 @@ type Summary struct {
 	Failed     uint64        `json:"failed"`
 	Shed       uint64        `json:"shed"`
 
-	Bare *BareSummary `json:"bare,omitempty"`
+	Bare  *BareSummary  `json:"bare,omitempty"`
+	NoLog *NoLogSummary `json:"no_log,omitempty"`
+}
+
+// NoLogSummary is the hand-written client over the same rounds.
+type NoLogSummary struct {
+	CommitRate Figure        `json:"commits_per_s"`
+	Latency    LatencyFigure `json:"latency_us"`
+	CPU        *ByRole       `json:"cpu_us_per_tx"`
+	RateRatio  Figure        `json:"rate_ratio"` // decree's commits per second over this client's
 }
 
 // LatencyFigure is a latency over rounds.
@@ -84,6 +96,8 @@ func summarize(rounds []Round) Summary {
 	s := Summary{
 		Throughput: of(func(m Measured) float64 { return m.Throughput }),
 		Latency:    latencies(rounds, func(r Round) Latency { return r.Decree.Latency }),
+		CommitRate: of(func(m Measured) float64 { return m.CommitRate }),
+		InOrder:    of(func(m Measured) float64 { return m.InOrder }),
 		Entries:    inStable(func(m Measured) float64 { return m.Log.Entries }),
 		Bytes:      inStable(func(m Measured) float64 { return m.Log.Bytes }),
 		DiskBytes:  of(func(m Measured) float64 { return m.Log.DiskBytes }),
@@ -94,13 +108,18 @@ func summarize(rounds []Round) Summary {
 		s.Failed += r.Decree.Failed
 		s.Shed += r.Decree.Shed
 	}
-	if len(rounds) > 0 && rounds[0].Decree.CPU != nil {
-		s.CPU = byRole(rounds, func(m Measured) *ByRole { return m.CPU })
-		s.Switches = byRole(rounds, func(m Measured) *ByRole { return m.Switches })
+	// A round in which no transaction finished has no cost per transaction.
+	if costed := slices.DeleteFunc(slices.Clone(rounds), func(r Round) bool { return r.Decree.CPU == nil }); len(costed) > 0 {
+		s.CPU = byRole(costed, func(m Measured) *ByRole { return m.CPU })
+		s.Switches = byRole(costed, func(m Measured) *ByRole { return m.Switches })
 	}
 	if len(rounds) > 0 && rounds[0].Bare != nil {
 		s.Bare = summarizeBare(rounds)
 	}
+	if len(rounds) > 0 && rounds[0].NoLog != nil {
+		s.NoLog = summarizeNoLog(rounds)
+	}
+	s.AbortShare = ratio(float64(s.Aborted), float64(s.Committed+s.Aborted))
 	return s
 }
 
@@ -127,6 +146,18 @@ func summarizeBare(rounds []Round) *BareSummary {
 			return ratio(float64(r.Decree.Latency.P50), float64(r.Bare.Latency.P50))
 		}),
 		RateRatio: FigureOver(rounds, func(r Round) float64 { return ratio(r.Decree.Throughput, r.Bare.Throughput) }),
+	}
+}
+
+func summarizeNoLog(rounds []Round) *NoLogSummary {
+	var own []Round
+	for _, r := range rounds {
+		own = append(own, Round{Decree: *r.NoLog})
+	}
+	s := summarize(own)
+	return &NoLogSummary{
+		CommitRate: s.CommitRate, Latency: s.Latency, CPU: s.CPU,
+		RateRatio: FigureOver(rounds, func(r Round) float64 { return ratio(r.Decree.CommitRate, r.NoLog.CommitRate) }),
 	}
 }
 

@@ -71,6 +71,10 @@ func (r *Report) Write(w io.Writer) error {
 		t.failovers(r.Failovers)
 	case len(r.Stuck) > 0:
 		t.stuck(r.Stuck)
+	case len(r.Bursts) > 0:
+		t.bursts(r.Bursts)
+	case r.Setting.Rows > 0:
+		t.transfers(r.Steps)
 	case len(r.Steps) == 1:
 		t.step(r.Steps[0])
 	default:
@@ -102,6 +106,15 @@ func (s Setting) describe() string {
 		fmt.Fprintf(&b, "%d nodes", s.Nodes)
 	} else {
 		fmt.Fprintf(&b, " at %s", s.Participants)
+	}
+	if s.Rows > 0 {
+		fmt.Fprintf(&b, ", %s rows per database", Thousands(float64(s.Rows)))
+	}
+	if s.Zipf > 0 {
+		fmt.Fprintf(&b, " chosen by Zipf %g", s.Zipf)
+	}
+	if s.HotSeconds > 0 {
+		fmt.Fprintf(&b, ", one hot row for %.3gs", s.HotSeconds)
 	}
 	if s.ServerArgs != "" {
 		fmt.Fprintf(&b, " with %s", s.ServerArgs)
@@ -211,6 +224,55 @@ func (t *sheet) ramp(steps []StepReport) {
 			cells = append(cells, Thousands(m.Bare.Throughput.Median), microsOf(m.Bare.Latency.P50.Median), twoDigits(m.Bare.P50Ratio.Median))
 		}
 		fmt.Fprintln(t.table, strings.Join(cells, "\t"))
+	}
+}
+
+// transfers shows each load of a run with databases.
+func (t *sheet) transfers(steps []StepReport) {
+	for _, s := range steps {
+		m := s.Summary
+		t.row(s.Step.String(), "%s commits/s; %s aborted, %s prepared in order; %d failed, %d shed",
+			m.CommitRate.show(Thousands), Percent(m.AbortShare), m.InOrder.show(Percent), m.Failed, m.Shed)
+		for _, r := range s.Rounds {
+			if r.Decree.Fault != "" {
+				t.row("", "a failure: %s", r.Decree.Fault)
+			}
+		}
+		t.row("  latency", "%s", m.Latency.describe())
+		if c := m.CPU; c != nil {
+			t.row("  cpu", "%.0f us a transaction: leader %.0f, followers %.0f, databases %.0f, clients %.0f",
+				c.All, c.Leader, c.Followers, c.Participants, c.Clients)
+		}
+		if b := m.Bare; b != nil {
+			t.row("  bare raft", "%s entries/s, p50 %s", b.Throughput.show(Thousands), b.Latency.P50.show(microsOf))
+		}
+		if n := m.NoLog; n != nil {
+			t.row("  no log", "%s commits/s, of which decree reaches %s", n.CommitRate.show(Thousands), n.RateRatio.show(Percent))
+			t.row("", "%s", n.Latency.describe())
+			if c := n.CPU; c != nil {
+				t.row("", "%.0f us a transaction: databases %.0f, clients %.0f", c.Participants+c.Clients, c.Participants, c.Clients)
+			}
+		}
+	}
+}
+
+// Percent formats a share from 0 to 1.
+func Percent(share float64) string { return fmt.Sprintf("%.2f%%", 100*share) }
+
+// After formats a time in seconds, or a negative one for an event that did not happen.
+func After(s float64) string {
+	if s < 0 {
+		return "not during the run"
+	}
+	return "after " + seconds(s)
+}
+
+func (t *sheet) bursts(rounds []Burst) {
+	for _, b := range rounds {
+		t.row("commits/s", "%s before, %s on the hot row, %s after; %d prepared in order, %d aborted, %d failed",
+			Thousands(b.Before), Thousands(b.Hot), Thousands(b.After), b.PreparedInOrder, b.Aborted, b.Failed)
+		t.row("  commits resume", "%s", After(b.Adapted))
+		t.row("  parallel again", "%s", After(b.Parallel))
 	}
 }
 

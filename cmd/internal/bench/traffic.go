@@ -28,8 +28,9 @@ type traffic struct {
 	abort, readOnly float64  // shares of transactions
 	names           []string // of the participants
 	payload         payloads
-	keys            bool   // whether transactions have idempotency keys
-	seed            uint64 // of the keys; random, so that no load repeats an earlier load's keys
+	keys            bool     // whether transactions have idempotency keys
+	seed            uint64   // of the keys; random, so that no load repeats an earlier load's keys
+	ledgers         *ledgers // if not nil, transactions are transfers between these databases
 }
 
 // payloads makes the payload of a branch of the n-th transaction, which is at the
@@ -96,6 +97,10 @@ func (t *traffic) transaction(n uint64) client.Transaction {
 	tx := client.Transaction{Wait: t.wait, Branches: make([]client.Branch, t.branches)}
 	if t.keys {
 		tx.Key = t.key(n)
+	}
+	if t.ledgers != nil {
+		tx.Branches = t.ledgers.bank.Transaction(t.ledgers.transfers.order(t.seed, n)).Branches
+		return tx
 	}
 	first := n * uint64(t.branches)
 	kind := t.kind(n)
