@@ -69,15 +69,20 @@ type participant struct {
 	log          hclog.Logger
 	alarm        *alarm
 	pool         *pgxpool.Pool
-	// prepareSlots bounds the connections of prepares: what they leave is for commits and
+	sessionGate  *sqldriver.Gate // bounds all callers to the connections that the server allows
+	// prepareGate bounds the connections of prepares: what they leave is for commits and
 	// aborts, which free the locks that prepares wait for.
-	prepareSlots chan struct{}
-	fences       *sqldriver.Fences
-	stop         context.CancelFunc
-	ctx          context.Context // until Close
-	work         sync.WaitGroup  // what goes on in the background
+	prepareGate *sqldriver.Gate
+	slotFreed   chan struct{} // wakes one branch that waits for a prepared-transaction slot
+	fences      *sqldriver.Fences
+	stop        context.CancelFunc
+	ctx         context.Context // until Close
+	work        sync.WaitGroup  // what goes on in the background
 
-	fit atomic.Bool // the database was seen to be fit once
+	prepares  sqldriver.Prepares
+	open      atomic.Int64 // connections in the pool
+	preparing atomic.Int64 // those of them that run a branch's statements
+	fit       atomic.Bool  // the database was seen to be fit once
 }
 
 var _ interface {
@@ -95,7 +100,9 @@ func newParticipant(r participants.Registration, cfg Config, log hclog.Logger) (
 		cfg:          cfg,
 		sql:          sql,
 		checked:      checkedStatements(cfg.Catalogue),
-		prepareSlots: make(chan struct{}, cfg.MaxConnections-reserved(cfg.MaxConnections)),
+		sessionGate:  sqldriver.NewGate(cfg.MaxConnections),
+		prepareGate:  sqldriver.NewGate(cfg.MaxConnections - reserved(cfg.MaxConnections)),
+		slotFreed:    make(chan struct{}),
 		log:          log,
 		alarm:        &alarm{log: log},
 	}

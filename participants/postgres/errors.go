@@ -29,6 +29,7 @@ const (
 	notPermitted        = "42501"
 	invalidText         = "22P02" // of a value, such as a number
 	outOfMemory         = "53200" // too many prepared transactions, among others
+	tooManyConnections  = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
 	featureNotSupported = "0A000"
 	invalidStatement    = "26000" // no statement of that name in this session
 	duplicateStatement  = "42P05"
@@ -154,7 +155,7 @@ func kindOf(e *pgconn.PgError) string {
 	case notPermitted:
 		return "missing right"
 	case outOfMemory:
-		return "out of shared memory; where max_prepared_transactions is reached, raise it in postgresql.conf and restart"
+		return "out of memory"
 	case notReady:
 		return "not in a state for this; where prepared transactions are disabled, set max_prepared_transactions in postgresql.conf and restart"
 	case featureNotSupported:
@@ -243,8 +244,8 @@ func refusedConnection(e *pgconn.PgError) string {
 		why = "there is no such database"
 	case "42501":
 		why = "the role may not connect to the database: GRANT CONNECT"
-	case "53300":
-		why = "the server has no connection left: raise its max_connections, or lower the participant's"
+	case tooManyConnections:
+		why = "the server has no connection left: raise its max_connections or the CONNECTION LIMIT of the role or database, or lower the participant's"
 	case "57P03", "57P01", "57P02":
 		why = "the server is starting or stopping"
 	case "42704":

@@ -43,6 +43,10 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 		case err != nil:
 			return fmt.Errorf("%s %s: %w", what, b.Name(), explainFinish(name.GID(), err))
 		case done:
+			select {
+			case p.slotFreed <- struct{}{}:
+			default:
+			}
 			return nil
 		case !retry.wait(ctx):
 			return fmt.Errorf("%s %s: others are at work on it: %w", what, b.Name(), context.Cause(ctx))
@@ -117,13 +121,29 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch) (bool,
 	case !ended && seen.worker:
 		// A prepare that is still at its work would hold the abort up until its locks
 		// come free, and then be in the way.
-		_, err := s.query(ctx, p.sql.End, b.name.PostgresLock())
-		return false, explainKill(err)
+		return false, explainKill(p.endWorker(ctx, s, b))
 	case !ended:
 		return false, nil
 	}
 	_, damage := seen.row.Abort(seen.fence, b.Branch)
 	return damage == nil, damage
+}
+
+// endWorker terminates the session that is at work on a branch. A session that has changed its role
+// may signal the other sessions of its login only as that login.
+func (p *participant) endWorker(ctx context.Context, s *session, b branch) error {
+	_, err := s.query(ctx, p.sql.End, b.name.PostgresLock())
+	if codeOf(err) != notPermitted || s.role == "none" {
+		return err
+	}
+	batch := s.batch(ctx)
+	batch.exec(`SELECT set_config('role', 'none', true)`)
+	batch.query(p.sql.End, b.name.PostgresLock())
+	answers, err := batch.send()
+	if err != nil {
+		return err
+	}
+	return answers[1].err
 }
 
 // writeTombstone reports whether it wrote one: there is none where the branch has a row,

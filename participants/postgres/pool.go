@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -38,8 +39,13 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 	pc.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
 		ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
 		defer cancel()
-		return p.setUp(ctx, conn.PgConn())
+		if err := p.setUp(ctx, conn.PgConn()); err != nil {
+			return err
+		}
+		p.open.Add(1)
+		return nil
 	}
+	pc.BeforeClose = func(*pgx.Conn) { p.open.Add(-1) }
 	return pgxpool.NewWithConfig(ctx, pc)
 }
 
@@ -50,14 +56,14 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 // A connection that does not come back idle is closed.
 func (p *participant) withSession(ctx context.Context, call func(*session) error) error {
 	for try := 1; ; try++ {
-		conn, err := p.pool.Acquire(ctx)
+		conn, err := p.acquire(ctx)
 		if err != nil {
-			return explainConnect(p.cfg.DSN, err)
+			return err
 		}
 		s := sessionOf(conn.Conn().PgConn())
 		err = call(s)
 		lost := err != nil && conn.Conn().IsClosed()
-		release(conn)
+		p.release(conn)
 		if !lost || try == maxTries || ctx.Err() != nil {
 			return err
 		}
@@ -67,12 +73,78 @@ func (p *participant) withSession(ctx context.Context, call func(*session) error
 	}
 }
 
+// acquire takes a connection, which release gives back. If the server allows no more connections,
+// it waits for one of those that are open.
+func (p *participant) acquire(ctx context.Context) (*pgxpool.Conn, error) {
+	var refusal error
+	for retry := backoff(0); p.sessionGate.Enter(ctx); {
+		conn, err := p.pool.Acquire(ctx)
+		if err == nil {
+			return conn, nil
+		}
+		atLimit := p.noteLimit(err)
+		p.sessionGate.Leave()
+		if atLimit {
+			refusal = explainConnect(p.cfg.DSN, err)
+		} else if refusal == nil || ctx.Err() == nil {
+			return nil, explainConnect(p.cfg.DSN, err)
+		}
+		if !retry.wait(ctx) {
+			break
+		}
+	}
+	if refusal != nil {
+		return nil, fmt.Errorf("%w: %w", refusal, context.Cause(ctx))
+	}
+	return nil, fmt.Errorf("no connection is free: %w", context.Cause(ctx))
+}
+
+// noteLimit reports whether the server refused a connection because of a limit. If so, callers
+// share the open connections for a while.
+func (p *participant) noteLimit(err error) bool {
+	if codeOf(err) != tooManyConnections {
+		return false
+	}
+	open := int(p.open.Load())
+	p.sessionGate.Limit(open)
+	p.prepareGate.Limit(open - reserved(open))
+	return true
+}
+
+// errLastConnection says that a prepare must queue again, because it had the last connection that
+// was left for commits and aborts.
+var errLastConnection = errors.New("the server allows no more connections")
+
+// keepSpare makes sure that one connection is open beyond the given number that prepares use.
+// Otherwise prepares could take all that the server allows, and wait for locks that only a commit
+// frees. If the server allows just one connection, a prepare may use it.
+func (p *participant) keepSpare(ctx context.Context, preparing int64) error {
+	if p.open.Load() > preparing {
+		return nil
+	}
+	if _, limit := p.sessionGate.Load(); int64(limit) > preparing {
+		spare, err := p.pool.Acquire(ctx)
+		if err == nil {
+			spare.Release()
+			return nil
+		}
+		if !p.noteLimit(err) {
+			return explainConnect(p.cfg.DSN, err)
+		}
+	}
+	if preparing > 1 {
+		return errLastConnection
+	}
+	return nil
+}
+
 // release gives a session back. Where a branch's SQL has left it changed, nobody waits
 // until it is as new.
-func release(conn *pgxpool.Conn) {
+func (p *participant) release(conn *pgxpool.Conn) {
 	s := sessionOf(conn.Conn().PgConn())
 	if !s.used || s.conn.IsClosed() || s.conn.TxStatus() != idle {
 		conn.Release()
+		p.sessionGate.Leave()
 		return
 	}
 	go func() {
@@ -80,6 +152,7 @@ func release(conn *pgxpool.Conn) {
 			s.conn.Close(context.Background()) //nolint:errcheck // the server notices in any case
 		}
 		conn.Release()
+		p.sessionGate.Leave()
 	}()
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -29,6 +30,8 @@ type work struct {
 	statements []statement
 	parseAnew  bool   // what a connection has parsed before is out of date
 	result     string // of the try under way
+	tracked    *sqldriver.Prepare
+	slotWanted time.Time // when it first found max_prepared_transactions reached
 }
 
 // statement is one of a branch's statements.
@@ -49,17 +52,28 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if err != nil {
 		return participants.No("%v", err), nil
 	}
-	select {
-	case p.prepareSlots <- struct{}{}:
-		defer func() { <-p.prepareSlots }()
-	case <-ctx.Done():
-		return participants.Vote{}, fmt.Errorf("prepare %s: no connection is free: %w", b.Name(), context.Cause(ctx))
+	w := work{branch: branch{b, name}, tracked: p.prepares.Begin(b)}
+	defer w.tracked.End()
+	for retry := backoff(0); ; {
+		vote, err := p.voteInTurn(ctx, w)
+		if err == nil {
+			return vote, nil
+		}
+		if !errors.Is(err, errLastConnection) || !retry.wait(ctx) {
+			return participants.Vote{}, fmt.Errorf("prepare %s: %w", b.Name(), err)
+		}
 	}
-	vote, err := p.vote(ctx, work{branch: branch{b, name}})
-	if err != nil {
-		return participants.Vote{}, fmt.Errorf("prepare %s: %w", b.Name(), err)
+}
+
+func (p *participant) voteInTurn(ctx context.Context, w work) (participants.Vote, error) {
+	w.tracked.Queued()
+	entered := p.prepareGate.Enter(ctx)
+	w.tracked.Working()
+	if !entered {
+		return participants.Vote{}, fmt.Errorf("no connection is free: %w", context.Cause(ctx))
 	}
-	return vote, nil
+	defer p.prepareGate.Leave()
+	return p.vote(ctx, w)
 }
 
 func (p *participant) vote(ctx context.Context, w work) (participants.Vote, error) {
@@ -82,6 +96,14 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 			continue
 		case errors.Is(err, errOutdated):
 			w.parseAnew = true
+			continue
+		case errors.Is(err, errNoSlot):
+			if w.slotWanted.IsZero() {
+				w.slotWanted = time.Now()
+			}
+			if err := p.awaitSlot(ctx, w); err != nil {
+				return participants.Vote{}, err
+			}
 			continue
 		case errors.Is(err, errKnown):
 			vote, known, err := p.knownVote(ctx, w)
@@ -116,8 +138,14 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 // try runs a branch in one session.
 func (p *participant) try(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
 	err = p.withSession(ctx, func(s *session) (err error) {
+		defer p.preparing.Add(-1)
+		if err := p.keepSpare(ctx, p.preparing.Add(1)); err != nil {
+			return err
+		}
 		defer s.rollback(ctx)
+		w.tracked.Running(uint64(s.conn.PID()))
 		vote, err = run(ctx, s, w)
+		w.tracked.Working()
 		if err == nil && vote.Kind == txn.VoteAbort {
 			if strings.Contains(vote.Reason, "(SQLSTATE "+lockNotAvailable+")") {
 				s.rollback(ctx)
@@ -309,6 +337,9 @@ func (p *participant) voteOf(ctx context.Context, s *session, w work, tag string
 	var refused *pgconn.PgError
 	switch {
 	case errors.As(err, &refused) && provesRollback(refused):
+		if lacksSlot(refused) {
+			return p.refuseWithoutSlot(ctx, s, w)
+		}
 		return refusal("prepare", refused), nil
 	case err != nil:
 		return participants.Vote{}, err

@@ -51,6 +51,7 @@ type findings struct {
 	identity      string
 	badStatements error // of statements that cannot run, which hurts nobody else's branches
 	warnings      []string
+	atLimit       bool // the server allowed no connection for the probe
 }
 
 // probe looks at the database over a connection of its own. Its error is all that
@@ -61,15 +62,22 @@ func probe(ctx context.Context, r participants.Registration, cfg Config, log hcl
 		return findings{}, err
 	}
 	conn, err := pgx.ConnectConfig(ctx, cc)
+	if codeOf(err) == tooManyConnections {
+		return findings{atLimit: true}, explainConnect(cfg.DSN, err)
+	}
 	if err != nil {
 		return findings{}, explainConnect(cfg.DSN, err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx)) //nolint:errcheck // nothing depends on it
+	return probeSession(ctx, newSession(conn.PgConn()), r, cfg, log)
+}
+
+func probeSession(ctx context.Context, s *session, r participants.Registration, cfg Config, log hclog.Logger) (findings, error) {
 	sql, err := marker.NewPostgres(cfg.Schema)
 	if err != nil {
 		return findings{}, err
 	}
-	i := &inspection{session: newSession(conn.PgConn()), cfg: cfg, sql: sql, log: log}
+	i := &inspection{session: s, cfg: cfg, sql: sql, log: log}
 	err = i.run(ctx, r.Identity)
 	return i.findings, err
 }
@@ -78,6 +86,12 @@ func probe(ctx context.Context, r participants.Registration, cfg Config, log hcl
 // what an operator should know.
 func (p *participant) inspect(ctx context.Context) error {
 	found, err := probe(ctx, p.registration, p.cfg, p.log)
+	if found.atLimit && p.open.Load() > 0 { // the pool may never give one up
+		err = p.withSession(ctx, func(s *session) (err error) {
+			found, err = probeSession(ctx, s, p.registration, p.cfg, p.log)
+			return err
+		})
+	}
 	if err != nil {
 		return err
 	}
@@ -122,7 +136,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	if misled != nil {
 		i.problems = append(i.problems, misled)
 	}
-	steps := []func(context.Context) error{i.settings, i.otherRoles}
+	steps := []func(context.Context) error{i.settings, i.connectionLimits, i.otherRoles}
 	if misled == nil {
 		steps = append(steps, i.catalogue, i.tables) // whose SQL, to be run by hand, is the last word
 	}
@@ -167,7 +181,7 @@ func (i *inspection) settings(ctx context.Context) error {
 		i.problem("max_prepared_transactions = 0, so nothing can be prepared: "+
 			"set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", 2*i.cfg.MaxConnections)
 	case room < int64(i.cfg.MaxConnections):
-		i.warn("the server has room for %d prepared transactions, and branches beyond them will vote no: "+
+		i.warn("the server has room for %d prepared transactions, and branches beyond them will wait for their turn: "+
 			"set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", room, 2*i.cfg.MaxConnections)
 	}
 	if r.text(3) != "on" {
@@ -177,6 +191,26 @@ func (i *inspection) settings(ctx context.Context) error {
 		i.warn("full_page_writes is off, and a crash of the server's machine may damage the database: set full_page_writes = on in postgresql.conf")
 	}
 	i.role = r.text(5)
+	return nil
+}
+
+// connectionLimits warns if the pool is larger than the lowest limit that applies to the role.
+// Superusers are exempt from CONNECTION LIMIT, and may use the connections that are reserved.
+func (i *inspection) connectionLimits(ctx context.Context) error {
+	const ask = `SELECT n, name FROM pg_roles r, pg_database d, LATERAL (VALUES` +
+		` (CASE WHEN NOT rolsuper THEN rolconnlimit END, 'the CONNECTION LIMIT of the role'),` +
+		` (CASE WHEN NOT rolsuper THEN datconnlimit END, 'the CONNECTION LIMIT of the database'),` +
+		` (current_setting('max_connections')::int - CASE WHEN rolsuper THEN 0 ELSE current_setting('superuser_reserved_connections')::int END,` +
+		` 'max_connections in postgresql.conf')) l (n, name)` +
+		` WHERE rolname = session_user AND datname = current_database() AND n >= 0 AND n < $1 ORDER BY n LIMIT 1`
+	a, err := i.query(ctx, ask, i.cfg.MaxConnections)
+	if err != nil {
+		return fmt.Errorf("reading the connection limits: %w", err)
+	}
+	for _, r := range a.rows {
+		i.warn(`the server allows %s connections and the participant may open %d, so branches will wait for their turn and other clients may be refused: `+
+			`raise %s, or lower "max_connections" of the participant`, r.text(0), i.cfg.MaxConnections, r.text(1))
+	}
 	return nil
 }
 
