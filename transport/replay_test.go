@@ -24,21 +24,8 @@ func TestRequestWithoutTxIDOrKeyIsNeverAReplay(t *testing.T) {
 	if res, err := c.Submit(t.Context(), submission()); err != nil || res.GetResult().GetReplayed() {
 		t.Errorf("Submit returned %v, %v", res, err)
 	}
-	stream, err := c.SubmitMany(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := stream.Send(&decreev1.SubmitManyRequest{Submissions: []*decreev1.Submission{{Request: submission()}}}); err != nil {
-		t.Fatal(err)
-	}
-	var frame *decreev1.SubmitManyResponse
-	for len(frame.GetAnswers()) == 0 {
-		if frame, err = stream.Recv(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if answer := frame.GetAnswers()[0]; answer.GetError() != nil || answer.GetResult().GetReplayed() {
-		t.Errorf("SubmitMany returned %v", answer)
+	if r := submitOnStream(t, n, submission()); r == nil || r.GetReplayed() {
+		t.Errorf("SubmitMany returned %v", r)
 	}
 }
 

@@ -128,7 +128,7 @@ type streamCall struct {
 	stream     *submitStream        // set once
 	submit     *submitCall          // set once
 	submission *decreev1.Submission // nil once it is begun
-	named      bool                 // the client gave a txid
+	victim     *decreev1.Result     // of a first run that start began and a deadlock aborted
 	begun      bool                 // the request was checked, and is valid
 	deadline   *deadline
 	answer     decreev1.SubmissionAnswer
@@ -139,7 +139,7 @@ type streamCall struct {
 // reset makes the call ready for another submission, and frees this one's payloads.
 func (c *streamCall) reset() {
 	c.submission, c.submit.request, c.submit.submission = nil, nil, coordinator.Submission{}
-	c.begun, c.deadline, c.caller = false, nil, certs.Identity{}
+	c.begun, c.victim, c.deadline, c.caller = false, nil, nil, certs.Identity{}
 	c.answer.Reset()
 }
 
@@ -150,7 +150,6 @@ func (c *streamCall) begin() error {
 	if req == nil {
 		req = &decreev1.SubmitRequest{} // as gRPC has it of an empty message
 	}
-	c.named = req.GetTxid() != ""
 	if err := c.admit(); err != nil {
 		return refuse(err, req.GetTxid())
 	}
@@ -226,7 +225,13 @@ func (c *startedCall) Answered(r coordinator.Result, err error) {
 		return
 	}
 	server.leave()
-	c.finish(c.submit.answer(r), nil)
+	result := c.submit.answer(r)
+	if c.submit.mayRerun(result) {
+		c.victim = result
+		server.workers.start(c.streamCall)
+		return
+	}
+	c.finish(result, nil)
 }
 
 // run carries out the call, on a goroutine of the worker pool.
@@ -241,7 +246,15 @@ func (c *streamCall) run() {
 	if c.stream.openedBy != nil {
 		ctx = asCaller(ctx, c.caller)
 	}
-	c.finish(runLeaderCall(ctx, c.stream.server.Server, c.stream.hops, &c.submit.call))
+	var err error
+	result := c.victim
+	if result == nil {
+		result, err = runLeaderCall(ctx, c.stream.server.Server, c.stream.hops, &c.submit.call)
+	}
+	if c.submit.mayRerun(result) {
+		result, err = c.submit.rerun(ctx, c.stream.hops, result)
+	}
+	c.finish(result, err)
 }
 
 // finish answers the submission.
@@ -252,7 +265,7 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 	} else {
 		switch {
 		case c.submit.submission.Key != "": // the leader has named it
-		case c.named:
+		case !c.submit.madeTxID():
 			result.Txid = "" // the client knows it
 		default: // this node made the txid, so only its own retry can have repeated the request
 			result.Txid, result.Replayed = c.submit.call.txid, false

@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
 // transactions is decree.v1.Transactions.
@@ -26,18 +27,22 @@ type transactions struct {
 // there, and submitCall.local calls Coordinator.Submit.
 func (s *transactions) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*decreev1.SubmitResponse, error) {
 	c := newSubmitCall(s)
-	named := req.GetTxid() != "" || req.GetKey() != ""
 	if err := c.begin(req, coordinator.CallerOf(ctx)); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
-	r, err := callLeader(ctx, s.Server, &c.call)
+	ctx, cancel := withBudget(ctx, c.call.budget)
+	defer cancel()
+	r, err := runLeaderCall(ctx, s.Server, hops(ctx), &c.call)
+	if c.mayRerun(r) {
+		r, err = c.rerun(ctx, hops(ctx), r)
+	}
 	if err != nil {
 		return nil, err
 	}
 	if req.GetKey() == "" {
-		r.Txid = req.GetTxid()
+		r.Txid = c.call.txid
 	}
-	r.Replayed = r.Replayed && named // otherwise only this node's own retry can have repeated it
+	r.Replayed = r.Replayed && !c.madeTxID() // otherwise only this node's own retry can have repeated it
 	return &decreev1.SubmitResponse{Result: r}, nil
 }
 
@@ -49,6 +54,7 @@ type submitCall struct {
 	request    *decreev1.SubmitRequest // nil while it waits for long: submission says the same
 	submission coordinator.Submission
 	result     *decreev1.Result // nil until there is one
+	madeAt     time.Time        // when this node made the first txid; zero if the client gave a txid or key
 }
 
 func newSubmitCall(s *transactions) *submitCall {
@@ -63,7 +69,9 @@ func (c *submitCall) begin(req *decreev1.SubmitRequest, by coordinator.Caller) e
 	if req.GetKey() != "" && req.GetTxid() == noTxID {
 		req.Txid = ""
 	}
+	c.madeAt = time.Time{}
 	if req.GetTxid() == "" && req.GetKey() == "" {
+		c.madeAt = time.Now()
 		id, err := newTxID(c.server.cfg.Machine.Cluster().Group)
 		if err != nil {
 			return err
@@ -79,6 +87,36 @@ func (c *submitCall) begin(req *decreev1.SubmitRequest, by coordinator.Caller) e
 	c.call.txid, c.call.mayHaveRun, c.call.failed = req.GetTxid(), false, nil
 	c.call.budget = orDefault(sub.Timeout, c.server.cfg.DefaultTimeout) + callBudget
 	return err
+}
+
+// madeTxID reports whether the client gave neither a txid nor a key.
+func (c *submitCall) madeTxID() bool { return !c.madeAt.IsZero() }
+
+// mayRerun reports whether a result, which may be nil, is that of a deadlock's victim whose txid
+// the client does not know.
+func (c *submitCall) mayRerun(r *decreev1.Result) bool {
+	return c.madeTxID() && deadlock.Caused(r.GetReason())
+}
+
+// rerun runs a deadlock's victim again under new txids. Afterwards c.call.txid is the latest.
+func (c *submitCall) rerun(ctx context.Context, hops int, victim *decreev1.Result) (*decreev1.Result, error) {
+	asked := c.submission.Wait
+	run := func(ctx context.Context, wait coordinator.Wait) (*decreev1.Result, error) {
+		c.submission.Wait, c.request, c.call.mayHaveRun = wait, nil, false
+		return runLeaderCall(ctx, c.server.Server, hops, &c.call)
+	}
+	return deadlock.Request{
+		Until: c.madeAt.Add(orDefault(c.submission.Timeout, c.server.cfg.DefaultTimeout)),
+		Await: func(ctx context.Context) (*decreev1.Result, error) { return run(ctx, coordinator.WaitDelivery) },
+		Submit: func(ctx context.Context, timeout time.Duration) (*decreev1.Result, error) {
+			id, err := newTxID(c.server.cfg.Machine.Cluster().Group)
+			if err != nil {
+				return nil, refuse(err, "")
+			}
+			c.submission.ID, c.submission.Timeout, c.call.txid = id, timeout, id.String()
+			return run(ctx, asked)
+		},
+	}.Rerun(ctx, victim)
 }
 
 // local has this node's coordinator carry it out.

@@ -68,13 +68,14 @@ var importRules = []importRule{
 	// One format for what the simulation, the chaos and the bank saw.
 	{"coordinator/history", ""},
 	{"coordinator/sim", "coordinator/history coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
-	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access transport/loopback transport/troubles fsm/group"},
+	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access transport/loopback transport/troubles transport/internal/deadlock fsm/group"},
+	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	// What the page and the command line say alike.
-	{"transport/troubles", "transport/api/..."},
+	{"transport/troubles", "transport/api/... transport/internal/deadlock"},
 	// Nodes and applications prove who they are alike.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},
-	{"transport/client", "transport/api/... transport/certs fsm/group fsm/txn participants/input"},
+	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
 	{"transport/branch/decreepg", "transport/branch transport/api/... participants/marker"},
 	{"transport/branch/decreesql", "transport/branch transport/api/... participants/marker"},

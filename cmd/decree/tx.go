@@ -52,6 +52,9 @@ time the answer is that of the first commit, with what the branches answered. Af
 lock or a timeout it is tried again. --txid does the same for one run, which is over
 once it is aborted. The answer to a repeated request is marked "replayed".
 
+Without a key or txid, a transaction that is aborted to end a deadlock runs again under
+a new txid, up to five times. The output shows the last run.
+
 The exit code tells the outcome:
 
 ` + exitCodeHelp

@@ -1,17 +1,20 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
 
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
 // Config says where the cluster is.
@@ -90,16 +93,65 @@ func NewTxID() (string, error) {
 // is known, the error is an *[UnknownError] with the name to ask again with. Where
 // participants can't be reached, or ctx ends between decision and delivery, the Result is
 // not Delivered. Give ctx a deadline: without one, Submit waits for a cluster that is down.
+//
+// If t has neither Key nor TxID and is aborted to end a deadlock, Submit runs it again under a
+// new txid, up to five times within t.Timeout. The Result or error names the latest txid; all
+// earlier ones are aborted in every branch. Set TxID to get exactly one run.
 func (c *Client) Submit(ctx context.Context, t Transaction) (Result, error) {
+	if t.Key != "" || t.TxID != "" {
+		return c.submitOnce(ctx, t)
+	}
+	until := time.Now().Add(cmp.Or(t.Timeout, defaultTimeout))
+	r, err := c.submitNew(ctx, &t)
+	if deadlock.Caused(r.GetReason()) {
+		r, err = deadlock.Request{
+			Until: until,
+			Await: func(ctx context.Context) (*decreev1.Result, error) {
+				same := t
+				same.Wait = WaitDelivery
+				return c.submitAs(ctx, same)
+			},
+			Submit: func(ctx context.Context, timeout time.Duration) (*decreev1.Result, error) {
+				t.Timeout = min(t.Timeout, timeout) // zero still means the server's default
+				return c.submitNew(ctx, &t)
+			},
+		}.Rerun(ctx, r)
+	}
+	return submitted(t, r, err)
+}
+
+// defaultTimeout is how long a transaction without a Timeout is run again. It is the default of
+// the servers, whose actual setting the client does not know.
+const defaultTimeout = 15 * time.Second
+
+// submitOnce is Submit without reruns after a deadlock.
+func (c *Client) submitOnce(ctx context.Context, t Transaction) (Result, error) {
+	var r *decreev1.Result
+	var err error
 	switch {
 	case t.Key != "" && t.TxID != "":
-		return Result{TxID: t.TxID}, errTwoNames
+		err = errTwoNames
 	case t.Key != "" || t.TxID != "":
-		return c.submitAs(ctx, t)
+		r, err = c.submitAs(ctx, t)
+	default:
+		r, err = c.submitNew(ctx, &t)
 	}
-	return underNewID(c, func(txid string) (Result, error) {
+	return submitted(t, r, err)
+}
+
+// submitted converts the response to t into what Submit returns.
+func submitted(t Transaction, r *decreev1.Result, err error) (Result, error) {
+	if err != nil {
+		return Result{TxID: t.TxID}, err
+	}
+	return resultOf(r), nil
+}
+
+// submitNew submits t under a new txid, which it leaves in t.TxID.
+func (c *Client) submitNew(ctx context.Context, t *Transaction) (*decreev1.Result, error) {
+	return underNewID(c, func(txid string) (*decreev1.Result, error) {
 		t.TxID = txid
-		return c.submitAs(ctx, t)
+		return c.submitAs(ctx, *t)
 	})
 }
 
@@ -107,24 +159,24 @@ func (c *Client) Submit(ctx context.Context, t Transaction) (Result, error) {
 // run each repetition: this it refuses.
 const noTxID = "-"
 
-func (c *Client) submitAs(ctx context.Context, t Transaction) (Result, error) {
+func (c *Client) submitAs(ctx context.Context, t Transaction) (*decreev1.Result, error) {
 	req := &decreev1.SubmitRequest{Txid: text(t.TxID), Key: text(t.Key), Timeout: durationProto(t.Timeout), Wait: t.Wait.proto()}
 	if t.Key != "" {
 		req.Txid = noTxID
 	}
 	var err error
 	if req.Branches, err = protos(t.Branches); err != nil {
-		return Result{TxID: t.TxID}, err
+		return nil, err
 	}
 	ctx, span, traceparent := startSpan(ctx, "decree.Submit", t)
 	req.Traceparent = traceparent
 	r, err := c.submit(ctx, &call{txid: t.TxID, key: t.Key}, req)
-	endSpan(span, traceparent, r, err)
+	endSpan(span, traceparent, Outcome(r.GetOutcome()), err)
 	return r, err
 }
 
-func (c *Client) submit(ctx context.Context, k *call, req *decreev1.SubmitRequest) (Result, error) {
-	result, err := retry(ctx, c, k, func(ctx context.Context, at target) (*decreev1.Result, error) {
+func (c *Client) submit(ctx context.Context, k *call, req *decreev1.SubmitRequest) (*decreev1.Result, error) {
+	return retry(ctx, c, k, func(ctx context.Context, at target) (*decreev1.Result, error) {
 		if result, err := at.submitter.Submit(ctx, at.untilDeposed, req); !errors.Is(err, submitmany.ErrByCall) {
 			return result, err
 		}
@@ -133,10 +185,6 @@ func (c *Client) submit(ctx context.Context, k *call, req *decreev1.SubmitReques
 		})
 		return answer.GetResult(), err
 	})
-	if err != nil {
-		return Result{TxID: k.txid}, err
-	}
-	return resultOf(result), nil
 }
 
 // Inquire returns an outcome that will never change, or Undecided while the transaction runs.

@@ -48,6 +48,8 @@
 // [AbortReason].Retry tells whether an aborted transaction may commit if it is submitted again.
 // With a [Transaction.Key] the cluster does so itself while the transaction's time lasts, and any
 // process may go on later. [Client.Run] is for attempts that differ: it builds each one anew.
+// Without a key or txid, [Client.Submit] itself reruns a transaction that was aborted to end a
+// deadlock.
 //
 // # Interactive transactions
 //

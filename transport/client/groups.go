@@ -156,13 +156,14 @@ func (g *Groups) Submit(ctx context.Context, t Transaction) (Result, error) {
 		}
 		return c.Submit(ctx, t)
 	}
-	if t.TxID == "" {
+	txid := t.TxID
+	if txid == "" { // this one only chooses the cluster, whose client makes the txid of each run
 		var err error
-		if t.TxID, err = g.NewTxID(); err != nil {
+		if txid, err = g.NewTxID(); err != nil {
 			return Result{}, err
 		}
 	}
-	c, err := g.Of(ctx, t.TxID)
+	c, err := g.Of(ctx, txid)
 	if err != nil {
 		return Result{TxID: t.TxID}, err
 	}

@@ -34,7 +34,8 @@ func OnCodes(retry ...AbortCode) func(AbortReason) bool {
 // The error is nil only if an attempt committed, without damage. It is
 // [Result.Err] of the last attempt otherwise, or Submit's. An outcome that is not
 // known is never followed by another attempt: the first may yet commit. Neither is an
-// abort with [Damage], because one of its branches may have taken effect.
+// abort with [Damage], because one of its branches may have taken effect. An abort that
+// ends a deadlock is left to the policy like any other, so build is called before every run.
 func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (Result, error) {
 	if p.Retry == nil {
 		p.Retry = func(why AbortReason) bool { return why.Retry }
@@ -43,7 +44,7 @@ func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (R
 	for n := 0; ; n++ {
 		t := build()
 		t.TxID = ""
-		r, err := c.Submit(ctx, t)
+		r, err := c.submitOnce(ctx, t)
 		if err == nil {
 			err = r.Err()
 		}

@@ -32,14 +32,14 @@ func startSpan(ctx context.Context, name string, t Transaction) (context.Context
 }
 
 // endSpan ends what startSpan began.
-func endSpan(span trace.Span, traceparent string, r Result, err error) {
+func endSpan(span trace.Span, traceparent string, outcome Outcome, err error) {
 	if traceparent == "" {
 		return // it is the caller's
 	}
 	if err != nil {
 		span.SetStatus(codes.Error, err.Error())
 	} else {
-		span.SetAttributes(attribute.String("decree.outcome", r.Outcome.String()))
+		span.SetAttributes(attribute.String("decree.outcome", outcome.String()))
 	}
 	span.End()
 }

@@ -23,7 +23,8 @@ type Transaction struct {
 	// are of a version that knows them.
 	Key string
 	// TxID is a UUIDv7 ([NewTxID]), for a transaction without a Key; made by Submit when
-	// empty. The same txid never runs twice, nor again after an abort.
+	// empty, and made again if Submit reruns the transaction after a deadlock. The same txid
+	// never runs twice, nor again after an abort.
 	TxID     string
 	Branches []Branch
 	// Timeout aborts the transaction unless it is decided by then; 0 means the

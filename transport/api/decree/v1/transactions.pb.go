@@ -707,7 +707,8 @@ func (x *Owed) GetParticipants() []string {
 type SubmitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A UUIDv7; made by the server when empty. Set it or a key, so that a retry of this
-	// call is not a second run.
+	// call is not a second run. Without either, the server runs a transaction that was
+	// aborted to end a deadlock again under a new txid, and responds with the latest.
 	Txid     string       `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Branches []*NewBranch `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
 	// Aborts the transaction unless it is decided by then. Default 15s, at most 1h.
