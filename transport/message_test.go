@@ -158,3 +158,10 @@ func TestVotesThatTheStateImplies(t *testing.T) {
 		}
 	}
 }
+
+func TestRecordedBranchHasItsWaits(t *testing.T) {
+	b := recordedBranch(coordinator.BranchTimeline{HeldBack: 1, LockWait: 2})
+	if b.GetHeldBack().GetNanos() != 1 || b.GetLockWait().GetNanos() != 2 {
+		t.Errorf("got %v", b)
+	}
+}

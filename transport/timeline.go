@@ -82,6 +82,8 @@ func recordingMessage(node string, tl coordinator.Timeline) *decreev1.Recording 
 func recordedBranch(b coordinator.BranchTimeline) *decreev1.RecordedBranch {
 	m := &decreev1.RecordedBranch{
 		Number:       uint32(b.Branch), //nolint:gosec // at most MaxBranches
+		HeldBack:     timeMessage(b.HeldBack),
+		LockWait:     timeMessage(b.LockWait),
 		PrepareSent:  timeMessage(b.Prepared),
 		Prepares:     uint32(b.Prepares), //nolint:gosec // a count
 		Voted:        timeMessage(b.Voted),

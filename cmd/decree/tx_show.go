@@ -25,7 +25,8 @@ func (p *program) showCommand() *cobra.Command {
 		Example:    "  decree tx show 01890a5d-ac96-774b-bcce-b302099a8057\n  decree tx show --idempotency-key order-4711",
 		Long: `Shows what the log holds of a transaction, each branch, and how it came to where it is:
 when each prepare left, who voted when, when it was decided, and every attempt to deliver
-that, as far as the leaders that can be asked remember it. A txid may be shortened, to its
+that, as far as the leaders that can be asked remember it. The timeline also shows which
+branches waited for a lock or were prepared in order. A txid may be shortened, to its
 beginning or as the page has it.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed(keyFlag) || cmd.Flags().Changed(certKeyFlag) {

@@ -152,7 +152,9 @@ func (s *timeline) leadership(r *decreev1.Recording) {
 }
 
 func (s *timeline) branch(who string, b *decreev1.RecordedBranch) {
+	s.add(b.GetHeldBack(), false, who, "prepared in order: waits for another branch's vote, to avoid deadlocks")
 	s.add(b.GetPrepareSent(), false, who, "prepare leaves%s", times(b.GetPrepares()))
+	s.add(b.GetLockWait(), false, who, "waits for a lock")
 	vote := "votes " + word(b.GetVote())
 	if b.GetVoteDetail() != "" {
 		vote += ": " + b.GetVoteDetail()

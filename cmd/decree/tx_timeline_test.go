@@ -95,6 +95,18 @@ AFTER   WHO        WHAT
 	}
 }
 
+func TestShowListsLockWaitsAndOrderedPrepares(t *testing.T) {
+	timeline := someTimeline()
+	b := timeline.GetRecordings()[0].GetBranches()[1]
+	b.HeldBack, b.PrepareSent, b.LockWait = after(0), after(10*time.Millisecond), after(30*time.Millisecond)
+	got := run(t, &fakeNode{timeline: timeline}, "", "tx", "show", someTxID).stdout
+	for _, want := range []string{"+0s     2 courier  prepared in order: ", "+30ms   2 courier  waits for a lock\n"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("%q is missing from:\n%s", want, got)
+		}
+	}
+}
+
 // TestShowOfWhatNobodyRemembers has the log only, and a node that knows no timelines.
 func TestShowOfWhatNobodyRemembers(t *testing.T) {
 	forgotten := someTimeline()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
 // Refusal is why the last transaction that was decided with a participant aborted there.
@@ -55,6 +56,8 @@ func refusal(reason *decreev1.AbortReason, now time.Time, get func(txid string) 
 	r = Refusal{Participant: reason.GetParticipant(), Detail: reason.GetDetail()}
 	words := lockWords.FindStringSubmatch(r.Detail)
 	switch {
+	case deadlock.Caused(reason):
+		return r, false // the participant works, and the abort has ended the wait
 	case words == nil:
 		return r, reason.GetCode() == decreev1.AbortCode_ABORT_CODE_UNAVAILABLE
 	case !reason.GetRetry():

@@ -2,6 +2,7 @@
 // holds, and a lane for each branch, with what its leaders have seen.
 
 import { s, span, time, word } from "./dom.js";
+import { deadlocked } from "./verdict.js";
 
 const LANE = 62;
 const HEAD = 46;
@@ -11,6 +12,12 @@ const NARROW = 620; // below it, names stand above their lanes
 export const against = {
   RECEIPT_HEURISTIC_ABORT: "rolled back, against the decision", RECEIPT_HEURISTIC_COMMIT: "committed, against the decision", RECEIPT_HEURISTIC_HAZARD: "ended, nobody knows how",
 };
+
+// waitLabels name the two things that can delay a branch's vote under contention.
+export const waitLabels = { ordered: "prepared in order", lock: "waited for a lock" };
+
+// waitKinds lists which of them delayed any of the branches.
+export const waitKinds = (...branches) => Object.keys(waitLabels).filter((kind) => branches.some((b) => b.waits.some((w) => w.kind === kind)));
 
 // plot reads an answer of GetTimeline into moments, in ms.
 export function plot(answer, now) {
@@ -40,13 +47,15 @@ export function plot(answer, now) {
 }
 
 function branch(b, recordings, p) {
-  const out = { ...b, prepares: [], tries: [], elided: 0, attempts: 0, moments: [] };
+  const out = { ...b, prepares: [], waits: [], tries: [], elided: 0, attempts: 0, moments: [] };
   for (const r of recordings) {
     const x = (r.branches ?? []).find((y) => y.number === b.number);
     if (!x) continue;
     const sent = time(x.prepare_sent);
     const voted = time(x.voted);
     if (sent !== undefined) out.prepares.push({ sent, voted });
+    if (x.held_back) out.waits.push({ kind: "ordered", from: time(x.held_back), to: sent });
+    if (x.lock_wait) out.waits.push({ kind: "lock", from: time(x.lock_wait), to: voted });
     if (x.vote && x.vote !== "VOTE_UNSPECIFIED") Object.assign(out, { heard: x.vote, votedAt: voted, detail: x.vote_detail });
     const failed = (x.failed ?? []).map((f) => ({ sent: time(f.sent), ended: time(f.failed), ok: false }));
     const acknowledged = time(x.acknowledged);
@@ -72,7 +81,7 @@ function branch(b, recordings, p) {
     out.next = r.asOf === undefined ? undefined : time(x.next_attempt);
     if (x.receipt && x.receipt !== "RECEIPT_UNSPECIFIED") out.heardReceipt = x.receipt;
   }
-  out.moments = [...out.prepares.flatMap((x) => [x.sent, x.voted]), ...out.tries.flatMap((x) => [x.sent, x.ended]), out.elidedFrom, out.acknowledged, out.next].filter((t) => t !== undefined);
+  out.moments = [...out.waits.map((x) => x.from), ...out.prepares.flatMap((x) => [x.sent, x.voted]), ...out.tries.flatMap((x) => [x.sent, x.ended]), out.elidedFrom, out.acknowledged, out.next].filter((t) => t !== undefined);
   out.outcome = b.receipt && b.receipt !== "RECEIPT_UNSPECIFIED" ? b.receipt : out.heardReceipt;
   out.earlier = out.acknowledged === undefined && out.outcome !== undefined; // its receipt is in the log, and nobody tells when it came
   out.answered = out.heard ?? (b.vote !== "VOTE_UNSPECIFIED" ? b.vote : undefined);
@@ -246,6 +255,13 @@ function drawBranch(svg, p, b, x, y, right) {
     svg.append(bar(q.sent, to, q.voted === undefined ? "prepare open" : "prepare", `prepare: ${span(to - q.sent)}${q.voted === undefined ? ", no answer" : ""}`));
     if (x(to) - x(q.sent) > 56) svg.append(text((x(q.sent) + x(to)) / 2, y + 4, "in-bar", "prepare", "middle"));
   }
+  for (const w of b.waits) {
+    const to = Math.max(w.from, w.to ?? until);
+    const level = w.kind === "lock" ? y - 11 : y; // a lock wait is drawn above its prepare
+    const why = w.kind === "lock" ? `first reported at +${span(w.from - p.start)}` : `waited ${span(to - w.from)} for another branch's vote, to avoid deadlocks`;
+    svg.append(titled(line(x(w.from), level, Math.max(x(to), x(w.from) + 3), level, `wait ${w.kind}`), `${waitLabels[w.kind]}: ${why}`));
+    if (x(to) - x(w.from) > 120) svg.append(text((x(w.from) + x(to)) / 2, level - 6, "more", waitLabels[w.kind], "middle"));
+  }
   if (b.answered === "VOTE_COMMIT") {
     const from = b.votedAt ?? p.stagedAt ?? p.start;
     const to = Math.max(from, b.acknowledged ?? (b.earlier ? p.decidedAt : undefined) ?? p.asOf ?? p.end);
@@ -303,6 +319,7 @@ function vote(b, at, y) {
 
 function note(b, p) {
   if (/HEURISTIC/.test(b.outcome ?? "")) return { text: `${against[b.outcome]}${b.evidence ? `: ${b.evidence}` : ""}`, cls: "bad" };
+  if (deadlocked(p.tx.reason) && p.tx.reason.branch === b.number) return { text: "aborted to end a deadlock", cls: "no" };
   if (b.answered === "VOTE_ABORT" && b.detail) return { text: `votes no: ${b.detail}`, cls: "no" };
   if (b.acknowledged === undefined && b.error) return { text: `attempt ${b.attempts} failed: ${b.error}`, cls: "no" };
   if (b.attempts > 1 && b.error) return { text: `${b.attempts} attempts; before: ${b.error}`, cls: "" };
@@ -321,7 +338,7 @@ export function summary(p) {
   const parts = [`Transaction ${word(p.tx.state, "STATE")}`];
   if (p.decidedAt !== undefined) parts.push(`decided ${span(p.decidedAt - p.start)} after its beginning, in log entry ${p.decided.index}, epoch ${p.decided.epoch}`);
   for (const b of p.branches) {
-    const told = [b.answered && `voted ${word(b.answered, "VOTE")}`, b.attempts && `${b.attempts} deliveries`, b.acknowledged !== undefined || b.earlier ? "acknowledged" : p.decided && "not acknowledged"].filter(Boolean);
+    const told = [...waitKinds(b).map((kind) => waitLabels[kind]), b.answered && `voted ${word(b.answered, "VOTE")}`, b.attempts && `${b.attempts} deliveries`, b.acknowledged !== undefined || b.earlier ? "acknowledged" : p.decided && "not acknowledged"].filter(Boolean);
     parts.push(`${b.participant}: ${told.join(", ") || "nothing recorded"}`);
   }
   return `${parts.join(". ")}. The table below has it all.`;

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { abort, examine, operator, resolve } from "./actions.js";
 import { clock, count, day, h, show, span, time, update, word } from "./dom.js";
-import { against, draw, plot } from "./timeline.js";
+import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
 import { verdict } from "./verdict.js";
 
 const PACE = 1000; // of asking again, while it is unfinished
@@ -103,6 +103,7 @@ const said = (v) => v && h("p", { class: "verdict" }, h("strong", {}, v.problem)
 function legend(p) {
   const key = (cls, words) => h("span", { class: `key ${cls}` }, words);
   return h("p", { class: "legend" }, key("prepare", "prepare"), key("holds", "prepared, waits"), key("log", "replicating"),
+    waitKinds(...p.branches).map((kind) => key(kind, waitLabels[kind])),
     p.abort ? key("abort", "abort") : key("commit", "commit"),
     p.branches.some((b) => b.tries.some((t) => t.ok === false)) && key("failed", "attempt failed"), p.branches.some((b) => b.next !== undefined) && key("next", "next attempt"));
 }
@@ -136,7 +137,7 @@ function branches(p, tx, refresh, asked) {
     const next = b.next !== undefined && b.acknowledged === undefined && p.asOf !== undefined ? (b.next > p.asOf ? `in ${span(b.next - p.asOf)}` : "due, waits for its turn") : "";
     const fields = [
       ["Branch", h("strong", {}, `${b.number}\u00a0`, h("a", { href: `#/tx?at=${encodeURIComponent(b.participant)}` }, b.participant))],
-      ["Prepare", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` ×${b.prepares.length}`)]],
+      ["Prepare", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` ×${b.prepares.length}`), waitKinds(b).map((kind) => h("div", { class: "detail" }, waitLabels[kind]))]],
       ["Vote", [b.answered ? h("span", { class: `vote-word ${word(b.answered, "VOTE")}` }, word(b.answered, "VOTE")) : h("span", { class: "dim" }, "–"), b.votedAt !== undefined && [" ", at(b.votedAt)], b.detail && h("div", { class: "detail" }, b.detail)]],
       ["Deliveries", b.attempts ? [count(b.attempts), h("span", { class: "dim" }, " from "), at(b.first), b.last !== b.first && [h("span", { class: "dim" }, " to "), at(b.last)]] : h("span", { class: "dim" }, "–")],
       ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && h("div", { class: "detail bad" }, against[b.outcome], b.evidence && `: ${b.evidence}`), settled(p, b, tx, refresh, asked)]],

@@ -69,8 +69,17 @@ const reasons = {
   ABORT_CODE_OPERATOR: () => "An operator ended it",
 };
 
+// deadlocked reports whether an abort ended a deadlock, as txn.Reason.Deadlock does.
+export const deadlocked = (reason) => Boolean(reason?.retry && reason.detail?.startsWith("deadlock: "));
+
 function aborted(reason) {
   if (!reason) return undefined;
+  if (deadlocked(reason)) {
+    return {
+      problem: `It was aborted to end a ${reason.detail.replace(/\.$/, "")}.`, lost: "Nothing was changed anywhere.",
+      remedy: "decree normally runs it again under a new txid. A client that chose the txid must submit it again.",
+    };
+  }
   const words = reasons[reason.code]?.(reason.participant || "A participant") ?? word(reason.code, "ABORT_CODE");
   return {
     problem: `${words}${reason.detail ? `: ${reason.detail.replace(/\.$/, "")}` : ""}.`, lost: "Nothing was changed anywhere.",

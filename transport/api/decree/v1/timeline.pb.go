@@ -290,12 +290,18 @@ type RecordedBranch struct {
 	LastAttempt  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// When the next is due. One that has passed waits for its turn; not set while a
 	// delivery is under way.
-	NextAttempt   *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
-	LastError     string                 `protobuf:"bytes,11,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"` // also where a later attempt succeeded
-	Failed        []*FailedAttempt       `protobuf:"bytes,12,rep,name=failed,proto3" json:"failed,omitempty"`                        // the latest, oldest first
-	Acknowledged  *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	Receipt       Receipt                `protobuf:"varint,14,opt,name=receipt,proto3,enum=decree.v1.Receipt" json:"receipt,omitempty"`
-	Evidence      string                 `protobuf:"bytes,15,opt,name=evidence,proto3" json:"evidence,omitempty"` // of a heuristic receipt
+	NextAttempt  *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
+	LastError    string                 `protobuf:"bytes,11,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"` // also where a later attempt succeeded
+	Failed       []*FailedAttempt       `protobuf:"bytes,12,rep,name=failed,proto3" json:"failed,omitempty"`                        // the latest, oldest first
+	Acknowledged *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	Receipt      Receipt                `protobuf:"varint,14,opt,name=receipt,proto3,enum=decree.v1.Receipt" json:"receipt,omitempty"`
+	Evidence     string                 `protobuf:"bytes,15,opt,name=evidence,proto3" json:"evidence,omitempty"` // of a heuristic receipt
+	// Set if the transaction was prepared in order, to avoid deadlocks: when this branch's
+	// prepare began to wait for the vote of another branch.
+	HeldBack *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=held_back,json=heldBack,proto3" json:"held_back,omitempty"`
+	// When the participant first reported that the prepare was waiting for a lock. Short
+	// waits are not noticed, and not every kind of participant reports them.
+	LockWait      *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=lock_wait,json=lockWait,proto3" json:"lock_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +441,20 @@ func (x *RecordedBranch) GetEvidence() string {
 	return ""
 }
 
+func (x *RecordedBranch) GetHeldBack() *timestamppb.Timestamp {
+	if x != nil {
+		return x.HeldBack
+	}
+	return nil
+}
+
+func (x *RecordedBranch) GetLockWait() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LockWait
+	}
+	return nil
+}
+
 type FailedAttempt struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sent          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=sent,proto3" json:"sent,omitempty"`
@@ -515,7 +535,7 @@ const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\adecided\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\adecided\x128\n" +
 	"\tdelivered\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\tdelivered\x125\n" +
-	"\bbranches\x18\f \x03(\v2\x19.decree.v1.RecordedBranchR\bbranches\"\xb1\x05\n" +
+	"\bbranches\x18\f \x03(\v2\x19.decree.v1.RecordedBranchR\bbranches\"\xa3\x06\n" +
 	"\x0eRecordedBranch\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12=\n" +
 	"\fprepare_sent\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vprepareSent\x12\x1a\n" +
@@ -534,7 +554,9 @@ const file_decree_v1_timeline_proto_rawDesc = "" +
 	"\x06failed\x18\f \x03(\v2\x18.decree.v1.FailedAttemptR\x06failed\x12>\n" +
 	"\facknowledged\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\facknowledged\x12,\n" +
 	"\areceipt\x18\x0e \x01(\x0e2\x12.decree.v1.ReceiptR\areceipt\x12\x1a\n" +
-	"\bevidence\x18\x0f \x01(\tR\bevidence\"s\n" +
+	"\bevidence\x18\x0f \x01(\tR\bevidence\x127\n" +
+	"\theld_back\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\bheldBack\x127\n" +
+	"\tlock_wait\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\blockWait\"s\n" +
 	"\rFailedAttempt\x12.\n" +
 	"\x04sent\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04sent\x122\n" +
 	"\x06failed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06failed2Y\n" +
@@ -586,15 +608,17 @@ var file_decree_v1_timeline_proto_depIdxs = []int32{
 	4,  // 17: decree.v1.RecordedBranch.failed:type_name -> decree.v1.FailedAttempt
 	6,  // 18: decree.v1.RecordedBranch.acknowledged:type_name -> google.protobuf.Timestamp
 	8,  // 19: decree.v1.RecordedBranch.receipt:type_name -> decree.v1.Receipt
-	6,  // 20: decree.v1.FailedAttempt.sent:type_name -> google.protobuf.Timestamp
-	6,  // 21: decree.v1.FailedAttempt.failed:type_name -> google.protobuf.Timestamp
-	0,  // 22: decree.v1.Timelines.GetTimeline:input_type -> decree.v1.GetTimelineRequest
-	1,  // 23: decree.v1.Timelines.GetTimeline:output_type -> decree.v1.GetTimelineResponse
-	23, // [23:24] is the sub-list for method output_type
-	22, // [22:23] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	6,  // 20: decree.v1.RecordedBranch.held_back:type_name -> google.protobuf.Timestamp
+	6,  // 21: decree.v1.RecordedBranch.lock_wait:type_name -> google.protobuf.Timestamp
+	6,  // 22: decree.v1.FailedAttempt.sent:type_name -> google.protobuf.Timestamp
+	6,  // 23: decree.v1.FailedAttempt.failed:type_name -> google.protobuf.Timestamp
+	0,  // 24: decree.v1.Timelines.GetTimeline:input_type -> decree.v1.GetTimelineRequest
+	1,  // 25: decree.v1.Timelines.GetTimeline:output_type -> decree.v1.GetTimelineResponse
+	25, // [25:26] is the sub-list for method output_type
+	24, // [24:25] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_timeline_proto_init() }
