@@ -107,7 +107,7 @@ bank-chaos: build ## the same for 200 failovers, while nodes, databases, service
 chaos: ## break real processes at every step of the protocol until 500 leaders fell, and audit
 	scripts/chaos.sh --failovers 500 $(CHAOS)
 
-bench: build ## measure the goals for decree's speed on this machine, a quiet quarter of an hour of it
+bench: build databases ## measure decree's speed in 20 quiet minutes, or a part (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
 
 page-test: build ## use the page in a real Chromium, against three real nodes

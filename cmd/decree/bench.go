@@ -239,20 +239,20 @@ func parseShare(name, text string) (float64, error) {
 }
 
 // benchBinary finds the program under load, and what the report calls it.
-func benchBinary(named string) (path, version string, err error) {
+func benchBinary(flag, named string) (path, version string, err error) {
 	if named == "" {
 		path, err = os.Executable()
 		return path, buildInfo().String(), err
 	}
 	if path, err = exec.LookPath(named); err != nil {
-		return "", "", &usageError{fmt.Errorf("--binary: %w", err)}
+		return "", "", &usageError{fmt.Errorf("--%s: %w", flag, err)}
 	}
 	path, err = filepath.Abs(path) // nodes run in directories of their own
 	return path, path, err
 }
 
 func (p *program) bench(ctx context.Context, cfg benchmark.Config, plot string) (err error) {
-	if cfg.Binary, cfg.Version, err = benchBinary(cfg.Binary); err != nil {
+	if cfg.Binary, cfg.Version, err = benchBinary("binary", cfg.Binary); err != nil {
 		return err
 	}
 	cfg.Out = p.progressOut()

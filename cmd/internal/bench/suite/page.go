@@ -12,25 +12,32 @@ import (
 // Picture is the name of the file beside the page with the ramp's plot.
 const Picture = "ramp.svg"
 
-// Page is the results in Markdown.
+// Page returns the results of Run in Markdown.
 func (r *Results) Page() []byte {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, `# What a transaction costs
+	b.WriteString(`# What a transaction costs the coordinator
 
-%[1]smake bench%[1]s measures decree on one machine and writes this page. Figures are medians; a
+These figures are for the coordinator alone: its participants do nothing, except in the kv
+run. [DATABASES.md](DATABASES.md) has the figures for transfers between real databases.
+
+` + "`make bench`" + ` measures decree on one machine and writes this page. Figures are medians; a
 range in parentheses is the least and the most of several rounds.
 
-- version: %[2]s
-- machine: %[3]s
-- measured: %[4]s, in %[5]s
-`, "`", r.Version, r.machine(), r.Started.UTC().Format("2006-01-02 15:04 MST"), r.Took.Round(time.Second))
+`)
+	r.provenance(&b)
+	r.goals(&b, "Goals", goals())
+	r.figures(&b)
+	r.commands(&b, short)
+	return b.Bytes()
+}
+
+// provenance writes what was measured, where and when.
+func (r *Results) provenance(b *bytes.Buffer) {
+	fmt.Fprintf(b, "- version: %s\n- machine: %s\n- measured: %s, in %s\n",
+		r.Version, r.machine(), r.Started.UTC().Format("2006-01-02 15:04 MST"), r.Took.Round(time.Second))
 	if r.Quick {
 		b.WriteString("\nThis was a quick run, to see that everything works. Its figures mean nothing.\n")
 	}
-	r.goals(&b)
-	r.figures(&b)
-	r.commands(&b)
-	return b.Bytes()
 }
 
 // machine is where the runs took place, as the first that was measured tells.
@@ -43,9 +50,9 @@ func (r *Results) machine() string {
 	return "unknown: nothing was measured"
 }
 
-func (r *Results) goals(b *bytes.Buffer) {
-	b.WriteString("\n## Goals\n\n| what | wanted | measured | met |\n|---|---|---|---|\n")
-	for _, g := range goals() {
+func (r *Results) goals(b *bytes.Buffer, title string, all []goal) {
+	b.WriteString("\n## " + title + "\n\n| what | wanted | measured | met |\n|---|---|---|---|\n")
+	for _, g := range all {
 		v, judged := r.ruling(g)
 		met := "yes"
 		switch {
@@ -79,10 +86,10 @@ func (r *Results) figures(b *bytes.Buffer) {
 }
 
 // commands has what measures each run again, and why one could not be measured.
-func (r *Results) commands(b *bytes.Buffer) {
-	b.WriteString("\n## Commands\n\nEach measures a run again, where no duration is named with `" + strings.TrimSpace(short) + "`.\n\n| run | decree bench |\n|---|---|\n")
+func (r *Results) commands(b *bytes.Buffer, usualFlags string) {
+	b.WriteString("\n## Commands\n\nThese commands repeat the runs. Where one has no duration, add `" + strings.TrimSpace(usualFlags) + "`.\n\n| run | decree bench |\n|---|---|\n")
 	for _, one := range r.runs {
-		fmt.Fprintf(b, "| %s | `%s` |\n", one.name, strings.TrimSuffix(one.flags, short))
+		fmt.Fprintf(b, "| %s | `%s` |\n", one.name, strings.TrimSuffix(one.flags, usualFlags))
 	}
 	for _, one := range r.runs {
 		if err := r.failures[one.name]; err != nil {

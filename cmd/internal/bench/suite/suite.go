@@ -25,6 +25,9 @@ type Config struct {
 	// Binary, Version and Out are those of every run.
 	Binary, Version string
 	Out             io.Writer
+	// Baseline is the binary of an earlier release that RunDatabases compares with, or empty.
+	// BaselineVersion is its name on the page.
+	Baseline, BaselineVersion string
 	// Quick measures everything for an instant: to see that it works.
 	Quick bool
 }
@@ -43,7 +46,7 @@ const (
 	stuck  = "--stuck 10000 --rate 2000 --rounds 9 --duration 8s --warmup 3s"
 )
 
-// runs are the whole suite, in a quarter of an hour.
+// runs measure the coordinator alone, in a quarter of an hour.
 func runs() []run {
 	return []run{
 		{"decision", "--clients 1" + ratios + short},
@@ -80,6 +83,7 @@ func quickly(flags string) string {
 	shorter := strings.NewReplacer(
 		short, " --duration 300ms --warmup 100ms", kill, " --kill-leader-at 300ms --duration 4s --warmup 100ms",
 		"--transfer-leader-at 2s --duration 4s --warmup 1s", "--transfer-leader-at 300ms --duration 2s --warmup 100ms",
+		transfers, " --duration 300ms --warmup 100ms", burst, " --hot-for 600ms --duration 300ms --warmup 100ms",
 		stuck, "--stuck 200 --rate 200 --rounds 2 --duration 300ms --warmup 100ms",
 		"--rounds 5", "--rounds 1", "--rounds 3", "--rounds 2",
 	)
@@ -90,6 +94,7 @@ func quickly(flags string) string {
 // instead.
 type Results struct {
 	Version  string
+	Baseline string // the baseline's version; empty without a baseline
 	Started  time.Time
 	Took     time.Duration
 	Quick    bool // nothing was measured for long enough to mean anything
@@ -98,25 +103,30 @@ type Results struct {
 	runs     []run
 }
 
-// Run runs the suite. Runs that fail are told in the results; only the end of ctx ends
-// it early.
-func Run(ctx context.Context, cfg Config) (*Results, error) {
+// Run measures the coordinator alone. The results list the runs that fail; only the end of ctx
+// stops it early.
+func Run(ctx context.Context, cfg Config) (*Results, error) { return cfg.measure(ctx, runs()) }
+
+func (c Config) measure(ctx context.Context, all []run) (*Results, error) {
 	r := &Results{
-		Version: cfg.Version, Started: time.Now(), Quick: cfg.Quick,
-		reports: map[string]*bench.Report{}, failures: map[string]error{}, runs: runs(),
+		Version: c.Version, Started: time.Now(), Quick: c.Quick,
+		reports: map[string]*bench.Report{}, failures: map[string]error{}, runs: all,
+	}
+	if c.Baseline != "" {
+		r.Baseline = c.BaselineVersion
 	}
 	for i := range r.runs {
 		one := &r.runs[i]
-		if cfg.Quick {
+		if c.Quick {
 			one.flags = quickly(one.flags)
 		}
-		fmt.Fprintf(cfg.Out, "\n%s: decree bench %s\n", one.name, one.flags)
-		report, err := cfg.one(ctx, one.flags)
+		fmt.Fprintf(c.Out, "\n%s: decree bench %s\n", one.name, one.flags)
+		report, err := c.one(ctx, one.flags)
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		if err != nil {
-			fmt.Fprintf(cfg.Out, "FAILED: %s\n", err)
+			fmt.Fprintf(c.Out, "FAILED: %s\n", err)
 			r.failures[one.name] = err
 			continue
 		}
@@ -131,7 +141,12 @@ func (c Config) one(ctx context.Context, flags string) (*bench.Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Binary, cfg.Version, cfg.Out = c.Binary, c.Version, c.Out
+	cfg.Out = c.Out
+	if cfg.Binary == baseline {
+		cfg.Binary, cfg.Version = c.Baseline, c.BaselineVersion
+	} else {
+		cfg.Binary, cfg.Version = c.Binary, c.Version
+	}
 	return c.Run(ctx, cfg)
 }
 
