@@ -98,10 +98,10 @@ shop: ## sell from two databases while all that takes part is killed, and compar
 	$(MAKE) --no-print-directory -j2 build databases
 	PATH="$$(scripts/database-programs.sh nats-2):$$PATH" $(GO) run ./cmd/shop $(SHOP)
 
-bank: build ## move money between real databases for a minute, and audit every coin
-	scripts/bank.sh
+bank: build ## move money between real databases for a minute, with a hot account, and audit every coin
+	scripts/bank.sh --hot 25%
 
-bank-chaos: build ## the same for 200 failovers, while nodes, databases, services and links fail
+bank-chaos: build ## move money for 200 failovers, while nodes, databases, services and links fail
 	scripts/bank.sh --faults all --failovers 200 --workers 16 --pace 10ms
 
 chaos: ## break real processes at every step of the protocol until 500 leaders fell, and audit

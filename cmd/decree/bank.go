@@ -18,7 +18,7 @@ import (
 
 func (p *program) bankCommand() *cobra.Command {
 	cfg := banktest.Config{Port: testcluster.UsualPort}
-	var faults string
+	var faults, hot string
 	cmd := &cobra.Command{
 		Use:   "bank",
 		Short: "move money between real databases here, and audit every coin",
@@ -56,6 +56,9 @@ Those of MySQL are looked for in PATH, where they come before MariaDB's of the s
 			if cfg.Failovers > 0 && !cmd.Flags().Changed("for") {
 				cfg.For = banktest.MaxFor
 			}
+			if cfg.Hot, err = parseShare("hot", hot); err != nil {
+				return &usageError{err}
+			}
 			if cfg.Faults, err = banktest.ParseFaults(faults); err != nil {
 				return &usageError{fmt.Errorf("--faults: %w", err)}
 			}
@@ -66,6 +69,7 @@ Those of MySQL are looked for in PATH, where they come before MariaDB's of the s
 	flags.DurationVar(&cfg.For, "for", time.Minute, "move money for this `time`")
 	flags.IntVar(&cfg.Workers, "workers", 16, "the `number` of clients at once")
 	flags.IntVar(&cfg.Accounts, "accounts", 100, "the `number` of accounts in each bank")
+	flags.StringVar(&hot, "hot", "0%", "the `share` of transfers that use one hot account in each database")
 	flags.BoolVar(&cfg.MySQL, "mysql", false, "have MySQL keep accounts too (default: where its programs are)")
 	flags.Uint64Var(&cfg.Seed, "seed", 0, "makes the transfers repeat themselves (default: a random one, which is told)")
 	flags.DurationVar(&cfg.KillLeaderEvery, "kill-leader-every", 0, "kill -9 the leading node in this `interval`, and restart it; 0 never does")

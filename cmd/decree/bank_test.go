@@ -23,6 +23,7 @@ func TestBankRefusesWhatItCannotRun(t *testing.T) {
 		{[]string{"--kill-leader-every", "1s"}, []string{"kill the leader every 1s"}},
 		{[]string{"--faults", "leader,earthquake"}, []string{"--faults", `"earthquake"`, "partition"}},
 		{[]string{"--faults", "all", "--fault-every", "1ms", "--kill-leader-every", "10s"}, []string{"a fault every 1ms", "where faults strike"}},
+		{[]string{"--hot", "150%"}, []string{"hot 1.5"}},
 		{[]string{"--failovers", "3"}, []string{"failovers 3"}},
 		{[]string{"--for", "many"}, []string{"want a duration"}},
 		{[]string{"wallet"}, []string{"path"}},

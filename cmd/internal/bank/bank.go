@@ -24,6 +24,7 @@ type Bank struct {
 	Cluster  *testcluster.Cluster
 	Offices  []Office                 // at least two
 	Accounts int                      // in each office
+	Hot      float64                  // the share of transfers, from 0 to 1, that use the first account of each SQL database
 	Balance  int64                    // of each account at first
 	Reserved []Account                // further accounts, which Transfer does not touch
 	Sim      *testcluster.Participant // a simulated service that takes part in some transfers; nil for none

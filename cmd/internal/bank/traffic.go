@@ -82,7 +82,20 @@ func (b *Bank) Transfer(seed uint64, n int) Order {
 	}
 	// Whoever pays is the first branch no more often than any other.
 	chance.Shuffle(len(o.Moves), func(i, j int) { o.Moves[i], o.Moves[j] = o.Moves[j], o.Moves[i] })
+	if chance.Float64() < b.Hot {
+		b.useHotAccounts(o.Moves)
+	}
 	return o
+}
+
+// useHotAccounts redirects the moves at SQL databases to the first account of each, so that
+// transfers wait for each other's row locks.
+func (b *Bank) useHotAccounts(moves []Move) {
+	for i, m := range moves {
+		if _, ok := b.office(m.Account.Bank).(*sqlOffice); ok {
+			moves[i].Account = b.Account(m.Account.Bank, 0)
+		}
+	}
 }
 
 // officesOf is how many offices the n-th transfer has to do with.

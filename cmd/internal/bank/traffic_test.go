@@ -74,6 +74,20 @@ func TestTransfersMoveMoneyAndMakeNone(t *testing.T) {
 	}
 }
 
+func TestAShareOfTransfersUsesTheHotAccounts(t *testing.T) {
+	b := &Bank{Accounts: 10_000, Balance: 1000, Hot: 0.25, Offices: []Office{&sqlOffice{name: "a"}, &sqlOffice{name: "b"}}}
+	hot := 0
+	for n := range 1000 {
+		moves := b.Transfer(7, n).Moves
+		if !slices.ContainsFunc(moves, func(m Move) bool { return m.Account != b.Account(m.Account.Bank, 0) }) {
+			hot++
+		}
+	}
+	if hot < 200 || hot > 300 {
+		t.Errorf("%d of 1000 transfers use both hot accounts, want about 250", hot)
+	}
+}
+
 func TestTransfersRepeatWithTheirSeed(t *testing.T) {
 	b := newBank(t)
 	same, other := 0, 0

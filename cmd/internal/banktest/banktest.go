@@ -66,6 +66,8 @@ type Config struct {
 	Accounts int  // of each office
 	MySQL    bool // is an office too: see WithMySQL
 	Seed     uint64
+	// Hot is the share of transfers, from 0 to 1, that use the hot account of each database.
+	Hot float64
 	// KillLeaderEvery kills the leader (kill -9) again and again; 0 never does.
 	KillLeaderEvery time.Duration
 	Faults          []Kind        // that happen; none where it is empty
@@ -103,6 +105,9 @@ func (c Config) Validate() error {
 	if c.Accounts < 1 || c.Accounts > maxAccounts {
 		errs = append(errs, fmt.Errorf("accounts %d: want 1 to %d", c.Accounts, maxAccounts))
 	}
+	if !(c.Hot >= 0 && c.Hot <= 1) {
+		errs = append(errs, fmt.Errorf("hot %g: want 0%% to 100%%", c.Hot))
+	}
 	if c.MySQL && !databases.Installed(databases.MySQL) {
 		errs = append(errs, errors.New("mysql: want its mysqld and mysql in PATH, before those of MariaDB"))
 	}
@@ -128,6 +133,9 @@ func (c Config) Validate() error {
 // the same faults at the same times.
 func (c Config) command() string {
 	s := fmt.Sprintf("decree bank --seed %d --for %s --workers %d --accounts %d --mysql=%t", c.Seed, c.For, c.Workers, c.Accounts, c.MySQL)
+	if c.Hot > 0 {
+		s += fmt.Sprintf(" --hot %g", c.Hot)
+	}
 	if c.Pace > 0 {
 		s += fmt.Sprintf(" --pace %s", c.Pace)
 	}

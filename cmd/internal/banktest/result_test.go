@@ -103,10 +103,10 @@ func TestOutage(t *testing.T) {
 // TestReplay holds that the command of a test is one that makes such a test.
 func TestReplay(t *testing.T) {
 	cfg := Config{
-		Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, Pace: time.Millisecond,
+		Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, Hot: 0.25, Pace: time.Millisecond,
 		Faults: []Kind{KillLeader, CutLink}, FaultEvery: 2 * time.Second, Failovers: 9, MySQL: true, TLS: true,
 	}
-	want := "decree bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=true --pace 1ms --faults leader,link --fault-every 2s --failovers 9 --tls"
+	want := "decree bank --seed 7 --for 1m0s --workers 3 --accounts 5 --mysql=true --hot 0.25 --pace 1ms --faults leader,link --fault-every 2s --failovers 9 --tls"
 	if got := cfg.command(); got != want {
 		t.Errorf("%s\nwant %s", got, want)
 	}

@@ -38,7 +38,7 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	r.bank = &bank.Bank{
-		Cluster: r.cluster, Accounts: r.cfg.Accounts, Balance: balance, Timeout: timeout, Ledger: &bank.Ledger{}, History: history.NewRecorder(),
+		Cluster: r.cluster, Accounts: r.cfg.Accounts, Hot: r.cfg.Hot, Balance: balance, Timeout: timeout, Ledger: &bank.Ledger{}, History: history.NewRecorder(),
 	}
 	if err := r.openOffices(ctx); err != nil {
 		return err
@@ -56,6 +56,9 @@ func (r *run) start(ctx context.Context) (err error) {
 		r.bank.Timeout = longTimeout
 	}
 	r.out.Say("%d accounts are open, with %d each: %d in all", len(r.bank.Offices)*r.cfg.Accounts, balance, r.bank.Total())
+	if r.cfg.Hot > 0 {
+		r.out.Say("%.3g%% of the transfers use one hot account in each database", 100*r.cfg.Hot)
+	}
 	return nil
 }
 
