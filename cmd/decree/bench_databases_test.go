@@ -2,11 +2,13 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"os/exec"
 	"testing"
 
 	benchmark "github.com/decree-tx/decree/cmd/internal/bench"
+	"github.com/decree-tx/decree/cmd/internal/bench/suite"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -41,5 +43,18 @@ func TestBenchTransfersBetweenDatabases(t *testing.T) {
 	}
 	if r.Setting.Wait != "delivery" {
 		t.Errorf("clients wait for the %s, want the delivery", r.Setting.Wait)
+	}
+}
+
+func TestBenchSuiteUsesValidFlagsForDatabases(t *testing.T) {
+	for _, quick := range []bool{false, true} {
+		var out bytes.Buffer
+		results, err := suite.RunDatabases(t.Context(), suite.Config{
+			Parse: parseBench, Out: &out, Baseline: "decree-old", Quick: quick,
+			Run: func(context.Context, benchmark.Config) (*benchmark.Report, error) { return &benchmark.Report{}, nil },
+		})
+		if err != nil || results.Err() != nil {
+			t.Errorf("%v\n%s", err, &out)
+		}
 	}
 }
