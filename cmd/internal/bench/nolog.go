@@ -2,7 +2,7 @@ package bench
 
 // This file is the hand-written client that --against-no-log compares decree with. It makes the
 // same transfers in the same databases and keeps no log, so a crash would leave prepared
-// transactions that nobody can resolve. It is written for speed: branches run in parallel, a
+// transactions with no recorded outcome. It is written for speed: branches run in parallel, a
 // prepare and a commit take one round trip each, and every worker keeps its own connections.
 
 import (
