@@ -14,7 +14,8 @@ package txn_test
 //     delivered to every branch (R10), takes effect once at most (R11), and nothing
 //     stays prepared (R6, R13);
 //   - of all runs for one key at most one commits, and its results are those of the
-//     branches that took effect (R11).
+//     branches that took effect (R11);
+//   - only a transaction that waited for a lock is aborted for a deadlock.
 //
 // Each world plays some failovers from one seed on one goroutine, so that a seed that
 // fails plays again exactly:
@@ -60,6 +61,10 @@ const failoversPerWorld = 50
 
 // play plays one world. What it was stopped by is empty where all is well.
 func play(seed uint64, story io.Writer) (s stats, wrong string) {
+	return playWith(seed, story, func(w *world) { w.run(failoversPerWorld) })
+}
+
+func playWith(seed uint64, story io.Writer, run func(*world)) (s stats, wrong string) {
 	w := newWorld(seed, story)
 	defer func() {
 		if p := recover(); p != nil {
@@ -72,7 +77,7 @@ func play(seed uint64, story io.Writer) (s stats, wrong string) {
 		}
 		s = w.stats
 	}()
-	w.run(failoversPerWorld)
+	run(w)
 	return w.stats, ""
 }
 
@@ -113,6 +118,29 @@ func TestFailovers(t *testing.T) {
 	total.report(t, time.Since(began))
 }
 
+// While nothing fails and all participants report their lock waits, the leader ends every deadlock
+// before a lock timeout does.
+func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
+	first, worlds := rand.Uint64(), uint64(*failovers/1000+1)
+	var story io.Writer
+	if *aSeed != 0 {
+		first, worlds, story = *aSeed, 1, t.Output()
+	}
+	total := stats{falls: map[string]int{}}
+	for n := range worlds {
+		s, wrong := playWith(first+n, story, func(w *world) { w.runHot(30) })
+		if wrong != "" {
+			t.Fatalf("%s\nagain: go test ./fsm/txn -run %s -failovers.seed=%d", wrong, t.Name(), first+n)
+		}
+		total.add(s)
+	}
+	t.Logf("worlds %d and on: of %d transactions %d committed, %d were prepared in order and %d were aborted for a deadlock",
+		first, total.transactions, total.committed, total.inOrder, total.deadlocks)
+	if total.deadlocks == 0 || total.inOrder == 0 {
+		t.Error("no deadlock was broken, or nothing was prepared in order")
+	}
+}
+
 // A client's abort overtakes the staging of a run under a key, in one of very many worlds.
 func TestWorldWhereAnAbortOvertakesARun(t *testing.T) {
 	if _, wrong := play(8382128359932927921, nil); wrong != "" {
@@ -143,6 +171,11 @@ func (s *stats) report(t *testing.T, took time.Duration) {
 		s.failovers, took.Round(time.Millisecond), float64(s.failovers)/took.Seconds(), s.transactions, s.committed, s.aborted,
 		s.answers, s.unknown, s.late, s.misplaced, s.bounced, s.refused, s.forgotten, s.damaged, s.left,
 		s.restores, s.lost, s.words, s.runs, s.orders)
+	t.Logf("%d transactions were prepared in order and %d were aborted for a deadlock; %d prepares ended in a lock timeout",
+		s.inOrder, s.deadlocks, s.lockTimeouts)
+	if s.failovers >= 10_000 && (s.inOrder == 0 || s.deadlocks == 0 || s.lockTimeouts == 0) {
+		t.Error("nothing was prepared in order, no deadlock was broken, or no lock wait timed out")
+	}
 	for _, step := range append([]string{"any moment"}, steps...) {
 		t.Logf("%8d leaders fell when %s", s.falls[step], step)
 		if s.failovers >= 1000 && s.falls[step] < s.failovers/200 {

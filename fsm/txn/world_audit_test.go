@@ -31,6 +31,7 @@ func (w *world) audit() {
 		} else {
 			w.stats.aborted++
 		}
+		w.auditDeadlock(tx)
 		if tx.Damage() != txn.ReceiptNone {
 			w.stats.damaged++
 		}

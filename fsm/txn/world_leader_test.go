@@ -26,6 +26,9 @@ type leader struct {
 	dead  bool // crashed: nothing happens any more
 	ended bool // it knows that its term is over
 
+	contention txn.Contention
+	watches    map[*resource]*lockWatch
+
 	queue      []proposal
 	unanswered []*entry // on their way, in log order
 	flying     []*entry // proposed and not committed, in order
@@ -72,7 +75,7 @@ type waiter struct {
 }
 
 func newLeader(w *world) *leader {
-	return &leader{w: w, epoch: w.cluster.Epoch, since: w.now, base: w.cluster.Now}
+	return &leader{w: w, epoch: w.cluster.Epoch, since: w.now, base: w.cluster.Now, watches: map[*resource]*lockWatch{}}
 }
 
 func (l *leader) clock() txn.Time { return l.base.Add(l.w.now.Sub(l.since)) }
@@ -184,7 +187,7 @@ func (l *leader) lookup(id txn.TxID) (*drive, *txn.Transaction) {
 func (l *leader) inDoubt(tx *txn.Transaction) bool { return tx != nil && l.w.cluster.Held(tx) }
 
 func (l *leader) resume(tx *txn.Transaction) *drive {
-	core, acts := txn.Resume(tx, l.clock())
+	core, acts := l.contention.Resume(tx, l.clock())
 	return l.takeUp(tx.ID, core, acts)
 }
 
@@ -200,7 +203,8 @@ func (l *leader) takeUp(id txn.TxID, core *txn.Drive, acts txn.Acts) *drive {
 
 func (l *leader) begin(s txn.Stage) *drive {
 	early := !slices.ContainsFunc(s.Branches, func(b txn.Branch) bool { return !l.w.resource(b.Participant).lists })
-	core, acts := txn.Open(s, early)
+	l.contention.Advance(l.clock())
+	core, acts := l.contention.Open(s, early)
 	d := &drive{Drive: core, id: s.ID}
 	l.drives = append(l.drives, d)
 	l.setDeadline(d, s.Timeout)
@@ -274,6 +278,9 @@ func (l *leader) catchUp(d *drive) {
 	}
 	if tx.State.Decided() && (d.known == nil || !d.known.State.Decided()) {
 		l.w.at(l, "the decision is applied")
+		if d.InOrder() {
+			l.w.stats.inOrder++
+		}
 	}
 	d.known = tx
 	d.tell()
@@ -388,13 +395,17 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	if d.Transaction() == nil && !r.lists {
 		w.violate("R4: a prepare of %s left before staging, to %s which cannot list", w.name(d.id), r.name)
 	}
-	answered := false
+	answered, sent, ended := false, w.now, l.watchPrepare(r)
 	voted := func(vote participants.Vote, err error) {
 		if answered || l.over() {
 			return
 		}
 		answered = true
+		ended()
 		w.at(l, "a vote is heard")
+		if vote.Kind == txn.VoteAbort && vote.Retry {
+			l.contention.Conflicted(l.clock(), d.Drive, call.Branch, w.now.Sub(sent))
+		}
 		kind, why := vote.Kind, txn.Reason{Code: txn.ReasonVote, Branch: call.Branch, Detail: vote.Reason, Retry: vote.Retry}
 		if err != nil {
 			kind, why = txn.VoteAbort, txn.Reason{Code: txn.ReasonUnavailable, Branch: call.Branch, Detail: err.Error()}
@@ -404,7 +415,7 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	b := l.branch(r, d.id, call.Branch, d.Branches()[call.Branch-1].Digest)
 	w.send(r, call.Kind, b, voted)
 	w.at(l, "a branch has prepared")
-	w.after(callTimeout, func() { voted(participants.Vote{}, errCut) })
+	w.after(callTimeout+w.lockTimeout, func() { voted(participants.Vote{}, errCut) })
 }
 
 // deliver tells a branch the decision, again and again until it answers (rule R10).

@@ -36,6 +36,10 @@ type resource struct {
 	results map[branchID][]string   // of all runs
 	ranIn   map[branchID]uint64     // the epoch that had it run last
 	reruns  bool                    // for a new leader it ends a prepared branch, whose result it can't tell again, and runs it anew
+
+	reports  bool                // it can report lock waits
+	queues   [hotRows][]branchID // by row; the first branch holds the lock
+	requests []*lockRequest      // in order of arrival
 }
 
 func newResource(w *world, name string) *resource {
@@ -65,14 +69,14 @@ func (w *world) send(r *resource, op txn.WorkKind, b participants.Branch, back f
 		delay = w.late()
 	}
 	w.after(delay, func() {
-		vote, err := r.handle(op, b)
-		if w.chance(20) {
-			return
-		}
-		w.after(w.short(), func() { back(vote, err) })
+		r.receive(op, b, func(vote participants.Vote, err error) {
+			if !w.chance(20) {
+				w.after(w.short(), func() { back(vote, err) })
+			}
+		})
 	})
 	if w.chance(15) {
-		w.after(w.late(), func() { r.handle(op, b) })
+		w.after(w.late(), func() { r.receive(op, b, func(participants.Vote, error) {}) })
 	}
 }
 
@@ -201,6 +205,9 @@ func (r *resource) remember(k branchID, after participants.Record) {
 func (r *resource) set(k branchID, after participants.Record) {
 	before := r.records[k]
 	r.records[k] = after
+	if r.w.lockTimeout > 0 {
+		r.w.after(0, r.grant)
+	}
 	was, is := before.Status == participants.StatusPrepared, after.Status == participants.StatusPrepared
 	if was == is {
 		return

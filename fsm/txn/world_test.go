@@ -85,6 +85,10 @@ type world struct {
 	// taken.
 	contested bool
 
+	// lockTimeout is how long a prepare waits for a hot row. It is zero in a world without locks.
+	lockTimeout time.Duration
+	waited      map[txn.TxID]bool // transactions that have waited for a lock
+
 	armed string // the step at which the leader falls next; empty where time decides
 	calm  bool   // nothing fails any more
 	stats stats
@@ -98,6 +102,7 @@ type stats struct {
 	orders, runs                      int // answers for good to requests with a key, and what was run for them
 	refused, forgotten, damaged       int
 	bounced                           int
+	deadlocks, inOrder, lockTimeouts  int
 	restores, lost, words             int            // decisions lost by restores, and of operators
 	left                              int            // prepared branches that an operator has to end: older than the horizon
 	falls                             map[string]int // by step
@@ -116,6 +121,9 @@ func (s *stats) add(o stats) {
 	s.misplaced += o.misplaced
 	s.refused += o.refused
 	s.bounced += o.bounced
+	s.deadlocks += o.deadlocks
+	s.inOrder += o.inOrder
+	s.lockTimeouts += o.lockTimeouts
 	s.forgotten += o.forgotten
 	s.damaged += o.damaged
 	s.left += o.left
@@ -141,11 +149,18 @@ func newWorld(seed uint64, story io.Writer) *world {
 		stats:  stats{falls: map[string]int{}},
 
 		lost: map[txn.TxID]*txn.Transaction{}, heard: map[txn.TxID]txn.Decision{}, disputed: map[txn.TxID]bool{},
+		waited: map[txn.TxID]bool{},
 	}
 	w.forgetful, w.meddled, w.contested = w.rng.IntN(4) == 0, w.rng.IntN(4) == 0, w.rng.IntN(4) == 0
 	w.perilous = !w.meddled && w.rng.IntN(4) == 0
 	for i := range resources {
 		w.resources = append(w.resources, newResource(w, []string{"bank", "shop", "hotel"}[i]))
+	}
+	if seed%4 == 0 { // This draws nothing in other worlds, so that the seeds of regression tests keep their stories.
+		w.lockTimeout = shortLockTimeout
+		for _, r := range w.resources {
+			r.reports = w.rng.IntN(5) > 0
+		}
 	}
 	return w
 }

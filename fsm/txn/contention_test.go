@@ -1,0 +1,341 @@
+package txn_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// contended is a Contention with a clock. Its participants have names of one letter, so that "ba"
+// is a transaction with a branch at b and a branch at a.
+type contended struct {
+	txn.Contention
+	t      *testing.T
+	now    txn.Time
+	opened uint64
+}
+
+func newContended(t *testing.T) *contended { return &contended{t: t, now: beginning} }
+
+func branchesAt(participants string) (branches []txn.Branch) {
+	for _, p := range participants {
+		branches = append(branches, txn.NewBranch(string(p), []byte("x")))
+	}
+	return branches
+}
+
+// stage makes a transaction that is younger than all before it.
+func (c *contended) stage(participants string) txn.Stage {
+	c.opened++
+	return txn.Stage{ID: idAt(beginning, c.opened), Branches: branchesAt(participants), Timeout: time.Minute}
+}
+
+// open begins and stages a transaction, and says which participants it has asked to prepare.
+func (c *contended) open(participants string) (*txn.Drive, string) {
+	s := c.stage(participants)
+	d, first := c.Open(s, true)
+	return d, asked(d, first) + asked(d, d.Answered(s, txn.Applied, newMachine(c.t).apply(s), nil))
+}
+
+// holding begins a transaction whose branches at the held participants have voted yes.
+func (c *contended) holding(participants, held string) *txn.Drive {
+	d, _ := c.open(participants)
+	for _, p := range held {
+		vote(d, string(p), txn.VoteCommit)
+	}
+	return d
+}
+
+func asked(d *txn.Drive, a txn.Acts) (participants string) {
+	for _, w := range a.Calls {
+		if w.Kind == txn.PrepareBranch {
+			participants += d.Branches()[w.Branch-1].Participant
+		}
+	}
+	return participants
+}
+
+func branchAt(d *txn.Drive, participant string) int {
+	return 1 + slices.IndexFunc(d.Branches(), func(b txn.Branch) bool { return b.Participant == participant })
+}
+
+func vote(d *txn.Drive, participant string, v txn.Vote) txn.Acts {
+	n := branchAt(d, participant)
+	return d.Voted(n, v, nil, txn.Reason{Code: txn.ReasonVote, Branch: n})
+}
+
+// report says, one poll interval later, that transactions wait at a participant.
+func (c *contended) report(participant string, waiting ...*txn.Drive) []txn.Victim {
+	var waits []txn.LockWait
+	for _, d := range waiting {
+		waits = append(waits, txn.LockWait{Drive: d, Branch: branchAt(d, participant)})
+	}
+	c.pass(txn.PollInterval)
+	return c.Report(c.now, participant, waits)
+}
+
+func (c *contended) pass(d time.Duration) {
+	c.now = c.now.Add(d)
+	c.Advance(c.now)
+}
+
+// cross makes waits cross once between two participants, which puts them in order.
+func (c *contended) cross(a, b string) {
+	one, other := c.holding(a+b, a), c.holding(a+b, b)
+	c.report(b, one)
+	c.report(a, other)
+}
+
+func (c *contended) wantVictims(got []txn.Victim, want ...*txn.Drive) {
+	c.t.Helper()
+	if !slices.EqualFunc(got, want, func(v txn.Victim, d *txn.Drive) bool { return v.Drive == d }) {
+		c.t.Fatalf("the victims are %v, want the %d drives %p", got, len(want), want)
+	}
+	for _, v := range got {
+		if !v.Reason.Deadlock() || !v.Reason.MayRetry() {
+			c.t.Errorf("the reason is not a retryable deadlock: %s", v.Reason)
+		}
+	}
+}
+
+// wantAsked checks which participants a new transaction asks to prepare at once.
+func (c *contended) wantAsked(participants, want string) *txn.Drive {
+	c.t.Helper()
+	d, got := c.open(participants)
+	if got != want || d.InOrder() != (want != participants) {
+		c.t.Fatalf("a transaction at %q asks %q (in order: %t), want %q", participants, got, d.InOrder(), want)
+	}
+	return d
+}
+
+// wantReleased checks which participants a vote causes to be asked.
+func (c *contended) wantReleased(d *txn.Drive, participant string, v txn.Vote, want string) {
+	c.t.Helper()
+	if got := asked(d, vote(d, participant, v)); got != want {
+		c.t.Fatalf("after the vote %s at %s it asks %q, want %q", v, participant, got, want)
+	}
+}
+
+func TestDeadlockBetweenTwoParticipants(t *testing.T) {
+	c := newContended(t)
+	with, against, queued := c.holding("ab", "a"), c.holding("ba", "b"), c.holding("ab", "")
+	c.wantVictims(c.report("b", with, queued))
+	c.wantAsked("ba", "ba")
+	c.wantVictims(c.report("a", against, queued)) // Waits that cross once only cause an order.
+	c.wantAsked("ba", "a")
+	c.wantVictims(c.report("b", with, queued))
+
+	// The queued transaction would get the lock at b next and form the same deadlock.
+	victims := c.report("a", against, queued)
+	c.wantVictims(victims, against, queued)
+	if why := victims[0].Reason; why.Branch != 2 || !strings.Contains(why.Detail, "at a and b") {
+		t.Errorf("the reason does not name the wait: %+v", why)
+	}
+	for _, v := range victims {
+		if d, ok := v.Drive.Withdraw(v.Reason).Propose.(txn.Decide); !ok || d.Decision != txn.Abort || !d.Reason.Deadlock() {
+			t.Errorf("a victim proposes %+v", d)
+		}
+	}
+	c.wantVictims(c.report("a", against, queued)) // Their prepares still wait until the abort arrives.
+	c.wantVictims(c.report("b", with))
+}
+
+func TestDeadlockBetweenThreeParticipants(t *testing.T) {
+	c := newContended(t)
+	ab, bc, ca, outside := c.holding("ab", "a"), c.holding("bc", "b"), c.holding("ca", "c"), c.holding("ad", "d")
+	for range 2 {
+		c.wantVictims(c.report("b", ab))
+		c.wantVictims(c.report("c", bc))
+	}
+	c.wantVictims(c.report("a", ca, outside))
+	c.wantVictims(c.report("a", ca, outside), ca)
+
+	d := c.wantAsked("cdba", "da")
+	c.wantReleased(d, "d", txn.VoteCommit, "")
+	c.wantReleased(d, "a", txn.VoteReadOnly, "b")
+	c.wantReleased(d, "b", txn.VoteCommit, "c")
+	if decide, ok := vote(d, "c", txn.VoteCommit).Propose.(txn.Decide); !ok || decide.Decision != txn.Commit {
+		t.Errorf("after the last vote it proposes %+v", decide)
+	}
+}
+
+func TestWaitsWithoutACycleAbortNobody(t *testing.T) {
+	for name, other := range map[string]func(*contended) []*txn.Drive{
+		"the other participant is only slow": func(c *contended) []*txn.Drive { c.holding("ab", "a"); return nil },
+		"the other waiter holds nothing":     func(c *contended) []*txn.Drive { return []*txn.Drive{c.holding("ab", "")} },
+		"the other waiter only read": func(c *contended) []*txn.Drive {
+			d := c.holding("ab", "")
+			vote(d, "a", txn.VoteReadOnly)
+			return []*txn.Drive{d}
+		},
+		"the other waiter has voted since": func(c *contended) []*txn.Drive { return []*txn.Drive{c.holding("abc", "ab")} },
+		"the other waiter is being aborted": func(c *contended) []*txn.Drive {
+			d := c.holding("ab", "a")
+			d.Withdraw(txn.TimeIsUp)
+			return []*txn.Drive{d}
+		},
+		"the other waiter's branch is deferred": func(c *contended) []*txn.Drive {
+			s := c.stage("ab")
+			s.Branches[0].Mode = txn.Deferred
+			d, _ := c.Open(s, true)
+			return []*txn.Drive{d}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newContended(t)
+			against, others := c.holding("ab", "b"), other(c)
+			for range 50 {
+				c.wantVictims(c.report("a", against))
+				c.wantVictims(c.report("b", others...))
+			}
+			c.wantAsked("ab", "ab")
+		})
+	}
+}
+
+func TestOldReportsAbortNobody(t *testing.T) {
+	c := newContended(t)
+	with, against := c.holding("ab", "a"), c.holding("ab", "b")
+	c.report("b", with)
+	c.report("b", with)
+	c.pass(time.Second)
+	c.wantVictims(c.report("a", against))
+	c.wantVictims(c.report("a", against))
+	c.wantAsked("ab", "ab")
+}
+
+func TestDeadlockWithinAParticipantAbortsTheYoungest(t *testing.T) {
+	c := newContended(t)
+	older, younger, behind := c.holding("ab", ""), c.holding("ab", ""), c.holding("ab", "")
+	report := func() []txn.Victim {
+		waitsFor := func(d, blocker *txn.Drive) txn.LockWait {
+			return txn.LockWait{Drive: d, Branch: 1, Blockers: []txn.TxID{blocker.Run().ID}}
+		}
+		return c.Report(c.now, "a", []txn.LockWait{waitsFor(older, younger), waitsFor(younger, older), waitsFor(behind, older)})
+	}
+	c.wantVictims(report())
+	victims := report()
+	c.wantVictims(victims, younger)
+	if !strings.Contains(victims[0].Reason.Detail, "within a") {
+		t.Errorf("the reason does not name the participant: %s", victims[0].Reason)
+	}
+	c.wantAsked("ab", "ab") // An order would not prevent it.
+}
+
+func TestPreparesReturnToParallel(t *testing.T) {
+	c := newContended(t)
+	c.cross("a", "b")
+	var waiting *txn.Drive
+	for range 100 { // Continued lock waits keep the order.
+		waiting = c.wantAsked("ab", "a")
+		c.report("a", waiting)
+		c.pass(txn.OrderedPollInterval)
+	}
+	for range 5 { // An occasional wait does not.
+		c.report("a", c.holding("a", ""))
+		c.pass(time.Second)
+	}
+	c.wantAsked("ab", "ab")
+	c.wantReleased(waiting, "a", txn.VoteCommit, "b")
+}
+
+func TestOrderedSetsAreIndependentUntilTheyCross(t *testing.T) {
+	c := newContended(t)
+	c.cross("a", "b")
+	c.pass(time.Second)
+	c.cross("c", "d")
+	c.wantAsked("dcba", "ca")
+	c.pass(1500 * time.Millisecond)
+	c.wantAsked("dcba", "cba")
+
+	c.cross("a", "b")
+	c.cross("b", "c")
+	c.wantAsked("dcba", "a")
+}
+
+func TestAnAbortReleasesNoPrepare(t *testing.T) {
+	c := newContended(t)
+	c.cross("a", "b")
+	c.wantReleased(c.wantAsked("ab", "a"), "a", txn.VoteAbort, "")
+
+	withdrawn := c.wantAsked("ab", "a")
+	withdrawn.Withdraw(txn.TimeIsUp)
+	c.wantReleased(withdrawn, "a", txn.VoteCommit, "")
+
+	// Before staging is applied, the abort cannot be proposed yet.
+	s, k := c.stage("ab"), newMachine(t)
+	d, _ := c.Open(s, true)
+	c.wantReleased(d, "a", txn.VoteAbort, "")
+	k.wants(d.Answered(s, txn.Applied, k.apply(s), nil), decidesAbort, txn.GoesOn)
+}
+
+func TestResumedTransactionsFollowTheOrder(t *testing.T) {
+	c := newContended(t)
+	c.cross("a", "b")
+	d, acts := c.Resume(newMachine(t).apply(c.stage("ba")), c.now)
+	if got := asked(d, acts); got != "a" {
+		t.Fatalf("it asks %q, want only a", got)
+	}
+	c.wantReleased(d, "a", txn.VoteCommit, "b")
+}
+
+// sealed runs an interactive transaction up to its commit. The application has prepared one branch.
+func (c *contended) sealed(participants, external string) (*txn.Drive, string) {
+	s, k := c.stage(""), newMachine(c.t)
+	s.Interactive = true
+	d, _ := c.Open(s, true)
+	d.Answered(s, txn.Applied, k.apply(s), nil)
+	for _, b := range branchesAt(participants) {
+		b.External = b.Participant == external
+		k.wantsNothing(d.Noticed(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b})))
+		c.wantVictims(c.report(b.Participant, d)) // The leader has sent no prepare that could wait.
+	}
+	votes := []txn.BranchVote{{Branch: branchAt(d, external), Vote: txn.VoteCommit}}
+	return d, asked(d, d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID, Votes: votes})))
+}
+
+func TestBranchesOfApplicationsCountAsPrepared(t *testing.T) {
+	c := newContended(t)
+	c.cross("a", "b")
+	if _, got := c.sealed("ba", "a"); got != "b" {
+		t.Errorf("with the application's vote at a it asks %q, want b", got)
+	}
+
+	// No order prevents this deadlock, because the application has locked its rows at b first.
+	against, got := c.sealed("ba", "b")
+	if got != "a" {
+		t.Fatalf("with the application's vote at b it asks %q, want a", got)
+	}
+	with := c.holding("ab", "a")
+	c.report("b", with)
+	c.report("a", against)
+	c.report("b", with)
+	c.wantVictims(c.report("a", against), against)
+}
+
+func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
+	c := newContended(t)
+	c.Conflicted(c.now, c.holding("ab", "b"), 1, time.Millisecond) // It did not wait.
+	c.Conflicted(c.now, c.holding("ab", ""), 1, time.Second)       // It held nothing meanwhile.
+	c.wantAsked("ab", "ab")
+	c.Conflicted(c.now, c.holding("abc", "b"), 1, time.Second)
+	c.wantAsked("abc", "ac")
+}
+
+func TestParticipantsArePolledOnlyWithAReason(t *testing.T) {
+	c := newContended(t)
+	const usual = 5 * time.Millisecond
+	if _, wanted := c.NextPoll("a", usual, usual); wanted {
+		t.Error("a participant that is as fast as usual is polled")
+	}
+	if _, wanted := c.NextPoll("a", time.Second, time.Second); !wanted {
+		t.Error("a participant at which long waits have become usual is not polled")
+	}
+	c.report("a", c.holding("ab", "b"))
+	if after, wanted := c.NextPoll("a", usual, usual); !wanted || after != txn.PollInterval {
+		t.Errorf("after a wait against the order the next poll is in %s (wanted: %t)", after, wanted)
+	}
+}
