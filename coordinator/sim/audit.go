@@ -118,6 +118,10 @@ func (w *World) audit() {
 		for _, v := range f.Violations() {
 			w.violation("%s was called against its contract: %s", name, v)
 		}
+		w.LockTimeouts += f.LockTimeouts()
+		if waits := f.Waiting(); len(waits) > 0 {
+			w.violation("%d prepares still wait for locks at %s", len(waits), name)
+		}
 		if n := f.Held(); n > 0 {
 			w.violation("%s still holds %d branches prepared", name, n)
 		}
@@ -127,6 +131,7 @@ func (w *World) audit() {
 		w.violation("%v", v)
 	}
 	w.Histories, w.Orders, w.Calls = len(w.contents), len(w.orders), len(ops)
+	w.InOrder = int(w.inOrder.Load())
 }
 
 // compareNodes is what all nodes have of a transaction, nil where none knows it.
@@ -182,6 +187,7 @@ func (w *World) auditTransaction(id txn.TxID, contents []content, tx *txn.Transa
 		}
 	default:
 		w.Aborted++
+		w.auditAbort(tx)
 	}
 	for _, c := range contents {
 		ran := tx != nil && tx.Decision() == txn.Commit && tx.Fingerprint == c.fingerprint() && sameBranches(tx, c)

@@ -182,6 +182,9 @@ func (w *World) answerToDecision() (a participanttest.Answer) {
 // context is how long the client waits in all: mostly through a failover, and now and
 // then not even for a decision.
 func (c *client) context() (context.Context, context.CancelFunc) {
+	if c.plan.calmAndHot() {
+		return context.WithTimeout(context.Background(), calmTimeout)
+	}
 	d := between(c.rng, time.Second, 4*time.Second)
 	if c.rng.IntN(8) == 0 {
 		d = between(c.rng, time.Millisecond, 30*time.Millisecond)
@@ -190,6 +193,9 @@ func (c *client) context() (context.Context, context.CancelFunc) {
 }
 
 func (c *client) timeout() time.Duration {
+	if c.plan.calmAndHot() {
+		return calmTimeout
+	}
 	if c.rng.IntN(5) == 0 {
 		return between(c.rng, 5*time.Millisecond, 100*time.Millisecond)
 	}

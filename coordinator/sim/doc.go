@@ -10,6 +10,9 @@
 // coordinator/history judges, and nodes and participants must agree on every
 // transaction, each with one effect or none.
 //
+// In two worlds of five, participants lock a few hot rows, so that prepares wait and
+// deadlock. Only a transaction that has waited for a lock may be aborted for a deadlock.
+//
 // What a failover is: another term than the last begins to drive transactions,
 // after something was done to the cluster, by a fault or by its repair. Terms are
 // observed at the nodes; faults are not counted.

@@ -121,10 +121,10 @@ func (proc *process) config() node.Config {
 			Exit: proc.requestExit, Level: uint32(proc.reads),
 		},
 		Coordinator: coordinator.Config{
-			PrepareTimeout: 400 * time.Millisecond, DeliveryTimeout: 200 * time.Millisecond,
+			PrepareTimeout: proc.world.plan.prepareTimeout(), DeliveryTimeout: 200 * time.Millisecond,
 			BackoffBase: 10 * time.Millisecond, BackoffCap: 250 * time.Millisecond,
 			ScanInterval: 700 * time.Millisecond, OrphanGrace: 200 * time.Millisecond,
-			ReceiptDelay: 10 * time.Millisecond,
+			ReceiptDelay: 10 * time.Millisecond, Meter: orderMeter{&proc.world.inOrder},
 			OnDamage: func(d coordinator.Damage) {
 				proc.world.violation("%s reports damage of %s at %s: %s, %s", m.id, d.TxID, d.Participant, d.Receipt, d.Evidence)
 			},

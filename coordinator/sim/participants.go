@@ -33,7 +33,11 @@ func (proc *process) Open(ctx context.Context, r participants.Registration, log 
 	if err != nil {
 		return nil, err
 	}
-	return &checkedParticipant{Participant: p, process: proc, name: r.Name}, nil
+	checked := &checkedParticipant{Participant: p, process: proc, name: r.Name}
+	if reporter, ok := p.(participants.LockReporter); ok {
+		return reportingParticipant{checked, reporter}, nil
+	}
+	return checked, nil
 }
 
 // cutRoutes are the routes from members to participants that are cut.

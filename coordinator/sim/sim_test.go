@@ -49,6 +49,7 @@ func TestFailovers(t *testing.T) {
 	fmt.Printf("level 3: %d worlds, seeds from %d\n", worlds, first) // first of all: a panic tells no seed
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
+		p.HotRows = p.Seed%5 < 2
 		t.Run(fmt.Sprint(p.Seed), func(t *testing.T) {
 			t.Parallel()
 			tally, took := play(t, p)
@@ -70,6 +71,20 @@ func TestCalmWorldHasOneTerm(t *testing.T) {
 	}
 	if tally.Committed < 50 || tally.Aborted < 10 {
 		t.Errorf("seed %d: %d committed, %d aborted", p.Seed, tally.Committed, tally.Aborted)
+	}
+}
+
+// While nothing fails and all participants report their lock waits, the leader ends every deadlock
+// before a lock timeout does.
+func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
+	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, HotRows: true}
+	tally, _ := play(t, p)
+	t.Logf("seed %d: %d committed, %d were prepared in order, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
+	if tally.LockTimeouts > 0 {
+		t.Errorf("%d prepares waited until their lock timeout", tally.LockTimeouts)
+	}
+	if tally.Deadlocks == 0 || tally.InOrder == 0 || tally.Committed < tally.Aborted {
+		t.Error("want some deadlocks, some ordered prepares and mostly commits")
 	}
 }
 
@@ -159,6 +174,9 @@ func play(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 			t.Error(v)
 		}
 		replay := fmt.Sprintf("go test ./coordinator/sim -run TestFailovers -sim.seed=%d -sim.failovers=%d -sim.world=%d", p.Seed, p.Failovers, p.Failovers)
+		if p.Calm {
+			replay = fmt.Sprintf("go test ./coordinator/sim -run %s -sim.seed=%d", t.Name(), p.Seed)
+		}
 		dir := evidenceDir(t, p.Seed)
 		if err := w.Save(dir, replay); err != nil {
 			t.Error(err)
@@ -204,6 +222,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && t.Unsynced == 0 {
 		test.Error("no follower ever restarted with an unsynced write")
 	}
+	if t.Failovers >= 2000 && (t.InOrder == 0 || t.Deadlocks == 0 || t.LockTimeouts == 0) {
+		test.Error("nothing was prepared in order, no deadlock was broken, or no lock wait timed out")
+	}
 	for s := range steps {
 		if t.Failovers >= 2000 && t.Struck[s]*20 < t.Failovers {
 			test.Errorf("only %d of %d failovers struck a transaction that was %s", t.Struck[s], t.Failovers, s)
@@ -218,6 +239,8 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d histories of %d calls judged: %d committed, %d aborted, %d never known; clients were told %v\n",
 		total.Histories, total.Calls, total.Committed, total.Aborted, total.Never, total.Told)
 	fmt.Fprintf(&b, "%d orders with a key took %d runs\n", total.Orders, total.Runs)
+	fmt.Fprintf(&b, "%d transactions were prepared in order and %d were aborted for a deadlock; %d prepares ended in a lock timeout\n",
+		total.InOrder, total.Deadlocks, total.LockTimeouts)
 	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d snapshots sent by half, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)

@@ -65,6 +65,8 @@ type Tally struct {
 	Committed, Aborted, Never int
 	Histories, Calls          int
 	Orders, Runs              int // what was asked for with a key, and the transactions that it took
+	// Transactions that were prepared in order or aborted for a deadlock, and prepares that gave up on a lock.
+	InOrder, Deadlocks, LockTimeouts int
 }
 
 func (t *Tally) init() {
@@ -101,6 +103,9 @@ func (t *Tally) Add(o Tally) {
 	t.Calls += o.Calls
 	t.Orders += o.Orders
 	t.Runs += o.Runs
+	t.InOrder += o.InOrder
+	t.Deadlocks += o.Deadlocks
+	t.LockTimeouts += o.LockTimeouts
 }
 
 // countSteps counts what a leader has under way.

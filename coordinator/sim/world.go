@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/decree-tx/decree/cluster/clustertest"
@@ -26,6 +27,9 @@ type Plan struct {
 	Nodes     int // at the beginning; 3, or 5 in one world of five
 	// Calm has nothing done to the cluster: the world ends after Failovers rounds.
 	Calm bool
+	// HotRows has participants lock rows, and clients compete for a few of them. If the world is
+	// also calm, participants are at worst slow, and clients wait for their outcomes.
+	HotRows bool
 
 	beforeAudit func(*World) // what a test does before the audit, to see it found
 }
@@ -67,7 +71,8 @@ type World struct {
 	clients sync.WaitGroup
 	exits   sync.WaitGroup // processes: each is waited for to its end
 	routes  cutRoutes
-	cluster string // its id; set once by bootstrap
+	inOrder atomic.Int64 // transactions that leaders prepared in order
+	cluster string       // its id; set once by bootstrap
 
 	mu          sync.Mutex
 	members     map[string]*member     // guarded by mu
@@ -145,6 +150,9 @@ func newWorld(p Plan) *World {
 	for _, name := range participantNames {
 		f := participanttest.NewFake()
 		f.Mute(name == mute)
+		if p.HotRows {
+			f.UseLocks(p.locks(name))
+		}
 		f.OnCommit(func(b participants.Branch) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -281,7 +289,20 @@ func (w *World) round() {
 	// in another order, shifts nothing in the next.
 	w.rounds++
 	w.rng = rand.New(rand.NewPCG(w.plan.Seed, w.rounds<<16))
-	for range 1 + w.rng.IntN(4) {
+	if w.plan.calmAndHot() {
+		w.startHotClients(0)
+		w.sleep(between(w.rng, 0, 10*window))
+		if w.rng.IntN(10) == 0 {
+			w.sleep(3 * time.Second) // Prepares return to parallel meanwhile.
+		}
+		return
+	}
+	clients := 1 + w.rng.IntN(4)
+	if w.plan.HotRows && clients > 2 {
+		w.startHotClients(between(w.rng, 0, 2*window))
+		clients -= 3
+	}
+	for range clients {
 		w.startClients(between(w.rng, 0, 2*window)) // some meet what the fault has left
 	}
 	if w.rng.IntN(2) == 0 {

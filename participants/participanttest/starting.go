@@ -28,7 +28,14 @@ func (d Starting) Open(ctx context.Context, r participants.Registration, log hcl
 	if err != nil {
 		return nil, err
 	}
-	return &starting{Participant: p, sometimes: d.Sometimes}, nil
+	s := &starting{Participant: p, sometimes: d.Sometimes}
+	if reporter, ok := p.(participants.LockReporter); ok {
+		return struct {
+			*starting
+			participants.LockReporter
+		}{s, reporter}, nil
+	}
+	return s, nil
 }
 
 // starting makes calls on goroutines of its own.
