@@ -272,14 +272,26 @@ func TestAnAbortReleasesNoPrepare(t *testing.T) {
 	k.wants(d.Answered(s, txn.Applied, k.apply(s), nil), decidesAbort, txn.GoesOn)
 }
 
-func TestResumedTransactionsFollowTheOrder(t *testing.T) {
+// An earlier drive may have prepared any branch. If the next one held that branch back, it would
+// not learn of its locks, and no report could show the deadlock that they are part of.
+func TestResumedTransactionsAskEveryBranch(t *testing.T) {
 	c := newContended(t)
 	c.cross("a", "b")
 	d, acts := c.Resume(newMachine(t).apply(c.stage("ba")), c.now)
-	if got := asked(d, acts); got != "a" {
-		t.Fatalf("it asks %q, want only a", got)
+	if got := asked(d, acts); got != "ba" {
+		t.Errorf("a transaction that was preparing asks %q, want both branches", got)
 	}
-	c.wantReleased(d, "a", txn.VoteCommit, "b")
+
+	// A transaction that is not sealed has sent no prepares, so it can still follow the order.
+	s, k := c.stage(""), newMachine(t)
+	s.Interactive = true
+	d, _ = c.Resume(k.apply(s), c.now)
+	for _, b := range branchesAt("ba") {
+		d.Noticed(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b}))
+	}
+	if got := asked(d, d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID}))); got != "a" {
+		t.Errorf("a transaction that was active asks %q, want only a", got)
+	}
 }
 
 // sealed runs an interactive transaction up to its commit. The application has prepared one branch.

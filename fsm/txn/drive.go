@@ -117,7 +117,12 @@ func Resume(tx *Transaction, now Time) (*Drive, Acts) { return (*Contention)(nil
 // Resume is the function [Resume] for a drive that prepares contended participants in order.
 func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	d := newDrive(tx.ID, tx.Branches, tx.Fingerprint)
-	d.owner, d.timeout, d.contention = tx.Owner, tx.Timeout, c
+	d.owner, d.timeout = tx.Owner, tx.Timeout
+	// Once a transaction is sealed, an earlier drive may have prepared any of its branches. Holding
+	// such a branch back would hide its locks from the search for deadlocks.
+	if tx.State == Active {
+		d.contention = c
+	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
 		d.ballot.Withdraw(d.timeIsUp())
 	}
