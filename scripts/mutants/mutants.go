@@ -38,8 +38,8 @@ var mutants = []mutant{
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRefusedDecisionIsPaced",
 		breaks: "Commits leave when the decision is proposed, before it is applied.",
-		in:     "fsm/txn Drive.Voted", from: "return Acts{Propose: d.consider()}", to: `
-			a := Acts{Propose: d.consider()}
+		in:     "fsm/txn Drive.Voted", from: "return Acts{Propose: d.consider(), Calls: d.release()}", to: `
+			a := Acts{Propose: d.consider(), Calls: d.release()}
 			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit {
 				for i := range d.branches {
 					a.Calls = d.ask(a.Calls, Work{CommitBranch, i + 1})
@@ -125,7 +125,27 @@ var mutants = []mutant{
 	{
 		name: "deadline-that-passed-is-forgotten", rules: "R13", levels: "1", test: "TestResumeAfterTheDeadline",
 		breaks: "A transaction whose time ran out while nobody led is not aborted when it is taken up.",
-		in:     "fsm/txn Resume", from: "now >= tx.Deadline()", to: "now < 0",
+		in:     "fsm/txn Contention.Resume", from: "now >= tx.Deadline()", to: "now < 0",
+	},
+	{
+		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNobody",
+		breaks: "A branch that has not voted counts as holding locks, so a queue is taken for a deadlock.",
+		in:     "fsm/txn Drive.holds", from: "== VoteCommit", to: "!= VoteAbort",
+	},
+	{
+		name: "deadlock-aborts-the-ordered", rules: "R14", levels: "1", test: "TestDeadlockBetweenTwoParticipants",
+		breaks: "A deadlock aborts the transactions that follow the order instead of those that go against it.",
+		in:     "fsm/txn LockWait.later", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
+	},
+	{
+		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAnAbortReleasesNoPrepare",
+		breaks: "A prepare that was held back leaves although its transaction can only abort.",
+		in:     "fsm/txn Drive.release", from: "!d.inOrder || !d.preparing()", to: "!d.inOrder",
+	},
+	{
+		name: "order-never-ends", rules: "R14", levels: "1", test: "TestPreparesReturnToParallel",
+		breaks: "An occasional lock wait keeps participants in order forever.",
+		in:     "fsm/txn Contention.StillContended", from: "set.until.Add(waitCredit)", to: "now.Add(orderedFor)",
 	},
 	{
 		name: "held-is-driven", rules: "R13 R15", levels: "12", test: "TestTranscripts",
