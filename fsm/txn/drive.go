@@ -122,6 +122,7 @@ func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	// such a branch back would hide its locks from the search for deadlocks.
 	if tx.State == Active {
 		d.contention = c
+		d.ballot = NewBallot(nil) // Not even a deferred branch has a vote before the transaction is sealed.
 	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
 		d.ballot.Withdraw(d.timeIsUp())

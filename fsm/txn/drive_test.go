@@ -412,3 +412,15 @@ func TestSame(t *testing.T) {
 		t.Error("two kinds of branches")
 	}
 }
+
+// Deferred branches count as votes of yes, but only once the client has asked for the commit.
+func TestResumeDoesNotCommitAnUnsealedTransaction(t *testing.T) {
+	k := newMachine(t)
+	s := txn.Stage{ID: newID(beginning, 1), Interactive: true, Timeout: time.Minute}
+	k.apply(s)
+	message := txn.NewBranch("events", []byte("paid"))
+	message.Mode = txn.Deferred
+	d, acts := txn.Resume(k.apply(txn.Enlist{ID: s.ID, Branch: message}), beginning)
+	k.wantsNothing(acts)
+	k.wants(d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), decidesCommit, txn.GoesOn)
+}
