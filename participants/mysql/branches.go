@@ -109,6 +109,18 @@ func (t *branchTable) takeEnded(ctx context.Context, now time.Time) []*session {
 	return gone
 }
 
+// attachedCount is how many sessions belong to prepared branches that wait for their decision.
+func (t *branchTable) attachedCount() (n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, e := range t.entries {
+		if e.users == 0 && e.held != nil && e.held.session != nil {
+			n++
+		}
+	}
+	return n
+}
+
 // heldSessions are those that branches are attached to. It is for when no call is
 // under way any more.
 func (t *branchTable) heldSessions() []*session {

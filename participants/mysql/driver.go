@@ -65,6 +65,7 @@ type participant struct {
 	ctx          context.Context // until Close
 	work         sync.WaitGroup  // what goes on in the background
 
+	prepares         sqldriver.Prepares
 	fit              atomic.Bool                            // the database was seen to be fit once
 	nontransactional atomic.Pointer[nontransactionalTables] // as they were a round of housekeeping ago
 }
@@ -79,6 +80,7 @@ func newParticipant(r participants.Registration, c Config, log hclog.Logger) (*p
 	own, users := newDialers(c, sql, r.Identity, log)
 	p.pool = newPool(own, ownSessions, "short work")
 	p.branchPool = newPool(users, c.MaxConnections, "branches, which keep theirs until they end (max_connections),")
+	p.branchPool.reserve, p.pool.donor = p.pool, p.branchPool
 	p.fences = sqldriver.NewFences(log, p.raiseFence)
 	p.transactions = newTransactionList(p.ctx, &p.work, p.pool)
 	return p, nil

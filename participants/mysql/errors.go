@@ -10,28 +10,31 @@ import (
 // Error numbers of the servers that mean something of their own here. DESIGN.md has
 // the table.
 const (
-	errChanged      = 1020 // ER_CHECKREAD, as a deadlock: of MariaDB's innodb_snapshot_isolation
-	errNull         = 1048 // ER_BAD_NULL_ERROR, of a marker row: the fence is closed
-	errDuplicateKey = 1062 // ER_DUP_ENTRY
-	errNoSuchThread = 1094 // ER_NO_SUCH_THREAD
-	errKillDenied   = 1095 // ER_KILL_DENIED_ERROR
-	errNoSuchTable  = 1146 // ER_NO_SUCH_TABLE
-	errNoSavepoint  = 1178 // ER_CHECK_NOT_IMPLEMENTED
-	errLockWait     = 1205 // ER_LOCK_WAIT_TIMEOUT
-	errDeadlock     = 1213 // ER_LOCK_DEADLOCK
-	errDenied       = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR
-	errWrongValue   = 1231 // ER_WRONG_VALUE_FOR_VAR
-	errManyRows     = 1242 // ER_SUBQUERY_NO_1_ROW
-	errPrevented    = 1290 // ER_OPTION_PREVENTS_STATEMENT, of a read-only server
-	errUnknownXID   = 1397 // ER_XAER_NOTA
-	errXAState      = 1399 // ER_XAER_RMFAIL
-	errXARights     = 1401 // ER_XAER_RMERR, MySQL's answer to XA RECOVER without XA_RECOVER_ADMIN
-	errRolledBack   = 1402 // ER_XA_RBROLLBACK
-	errDuplicateXID = 1440 // ER_XAER_DUPID
-	errSignal       = 1644 // ER_SIGNAL_EXCEPTION
-	errOutOfRange   = 1690 // ER_DATA_OUT_OF_RANGE
-	errReadOnlyTx   = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
-	errNoWait       = 3572 // ER_LOCK_NOWAIT
+	errChanged         = 1020 // ER_CHECKREAD, as a deadlock: of MariaDB's innodb_snapshot_isolation
+	errManyConnections = 1040 // ER_CON_COUNT_ERROR
+	errNull            = 1048 // ER_BAD_NULL_ERROR, of a marker row: the fence is closed
+	errDuplicateKey    = 1062 // ER_DUP_ENTRY
+	errNoSuchThread    = 1094 // ER_NO_SUCH_THREAD
+	errKillDenied      = 1095 // ER_KILL_DENIED_ERROR
+	errNoSuchTable     = 1146 // ER_NO_SUCH_TABLE
+	errNoSavepoint     = 1178 // ER_CHECK_NOT_IMPLEMENTED
+	errUserConnections = 1203 // ER_TOO_MANY_USER_CONNECTIONS
+	errLockWait        = 1205 // ER_LOCK_WAIT_TIMEOUT
+	errDeadlock        = 1213 // ER_LOCK_DEADLOCK
+	errUserLimit       = 1226 // ER_USER_LIMIT_REACHED
+	errDenied          = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR
+	errWrongValue      = 1231 // ER_WRONG_VALUE_FOR_VAR
+	errManyRows        = 1242 // ER_SUBQUERY_NO_1_ROW
+	errPrevented       = 1290 // ER_OPTION_PREVENTS_STATEMENT, of a read-only server
+	errUnknownXID      = 1397 // ER_XAER_NOTA
+	errXAState         = 1399 // ER_XAER_RMFAIL
+	errXARights        = 1401 // ER_XAER_RMERR, MySQL's answer to XA RECOVER without XA_RECOVER_ADMIN
+	errRolledBack      = 1402 // ER_XA_RBROLLBACK
+	errDuplicateXID    = 1440 // ER_XAER_DUPID
+	errSignal          = 1644 // ER_SIGNAL_EXCEPTION
+	errOutOfRange      = 1690 // ER_DATA_OUT_OF_RANGE
+	errReadOnlyTx      = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+	errNoWait          = 3572 // ER_LOCK_NOWAIT
 
 	errLockTableFull    = 1206 // ER_LOCK_TABLE_FULL
 	errInterrupted      = 1317 // ER_QUERY_INTERRUPTED
@@ -53,6 +56,13 @@ func numberOf(err error) uint16 {
 		return refused.Number
 	}
 	return 0
+}
+
+// atConnectionLimit reports whether the server refused a connection because too many are open.
+func atConnectionLimit(err error) bool {
+	number := numberOf(err)
+	return number == errManyConnections || number == errUserConnections ||
+		number == errUserLimit && strings.Contains(err.Error(), "max_user_connections")
 }
 
 // kinds are the reasons of a no in words, where the server's own are for people

@@ -43,7 +43,10 @@ func TestForgetting(t *testing.T) {
 func TestIdleSessionsAreClosed(t *testing.T) {
 	b := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
 	p := b.open(t, "")
-	eventually(t, "the driver has given its session back", func() bool { return len(p.branchPool.slots) == 0 })
+	eventually(t, "the driver has given its session back", func() bool {
+		inUse, _ := p.branchPool.gate.Load()
+		return inUse == 0
+	})
 	branch := branchOf(add("a"))
 	mustPrepare(t, p, branch)
 	p.branchPool.trim(time.Now().Add(2 * idleFor)) // what holds a branch is not idle

@@ -20,7 +20,8 @@ var mariadbServer = server{
 		}
 		return "SET ROLE " + quoteName(role)
 	},
-	explain: "EXPLAIN EXTENDED ",
+	explain:     "EXPLAIN EXTENDED ",
+	processList: "SHOW PROCESSLIST",
 
 	section: "mariadbd",
 	unfit: []unfitSetting{

@@ -18,6 +18,7 @@ var mysqlServer = server{
 	shortestWait: 1,
 	defaultRole:  func(role string) string { return "SET ROLE " + role }, // a list of names, or NONE
 	explain:      "EXPLAIN FORMAT=TRADITIONAL ",
+	processList:  "SELECT id, user, host, db, command, time, state FROM performance_schema.processlist WHERE state LIKE '%lock'",
 
 	section: "mysqld",
 	unfit: []unfitSetting{

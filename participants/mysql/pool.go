@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // idleFor is how long a session waits for work before it is closed. A session
@@ -14,8 +16,13 @@ const idleFor = 5 * time.Minute
 // pool lends sessions, at most so many at a time.
 type pool struct {
 	dialer  *dialer
-	purpose string        // for people
-	slots   chan struct{} // one token for each session lent
+	purpose string // for people
+	size    int
+	gate    *sqldriver.Gate // one turn for each session lent
+	// The driver's two pools share the server's connection limit. Before the branch pool lends a
+	// session, it makes sure that its reserve, the pool for short work, has one open: branches wait
+	// for locks that only such work frees. If the server refuses that one, the donor gives one up.
+	reserve, donor *pool
 
 	mu     sync.Mutex
 	closed bool
@@ -24,7 +31,7 @@ type pool struct {
 }
 
 func newPool(d *dialer, size int, purpose string) *pool {
-	return &pool{dialer: d, purpose: purpose, slots: make(chan struct{}, size), lent: map[uint64]bool{}}
+	return &pool{dialer: d, purpose: purpose, size: size, gate: sqldriver.NewGate(size), lent: map[uint64]bool{}}
 }
 
 // lends reports whether a connection of the server's is one that is lent.
@@ -38,35 +45,51 @@ func (p *pool) lends(connection uint64) bool {
 type errFull struct{ *pool }
 
 func (e errFull) Error() string {
-	return fmt.Sprintf("all %d connections for %s are in use", cap(e.slots), e.purpose)
+	return fmt.Sprintf("all %d connections for %s are in use", e.size, e.purpose)
 }
 
-// take lends a session, which put takes back. It waits for room until ctx ends,
-// and then its error is an errFull.
+// limitPause is the time between two attempts to connect to a server at its limit, which needs a
+// moment to notice that a connection was closed.
+const limitPause = 10 * time.Millisecond
+
+// take lends a session, which put takes back. It waits for room, in the pool and at the server,
+// until ctx ends. Then its error is an errFull, or the server's last refusal.
 func (p *pool) take(ctx context.Context) (*session, error) {
-	select {
-	case p.slots <- struct{}{}:
-	default:
-		select {
-		case p.slots <- struct{}{}:
-		case <-ctx.Done():
-			return nil, errFull{p}
+	var refusal error = errFull{p}
+	for pause := limitPause; p.gate.Enter(ctx); pause = min(2*pause, 10*limitPause) {
+		s, err := p.lend(ctx)
+		if !atConnectionLimit(err) {
+			return s, err
+		}
+		if refusal = err; !sqldriver.Sleep(ctx, pause) {
+			break
 		}
 	}
-	return p.lend(ctx)
+	return nil, refusal
 }
 
 // takeFree is take without a wait for room: where there is none, there is no session.
 func (p *pool) takeFree(ctx context.Context) (*session, error) {
-	select {
-	case p.slots <- struct{}{}:
-		return p.lend(ctx)
-	default:
+	if !p.gate.TryEnter() {
 		return nil, nil
 	}
+	s, err := p.lend(ctx)
+	if atConnectionLimit(err) {
+		return nil, nil
+	}
+	return s, err
 }
 
+// lend finds a session for a caller that has entered the gate, and leaves the gate if it fails.
 func (p *pool) lend(ctx context.Context) (*session, error) {
+	if p.reserve != nil && p.reserve.open() == 0 {
+		spare, err := p.reserve.take(ctx)
+		if err != nil {
+			p.gate.Leave()
+			return nil, err
+		}
+		p.reserve.put(spare)
+	}
 	s := p.pop()
 	for s != nil && !s.usable(ctx) {
 		s.close()
@@ -75,7 +98,10 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 	if s == nil {
 		var err error
 		if s, err = p.dialer.dial(ctx); err != nil {
-			<-p.slots
+			if atConnectionLimit(err) {
+				p.shareOpenSessions()
+			}
+			p.gate.Leave()
 			return nil, err
 		}
 	}
@@ -83,6 +109,39 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 	p.lent[s.owner.Connection] = true
 	p.mu.Unlock()
 	return s, nil
+}
+
+// open is how many connections the pool has.
+func (p *pool) open() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.idle) + len(p.lent)
+}
+
+// shareOpenSessions makes do with the connections that are open, after the server has refused
+// another. One is for short work, and the rest are for branches.
+func (p *pool) shareOpenSessions() {
+	n := p.open()
+	switch {
+	case p.reserve != nil:
+		p.reserve.gate.Limit(1)
+		for p.reserve.open() > 1 && p.reserve.closeIdle() {
+			n++
+		}
+	case n == 0 && p.donor != nil:
+		p.donor.closeIdle()
+		p.donor.gate.Limit(p.donor.open())
+	}
+	p.gate.Limit(n)
+}
+
+// closeIdle closes one idle session, and reports whether there was one.
+func (p *pool) closeIdle() bool {
+	s := p.pop()
+	if s != nil {
+		s.close()
+	}
+	return s != nil
 }
 
 // withSession lends a session for short work.
@@ -96,7 +155,10 @@ func (p *participant) withSession(ctx context.Context, work func(*session) error
 }
 
 // full reports whether the next take will wait.
-func (p *pool) full() bool { return len(p.slots) == cap(p.slots) }
+func (p *pool) full() bool {
+	inUse, limit := p.gate.Load()
+	return inUse >= limit
+}
 
 // put takes a session back, with no transaction in it, or dead.
 func (p *pool) put(s *session) {
@@ -106,7 +168,7 @@ func (p *pool) put(s *session) {
 	if !p.keep(s) {
 		s.close()
 	}
-	<-p.slots
+	p.gate.Leave()
 }
 
 func (p *pool) keep(s *session) bool {

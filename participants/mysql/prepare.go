@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/decree-tx/decree/participants"
@@ -57,6 +58,8 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	if tables := p.nontransactional.Load(); tables != nil {
 		w.nontransactional = *tables
 	}
+	w.tracked = p.prepares.Begin(b)
+	defer w.tracked.End()
 	if w.reads {
 		if vote, err := p.readOnly(ctx, w); !errors.Is(err, errWrites) {
 			return vote, err
@@ -74,6 +77,8 @@ type work struct {
 	cleared          bool                   // it was seen not to
 	counted          bool                   // its rows are counted here, to say what is wrong with them
 	results          statements.Results     // of the try under way
+	interrupted      atomic.Bool            // its caller has given up, and the server is told to stop
+	tracked          *sqldriver.Prepare
 }
 
 func newWork(b branch, parsed []statements.Statement) (*work, error) {
@@ -148,12 +153,17 @@ func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.
 	if p.branchPool.full() {
 		p.dropEnded(ctx)
 	}
-	s, err := p.branchPool.take(ctx)
+	s, err := p.takeForBranch(ctx, w)
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	refusal, err := p.stage(ctx, s, w)
+	var refusal error
+	p.runBranch(ctx, s, w, func(ctx context.Context) { refusal, err = p.stage(ctx, s, w) })
 	switch {
+	case ctx.Err() != nil && (err != nil || refusal != nil || s.dead):
+		p.abandon(s, w)
+		p.branchPool.put(s)
+		return participants.Vote{}, ctx.Err()
 	case err != nil:
 		// What the server does with it now is not known, so neither is the vote.
 		s.close()
@@ -190,6 +200,9 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 		if refusal, err := p.run(ctx, &b, w, st); refusal != nil || err != nil {
 			return refusal, err
 		}
+	}
+	if w.interrupted.Load() { // an interrupted SLEEP returns a value instead of failing
+		return context.Canceled, nil
 	}
 	p.keepResult(&b, w)
 	if len(w.nontransactional) > 0 && !w.cleared {

@@ -147,7 +147,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	one, two, three := branchOf(add("x")), branchOf(add("y")), branchOf(add("z"))
 	mustPrepare(t, p, one)
 	mustPrepare(t, p, two)
-	for range cap(p.branchPool.slots) {
+	for range p.branchPool.size {
 		if !b.isMySQL() {
 			break // there a prepared branch keeps its connection
 		}

@@ -56,7 +56,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	if err := i.multiplexing(ctx); err != nil {
 		return unfit(err)
 	}
-	problems := []error{i.settings(ctx), i.connections(ctx), i.rights(ctx)}
+	problems := []error{i.settings(ctx), i.rights(ctx)}
 	switch tables := i.tables(ctx); {
 	case tables == nil:
 		problems = append(problems, i.rehearse(ctx))
@@ -79,7 +79,7 @@ func (p *participant) inspect(ctx context.Context) error {
 		return err
 	}
 	defer p.branchPool.put(users)
-	return p.withSession(ctx, func(s *session) error {
+	err = p.withSession(ctx, func(s *session) error {
 		i := inspection{session: s, users: users, cfg: p.cfg, sql: p.sql, log: p.log}
 		p.log.Info("the database is "+s.server.name, "version", s.version, "tried", s.server.tried)
 		if err := i.multiplexing(ctx); err != nil {
@@ -93,8 +93,13 @@ func (p *participant) inspect(ctx context.Context) error {
 		for _, warning := range warnings {
 			p.log.Warn(warning)
 		}
-		return errors.Join(i.settings(ctx), i.connections(ctx), i.rights(ctx), err, p.refreshNontransactional(ctx))
+		return errors.Join(i.settings(ctx), i.rights(ctx), err)
 	})
+	if !p.fit.Load() {
+		return err
+	}
+	// This takes a session too, and the server may allow only one for short work.
+	return errors.Join(err, p.refreshNontransactional(ctx))
 }
 
 // inspection looks at a server for what keeps it from taking part. Each finding says
@@ -107,18 +112,27 @@ type inspection struct {
 	log     hclog.Logger
 }
 
-// connections compares the connections that the participant may want with those that the
-// server gives.
-func (i inspection) connections(ctx context.Context) error {
-	gives, err := i.session.number(ctx, "SELECT @@global.max_connections")
+// connections warns if the participant may want more connections than the server allows. In a
+// session, max_user_connections is the account's own limit if it has one.
+func (i inspection) connections(ctx context.Context) (warnings []string, err error) {
+	row, err := i.session.row(ctx, "SELECT @@global.max_connections, @@max_user_connections")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if wants := int64(i.cfg.MaxConnections + ownSessions); wants > gives {
-		return fmt.Errorf("the server gives %d connections, and the participant may want %d: raise max_connections%s, or set \"max_connections\" of the participant to %d or less",
-			gives, wants, i.session.server.inConfiguration(), gives-ownSessions)
+	var allowed, perUser int64
+	if err := row.scan(&allowed, &perUser); err != nil {
+		return nil, err
 	}
-	return nil
+	setting := "max_connections" + i.session.server.inConfiguration()
+	if perUser > 0 && perUser < allowed {
+		allowed, setting = perUser, "max_user_connections of the account or the server"
+	}
+	if wanted := int64(i.cfg.MaxConnections + ownSessions); wanted > allowed {
+		warnings = append(warnings, fmt.Sprintf("the server allows %d connections and the participant may open %d, "+
+			`so branches will wait for their turn and other clients may be refused: raise %s, or lower "max_connections" of the participant`,
+			allowed, wanted, setting))
+	}
+	return warnings, nil
 }
 
 // user is the account of the session, as GRANT wants it.
@@ -138,8 +152,12 @@ func (i inspection) warnings(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	limits, err := i.connections(ctx)
+	if err != nil {
+		return nil, err
+	}
 	warnings, err := i.statements(ctx)
-	return append(doubts, warnings...), err
+	return slices.Concat(doubts, limits, warnings), err
 }
 
 // statements looks at what branches may do: it refuses a catalogue that cannot work,

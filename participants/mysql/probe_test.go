@@ -75,11 +75,14 @@ func TestServersThatAreUnfit(t *testing.T) {
 	}})
 	b := newTestDatabase(t, server)
 	r := b.registration(t, server.DSN(b.database), "")
-	mustBeUnfit(t, r, "innodb_flush_log_at_trx_commit = 1", "sync_binlog = 1", "set binlog_format = ", "gives 50 connections", "to 42 or less")
+	mustBeUnfit(t, r, "innodb_flush_log_at_trx_commit = 1", "sync_binlog = 1", "set binlog_format = ")
 	b.exec(t, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
 	b.exec(t, "SET GLOBAL sync_binlog = 1")
 	b.exec(t, "SET GLOBAL binlog_format = MIXED")
-	mustBeUnfit(t, r, "max_connections")
+	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
+	if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "allows 50 connections") {
+		t.Errorf("registration warned %q, %v", warnings, err)
+	}
 	r = b.registration(t, server.DSN(b.database), `, "max_connections": 42`)
 	b.exec(t, "SET GLOBAL read_only = ON")
 	if b.isMySQL() {

@@ -14,15 +14,19 @@ var errWrites = errors.New("the branch writes")
 
 // readOnly runs a branch that leaves nothing behind, and needs no second phase.
 func (p *participant) readOnly(ctx context.Context, w *work) (participants.Vote, error) {
-	s, err := p.branchPool.take(ctx)
+	s, err := p.takeForBranch(ctx, w)
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	vote, err := p.read(ctx, s, w)
+	var vote participants.Vote
+	p.runBranch(ctx, s, w, func(ctx context.Context) { vote, err = p.read(ctx, s, w) })
 	if _, over := s.exec(ctx, "ROLLBACK"); over != nil {
 		s.close() // the transaction ends with it
 	}
 	p.branchPool.put(s)
+	if ctx.Err() != nil {
+		return participants.Vote{}, ctx.Err()
+	}
 	if err == nil && vote.Kind == txn.VoteAbort {
 		return p.voteNo(ctx, w, vote)
 	}

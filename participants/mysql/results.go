@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -73,13 +74,20 @@ func (p *participant) count(ctx context.Context, s *session, w *work, st stateme
 // interrupt has the server stop the statement that a session is at work on: nobody reads a
 // million rows to refuse them. Where it fails they are read to their end.
 func (p *participant) interrupt(ctx context.Context, s *session) {
-	err := p.withSession(ctx, func(own *session) error {
-		_, err := own.exec(ctx, fmt.Sprintf("KILL QUERY %d", s.owner.Connection))
-		return err
-	})
-	if err != nil {
+	if err := p.killQuery(ctx, s.owner); err != nil {
 		p.log.Warn("a statement that returns too many rows could not be stopped", "connection", s.owner.Connection, "error", err)
 	}
+}
+
+// killQuery interrupts the statement that a session is running, if any.
+func (p *participant) killQuery(ctx context.Context, o marker.MySQLOwner) error {
+	return p.withSession(ctx, func(own *session) error {
+		if own.owner.Started != o.Started {
+			return errors.New("the server has restarted, and the connection's id may be somebody else's")
+		}
+		_, err := own.exec(ctx, fmt.Sprintf("KILL QUERY %d", o.Connection))
+		return err
+	})
 }
 
 // valueOf is what the library's value stands for, by its column's type. A decimal stays text,

@@ -35,6 +35,8 @@ type server struct {
 	defaultRole func(role string) string
 	// explain has the server tell, in a note, what it makes of the statement that follows.
 	explain string
+	// processList lists all sessions cheaply, with the columns of SHOW PROCESSLIST.
+	processList string
 
 	// section of the server's configuration file.
 	section string
