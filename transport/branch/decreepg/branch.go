@@ -69,18 +69,27 @@ func Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch, error) {
 //   - Where f fails, a statement of it did, or the database refuses to prepare, the
 //     vote is No with the reason, and nothing is left. Where f panics the same is
 //     true, and the panic goes on.
+//   - After a deadlock or a lock timeout (see [Config]) that vote is a [branch.Conflict],
+//     so the transaction may be tried again.
 //   - An error is no vote. Abort the transaction, or commit it without this vote,
 //     which decree counts as a no.
 func Run(ctx context.Context, db DB, e branch.Enlistment, f func(context.Context, pgx.Tx) error) (branch.Vote, error) {
 	return Config{}.Run(ctx, db, e, f)
 }
 
-// Config says where the marker tables are. The zero Config is a good one.
+// Config says where the marker tables are and how long a branch waits for a lock. The zero Config is a good one.
 type Config struct {
 	// Schema holds the marker tables; empty means "public". It must be that of the
 	// participant's registration.
 	Schema string
+	// LockTimeout bounds each wait for a lock. No database can see a deadlock that spans two of
+	// them, so only this ends one. Zero means 2s, unless the session has a lock_timeout of its own.
+	// A negative value leaves the session's setting alone.
+	LockTimeout time.Duration
 }
+
+// defaultLockTimeout is the same as for the branches that decree runs.
+const defaultLockTimeout = 2 * time.Second
 
 // Begin is as the function of that name.
 func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch, error) {
@@ -99,7 +108,7 @@ func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch,
 		return nil, fmt.Errorf("begin the branch: %w", err)
 	}
 	b := &Branch{inner: inner, tx: &guarded{Tx: inner}}
-	if err = mark(ctx, inner, sql, name); err == nil {
+	if err = c.mark(ctx, inner, sql, name); err == nil {
 		return b, nil
 	}
 	b.abandon(ctx)
@@ -112,11 +121,18 @@ func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch,
 const confirmed = `SELECT set_config('synchronous_commit', 'on', true)` +
 	` WHERE current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')`
 
-// mark writes the branch's marker row, in one round trip.
-func mark(ctx context.Context, tx pgx.Tx, sql marker.Postgres, name marker.Branch) error {
+// mark writes the branch's marker row and sets its lock timeout, in one round trip.
+func (c Config) mark(ctx context.Context, tx pgx.Tx, sql marker.Postgres, name marker.Branch) error {
 	batch := &pgx.Batch{}
 	batch.Queue(sql.Insert, name.PostgresArgs([32]byte{}, nil)...)
 	batch.Queue(confirmed)
+	const limitWaits = `SELECT set_config('lock_timeout', $1, true)`
+	switch {
+	case c.LockTimeout == 0:
+		batch.Queue(limitWaits+` WHERE current_setting('lock_timeout') = '0'`, fmt.Sprint(defaultLockTimeout.Milliseconds()))
+	case c.LockTimeout > 0:
+		batch.Queue(limitWaits, fmt.Sprint(max(c.LockTimeout.Milliseconds(), 1)))
+	}
 	return tx.SendBatch(ctx, batch).Close()
 }
 
@@ -131,7 +147,7 @@ func (c Config) Run(ctx context.Context, db DB, e branch.Enlistment, f func(cont
 		if b.status() == idle {
 			return branch.Vote{}, errors.Join(errEnded, err)
 		}
-		return branch.No("%v", err), nil // certain: it was never prepared
+		return no(err.Error(), err), nil // certain: it was never prepared
 	}
 	return b.Prepare(ctx)
 }
@@ -148,7 +164,7 @@ func Read(ctx context.Context, db DB, f func(context.Context, pgx.Tx) error) (br
 	b := &Branch{inner: inner, tx: &guarded{Tx: inner}}
 	defer b.abandon(ctx)
 	if err := f(ctx, b.Tx()); err != nil {
-		return branch.No("%v", err), nil
+		return no(err.Error(), err), nil
 	}
 	return branch.ReadOnly(), nil
 }
@@ -173,7 +189,7 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	switch b.status() {
 	case failed:
 		b.abandon(ctx)
-		return branch.No("a statement of the branch had failed"), nil
+		return no("a statement of the branch had failed", b.tx.failure), nil
 	case idle:
 		b.abandon(ctx)
 		return branch.Vote{}, errEnded
@@ -187,10 +203,28 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	case errors.Is(err, pgx.ErrTxCommitRollback):
 		return branch.No("the database rolled back instead of preparing"), nil
 	case errors.As(err, &answer) && certain(answer):
-		return branch.No("the database refused to prepare: %s (%s)", answer.Message, answer.Code), nil
+		return no(fmt.Sprintf("the database refused to prepare: %s (%s)", answer.Message, answer.Code), err), nil
 	default:
 		return branch.Vote{}, fmt.Errorf("%w: %w", ErrAmbiguous, err)
 	}
+}
+
+// no is the vote of a branch that failed. It is retryable if other transactions were the cause.
+func no(reason string, cause error) branch.Vote {
+	var answer *pgconn.PgError
+	if errors.As(cause, &answer) {
+		switch {
+		case answer.Code == "55P03":
+			return branch.Conflict("lock timeout, possibly a deadlock across databases: %s", reason)
+		case answer.Code == "40P01":
+			return branch.Conflict("deadlock in the database: %s", reason)
+		case answer.Code == "40001":
+			return branch.Conflict("serialization failure: %s", reason)
+		case answer.Code == "53200" && answer.Routine == "MarkAsPreparing":
+			return branch.Conflict("max_prepared_transactions is reached: %s", reason)
+		}
+	}
+	return branch.No("%s", reason)
 }
 
 // What the server tells, with each answer, of the transaction that it is in.
@@ -270,6 +304,17 @@ func refusal(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch
 type guarded struct {
 	pgx.Tx
 	rolledBack bool
+	failure    error // of the last Exec, for a function that does not return it
+}
+
+func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	const alreadyFailed = "25P02"
+	tag, err := g.Tx.Exec(ctx, sql, args...)
+	var answer *pgconn.PgError
+	if !errors.As(err, &answer) || answer.Code != alreadyFailed {
+		g.failure = err
+	}
+	return tag, err
 }
 
 func (g *guarded) Commit(context.Context) error { return ErrNotYours }

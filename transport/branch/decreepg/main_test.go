@@ -26,6 +26,7 @@ func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 func TestContract(t *testing.T)    { kit.Contract(t) }
 func TestBarrier(t *testing.T)     { kit.Barrier(t) }
 func TestApplication(t *testing.T) { kit.Application(t) }
+func TestDeadlocks(t *testing.T)   { kit.Deadlocks(t) }
 
 var kit = branchtest.Kit[pgx.Tx]{
 	Engine: databases.Postgres, Driver: postgres.Driver{},

@@ -1,6 +1,7 @@
 package decreesql
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -59,6 +60,7 @@ type Branch struct {
 	keeps   bool   // the session holds what it has prepared, until it ends
 	started bool   // only then is what has the XA id ours, and nobody else's
 	ended   bool
+	restore string // the statement that gives the session its own lock timeout back, if it was changed
 }
 
 // Begin opens the transaction of a branch that was enlisted, and marks it. The
@@ -75,17 +77,35 @@ func Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Branch, error
 //   - Where f fails, a statement of it did, or the database refuses to prepare, the
 //     vote is No with the reason, and nothing is left. Where f panics the same is
 //     true, and the panic goes on.
+//   - After a deadlock or a lock timeout (see [Config]) that vote is a [branch.Conflict],
+//     so the transaction may be tried again.
 //   - An error is no vote. Abort the transaction, or commit it without this vote,
 //     which decree counts as a no.
 func Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func(context.Context, *sql.Tx) error) (branch.Vote, error) {
 	return Config{}.Run(ctx, db, e, f)
 }
 
-// Config says where the marker tables are. The zero Config is a good one.
+// Config says where the marker tables are and how long a branch waits for a lock. The zero Config is a good one.
 type Config struct {
 	// Schema is the database that holds the marker tables; empty means that of the
 	// connection. It must be that of the participant's registration.
 	Schema string
+	// LockTimeout bounds each wait for a row lock, rounded up to whole seconds. No database can see
+	// a deadlock that spans two of them, so only this ends one. Zero means 2s, unless the session's
+	// innodb_lock_wait_timeout was changed from its default. A negative value leaves that alone.
+	LockTimeout time.Duration
+}
+
+// lockWait is the innodb_lock_wait_timeout for a branch, given that of its session.
+func (c Config) lockWait(session int64) int64 {
+	const serverDefault, branchDefault = 50, 2 // the latter as for the branches that decree runs
+	switch {
+	case c.LockTimeout > 0:
+		return int64((c.LockTimeout-1)/time.Second) + 1
+	case c.LockTimeout == 0 && session == serverDefault:
+		return branchDefault
+	}
+	return session
 }
 
 // Begin is as the function of that name.
@@ -103,26 +123,27 @@ func (c Config) Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Br
 		return nil, fmt.Errorf("begin the branch: %w", err)
 	}
 	b := &Branch{db: db, conn: conn, xid: name.XID().String(), lock: marker.MySQLLock(uuid.NewString())}
-	if err := b.begin(ctx, text, name); err != nil {
+	if err := b.begin(ctx, c, text, name); err != nil {
 		b.abandon(ctx)
 		return nil, err
 	}
 	return b, nil
 }
 
-// sessionSettings are the isolation, and whether the session lets go of a branch that it has
+// sessionSettings are the lock timeout, the isolation, and whether the session lets go of a branch that it has
 // prepared, which is NULL on MariaDB. Of the comments, each server reads its own.
-const sessionSettings = `, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
+const sessionSettings = `, @@innodb_lock_wait_timeout, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
 
 // begin leaves an XA transaction in which nothing but the marker was written, lent
 // to the application.
-func (b *Branch) begin(ctx context.Context, text marker.MySQL, name marker.Branch) error {
+func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name marker.Branch) error {
 	owner := marker.MySQLOwner{Lock: b.lock}
 	var claimed sql.NullInt64
 	var isolation string
+	var lockWait int64
 	var detaches sql.NullBool
 	err := b.conn.QueryRowContext(ctx, marker.MySQLClaim+sessionSettings, b.lock).
-		Scan(&owner.Connection, &owner.Started, &claimed, &isolation, &detaches)
+		Scan(&owner.Connection, &owner.Started, &claimed, &lockWait, &isolation, &detaches)
 	if err == nil && claimed.Int64 != 1 {
 		err = errors.New("the server refused the session's lock")
 	}
@@ -152,6 +173,13 @@ func (b *Branch) begin(ctx context.Context, text marker.MySQL, name marker.Branc
 	}
 	if n, err := marked.RowsAffected(); err != nil || n != 1 {
 		return errors.Join(errMultiplexed, err)
+	}
+	if wanted := c.lockWait(lockWait); wanted != lockWait {
+		const set = "SET SESSION innodb_lock_wait_timeout = %d"
+		b.restore = fmt.Sprintf(set, lockWait)
+		if _, err := b.conn.ExecContext(ctx, fmt.Sprintf(set, wanted)); err != nil {
+			return fmt.Errorf("set the branch's lock timeout: %w", err)
+		}
 	}
 	b.session, err = openSession(ctx, b.conn, nil)
 	return err
@@ -227,7 +255,7 @@ func (c Config) Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func
 	}
 	defer b.abandon(ctx)
 	if err := f(ctx, b.Tx()); err != nil {
-		return branch.No("%v", err), nil // certain: it was never prepared
+		return no(err.Error(), cmp.Or(b.session.finish(), err)), nil // certain: it was never prepared
 	}
 	return b.Prepare(ctx)
 }
@@ -242,7 +270,7 @@ func Read(ctx context.Context, db *sql.DB, f func(context.Context, *sql.Tx) erro
 	}
 	defer tx.Rollback() //nolint:errcheck // nothing was written
 	if err := f(ctx, tx); err != nil {
-		return branch.No("%v", err), nil
+		return no(err.Error(), err), nil
 	}
 	return branch.ReadOnly(), nil
 }
@@ -261,7 +289,7 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	}
 	if failed := b.session.finish(); failed != nil {
 		b.abandon(ctx)
-		return branch.No("a statement of the branch had failed: %v", failed), nil
+		return no("a statement of the branch had failed: "+failed.Error(), failed), nil
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA END "+b.xid); err != nil {
 		b.abandon(ctx)
@@ -283,6 +311,19 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		b.discard()
 	}
 	return branch.Yes(), nil
+}
+
+// no is the vote of a branch that failed. It is retryable if other transactions were the cause.
+func no(reason string, cause error) branch.Vote {
+	switch {
+	case is(cause, lockWaitTimeout, lockNotFree):
+		return branch.Conflict("lock timeout, possibly a deadlock across databases: %s", reason)
+	case is(cause, deadlock):
+		return branch.Conflict("deadlock in the database: %s", reason)
+	case is(cause, recordChanged):
+		return branch.Conflict("serialization failure: %s", reason)
+	}
+	return branch.No("%s", reason)
 }
 
 // awaitDetached waits until the session that prepared the branch has ended, so that
@@ -340,6 +381,11 @@ func (b *Branch) rollback(ctx context.Context) error {
 
 // release gives the connection back as it was.
 func (b *Branch) release(ctx context.Context) error {
+	if b.restore != "" {
+		if _, err := b.conn.ExecContext(ctx, b.restore); err != nil {
+			return err
+		}
+	}
 	if _, err := b.conn.ExecContext(ctx, "DO RELEASE_LOCK('"+b.lock+"')"); err != nil {
 		return err
 	}

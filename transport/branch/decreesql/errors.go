@@ -19,6 +19,7 @@ const (
 	deadlock          = 1213 // the whole transaction was rolled back
 	savepointGone     = 1305 // and the transaction with it
 	xaDuplicate       = 1440 // the XA id is in use
+	lockNotFree       = 3572 // MySQL's answer to NOWAIT
 )
 
 // is reports whether the server answered with one of these errors.
