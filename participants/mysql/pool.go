@@ -95,7 +95,8 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 		s.close()
 		s = p.pop()
 	}
-	if s == nil {
+	dialed := s == nil
+	if dialed {
 		var err error
 		if s, err = p.dialer.dial(ctx); err != nil {
 			if atConnectionLimit(err) {
@@ -108,6 +109,9 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 	p.mu.Lock()
 	p.lent[s.owner.Connection] = true
 	p.mu.Unlock()
+	if dialed {
+		p.gate.AtLeast(p.open())
+	}
 	return s, nil
 }
 

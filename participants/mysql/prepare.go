@@ -77,7 +77,7 @@ type work struct {
 	cleared          bool                   // it was seen not to
 	counted          bool                   // its rows are counted here, to say what is wrong with them
 	results          statements.Results     // of the try under way
-	interrupted      atomic.Bool            // its caller has given up, and the server is told to stop
+	interrupted      atomic.Bool            // its caller has given up, and its statement is being interrupted
 	tracked          *sqldriver.Prepare
 }
 

@@ -83,7 +83,7 @@ func (p *participant) interrupt(ctx context.Context, s *session) {
 func (p *participant) killQuery(ctx context.Context, o marker.MySQLOwner) error {
 	return p.withSession(ctx, func(own *session) error {
 		if own.owner.Started != o.Started {
-			return errors.New("the server has restarted, and the connection's id may be somebody else's")
+			return errors.New("the server has restarted, and the connection's id may belong to another client")
 		}
 		_, err := own.exec(ctx, fmt.Sprintf("KILL QUERY %d", o.Connection))
 		return err

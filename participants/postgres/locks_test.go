@@ -7,8 +7,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -194,4 +196,24 @@ func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
 		t.Errorf("voted %s %q", vote.Kind, vote.Reason)
 	}
 	mustAbort(t, p, second)
+}
+
+func TestEarlyRefusalLeavesATurnForCommits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := registrationOf(t, "host="+t.TempDir(), nil)
+		cfg, err := parseConfig(r.Config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := newParticipant(r, cfg, hclog.NewNullLogger())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.Close() //nolint:errcheck // it has no connections
+		p.noteLimit(&pgconn.PgError{Code: tooManyConnections})
+		_, sessions := p.sessionGate.Load()
+		if _, prepares := p.prepareGate.Load(); prepares >= sessions {
+			t.Errorf("prepares may use %d of %d connections", prepares, sessions)
+		}
+	})
 }

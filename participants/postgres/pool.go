@@ -43,6 +43,7 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 			return err
 		}
 		p.open.Add(1)
+		p.admitOpen()
 		return nil
 	}
 	pc.BeforeClose = func(*pgx.Conn) { p.open.Add(-1) }
@@ -108,7 +109,16 @@ func (p *participant) noteLimit(err error) bool {
 	open := int(p.open.Load())
 	p.sessionGate.Limit(open)
 	p.prepareGate.Limit(open - reserved(open))
+	p.admitOpen()
 	return true
+}
+
+// admitOpen lets callers use every open connection. A commit may always try for a second one: the
+// server counts connections that are still starting or ending, so it can refuse below its limit.
+func (p *participant) admitOpen() {
+	open := int(p.open.Load())
+	p.sessionGate.AtLeast(max(open, minConnections))
+	p.prepareGate.AtLeast(open - reserved(open))
 }
 
 // errLastConnection says that a prepare must queue again, because it had the last connection that

@@ -181,7 +181,7 @@ func (i *inspection) settings(ctx context.Context) error {
 		i.problem("max_prepared_transactions = 0, so nothing can be prepared: "+
 			"set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", 2*i.cfg.MaxConnections)
 	case room < int64(i.cfg.MaxConnections):
-		i.warn("the server has room for %d prepared transactions, and branches beyond them will wait for their turn: "+
+		i.warn("the server allows %d prepared transactions, and branches beyond them will wait for their turn: "+
 			"set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", room, 2*i.cfg.MaxConnections)
 	}
 	if r.text(3) != "on" {

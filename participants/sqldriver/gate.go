@@ -105,6 +105,15 @@ func (g *Gate) Limit(n int) {
 	}
 }
 
+// AtLeast raises a lowered limit to n. Connections that were being made when the server refused
+// one can still succeed.
+func (g *Gate) AtLeast(n int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.limit = min(max(g.limit, n), g.size)
+	g.admit()
+}
+
 func (g *Gate) raise() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

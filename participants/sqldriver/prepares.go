@@ -29,7 +29,7 @@ type Prepare struct {
 	blockers []*Prepare // as the server named them for the last report
 }
 
-// activity is what a prepare is doing. Its serial number tells two uses of one session apart.
+// activity is what a prepare is doing. Its serial number distinguishes two uses of one session.
 type activity struct {
 	kind    activityKind
 	session uint64
@@ -132,7 +132,7 @@ func (t *Prepares) Snapshot() Snapshot {
 // decision.
 //
 // A prepare is listed only if it has done the same thing from the snapshot until now, so a session
-// that changed hands during the query is attributed to nobody.
+// that changed hands during the query is left out.
 func (s Snapshot) LockWaits(waiting map[uint64][]uint64, gate *Gate, held int) (waits []participants.LockWait) {
 	s.prepares.mu.Lock()
 	defer s.prepares.mu.Unlock()
