@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/sqldriver"
@@ -110,14 +109,6 @@ func (p *participant) takeForBranch(ctx context.Context, w *work) (*session, err
 	return p.branchPool.take(ctx)
 }
 
-const (
-	// interruptGrace is how long a cancelled prepare waits for the server to stop its statement
-	// before it closes the connection instead.
-	interruptGrace = 250 * time.Millisecond
-	// interruptPause is the time between two interrupts. One that arrives between two statements is lost.
-	interruptPause = 20 * time.Millisecond
-)
-
 // runBranch runs a branch's statements on its session, where LockWaits can find them, and has the
 // server interrupt them if ctx ends.
 //
@@ -127,33 +118,16 @@ const (
 func (p *participant) runBranch(ctx context.Context, s *session, w *work, run func(context.Context)) {
 	w.tracked.Running(s.owner.Connection)
 	defer w.tracked.Working()
-	running, finish := context.WithCancel(context.WithoutCancel(ctx))
-	defer finish()
-	owner, interrupted := s.owner, make(chan error, 1)
-	stop := context.AfterFunc(ctx, func() {
-		defer finish()
+	owner := s.owner
+	interrupted, err := sqldriver.Interruptible(ctx, func(ctx context.Context) error {
 		w.interrupted.Store(true)
-		grace, cancel := context.WithTimeout(p.ctx, interruptGrace)
-		defer cancel()
-		var err error
-		for err == nil && running.Err() == nil {
-			if err = p.killQuery(grace, owner); err == nil {
-				sqldriver.Sleep(running, interruptPause)
-				err = grace.Err()
-			}
-		}
-		interrupted <- err
-	})
-	run(running)
-	if stop() {
-		return
-	}
-	finish()
-	if <-interrupted != nil {
+		return p.killQuery(ctx, owner)
+	}, run)
+	if err != nil {
 		s.close() // an interrupt may still be on its way
-	} else if !s.dead {
+	} else if interrupted && !s.dead {
 		// An interrupt that came too late for the branch is for this statement.
-		grace, cancel := context.WithTimeout(p.ctx, interruptGrace)
+		grace, cancel := context.WithTimeout(p.ctx, sqldriver.InterruptGrace)
 		defer cancel()
 		s.exec(grace, "DO 0") //nolint:errcheck // a lost connection marks the session as dead
 	}
@@ -162,7 +136,7 @@ func (p *participant) runBranch(ctx context.Context, s *session, w *work, run fu
 // abandon rolls back a cancelled branch if it is certainly not prepared, and otherwise closes its
 // session. A prepared branch is left to its decision: another node may have voted yes for it.
 func (p *participant) abandon(s *session, w *work) {
-	ctx, cancel := context.WithTimeout(p.ctx, interruptGrace)
+	ctx, cancel := context.WithTimeout(p.ctx, sqldriver.InterruptGrace)
 	defer cancel()
 	xid := w.name.XID().String()
 	if !s.dead {

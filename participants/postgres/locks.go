@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 var _ participants.LockReporter = (*participant)(nil)
@@ -69,6 +70,28 @@ func intArray(numbers []uint64) string {
 		texts[i] = strconv.FormatUint(n, 10)
 	}
 	return "{" + strings.Join(texts, ",") + "}"
+}
+
+// runBranch runs a branch's statements on its session, where LockWaits can find them, and reports
+// whether ctx ended meanwhile. The statement is then cancelled from another session, because a
+// cancel request and a new connection would each cost the server a process.
+func (p *participant) runBranch(ctx context.Context, s *session, w work, run func(context.Context)) (interrupted bool) {
+	// After a failover, the process id may belong to another client.
+	const cancelBackend = `SELECT pg_cancel_backend(pid) FROM pg_stat_get_activity($1)` +
+		` WHERE application_name = current_setting('application_name')`
+	pid := int64(s.conn.PID())
+	w.tracked.Running(uint64(pid))
+	defer w.tracked.Working()
+	interrupted, err := sqldriver.Interruptible(ctx, func(ctx context.Context) error {
+		return p.withSession(ctx, func(other *session) error {
+			_, err := other.query(ctx, cancelBackend, pid)
+			return err
+		})
+	}, run)
+	if err != nil {
+		s.conn.Close(ctx) //nolint:errcheck // the server notices in any case
+	}
+	return interrupted
 }
 
 // errNoSlot says that the server rolled a branch back because max_prepared_transactions is reached.

@@ -217,3 +217,20 @@ func TestEarlyRefusalLeavesATurnForCommits(t *testing.T) {
 		}
 	})
 }
+
+func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
+	b := sharedDatabase(t)
+	p := opened(t, b.registered(map[string]any{"lock_timeout": "1m"}))
+	holder, waiter := branchOf(one("add", "x")), branchOf(one("add", "x"))
+	mustPrepare(t, p, holder)
+	ctx, cancel := context.WithCancel(withinPatience(t))
+	voted := startPrepare(ctx, p, waiter)
+	awaitLockWaits(t, p, 1)
+	cancel()
+	<-voted
+	eventually(t, "the server has stopped the statement", func() bool {
+		return b.ask("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'") == "0"
+	})
+	mustCommit(t, p, holder)
+	mustAbort(t, p, waiter)
+}

@@ -143,9 +143,9 @@ func (p *participant) try(ctx context.Context, w work, run func(context.Context,
 			return err
 		}
 		defer s.rollback(ctx)
-		w.tracked.Running(uint64(s.conn.PID()))
-		vote, err = run(ctx, s, w)
-		w.tracked.Working()
+		if p.runBranch(ctx, s, w, func(ctx context.Context) { vote, err = run(ctx, s, w) }) {
+			return context.Cause(ctx) // the branch may be prepared all the same; its abort finds it
+		}
 		if err == nil && vote.Kind == txn.VoteAbort {
 			if strings.Contains(vote.Reason, "(SQLSTATE "+lockNotAvailable+")") {
 				s.rollback(ctx)
