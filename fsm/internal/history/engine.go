@@ -24,7 +24,7 @@ const (
 	recordsMemtable = 4 << 20
 	recordsCache    = 3 * recordsMemtable
 	keysMemtable    = 1 << 20 // for deletions; new keys collect in recentKeys
-	keysCache       = 2*keysMemtable + 32<<20
+	keysCache       = 2*keysMemtable + 16<<20
 	// filteredKeyBytes is the size of the keys database up to which its bloom filters, about a
 	// twentieth of it, fit in the cache.
 	filteredKeyBytes = 20 * (keysCache - 2*keysMemtable) * 3 / 4
@@ -44,11 +44,14 @@ func commonOptions(o Options, h *health) *pebble.Options {
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		DisableWAL:                  true, // the Raft log is the durable copy
 		MemTableStopWritesThreshold: waitingMemtables,
-		L0StopWritesThreshold:       100,
-		MaxOpenFiles:                openFiles,
-		MaxManifestFileSize:         4 << 20, // it is read at every start
-		Logger:                      h,
-		EventListener:               h.listener(),
+		// Each compaction of level 0 rewrites what it overlaps, so about 16 flushes collect there first.
+		L0CompactionFileThreshold: 48,
+		L0CompactionThreshold:     32,
+		L0StopWritesThreshold:     100,
+		MaxOpenFiles:              openFiles,
+		MaxManifestFileSize:       4 << 20, // it is read at every start
+		Logger:                    h,
+		EventListener:             h.listener(),
 	}
 	// Lookups of new keys find nothing, and would otherwise start compactions.
 	opts.Experimental.ReadSamplingMultiplier = -1
@@ -84,8 +87,6 @@ func keysOptions(o Options, h *health, size *atomic.Int64) *pebble.Options {
 		limit *= 10 // each level is a tenth of the one below
 	}
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
-	opts.L0CompactionThreshold = 8
-	opts.LBaseMaxBytes = 32 << 20
 	return opts
 }
 
@@ -140,7 +141,9 @@ func storedBetween(after, through uint64) []pebble.BlockPropertyFilter {
 
 // health receives Pebble's log messages and events.
 type health struct {
-	opts Options // set once by newHealth
+	// Set once by newHealth.
+	opts    Options
+	changed chan struct{} // holds a token after a flush or a compaction
 
 	stale atomic.Bool // tables have changed since they were measured
 
@@ -151,7 +154,7 @@ type health struct {
 }
 
 func newHealth(o Options) *health {
-	h := &health{opts: o}
+	h := &health{opts: o, changed: make(chan struct{}, 1)}
 	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	h.stale.Store(true)
 	return h
@@ -174,6 +177,7 @@ func (h *health) listener() *pebble.EventListener {
 				failpoints.Hold("during-flush")
 			}
 		},
+		CompactionEnd:   func(pebble.CompactionInfo) { h.tablesChanged() },
 		TableDeleted:    func(pebble.TableDeleteInfo) { h.stale.Store(true) },
 		WriteStallBegin: func(pebble.WriteStallBeginInfo) { h.stall(+1) },
 		WriteStallEnd:   func() { h.stall(-1) },
@@ -186,8 +190,13 @@ func (h *health) stall(by int) {
 	h.stalled += by
 }
 
-func (h *health) flushEnded(err error) {
+func (h *health) tablesChanged() {
 	h.stale.Store(true)
+	signal(h.changed)
+}
+
+func (h *health) flushEnded(err error) {
+	h.tablesChanged()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {

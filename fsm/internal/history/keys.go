@@ -17,9 +17,12 @@ const keysPerFlush = 64 << 10
 // Every new key is looked up on every node, and a search in Pebble's memtable misses the
 // processor's cache at each step. It took a third of a follower's time; a hash map does not.
 type recentKeys struct {
-	mu      sync.RWMutex
+	mu      sync.Mutex
 	filling *keySet // guarded by mu
 	sealed  *keySet // guarded by mu: being flushed; nil for none
+	// tables reads all keys that are in neither set. It is kept between lookups, because opening
+	// each table's iterator costs more than asking its bloom filter. Guarded by mu; may be nil.
+	tables *pebble.Iterator
 }
 
 // keySet is a multimap without pointers, so that the garbage collector skips it.
@@ -76,23 +79,47 @@ func (r *recentKeys) dropSealed() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sealed = nil
+	r.closeTables()
+}
+
+// refresh lets go of the tables that compactions have replaced.
+func (r *recentKeys) refresh() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closeTables()
+}
+
+func (r *recentKeys) closeTables() {
+	if r.tables != nil {
+		_ = r.tables.Close() // it repeats an error that Runs has returned
+		r.tables = nil
+	}
 }
 
 // Runs returns the txids that were made for the same idempotency key as like (see txn.KeyedID), by
 // any owner, in any order and possibly repeated. It knows no view: Get says whether a txid is
 // visible.
 func (s *Store) Runs(like txn.TxID) (ids []txn.TxID, err error) {
-	// Memory is read first, because a key leaves it only after it is in a table.
-	s.recent.mu.RLock()
-	ids = s.recent.sealed.appendRuns(s.recent.filling.appendRuns(nil, like), like)
-	s.recent.mu.RUnlock()
-	o := pebble.IterOptions{
-		OnlyReadGuaranteedDurable: true, // skips the memtables
-		// Pebble skips the bloom filters of its largest level by default. They spare each new key a
-		// block read for as long as they fit in the cache.
-		UseL6Filters: s.keyBytes.Load() < filteredKeyBytes,
-	}
-	err = s.iterate(s.keys, &o, func(it *pebble.Iterator) error {
+	err = s.use(func() error {
+		k := &s.recent
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		ids = k.sealed.appendRuns(k.filling.appendRuns(nil, like), like)
+		if !s.filter.Load().mayContain(like.KeyHash()) {
+			return nil
+		}
+		if k.tables == nil {
+			k.tables, err = s.keys.NewIter(&pebble.IterOptions{
+				OnlyReadGuaranteedDurable: true, // skips the memtables
+				// Pebble skips the bloom filters of its largest level by default. They spare each new key
+				// a block read for as long as they fit in the cache.
+				UseL6Filters: s.keyBytes.Load() < filteredKeyBytes,
+			})
+			if err != nil {
+				return err
+			}
+		}
+		it := k.tables
 		for it.SeekPrefixGE(like[keyHashAt:]); it.Valid(); it.Next() {
 			run, err := parseRunKey(it.Key())
 			if err != nil {
@@ -100,7 +127,7 @@ func (s *Store) Runs(like txn.TxID) (ids []txn.TxID, err error) {
 			}
 			ids = append(ids, run)
 		}
-		return nil
+		return it.Error()
 	})
 	return ids, err
 }
@@ -124,6 +151,11 @@ func (s *Store) flushKeys(synced uint64) error {
 		}
 		if err != nil {
 			return err
+		}
+		if f := s.filter.Load(); f != nil && set != nil {
+			for _, run := range set.runs {
+				f.add(run.id.KeyHash())
+			}
 		}
 		s.recent.dropSealed()
 	}

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"errors"
 	"slices"
 	"strconv"
 	"testing"
@@ -20,7 +21,8 @@ func TestKeysAreFoundWhileTheyMoveToTables(t *testing.T) {
 			o := Options{FS: vfs.NewMem(), Dir: "history", Logger: hclog.NewNullLogger(), Fail: func(err error) { t.Error(err) }}
 			s, err := Open(o)
 			must(t, err)
-			s.keyBytes.Store(size)
+			s.Bytes()
+			s.keyBytes.Store(size) // until it is measured after the first flush
 			id := func(n int) txn.TxID {
 				return txn.KeyedID(txn.Owner{}, strconv.Itoa(n), txn.Time(n)*txn.Time(time.Millisecond))
 			}
@@ -41,8 +43,14 @@ func TestKeysAreFoundWhileTheyMoveToTables(t *testing.T) {
 
 			s, err = Open(o)
 			must(t, err)
-			for n := 1; n <= keys; n += 97 {
+			must(t, s.maintainFilter())
+			later := Record{ID: id(keys + 1), Index: keys + 1, Keyed: true, Data: []byte("x")}
+			must(t, errors.Join(s.Put([]Record{later}, later.Index), s.Sync()))
+			for n := keys + 1; n > 0; n -= 97 {
 				find(n)
+			}
+			if s.filter.Load().mayContain(id(keys + 2).KeyHash()) {
+				t.Error("the store has no filter, or it matches a key that was never stored")
 			}
 			must(t, s.Close())
 		})

@@ -80,8 +80,9 @@ type Store struct {
 	writing sync.Mutex // held by each write, so that a sweep never deletes what it has not seen
 
 	recent       recentKeys
-	flushingKeys sync.Mutex // held by flushKeys
-	synced       uint64     // guarded by flushingKeys: the last value of syncedKey
+	filter       atomic.Pointer[keyFilter] // may hold nil
+	flushingKeys sync.Mutex                // held by flushKeys
+	synced       uint64                    // guarded by flushingKeys: the last value of syncedKey
 
 	index  atomic.Uint64            // see Index; written with writing held
 	newest atomic.Pointer[txn.TxID] // no record has a greater id; written with writing held
@@ -122,6 +123,11 @@ func Open(o Options) (_ *Store, err error) {
 	s.Bytes()
 	s.wake, s.keysDue, s.stop = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
 	s.background(s.wake, s.sweep)
+	s.background(s.health.changed, func() error {
+		s.recent.refresh()
+		return s.maintainFilter()
+	})
+	signal(s.health.changed)
 	s.background(s.keysDue, func() error { return s.flushKeys(0) })
 	return s, nil
 }
@@ -140,6 +146,15 @@ func (s *Store) background(wake <-chan struct{}, work func() error) {
 			}
 		}
 	})
+}
+
+func (s *Store) stopping() bool {
+	select {
+	case <-s.stop:
+		return true
+	default:
+		return false
+	}
 }
 
 func signal(wake chan<- struct{}) {
@@ -207,6 +222,7 @@ func (s *Store) Close() error {
 		return nil
 	}
 	s.closed = true
+	s.recent.refresh()
 	return s.closeDatabases()
 }
 

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -15,10 +16,17 @@ import (
 // about a millisecond.
 const sweepChunk = 1000
 
+const (
+	smallStoreBytes  = 128 << 20
+	leastRecordBytes = 100 // on disk, roughly
+)
+
 // sweeper deletes expired records in the background. Views hide them before that, so the timing
 // never affects the state machine.
 type sweeper struct {
 	wake chan struct{} // set once by Open; holds a token while a sweep may be due
+
+	deletedBytes int64 // owned by the sweep: an estimate since its last compaction
 
 	mu     sync.Mutex
 	target txn.Time // guarded by mu: records that expire before it may be deleted
@@ -73,10 +81,8 @@ func (s *Store) sweep() error {
 func (s *Store) deleteAll(o *pebble.IterOptions, doomed func(Record) bool) error {
 	total := 0
 	for more := true; more; {
-		select {
-		case <-s.stop:
+		if s.stopping() {
 			return ErrClosed
-		default:
 		}
 		deleted, next, err := s.deleteChunk(o, doomed)
 		if err != nil {
@@ -88,7 +94,17 @@ func (s *Store) deleteAll(o *pebble.IterOptions, doomed func(Record) bool) error
 	if total == 0 {
 		return nil
 	}
-	return errors.Join(s.flushKeys(0), s.flush(s.records))
+	if err := errors.Join(s.flushKeys(0), s.flush(s.records)); err != nil {
+		return err
+	}
+	// Pebble drops whole tables that are deleted, except in level 0. That level is all of a small
+	// store, which is therefore compacted once a large share of it has gone.
+	s.deletedBytes += int64(total) * leastRecordBytes
+	if s.Bytes(); s.recordBytes.Load() > min(smallStoreBytes, 4*s.deletedBytes) {
+		return nil
+	}
+	s.deletedBytes = 0
+	return s.use(func() error { return s.records.Compact(context.Background(), []byte{0}, []byte{0xff}, false) })
 }
 
 // deleteChunk examines up to sweepChunk records, and returns the key of the next one, if any.
