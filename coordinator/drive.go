@@ -124,6 +124,7 @@ func (d *drive) write(c txn.Command) {
 	})
 	if _, decides := c.(txn.Decide); decides {
 		d.t.joinReceipts()
+		d.t.writeQueuedStagings()
 	}
 }
 
@@ -313,10 +314,16 @@ const stagingHold = 20 * time.Millisecond
 // two, which costs every node more than the time that an earlier staging could save. A
 // vote of no, or the end of the hold, writes the staging alone. If the leader fails
 // meanwhile, the prepared branches are orphans, as they are while the staging is on its way
-// (rule R4). mu is held.
+// (rule R4).
+//
+// A transaction that is prepared in order queues for a lock, so its staging goes with the next
+// decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
 func (d *drive) holdStaging(a *txn.Acts) {
-	if len(a.Calls) == 0 || !d.t.votesSoon(d.Branches()) {
+	if len(a.Calls) == 0 || !d.InOrder() && !d.t.votesSoon(d.Branches()) {
 		return
+	}
+	if d.InOrder() {
+		d.t.queued = append(d.t.queued, d)
 	}
 	d.heldStaging, a.Propose = a.Propose, nil
 	d.holdTimer = time.AfterFunc(stagingHold, func() {
@@ -324,8 +331,17 @@ func (d *drive) holdStaging(a *txn.Acts) {
 		defer d.t.mu.Unlock()
 		if !d.t.ended {
 			d.writeHeldStaging()
+			d.t.writeQueuedStagings()
 		}
 	})
+}
+
+// writeQueuedStagings writes the held stagings of transactions that are prepared in order. mu is held.
+func (t *term) writeQueuedStagings() {
+	for _, d := range t.queued {
+		d.writeHeldStaging()
+	}
+	t.queued = nil
 }
 
 // votesSoon reports whether the participants of all branches have lately voted within

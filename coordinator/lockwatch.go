@@ -28,6 +28,7 @@ type lockWatch struct {
 	timer    *time.Timer // for the next look; nil while there is none, or a poll is in progress
 	polling  bool
 	polledAt time.Time // of the last poll; in the future after one that has failed
+	votedAt  time.Time // of the last vote
 	fastest  time.Duration
 
 	failureLog logLimiter
@@ -44,6 +45,7 @@ func (q *participantQueue) watchPrepare(c *call) {
 
 // noteVote lets the contention learn from a vote. mu is held.
 func (q *participantQueue) noteVote(c *call, vote participants.Vote, took time.Duration) {
+	q.locks.votedAt = c.sentAt.Add(took)
 	switch {
 	case vote.Kind == txn.VoteAbort && vote.Retry:
 		q.t.contention.Conflicted(q.t.log.Now(), c.d.Drive, c.work.Branch, took)
@@ -78,7 +80,11 @@ func (q *participantQueue) look() {
 	}
 	now := time.Now()
 	oldest := now.Sub(w.prepares[0].sentAt)
-	interval, wanted := t.contention.NextPoll(q.name, oldest, time.Duration(q.prepareTime))
+	usual := time.Duration(q.prepareTime)
+	if len(w.prepares) > 1 && now.Sub(w.votedAt) >= txn.PollInterval {
+		usual = 0 // a busy participant takes long for each prepare, but its votes keep coming
+	}
+	interval, wanted := t.contention.NextPoll(q.name, oldest, usual)
 	switch {
 	case !wanted || now.Sub(w.polledAt) < interval:
 	case !q.driver.hidesLocks.Load():

@@ -36,6 +36,7 @@ type term struct {
 	keyed  map[txn.KeyHash][]*drive     // of those with a key, each owner's latest
 	queues map[string]*participantQueue // by participant
 
+	queued          []*drive // see holdStaging
 	contention      txn.Contention
 	bytes           int                 // payloads of undecided transactions
 	callerCommands  int                 // commands of propose's on their way

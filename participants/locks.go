@@ -17,8 +17,9 @@ type LockReporter interface {
 	LockWaits(ctx context.Context) ([]LockWait, error)
 }
 
-// LockWait is a prepare that waits for a lock. A prepare that waits for a connection counts too,
-// but only while every connection that it could get is waiting for a lock.
+// LockWait is a prepare that waits for a lock, or for a prepared-transaction slot. A prepare that
+// waits for a connection counts too, but only while every connection that it could get is waiting
+// for a lock or belongs to a prepared branch.
 type LockWait struct {
 	TxID   txn.TxID
 	Number int
