@@ -83,13 +83,10 @@ type Config struct {
 	// participant's registration.
 	Schema string
 	// LockTimeout bounds each wait for a lock. No database can see a deadlock that spans two of
-	// them, so only this ends one. Zero means 2s, unless the session has a lock_timeout of its own.
-	// A negative value leaves the session's setting alone.
+	// them, so only this ends one. Zero leaves the session's lock_timeout alone, which is
+	// unlimited by default. Branches that decree runs use 2s.
 	LockTimeout time.Duration
 }
-
-// defaultLockTimeout is the same as for the branches that decree runs.
-const defaultLockTimeout = 2 * time.Second
 
 // Begin is as the function of that name.
 func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch, error) {
@@ -126,12 +123,8 @@ func (c Config) mark(ctx context.Context, tx pgx.Tx, sql marker.Postgres, name m
 	batch := &pgx.Batch{}
 	batch.Queue(sql.Insert, name.PostgresArgs([32]byte{}, nil)...)
 	batch.Queue(confirmed)
-	const limitWaits = `SELECT set_config('lock_timeout', $1, true)`
-	switch {
-	case c.LockTimeout == 0:
-		batch.Queue(limitWaits+` WHERE current_setting('lock_timeout') = '0'`, fmt.Sprint(defaultLockTimeout.Milliseconds()))
-	case c.LockTimeout > 0:
-		batch.Queue(limitWaits, fmt.Sprint(max(c.LockTimeout.Milliseconds(), 1)))
+	if c.LockTimeout > 0 {
+		batch.Queue(`SELECT set_config('lock_timeout', $1, true)`, fmt.Sprint(max(c.LockTimeout.Milliseconds(), 1)))
 	}
 	return tx.SendBatch(ctx, batch).Close()
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5"
@@ -149,7 +150,7 @@ func (p pool) NewTCC(ctx context.Context, s branch.TCC[pgx.Tx], c branch.Config)
 }
 
 func (p pool) Run(ctx context.Context, schema string, b branch.Branch, f func(context.Context, pgx.Tx) error) (branch.Vote, error) {
-	return decreepg.Config{Schema: schema}.Run(ctx, p.Pool, b, f)
+	return decreepg.Config{Schema: schema, LockTimeout: 2 * time.Second}.Run(ctx, p.Pool, b, f)
 }
 
 func (p pool) Begin(ctx context.Context, b branch.Branch) (branchtest.Work[pgx.Tx], error) {

@@ -91,19 +91,15 @@ type Config struct {
 	// connection. It must be that of the participant's registration.
 	Schema string
 	// LockTimeout bounds each wait for a row lock, rounded up to whole seconds. No database can see
-	// a deadlock that spans two of them, so only this ends one. Zero means 2s, unless the session's
-	// innodb_lock_wait_timeout was changed from its default. A negative value leaves that alone.
+	// a deadlock that spans two of them, so only this ends one. Zero leaves the session's
+	// innodb_lock_wait_timeout alone, which is 50s by default. Branches that decree runs use 2s.
 	LockTimeout time.Duration
 }
 
 // lockWait is the innodb_lock_wait_timeout for a branch, given that of its session.
 func (c Config) lockWait(session int64) int64 {
-	const serverDefault, branchDefault = 50, 2 // the latter as for the branches that decree runs
-	switch {
-	case c.LockTimeout > 0:
+	if c.LockTimeout > 0 {
 		return int64((c.LockTimeout-1)/time.Second) + 1
-	case c.LockTimeout == 0 && session == serverDefault:
-		return branchDefault
 	}
 	return session
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/google/uuid"
@@ -155,7 +156,7 @@ func (p pool) NewTCC(ctx context.Context, s branch.TCC[*sql.Tx], c branch.Config
 }
 
 func (p pool) Run(ctx context.Context, schema string, b branch.Branch, f func(context.Context, *sql.Tx) error) (branch.Vote, error) {
-	return decreesql.Config{Schema: schema}.Run(ctx, p.DB, b, f)
+	return decreesql.Config{Schema: schema, LockTimeout: 2 * time.Second}.Run(ctx, p.DB, b, f)
 }
 
 func (p pool) Begin(ctx context.Context, b branch.Branch) (branchtest.Work[*sql.Tx], error) {
