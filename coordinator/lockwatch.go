@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"time"
 
@@ -161,5 +162,15 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 func (t *term) advanceContention() {
 	if t.contention.AnyOrdered() {
 		t.contention.Advance(t.log.Now())
+	}
+}
+
+// drivesAt yields the transactions with an unfinished branch at a participant. mu is held.
+func (t *term) drivesAt(participant string) iter.Seq[*txn.Drive] {
+	return func(yield func(*txn.Drive) bool) {
+		t.queue(participant).unfinished.Ascend(func(id txn.TxID) bool {
+			d := t.live[id]
+			return d == nil || yield(d.Drive)
+		})
 	}
 }

@@ -109,6 +109,30 @@ func TestSlowParticipantsCauseNoAbortAndNoOrder(t *testing.T) {
 	})
 }
 
+// Two transactions wait at a and b, and each is prepared where the other waits. Both only queue
+// behind a third, which waits for the slow participant c.
+func TestQueuesBehindASlowTransactionAreNoDeadlock(t *testing.T) {
+	rows := map[string]string{}
+	play(t, Config{}, false, func(d participants.Driver) participants.Driver {
+		for _, f := range d.(participanttest.Fakes) {
+			f.UseLocks(participanttest.Locks{Rows: func(b participants.Branch) []string { return []string{rows[b.Name()]} }, Report: true})
+		}
+		return d
+	}, func(r *rig) {
+		slow, atA, atB := r.id(), r.id(), r.id()
+		rows[r.branch(atA, 2).Name()], rows[r.branch(atB, 1).Name()] = "other", "other"
+		r.fakes["c"].Script(prepareOp, slow, participanttest.Answer{Delay: time.Second})
+		first := r.submit(background, transfer(slow, "a", "b", "c"))
+		time.Sleep(time.Millisecond)
+		for _, s := range []*submission{first, r.submit(background, transfer(atA, "a", "b")), r.submit(background, transfer(atB, "a", "b"))} {
+			r.mustEnd(s, txn.Commit)
+		}
+		if !r.fakes["a"].Waited(atA) || !r.fakes["b"].Waited(atB) {
+			t.Error("the transactions did not wait for locks")
+		}
+	})
+}
+
 func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
 	withHotRow(t, Config{}, false, func(r *rig) {
 		holdsA, holdsB := r.cross()

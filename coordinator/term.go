@@ -65,6 +65,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	}
 	t.workers = newWorkerPool(&t.work, t.endedDone)
 	t.orphans = newOrphanScanner(t)
+	t.contention.Drives = t.drivesAt
 	return t
 }
 

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -9,7 +10,7 @@ import (
 )
 
 // Contention is what one leader has learned about lock waits at its participants. It decides which
-// participants are prepared one after the other, and which transactions are aborted to end a
+// participants are prepared one at a time, and which transactions are aborted to end a
 // deadlock. It is volatile: the next leader starts with parallel prepares and learns again.
 //
 // Parallel prepares can deadlock: T1 is prepared at A and waits for a lock at B, while T2 is
@@ -18,9 +19,16 @@ import (
 // are put in order, by name, for as long as lock waits continue there.
 //
 // Only a participant's own word that a prepare waits for a lock leads to an abort, never the time
-// that it takes. The zero Contention is ready for use, and a nil one orders nothing. It is not safe
+// that it takes, and never while a slow transaction could be what it waits for.
+//
+// The zero Contention is ready for use, and a nil one orders nothing. It is not safe
 // for concurrent use.
 type Contention struct {
+	// Drives yields the transactions that have an unfinished branch at a participant, and may yield
+	// others. Without it, every wait that crosses another counts as a deadlock.
+	Drives func(participant string) iter.Seq[*Drive]
+
+	clock   uint64                 // counts the reports, to order waits and the beginnings of drives
 	reports map[string]lockReport  // the latest of each participant
 	ordered map[string]*orderedSet // by member
 	// suspects are the participants at which a transaction is prepared that was reported waiting
@@ -34,7 +42,8 @@ type LockWait struct {
 	Branch   int    // from 1
 	Blockers []TxID // the unprepared transactions that it waits for at the same participant, if known
 
-	again bool // the previous report listed it too
+	again bool   // the previous report listed it too
+	since uint64 // Contention.clock at the first of the reports in a row that listed it
 }
 
 // Victim is a transaction to abort, with [Drive.Withdraw], because it is in a deadlock.
@@ -174,12 +183,16 @@ func (w LockWait) later(counts func(string) bool) string {
 // abort. It keeps the slice.
 func (c *Contention) Report(now Time, participant string, waits []LockWait) []Victim {
 	waits = slices.DeleteFunc(waits, func(w LockWait) bool { return !w.waiting() || w.participant() != participant })
-	earlier := map[*Drive]bool{}
+	c.clock++
+	earlier := map[*Drive]uint64{}
 	for _, w := range c.reports[participant].waits {
-		earlier[w.Drive] = true
+		earlier[w.Drive] = w.since
 	}
 	for i := range waits {
-		waits[i].again = earlier[waits[i].Drive]
+		w := &waits[i]
+		if w.since, w.again = earlier[w.Drive]; !w.again {
+			w.since = c.clock
+		}
 	}
 	delete(c.suspects, participant)
 	if len(waits) == 0 {
@@ -205,7 +218,12 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 	}
 	c.order(now, cycle)
 	// Waits that cross for a moment are ordinary. Only those that outlast a report are a deadlock.
-	cycle = cycleThrough(participant, slices.DeleteFunc(slices.Clone(current), func(w LockWait) bool { return !w.again }))
+	// Nor is it one while they may all be queueing behind transactions that are merely slow.
+	running := c.oldestRunning(cycle, current)
+	cycle = cycleThrough(participant, slices.DeleteFunc(slices.Clone(current), func(w LockWait) bool {
+		began, found := running[w.participant()]
+		return !w.again || found && began < w.since
+	}))
 	// All waits against the order end at once. If only one did, the next in the queue for its lock
 	// would take its place, and the deadlock would last for as many reports as there are clients.
 	inCycle := func(p string) bool { return slices.Contains(cycle, p) }
@@ -216,6 +234,27 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 		}
 	}
 	return victims
+}
+
+// oldestRunning finds, for each of some participants, when the oldest transaction began that may
+// hold locks there and is not waiting at any of them. A wait that began later may be for its locks.
+func (c *Contention) oldestRunning(participants []string, waits []LockWait) map[string]uint64 {
+	if c.Drives == nil {
+		return nil
+	}
+	stuck := map[*Drive]bool{}
+	for _, w := range waits {
+		stuck[w.Drive] = stuck[w.Drive] || slices.Contains(participants, w.participant())
+	}
+	oldest := map[string]uint64{}
+	for _, p := range participants {
+		for d := range c.Drives(p) {
+			if began, found := oldest[p]; !stuck[d] && d.mayHoldLocks(p) && (!found || d.began < began) {
+				oldest[p] = d.began
+			}
+		}
+	}
+	return oldest
 }
 
 func (w LockWait) victim(format string, args ...any) Victim {

@@ -30,6 +30,7 @@ type Drive struct {
 	stopped   bool // it met an unknown outcome, or failed: it goes no further
 
 	contention *Contention // says which prepares wait for each other; may be nil
+	began      uint64      // by the clock of the contention; 0 if it was resumed
 	inOrder    bool        // a prepare was held back
 
 	said  []BranchVote // what came with votes: the application's reasons, and results
@@ -79,6 +80,9 @@ func Open(s Stage, early bool) (*Drive, Acts) { return (*Contention)(nil).Open(s
 func (c *Contention) Open(s Stage, early bool) (*Drive, Acts) {
 	d := newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
 	d.owner, d.timeout, d.contention = s.Owner, s.Timeout, c
+	if c != nil {
+		d.began = c.clock
+	}
 	a := Acts{Propose: s}
 	if d.early = early && len(s.Branches) > 0; d.early {
 		for i := range s.Branches {

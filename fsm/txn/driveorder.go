@@ -66,3 +66,13 @@ func (d *Drive) held() (participants []string) {
 	}
 	return participants
 }
+
+// mayHoldLocks reports whether a branch at a participant may have started and has not ended.
+func (d *Drive) mayHoldLocks(participant string) bool {
+	for i, b := range d.branches {
+		if b.Participant == participant {
+			return d.heard[i] == ReceiptNone && (b.External || d.asked[i] != 0)
+		}
+	}
+	return false
+}

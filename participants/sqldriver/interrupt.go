@@ -8,7 +8,7 @@ import (
 const (
 	// InterruptGrace is how long a cancelled prepare waits for the server to stop its statement
 	// before it gives up the connection instead.
-	InterruptGrace = 250 * time.Millisecond
+	InterruptGrace = time.Second
 	// interruptPause is the time between two interrupts. One that arrives between two statements is lost.
 	interruptPause = 20 * time.Millisecond
 )

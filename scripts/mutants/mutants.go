@@ -128,6 +128,11 @@ var mutants = []mutant{
 		in:     "fsm/txn Contention.Resume", from: "now >= tx.Deadline()", to: "now < 0",
 	},
 	{
+		name: "slow-holder-is-a-deadlock", rules: "R14", levels: "1", test: "coordinator.TestQueuesBehindASlowTransactionAreNoDeadlock",
+		breaks: "Transactions that queue behind a slow one are aborted as if they were deadlocked.",
+		in:     "fsm/txn Contention.oldestRunning", from: "c.Drives == nil", to: "c != nil",
+	},
+	{
 		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNobody",
 		breaks: "A branch that has not voted counts as holding locks, so a queue is taken for a deadlock.",
 		in:     "fsm/txn Drive.holds", from: "== VoteCommit", to: "!= VoteAbort",

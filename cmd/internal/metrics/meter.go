@@ -74,7 +74,7 @@ func newMeter(r prometheus.Registerer) *meter {
 		return c
 	}
 	m := &meter{
-		inOrder:   counter("prepared_in_order_total", "Transactions whose branches were prepared one after the other because of contention."),
+		inOrder:   counter("prepared_in_order_total", "Transactions whose branches were prepared one at a time because of contention."),
 		lockWaits: counter("lock_waits_total", "Transactions that were seen waiting for a lock. Waits of a few milliseconds are usually missed."),
 		deadlocks: counter("deadlock_aborts_total", "Transactions that this leader aborted to end a deadlock."),
 		refused: prometheus.NewCounterVec(prometheus.CounterOpts{

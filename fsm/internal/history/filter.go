@@ -61,7 +61,11 @@ func (f *keyFilter) mayContain(hash txn.KeyHash) bool {
 func (s *Store) maintainFilter() error {
 	s.Bytes()
 	size := s.keyBytes.Load()
-	if size < leastFilteredBytes || size > mostFilteredBytes {
+	most := int64(mostFilteredBytes)
+	if s.filter.Load() == nil {
+		most -= most / 5 // a size near the limit must not build one after every compaction
+	}
+	if size < leastFilteredBytes || size > most {
 		s.filter.Store(nil)
 		return nil
 	}
