@@ -69,23 +69,31 @@ func fillsIn(bytes, size int64, now txn.Time, retention time.Duration, finishedS
 	return 0
 }
 
-// reclaim takes a snapshot whenever history has expired, until ctx ends. Expired records can only
-// be deleted after a snapshot, and a cluster that is idle, or that rejects transactions because
-// its disks are full, would not take one for days.
-func (n *Node) reclaim(ctx context.Context) {
-	ticker := time.NewTicker(retentionInterval)
+// replayBytes bounds the log that a restart replays, at about 30,000 small transactions. Raft's own
+// limit is much higher, because snapshots are expensive below fsm.LevelHistory.
+const replayBytes = 16 << 20
+
+// takeSnapshots takes snapshots in addition to Raft's until ctx ends: to keep restarts short, and
+// whenever history has expired. Expired records can only be deleted after a snapshot, and a cluster
+// that is idle, or that rejects transactions because its disks are full, would not take one for days.
+func (n *Node) takeSnapshots(ctx context.Context) {
+	const steps = int(retentionInterval / time.Second)
+	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
-	for {
+	var covered uint64
+	for step := 1; ; step++ {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		if !n.Machine.WantsSnapshot() {
+		applied := n.Machine.Stats().Bytes
+		if due := applied-covered >= replayBytes || step%steps == 0 && n.Machine.WantsSnapshot(); !due || !n.onDisk() {
 			continue
 		}
+		covered = applied
 		if err := n.Cluster.Snapshot(ctx); err != nil && ctx.Err() == nil {
-			n.logger.Warn("cannot take the snapshot that frees expired history", "error", err)
+			n.logger.Warn("cannot take a snapshot", "error", err)
 		}
 	}
 }

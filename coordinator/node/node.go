@@ -129,7 +129,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.Cluster.Lead(n.lead)
 	running, stop := context.WithCancel(context.Background())
 	n.stop, n.upkeep = stop, new(sync.WaitGroup)
-	n.upkeep.Go(func() { n.reclaim(running) })
+	n.upkeep.Go(func() { n.takeSnapshots(running) })
 	return n, nil
 }
 

@@ -3,6 +3,7 @@ package history
 import (
 	"encoding/binary"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -28,6 +29,8 @@ const (
 	// and a fifth when it holds 75 million.
 	leastFilteredBytes = 1 << 20
 	mostFilteredBytes  = 1500 << 20
+	// filterDelay lets a node replay its log before it reads all keys. The next flush builds the filter.
+	filterDelay = 10 * time.Second
 	// staleKeys may be added before the filter is built again, or as many as it was built with.
 	staleKeys = 16 << 20
 )

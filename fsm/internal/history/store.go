@@ -20,6 +20,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -121,13 +122,16 @@ func Open(o Options) (_ *Store, err error) {
 		o.Logger.Debug("cannot reserve disk space for the next start", "error", err)
 	}
 	s.Bytes()
+	opened := time.Now()
 	s.wake, s.keysDue, s.stop = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
 	s.background(s.wake, s.sweep)
 	s.background(s.health.changed, func() error {
 		s.recent.refresh()
+		if time.Since(opened) < filterDelay {
+			return nil
+		}
 		return s.maintainFilter()
 	})
-	signal(s.health.changed)
 	s.background(s.keysDue, func() error { return s.flushKeys(0) })
 	return s, nil
 }
