@@ -152,7 +152,8 @@ two databases, lists its branches in random order, and is answered when both hav
 Three nodes, both database servers and the clients share one machine, and the participants
 have default settings. A database has 100,000 rows unless the run says otherwise.
 
-Clients do not retry, but with a key the leader reruns a transaction after a retryable abort.
+Aborts are those that a client sees. decree itself reruns a deadlock's victim, and a transaction
+with a key after any retryable abort.
 "One client's rate" is that of one client on one row. Each load is measured once, for a few
 seconds, so use [compare.py](compare.py) to check a small difference.
 [README.md](README.md) has the figures for the coordinator alone.
