@@ -35,6 +35,9 @@ func TestFailovers(t *testing.T) {
 	if testing.Short() || raceDetector { // CI has more of them without it
 		*failovers = min(*failovers, 500)
 	}
+	if raceDetector { // It also turns on Pebble's slow self-checks.
+		*failovers = min(*failovers, 200)
+	}
 	var (
 		mu      sync.Mutex
 		total   Tally

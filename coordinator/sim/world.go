@@ -113,10 +113,10 @@ type effect struct {
 func Run(p Plan) *World {
 	w := newWorld(p)
 	w.bootstrap()
-	for w.Failovers < w.plan.Failovers && !w.broken() {
+	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.broken(); { // Clients read the plan.
 		w.round()
 		if w.plan.Calm {
-			w.plan.Failovers--
+			wanted--
 		}
 	}
 	w.finish()
