@@ -14,7 +14,7 @@ import (
 type Options struct {
 	// Logger gets what an operator should know; the default discards it.
 	Logger hclog.Logger
-	// Halt is called, from any goroutine, with what makes it impossible to go on: a
+	// Halt is called, from any goroutine, with what makes it impossible to continue: a
 	// committed entry that this binary cannot read, a history store that fails, or a
 	// broken invariant. It must end the process, because a node that skipped an entry would
 	// differ from the others for ever. The default panics. Should it return, every

@@ -14,7 +14,7 @@ import (
 // deadlock. It is volatile: the next leader starts with parallel prepares and learns again.
 //
 // Parallel prepares can deadlock: T1 is prepared at A and waits for a lock at B, while T2 is
-// prepared at B and waits at A. If every transaction prepares A before B, nobody waits at A while
+// prepared at B and waits at A. If every transaction prepares A before B, none waits at A while
 // holding B, and no cycle can form. So participants between which transactions wait in a cycle
 // are put in order, by name, for as long as lock waits continue there.
 //

@@ -45,7 +45,7 @@ type nodeFake struct {
 	hmu       sync.Mutex // guards what follows
 	active    int
 	closed    bool
-	preparing map[txn.TxID]int // calls of Prepare under way
+	preparing map[txn.TxID]int // calls of Prepare in progress
 }
 
 func (h *nodeFake) enter(op Op) {

@@ -77,7 +77,7 @@ type participant struct {
 	fences      *sqldriver.Fences
 	stop        context.CancelFunc
 	ctx         context.Context // until Close
-	work        sync.WaitGroup  // what goes on in the background
+	work        sync.WaitGroup  // background work
 
 	prepares  sqldriver.Prepares
 	open      atomic.Int64 // connections in the pool

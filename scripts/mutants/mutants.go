@@ -365,7 +365,7 @@ var mutants = []mutant{
 	},
 	{
 		name: "failed-read-is-not-found", rules: "R12", levels: "1", test: "TestAFailedReadStopsTheNode",
-		breaks: "A node goes on after it has failed to read its history during apply.",
+		breaks: "A node continues after it has failed to read its history during apply.",
 		in:     "fsm Machine.applyEntry", from: "return nil, failed.error", to: "_ = failed",
 	},
 	{
