@@ -214,7 +214,7 @@ func TestOwnersShareAKeyAndNoRun(t *testing.T) {
 			r.mustEnd(first, txn.Commit)
 			r.mustEnd(second, txn.Commit)
 			if first.result.Transaction.ID == second.result.Transaction.ID {
-				t.Fatalf("both are told of %s", first.result.Transaction.ID)
+				t.Fatalf("both calls returned %s", first.result.Transaction.ID)
 			}
 		}
 		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != 2 {

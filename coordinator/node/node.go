@@ -210,7 +210,7 @@ func (n *Node) clusterTime() txn.Time {
 // room first.
 const fullDiskDelay = 5 * time.Second
 
-// admit rejects new transactions while there is no room to remember them.
+// admit rejects new transactions while there is no memory to remember them.
 func (n *Node) admit() error {
 	switch disk := n.Cluster.Disk(); {
 	case disk.Low:

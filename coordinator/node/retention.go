@@ -51,7 +51,7 @@ func (n *Node) behind() bool {
 // onDisk reports whether the cluster keeps finished transactions on disk.
 func (n *Node) onDisk() bool { return n.Machine.Level() >= fsm.LevelHistory }
 
-// memoryFull reports whether there is no room to remember another outcome.
+// memoryFull reports whether the limit on outcomes kept in memory has been reached.
 func (n *Node) memoryFull() bool { return !n.onDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained }
 
 // forget collects all that has expired. After an upgrade it also writes the entries with which the

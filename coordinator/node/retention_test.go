@@ -43,7 +43,7 @@ func TestTheHorizonIsBoundedByRoom(t *testing.T) {
 }
 
 // TestAFullMemoryRejectsTransactionsAndKeepsKeys checks that a cluster without a history on disk
-// never makes room by forgetting an idempotency key early (rules R11 and R14).
+// never frees memory by forgetting an idempotency key early (rules R11 and R14).
 func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNight(t, 1000, true, fsm.LevelKey)

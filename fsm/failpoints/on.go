@@ -11,7 +11,7 @@ import (
 
 // Hold blocks the caller at a step when a test has armed it: where
 // DECREE_FAILPOINT_DIR contains a file of the step's name, the file is renamed to
-// NAME.hit, which tells the test, and the caller waits until that is removed. A
+// NAME.hit, which signals the test, and the caller waits until that is removed. A
 // step fires once for each arming.
 func Hold(name string) {
 	dir := os.Getenv("DECREE_FAILPOINT_DIR")
