@@ -36,6 +36,7 @@ const (
 	unclear     verdict = iota // nothing certain, as with a 500
 	succeeded                  // a 2xx that has what the registration expects
 	unexpected                 // a 2xx that does not
+	accepted                   // a 202 that does not have it yet
 	refused                    // matches no or no_if
 	conflicted                 // matches retry or retry_if
 	lost                       // matches lost or lost_if
@@ -83,10 +84,13 @@ func (a *answer) firstMatch() verdict {
 	}
 	switch {
 	case a.Status >= 200 && a.Status <= 299:
-		if !a.expected() {
-			return unexpected
+		if a.expected() {
+			return succeeded
 		}
-		return succeeded
+		if a.Status == http.StatusAccepted {
+			return accepted
+		}
+		return unexpected
 	case a.Status == http.StatusConflict:
 		return pending
 	case a.Status >= 300 && a.Status <= 499 && a.Status != http.StatusSeeOther && a.Status != http.StatusFound:
@@ -137,6 +141,17 @@ func sameNumber(found any, want string) bool {
 // while the first request with the same key is running.
 func (a *answer) mayMeanInProgress() bool {
 	return (a.Status == http.StatusConflict || a.Status == http.StatusUnprocessableEntity) && a.to.pending == nil && !a.meets(a.to.no)
+}
+
+// rejectsContent reports a status code that judges the request itself, which will therefore never
+// succeed. Others, such as 403 or 404, can come from a proxy or a deployment and may pass.
+func (a *answer) rejectsContent() bool {
+	switch a.Status {
+	case http.StatusBadRequest, http.StatusPaymentRequired, http.StatusRequestEntityTooLarge,
+		http.StatusRequestURITooLong, http.StatusUnprocessableEntity:
+		return true
+	}
+	return false
 }
 
 // maxRetryAfter keeps a mistaken Retry-After from stopping deliveries for days.
@@ -205,7 +220,7 @@ func (a *answer) quote(value any) string {
 }
 
 func (a *answer) Error() string {
-	s := fmt.Sprintf("the service answered %s with %d %s", a.to.op, a.Status, http.StatusText(a.Status))
+	s := fmt.Sprintf("the service answered %s with HTTP %d %s", a.to.op, a.Status, http.StatusText(a.Status))
 	if to := a.Header.Get("Location"); to != "" && a.Status >= 300 && a.Status <= 399 {
 		s += ", a redirect to " + a.shown(to, shownAnswer) + " that decree does not follow"
 	}

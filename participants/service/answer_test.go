@@ -30,7 +30,9 @@ func TestPrepareClassifiesResponses(t *testing.T) {
 		"throttled":       {`"no": [402]`, []string{"429\nRetry-After: 0", "503\nRetry-After: 0", "429", "429", "200"}, "yes", ""},
 		"400 after a 429": {`"no": [402]`, []string{"429", "400"}, "no", "400"},
 		"400 after a 500": {`"no": [402]`, []string{"500", "400"}, "error", "400"},
-		"redirect":        {`"no": [402]`, []string{"308\nLocation: https://new.example/hold"}, "no", "a redirect to https://new.example/hold"},
+		"redirect":        {`"no": [402]`, []string{"308\nLocation: https://new.example/hold"}, "retry", "a redirect to https://new.example/hold"},
+		"listed 404":      {`"no": [404]`, []string{"404"}, "no", "404"},
+		"202, then done":  {`"expect": {"status": "held"}`, []string{`202 {"status": "pending"}`, "202", "202", `200 {"status": "held"}`}, "yes", ""},
 		"see other":       {`"no": [402]`, []string{"303\nLocation: /holds/1"}, "error", "a redirect to /holds/1"},
 		"too costly":      {`"no_if": "body.exists(a, body.exists(b, a != b))"`, []string{many}, "error", "exceeds the cost limit"},
 		"values":          {`"values": {"sum": "body.a[0].sum", "code": "status"}, "returns": ["sum", "code", "a.1.id", "note?"]`, []string{`201 {"a": [{"sum": 10.50}, {"id": 7, "x": 1}]}`}, "yes", `{"a":[null,{"id":7}],"code":201,"sum":10.50}`},
@@ -40,6 +42,51 @@ func TestPrepareClassifiesResponses(t *testing.T) {
 			p := startScript(t, c.responses...).open(t, `"prepare": {"post": "/hold", `+c.rules+`}, "abort": {"post": "/void"}`)
 			if got := voted(p.Prepare(t.Context(), branch(""))); !strings.HasPrefix(got, c.kind) || !strings.Contains(got, c.want) {
 				t.Errorf("got  %s\nwant %s: %s", got, c.kind, c.want)
+			}
+		})
+	}
+}
+
+func TestOnlyAStatusAboutTheContentIsAPermanentRejection(t *testing.T) {
+	for want, statuses := range map[string]string{"no": "400 402 413 414 422", "retry": "301 403 404 405 410 415 421 423 451 499"} {
+		for status := range strings.FieldsSeq(statuses) {
+			s, b := startScript(t, status), branch("")
+			p := s.open(t, `"prepare": {"post": "/hold"}, "abort": {"post": "/void"}`)
+			if got := voted(p.Prepare(t.Context(), b)); !strings.HasPrefix(got, want) {
+				t.Errorf("got %s, want %s", got, want)
+			}
+			if err := p.Abort(t.Context(), b); err != nil || s.targets() != "/hold" {
+				t.Errorf("%s: the abort returned %v after %s", status, err, s.targets())
+			}
+		}
+	}
+}
+
+func TestPrepareThatStaysAccepted(t *testing.T) {
+	const waiting, credit = `202 {"id": "h1", "ok": false}`, hold + `, "abort": {"post": "/credit"}`
+	for name, c := range map[string]struct {
+		settings, vote, ending, lastTarget string
+		interrupted                        bool
+	}{
+		"is refused and undone":         {voidByID, "no", "done", "/void/h1", false},
+		"is undone after a timeout":     {voidByID, "error", "done", "/void/h1", true},
+		"is undone without keys":        {voidByID + `, "without_keys": "at-least-once"`, "no", "done", "/void/h1", false},
+		"is not undone by a blind undo": {credit, "error", "undeliverable", "/hold", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, b := startScript(t, waiting), branch("")
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			if c.interrupted {
+				s.onRequest(cancel)
+			}
+			p := s.open(t, c.settings)
+			if got := voted(p.Prepare(ctx, b)); !strings.HasPrefix(got, c.vote) {
+				t.Errorf("got %s, want %s", got, c.vote)
+			}
+			if err := p.Abort(t.Context(), b); ending(err) != c.ending || !strings.HasSuffix(s.targets(), c.lastTarget) {
+				t.Errorf("the abort is %s (%v) after %s", ending(err), err, s.targets())
 			}
 		})
 	}
@@ -98,6 +145,9 @@ func TestCommitClassifiesResponses(t *testing.T) {
 		"lost_if":                 {"", []string{`200 {"error": "no_channel"}`}, "lost"},
 		"gone_if":                 {"", []string{`400 {"error": "duplicate"}`}, "done"},
 		"fails expect":            {"", []string{`200 {"ok": false}`}, "hazard"},
+		"202 fails expect":        {"", []string{`202 {"ok": false}`, "202", ok}, "undeliverable,undeliverable,done"},
+		"202 meets expect":        {"", []string{`202 {"ok": true}`}, "done"},
+		"202 without keys":        {`, "without_keys": "at-least-once"`, []string{"202"}, "hazard"},
 		"stored 500":              {"", []string{"500", "500\nIdempotent-Replayed: true"}, "undeliverable,hazard"},
 		"failures":                {"", []string{"400", "502", "lost", "429\nRetry-After: 20", "503\nRetry-After: 2", ok}, "undeliverable,down,down,throttled for 20s,throttled for 2s,done"},
 		"keys expired":            {`, "keeps_keys": "1ns"`, []string{"lost"}, "down,hazard"},
@@ -146,6 +196,26 @@ func TestOptionalFieldsAndNestedForms(t *testing.T) {
 		}
 		if got := s.seen()[0]; got.body != want || got.header["X-Note"] != nil {
 			t.Errorf("got  %v\nwant %s", got, want)
+		}
+	}
+}
+
+func TestWholeFloatsAreSentAsIntegers(t *testing.T) {
+	for written, want := range map[string]string{
+		"1999.0": "1999", "-20.0": "-20", "1.0E7": "10000000", "1e+16": "10000000000000000", "9007199254740993.0": "9007199254740993",
+		"1.23456785E7": "12345678.5", "10.50": "10.50", "10.00": "10.00", "100": "100", "0.1": "0.1",
+	} {
+		s, b := startScript(t, "200"), branch(fmt.Sprintf(`{"n": %s, "all": [{"n": %[1]s, "text": "1.0"}]}`, written))
+		p := s.open(t, `"prepare": {"post": "/{{payload.n}}?n={{payload.n}}", "headers": {"N": "{{payload.n}}"}, "form": {"n": "{{payload.n}}"}},
+			"commit": {"post": "/c", "body": ["{{payload.n}}", "{{payload.all}}"]}, "abort": {"post": "/void"}`)
+		vote := voted(p.Prepare(t.Context(), b))
+		if err := p.Commit(t.Context(), b); err != nil {
+			t.Fatal(vote, err)
+		}
+		prepare, commit := s.seen()[0], s.seen()[1]
+		got := strings.Join([]string{prepare.target, prepare.header.Get("N"), prepare.body, commit.body}, " ")
+		if want := strings.ReplaceAll(`/#?n=# # n=# [#,[{"n":#,"text":"1.0"}]]`, "#", want); got != want {
+			t.Errorf("%s was sent as %s, want %s", written, got, want)
 		}
 	}
 }

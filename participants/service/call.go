@@ -84,6 +84,8 @@ type attempt struct {
 	notAfter time.Time
 	// outlives lets a request that has left finish although the call's context has ended.
 	outlives bool
+	// last means that the caller will not wait any longer for a prepare that the service has only accepted.
+	last bool
 }
 
 // send makes one attempt. If the request certainly did not leave, the record is as it was before.

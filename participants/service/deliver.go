@@ -123,6 +123,7 @@ func (c *call) findOut(ctx context.Context, next *endpoint) error {
 		if cannot != nil {
 			return c.unknownPrepare(cannot.Error(), "")
 		}
+		at.last = next.op == opAbort
 		a, v, err = c.sendPrepare(ctx, at)
 	}
 	p := c.known.Prepare
@@ -210,6 +211,8 @@ func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, er
 		return v, &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: a.Error()}
 	case v == unexpected, v == stored:
 		return v, c.hazard(e, op, "the response is final, but not a success", a.Error())
+	case v == accepted && c.WithoutKeys != "":
+		return v, c.hazard(e, op, "the service has accepted it, and cannot be asked again without an idempotency key", a.Error())
 	case v == invalid, v == turnedAway, a.throttled() && c.WithoutKeys != "":
 		if at.ahead != nil && !a.Repeated { // nothing has taken effect, so the key's lifetime has not begun
 			err = c.save(before)

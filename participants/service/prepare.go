@@ -61,7 +61,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 			last = cmp.Or(last, err)
 			break
 		}
-		at.outlives = true
+		at.outlives, at.last = true, failures == maxFailures-1 || c.WithoutKeys != ""
 		a, v, err := c.sendPrepare(ctx, at)
 		if c.known.Prepare.answered() {
 			return nil
@@ -78,7 +78,9 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 		if wait, told := a.retryAfter(); told && wait > pause {
 			notBefore = time.Now().Add(wait)
 		}
-		if !a.throttled() && (v != pending || a.to.pending == nil && pause == maxPause) {
+		// Only pending_if makes a prepare wait for as long as the transaction lasts.
+		inProgress := v == pending && a.to.pending != nil || (v == pending || v == accepted) && pause < maxPause
+		if !a.throttled() && !inProgress {
 			failures++
 		}
 	}
@@ -135,9 +137,15 @@ func (c *call) sendPrepare(ctx context.Context, at attempt) (*answer, verdict, e
 	switch {
 	case v == succeeded, v == unexpected:
 		err = c.savePrepare(c.withResult(a, v))
+	case v == accepted && at.last:
+		// The service may still carry the request out, so it stays in doubt unless it can be undone.
+		if undoable := c.withResult(a, unexpected); undoable.State == applied {
+			err = c.savePrepare(undoable)
+		}
 	case before.State == applied:
 	case v == refused && (first || !a.mayMeanInProgress()), first && (v == conflicted || v == invalid):
-		err = c.savePrepare(prepareRecord{State: rejected, FirstSent: p.FirstSent, Reason: a.Error(), Retry: v == conflicted})
+		retry := v == conflicted || v == invalid && !a.rejectsContent()
+		err = c.savePrepare(prepareRecord{State: rejected, FirstSent: p.FirstSent, Reason: a.Error(), Retry: retry})
 	case first && v == turnedAway:
 		err = c.savePrepare(before)
 	}

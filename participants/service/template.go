@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/decree-tx/decree/participants/input"
 )
 
 // template is a text with places that values fill: "/orders/{{payload.order}}". Texts between
@@ -137,7 +139,38 @@ func (v *values) lookup(p part) (any, error) {
 	if !ok {
 		return nil, fmt.Errorf("%s: %w", strings.Join(p.path, "."), errMissing)
 	}
+	if p.is("payload") {
+		value = withoutFloatNotation(value)
+	}
 	return value, nil
+}
+
+// withoutFloatNotation returns a copy of a JSON value in which 1999.0 is 1999 and 1.0E7 is 10000000.
+// Python and Java write floats that way, and many services then reject them as integers. Other
+// trailing zeros, as in 10.50 and 10.00, were chosen by the client and stay.
+func withoutFloatNotation(value any) any {
+	switch value := value.(type) {
+	case json.Number:
+		if !strings.ContainsAny(string(value), "eE") {
+			return json.Number(strings.TrimSuffix(string(value), ".0"))
+		}
+		if shortest, err := input.Canonical([]byte(value)); err == nil {
+			return json.Number(shortest)
+		}
+	case []any:
+		list := make([]any, len(value))
+		for i, item := range value {
+			list[i] = withoutFloatNotation(item)
+		}
+		return list
+	case map[string]any:
+		object := make(map[string]any, len(value))
+		for name, item := range value {
+			object[name] = withoutFloatNotation(item)
+		}
+		return object
+	}
+	return value
 }
 
 // field follows a path of field names and list indexes through a JSON value.
