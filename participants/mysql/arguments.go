@@ -44,23 +44,19 @@ func (p *participant) bindStatement(ctx context.Context, s *session, st *stateme
 	}
 	st.analysis = &analysis{uses: make([]use, len(st.Args))}
 	if affected || st.Returns != "" {
-		described := map[relation][]column{}
-		st.analysis = analyze(readTerms(st.SQL, s.mode), len(st.Args), func(r relation) []column {
-			if _, ok := described[r]; !ok && err == nil && !strings.EqualFold(r.name, "DUAL") {
-				described[r], err = p.columns.get(ctx, s, r, since)
-			}
-			return described[r]
-		})
-		if err != nil {
+		if st.analysis, err = p.columns.analyze(ctx, s, st.SQL, len(st.Args), since); err != nil {
 			return nil, err
 		}
 	}
 	st.bound = make([]any, len(st.Args))
 	for i, arg := range st.Args {
-		if t := st.TypeOf(i); t != "" {
-			st.bound[i], refusal = typedArgument(arg, t, st.analysis.uses[i], s.server)
-		} else {
-			st.bound[i], refusal = inferredArgument(arg, st.analysis.uses[i])
+		switch t, u := st.TypeOf(i), st.analysis.uses[i]; {
+		case t != "":
+			st.bound[i], refusal = typedArgument(arg, t, u, s.server)
+		case u.class == binaryClass && st.IsBinaryResult(i):
+			refusal = fmt.Errorf(`is ambiguous for the binary column %q, because a recent result had it as base64: set its entry in "types" to "bytes" to decode it, or to "text" to use its characters`, u.name)
+		default:
+			st.bound[i], refusal = inferredArgument(arg, u)
 		}
 		if refusal != nil {
 			return fmt.Errorf("argument %d %w", i+1, refusal), nil
@@ -140,10 +136,7 @@ func (u use) needsExactNumber() bool {
 
 func inferredString(arg string, u use) (any, error) {
 	switch {
-	case u.class == binaryClass:
-		if _, ok := decodeBase64(arg); ok {
-			return nil, fmt.Errorf(`is valid base64 and is used with the binary column %q: set its entry in "types" to "bytes" to decode it, or to "text" to use its characters`, u.name)
-		}
+	case u.class == binaryClass: // it stands for its characters
 	case u.class == encodedClass:
 		if decoded, ok := decodeBase64(arg); ok {
 			return decoded, nil

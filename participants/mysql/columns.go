@@ -85,6 +85,18 @@ type cachedColumns struct {
 	read    time.Time
 }
 
+// analyze finds the uses of a statement's placeholders, with column types from the given time or later.
+func (c *columnCache) analyze(ctx context.Context, s *session, sql string, placeholders int, since time.Time) (a *analysis, err error) {
+	described := map[relation][]column{}
+	a = analyze(readTerms(sql, s.mode), placeholders, func(r relation) []column {
+		if _, ok := described[r]; !ok && err == nil && !strings.EqualFold(r.name, "DUAL") {
+			described[r], err = c.get(ctx, s, r, since)
+		}
+		return described[r]
+	})
+	return a, err
+}
+
 // get returns a relation's columns as they were at the given time or later. It returns none if
 // the server refuses to describe the relation; the statement itself then reports the problem.
 func (c *columnCache) get(ctx context.Context, s *session, r relation, since time.Time) ([]column, error) {

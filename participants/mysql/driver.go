@@ -11,11 +11,16 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/sqldriver"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // Driver opens MariaDB and MySQL databases as participants. The zero value is
 // ready to use.
-type Driver struct{}
+type Driver struct {
+	// RecentBinary lets drivers recognize each other's binary results in untyped
+	// arguments. If it is nil, each participant recognizes only its own.
+	RecentBinary *statements.RecentBinary
+}
 
 // Check implements participants.Driver.
 func (Driver) Check(config []byte) error {
@@ -38,11 +43,12 @@ func (Driver) NamesTypes(config []byte) bool {
 // Open implements [participants.Driver]. It neither resolves the DSN nor
 // connects. A background goroutine does both, and retries until the database is
 // usable.
-func (Driver) Open(_ context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	c, err := parseConfig(r.Config)
 	if err != nil {
 		return nil, err
 	}
+	c.RememberBinary(d.RecentBinary)
 	p, err := newParticipant(r, c, log)
 	if err != nil {
 		return nil, err

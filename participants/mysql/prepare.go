@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -190,10 +191,14 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	if refusal := w.fits(s.mode); refusal != nil {
 		return refusal, nil
 	}
-	if refusal, err := p.bind(ctx, s, w); refusal != nil || err != nil {
-		return refusal, err
+	badArgument, err := p.bind(ctx, s, w)
+	if err != nil {
+		return nil, err
 	}
 	for _, st := range w.statements {
+		if badArgument != nil {
+			break
+		}
 		if table, err := w.nontransactional.changedBy(ctx, s, st.compiled, st.text, st.args...); table != nil || err != nil {
 			return fmt.Errorf("%s: %w", st, table), err
 		}
@@ -202,6 +207,10 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 	b := batch{session: s, counts: !w.counted}
 	b.add(nil, "XA START "+w.name.XID().String())
 	b.add(nil, p.sql.InsertOpen, w.name.GID(), hex.EncodeToString(w.Digest[:]), s.owner.String(), w.Cluster, w.Epoch, int64(w.TxID.Time()))
+	if badArgument != nil { // another leader may have accepted it, and then its vote stands
+		refusal, err := b.send(ctx)
+		return cmp.Or(refusal, badArgument), err
+	}
 	for _, st := range w.statements {
 		if refusal, err := p.run(ctx, &b, w, st); refusal != nil || err != nil {
 			return refusal, err

@@ -185,6 +185,11 @@ func (i inspection) statements(ctx context.Context) (warnings []string, err erro
 	if warnings, err = i.nontransactionalWarnings(ctx, tables); err != nil {
 		return nil, err
 	}
+	untyped, err := i.untypedBinary(ctx)
+	if err != nil {
+		return nil, err
+	}
+	warnings = append(warnings, untyped...)
 	row, err := i.session.row(ctx, "SELECT @@global.sql_mode")
 	if err == nil && !strings.Contains(fmt.Sprint(row[0]), "STRICT") {
 		warnings = append(warnings, "the server's sql_mode is not strict, but branches run in strict mode: they reject values that other clients would truncate")
@@ -235,6 +240,27 @@ func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables
 		}
 	}
 	return errors.Join(problems...)
+}
+
+// untypedBinary warns about the parameters of a valid catalogue that are used with a binary column
+// and have no type.
+func (i inspection) untypedBinary(ctx context.Context) (warnings []string, err error) {
+	var cache columnCache
+	for _, name := range slices.Sorted(maps.Keys(i.cfg.Catalogue)) {
+		e := i.cfg.Catalogue[name]
+		a, err := cache.analyze(ctx, i.users, e.SQL, len(e.Params), time.Time{})
+		if err != nil {
+			return nil, err
+		}
+		for n, param := range e.Params {
+			if e.Types[param] == "" && a.uses[n].class == binaryClass {
+				if warning := statements.UntypedBinaryWarning(name, param); !slices.Contains(warnings, warning) {
+					warnings = append(warnings, warning)
+				}
+			}
+		}
+	}
+	return warnings, nil
 }
 
 // tables makes what is missing of the marker tables, and names the database.

@@ -7,10 +7,12 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 var valuesSeed = flag.Uint64("values-seed", 0, "seed of TestValuesSurviveARoundTrip; 0 picks one")
@@ -213,11 +215,14 @@ func TestArgumentsAreExact(t *testing.T) {
 	mustRefuse(t, p, branchOf(raw("UPDATE w SET d = d + ?", "1e-300")), "argument 1", `"types" to "float"`)
 }
 
-func TestBase64ForABinaryColumnNeedsAType(t *testing.T) {
+func TestBinaryResultNeedsATypeToBePassedBack(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(t, "CREATE TABLE k (hidden INT INVISIBLE, name VARCHAR(20), b VARBINARY(20))")
 	b.exec(t, "CREATE PROCEDURE put(n TEXT, v BLOB) INSERT INTO k VALUES (n, v)")
 	p := b.open(t, `, "raw_sql": true`)
+	if got := returnedValue(t, p, raw("SELECT UNHEX('00ff10') AS v")); got != `"AP8Q"` {
+		t.Fatalf("got %s", got)
+	}
 	for _, sql := range []string{
 		"INSERT INTO k VALUES (?, ?)",
 		"INSERT INTO k (name, b) VALUES (?, NULL), ('', ?)",
@@ -233,11 +238,42 @@ func TestBase64ForABinaryColumnNeedsAType(t *testing.T) {
 		mustRefuse(t, p, branchOf(raw(sql, `"abcd"`, `"AP8Q"`)), "argument 2", `"types" to "bytes"`)
 	}
 	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"abcd"`, `"not base64"`))
-	commitPayload(t, p, typed("INSERT INTO k VALUES (?, ?)", `null, "text"`, `"007"`, `"abcd"`))
+	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"AP8Q"`, `"John"`))
+	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `""`, `"0012"`))
+	commitPayload(t, p, typed("INSERT INTO k VALUES (?, ?)", `null, "text"`, `"007"`, `"AP8Q"`))
 	b.exec(t, "ALTER TABLE k MODIFY b VARCHAR(20)")
 	commitPayload(t, p, raw("INSERT INTO k VALUES (?, ?)", `"1e3"`, `"AP8Q"`))
-	if n := b.number(t, "SELECT COUNT(*) FROM k WHERE CONCAT(name, b) IN ('abcdnot base64', '007abcd', '1e3AP8Q')"); n != 3 {
-		t.Errorf("%d of 3 rows hold their text", n)
+	if n := b.number(t, "SELECT COUNT(*) FROM k WHERE CONCAT(name, b) IN ('abcdnot base64', 'AP8QJohn', '0012', '007AP8Q', '1e3AP8Q')"); n != 5 {
+		t.Errorf("%d of 5 rows hold their text", n)
+	}
+}
+
+func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+	b := sharedDatabase(t)
+	b.exec(t, "CREATE TABLE v (v BLOB)")
+	first, br := b.open(t, `, "raw_sql": true`), branchOf(raw("INSERT INTO v VALUES (?)", `"AP8Q"`))
+	mustPrepare(t, first, br)
+	if err := first.Close(); err != nil {
+		t.Fatal(err)
+	}
+	next := b.open(t, `, "raw_sql": true`)
+	returnedValue(t, next, raw("SELECT UNHEX('00ff10') AS v"))
+	mustPrepare(t, next, br)
+	if err := next.Commit(withinPatience(t), br); err != nil || b.number(t, "SELECT COUNT(*) FROM v WHERE v = 'AP8Q'") != 1 {
+		t.Errorf("the row was not committed: %v", err)
+	}
+}
+
+func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
+	b := sharedDatabase(t)
+	b.exec(t, "CREATE TABLE v (name TEXT, photo BLOB, typed BINARY(16))")
+	r := b.registration(t, b.server.DSN(b.database), "")
+	r.Config = []byte(strings.Replace(string(r.Config), catalogue, `{"put": {"sql": "UPDATE v SET name = ?, photo = ?, typed = ? WHERE photo <> ?",
+		"params": ["name", "photo", "typed", "photo"], "types": {"typed": "bytes"}}}`, 1))
+	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, logger())
+	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
+	if want := []string{statements.UntypedBinaryWarning("put", "photo")}; err != nil || !slices.Equal(warnings, want) {
+		t.Errorf("got %q, %v; want %q", warnings, err, want)
 	}
 }
 

@@ -13,10 +13,10 @@ import (
 )
 
 // dependsOnKinds reports whether the meaning of an argument depends on its parameter's type.
-// That is so only for a list and for a string that is valid base64, unless they have a type.
+// That is so only for a list and for a binary result that is passed back, unless they have a type.
 func (st statement) dependsOnKinds() bool {
 	for i, arg := range st.Args {
-		if st.TypeOf(i) == "" && (isList(arg) || isBase64(arg)) {
+		if st.TypeOf(i) == "" && isList(arg) || st.IsBinaryResult(i) {
 			return true
 		}
 	}
@@ -26,16 +26,6 @@ func (st statement) dependsOnKinds() bool {
 func isList(arg any) bool {
 	text, ok := arg.(statements.JSONText)
 	return ok && text[0] == '['
-}
-
-// isBase64 is false for the empty string, which means the same as text and as base64.
-func isBase64(arg any) bool {
-	text, _ := arg.(string)
-	if text == "" || len(text)%4 != 0 {
-		return false
-	}
-	_, ok := statements.Base64(text)
-	return ok
 }
 
 // checkTypes rejects the typed arguments that the server would misread.
@@ -59,7 +49,7 @@ func (st statement) encode(k kinds) ([]any, error) {
 		switch kind := k.of(i); {
 		case st.TypeOf(i) != "", kind == kindOther:
 		case kind == kindBytes:
-			if isBase64(arg) {
+			if st.IsBinaryResult(i) {
 				return nil, st.ambiguous(i)
 			}
 		case isList(arg):
@@ -78,7 +68,7 @@ func (st statement) ambiguous(i int) error {
 	if st.Name != "" {
 		fix = fmt.Sprintf(`"types": {%q: "bytes"} to the catalogue entry`, st.params[i])
 	}
-	return fmt.Errorf(`arg %d is ambiguous for bytea: add %s if it is base64, or use "text" to store its characters (%s)`, i+1, fix, st)
+	return fmt.Errorf(`arg %d is ambiguous for bytea, because a recent result had it as base64: add %s to decode it, or use "text" to store its characters (%s)`, i+1, fix, st)
 }
 
 var escapeElement = strings.NewReplacer(`\`, `\\`, `"`, `\"`)

@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 var valuesSeed = flag.Uint64("values-seed", 0, "the seed of TestValuesSurviveARoundTrip; 0 picks one")
@@ -162,6 +166,7 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE DOMAIN blob AS bytea; CREATE DOMAIN blobs AS blob[]; CREATE DOMAIN album AS blobs`)
 	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	returnBinary(t, p)
 	for _, tt := range []struct{ column, arg, types, want, refusal string }{
 		{column: "int[]", arg: `[[1,2],[3,null]]`, want: `{{1,2},{3,NULL}}`},
 		{column: "int[]", arg: `[]`, want: `{}`},
@@ -177,6 +182,9 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 		{column: "bytea", arg: `"\\x00ff10"`, want: `\x00ff10`},
 		{column: "bytea", arg: `"tea"`, want: `\x746561`},
 		{column: "bytea", arg: `"AP8Q"`, types: `"text"`, want: `\x41503851`},
+		{column: "bytea", arg: `"John"`, want: `\x4a6f686e`},
+		{column: "blob", arg: `"9f86d081"`, want: `\x3966383664303831`},
+		{column: "text", arg: `"AP8Q"`, want: `AP8Q`},
 		{column: "bytea", arg: `"AP8Q"`, refusal: `add "types": ["bytes"]`},
 		{column: "blob", arg: `"AP8Q"`, refusal: "ambiguous"},
 		{column: "varbit", arg: `101`, types: `"bit"`, refusal: "binary digits"},
@@ -203,6 +211,7 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	b.exec("CREATE TABLE v (v text)")
 	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2,
 		"catalogue": json.RawMessage(`{"put": {"sql": "INSERT INTO v VALUES ($1)", "params": ["value"]}}`)}))
+	returnBinary(t, p)
 	for _, tt := range []struct {
 		column string
 		arg    any
@@ -225,13 +234,49 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	}
 }
 
+// returnBinary makes the participant return "AP8Q" for a binary value.
+func returnBinary(t *testing.T, p *participant) {
+	t.Helper()
+	if v := voteOf(t, p, branchOf(returning(`SELECT '\x00ff10'::bytea AS v`))); v.Result != `{"r":[{"v":"AP8Q"}]}` {
+		t.Fatalf("got %+v", v)
+	}
+}
+
+func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
+	b := sharedDatabase(t)
+	b.exec("CREATE TABLE v (v bytea)")
+	r := b.registered(map[string]any{"raw_sql": true})
+	br := branchOf(sqlOf("INSERT INTO v VALUES ($1)", "AP8Q"))
+	mustPrepare(t, opened(t, r), br)
+	next := opened(t, r)
+	returnBinary(t, next)
+	mustPrepare(t, next, br)
+	mustCommit(t, next, br)
+	if got := b.ask("SELECT encode(v, 'escape') FROM v"); got != "AP8Q" {
+		t.Errorf("stored %s", got)
+	}
+}
+
+func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
+	b := sharedDatabase(t)
+	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo bytea, sum digest, typed bytea)")
+	r := registrationOf(b, b.server.DSN(b.database), map[string]any{"catalogue": json.RawMessage(
+		`{"put": {"sql": "INSERT INTO v VALUES ($1, $2, $3, $4)", "params": ["name", "photo", "sum", "typed"], "types": {"typed": "text"}}}`)})
+	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, hclog.NewNullLogger())
+	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
+	if want := []string{statements.UntypedBinaryWarning("put", "photo"), statements.UntypedBinaryWarning("put", "sum")}; err != nil || !slices.Equal(warnings, want) {
+		t.Errorf("got %q, %v; want %q", warnings, err, want)
+	}
+}
+
 func TestGuardsTakeNoRoundTrip(t *testing.T) {
 	b := sharedDatabase(t)
 	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	list := sqlOf("DELETE FROM counter WHERE n = ANY($1)", []int{7, 8})
 	commitPayload(t, p, list) // the participant learns that the parameter is an array
+	returnBinary(t, p)
 	trips := countRoundTrips(t, p)
-	for _, request := range [][]byte{list, sqlOf("INSERT INTO counter VALUES ($1, 1)", "John"), one("add_quietly", "John"), one("add_quietly", "John"), one("add_quietly", "John")} {
+	for _, request := range [][]byte{list, sqlOf("INSERT INTO counter VALUES ($1, 1)", "AP8Q"), one("add_quietly", "AP8Q"), one("add_quietly", "AP8Q"), one("add_quietly", "AP8Q")} {
 		br := branchOf(request)
 		trips()
 		mustPrepare(t, p, br)

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/sqldriver"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // closeTimeout bounds how long Close waits for the server to take leave of its
@@ -22,7 +23,11 @@ const closeTimeout = time.Second
 
 // Driver opens PostgreSQL databases as participants. Its configuration is a
 // [Config].
-type Driver struct{}
+type Driver struct {
+	// RecentBinary lets drivers recognize each other's binary results in untyped
+	// arguments. If it is nil, each participant recognizes only its own.
+	RecentBinary *statements.RecentBinary
+}
 
 var (
 	_ participants.Driver        = Driver{}
@@ -51,11 +56,12 @@ func (Driver) NamesTypes(config []byte) bool {
 // Open implements [participants.Driver]. It does not wait for the database. The
 // participant checks the database in the background and logs any problems until
 // they are fixed.
-func (Driver) Open(_ context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
 		return nil, err
 	}
+	cfg.RememberBinary(d.RecentBinary)
 	p, err := newParticipant(r, cfg, log)
 	if err != nil {
 		return nil, err

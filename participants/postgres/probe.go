@@ -247,6 +247,10 @@ func (i *inspection) catalogue(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("checking the catalogue: %w", err)
 	}
+	binary, err := i.binaryTypes(ctx)
+	if err != nil {
+		return fmt.Errorf("checking the catalogue: %w", err)
+	}
 	var problems []error
 	for n, name := range names {
 		parsed, written := answers[4*n+1], answers[4*n+2]
@@ -261,14 +265,36 @@ func (i *inspection) catalogue(ctx context.Context) error {
 			problems = append(problems, fmt.Errorf(`catalogue %q: the statement has %d parameters, but "params" has %d names`, name, len(parsed.described.ParamOIDs), want))
 		case written.rows[0][0] != nil:
 			problems = append(problems, fmt.Errorf("catalogue %q: %s: %s", name, written.rows[0].text(0), losesRows))
-		case entry.Returns != "":
-			if err := statements.CheckColumns(entry.Returns, namesOf(parsed.described.Fields)); err != nil {
+		default:
+			if err := statements.CheckColumns(entry.Returns, namesOf(parsed.described.Fields)); err != nil && entry.Returns != "" {
 				problems = append(problems, fmt.Errorf("catalogue %q: %w", name, err))
+			}
+			for n, param := range entry.Params {
+				if entry.Types[param] == "" && binary[int64(parsed.described.ParamOIDs[n])] {
+					i.warn("%s", statements.UntypedBinaryWarning(name, param))
+				}
 			}
 		}
 	}
 	i.badStatements = errors.Join(problems...)
 	return nil
+}
+
+// binaryTypes returns the OIDs of bytea and of its domains, which inherit its output function.
+func (i *inspection) binaryTypes(ctx context.Context) (map[int64]bool, error) {
+	a, err := i.query(ctx, `SELECT oid FROM pg_catalog.pg_type WHERE typoutput = 'pg_catalog.byteaout'::regproc`)
+	if err != nil {
+		return nil, err
+	}
+	oids := map[int64]bool{}
+	for _, r := range a.rows {
+		oid, err := r.number(0)
+		if err != nil {
+			return nil, err
+		}
+		oids[oid] = true
+	}
+	return oids, nil
 }
 
 // tables makes the marker tables where they are missing, and looks at the rights

@@ -26,6 +26,7 @@ type Results struct {
 	statement string // whose rows come, for people
 	columns   []string
 	rows      int // of the statement
+	recent    *RecentBinary
 }
 
 // ends closes the last statement's rows.
@@ -33,7 +34,7 @@ const ends = "]}"
 
 // Begin starts the rows of a statement, which answers with these columns.
 func (r *Results) Begin(s Statement, columns []string) error {
-	r.statement, r.columns, r.rows = s.String(), columns, 0
+	r.statement, r.columns, r.rows, r.recent = s.String(), columns, 0, s.recent
 	if err := CheckColumns(s.Returns, columns); err != nil {
 		return r.refuse("%w", err)
 	}
@@ -89,6 +90,7 @@ func (r *Results) append(value any) (err error) {
 			return err
 		}
 		r.text = append(base64.StdEncoding.AppendEncode(append(r.text, '"'), v), '"')
+		r.recent.add(v)
 	case json.RawMessage:
 		if err := r.bound(len(v)); err != nil {
 			return err

@@ -38,6 +38,8 @@ type Set struct {
 	// RawSQL lets requests carry SQL of their own, which can then do whatever the
 	// participant's role may.
 	RawSQL bool `json:"raw_sql,omitempty"`
+
+	recent *RecentBinary // set by RememberBinary
 }
 
 // Entry is one statement of a catalogue.
@@ -67,6 +69,8 @@ type Statement struct {
 	Types      []Type // nil, or as long as Args
 	ExpectRows *int64
 	Returns    string // see Entry
+
+	recent *RecentBinary // of its Set
 }
 
 // String names the statement for people, without its arguments.
@@ -239,6 +243,7 @@ func (s Set) Parse(payload []byte) ([]Statement, error) {
 		if parsed[i], err = s.resolve(it); err != nil {
 			return nil, fmt.Errorf("statement %d: %w", i+1, err)
 		}
+		parsed[i].recent = s.recent
 		name := parsed[i].Returns
 		if name != "" && slices.ContainsFunc(parsed[:i], func(other Statement) bool { return other.Returns == name }) {
 			return nil, fmt.Errorf(`statement %d: result name %q is already in use: choose another with "returns"`, i+1, name)

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/remote"
 	"github.com/decree-tx/decree/participants/service"
 	"github.com/decree-tx/decree/participants/sim"
+	"github.com/decree-tx/decree/participants/statements"
 )
 
 // The names of the gRPC and HTTP drivers.
@@ -26,14 +27,15 @@ func All() participants.Drivers { return ForNode("", "") }
 // ForNode returns every participant driver for a node that has its own process. The drivers only
 // connect to services in the given networks.
 func ForNode(node string, networks remote.Networks) participants.Drivers {
+	binary := &statements.RecentBinary{}
 	return participants.Drivers{
 		GRPC:       grpcparticipant.Driver{Networks: networks},
 		HTTP:       httpparticipant.Driver{Networks: networks},
 		"kafka":    message.Kafka(networks),
 		"kv":       &kv.Driver{Node: node},
-		"mysql":    mysql.Driver{},
+		"mysql":    mysql.Driver{RecentBinary: binary},
 		"nats":     message.NATS(networks),
-		"postgres": postgres.Driver{},
+		"postgres": postgres.Driver{RecentBinary: binary},
 		"rabbitmq": message.RabbitMQ(networks),
 		"service":  service.Driver{Networks: networks},
 		"sim":      &sim.Driver{Node: node},
