@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -20,13 +21,20 @@ const repositoryRoot = "../../../.."
 // forEachRelease runs a subtest with the binary of each commit in scripts/releases.txt.
 func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
+	forEachReleaseSince(t, "", test)
+}
+
+// forEachReleaseSince skips the releases before the one whose commit begins with first.
+func forEachReleaseSince(t *testing.T, first string, test func(t *testing.T, release string)) {
+	t.Helper()
 	long(t)
 	list, err := os.ReadFile(filepath.Join(repositoryRoot, "scripts", "releases.txt"))
 	commits := strings.Fields(string(list))
-	if len(commits) == 0 {
-		t.Fatalf("scripts/releases.txt lists no release: %v", err)
+	start := slices.IndexFunc(commits, func(commit string) bool { return strings.HasPrefix(commit, first) })
+	if start < 0 {
+		t.Fatalf("scripts/releases.txt lists no release %s: %v", first, err)
 	}
-	for _, commit := range commits {
+	for _, commit := range commits[start:] {
 		t.Run(commit[:7], func(t *testing.T) { test(t, buildRelease(t, commit)) })
 	}
 }
@@ -59,8 +67,41 @@ func buildRelease(t *testing.T, commit string) string {
 	return builds.done[commit]
 }
 
+// releaseLevel waits until the cluster has the newest level of the release that it runs, and returns it.
+func (c *testCluster) releaseLevel() (level fsm.Level) {
+	c.t.Helper()
+	c.await("the release's level", func(ctx context.Context) bool {
+		st, err := c.Client.Status(ctx)
+		level = fsm.Level(st.GetLevel())
+		return err == nil && st.GetLevel() == st.GetNewestLevel()
+	})
+	return level
+}
+
+// awaitNewestLevel waits until every node has the level of the current code.
+func (c *testCluster) awaitNewestLevel() {
+	c.t.Helper()
+	for _, n := range c.Nodes {
+		c.await("the level to rise on "+n.Name(), func(ctx context.Context) bool {
+			st, err := c.Client.NodeStatus(ctx, n.Endpoint)
+			return err == nil && st.GetLevel() == uint32(fsm.Newest)
+		})
+	}
+}
+
+// commitKeysIfSupported is commitKeys for a cluster of a release, which may have no keys yet.
+func (c *testCluster) commitKeysIfSupported() map[string]client.Result {
+	c.t.Helper()
+	if c.releaseLevel() < fsm.LevelKey {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	defer cancel()
+	return c.commitKeys(ctx)
+}
+
 // fillLogUntilSnapshot submits large transactions, which abort, until each of the nodes has written
-// a new snapshot. The releases take one after 128 MiB of log and have no setting to change that.
+// a new snapshot. The older releases take one after 128 MiB of log and have no setting for that.
 func (c *testCluster) fillLogUntilSnapshot(nodes []*testcluster.Node) {
 	c.t.Helper()
 	newest := func(n *testcluster.Node) string {

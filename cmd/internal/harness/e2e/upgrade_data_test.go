@@ -101,34 +101,47 @@ func TestBackupOfAReleaseIsRestored(t *testing.T) {
 		current := build(t, "")
 		c := startClusterFrom(t, release, testcluster.Config{Binary: release, Nodes: 1})
 		node, file := c.Nodes[0], c.Path("release.snap")
+		keys := c.commitKeysIfSupported()
 		deposit := client.Transaction{TxID: mustTxID(t), Branches: []client.Branch{client.JSON("bank-a", add("alice", 70))}}
 		c.mustSubmit(deposit)
 		stored := c.storedState(deposit.TxID, c.abortOne())
-		mustExec := func(binary string, args ...string) {
-			t.Helper()
-			if out, err := exec.Command(binary, args...).CombinedOutput(); err != nil {
-				t.Fatalf("%s %v: %v\n%s", binary, args, err, out)
-			}
-		}
-		mustExec(release, "snapshot", "save", file, "--endpoints", node.Endpoint)
-		mustExec(current, "snapshot", "inspect", file)
-
-		// An operator may restore with either version before starting the current one.
-		for _, restorer := range []string{release, current} {
-			c.must(errors.Join(node.Kill(), os.RemoveAll(c.dataDir(node))))
-			mustExec(restorer, "snapshot", "restore", file, "--node-id", node.Name(), "--data-dir", c.dataDir(node),
-				"--raft-advertise", node.Raft, "--skew", "0s", "--yes")
-			node.Use(current)
-			c.must(node.Start())
+		c.mustExec(release, "snapshot", "save", file, "--endpoints", node.Endpoint)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+		defer cancel()
+		c.restoreWithEither(release, current, file, func() {
 			c.keeps(stored)
 			c.mustSubmit(deposit)
-		}
+			c.checkKeys(ctx, node, keys)
+		})
 		c.await("the restored node to accept new transactions", func(ctx context.Context) bool {
 			_, err := c.transfer(ctx, mustTxID(t))
 			return !errors.Is(err, client.ErrLost)
 		})
 		c.check("bank-a", "alice", 71)
 	})
+}
+
+// restoreWithEither restores a backup into the only node, starts the current code and calls check.
+// It does so twice, because an operator may restore with either version.
+func (c *testCluster) restoreWithEither(release, current, file string, check func()) {
+	c.t.Helper()
+	node := c.Nodes[0]
+	c.mustExec(current, "snapshot", "inspect", file)
+	for _, restorer := range []string{release, current} {
+		c.must(errors.Join(node.Kill(), os.RemoveAll(c.dataDir(node))))
+		c.mustExec(restorer, "snapshot", "restore", file, "--node-id", node.Name(), "--data-dir", c.dataDir(node),
+			"--raft-advertise", node.Raft, "--skew", "0s", "--yes")
+		node.Use(current)
+		c.must(node.Start())
+		check()
+	}
+}
+
+func (c *testCluster) mustExec(binary string, args ...string) {
+	c.t.Helper()
+	if out, err := exec.Command(binary, args...).CombinedOutput(); err != nil {
+		c.t.Fatalf("%s %v: %v\n%s", binary, args, err, out)
+	}
 }
 
 // addDatabase starts a database server with five empty accounts and registers it under the name of

@@ -13,12 +13,13 @@ import (
 
 // TestRollingUpgradeIsNotNoticed upgrades a release's cluster node by node under load. Nodes of
 // both versions lead on the way, and one that has led goes back to the release. Once every node is
-// upgraded the cluster's level rises, and the release refuses to start.
+// upgraded the cluster's level rises, and a release that lacks that level refuses to start.
 func TestRollingUpgradeIsNotNoticed(t *testing.T) { forEachRelease(t, rollingUpgrade) }
 
 func rollingUpgrade(t *testing.T, before string) {
 	after := build(t, "")
 	c := startClusterFrom(t, before, testcluster.Config{Binary: before})
+	level, keys := c.releaseLevel(), c.commitKeysIfSupported()
 	w := c.startTraffic()
 	known := c.commitOne()
 	upgrade := func(s *testcluster.Node, path string) {
@@ -39,15 +40,7 @@ func rollingUpgrade(t *testing.T, before string) {
 	w.progress()
 	upgrade(n1, after)
 	upgrade(n3, after)
-	c.await("the level to rise everywhere", func(ctx context.Context) bool {
-		for _, s := range c.Nodes {
-			st, err := c.Client.NodeStatus(ctx, s.Endpoint)
-			if err != nil || st.GetLevel() != uint32(fsm.Newest) {
-				return false
-			}
-		}
-		return true
-	})
+	c.awaitNewestLevel()
 	w.progress()
 	for _, s := range c.Nodes {
 		if tx := c.get(s, known); tx.GetState() != decreev1.State_STATE_COMMITTED {
@@ -62,7 +55,12 @@ func rollingUpgrade(t *testing.T, before string) {
 	}
 	w.audit()
 	c.sameHistory()
-	c.refusesToGoBack(n2, before, after)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	c.checkKeys(ctx, n1, keys)
+	if level < fsm.Newest {
+		c.refusesToGoBack(n2, before, after)
+	}
 }
 
 // TestSnapshotsCrossVersions makes a node of each version catch up from a snapshot that a leader of
