@@ -3,6 +3,7 @@
 package orm
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -106,6 +107,14 @@ func TestPythonUnitTests(t *testing.T) {
 		"ORDERS_URL=" + ordersDB.url(ordersDB.address), "BILLING_URL=" + billingDB.url(billingDB.address)})
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], "-m", "unittest")
 	check(t, err)
+	forEachRelease(t, pythonLibrary, func(t *testing.T, released string, upgraded bool) {
+		env := env
+		if !upgraded {
+			env = append(slices.Clip(env), "PYTHONPATH="+filepath.Join(released, "src"))
+		}
+		_, err := run(filepath.Join(released, "tests"), env, python.args[0], "-m", "unittest")
+		check(t, err)
+	})
 }
 
 // TestNodeUnitTests runs the library's own tests, which need a decree binary.
@@ -115,4 +124,16 @@ func TestNodeUnitTests(t *testing.T) {
 	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
 	_, err := run(installed.source(nodeLibrary), env, filepath.Join(filepath.Dir(node.args[0]), "npm"), "test")
 	check(t, err)
+	forEachRelease(t, nodeLibrary, func(t *testing.T, released string, upgraded bool) {
+		current := installed.source(nodeLibrary)
+		if upgraded {
+			check(t, os.CopyFS(filepath.Join(released, "dist"), os.DirFS(filepath.Join(current, "dist"))))
+		} else {
+			check(t, os.Symlink(filepath.Join(current, "node_modules"), filepath.Join(released, "node_modules")))
+			_, err := run(released, env, node.args[0], "node_modules/typescript/bin/tsc", "--noCheck")
+			check(t, err)
+		}
+		_, err := run(released, env, "sh", "-c", "node --test test/*.test.mjs")
+		check(t, err)
+	})
 }
