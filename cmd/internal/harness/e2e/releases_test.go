@@ -18,23 +18,31 @@ import (
 
 const repositoryRoot = "../../../.."
 
+// firstWithHistory is the first release that keeps finished transactions on disk.
+const firstWithHistory = "7435bc275326cbc30ea31abcddbcd06a7d2426bf"
+
+// releases returns the commits in scripts/releases.txt, split before firstWithHistory.
+func releases(t *testing.T) (withoutHistory, withHistory []string) {
+	t.Helper()
+	list, err := os.ReadFile(filepath.Join(repositoryRoot, "scripts", "releases.txt"))
+	commits := strings.Fields(string(list))
+	i := slices.Index(commits, firstWithHistory)
+	if i < 0 {
+		t.Fatalf("scripts/releases.txt does not list %s: %v", firstWithHistory, err)
+	}
+	return commits[:i], commits[i:]
+}
+
 // forEachRelease runs a subtest with the binary of each commit in scripts/releases.txt.
 func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
-	forEachReleaseSince(t, "", test)
+	forEachCommit(t, slices.Concat(releases(t)), test)
 }
 
-// forEachReleaseSince skips the releases before the one whose commit begins with first.
-func forEachReleaseSince(t *testing.T, first string, test func(t *testing.T, release string)) {
+func forEachCommit(t *testing.T, commits []string, test func(t *testing.T, release string)) {
 	t.Helper()
 	long(t)
-	list, err := os.ReadFile(filepath.Join(repositoryRoot, "scripts", "releases.txt"))
-	commits := strings.Fields(string(list))
-	start := slices.IndexFunc(commits, func(commit string) bool { return strings.HasPrefix(commit, first) })
-	if start < 0 {
-		t.Fatalf("scripts/releases.txt lists no release %s: %v", first, err)
-	}
-	for _, commit := range commits[start:] {
+	for _, commit := range commits {
 		t.Run(commit[:7], func(t *testing.T) { test(t, buildRelease(t, commit)) })
 	}
 }
@@ -101,7 +109,7 @@ func (c *testCluster) commitKeysIfSupported() map[string]client.Result {
 }
 
 // fillLogUntilSnapshot submits large transactions, which abort, until each of the nodes has written
-// a new snapshot. The older releases take one after 128 MiB of log and have no setting for that.
+// a new snapshot. The releases without a history take one after 128 MiB of log, with no setting for that.
 func (c *testCluster) fillLogUntilSnapshot(nodes []*testcluster.Node) {
 	c.t.Helper()
 	newest := func(n *testcluster.Node) string {

@@ -10,13 +10,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// firstWithHistory is the first release that keeps finished transactions on disk.
-const firstWithHistory = "7435bc2"
-
 // TestHistoryOfAReleaseIsKept follows keys that are only in a release's history store, and no longer
 // in its log, through a mixed cluster, a rollback, the upgrade and a restore.
 func TestHistoryOfAReleaseIsKept(t *testing.T) {
-	forEachReleaseSince(t, firstWithHistory, func(t *testing.T, release string) {
+	_, withHistory := releases(t)
+	forEachCommit(t, withHistory, func(t *testing.T, release string) {
 		current := build(t, "failpoints")
 		c := startClusterFrom(t, release, frequentSnapshots())
 		ctx, cancel := context.WithTimeout(t.Context(), 10*patience)
