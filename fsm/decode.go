@@ -175,6 +175,9 @@ func stageFromProto(pb *fsmpb.Stage) (c txn.Stage, err error) {
 	if c.Key, err = keyFromProto(pb.Key); err != nil {
 		return c, err
 	}
+	if c.Abort, err = reasonFromProto(pb.Abort); err != nil {
+		return c, err
+	}
 	return c, checkStaged(c)
 }
 
@@ -189,6 +192,10 @@ func checkStaged(c txn.Stage) error {
 		}
 	}
 	switch {
+	case c.Abort != txn.Reason{} && (c.Key == "" || c.Interactive || len(c.Branches) > 0):
+		return errors.New("a run that aborts its key must have a key and nothing else")
+	case c.Abort != txn.Reason{} && c.Abort != txn.Reason{Code: txn.ReasonClient, Detail: c.Abort.Detail}:
+		return errors.New("only a client can abort a key")
 	case c.Secret == "":
 		return nil
 	case !c.Interactive:

@@ -39,6 +39,7 @@ func everyCommand() []Command {
 		txn.Stage{ID: someID, Branches: []txn.Branch{txn.NewBranch("bank", []byte("-10")), txn.NewBranch("shop", nil)}, Timeout: time.Minute},
 		txn.Stage{ID: someID, Interactive: true, Timeout: MaxTimeout},
 		txn.Stage{ID: someID, Interactive: true, Timeout: time.Minute, Owner: txn.OwnerOf("client/web")},
+		txn.Stage{ID: someID, Owner: txn.OwnerOf("client/web"), Key: "order-1", Abort: txn.Reason{Code: txn.ReasonClient, Detail: "gave up"}},
 		txn.Enlist{ID: someID, Branch: external},
 		txn.Prepare{ID: someID, Votes: []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit}, {Branch: txn.MaxBranches, Vote: txn.VoteNone}}},
 		txn.Decide{ID: someID, Decision: txn.Commit, ReadOnly: []int{1, 2}},

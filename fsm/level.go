@@ -65,9 +65,11 @@ const (
 	// LevelFailover brings database failovers: SetLineage and txn.ReportLoss. Nodes at this level
 	// also read catalogues with argument types.
 	LevelFailover Level = 14
+	// LevelAbortKey brings runs that abort their key: Stage's Abort.
+	LevelAbortKey Level = 15
 
 	// Newest is this binary's.
-	Newest = LevelFailover
+	Newest = LevelAbortKey
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -111,6 +113,8 @@ func NeededLevel(c Command) Level {
 		return max(LevelAudit, NeededLevel(c.Command))
 	case txn.Stage:
 		switch {
+		case c.Abort != txn.Reason{}:
+			return LevelAbortKey
 		case anyTraced(c.Branches):
 			return LevelTrace
 		case anyJournaled(c.Branches):

@@ -22,6 +22,9 @@ func (m *Machine) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 // HoldsRecords reports whether the cluster's level has journaled branches.
 func (m *Machine) HoldsRecords() bool { return m.Level() >= LevelJournal }
 
+// HoldsAbortedKeys reports whether the cluster's level has runs that abort their key.
+func (m *Machine) HoldsAbortedKeys() bool { return m.Level() >= LevelAbortKey }
+
 // HoldsTraces reports whether the cluster's level has the trace context of branches.
 func (m *Machine) HoldsTraces() bool { return m.Level() >= LevelTrace }
 
@@ -59,6 +62,22 @@ func (m *Machine) LastRuns(key string) (last []*txn.Transaction) {
 		}
 	}
 	return last
+}
+
+// Runs returns every retained transaction with a key, of all owners, from the youngest.
+func (m *Machine) Runs(key string) (all []*txn.Transaction) {
+	like := txn.KeyedID(txn.Owner{}, key, 0)
+	r, inMemory := m.runsInMemory(like)
+	runs, err := r.withStoredRuns(inMemory, like)
+	m.checkRead(err)
+	for _, run := range runs {
+		t, err := r.resolve(run)
+		m.checkRead(err)
+		if t != nil && t.Key() == key {
+			all = append(all, t)
+		}
+	}
+	return all
 }
 
 // runsInMemory holds the lock only for the part of a lookup that needs it.

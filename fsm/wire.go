@@ -140,7 +140,7 @@ func appendLength(b []byte, tag uint64, n int) []byte {
 func frequentSize(c Command) (int, bool) {
 	switch c := c.(type) {
 	case txn.Stage:
-		return sizeMessage(stageSize(c)), true
+		return sizeMessage(stageSize(c)), c.Abort == txn.Reason{}
 	case txn.Decide:
 		return sizeMessage(decideSize(c)), len(c.Branches) == 0
 	case txn.Acknowledge:

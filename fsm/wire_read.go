@@ -183,8 +183,9 @@ func readCommand(b []byte, known names) (Command, bool) {
 	}
 	switch tag {
 	case tagStage:
-		s, ok := readStage(c.bytes(), known)
-		return s, ok && !c.odd && !c.more()
+		if s, ok := readStage(c.bytes(), known); ok {
+			return s, !c.odd && !c.more()
+		}
 	case tagDecide:
 		if d, ok := readDecide(c.bytes()); ok {
 			return d, !c.odd && !c.more()

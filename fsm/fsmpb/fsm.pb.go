@@ -534,6 +534,7 @@ type Stage struct {
 	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`      // who began it, as role/name; from version 5
 	Key           string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`          // the owner's name for the request; from version 9
 	Secret        string                 `protobuf:"bytes,7,opt,name=secret,proto3" json:"secret,omitempty"`    // from version 11
+	Abort         *Reason                `protobuf:"bytes,8,opt,name=abort,proto3" json:"abort,omitempty"`      // from version 15
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -615,6 +616,13 @@ func (x *Stage) GetSecret() string {
 		return x.Secret
 	}
 	return ""
+}
+
+func (x *Stage) GetAbort() *Reason {
+	if x != nil {
+		return x.Abort
+	}
+	return nil
 }
 
 type Enlist struct {
@@ -3105,7 +3113,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04kind\"4\n" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
-	"\acluster\x18\x02 \x01(\tR\acluster\"\xc7\x01\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\"\xf1\x01\n" +
 	"\x05Stage\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12 \n" +
 	"\vinteractive\x18\x02 \x01(\bR\vinteractive\x12.\n" +
@@ -3113,7 +3121,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\atimeout\x18\x04 \x01(\x03R\atimeout\x12\x14\n" +
 	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12\x16\n" +
-	"\x06secret\x18\a \x01(\tR\x06secret\"H\n" +
+	"\x06secret\x18\a \x01(\tR\x06secret\x12(\n" +
+	"\x05abort\x18\b \x01(\v2\x12.decree.fsm.ReasonR\x05abort\"H\n" +
 	"\x06Enlist\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12*\n" +
 	"\x06branch\x18\x02 \x01(\v2\x12.decree.fsm.BranchR\x06branch\"a\n" +
@@ -3379,38 +3388,39 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	18, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
 	19, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
 	27, // 21: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	27, // 22: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	8,  // 23: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	8,  // 24: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	28, // 25: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	27, // 26: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	10, // 27: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	15, // 28: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	17, // 29: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	17, // 30: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	24, // 31: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 32: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	27, // 33: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	28, // 34: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	29, // 35: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	29, // 36: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	29, // 37: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	10, // 38: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	17, // 39: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 40: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	31, // 41: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	30, // 42: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	37, // 43: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	32, // 44: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	35, // 45: decree.fsm.Record.history:type_name -> decree.fsm.History
-	24, // 46: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	36, // 47: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	36, // 48: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	28, // 22: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	27, // 23: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	8,  // 24: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	8,  // 25: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	28, // 26: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	27, // 27: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	10, // 28: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	15, // 29: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	17, // 30: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	17, // 31: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	24, // 32: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 33: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	27, // 34: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	28, // 35: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	29, // 36: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	29, // 37: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	29, // 38: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	10, // 39: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	17, // 40: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	34, // 41: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	31, // 42: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	30, // 43: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	37, // 44: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	32, // 45: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	35, // 46: decree.fsm.Record.history:type_name -> decree.fsm.History
+	24, // 47: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	36, // 48: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	36, // 49: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }

@@ -23,6 +23,8 @@ var (
 	ErrEmpty           = errors.New("the transaction has no branches")
 	ErrKeysLost        = errors.New("keys used after the backup were lost when the cluster was restored: " +
 		"once clients have stopped retrying earlier requests, run decree cluster accept-keys to accept new keys")
+	ErrKeyOutcomeLost = errors.New("a transaction with this key may have committed after the backup from which the cluster was restored: " +
+		"check the participants' data to find out")
 	ErrTooManyBranches = fmt.Errorf("the transaction has more than %d branches", MaxBranches)
 	ErrDuplicateBranch = errors.New("the participant already has a branch in this transaction")
 	ErrSealed          = errors.New("the transaction no longer accepts branches")
@@ -123,7 +125,12 @@ func (c Cluster) Lost(id TxID) bool {
 // KeysLost reports whether a key that the log does not know may have been used before a
 // restore. After the retention it would be forgotten in any case.
 func (c Cluster) KeysLost() bool {
-	return c.Restored != (Restored{}) && !c.Restored.KeysAccepted && cmp.Or(c.Forgotten, c.Horizon) <= c.Restored.Until
+	return c.retainsRestore() && !c.Restored.KeysAccepted
+}
+
+// retainsRestore reports whether the retention still covers what a restore may have lost.
+func (c Cluster) retainsRestore() bool {
+	return c.Restored != (Restored{}) && cmp.Or(c.Forgotten, c.Horizon) <= c.Restored.Until
 }
 
 // Held reports whether a transaction that is undecided here may have been decided

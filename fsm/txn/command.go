@@ -18,6 +18,9 @@ type Stage struct {
 	Owner       Owner  // who begins it
 	Key         string // the owner's name for it; then ID is a KeyedID
 	Secret      string // of an interactive transaction; see Extra
+	// Abort, if set, stages a run that has no branches and is aborted from the start. No run of
+	// its key can follow it (see [Transaction.AbortsKey]). Its code is ReasonClient.
+	Abort Reason
 }
 
 // Enlist adds a branch to an Active transaction.

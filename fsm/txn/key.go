@@ -81,16 +81,28 @@ func LessByKey(a, b TxID) bool {
 
 // CheckRun holds that of all runs under one key at most one commits: next may be staged where
 // last, the youngest run that the log has of its key, was aborted and may be tried again. last
-// is nil where there is none. The errors are [ErrKeyHeld] and [ErrKeyReused].
+// is nil where there is none. A run that aborts the key may follow any abort. The errors are
+// [ErrKeyHeld] and [ErrKeyReused].
 func CheckRun(last, next *Transaction) error {
 	switch {
 	case next.Key() == "", last == nil:
 		return nil
 	case last.ID.Time() >= next.ID.Time():
 		return ErrKeyHeld // an older run, which comes late
+	case next.AbortsKey() && last.Decision() == Abort:
+		return nil
+	case next.AbortsKey():
+		return ErrKeyHeld
 	}
 	return last.NextRun(next.Fingerprint)
 }
+
+// noContent is the fingerprint of a one-shot transaction without branches, which no client can submit.
+var noContent = ContentFingerprint(false, nil)
+
+// AbortsKey reports whether the transaction was staged only to abort its key (see [Stage]). It
+// answers every later request with that key, whatever the request's content.
+func (t *Transaction) AbortsKey() bool { return t.Fingerprint == noContent }
 
 // NextRun says whether a transaction under the key of t, whose last run t is, may begin with
 // this content: nil where t was aborted and may be tried again, else [ErrKeyHeld] or
@@ -99,6 +111,8 @@ func (t *Transaction) NextRun(print Fingerprint) error {
 	switch {
 	case t.Tombstone() && t.Decision() == Abort:
 		return nil // it ended before the log knew it: nobody has refused its content
+	case t.AbortsKey():
+		return ErrKeyHeld
 	case !t.hasContent(print):
 		return ErrKeyReused
 	case !t.freesKey():
@@ -118,6 +132,10 @@ func (t *Transaction) hasContent(print Fingerprint) bool {
 func (t *Transaction) freesKey() bool {
 	return t.Decision() == Abort && (t.Interactive || t.Reason.MayRetry())
 }
+
+// MayRerun reports whether the transaction is an aborted run that the leader repeats by itself,
+// for as long as a request with its key is in progress.
+func (t *Transaction) MayRerun() bool { return t.Key() != "" && !t.Interactive && t.freesKey() }
 
 // ResolveKey decides what a leader does with a request under a key. runs holds at least the
 // latest run of every owner whose use of the key counts, including runs that are not staged yet.
@@ -156,6 +174,34 @@ func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction)
 	case runs[0].Owner == owner && !runs[0].hasContent(print),
 		!slices.ContainsFunc(runs, func(t *Transaction) bool { return t.hasContent(print) }):
 		return runs[0], ErrKeyReused
+	}
+	return nil, nil
+}
+
+// FinalRun returns the run that decides what became of a key, from the same runs as
+// [Cluster.ResolveKey]. That is a committed run, or else an undecided one, or else an abort that no
+// run can follow. It returns nil if nothing has committed but a request still could: the key
+// needs a run that aborts it. The error is [ErrKeyOutcomeLost].
+func (c Cluster) FinalRun(owner Owner, runs []*Transaction) (*Transaction, error) {
+	runs = slices.DeleteFunc(slices.Clone(runs), func(t *Transaction) bool { return t.Tombstone() && t.Key() == "" || t.Owner.Foreign(owner) })
+	shared := slices.ContainsFunc(runs, func(t *Transaction) bool { return t.Owner != owner })
+	for _, decides := range []func(*Transaction) bool{
+		func(t *Transaction) bool { return t.Decision() == Commit && t.Owner == owner },
+		func(t *Transaction) bool { return t.Decision() == Commit },
+		func(t *Transaction) bool { return t.Decision() == Undecided },
+		func(t *Transaction) bool { return t.Owner == owner && t.AbortsKey() },
+		// A refusal does not keep another owner's run from being retried, and an operator's abort
+		// may stand in for an abort that was retried.
+		func(t *Transaction) bool { return !shared && !t.freesKey() && t.Reason.Code != ReasonOperator },
+	} {
+		if i := slices.IndexFunc(runs, decides); i >= 0 {
+			return runs[i], nil
+		}
+	}
+	// Accepting keys lets new requests run. It is no evidence that an old one did not commit.
+	ranSince := slices.ContainsFunc(runs, func(t *Transaction) bool { return t.Staged.Epoch >= c.Restored.Epoch })
+	if c.KeysLost() || c.retainsRestore() && !ranSince {
+		return nil, ErrKeyOutcomeLost
 	}
 	return nil, nil
 }

@@ -89,6 +89,10 @@ func stage(at At, t *Transaction, c Stage) (*Transaction, error) {
 	}
 	t.setExtra(Extra{Key: c.Key, Secret: c.Secret})
 	switch {
+	case c.Abort != Reason{}:
+		t = decided(at, t, Aborting)
+		t.Reason = c.Abort
+		return settle(at, t), nil
 	case !c.Interactive:
 		t.State = Preparing
 	case len(c.Branches) == 0:
