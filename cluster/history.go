@@ -53,8 +53,9 @@ type HistorySize interface {
 	FillsIn(bytes int64) time.Duration
 }
 
-// snapshotHead is how much of a snapshot a HistorySender sees.
-const snapshotHead = 4 << 10
+// snapshotHead is how much of a snapshot a HistorySender sees. It holds the largest header, whose
+// checksums of the history take 64 KiB.
+const snapshotHead = 128 << 10
 
 // A transfer has a connection of its own. The leader sends a historyOffer, the follower answers
 // with a historyReply, the leader sends the history, and the follower replies again.

@@ -287,6 +287,7 @@ func (s *state) applyAdmin(c Command) Result {
 		if s.level >= LevelHistory && s.cluster.Forgotten == 0 {
 			s.cluster.Forgotten = max(s.cluster.Horizon, 1)
 		}
+		s.beginChecksums()
 		return Result{}
 	case SetGroup:
 		return Result{Err: s.setGroup(c.Group)}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -33,14 +34,14 @@ func (m *Machine) Copy() (Copy, error) {
 	return Copy{Cluster: s.clusterID, Index: s.index, Epoch: s.cluster.Epoch, Time: s.cluster.Now, Level: s.level, state: taken}, nil
 }
 
-// WriteSnapshot writes a backup, which Restore and Inspect read. Call it soon after Copy: it fails
+// WriteSnapshot writes a backup, which Restore and InspectBackup read. Call it soon after Copy: it fails
 // if a part of the history has expired and been deleted before it begins.
 func (c Copy) WriteSnapshot(to io.Writer) error {
 	s := c.state
 	if !s.header.HistoryFollows {
 		return s.write(to)
 	}
-	release, err := s.store.Hold(headerView(s.header))
+	release, err := s.store.Hold(s.contents.View)
 	if err != nil {
 		return err
 	}
@@ -48,20 +49,36 @@ func (c Copy) WriteSnapshot(to io.Writer) error {
 	if err := s.write(to); err != nil {
 		return err
 	}
-	return s.store.Export(to, headerView(s.header), 0)
+	return s.store.Export(to, s.contents, 0)
 }
 
-// Inspect verifies a backup without storing its history. It returns a machine that has the rest of
-// the state, and the number of transactions in each state, those of the history included.
+// Inspection is what a backup holds.
+type Inspection struct {
+	Machine *Machine          // has the state without its history
+	States  map[txn.State]int // the number of transactions in each state, with those of the history
+	History HistoryCheck
+}
+
+// Inspect returns the Machine and the States of InspectBackup.
 func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
+	found, err := InspectBackup(from)
+	return found.Machine, found.States, err
+}
+
+// InspectBackup verifies a backup without storing its history.
+func InspectBackup(from io.Reader) (Inspection, error) {
+	var check HistoryCheck
 	counts := map[txn.State]int{}
 	var t txn.Transaction
 	var last txn.TxID
 	s, err := readSnapshot(from, func(s *state, r io.Reader) error {
-		_, _, err := history.Scan(r, func(records []history.Record) error {
+		stream, err := history.Scan(r, history.Contents{}, func(records []history.Record) error {
 			for _, record := range records {
 				if !readTransaction(record.Data, nil, &t) || checkTransaction(&t) != nil || t.ID != record.ID {
 					return fmt.Errorf("cannot decode the record of transaction %s", record.ID)
+				}
+				if record.Expires < s.cluster.Forgotten {
+					continue // it is kept only for the checksum of its period
 				}
 				// An abort that has adopted branches has a second record, or is in memory again.
 				if newer := s.transactions.get(t.ID); t.ID != last && newer.live == nil && newer.record == nil {
@@ -71,13 +88,14 @@ func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
 			}
 			return nil
 		})
-		return err
+		check = s.historyCheck(stream.Counts)
+		return cmp.Or(err, s.checkStream(stream))
 	})
 	if errors.Is(err, errNewer) {
 		err = unreadable(err)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("read snapshot: %w", err)
+		return Inspection{}, fmt.Errorf("read snapshot: %w", err)
 	}
 	for i := range s.transactions.ascend() {
 		counts[i.transaction(s.participants).State]++
@@ -85,5 +103,5 @@ func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
 	s.stored = storedSummary{}
 	m := New(Options{})
 	m.replaceState(s)
-	return m, counts, nil
+	return Inspection{Machine: m, States: counts, History: check}, nil
 }

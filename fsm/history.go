@@ -9,7 +9,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -26,6 +25,8 @@ type HistoryOptions struct {
 	// Frozen only reads the history, and keeps what finishes from now on in memory. It is for
 	// replaying entries that may not have been committed.
 	Frozen bool
+	// Scrub verifies the history in the background, and stops the machine if it is damaged.
+	Scrub bool
 }
 
 // OpenHistory opens the history store, and creates it if it is missing. Call it before the first
@@ -39,11 +40,14 @@ func (m *Machine) OpenHistory(o HistoryOptions) error {
 		FS: o.FS, Dir: o.Dir, Logger: m.log.Named("history"), Fail: func(err error) { m.stop(storeFailed(err)) },
 	})
 	if err != nil {
-		return err
+		return storeFailed(err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.state.store, m.frozen = store, o.Frozen
+	if o.Scrub {
+		store.Scrub(m.scrubPass)
+	}
 	return nil
 }
 
@@ -61,10 +65,17 @@ func (m *Machine) store() *history.Store {
 	return m.state.store
 }
 
+// replaceAdvice says what an operator can do about a damaged history.
+const replaceAdvice = `replace this node: start one with a new id and an empty data directory, add it with "decree node add", ` +
+	`and remove this one with "decree node remove"`
+
 // storeFailed says what an operator can do about a history store that fails.
 func storeFailed(err error) error {
+	if errors.Is(err, history.ErrDamaged) || errors.Is(err, history.ErrMismatch) {
+		return fmt.Errorf("%w; %s", err, replaceAdvice)
+	}
 	return fmt.Errorf("the disk failed to read or write the transaction history: %w; "+
-		"free some space or repair the disk and restart the node, or replace the node if that does not help", err)
+		"free some space or repair the disk and restart the node; if that does not help, %s", err, replaceAdvice)
 }
 
 // checkRead stops the node after a failed read, because "not found" would be a wrong answer
@@ -84,13 +95,14 @@ func checkStoreHas(store *history.Store, v history.View) error {
 		return errNoStore
 	case store.Index() < v.Index:
 		return fmt.Errorf("the snapshot needs the transaction history up to log entry %d, but the data directory has it only up to entry %d; "+
-			"files were deleted or damaged, so replace this node with one that has a new id and an empty data directory", v.Index, store.Index())
+			"files were deleted, damaged or replaced by older copies, so %s", v.Index, store.Index(), replaceAdvice)
 	}
 	release, err := store.Hold(v)
-	if err == nil {
-		release()
+	if err != nil {
+		return fmt.Errorf("%w, which is missing; %s", err, replaceAdvice)
 	}
-	return err
+	release()
+	return nil
 }
 
 // backlogPerEntry is how many transactions an entry moves to the disk besides its own. Only an
@@ -118,7 +130,8 @@ func (m *Machine) moveToDisk(commands int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s.stored.index = s.index
-	for _, e := range moved {
+	for i, e := range moved {
+		s.stored.checksums.Add(records[i])
 		s.remove(e)
 		s.stored.add(e.ended)
 	}
@@ -127,10 +140,10 @@ func (m *Machine) moveToDisk(commands int) error {
 
 // snapshotIsDurable lets the store delete what the snapshot has forgotten. No replay can begin
 // before that snapshot any more.
-func (m *Machine) snapshotIsDurable(store *history.Store, forgotten txn.Time) {
+func (m *Machine) snapshotIsDurable(store *history.Store, forgotten txn.Time, kept history.Contents) {
 	m.snapshotted.Store(int64(forgotten))
 	if store != nil && !m.frozen {
-		store.Expire(forgotten)
+		store.Expire(kept.Forgotten)
 	}
 }
 
@@ -168,45 +181,52 @@ func (m *Machine) HistoryIndex() uint64 {
 
 // NeedsHistory reports whether a snapshot that begins with these bytes refers to a history.
 func (m *Machine) NeedsHistory(snapshot []byte) bool {
-	v, err := viewOf(snapshot)
-	return err == nil && v.Index > 0
+	c, err := contentsOf(snapshot)
+	return err != nil || c.Index > 0 // SendHistory returns the error
 }
 
 // SendHistory writes what another node needs before it can restore a snapshot that begins with
 // these bytes, given that node's HistoryIndex.
 func (m *Machine) SendHistory(to io.Writer, snapshot []byte, has uint64) error {
-	v, err := viewOf(snapshot)
+	c, err := contentsOf(snapshot)
 	if err != nil {
 		return err
 	}
-	return m.store().Export(to, v, has)
+	return m.store().Export(to, c, has)
 }
 
-// ReceiveHistory durably stores what SendHistory wrote. It may run beside Apply, and changes nothing
-// that the state shows.
-func (m *Machine) ReceiveHistory(from io.Reader) error { return m.store().Import(from) }
-
-// viewOf reads the part of the history that a snapshot refers to from the snapshot's header.
-func viewOf(snapshot []byte) (history.View, error) {
-	first, err := (&recordReader{r: bufio.NewReader(bytes.NewReader(snapshot))}).record()
-	if err != nil {
-		return history.View{}, fmt.Errorf("read the snapshot's header: %w", err)
+// ReceiveHistory verifies and durably stores what SendHistory wrote. It may run beside Apply, and
+// changes nothing that the state shows.
+func (m *Machine) ReceiveHistory(from io.Reader) error {
+	_, err := m.store().Import(from, m.contents())
+	if errors.Is(err, history.ErrMismatch) {
+		return fmt.Errorf("%w; the sender's history may be damaged, so transfer the leadership to another node", err)
 	}
-	return headerView(first.GetHeader()), nil
+	return err
 }
 
-func headerView(h *fsmpb.Header) history.View {
-	return history.View{Index: h.GetHistoryIndex(), Forgotten: txn.Time(h.GetForgotten())}
+// contentsOf reads from a snapshot's header which part of the history it refers to.
+func contentsOf(snapshot []byte) (history.Contents, error) {
+	first, err := (&recordReader{r: bufio.NewReader(bytes.NewReader(snapshot))}).record()
+	s := newState()
+	if err == nil {
+		err = s.restoreHeader(first.GetHeader())
+	}
+	if err != nil {
+		return history.Contents{}, fmt.Errorf("read the snapshot's header: %w", err)
+	}
+	return s.contents(), nil
 }
 
-// ForkHistory makes a history store for the present state in a directory that must not exist, so
-// that a cluster with a different log can continue from it.
+// ForkHistory verifies the history, and makes a store for the present state in a directory that must
+// not exist, so that a cluster with a different log can continue from it.
 func (m *Machine) ForkHistory(dir string) error {
-	m.mu.RLock()
-	r := m.state.reader()
-	m.mu.RUnlock()
-	if r.view.Index == 0 {
+	c := m.contents()
+	if c.Index == 0 {
 		return nil
 	}
-	return r.store.Fork(r.view, dir)
+	if _, err := m.store().Verify(c); err != nil {
+		return fmt.Errorf("%w; recover from another node's data directory, or restore a backup", err)
+	}
+	return m.store().Fork(c.View, dir)
 }

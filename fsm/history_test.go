@@ -158,7 +158,10 @@ func sameTransactions(t tester, what string, got, want []*txn.Transaction) {
 	}
 }
 
-var someKeys = []string{"a", "b", "c"}
+var (
+	someKeys      = []string{"a", "b", "c"}
+	historyLevels = []Level{LevelKey, LevelHistory, LevelChecksums}
+)
 
 func sameReads(t tester, got, want *Machine) {
 	t.Helper()
@@ -175,7 +178,7 @@ func (j *journal) drawWithKeys(t *rapid.T) {
 	key := rapid.SampledFrom(someKeys).Draw(t, "key")
 	switch rapid.IntRange(0, 9).Draw(t, "kind") {
 	case 0:
-		j.apply(RaiseLevel{Level: LevelHistory})
+		j.apply(RaiseLevel{Level: rapid.SampledFrom(historyLevels[1:]).Draw(t, "level")})
 	case 1:
 		j.expire(time.Duration(rapid.IntRange(1, 3).Draw(t, "minutes")) * time.Minute)
 	case 2:
@@ -199,7 +202,7 @@ func (j *journal) drawWithKeys(t *rapid.T) {
 func TestHistoryOnDiskAnswersLikeMemory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
-		j.must(RaiseLevel{Level: Level(rapid.IntRange(int(LevelKey), int(LevelHistory)).Draw(t, "level"))})
+		j.must(RaiseLevel{Level: rapid.SampledFrom(historyLevels).Draw(t, "level")})
 		for range rapid.IntRange(10, 50).Draw(t, "entries") {
 			j.drawWithKeys(t)
 		}
@@ -245,6 +248,8 @@ func TestHistoryOnDiskAnswersLikeMemory(t *testing.T) {
 			advance(r, len(j.logs))
 			checkIndices(t, r.m)
 			sameReads(t, r.m, reference)
+			_, err := r.m.store().Verify(r.m.contents())
+			r.must(err)
 		}
 		if !bytes.Equal(persist(t, replicas[0].m), persist(t, replicas[1].m)) {
 			t.Fatal("the replicas' snapshots differ")

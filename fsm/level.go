@@ -67,9 +67,11 @@ const (
 	LevelFailover Level = 14
 	// LevelAbortKey brings runs that abort their key: Stage's Abort.
 	LevelAbortKey Level = 15
+	// LevelChecksums brings the checksums of the history, in snapshots and in transfers.
+	LevelChecksums Level = 16
 
 	// Newest is this binary's.
-	Newest = LevelAbortKey
+	Newest = LevelChecksums
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
+	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -21,11 +22,12 @@ import (
 func (m *Machine) Restore(from io.ReadCloser) error {
 	defer from.Close() //nolint:errcheck // nothing is written
 	store := m.state.store
-	s, err := readSnapshot(from, func(_ *state, r io.Reader) error {
+	s, err := readSnapshot(from, func(s *state, r io.Reader) error {
 		if store == nil {
 			return errNoStore
 		}
-		return store.Import(r)
+		stream, err := store.Import(r, history.Contents{})
+		return cmp.Or(err, s.checkStream(stream))
 	})
 	if errors.Is(err, errNewer) {
 		// Raft would try an older snapshot, or be sent this one again and again.
@@ -35,13 +37,13 @@ func (m *Machine) Restore(from io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("read snapshot: %w", err)
 	}
-	if err := checkStoreHas(store, s.reader().view); err != nil {
+	if err := checkStoreHas(store, s.contents().View); err != nil {
 		m.stop(err)
 		return err
 	}
 	s.store = store
 	m.replaceState(s)
-	m.snapshotIsDurable(store, s.cluster.Forgotten)
+	m.snapshotIsDurable(store, s.cluster.Forgotten, s.contents())
 	m.log.Info("restored a snapshot", "index", s.index, "epoch", s.cluster.Epoch,
 		"transactions", m.Stats().Retained, "unfinished", s.unfinished, "participants", len(s.participants))
 	return nil
@@ -139,7 +141,7 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 	s.clusterID, s.revision, s.index = h.Cluster, h.Revision, h.Index
 	s.level, s.stored.index = Level(h.Version), h.HistoryIndex
 	if s.cluster.Epoch == 0 {
-		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.HistoryIndex != 0 || h.HistoryFollows {
+		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.HistoryIndex != 0 || h.HistoryFollows || len(h.HistoryChecksums) > 0 {
 			return fmt.Errorf("header: cluster time or group is set without an epoch")
 		}
 		return nil // taken before there was a leader
@@ -157,7 +159,7 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 		return fmt.Errorf("header: history index %d or forgotten time %d is out of range", h.HistoryIndex, h.Forgotten)
 	}
 	header := txn.Header{Epoch: s.cluster.Epoch, Time: s.cluster.Now, Horizon: s.cluster.Horizon}
-	if err := checkHeader(header); err != nil {
+	if err := cmp.Or(checkHeader(header), s.restoreChecksums(h)); err != nil {
 		return fmt.Errorf("header: %w", err)
 	}
 	return checkName("cluster", s.clusterID)

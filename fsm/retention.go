@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
+	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -75,6 +76,8 @@ func (s *state) evict(id txn.TxID) {
 // bounded, whatever their number.
 type storedSummary struct {
 	index uint64 // of the last entry that stored any
+	// checksums say exactly which records there are. They are nil below LevelChecksums.
+	checksums *history.Checksums
 	// finished counts them by the time of their end, oldest first. Recent periods are a second
 	// long, and older ones are merged. Only statistics and the leader's choice of the horizon
 	// depend on it.
@@ -105,7 +108,7 @@ const (
 )
 
 func (s storedSummary) clone() storedSummary {
-	s.finished, s.gaps = slices.Clone(s.finished), slices.Clone(s.gaps)
+	s.finished, s.gaps, s.checksums = slices.Clone(s.finished), slices.Clone(s.gaps), s.checksums.Clone()
 	return s
 }
 
@@ -181,7 +184,7 @@ func (s *storedSummary) retentionBegins(now txn.Time, retention time.Duration) t
 
 // forget drops what concerns only the time before t.
 func (s *storedSummary) forget(t txn.Time) {
-	if len(s.finished) > 0 && s.finished[0].first < t {
+	if s.checksums.Forget(t) || len(s.finished) > 0 && s.finished[0].first < t {
 		s.lastExpired = t
 	}
 	for len(s.finished) > 0 && s.finished[0].last < t {

@@ -30,6 +30,7 @@ type snapshot struct {
 	audits       audits
 	transactions transactionTable
 	stored       storedSummary
+	contents     history.Contents
 
 	machine *Machine
 	store   *history.Store // nil if the machine has none
@@ -65,13 +66,15 @@ func (m *Machine) snapshot() *snapshot {
 			Group:        groupToProto(s.cluster.Group),
 			KeysAccepted: s.cluster.Restored.KeysAccepted,
 
-			HistoryIndex: s.stored.index,
-			Forgotten:    int64(s.cluster.Forgotten),
+			HistoryIndex:     s.stored.index,
+			Forgotten:        int64(s.cluster.Forgotten),
+			HistoryChecksums: s.stored.checksums.Encode(),
 		},
 		participants: s.participants,
 		audits:       s.audits,
 		transactions: s.transactions.clone(),
 		stored:       s.stored.clone(),
+		contents:     s.contents(),
 		machine:      m,
 		store:        s.store,
 	}
@@ -95,7 +98,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	if err := sink.Close(); err != nil {
 		return err
 	}
-	s.machine.snapshotIsDurable(s.store, txn.Time(s.header.Forgotten))
+	s.machine.snapshotIsDurable(s.store, txn.Time(s.header.Forgotten), s.contents)
 	return nil
 }
 

@@ -23,7 +23,7 @@ type history struct {
 }
 
 func (h history) Open() error {
-	o := fsm.HistoryOptions{Dir: filepath.Join(h.cfg.Cluster.Dir, cluster.HistoryDir)}
+	o := fsm.HistoryOptions{Dir: filepath.Join(h.cfg.Cluster.Dir, cluster.HistoryDir), Scrub: true}
 	if disk, ok := h.cfg.Cluster.Storage.(simulatedDisk); ok {
 		o.FS, o.Dir = disk.Files(), cluster.HistoryDir
 	} else if h.cfg.Cluster.Dir == "" {

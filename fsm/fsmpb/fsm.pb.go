@@ -2757,8 +2757,10 @@ type Header struct {
 	Forgotten    int64  `protobuf:"varint,15,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	// In a backup, those records follow the trailer; see fsm/internal/history/stream.go.
 	HistoryFollows bool `protobuf:"varint,16,opt,name=history_follows,json=historyFollows,proto3" json:"history_follows,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// From version 16: the count and hash of those records; see fsm/internal/history/format.go.
+	HistoryChecksums []byte `protobuf:"bytes,17,opt,name=history_checksums,json=historyChecksums,proto3" json:"history_checksums,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Header) Reset() {
@@ -2887,6 +2889,13 @@ func (x *Header) GetHistoryFollows() bool {
 		return x.HistoryFollows
 	}
 	return false
+}
+
+func (x *Header) GetHistoryChecksums() []byte {
+	if x != nil {
+		return x.HistoryChecksums
+	}
+	return nil
 }
 
 // History summarizes the finished transactions on disk.
@@ -3282,7 +3291,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\atrailer\x18\x04 \x01(\v2\x13.decree.fsm.TrailerH\x00R\atrailer\x12)\n" +
 	"\x05audit\x18\x05 \x01(\v2\x11.decree.fsm.AuditH\x00R\x05audit\x12/\n" +
 	"\ahistory\x18\x06 \x01(\v2\x13.decree.fsm.HistoryH\x00R\ahistoryB\x06\n" +
-	"\x04kind\"\xba\x03\n" +
+	"\x04kind\"\xe7\x03\n" +
 	"\x06Header\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -3298,7 +3307,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\rkeys_accepted\x18\r \x01(\bR\fkeysAccepted\x12#\n" +
 	"\rhistory_index\x18\x0e \x01(\x04R\fhistoryIndex\x12\x1c\n" +
 	"\tforgotten\x18\x0f \x01(\x03R\tforgotten\x12'\n" +
-	"\x0fhistory_follows\x18\x10 \x01(\bR\x0ehistoryFollows\"a\n" +
+	"\x0fhistory_follows\x18\x10 \x01(\bR\x0ehistoryFollows\x12+\n" +
+	"\x11history_checksums\x18\x11 \x01(\fR\x10historyChecksums\"a\n" +
 	"\aHistory\x12.\n" +
 	"\bfinished\x18\x01 \x03(\v2\x12.decree.fsm.PeriodR\bfinished\x12&\n" +
 	"\x04gaps\x18\x02 \x03(\v2\x12.decree.fsm.PeriodR\x04gaps\"H\n" +

@@ -389,6 +389,16 @@ var mutants = []mutant{
 		in:     "fsm/internal/history Store.Sync", from: "s.flush(s.records)", to: "error(nil)",
 	},
 	{
+		name: "records-are-trusted-at-the-start", rules: "R12", levels: "1", test: "TestADamagedStoreGivesNoWrongAnswer",
+		breaks: "A node starts with records that end before the index which its keys have noted.",
+		in:     "fsm/internal/history Store.loadSynced", from: "min(s.synced.index, s.noted)", to: "max(s.synced.index, s.noted)",
+	},
+	{
+		name: "history-is-not-checked", rules: "R12", levels: "1", test: "fsm.TestADamagedHistoryDoesNotSpread",
+		breaks: "A history that differs from its checksums passes the scrub, and is backed up and sent to other nodes.",
+		in:     "fsm/internal/history tally.check", from: "got == p.sum", to: "true",
+	},
+	{
 		name: "sweep-deletes-late-finishers", rules: "R11", levels: "1", test: "fsm.TestExpiredHistoryIsDeletedOnlyAfterASnapshot",
 		breaks: "A transaction that ended late is deleted by the age of its id.",
 		in:     "fsm/internal/history Store.sweep", from: "r.Expires < before", to: "r.ID.Time() < before",

@@ -2,6 +2,8 @@ package history
 
 import (
 	"crypto/rand"
+	"errors"
+	"fmt"
 	"strconv"
 	"testing"
 	"time"
@@ -42,4 +44,55 @@ func BenchmarkKeyedTransaction(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// BenchmarkChecks measures the check at the start, which must not grow with the history, and one
+// pass of the scrub without its rests, which must grow no faster than the history.
+func BenchmarkChecks(b *testing.B) {
+	for _, size := range []int{1_000_000, 10_000_000} {
+		b.Run(fmt.Sprint(size), func(b *testing.B) {
+			o := Options{FS: vfs.Default, Dir: b.TempDir(), Logger: hclog.NewNullLogger(), Fail: func(err error) { b.Error(err) }}
+			want := fillForBenchmark(b, o, size)
+			var starting, verifying time.Duration
+			for b.Loop() {
+				began := time.Now()
+				s, err := Open(o)
+				if err != nil {
+					b.Fatal(err)
+				}
+				starting, began = starting+time.Since(began), time.Now()
+				counts, err := s.Verify(want)
+				verifying += time.Since(began)
+				if err := errors.Join(err, s.Close()); err != nil || counts.Verified != uint64(size) {
+					b.Fatal(counts, err)
+				}
+			}
+			b.ReportMetric(starting.Seconds()*1000/float64(b.N), "ms/start")
+			b.ReportMetric(float64(verifying.Microseconds())/float64(b.N*size), "µs/record")
+		})
+	}
+}
+
+// fillForBenchmark stores a day of keyed transactions.
+func fillForBenchmark(b *testing.B, o Options, size int) Contents {
+	const perEntry = 50
+	s, err := Open(o)
+	sums := NewChecksums(View{})
+	var records []Record
+	for n := 1; n <= size && err == nil; n++ {
+		r := record(n, noon.Add(24*time.Hour/time.Duration(size)*time.Duration(n)))
+		r.Index, r.Data = uint64(n/perEntry+1), make([]byte, 300)
+		rand.Read(r.Data[:130])
+		sums.Add(r)
+		if records = append(records, r); len(records) == perEntry {
+			err, records = s.Put(records, r.Index), records[:0]
+		}
+	}
+	if err == nil {
+		err = errors.Join(s.Sync(), s.Close())
+	}
+	if err != nil {
+		b.Fatal(err)
+	}
+	return ContentsOf(View{Index: s.Index()}, sums)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/sstable"
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/decree-tx/decree/fsm/failpoints"
 )
@@ -37,9 +36,11 @@ const (
 	fullDiskPause = time.Second
 )
 
+func pauseOnFullDisk() { time.Sleep(fullDiskPause) }
+
 func commonOptions(o Options, h *health) *pebble.Options {
 	opts := &pebble.Options{
-		FS: vfs.OnDiskFull(o.FS, func() { time.Sleep(fullDiskPause) }),
+		FS: newFiles(o, h),
 		// The version is fixed, so that a newer Pebble does not change the format on disk.
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		DisableWAL:                  true, // the Raft log is the durable copy
@@ -145,7 +146,9 @@ type health struct {
 	opts    Options
 	changed chan struct{} // holds a token after a flush or a compaction
 
-	stale atomic.Bool // tables have changed since they were measured
+	stale   atomic.Bool  // tables have changed since they were measured
+	opened  atomic.Bool  // Open has returned
+	waiting atomic.Int32 // calls of waitForSpace that have found the disk full
 
 	mu      sync.Mutex
 	stalled int                     // guarded by mu: databases whose writes are blocked
@@ -171,7 +174,7 @@ func (h *health) listener() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: h.backgroundError,
 		DataCorruption:  func(info pebble.DataCorruptionInfo) { h.fail(info.Details) },
-		FlushEnd:        func(info pebble.FlushInfo) { h.flushEnded(info.Err) },
+		FlushEnd:        func(info pebble.FlushInfo) { h.writeEnded(info.Err) },
 		TableCreated: func(info pebble.TableCreateInfo) {
 			if info.Reason == "flushing" {
 				failpoints.Hold("during-flush")
@@ -195,7 +198,8 @@ func (h *health) tablesChanged() {
 	signal(h.changed)
 }
 
-func (h *health) flushEnded(err error) {
+// writeEnded notes the result of a flush, or of a write to a manifest.
+func (h *health) writeEnded(err error) {
 	h.tablesChanged()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -223,6 +227,7 @@ func (h *health) backgroundError(err error) {
 }
 
 func (h *health) fail(err error) {
+	err = noteDamage(h.opts, err)
 	h.mu.Lock()
 	h.cancel(err)
 	h.mu.Unlock()

@@ -12,8 +12,14 @@ import (
 // The format on disk, which belongs to level 10. Numbers are big-endian.
 //
 //	records/  txid (16), index (8)             ->  expires (8), keyed (1), data
+//	records/  a range key at byte 0xff         ->  the synced index, as a varint
 //	keys/     txid[8:], txid[6:8], txid[:6]    ->  nothing
-//	keys/     a zero byte                      ->  the synced index, as a varint
+//	keys/     a zero byte                      ->  the synced index and syncState.deleted, as varints
+//
+// Release 7435bc2 ignores the range key and the second varint, and writes neither.
+//
+// Encoded [Checksums] are the numbers after and from, and then each period's first, last, count and
+// hash, in 8 bytes each. A record's hash is the XXH64 of its key and value.
 //
 // A txid has a second record when an abort of unknown content later adopts branches, or when an
 // expired txid is decided again. The record with the greatest visible index counts.
@@ -32,6 +38,9 @@ const (
 
 	// syncedKey cannot be a run's key, whose first byte holds the variant bits of a UUID.
 	syncedKey = "\x00"
+	// The range key lies after all txids, next to the newest records. At the other end it would make
+	// every new table overlap all older ones.
+	syncedFrom, syncedTo = "\xff", "\xff\x00"
 )
 
 func recordKey(id txn.TxID, index uint64) []byte {

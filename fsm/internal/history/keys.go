@@ -1,7 +1,6 @@
 package history
 
 import (
-	"encoding/binary"
 	"errors"
 	"sync"
 
@@ -144,7 +143,10 @@ func (s *Store) flushKeys(synced uint64) error {
 		if again {
 			err = s.flush(s.keys) // its batch is in a memtable already
 		} else {
-			s.synced = max(s.synced, synced) // calls may overtake each other
+			if synced > 0 && synced >= s.synced.index { // calls may overtake each other
+				s.synced.index, s.synced.inRecords = synced, true
+			}
+			s.synced.deleted = max(s.synced.deleted, txn.Time(s.deletedBefore.Load()))
 			if err = s.writeKeys(set); err == nil {
 				err = s.flush(s.keys)
 			}
@@ -167,7 +169,7 @@ func (s *Store) writeKeys(set *keySet) error {
 	return s.use(func() error {
 		b := s.keys.NewBatch()
 		defer b.Close() //nolint:errcheck // it only returns the batch to its pool
-		err := b.Set([]byte(syncedKey), binary.AppendUvarint(nil, s.synced), nil)
+		err := b.Set([]byte(syncedKey), s.synced.encode(), nil)
 		if set != nil {
 			var key []byte
 			for _, run := range set.runs {

@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -51,4 +52,37 @@ func (s *Store) Descend(v View, from txn.TxID, visit func(Record) bool) error {
 		}
 		return nil
 	})
+}
+
+// walk visits the records of a view that were stored after a log index, by id. It calls pause after
+// every frameBytes or so, and at the end. A record's data is valid only during visit, which must not
+// use the store. Each stretch has an iterator of its own, so that a long pause does not keep
+// replaced files on the disk.
+func (s *Store) walk(v View, after uint64, visit func(Record), pause func() error) error {
+	o := &pebble.IterOptions{PointKeyFilters: storedBetween(after, v.Index)}
+	for more := after < v.Index; more; {
+		err := s.iterate(s.records, o, func(it *pebble.Iterator) error {
+			it.First()
+			for read := 0; it.Valid() && read < frameBytes; it.Next() {
+				r, err := recordAt(it)
+				if err != nil {
+					return err
+				}
+				if read += recordHead + len(r.Data); r.Index > after && v.shows(r) {
+					visit(r)
+				}
+			}
+			if more = it.Valid(); more {
+				o.LowerBound = bytes.Clone(it.Key())
+			}
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("read the history: %w", err)
+		}
+		if err := pause(); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -9,12 +9,14 @@
 //   - Storing a record again, or receiving it early from another node, does no harm.
 //   - A Raft snapshot only needs [Store.Sync] to have returned.
 //
+// The store does not trust its files. When it opens, it checks how far each database is complete
+// (synced.go). Streams and a background scrub compare the records with the replicated [Checksums].
+//
 // fsm/DESIGN.md has the reasons and the rejected alternatives.
 package history
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
@@ -68,29 +70,28 @@ type Store struct {
 	records *pebble.DB // by txid and index; written almost in order
 	keys    *pebble.DB // the txids of keyed records, by key; written in random order
 	health  *health
-	keysDue chan struct{} // holds a token while recent should be flushed
-	stop    chan struct{} // closed by Close
+	keysDue chan struct{}   // holds a token while recent should be flushed
+	running context.Context // ended by Close
+	stop    context.CancelFunc
 
-	stopOnce sync.Once
-	workers  sync.WaitGroup
+	workers sync.WaitGroup
 
 	// open is held for reading by every use of the databases, and for writing by Close.
 	open   sync.RWMutex
 	closed bool // guarded by open
 
 	writing sync.Mutex // held by each write, so that a sweep never deletes what it has not seen
+	noted   uint64     // guarded by writing: the last index that was written to records
 
 	recent       recentKeys
 	filter       atomic.Pointer[keyFilter] // may hold nil
 	flushingKeys sync.Mutex                // held by flushKeys
-	synced       uint64                    // guarded by flushingKeys: the last value of syncedKey
+	synced       syncState                 // guarded by flushingKeys: the last value of syncedKey
 
 	index  atomic.Uint64            // see Index; written with writing held
 	newest atomic.Pointer[txn.TxID] // no record has a greater id; written with writing held
 
-	// measuring is the lock of Bytes. It is a channel because its holder can wait for the disk,
-	// and virtual time does not advance while a goroutine waits for a mutex.
-	measuring             chan struct{}
+	measuring             sync.Mutex   // held by Bytes
 	recordBytes, keyBytes atomic.Int64 // as Bytes last measured them
 
 	sweeper
@@ -98,7 +99,7 @@ type Store struct {
 
 // Open opens the store in a directory, and creates it if it is missing.
 func Open(o Options) (_ *Store, err error) {
-	s := &Store{opts: o, health: newHealth(o), measuring: make(chan struct{}, 1)}
+	s := &Store{opts: o, health: newHealth(o)}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("open the history in %s: %w", o.Dir, errors.Join(err, s.closeDatabases()))
@@ -108,25 +109,27 @@ func Open(o Options) (_ *Store, err error) {
 	if err := o.FS.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	reserve := o.FS.PathJoin(o.Dir, reserveFile)
-	if err := o.FS.RemoveAll(reserve); err != nil {
+	if err := checkNotDamaged(o); err != nil {
 		return nil, err
 	}
-	if s.records, err = pebble.Open(o.FS.PathJoin(o.Dir, recordsDir), recordsOptions(o, s.health)); err != nil {
+	records, keys := o.FS.PathJoin(o.Dir, recordsDir), o.FS.PathJoin(o.Dir, keysDir)
+	if err := errors.Join(removeScratch(o.FS, records), removeScratch(o.FS, keys), o.FS.RemoveAll(o.FS.PathJoin(o.Dir, reserveFile))); err != nil {
 		return nil, err
 	}
-	if s.keys, err = pebble.Open(o.FS.PathJoin(o.Dir, keysDir), keysOptions(o, s.health, &s.keyBytes)); err != nil {
+	if s.records, err = pebble.Open(records, recordsOptions(o, s.health)); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(syncDir(o.FS, o.FS.PathDir(o.Dir)), s.load()); err != nil {
+	if s.keys, err = pebble.Open(keys, keysOptions(o, s.health, &s.keyBytes)); err != nil {
 		return nil, err
 	}
-	if err := allocate(o.FS, reserve, reserveBytes); err != nil {
-		o.Logger.Debug("cannot reserve disk space for the next start", "error", err)
+	s.health.opened.Store(true)
+	if err := errors.Join(syncDir(o.FS, o.FS.PathDir(o.Dir)), s.loadSynced(), s.loadNewest()); err != nil {
+		return nil, err
 	}
 	s.Bytes()
 	opened := time.Now()
-	s.wake, s.keysDue, s.stop = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{})
+	s.running, s.stop = context.WithCancel(context.Background())
+	s.wake, s.keysDue = make(chan struct{}, 1), make(chan struct{}, 1)
 	s.background(s.wake, s.sweep)
 	s.background(s.health.changed, func() error {
 		s.recent.refresh()
@@ -139,28 +142,38 @@ func Open(o Options) (_ *Store, err error) {
 	return s, nil
 }
 
-// background calls work after each signal on wake, until Close.
-func (s *Store) background(wake <-chan struct{}, work func() error) {
+// background calls work after each signal on wake, until Close. It repeats work that found the disk
+// full.
+func (s *Store) background(wake chan struct{}, work func() error) {
 	s.workers.Go(func() {
 		for {
 			select {
-			case <-s.stop:
+			case <-s.running.Done():
 				return
 			case <-wake:
 			}
-			if err := work(); err != nil && !errors.Is(err, ErrClosed) && !errors.Is(err, syscall.ENOSPC) {
+			switch err := work(); {
+			case err == nil || s.stopping():
+			case errors.Is(err, syscall.ENOSPC):
+				if s.sleep(fullDiskPause) == nil {
+					signal(wake)
+				}
+			default:
 				s.health.fail(err)
 			}
 		}
 	})
 }
 
-func (s *Store) stopping() bool {
+func (s *Store) stopping() bool { return s.running.Err() != nil }
+
+// sleep returns ErrClosed if the store is closed before the time is up.
+func (s *Store) sleep(d time.Duration) error {
 	select {
-	case <-s.stop:
-		return true
-	default:
-		return false
+	case <-time.After(d):
+		return nil
+	case <-s.running.Done():
+		return ErrClosed
 	}
 }
 
@@ -171,20 +184,8 @@ func signal(wake chan<- struct{}) {
 	}
 }
 
-// Pebble writes a new manifest when it opens. The reserve is deleted just before that, so that a
-// node can start on a full disk.
-const (
-	reserveFile  = "reserve"
-	reserveBytes = 4 << 20
-)
-
-func allocate(fs vfs.FS, name string, bytes int64) error {
-	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Preallocate(0, bytes), f.Close())
-}
+// reserveFile is disk space that release 7435bc2 set aside, and that is no longer needed.
+const reserveFile = "reserve"
 
 func syncDir(fs vfs.FS, name string) error {
 	dir, err := fs.OpenDir(name)
@@ -194,20 +195,8 @@ func syncDir(fs vfs.FS, name string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// load reads the synced index and the greatest id.
-func (s *Store) load() error {
-	switch value, closer, err := s.keys.Get([]byte(syncedKey)); {
-	case errors.Is(err, pebble.ErrNotFound):
-	case err != nil:
-		return err
-	default:
-		index, _ := binary.Uvarint(value)
-		s.index.Store(index)
-		s.synced = index
-		if err := closer.Close(); err != nil {
-			return err
-		}
-	}
+// loadNewest reads the greatest id.
+func (s *Store) loadNewest() error {
 	var newest txn.TxID
 	s.newest.Store(&newest)
 	return s.iterate(s.records, nil, func(it *pebble.Iterator) error {
@@ -221,7 +210,11 @@ func (s *Store) load() error {
 // Close stops background work and closes the files. What was stored since the last Sync may be
 // lost; the log replays it.
 func (s *Store) Close() error {
-	s.stopOnce.Do(func() { close(s.stop) })
+	s.stop()
+	if s.health.waiting.Load() > 0 {
+		// Pebble would wait for that write too. Its files are as safe as after a crash.
+		return fmt.Errorf("close the history: %w", syscall.ENOSPC)
+	}
 	s.workers.Wait()
 	s.open.Lock()
 	defer s.open.Unlock()
@@ -314,7 +307,10 @@ func commit(b *pebble.Batch) error {
 // Sync blocks until all that was stored before the call survives a power loss. It fails, and
 // loses nothing, while the disk is full.
 func (s *Store) Sync() error {
-	index := s.Index()
+	index, err := s.noteIndex()
+	if err != nil {
+		return err
+	}
 	if err := s.flush(s.records); err != nil {
 		return err
 	}
@@ -339,7 +335,7 @@ func (s *Store) flush(db *pebble.DB) error {
 		return nil
 	case <-trouble.Done():
 		return fmt.Errorf("flush the history: %w", context.Cause(trouble))
-	case <-s.stop:
+	case <-s.running.Done():
 		return ErrClosed
 	}
 }
@@ -347,13 +343,24 @@ func (s *Store) flush(db *pebble.DB) error {
 // Bytes is the size of the store's tables.
 func (s *Store) Bytes() int64 {
 	_ = s.use(func() error { // a closed store keeps its last size
-		s.measuring <- struct{}{}
-		defer func() { <-s.measuring }()
+		s.measuring.Lock()
+		defer s.measuring.Unlock()
 		if s.health.stale.Swap(false) {
-			s.recordBytes.Store(s.records.Metrics().Total().TablesSize)
-			s.keyBytes.Store(s.keys.Metrics().Total().TablesSize)
+			s.recordBytes.Store(tableBytes(s.records))
+			s.keyBytes.Store(tableBytes(s.keys))
 		}
 		return nil
 	})
 	return s.recordBytes.Load() + s.keyBytes.Load()
+}
+
+// tableBytes does not use Pebble's metrics, which wait for a write to the manifest.
+func tableBytes(db *pebble.DB) (n int64) {
+	levels, _ := db.SSTables() // it fails only with options that read the tables
+	for _, tables := range levels {
+		for _, table := range tables {
+			n += int64(table.Size)
+		}
+	}
+	return n
 }

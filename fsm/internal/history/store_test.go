@@ -18,11 +18,11 @@ func TestConcurrentCallersSeeTheSizeAfterAFlush(t *testing.T) {
 		must(t, err)
 		must(t, s.Put([]Record{{ID: txn.KeyedID(txn.Owner{}, strconv.Itoa(n), 1), Index: 1, Data: []byte("x")}}, 1))
 		must(t, s.Sync())
-		s.measuring <- struct{}{}
+		s.measuring.Lock()
 		s.recordBytes.Store(0) // as if the store had not been measured since the flush
 		s.keyBytes.Store(0)
 		s.health.stale.Store(true)
-		<-s.measuring
+		s.measuring.Unlock()
 		var callers sync.WaitGroup
 		for range 4 {
 			callers.Go(func() {

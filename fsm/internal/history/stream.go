@@ -9,18 +9,15 @@ import (
 	"io"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/decree-tx/decree/fsm/failpoints"
 )
 
 // A stream carries records to another node or into a backup. It is a sequence of frames, each a
 // length (4 bytes), that many bytes, and their CRC-32C (4 bytes). The first frame holds two log
-// indexes, after and through. The following frames hold records, each behind its length as a
-// varint. An empty frame ends the stream.
+// indexes, after and through, and then the sender's checksums, if its level has them. The following
+// frames hold records, each behind its length as a varint. An empty frame ends the stream.
 const (
-	// frameBytes is the size at which a frame ends. A new iterator is opened for each frame, so
-	// that a slow reader does not keep replaced files on the disk.
+	// frameBytes is the size at which a frame ends.
 	frameBytes = 256 << 10
 	// maxFrameBytes leaves room for the largest record, and keeps a damaged length from
 	// taking all memory.
@@ -29,41 +26,38 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Export writes the records of a view that were stored after a log index. It fails if the view is
-// older than what the store keeps.
-func (s *Store) Export(w io.Writer, v View, after uint64) error {
-	release, err := s.Hold(v)
+// Export writes the records of some contents that were stored after a log index. It fails if they
+// are older than what the store keeps. If it reads all records that the checksums cover, it verifies
+// them: a mismatch goes to Options.Fail, and the stream is left without its end.
+func (s *Store) Export(w io.Writer, c Contents, after uint64) error {
+	release, err := s.Hold(c.View)
 	if err != nil {
 		return err
 	}
 	defer release()
-	after = min(after, v.Index)
-	frame := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, after), v.Index)
-	o := &pebble.IterOptions{PointKeyFilters: storedBetween(after, v.Index)}
-	for more := after < v.Index; len(frame) > 0; {
-		if err := writeFrame(w, frame); err != nil {
+	after = min(after, c.Index)
+	head := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, after), c.Index)
+	if err := writeFrame(w, append(head, c.Checksums.Encode()...)); err != nil {
+		return err
+	}
+	t := newTally(c.Checksums)
+	var frame []byte
+	err = s.walk(c.View, after, func(r Record) {
+		t.addRecord(r)
+		frame = appendRecord(binary.AppendUvarint(frame, uint64(recordHead+len(r.Data))), r)
+	}, func() (err error) {
+		if len(frame) > 0 {
+			err, frame = writeFrame(w, frame), frame[:0]
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if c.Checksums != nil && after <= c.Checksums.after {
+		if err := t.check(0); err != nil {
+			s.health.fail(err)
 			return err
-		}
-		if frame = frame[:0]; !more {
-			break
-		}
-		err := s.iterate(s.records, o, func(it *pebble.Iterator) error {
-			for it.First(); it.Valid() && len(frame) < frameBytes; it.Next() {
-				r, err := recordAt(it)
-				if err != nil {
-					return err
-				}
-				if r.Index > after && v.shows(r) {
-					frame = appendRecord(binary.AppendUvarint(frame, uint64(recordHead+len(r.Data))), r)
-				}
-			}
-			if more = it.Valid(); more {
-				o.LowerBound = slices.Clone(it.Key())
-			}
-			return nil
-		})
-		if err != nil {
-			return fmt.Errorf("read the history: %w", err)
 		}
 	}
 	return writeFrame(w, nil)
@@ -76,11 +70,11 @@ func writeFrame(w io.Writer, payload []byte) error {
 	return err
 }
 
-// Import stores the records of a stream and makes them durable. Index rises only after the whole
-// stream has arrived; the records of a broken one stay, and do no harm.
-func (s *Store) Import(r io.Reader) error {
-	has := s.Index()
-	after, through, err := Scan(r, func(records []Record) error {
+// Import stores the records of a stream and makes them durable. The caller says which contents the
+// store already has; see [Scan] for how they are verified. Index rises only after the whole stream
+// has arrived and is verified; the records of a broken one stay, and do no harm.
+func (s *Store) Import(r io.Reader, has Contents) (Stream, error) {
+	stream, err := Scan(r, has, func(records []Record) error {
 		if trouble := s.health.trouble(); trouble.Err() != nil {
 			return fmt.Errorf("write the history: %w", context.Cause(trouble))
 		}
@@ -91,57 +85,87 @@ func (s *Store) Import(r io.Reader) error {
 		}
 		return err
 	})
-	switch {
-	case err != nil:
-		return err
-	case after > has:
-		return fmt.Errorf("the received history begins after entry %d, but this node's history ends at entry %d", after, has)
+	if err == nil {
+		err = s.Put(nil, stream.Through)
 	}
-	if err := s.Put(nil, through); err != nil {
-		return err
+	if err != nil {
+		return Stream{}, err
 	}
 	err = s.Sync()
 	failpoints.Hold("after-transfer")
-	return err
+	return stream, err
 }
 
-// Scan reads a stream to its end, and calls visit with the records of each frame once it has
-// verified the checksum. The records are valid only during the call. It returns the range of log
-// indexes that the stream covers.
-func Scan(r io.Reader, visit func([]Record) error) (after, through uint64, err error) {
+// Stream describes a stream that was read.
+type Stream struct {
+	Through   uint64     // the log index of the sender's contents
+	Checksums *Checksums // may be nil
+	Counts
+}
+
+// Scan reads a stream to its end, and calls visit with each frame's records that the reader does not
+// have yet. The records are valid only during the call. It fails with ErrMismatch unless these
+// records and the reader's own checksums add up to the sender's checksums.
+func Scan(r io.Reader, has Contents, visit func([]Record) error) (Stream, error) {
 	frame, err := readFrame(r, nil)
-	if err == nil && len(frame) != 16 {
-		err = fmt.Errorf("the history begins with a frame of %d bytes, want 16", len(frame))
+	if err == nil && len(frame) < 16 {
+		err = fmt.Errorf("the history begins with a frame of %d bytes, want at least 16", len(frame))
 	}
 	if err != nil {
-		return 0, 0, err
+		return Stream{}, err
 	}
-	after, through = binary.BigEndian.Uint64(frame), binary.BigEndian.Uint64(frame[8:])
+	after, through := binary.BigEndian.Uint64(frame), binary.BigEndian.Uint64(frame[8:])
+	if after > has.Index {
+		return Stream{}, fmt.Errorf("the received history begins after entry %d, but this node's history ends at entry %d", after, has.Index)
+	}
+	want, err := DecodeChecksums(frame[16:])
+	if err != nil {
+		return Stream{}, err
+	}
+	t := newTally(want)
+	t.addEarlier(has.Checksums)
 	var records []Record
 	for {
-		if frame, err = readFrame(r, frame); err != nil || len(frame) == 0 {
-			return after, through, err
+		if frame, err = readFrame(r, frame); err != nil {
+			return Stream{}, err
+		} else if len(frame) == 0 {
+			break
 		}
-		records = records[:0]
-		for rest := frame; len(rest) > 0; {
-			size, n := binary.Uvarint(rest)
-			if n <= 0 || size <= uint64(recordHead) || size > uint64(len(rest)-n) {
-				return 0, 0, errors.New("a history record has an invalid length")
-			}
-			raw := rest[n : n+int(size)]
-			record, err := parseRecord(raw[:recordKeyBytes], raw[recordKeyBytes:])
-			if err := errors.Join(err, record.ID.Validate()); err != nil {
-				return 0, 0, err
-			}
-			if record.Index <= after || record.Index > through {
-				return 0, 0, fmt.Errorf("a history record of entry %d is not between entries %d and %d", record.Index, after, through)
-			}
-			records, rest = append(records, record), rest[n+int(size):]
+		if records, err = parseFrame(records[:0], frame, after, through); err != nil {
+			return Stream{}, err
+		}
+		records = slices.DeleteFunc(records, func(r Record) bool { return r.Index <= has.Index })
+		for _, record := range records {
+			t.addRecord(record)
 		}
 		if err := visit(records); err != nil {
-			return 0, 0, err
+			return Stream{}, err
 		}
 	}
+	if has.Index < through { // otherwise the reader needed nothing, and its checksums may be the later ones
+		err = t.check(0)
+	}
+	return Stream{Through: through, Checksums: want, Counts: t.Counts}, err
+}
+
+// parseFrame appends the records of a frame, whose indexes must be in (after, through].
+func parseFrame(records []Record, frame []byte, after, through uint64) ([]Record, error) {
+	for len(frame) > 0 {
+		size, n := binary.Uvarint(frame)
+		if n <= 0 || size <= uint64(recordHead) || size > uint64(len(frame)-n) {
+			return nil, errors.New("a history record has an invalid length")
+		}
+		raw := frame[n : n+int(size)]
+		record, err := parseRecord(raw[:recordKeyBytes], raw[recordKeyBytes:])
+		if err := errors.Join(err, record.ID.Validate()); err != nil {
+			return nil, err
+		}
+		if record.Index <= after || record.Index > through {
+			return nil, fmt.Errorf("a history record of entry %d is not between entries %d and %d", record.Index, after, through)
+		}
+		records, frame = append(records, record), frame[n+int(size):]
+	}
+	return records, nil
 }
 
 // readFrame returns the next frame's payload, in buf if that is large enough.

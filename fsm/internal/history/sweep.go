@@ -1,11 +1,12 @@
 package history
 
 import (
-	"context"
+	"bytes"
 	"errors"
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -16,9 +17,17 @@ import (
 // about a millisecond.
 const sweepChunk = 1000
 
+// Deleted records keep their space until a compaction, and Pebble starts one only after many
+// flushes. So the sweep compacts a database itself once enough of it has been deleted.
 const (
-	smallStoreBytes  = 128 << 20
-	leastRecordBytes = 100 // on disk, roughly
+	// Expired records lie together, and compacting them rewrites little else.
+	recordsReclaimShare = 16
+	recordsReclaimBytes = 256 << 20
+	// Expired keys lie everywhere, so all other keys are rewritten. That is done in steps, because
+	// each step needs room for its new tables before it deletes the old ones.
+	keysReclaimShare = 4
+	keysReclaimSteps = 16
+	bytesPerKey      = 20
 )
 
 // sweeper deletes expired records in the background. Views hide them before that, so the timing
@@ -26,7 +35,16 @@ const (
 type sweeper struct {
 	wake chan struct{} // set once by Open; holds a token while a sweep may be due
 
-	deletedBytes int64 // owned by the sweep: an estimate since its last compaction
+	// Owned by the sweep.
+	done      txn.Time // the target of the last sweep that finished
+	unflushed bool     // some deletions are only in memory
+	// reclaimed is false until the records have been compacted once. An earlier process may have
+	// deleted records whose space is still in use.
+	reclaimed bool
+	// The bytes of records and the number of keys that were deleted since their last compaction.
+	deletedBytes, deletedKeys int64
+
+	deletedBefore atomic.Int64 // for syncState.deleted
 
 	mu     sync.Mutex
 	target txn.Time // guarded by mu: records that expire before it may be deleted
@@ -64,53 +82,85 @@ func (s *Store) Hold(v View) (release func(), err error) {
 func (s *Store) sweep() error {
 	s.mu.Lock()
 	before := s.target
-	due := s.holds == 0 && before > s.swept
+	due := s.holds == 0 && before > s.done
 	if due {
-		s.swept = before
+		s.swept = max(s.swept, before)
 	}
 	s.mu.Unlock()
 	if !due {
 		return nil
 	}
 	// A record never expires before the time in its id, so later ids need not be read.
-	return s.deleteAll(&pebble.IterOptions{UpperBound: firstKeyAfter(before)}, func(r Record) bool { return r.Expires < before })
+	end := firstKeyAfter(before)
+	if err := s.deleteAll(&pebble.IterOptions{UpperBound: end}, func(r Record) bool { return r.Expires < before }); err != nil {
+		return err
+	}
+	if err := s.reclaim(end); err != nil {
+		return fmt.Errorf("free the space of expired history: %w", err)
+	}
+	s.done = before
+	return nil
 }
 
-// deleteAll deletes the records that are within the options' bounds and doomed, and flushes so that
-// their space is freed.
+// reclaim frees the space of deleted keys, and of deleted records before end, if there is enough.
+func (s *Store) reclaim(end []byte) error {
+	s.Bytes()
+	return s.use(func() error {
+		inRange, err := s.records.EstimateDiskUsage(nil, end)
+		if err != nil {
+			return err
+		}
+		unused := int64(inRange)
+		if s.reclaimed {
+			unused = min(unused, s.deletedBytes) // the range also holds transactions that ended late
+		}
+		if unused > min(s.recordBytes.Load()/recordsReclaimShare, recordsReclaimBytes) {
+			if err := s.records.Compact(s.running, []byte{0}, end, false); err != nil {
+				return err
+			}
+			s.reclaimed, s.deletedBytes = true, 0
+		}
+		if s.deletedKeys*bytesPerKey <= s.keyBytes.Load()/keysReclaimShare {
+			return nil
+		}
+		// A run's key begins with the variant bits of a UUID, so its first byte is from 0x80 to 0xbf.
+		for first := byte(0x80); first < 0xc0; first += 0x40 / keysReclaimSteps {
+			if err := s.keys.Compact(s.running, []byte{first}, []byte{first + 0x40/keysReclaimSteps}, false); err != nil {
+				return err
+			}
+		}
+		s.deletedKeys = 0
+		return nil
+	})
+}
+
+// deleteAll deletes the records that are within the options' bounds and doomed, and flushes.
 func (s *Store) deleteAll(o *pebble.IterOptions, doomed func(Record) bool) error {
-	total := 0
 	for more := true; more; {
 		if s.stopping() {
 			return ErrClosed
 		}
-		deleted, next, err := s.deleteChunk(o, doomed)
+		next, err := s.deleteChunk(o, doomed)
 		if err != nil {
 			return fmt.Errorf("delete from the history: %w", err)
 		}
-		total += deleted
 		o.LowerBound, more = next, next != nil
 	}
-	if total == 0 {
+	if !s.unflushed {
 		return nil
 	}
-	if err := errors.Join(s.flushKeys(0), s.flush(s.records)); err != nil {
-		return err
-	}
-	// Pebble drops whole tables that are deleted, except in level 0. That level is all of a small
-	// store, which is therefore compacted once a large share of it has gone.
-	s.deletedBytes += int64(total) * leastRecordBytes
-	if s.Bytes(); s.recordBytes.Load() > min(smallStoreBytes, 4*s.deletedBytes) {
-		return nil
-	}
-	s.deletedBytes = 0
-	return s.use(func() error { return s.records.Compact(context.Background(), []byte{0}, []byte{0xff}, false) })
+	err := errors.Join(s.flushKeys(0), s.flush(s.records))
+	s.unflushed = err != nil
+	return err
 }
 
 // deleteChunk examines up to sweepChunk records, and returns the key of the next one, if any.
-func (s *Store) deleteChunk(o *pebble.IterOptions, doomed func(Record) bool) (deleted int, next []byte, err error) {
+func (s *Store) deleteChunk(o *pebble.IterOptions, doomed func(Record) bool) (next []byte, err error) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
+	// Without a filter this is a sweep, which sees every record. A filter skips records: a range
+	// must not cover those, and one of them may be another version that still needs the key.
+	sweeping := o.PointKeyFilters == nil
 	err = s.iterate(s.records, o, func(it *pebble.Iterator) error {
 		byID, byKey := s.records.NewBatch(), s.keys.NewBatch()
 		defer byID.Close()   //nolint:errcheck // it only returns the batch to its pool
@@ -132,14 +182,19 @@ func (s *Store) deleteChunk(o *pebble.IterOptions, doomed func(Record) bool) (de
 			default:
 				runs = append(runs, [2]Record{r, r})
 			}
-			// A filter skips records, and a range must not cover those.
-			adjacent = o.PointKeyFilters == nil
-			if deleted++; r.Keyed {
+			adjacent, s.unflushed = sweeping, true
+			hasLaterVersion := it.Next() && bytes.HasPrefix(it.Key(), r.ID[:])
+			if !sweeping {
+				continue
+			}
+			s.deletedBytes += int64(recordHead + len(r.Data))
+			s.deletedBefore.Store(max(s.deletedBefore.Load(), int64(r.Expires)+1))
+			if r.Keyed && !hasLaterVersion {
+				s.deletedKeys++
 				if err := byKey.Delete(appendRunKey(nil, r.ID), nil); err != nil {
 					return err
 				}
 			}
-			it.Next()
 		}
 		if it.Valid() {
 			next = append(next, it.Key()...)
@@ -151,7 +206,7 @@ func (s *Store) deleteChunk(o *pebble.IterOptions, doomed func(Record) bool) (de
 		}
 		return errors.Join(commit(byKey), commit(byID))
 	})
-	return deleted, next, err
+	return next, err
 }
 
 // Fork makes another store that holds a view and nothing later, in a directory that must not
@@ -173,7 +228,7 @@ func (s *Store) Fork(v View, dir string) error {
 		return err
 	}
 	fork.index.Store(v.Index)
-	fork.synced = v.Index
+	fork.synced.index = v.Index
 	later := &pebble.IterOptions{PointKeyFilters: storedBetween(v.Index, math.MaxUint64-1)}
 	return errors.Join(fork.deleteAll(later, func(r Record) bool { return r.Index > v.Index }), fork.Sync(), fork.Close())
 }

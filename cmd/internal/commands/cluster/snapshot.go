@@ -171,21 +171,24 @@ func inspectCommand(env *cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "inspect FILE",
 		Short: "verify a snapshot file and summarize its contents",
-		Long:  "Reads the whole file and verifies every checksum. It needs no server, and does not show\npayloads or the participants' connection settings.",
+		Long:  "Reads the whole file, verifies every checksum, and checks that the history is complete. It\nneeds no server, and does not show payloads or the participants' connection settings.",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			done := env.Progress("reading the file")
-			var m *fsm.Machine
-			var states map[txn.State]int
+			var found fsm.Inspection
 			r, err := readBackup(args[0], func(from io.Reader) (err error) {
-				m, states, err = fsm.Inspect(from)
+				found, err = fsm.InspectBackup(from)
 				return err
 			})
 			done()
 			if err != nil {
 				return err
 			}
-			showInspection(env, inspect(r, m, states))
+			showInspection(env, inspect(r, found))
+			if n := found.History.Missing; n > 0 {
+				return fmt.Errorf("%s lacks about %d finished transactions, so the node that saved it has a damaged history: "+
+					"replace that node and save a new snapshot", args[0], n)
+			}
 			return nil
 		},
 	}
@@ -206,17 +209,19 @@ type inspection struct {
 	// Restored is the time up to which outcomes were lost by an earlier restore.
 	Restored *time.Time `json:"restored_until,omitempty"`
 	// Group is the cluster's, of several; empty where it takes every txid.
-	Group string `json:"group,omitempty"`
+	Group   string           `json:"group,omitempty"`
+	History fsm.HistoryCheck `json:"history"`
 }
 
-func inspect(r *backup.Reader, m *fsm.Machine, states map[txn.State]int) inspection {
+func inspect(r *backup.Reader, found fsm.Inspection) inspection {
+	m := found.Machine
 	stats := m.Stats()
 	i := inspection{
 		Header: r.Header, End: r.End(),
 		Unfinished: stats.Unfinished, Damaged: stats.Damaged, States: map[string]int{},
-		Group: m.Cluster().Group.String(),
+		Group: m.Cluster().Group.String(), History: found.History,
 	}
-	for state, n := range states {
+	for state, n := range found.States {
 		i.Transactions, i.States[state.String()] = i.Transactions+n, n
 	}
 	for _, participant := range m.Participants() {
@@ -246,6 +251,10 @@ func showInspection(env *cli.Env, i inspection) {
 	if i.Restored != nil {
 		restored = "outcomes up to " + cli.FormatTime(*i.Restored) + " were lost by an earlier restore"
 	}
+	checked := fmt.Sprintf("%d records match the cluster's checksums", i.History.Verified)
+	if n := i.History.Unverified; n > 0 {
+		checked += fmt.Sprintf("; %d were stored before level %d and have none", n, fsm.LevelChecksums)
+	}
 	env.Out.Fields(
 		"cluster", i.Cluster,
 		"group", strings.TrimPrefix(i.Group, "group "),
@@ -254,6 +263,7 @@ func showInspection(env *cli.Env, i inspection) {
 		"restored", restored,
 		"size", strconv.FormatInt(i.Bytes, 10)+" bytes, SHA-256 "+i.SHA256,
 		"transactions", fmt.Sprintf("%d, of which %d unfinished and %d damaged", i.Transactions, i.Unfinished, i.Damaged),
+		"history", checked,
 		"oldest unfinished", oldest,
 	)
 	env.Out.Linef("")
