@@ -109,6 +109,8 @@ type Config struct {
 	// its fsync. It must not block.
 	OnLogWrite func(time.Duration)
 
+	// Wall is the wall clock that this node reports to the others; nil is time.Now.
+	Wall func() time.Time
 	// Network is how nodes reach each other; nil is TCP.
 	Network Network
 	// Storage is where the node keeps its data; nil is files in Dir.
@@ -136,6 +138,9 @@ func (c Config) withDefaults() Config {
 	c.DiskReserve = cmp.Or(c.DiskReserve, DefaultDiskReserve)
 	if c.Logger == nil {
 		c.Logger = hclog.NewNullLogger()
+	}
+	if c.Wall == nil {
+		c.Wall = time.Now
 	}
 	if c.Network == nil {
 		c.Network = tcp{}

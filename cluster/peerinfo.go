@@ -60,8 +60,7 @@ type infoResponse struct {
 	// configuration.
 	KnowsYou bool `json:"knows_you,omitempty"`
 	DiskLow  bool `json:"disk_low,omitempty"`
-	// Clock is the node's wall clock, in nanoseconds since 1970, for those who look for a
-	// wrong clock. Nothing here depends on it.
+	// Clock is the node's wall clock, in nanoseconds since 1970. See [Node.MajorityClock].
 	Clock int64 `json:"clock,omitempty"`
 	// Level is Config.Level; 0 from nodes of before there were levels.
 	Level uint32 `json:"level,omitempty"`
@@ -145,7 +144,7 @@ func (n *Node) describe(q infoRequest) infoResponse {
 	}
 	s := n.Status()
 	a.Members, a.Term, a.LastIndex, a.CommitIndex, a.DiskLow = s.Members, s.Term, s.LastIndex, s.CommitIndex, s.Disk.Low
-	a.Leader, a.Clock = n.leads(), time.Now().UnixNano()
+	a.Leader, a.Clock = n.leads(), n.cfg.Wall().UnixNano()
 	a.Level = n.cfg.Level
 	a.KnowsYou = memberOf(s.Members, q.ID) || n.fsm.committedHas(q.ID)
 	return a

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"sync"
 	"time"
 
@@ -15,7 +16,44 @@ const (
 	observationTime = 2 * retentionInterval
 	// observationSlack is how late an entry may be applied and still confirm it.
 	observationSlack = 5 * time.Second
+	// clockTolerance is the difference up to which two clocks count as agreeing. It is well below
+	// overfullRetention, so a step of this size cannot move the horizon past new txids.
+	clockTolerance = 10 * time.Second
 )
+
+// epochTime returns the cluster time at which a new leader begins.
+//
+// Cluster time has to follow the wall clocks, because the cluster may have been off for any length
+// of time. But a step forward is permanent: it moves the horizon, which participants store too. So
+// a leader whose clock disagrees with cluster time uses the time that a majority of the clocks has
+// reached. An error means that no majority responded.
+func (n *Node) epochTime(ctx context.Context) (txn.Time, error) {
+	state := n.Machine.Cluster()
+	observed, sure := n.clock.now()
+	// The cluster that a restore replaced may have been ahead of all wall clocks.
+	known := max(observed, state.Now, state.Restored.Until.Add(-txn.MaxSkew))
+	wall := txn.Time(n.cfg.Wall().UnixNano())
+	if ahead := wall.Sub(known); ahead <= clockTolerance && (sure || ahead >= -clockTolerance) {
+		return max(wall, known), nil
+	}
+	majority, err := n.Cluster.MajorityClock(ctx, clockTolerance)
+	if err != nil {
+		return 0, err
+	}
+	agreed := txn.Time(majority.UnixNano())
+	if off := n.cfg.Wall().Sub(majority); off.Abs() > clockTolerance {
+		n.logger.Warn("ignoring this node's wall clock because a majority of the nodes does not confirm it; compare the clocks with decree doctor", "offset", off)
+	}
+	switch ahead := agreed.Sub(known); {
+	case sure && ahead > n.cfg.Retention/2:
+		// The cluster was not off, so the clocks may share a wrong time source.
+		n.logger.Warn("ignoring the wall clocks because they are too far ahead of cluster time; if they are correct, restart all nodes", "ahead", ahead)
+		return known, nil
+	case ahead < -clockTolerance:
+		n.logger.Warn("cluster time is ahead of the wall clocks, and cannot go back", "ahead", -ahead)
+	}
+	return max(agreed, known), nil
+}
 
 // clock is cluster time as this node observes it, in the headers of the entries that it
 // applies. Its own monotonic clock fills the time between them. A new leader compares its wall
@@ -49,7 +87,8 @@ func (c *clock) observe(t txn.Time) {
 	}
 }
 
-// now is the cluster time that was observed; false where that may be a replay's.
+// now is the cluster time that was observed. If that may be a replay's, it is only a lower bound,
+// and the second result is false.
 func (c *clock) now() (txn.Time, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

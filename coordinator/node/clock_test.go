@@ -18,6 +18,7 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestClockHears(t *testing.T) {
@@ -144,4 +145,57 @@ func jumpOfClocks(t *testing.T, off, want time.Duration) {
 		}
 	}
 	time.Sleep(time.Minute) // replication of an old leader lives on for some seconds
+}
+
+// A leader that has just started has not observed cluster time, so only the other nodes can tell
+// it whether the cluster was off for years or its own clock is wrong.
+func TestARestartedLeaderChecksItsClock(t *testing.T) {
+	const years = 3 * 365 * 24 * time.Hour
+	for _, tt := range []struct {
+		name   string
+		clocks []time.Duration // how far they have moved: the leader's first, and none for a node that stays down
+		want   time.Duration
+	}{
+		{"its clock is years ahead", []time.Duration{years, 0, 0}, 0},
+		{"its clock is an hour ahead", []time.Duration{time.Hour, 0, 0}, 0},
+		{"its clock is years ahead and a node is down", []time.Duration{years, 0}, 0},
+		{"a follower's clock is years ahead", []time.Duration{time.Hour, years, time.Hour}, time.Hour},
+		{"the cluster was off for years", []time.Duration{years, years, years}, years},
+		{"the cluster was off for years and a node is down", []time.Duration{years, years}, years},
+		{"the cluster was off for years and a follower's clock stood still", []time.Duration{years, 0, years}, years},
+		{"the cluster was off for years and the leader's clock was reset", []time.Duration{-years, years, years}, years},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				x := newTrio(t, nil)
+				x.submit(transfer(newID()))
+				ids := x.net.IDs()
+				for _, n := range x.all() {
+					poll.NoError(t, "a node to catch up", func() error { return n.Cluster.Ready(x.ctx()) })
+				}
+				x.lead(ids[0])
+				x.stop(ids[2])
+				x.stop(ids[1])
+				x.stop(ids[0])
+				x.wall = func(id string) func() time.Time {
+					return func() time.Time { return time.Now().Add(tt.clocks[slices.Index(ids, id)]) }
+				}
+				x.adjust = func(id string, c *Config) {
+					if id != ids[0] {
+						c.Cluster.HeartbeatTimeout = time.Hour // so that it does not stand for election
+					}
+				}
+				for _, id := range ids[:len(tt.clocks)] {
+					x.start(id)
+				}
+				moved := x.leader(nil).writer.Now().Std().Sub(time.Now())
+				if (moved - tt.want).Abs() > time.Second {
+					t.Fatalf("cluster time has moved by %s, want %s", moved, tt.want)
+				}
+				if r := x.submit(transfer(idOfAge(-tt.want))); r.Decision() != txn.Commit {
+					t.Errorf("a client with a correct clock got %s: %s", r.Decision(), r.Transaction.Reason)
+				}
+			})
+		})
+	}
 }

@@ -106,6 +106,14 @@ func (x *trio) ctx() context.Context {
 }
 
 func (x *trio) start(id string) *Node {
+	n, err := x.open(id)
+	if err != nil {
+		x.t.Errorf("open %s: %v", id, err)
+	}
+	return n
+}
+
+func (x *trio) open(id string) (*Node, error) {
 	cfg := Config{
 		Cluster: x.net.Config(id),
 		Drivers: participants.Drivers{"fake": x.fakes},
@@ -126,13 +134,12 @@ func (x *trio) start(id string) *Node {
 	}
 	n, err := Open(x.ctx(), cfg)
 	if err != nil {
-		x.t.Errorf("open %s: %v", id, err)
-		return nil
+		return nil, err
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.nodes[id] = n
-	return n
+	return n, nil
 }
 
 func (x *trio) stop(id string) {
@@ -176,6 +183,16 @@ func (x *trio) all() []*Node {
 func (x *trio) leader(except *Node) *Node {
 	x.t.Helper()
 	return awaitLeader(x.t, x.all, except)
+}
+
+// lead makes a node the leader.
+func (x *trio) lead(id string) {
+	x.t.Helper()
+	poll.Until(x.t, id+" to lead", func() bool {
+		leader := x.leader(nil)
+		_ = leader.Cluster.TransferLeadership(x.ctx(), id) // it is repeated until it has worked
+		return leader.cfg.Cluster.ID == id
+	})
 }
 
 // awaitLeader waits until one of the nodes, other than except, drives transactions.

@@ -28,8 +28,8 @@ import (
 
 // Config of a node. Zero values mean defaults.
 type Config struct {
-	// Cluster is the Raft member's; FSM, History, LevelInUse and Logger are filled in here, Level
-	// where it is 0, and Admit, Lineage and Recovering of the Coordinator's.
+	// Cluster is the Raft member's; FSM, History, LevelInUse, Logger and Wall are filled in here,
+	// Level where it is 0, and Admit, Lineage and Recovering of the Coordinator's.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
@@ -42,8 +42,8 @@ type Config struct {
 	// disk, it also bounds those in memory: new transactions are rejected at twice as many.
 	MaxRetained int
 
-	// Wall tells wall time, time.Now by default. It is read once in an epoch, and ignored where
-	// it is ahead of what the node has observed of cluster time by more than half of Retention.
+	// Wall tells wall time, time.Now by default. A new leader moves cluster time forward to it,
+	// if a majority of the nodes' clocks agree.
 	Wall func() time.Time
 }
 
@@ -115,7 +115,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	member := cfg.Cluster
 	member.FSM, member.History = n.Machine, history{n.Machine, cfg}
 	member.LevelInUse = func() uint32 { return uint32(n.Machine.Level()) }
-	member.Logger = n.logger
+	member.Logger, member.Wall = n.logger, cfg.Wall
 	var err error
 	if n.Cluster, err = cluster.Open(ctx, member); err != nil {
 		return nil, err
@@ -169,15 +169,7 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 // cluster before it.
 func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 	for ctx.Err() == nil {
-		now := max(n.clusterTime(), n.Machine.Cluster().Now)
-		header := txn.Header{Epoch: term, Time: now, Horizon: n.horizon(now)}
-		lead := fsm.Lead{Node: n.cfg.Cluster.ID, Cluster: uuid.NewString()}
-		entry, err := fsm.Encode(fsm.Entry{Header: header, Commands: []fsm.Command{lead}})
-		if err != nil {
-			n.logger.Error("cannot encode the epoch entry", "error", err)
-			return false
-		}
-		_, _, err = n.Cluster.Apply(entry).Wait(ctx)
+		err := n.proposeEpoch(ctx, term)
 		if at := n.Machine.Cluster().Epoch; at >= term {
 			return at == term
 		}
@@ -190,25 +182,23 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 	return false
 }
 
+func (n *Node) proposeEpoch(ctx context.Context, term uint64) error {
+	now, err := n.epochTime(ctx)
+	if err != nil {
+		return err
+	}
+	header := txn.Header{Epoch: term, Time: now, Horizon: n.horizon(now)}
+	lead := fsm.Lead{Node: n.cfg.Cluster.ID, Cluster: uuid.NewString()}
+	entry, err := fsm.Encode(fsm.Entry{Header: header, Commands: []fsm.Command{lead}})
+	if err != nil {
+		return fmt.Errorf("encode the epoch entry: %w", err)
+	}
+	_, _, err = n.Cluster.Apply(entry).Wait(ctx)
+	return err
+}
+
 // epochRetry is the pause before an epoch entry is repeated.
 const epochRetry = 20 * time.Millisecond
-
-// clusterTime is the cluster time with which a new leader begins: its wall clock's, so that a
-// cluster whose clocks were slow and were corrected catches up. If the wall clock is behind what
-// the node has observed, or so far ahead that the horizon would pass today's txids, then the
-// observed time counts.
-func (n *Node) clusterTime() txn.Time {
-	wall := txn.Time(n.cfg.Wall().UnixNano())
-	observed, sure := n.clock.now()
-	if !sure {
-		return wall
-	}
-	if ahead := wall.Sub(observed); ahead > n.cfg.Retention/2 {
-		n.logger.Warn("ignoring this node's wall clock because it is too far ahead of cluster time", "ahead", ahead)
-		return observed
-	}
-	return max(wall, observed)
-}
 
 // fullDiskDelay is when a client that found the disk full should try again. Somebody has to make
 // room first.
