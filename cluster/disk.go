@@ -38,7 +38,7 @@ func openDisk(cfg Config) (*disk, error) {
 			return nil, err
 		}
 	}
-	if err := mayOpen(me, fresh, found.Used, place); err != nil {
+	if err := mayOpen(me, found, place); err != nil {
 		return nil, err
 	}
 	store, err := cfg.Storage.Open(cfg.Logger)
@@ -66,12 +66,13 @@ func InspectDir(dir, id string, log LogStore) (phase string, err error) {
 			return "", err
 		}
 	}
-	return string(me.Phase), mayOpen(me, found.Identity == nil, found.Used, dir)
+	return string(me.Phase), mayOpen(me, found, dir)
 }
 
 // mayOpen compares the identity with the log before anything is opened for writing: a log
 // that is gone must not be replaced by an empty one.
-func mayOpen(me identity, fresh, used bool, place string) error {
+func mayOpen(me identity, found Contents, place string) error {
+	fresh, used := found.Identity == nil, found.Used
 	switch {
 	case me.Phase == phaseRemoved:
 		return fmt.Errorf("%w: node %s needs an empty data directory to be added again", ErrRemoved, me.ID)
@@ -82,7 +83,7 @@ func mayOpen(me identity, fresh, used bool, place string) error {
 	case me.Phase == phaseMember && !used:
 		return dataLost(me.ID, place)
 	}
-	return nil
+	return found.RolledBack
 }
 
 func dataLost(id, place string) error {

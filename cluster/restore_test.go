@@ -26,7 +26,7 @@ func holdsSingleNode(t *testing.T, dir string, log LogStore) {
 	remains, err := f.Inspect()
 	must(t, err)
 	me, err := parseIdentity(remains.Identity, dir, "n1")
-	must(t, err, mayOpen(me, false, remains.Used, dir))
+	must(t, err, mayOpen(me, remains, dir))
 	if me.Phase != phaseMember || len(me.Lineage) != lineageBytes || len(me.Founders) != 0 {
 		t.Fatalf("identity %+v", me)
 	}

@@ -85,17 +85,16 @@ func (b *boltStore) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), nil
 }
 
-// inspectBolt reads the whole file. used reports whether it holds anything, and gap is the
-// last entry that is missing between others.
-func inspectBolt(path string) (used bool, gap uint64, err error) {
+// inspectBolt reads the whole file. gap is the last entry that is missing between others.
+func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		return false, 0, nil
+		return found, 0, nil
 	case err != nil:
-		return false, 0, err
+		return found, 0, err
 	case info.Size() == 0:
-		return false, 0, nil
+		return found, 0, nil
 	}
 	err = inspectFile(path, func(tx *bbolt.Tx) error {
 		conf, logs := tx.Bucket([]byte(boltConf)), tx.Bucket([]byte(boltLogs))
@@ -109,10 +108,14 @@ func inspectBolt(path string) (used bool, gap uint64, err error) {
 			return fmt.Errorf("%w: %s is missing a bucket", ErrCorruptDir, path)
 		}
 		if err := conf.ForEach(func(key, stored []byte) error {
-			if _, ok := takeValueChecksum(key, stored); !ok || !slices.Contains(stableKeys, string(key)) {
+			value, ok := takeValueChecksum(key, stored)
+			if !ok || !slices.Contains(stableKeys, string(key)) {
 				return fmt.Errorf("%w: %s: checksum mismatch for %q", ErrCorruptDir, path, key)
 			}
-			used = true
+			if field := found.field(key); field != nil {
+				*field = binary.BigEndian.Uint64(value)
+			}
+			found.used = true
 			return nil
 		}); err != nil {
 			return err
@@ -123,14 +126,14 @@ func inspectBolt(path string) (used bool, gap uint64, err error) {
 			if !ok || index <= last {
 				return fmt.Errorf("%w: %s: after entry %d: %w", ErrCorruptDir, path, last, errEntry)
 			}
-			if used = true; last > 0 && index > last+1 {
+			if found.used = true; last > 0 && index > last+1 {
 				gap = index - 1
 			}
-			last = index
+			last, found.index = index, index
 			return nil
 		})
 	})
-	return used, gap, err
+	return found, gap, err
 }
 
 // strict refuses unknown fields, which the library passes over: before a bit changed, such

@@ -21,6 +21,15 @@ const (
 type Contents struct {
 	Identity []byte // what PutIdentity was given last, nil where it never was
 	Used     bool   // the log or the stable store holds something
+	// RolledBack wraps [ErrCorruptDir] if the log or the vote is intact but older than it once was.
+	// No node may start with it, but a recovery can use it.
+	RolledBack error
+}
+
+// logSummary is the result of inspecting a log store.
+type logSummary struct {
+	used bool // it has an entry, a term or a vote
+	progress
 }
 
 // Store is an open [Dir]. A method that writes returns nil once the data survives a
@@ -87,32 +96,36 @@ func (f Dir) Inspect() (Contents, error) {
 		// Another cluster's records must not become this node's.
 		return Contents{}, fmt.Errorf("%w: %s has a transaction history but no %s; use an empty directory for a new node", ErrCorruptDir, f.dir, IdentityFile)
 	}
-	used, err := f.inspectLog()
-	return Contents{Identity: raw, Used: used}, err
+	log, err := f.inspectLog()
+	found := Contents{Identity: raw, Used: log.used}
+	if err == nil && raw != nil {
+		found.RolledBack = f.checkWatermark(log.progress)
+	}
+	return found, err
 }
 
 // inspectLog reads the log that is in force, whichever it is.
-func (f Dir) inspectLog() (used bool, err error) {
+func (f Dir) inspectLog() (found logSummary, err error) {
 	is, err := f.currentLog()
 	if err == nil {
 		err = f.mayRead(is)
 	}
 	if err != nil {
-		return false, err
+		return found, err
 	}
 	switch is {
 	case holdsBolt:
-		used, missing, err := inspectBolt(f.path(boltFile))
+		found, missing, err := inspectBolt(f.path(boltFile))
 		if err != nil || missing <= f.newestSnapshot() {
-			return used, err
+			return found, err
 		}
-		return false, fmt.Errorf("%w: %s is missing entry %d, and no snapshot covers it", ErrCorruptDir, f.path(boltFile), missing)
+		return found, fmt.Errorf("%w: %s is missing entry %d, and no snapshot covers it", ErrCorruptDir, f.path(boltFile), missing)
 	case holdsMoved:
 		return inspectWAL(f.path(walNew))
 	case holdsWAL:
 		return inspectWAL(f.path(walDir))
 	default:
-		return false, nil
+		return found, nil
 	}
 }
 
@@ -139,6 +152,10 @@ func (f Dir) Open(log hclog.Logger) (_ Store, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.mark, err = f.openWatermark(o.logAndVote); err != nil {
+		return nil, fmt.Errorf("watermark: %w", err)
+	}
+	o.snapshots.mark = o.mark
 	return o, nil
 }
 
@@ -164,6 +181,7 @@ type openFiles struct {
 	dir       string
 	lock      *os.File
 	snapshots snapshotFiles
+	mark      *watermark
 }
 
 // Snapshots implements [Store].
@@ -175,7 +193,7 @@ func (o *openFiles) Close() error {
 	if o.logAndVote != nil {
 		err = o.logAndVote.Close()
 	}
-	return errors.Join(err, o.lock.Close())
+	return errors.Join(err, o.mark.close(), o.lock.Close())
 }
 
 // PutIdentity implements [Store].

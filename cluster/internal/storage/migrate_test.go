@@ -27,7 +27,7 @@ func TestLogMovesToAWAL(t *testing.T) {
 	holdsLog(t, s, 3, 100)
 	must(t, s.StoreLog(written(101, 20)))
 	closeIt()
-	if got, want := names(t, dir), []string{lockFile, "snapshots", walDir}; !slices.Equal(got, want) {
+	if got, want := names(t, dir), []string{lockFile, "snapshots", walDir, watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
 	s, closeIt = mustOpen(t, inWAL(dir))
@@ -131,7 +131,7 @@ func oneLogIsInForce(t *testing.T, dir string) logKind {
 	s, closeIt := mustOpen(t, inWAL(there))
 	holdsLog(t, s, 3, 40)
 	closeIt()
-	if got, want := names(t, there), []string{lockFile, "snapshots", walDir}; !slices.Equal(got, want) {
+	if got, want := names(t, there), []string{lockFile, "snapshots", walDir, watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
 	return is
@@ -149,7 +149,7 @@ func TestMoveThatFailsChangesNothing(t *testing.T) {
 	if _, err := f.Open(hclog.NewNullLogger()); !errors.Is(err, full) {
 		t.Fatalf("got %v", err)
 	}
-	if got, want := names(t, dir), []string{lockFile, boltFile, "snapshots"}; !slices.Equal(got, want) {
+	if got, want := names(t, dir), []string{lockFile, boltFile, "snapshots", watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
 	oneLogIsInForce(t, dir)

@@ -130,7 +130,7 @@ func content(dir string) (names []string, err error) {
 
 // kept are the names of what a node keeps, its identity first: no node starts with the
 // rest alone.
-var kept = []string{IdentityFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
+var kept = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
 type rebuild struct {

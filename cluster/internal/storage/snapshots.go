@@ -37,7 +37,8 @@ const (
 // for, and who is a member.
 type snapshotFiles struct {
 	*raft.FileSnapshotStore
-	dir string
+	dir  string
+	mark *watermark
 }
 
 // openSnapshots also removes what a crash has left of snapshots that were being written or
@@ -51,7 +52,7 @@ func openSnapshots(dir string, log hclog.Logger) (snapshotFiles, error) {
 	if err := os.Chmod(filepath.Join(dir, snapshotDir), 0o700); err != nil {
 		log.Warn("other users of this machine may be able to read the snapshots", "error", err)
 	}
-	return snapshotFiles{s, dir}, removeUnfinished(dir)
+	return snapshotFiles{FileSnapshotStore: s, dir: dir}, removeUnfinished(dir)
 }
 
 func removeUnfinished(dir string) error {
@@ -90,7 +91,7 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err != nil {
 		return nil, err
 	}
-	own := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID())}
+	own := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark}
 	unfinished := own.dir + unfinishedSuffix
 	_ = os.Chmod(unfinished, 0o700) // openSnapshots has told where this fails
 	_ = os.Chmod(filepath.Join(unfinished, snapshotMeta), 0o600)
@@ -101,6 +102,8 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 type snapshotSink struct {
 	raft.SnapshotSink
 	dir      string // once it is complete
+	index    uint64
+	mark     *watermark
 	ended    bool
 	unsynced int // bytes
 }
@@ -135,6 +138,9 @@ func (s *snapshotSink) Close() error {
 	}
 	if err != nil {
 		return errors.Join(err, s.discard())
+	}
+	if err := s.mark.noteSnapshot(s.index); err != nil {
+		return err
 	}
 	meta, err := os.ReadFile(filepath.Join(s.dir, snapshotMeta))
 	if err != nil {

@@ -252,34 +252,34 @@ func (b *segmentReader) skipZeros() error {
 	return nil
 }
 
-// inspectWAL reads and checks every file of a wal. used reports whether there is an entry,
-// a term or a vote.
-func inspectWAL(dir string) (used bool, err error) {
+// inspectWAL reads and checks every file of a wal.
+func inspectWAL(dir string) (found logSummary, err error) {
 	path := filepath.Join(dir, metadb.FileName)
-	state, end, used, err := inspectMeta(path)
+	state, end, found, err := inspectMeta(path)
 	if err != nil {
-		return false, err
+		return found, err
 	}
 	last := uint64(0)
 	for i, info := range state.Segments {
 		s, err := scanFile(dir, info)
 		if err != nil {
-			return false, err
+			return found, err
 		}
 		tail := i == len(state.Segments)-1
 		if !tail && info.SealTime.IsZero() || !info.SealTime.IsZero() && !s.holds(info) {
-			return false, fmt.Errorf("%w: %s is missing entries", ErrCorruptDir, filepath.Join(dir, segment.FileName(info)))
+			return found, fmt.Errorf("%w: %s is missing entries", ErrCorruptDir, filepath.Join(dir, segment.FileName(info)))
 		}
 		if i > 0 && info.BaseIndex != state.Segments[i-1].MaxIndex+1 {
-			return false, fmt.Errorf("%w: entries are missing before %s", ErrCorruptDir, filepath.Join(dir, segment.FileName(info)))
+			return found, fmt.Errorf("%w: entries are missing before %s", ErrCorruptDir, filepath.Join(dir, segment.FileName(info)))
 		}
 		last = info.BaseIndex + s.entries - 1
-		used = used || s.entries > 0 && info.BaseIndex+s.entries > info.MinIndex
+		found.used = found.used || s.entries > 0 && info.BaseIndex+s.entries > info.MinIndex
 	}
 	if last < end {
-		return false, fmt.Errorf("%w: the log in %s ends at entry %d, but previously ended at entry %d", ErrCorruptDir, dir, last, end)
+		return found, fmt.Errorf("%w: the log in %s ends at entry %d, but previously ended at entry %d", ErrCorruptDir, dir, last, end)
 	}
-	return used, nil
+	found.index = last
+	return found, nil
 }
 
 // holds reports whether a complete file has all its entries and its index.
@@ -287,11 +287,10 @@ func (s segmentScan) holds(info types.SegmentInfo) bool {
 	return info.BaseIndex+s.entries > info.MaxIndex && s.index == info.IndexStart && s.index > 0
 }
 
-// inspectMeta reads the list of files, the noted end of the log, and whether there is a
-// term or a vote.
-func inspectMeta(path string) (state types.PersistentState, end uint64, used bool, err error) {
+// inspectMeta reads the list of files, the noted end of the log, and the term and vote.
+func inspectMeta(path string) (state types.PersistentState, end uint64, found logSummary, err error) {
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
-		return state, 0, false, errors.Join(fmt.Errorf("%w: %s is missing", ErrCorruptDir, path), err)
+		return state, 0, found, errors.Join(fmt.Errorf("%w: %s is missing", ErrCorruptDir, path), err)
 	}
 	err = inspectFile(path, func(tx *bbolt.Tx) error {
 		if err := checkNoted(tx, metadb.StableBucket); err != nil {
@@ -302,7 +301,12 @@ func inspectMeta(path string) (state types.PersistentState, end uint64, used boo
 			return fmt.Errorf("%w: %s is not a wal metadata file", ErrCorruptDir, path)
 		}
 		if key, _ := stable.Cursor().First(); key != nil {
-			used = true
+			found.used = true
+		}
+		for _, key := range [][]byte{KeyCurrentTerm, KeyLastVoteTerm} {
+			if value := stable.Get(key); len(value) == 8 {
+				*found.field(key) = binary.LittleEndian.Uint64(value)
+			}
 		}
 		if last := meta.Get(metaEnd); len(last) == 8 && isNoted(tx, stable) {
 			end = binary.BigEndian.Uint64(last)
@@ -316,7 +320,7 @@ func inspectMeta(path string) (state types.PersistentState, end uint64, used boo
 		}
 		return nil
 	})
-	return state, end, used, err
+	return state, end, found, err
 }
 
 // scanFile scans one file of a wal.
