@@ -42,7 +42,7 @@ type Config struct {
 	// disk, it also bounds those in memory: new transactions are rejected at twice as many.
 	MaxRetained int
 
-	// Wall tells wall time, time.Now by default. A new leader moves cluster time forward to it,
+	// Wall returns the wall time, time.Now by default. A new leader moves cluster time forward to it,
 	// if a majority of the nodes' clocks agree.
 	Wall func() time.Time
 }

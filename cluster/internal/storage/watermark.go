@@ -85,7 +85,7 @@ type watermark struct {
 	snapshot uint64   // guarded by mu: the index of the newest snapshot
 }
 
-// openWatermark returns nil if the disk has no room for the file, because the node must still start.
+// openWatermark returns nil if the disk has no space for the file, because the node must still start.
 func (f Dir) openWatermark(log logAndVote) (_ *watermark, err error) {
 	defer ExplainPanic(f.dir, &err)()
 	w := &watermark{at: f.readWatermark(), snapshot: f.newestSnapshot()}

@@ -42,15 +42,21 @@ If you can still bring back a majority, do that instead, because it loses nothin
 nodes survive, choose the one whose last log entry has the highest term, and then the highest
 index. This command prints both before it asks for confirmation.
 
+Also use this command after the nodes' volumes were rolled back to a snapshot, before any
+node starts. Nodes that are simply restarted would run lost transactions a second time.
+
 The node's last log entries may contain decisions that the cluster never committed. Those
 transactions are treated as undecided, and an operator must decide them too.
 
 ` + lostHelp
 
+// maxAge bounds --age, because cluster time moves forward by it permanently.
+const maxAge = 366 * 24 * time.Hour
+
 // recoveryFlags are those of "snapshot restore" and "cluster recover".
 type recoveryFlags struct {
 	dir, advertise string
-	skew           time.Duration
+	skew, age      time.Duration
 	epoch          uint64
 	yes            bool
 }
@@ -59,6 +65,7 @@ func (r *recoveryFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&r.advertise, "raft-advertise", "", "`host:port` that other nodes will use to reach this one")
 	flags.DurationVar(&r.skew, "skew", txn.MaxSkew, "how far ahead the clients' clocks may have been")
+	flags.DurationVar(&r.age, "age", 0, "how long ago, at most, the state was current; matters only if cluster time was ahead of real time")
 	flags.Uint64Var(&r.epoch, "epoch", 0, "start above this `epoch`; needed if participants have seen a higher epoch than the clock gives")
 	flags.BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 }
@@ -67,15 +74,40 @@ func (r *recoveryFlags) check() error {
 	if r.skew < 0 || r.skew > txn.MaxSkew {
 		return cli.Usagef("--skew %s: must be between 0 and %s", r.skew, txn.MaxSkew)
 	}
+	if r.age < 0 || r.age > maxAge {
+		return cli.Usagef("--age %s: must be between 0 and %s", r.age, maxAge)
+	}
 	return nil
 }
 
 // restored says how a state goes on. The epoch is the time in milliseconds: no cluster
 // elects so often, so that it is above all epochs that were ever seen, also after other
 // restores from the same file.
-func (r *recoveryFlags) restored(seen uint64, now time.Time) txn.Restored {
-	epoch := max(uint64(now.UnixMilli()), seen+1, r.epoch+1) //nolint:gosec // after 1970
-	return txn.Restored{Epoch: epoch, Until: txn.Time(now.UnixNano()).Add(r.skew)}
+//
+// The lost txids end at the time that the old cluster can have reached. That is the present, unless
+// its time was ahead. Then it is the state's time plus its age.
+func (r *recoveryFlags) restored(state txn.Cluster, seen uint64, now time.Time) (txn.Restored, error) {
+	epoch := max(uint64(now.UnixMilli()), state.Epoch+1, seen+1, r.epoch+1) //nolint:gosec // after 1970
+	reached := txn.Time(now.UnixNano())
+	if r.age > 0 {
+		reached = max(reached, state.Now.Add(r.age))
+	}
+	if reached.Add(r.skew) < state.Now {
+		return txn.Restored{}, fmt.Errorf("the state's time, %s, is %s ahead of this machine's clock: if the clock is wrong, correct it; "+
+			"otherwise repeat the command with --age, set to at least the time since the backup was saved or the node last had a leader",
+			cli.FormatTime(state.Now.Std()), state.Now.Sub(reached).Round(time.Second))
+	}
+	return txn.Restored{Epoch: epoch, Until: reached.Add(r.skew)}, nil
+}
+
+// ageIfAhead returns the age of a backup whose time was ahead of the clock of the machine that
+// saved it. It returns 0 for any other backup, and if that clock cannot have been right.
+func ageIfAhead(state, saved, now time.Time) time.Duration {
+	const idle = time.Minute // an idle cluster writes its time to the state this often
+	if age := now.Sub(saved) + idle; state.Sub(saved) > idle && age > 0 && age <= maxAge {
+		return age
+	}
+	return 0
 }
 
 // warnOfLoss says what is about to happen.
@@ -154,12 +186,12 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 	if r.advertise == "" {
 		r.advertise = addressOf(s)
 	}
-	restored := r.restored(max(s.Term, m.Cluster().Epoch), time.Now())
 	fmt.Fprintf(env.Stderr, "Node %s has entries up to %d, of term %d; its cluster had %s.\n", cli.Escape(s.ID), s.Last, s.LastTerm, cli.Escape(listed(s.Members)))
 	if n := m.Doubt(m.Index()); n > 0 {
 		fmt.Fprintf(env.Stderr, "%d decisions in its last entries may never have been committed; an operator must decide those too.\n", n)
 	}
-	if err := confirmAndReopen(env, m.Machine, restored, r); err != nil {
+	restored, err := confirmAndReopen(env, m.Machine, s.Term, r)
+	if err != nil {
 		return err
 	}
 	defer env.Progress("writing the directory")()
@@ -188,12 +220,17 @@ func replay(env *cli.Env, s *cluster.Survivor, dir string, m *node.Proven) error
 }
 
 // confirmAndReopen says what will be lost, asks whether to continue, and starts the new epoch.
-func confirmAndReopen(env *cli.Env, m *fsm.Machine, restored txn.Restored, r recoveryFlags) error {
+// seen is the highest term that is known apart from the state's own.
+func confirmAndReopen(env *cli.Env, m *fsm.Machine, seen uint64, r recoveryFlags) (txn.Restored, error) {
+	restored, err := r.restored(m.Cluster(), seen, time.Now())
+	if err != nil {
+		return restored, err
+	}
 	warnOfLoss(env, m, restored, r.skew)
 	if err := env.Confirm(r.yes, m.ClusterID()); err != nil {
-		return err
+		return restored, err
 	}
-	return m.Reopen(restored)
+	return restored, m.Reopen(restored)
 }
 
 // quietLogger logs warnings and errors.

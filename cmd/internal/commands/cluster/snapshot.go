@@ -321,12 +321,14 @@ func restore(env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlag
 		}
 		defer func() { err = errors.Join(err, m.CloseHistory()) }()
 		done := env.Progress("reading the file")
-		_, err = readBackup(file, func(from io.Reader) error { return m.Restore(io.NopCloser(from)) })
+		read, err := readBackup(file, func(from io.Reader) error { return m.Restore(io.NopCloser(from)) })
 		if done(); err != nil {
 			return err
 		}
-		restored = r.restored(m.Cluster().Epoch, time.Now())
-		if err := confirmAndReopen(env, m, restored, r); err != nil {
+		if r.age == 0 {
+			r.age = ageIfAhead(m.Cluster().Now.Std(), read.Header.Saved, time.Now())
+		}
+		if restored, err = confirmAndReopen(env, m, 0, r); err != nil {
 			return err
 		}
 		defer env.Progress("writing the directory")()
