@@ -81,7 +81,7 @@ export function deliveries(main, signal, participant) {
   function render() {
     const scope = chosen.size ? deliveryCount(chosen.size) : "all matching";
     const turn = (label, change) => h("button", { id: label, onclick: () => { change(); load(); } }, label);
-    update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, "No failing deliveries were found.") : [
+    update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, [...new FormData(filters).values()].some(Boolean) ? "No deliveries match these filters." : "No failing deliveries were found.") : [
       h("div", { class: "row" }, operator(`Retry ${scope}…`, bulk(retryDeliveries), { id: "retry" }),
         operator(`Redirect ${scope}…`, bulk(redirectDeliveries), { id: "redirect" }),
         operator(`Resolve ${scope}…`, bulk(resolveDeliveries), { id: "resolve", class: "danger-quiet" })),
