@@ -2,9 +2,11 @@ package transport
 
 import (
 	"context"
+	"time"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -17,7 +19,13 @@ type nodes struct {
 
 // Status implements the RPC: this node's view.
 func (s *nodes) Status(context.Context, *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
-	return s.status(), nil
+	answer := s.status()
+	for _, kind := range answer.GetFailingRequests() {
+		for _, f := range kind.GetFailures() {
+			f.Message = "" // every role may call Status, and the message can be about another client's request
+		}
+	}
+	return answer, nil
 }
 
 func (s *Server) status() *decreev1.StatusResponse {
@@ -48,6 +56,8 @@ func (s *Server) status() *decreev1.StatusResponse {
 		Level:            uint32(m.Level()),
 		NewestLevel:      uint32(fsm.Newest),
 		Group:            groupMessage(now.Group),
+		FailingRequests:  s.FailingRequests(),
+		Restoration:      s.restoration(now),
 	}
 	for _, n := range st.Members {
 		answer.Nodes = append(answer.Nodes, &decreev1.Node{
@@ -55,6 +65,26 @@ func (s *Server) status() *decreev1.StatusResponse {
 		})
 	}
 	return answer
+}
+
+// restoration returns nil if the cluster was never restored.
+func (s *Server) restoration(c txn.Cluster) *decreev1.Restoration {
+	if c.Restored == (txn.Restored{}) {
+		return nil
+	}
+	r := &decreev1.Restoration{KeysLost: c.KeysLost()}
+	if time.Now().Before(c.Restored.Until.Std()) { // new txids carry the wall time
+		r.TxidsLostUntil = timeMessage(c.Restored.Until)
+	}
+	for t := range s.cfg.Machine.Open {
+		if t.ID.Time() > c.Restored.Until {
+			break
+		}
+		if c.Held(t) {
+			r.Undecided++
+		}
+	}
+	return r
 }
 
 // AddNode implements the RPC.

@@ -27,6 +27,7 @@ func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
 type route struct {
 	path    *regexp.Regexp
 	methods []string
+	rpcs    map[string]string // the full gRPC method for each of methods
 }
 
 var inPath = regexp.MustCompile(`\\\{\w+\\\}`)
@@ -34,7 +35,9 @@ var inPath = regexp.MustCompile(`\\\{\w+\\\}`)
 // routes are those of the document.
 var routes = sync.OnceValue(func() (all []route) {
 	var document struct {
-		Paths map[string]map[string]json.RawMessage `json:"paths"`
+		Paths map[string]map[string]struct {
+			ID string `json:"operationId"`
+		} `json:"paths"`
 	}
 	if err := json.Unmarshal(openAPI, &document); err != nil {
 		panic(fmt.Sprintf("the embedded OpenAPI document: %v", err)) // a test reads it
@@ -42,10 +45,12 @@ var routes = sync.OnceValue(func() (all []route) {
 	for path, operations := range document.Paths {
 		pattern := inPath.ReplaceAllString(regexp.QuoteMeta(path), `[^/:]+`)
 		methods := slices.Sorted(maps.Keys(operations))
-		for i := range methods {
-			methods[i] = strings.ToUpper(methods[i])
+		rpcs := map[string]string{}
+		for i, method := range methods {
+			methods[i] = strings.ToUpper(method)
+			rpcs[methods[i]] = "/decree.v1." + strings.Replace(operations[method].ID, "_", "/", 1)
 		}
-		all = append(all, route{regexp.MustCompile("^" + pattern + "$"), methods})
+		all = append(all, route{regexp.MustCompile("^" + pattern + "$"), methods, rpcs})
 	}
 	return all
 })
@@ -58,6 +63,16 @@ func methodsOf(path string) []string {
 		}
 	}
 	return nil
+}
+
+// rpcOf returns the full gRPC method behind an HTTP request, or "" if there is none.
+func rpcOf(method, path string) string {
+	for _, r := range routes() {
+		if r.path.MatchString(path) {
+			return r.rpcs[method]
+		}
+	}
+	return ""
 }
 
 var singular = regexp.MustCompile(`/(transaction|participant|node)\b`)

@@ -60,6 +60,7 @@ type Server struct {
 	leaderLink  *peerLink
 	peers       peerLinks
 	history     history
+	requests    requestCounters
 	guard       *guard            // nil where the API is not secured
 	fromGateway *bufconn.Listener // the gateway's way to grpc
 	gateway     *grpc.ClientConn
@@ -89,6 +90,7 @@ func New(cfg Config) (*Server, error) {
 		logger:      cfg.Logger.Named("transport"),
 		health:      health.NewServer(),
 		leaderLink:  newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security),
+		requests:    newRequestCounters(),
 		guard:       newGuard(cfg.Security),
 		fromGateway: bufconn.Listen(gatewayBuffer),
 		calls:       make(chan struct{}, cfg.MaxCalls),
@@ -121,10 +123,13 @@ func (s *Server) newGRPC() *grpc.Server {
 			MaxConnectionIdle: idleConnection, Time: pingAfter, Timeout: pingTimeout,
 		}),
 		grpc.StreamInterceptor(s.endStream),
+		grpc.ChainUnaryInterceptor(s.requests.unary), // before the guard, to count what it rejects
+		grpc.ChainStreamInterceptor(s.requests.stream),
 		grpc.WaitForHandlers(true), // Stop returns after the last of them
 	)
 	if s.guard != nil {
-		options = append(options, grpc.ChainUnaryInterceptor(s.guard.unary), grpc.ChainStreamInterceptor(s.guard.stream), grpc.InTapHandle(s.guard.admitHeaders))
+		options = append(options, grpc.ChainUnaryInterceptor(s.guard.unary), grpc.ChainStreamInterceptor(s.guard.stream),
+			grpc.InTapHandle(s.requests.tap(s.guard.admitHeaders)))
 	}
 	g := grpc.NewServer(options...)
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})

@@ -29,6 +29,15 @@ func (s *live) troubles(views []*decreev1.View, now time.Time) (told []*decreev1
 		}
 	}
 	found := slices.Concat(nodeTroubles(best.GetStatus(), views, now), s.damages(), diskTroubles(views), s.participantTroubles(best.GetLoads(), now))
+	statuses := make([]*decreev1.StatusResponse, len(views))
+	for i, v := range views {
+		statuses[i] = v.GetStatus()
+	}
+	if clients := troubles.Clients(best.GetStatus(), statuses); slices.ContainsFunc(found, troubles.Trouble.Serious) {
+		found = append(found, clients...)
+	} else {
+		found = append(clients, found...)
+	}
 	for _, t := range found[:min(len(found), troublesTold)] {
 		told = append(told, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
 	}

@@ -75,8 +75,9 @@ var importRules = []importRule{
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
+	{"transport/internal/requeststats", "transport/api/..."},
 	// What the page and the command line say alike.
-	{"transport/troubles", "transport/api/... transport/internal/deadlock"},
+	{"transport/troubles", "transport/api/... transport/internal/deadlock transport/internal/requeststats"},
 	// Nodes and applications prove who they are alike.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},

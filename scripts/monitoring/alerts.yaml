@@ -35,6 +35,15 @@ groups:
           summary: "A transaction is damaged"
           description: "A participant ended a branch against the decision or cannot prove how it ended, so a transaction may no longer be atomic. An operator must repair the data."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreedamage
+      - alert: DecreeRequestsFailing
+        # The reason is not a label, because a change of reason would restart the wait.
+        expr: 'sum by (job, cluster, request) (decree_failing_requests) >= 5'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Most {{ $labels.request }} requests are failing"
+          description: 'The most common reason is {{ range printf "topk(1, sum by (reason) (decree_failing_requests{job=%q, cluster=%q, request=%q}))" $labels.job $labels.cluster $labels.request | query }}{{ .Labels.reason }}{{ end }}. Run `decree status` for the error message.'
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreerequestsfailing
       - alert: DecreeUnfinishedOld
         expr: 'max by (job, cluster) (decree_unfinished_oldest_age_seconds) > 600'
         for: 1m

@@ -516,3 +516,32 @@ tests:
       - eval_time: 5m
         alertname: DecreeCertificateExpires
         exp_alerts: []
+  - name: DecreeRequestsFailing adds up nodes and reasons, and names the most common reason of its own cluster
+    interval: 1m
+    input_series:
+      - {series: 'decree_failing_requests{job="decree", instance="n1", request="keyed submit", reason="KEYS_LOST"}', values: '2x10'}
+      - {series: 'decree_failing_requests{job="decree", instance="n2", request="keyed submit", reason="KEYS_LOST"}', values: '2x10'}
+      - {series: 'decree_failing_requests{job="decree", instance="n2", request="keyed submit", reason="BUSY"}', values: '3x10'}
+      - {series: 'decree_failing_requests{job="decree", cluster="b", instance="b1", request="keyed submit", reason="NOT_LEADER"}', values: '90x10'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DecreeRequestsFailing
+        exp_alerts:
+          - exp_labels: {"job": "decree", "request": "keyed submit", "severity": "critical"}
+            exp_annotations:
+              summary: "Most keyed submit requests are failing"
+              description: "The most common reason is KEYS_LOST. Run `decree status` for the error message."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreerequestsfailing
+          - exp_labels: {"job": "decree", "cluster": "b", "request": "keyed submit", "severity": "critical"}
+            exp_annotations:
+              summary: "Most keyed submit requests are failing"
+              description: "The most common reason is NOT_LEADER. Run `decree status` for the error message."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreerequestsfailing
+  - name: DecreeRequestsFailing ignores a typo and a short outage
+    interval: 1m
+    input_series:
+      - {series: 'decree_failing_requests{job="decree", instance="n1", request="submit", reason="UNKNOWN_PARTICIPANT"}', values: '1x10'}
+      - {series: 'decree_failing_requests{job="decree", instance="n1", request="commit", reason="NOT_LEADER"}', values: '_ 500 stale'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: DecreeRequestsFailing, exp_alerts: []}
+      - {eval_time: 2m, alertname: DecreeRequestsFailing, exp_alerts: []}

@@ -15,10 +15,16 @@ import (
 // where, whether anything is lost, and what to do.
 type Trouble struct {
 	Kind    string `json:"kind"`
-	Subject string `json:"subject,omitempty"` // the node, participant or transaction
+	Subject string `json:"subject,omitempty"` // the node, participant, transaction or kind of request
 	Problem string `json:"problem"`
 	Lost    string `json:"lost"`
 	Remedy  string `json:"remedy"`
+}
+
+// Serious reports whether the trouble can explain failing requests or concerns data. The reports
+// of [Clients] come after such a trouble, but before mere warnings.
+func (t Trouble) Serious() bool {
+	return t.Kind != "node" && t.Kind != "disk-filling" && t.Kind != "delivery" && t.Kind != "transaction"
 }
 
 const noneRuns = "Nothing is lost, but no transactions can run."
@@ -54,6 +60,24 @@ func Nodes(silent []string) Trouble {
 		Kind: "node", Subject: strings.Join(silent, ", "), Problem: OneOrMore(silent, "is", "are") + " unreachable.",
 		Lost: "Nothing is lost, and the other nodes keep working.", Remedy: "Start " + ids(silent) + " before another one fails.",
 	}
+}
+
+// Endpoints describes addresses that the caller named and that do not respond, when they cannot be
+// matched to members. membersUp says that every member has responded at another address.
+func Endpoints(failed []string, membersUp, restored bool) Trouble {
+	t := Trouble{
+		Kind: "node", Subject: strings.Join(failed, ", "), Problem: OneOrMore(failed, "is", "are") + " unreachable.",
+		Lost:   "Nothing is lost, and the other nodes keep working.",
+		Remedy: "List the members with decree cluster status, start those that are down, and remove other addresses from --endpoints or the context.",
+	}
+	if membersUp {
+		t.Problem = OneOrMore(failed, "is", "are") + " unreachable, but every member of the cluster is running."
+		t.Lost, t.Remedy = "Nothing is lost.", "Correct the addresses in --endpoints or the context, or check your network path to them."
+	}
+	if restored {
+		t.Remedy += " Never start a node from before the restore."
+	}
+	return t
 }
 
 // damages say what a branch that went against the decision did, and what that means.

@@ -136,6 +136,9 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		err = d.metrics.Observe(d.node)
 	}
 	if err == nil {
+		err = d.metrics.ObserveRequests(d.server.FailingRequests)
+	}
+	if err == nil {
 		err = d.metrics.ObserveCertificates(d.security.expiry)
 	}
 	if err != nil {

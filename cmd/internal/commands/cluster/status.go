@@ -20,9 +20,10 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-const statusHelp = `Checks the nodes, the participants (if you are an operator) and any transactions that need
-attention. The first line says that all is well, or names the most serious problem, whether
-any data is lost, and what to do. Other problems follow in order of severity.
+const statusHelp = `Checks the nodes, the participants (if you are an operator), any transactions that need
+attention, and whether most recent requests of some kind have failed. The first line says that
+all is well, or names the most serious problem, whether any data is lost, and what to do. Other
+problems follow in order of severity.
 
 To check only the nodes, use "decree cluster status".
 
@@ -137,6 +138,9 @@ func alike(a, b nodeView) bool {
 // notice that.
 func (s sighting) settled() bool {
 	members, failed, leader := len(s.best.GetNodes()), len(s.views)-s.answered(), s.best.GetLeader()
+	if members > 0 {
+		failed = min(failed, len(s.unansweredMembers())) // other endpoints do not count towards a majority
+	}
 	switch {
 	case s.best == nil:
 		return true
@@ -149,12 +153,20 @@ func (s sighting) settled() bool {
 	}
 }
 
-// observe asks every endpoint, and for nodes that are at none of them one of the others. Who may
-// not ask for that, or asks an older node, does without.
+// unansweredMembers returns the members for which there is no view.
+func (f frame) unansweredMembers() []*decreev1.Node {
+	return slices.DeleteFunc(slices.Clone(f.best.GetNodes()), func(n *decreev1.Node) bool {
+		return slices.ContainsFunc(f.views, func(v nodeView) bool { return v.err == nil && v.status.GetNode() == n.GetId() })
+	})
+}
+
+// observe asks every endpoint, and then asks one node about the members that have not answered.
+// A caller whose role does not allow that, or who asks an older node, does without.
 func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	f := askAllLive(ctx, env, c, cli.NodeTimeout)
-	if f.answered() < len(f.views) || len(f.views) >= len(f.best.GetNodes()) {
-		return f // one that fails may be any of those
+	someFailed := f.answered() < len(f.views)
+	if len(f.unansweredMembers()) == 0 || someFailed && f.best.GetLeader() == "" {
+		return f
 	}
 	ctx, cancel := context.WithTimeout(ctx, cli.NodeTimeout)
 	defer cancel()
@@ -162,12 +174,16 @@ func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	if err != nil {
 		return f
 	}
+	f.askedPeers = true
 	for _, v := range seen {
 		if slices.ContainsFunc(f.views, func(asked nodeView) bool { return asked.status.GetNode() == v.GetNode() }) {
 			continue
 		}
 		unasked := nodeView{endpoint: v.GetNode(), status: v.GetStatus(), live: v}
 		if v.GetError() != "" {
+			if someFailed {
+				continue // it may be at one of the endpoints that failed
+			}
 			unasked.err = errors.New(v.GetError())
 		}
 		f.views = append(f.views, unasked)

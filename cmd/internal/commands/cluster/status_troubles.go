@@ -29,14 +29,32 @@ func (s sighting) troubles() []trouble {
 			Lost: "Nothing is lost.", Remedy: "Issue a new one on the machine that has the CA key: " + reissue(s.expired),
 		}, cli.UsageError(errTrouble)}}
 	}
-	return slices.Concat(s.nodeTroubles(), s.damageTroubles(), s.diskTroubles(), s.participantTroubles(), s.lockTroubles(), s.loadTroubles(), s.stuckTroubles())
+	causes := slices.Concat(s.nodeTroubles(), s.damageTroubles(), s.diskTroubles(), s.participantTroubles(), s.lockTroubles(), s.loadTroubles(), s.stuckTroubles())
+	if slices.ContainsFunc(causes, trouble.Serious) {
+		return append(causes, s.clientTroubles()...)
+	}
+	return append(s.clientTroubles(), causes...)
+}
+
+// clientTroubles reports the requests that fail, whatever the cause.
+func (s sighting) clientTroubles() []trouble {
+	var statuses []*decreev1.StatusResponse
+	for _, v := range s.views {
+		statuses = append(statuses, v.status)
+	}
+	var found []trouble
+	for _, t := range troubles.Clients(s.best, statuses) {
+		found = append(found, trouble{t, errTrouble})
+	}
+	return found
 }
 
 func (s sighting) nodeTroubles() []trouble {
 	if s.best == nil && s.allDown() {
 		return []trouble{{troubles.Trouble{
 			Kind: "nodes", Problem: "No node is reachable at " + strings.Join(s.failedEndpoints(), ", ") + s.sharedCause() + ".",
-			Lost: "Earlier decisions are stored on the nodes' disks.", Remedy: "Start the nodes (or decree dev for a trial), or choose another cluster with --endpoints or --context.",
+			Lost: "Earlier decisions are stored on the nodes' disks.", Remedy: "Start the nodes (or decree dev for a trial), or choose another cluster with --endpoints or --context. " +
+				"After a restore, use only the new nodes.",
 		}, client.ErrUnavailable}}
 	}
 	var found []trouble
@@ -56,10 +74,14 @@ func (s sighting) nodeTroubles() []trouble {
 	case stopped && len(expired) == 0:
 		found = append(found, trouble{troubles.Leaderless(), client.ErrUnavailable})
 	case len(s.failedEndpoints()) > len(expired):
-		if len(silent) == 0 || len(silent) != len(s.failedEndpoints())-len(expired) {
-			silent = slices.DeleteFunc(s.failedEndpoints(), func(e string) bool { return slices.Contains(expired, e) })
+		// An endpoint can belong to a removed node, or to one from before a restore, which must
+		// never run again. So only members are named as nodes to start.
+		failed := slices.DeleteFunc(s.failedEndpoints(), func(e string) bool { return slices.Contains(expired, e) })
+		if len(silent) > 0 && (len(silent) == len(failed) || s.askedPeers && len(expired) == 0) {
+			found = append(found, trouble{troubles.Nodes(silent), errTrouble})
+		} else {
+			found = append(found, trouble{troubles.Endpoints(failed, len(silent) == 0, s.best.GetRestoration() != nil), errTrouble})
 		}
-		found = append(found, trouble{troubles.Nodes(silent), errTrouble})
 	}
 	return found
 }
@@ -69,11 +91,8 @@ func (s sighting) nodeTroubles() []trouble {
 func (s sighting) silentNodes() []string {
 	expired := len(s.expiredNodes())
 	var silent []string
-	for _, n := range s.best.GetNodes() {
-		answered := slices.ContainsFunc(s.views, func(v nodeView) bool { return v.err == nil && v.status.GetNode() == n.GetId() })
-		if !answered {
-			silent = append(silent, n.GetId()+" ("+n.GetRaftAddress()+")")
-		}
+	for _, n := range s.unansweredMembers() {
+		silent = append(silent, n.GetId()+" ("+n.GetRaftAddress()+")")
 	}
 	if expired > 0 && len(silent) <= expired {
 		return nil

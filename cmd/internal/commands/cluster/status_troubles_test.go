@@ -53,3 +53,38 @@ func TestNodesOfStatus(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestStatusAdvisesStartingOnlyMembers(t *testing.T) {
+	up := func(id string) nodeView { return nodeView{endpoint: id, status: &decreev1.StatusResponse{Node: id}} }
+	oldNode := nodeView{endpoint: "old:7100", err: errors.New("connection refused")}
+	for _, c := range []struct {
+		name       string
+		views      []nodeView
+		askedPeers bool
+		want       string
+	}{
+		{"all members run", []nodeView{up("n1"), up("n4"), up("n5"), oldNode, oldNode}, true, "Correct the addresses"},
+		{"a member is down too", []nodeView{up("n1"), up("n4"), oldNode, oldNode}, true, "Start n5 before"},
+		{"the members are unknown", []nodeView{up("n1"), oldNode}, false, "List the members"},
+	} {
+		s := sighting{frame: frame{views: c.views, askedPeers: c.askedPeers}}
+		s.best = &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1"}, {Id: "n4"}, {Id: "n5"}}}
+		if found := s.troubles(); len(found) != 1 || !strings.HasPrefix(found[0].Remedy, c.want) {
+			t.Errorf("%s: %+v", c.name, found)
+		}
+	}
+}
+
+func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
+	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1", DiskLowInSeconds: 3600, FailingRequests: []*decreev1.FailingRequests{
+		{Kind: "submit", Total: 9, Failures: []*decreev1.RequestFailure{{Reason: "BUSY", Count: 9}}},
+	}}
+	s := sighting{frame: frame{best: n1, views: []nodeView{{status: n1}}}}
+	if found := s.troubles(); len(found) != 2 || found[0].Kind != "requests" {
+		t.Errorf("with a warning: %+v", found)
+	}
+	n1.DiskLowInSeconds, n1.DiskLow = 0, true
+	if found := s.troubles(); len(found) != 2 || found[0].Kind != "disk" {
+		t.Errorf("with a cause: %+v", found)
+	}
+}

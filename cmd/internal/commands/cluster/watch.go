@@ -67,6 +67,8 @@ type frame struct {
 	at    time.Time
 	views []nodeView
 	best  *decreev1.StatusResponse
+	// askedPeers says that every member was asked, directly or through another node.
+	askedPeers bool
 }
 
 func askAllLive(ctx context.Context, env *cli.Env, c *client.Client, bound time.Duration) frame {
@@ -78,7 +80,7 @@ func askAllLive(ctx context.Context, env *cli.Env, c *client.Client, bound time.
 		asked.Go(func() { views[i] = askLive(ctx, c, endpoint) })
 	}
 	asked.Wait()
-	return frame{time.Now(), views, bestView(views)}
+	return frame{at: time.Now(), views: views, best: bestView(views)}
 }
 
 // askLive asks one node for its live view, or one of an older version for its status.

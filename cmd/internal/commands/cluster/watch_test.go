@@ -38,7 +38,7 @@ func someFrame() frame {
 		{endpoint: "a:1", status: status("n1", 120), live: leader},
 		{endpoint: "c:1", err: errors.New("decree: cannot connect")},
 	}
-	return frame{at, views, bestView(views)}
+	return frame{at: at, views: views, best: bestView(views)}
 }
 
 func TestDrawFrame(t *testing.T) {

@@ -194,6 +194,9 @@ func scrapeNode(t *testing.T) string {
 	if _, err := c.Submit(t.Context(), client.Transaction{Branches: []client.Branch{client.JSON("dice", struct{}{})}}); err != nil {
 		t.Fatal(err)
 	}
+	if _, err := c.Submit(t.Context(), client.Transaction{Key: "k", Branches: []client.Branch{client.JSON("typo", struct{}{})}}); err == nil {
+		t.Fatal("an unknown participant was accepted")
+	}
 	answer, err := http.Get("http://" + addresses[2] + "/metrics")
 	if err != nil {
 		t.Fatal(err)

@@ -55,6 +55,9 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		t.Fatal(err)
 	}
 	poll.Until(t, "bank-b to answer again", func() bool {
+		for range 10 { // Successes end the report of the earlier aborts.
+			c.Client.Submit(t.Context(), client.Transaction{Branches: []client.Branch{client.JSON("bank-a", add("alice", 1))}})
+		}
 		return strings.HasPrefix(run(t, "status", "--endpoints", all).stdout, "All is well.")
 	})
 

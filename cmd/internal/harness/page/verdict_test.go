@@ -57,7 +57,19 @@ func TestTroubles(t *testing.T) {
 	x.decree("tx", "abort", holder)
 	poll.Until(t, "alice to be free", func() bool { return x.state(holder) == "aborted" })
 	x.decree("tx", "submit", "--branch", alice)
-	p.wants("calm again", `!document.querySelector("#banner").textContent`)
+
+	// Requests that fail for a reason that no other check knows.
+	poll.Until(t, "the failing requests to be reported", func() bool {
+		x.try("tx", "submit", "--idempotency-key", "order-1", "--branch", "bnak={}") //nolint:errcheck // it is rejected
+		return strings.Contains(p.text("#banner"), "Most keyed submit requests to ")
+	})
+	p.reads("#banner", `The most common reason is UNKNOWN_PARTICIPANT: unknown participant "bnak"`)
+	g.at("requests", "#/")
+	poll.Until(t, "successes to end the reports", func() bool {
+		x.decree("tx", "submit", "--branch", alice)
+		x.decree("tx", "submit", "--idempotency-key", "order-2", "--branch", alice)
+		return p.eval(`document.querySelector("#banner").textContent`) == ""
+	})
 
 	// A participant that is down.
 	long := "billing-" + strings.Repeat("of-the-northern-region-", 2) + "x"

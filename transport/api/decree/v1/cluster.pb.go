@@ -159,8 +159,12 @@ type StatusResponse struct {
 	// An estimate of the seconds until the growing history sets disk_low, at the rate of the last
 	// 15 minutes. It is 0 if that is more than a day away.
 	DiskLowInSeconds uint64 `protobuf:"varint,24,opt,name=disk_low_in_seconds,json=diskLowInSeconds,proto3" json:"disk_low_in_seconds,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The kinds of request for which most recent calls to this node have failed.
+	FailingRequests []*FailingRequests `protobuf:"bytes,25,rep,name=failing_requests,json=failingRequests,proto3" json:"failing_requests,omitempty"`
+	// Set if the cluster was restored from a backup or recovered from the loss of a majority.
+	Restoration   *Restoration `protobuf:"bytes,26,opt,name=restoration,proto3" json:"restoration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -361,6 +365,211 @@ func (x *StatusResponse) GetDiskLowInSeconds() uint64 {
 	return 0
 }
 
+func (x *StatusResponse) GetFailingRequests() []*FailingRequests {
+	if x != nil {
+		return x.FailingRequests
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetRestoration() *Restoration {
+	if x != nil {
+		return x.Restoration
+	}
+	return nil
+}
+
+// FailingRequests counts the recent requests of one kind that clients sent to one node.
+type FailingRequests struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The method in lower case, such as "submit", or "keyed submit" for its calls with an
+	// idempotency key.
+	Kind          string            `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Total         uint64            `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`      // including those that succeeded
+	Failures      []*RequestFailure `protobuf:"bytes,3,rep,name=failures,proto3" json:"failures,omitempty"` // the most common reason first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailingRequests) Reset() {
+	*x = FailingRequests{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailingRequests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailingRequests) ProtoMessage() {}
+
+func (x *FailingRequests) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
+func (*FailingRequests) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FailingRequests) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *FailingRequests) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *FailingRequests) GetFailures() []*RequestFailure {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
+// RequestFailure counts the requests that failed for one reason.
+type RequestFailure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An error reason such as BUSY, or an abort code such as ABORT_CODE_TIMEOUT.
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count  uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The message of a recent failure. It can describe another client's request, so only the
+	// Live service returns it.
+	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestFailure) Reset() {
+	*x = RequestFailure{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestFailure) ProtoMessage() {}
+
+func (x *RequestFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
+func (*RequestFailure) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RequestFailure) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RequestFailure) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *RequestFailure) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+// Restoration lists the effects of a restore or recovery that have not ended yet.
+type Restoration struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// While set, new transactions are rejected with TXID_LOST until this time.
+	TxidsLostUntil *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=txids_lost_until,json=txidsLostUntil,proto3" json:"txids_lost_until,omitempty"`
+	// True while new idempotency keys are rejected with KEYS_LOST.
+	KeysLost bool `protobuf:"varint,2,opt,name=keys_lost,json=keysLost,proto3" json:"keys_lost,omitempty"`
+	// The number of transactions in the restored state that wait for an operator's decision.
+	Undecided     uint64 `protobuf:"varint,3,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restoration) Reset() {
+	*x = Restoration{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restoration) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restoration) ProtoMessage() {}
+
+func (x *Restoration) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
+func (*Restoration) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.TxidsLostUntil
+	}
+	return nil
+}
+
+func (x *Restoration) GetKeysLost() bool {
+	if x != nil {
+		return x.KeysLost
+	}
+	return false
+}
+
+func (x *Restoration) GetUndecided() uint64 {
+	if x != nil {
+		return x.Undecided
+	}
+	return 0
+}
+
 type AddNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -372,7 +581,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +593,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +606,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -429,7 +638,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +650,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +663,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 type RemoveNodeRequest struct {
@@ -467,7 +676,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +688,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +701,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -517,7 +726,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +738,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +751,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 type TransferLeadershipRequest struct {
@@ -555,7 +764,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -567,7 +776,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -580,7 +789,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -605,7 +814,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -617,7 +826,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -630,7 +839,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -643,7 +852,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x14\n" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\"\x0f\n" +
-	"\rStatusRequest\"\xaa\x06\n" +
+	"\rStatusRequest\"\xab\a\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -673,7 +882,21 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\fnewest_level\x18\x15 \x01(\rR\vnewestLevel\x12&\n" +
 	"\x05group\x18\x16 \x01(\v2\x10.decree.v1.GroupR\x05group\x12#\n" +
 	"\rhistory_bytes\x18\x17 \x01(\x04R\fhistoryBytes\x12-\n" +
-	"\x13disk_low_in_seconds\x18\x18 \x01(\x04R\x10diskLowInSeconds\"[\n" +
+	"\x13disk_low_in_seconds\x18\x18 \x01(\x04R\x10diskLowInSeconds\x12E\n" +
+	"\x10failing_requests\x18\x19 \x03(\v2\x1a.decree.v1.FailingRequestsR\x0ffailingRequests\x128\n" +
+	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\"r\n" +
+	"\x0fFailingRequests\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x04R\x05total\x125\n" +
+	"\bfailures\x18\x03 \x03(\v2\x19.decree.v1.RequestFailureR\bfailures\"X\n" +
+	"\x0eRequestFailure\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"\x8e\x01\n" +
+	"\vRestoration\x12D\n" +
+	"\x10txids_lost_until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x0etxidsLostUntil\x12\x1b\n" +
+	"\tkeys_lost\x18\x02 \x01(\bR\bkeysLost\x12\x1c\n" +
+	"\tundecided\x18\x03 \x01(\x04R\tundecided\"[\n" +
 	"\x0eAddNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x16\n" +
@@ -706,38 +929,45 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_decree_v1_cluster_proto_rawDescData
 }
 
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(*Node)(nil),                       // 0: decree.v1.Node
 	(*StatusRequest)(nil),              // 1: decree.v1.StatusRequest
 	(*StatusResponse)(nil),             // 2: decree.v1.StatusResponse
-	(*AddNodeRequest)(nil),             // 3: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 4: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 5: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 6: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 7: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 8: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 9: google.protobuf.Timestamp
-	(*Group)(nil),                      // 10: decree.v1.Group
+	(*FailingRequests)(nil),            // 3: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 4: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 5: decree.v1.Restoration
+	(*AddNodeRequest)(nil),             // 6: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 7: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 8: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 9: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 10: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 11: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 12: google.protobuf.Timestamp
+	(*Group)(nil),                      // 13: decree.v1.Group
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	9,  // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	9,  // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	10, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	1,  // 4: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	3,  // 5: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	5,  // 6: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	7,  // 7: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	2,  // 8: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	4,  // 9: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	6,  // 10: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	8,  // 11: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	8,  // [8:12] is the sub-list for method output_type
-	4,  // [4:8] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	12, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	12, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	13, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	3,  // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	5,  // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	4,  // 6: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	12, // 7: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	1,  // 8: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	6,  // 9: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	8,  // 10: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	10, // 11: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	2,  // 12: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	7,  // 13: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	9,  // 14: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	11, // 15: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -752,7 +982,7 @@ func file_decree_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -313,10 +313,10 @@ func (x *Sample) GetUnfinished() uint64 {
 // hold a sentence: what is wrong and where, whether anything is lost, and what to do.
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of certificate, majority, election, node, damage, disk, participant, transaction
-	// or lock.
+	// For example certificate, majority, election, node, damage, disk, participant,
+	// transaction, lock, restore or requests.
 	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant or transaction
+	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant, transaction or kind of request
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	Lost          string `protobuf:"bytes,4,opt,name=lost,proto3" json:"lost,omitempty"`
 	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`

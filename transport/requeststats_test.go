@@ -1,0 +1,114 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+)
+
+// expectFailing compares a node's failing requests with a summary such as "submit: 2 BUSY of 3".
+func expectFailing(t *testing.T, n *testNode, want string) {
+	t.Helper()
+	var kinds []string
+	for _, k := range n.FailingRequests() {
+		text := k.GetKind() + ":"
+		for _, f := range k.GetFailures() {
+			text += fmt.Sprintf(" %d %s", f.GetCount(), f.GetReason())
+		}
+		kinds = append(kinds, fmt.Sprintf("%s of %d", text, k.GetTotal()))
+	}
+	if got := strings.Join(kinds, "; "); got != want {
+		t.Errorf("failing requests are %q, want %q", got, want)
+	}
+}
+
+func TestRequestsAreCountedOnceAtTheNodeThatTheClientCalled(t *testing.T) {
+	var network testNetwork
+	leader, follower := network.leader(t, "n1"), network.serve(t, "n2", nil)
+	follower.follow("n1")
+	for _, n := range []*testNode{leader, follower} {
+		n.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
+	}
+	leader.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
+		if s.Key != "" {
+			return coordinator.Result{}, txn.ErrKeysLost
+		}
+		return committed(s.ID), nil
+	}
+	keyed := submission()
+	keyed.Key = "order-1"
+
+	follower.client(t).Submit(t.Context(), keyed)
+	follower.curl(t, "POST", "/v1/transactions", `{"key": "order-1", "branches": [{"participant": "bank-a", "json": {}}]}`)
+	stream := follower.submitMany(t.Context(), t)
+	stream.send(1, keyed, submission(), submission(), submission(), submission())
+	for sequence := range uint64(5) {
+		stream.answer(sequence + 1)
+	}
+	expectFailing(t, follower, "keyed submit: 3 KEYS_LOST of 3") // although most submissions commit
+	expectFailing(t, leader, "")
+}
+
+func TestOrdinaryResponsesAreNotFailures(t *testing.T) {
+	var network testNetwork
+	n := network.leader(t, "n1")
+	timeout := txn.Reason{Code: txn.ReasonTimeout, Detail: "too slow", Retry: true}
+	n.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
+		if len(s.Branches) == 1 {
+			return aborted(s.ID, timeout), nil
+		}
+		return aborted(s.ID, txn.Reason{Code: txn.ReasonVote, Detail: "insufficient funds"}), nil
+	}
+	n.coordinator.inquire = func(_ context.Context, id txn.TxID) (coordinator.Result, error) { return aborted(id, timeout), nil }
+	c, id := n.client(t), txid(t).String()
+
+	c.Submit(t.Context(), submission())
+	c.Inquire(t.Context(), &decreev1.InquireRequest{Txid: id})
+	c.Get(t.Context(), &decreev1.GetRequest{Txid: id})
+	n.curl(t, "GET", "/v1/participants/unknown", "")
+	expectFailing(t, n, "")
+
+	slow := submission()
+	slow.Branches = slow.Branches[:1]
+	c.Submit(t.Context(), slow)
+	c.Submit(t.Context(), slow)
+	expectFailing(t, n, "submit: 2 ABORT_CODE_TIMEOUT of 3")
+}
+
+func TestDeniedCallersAreCountedButStrangersAreNot(t *testing.T) {
+	c := newSecuredCluster(t)
+	n := c.leaderNode("n1")
+	decreev1.NewTransactionsClient(c.dial(n, "")).Submit(t.Context(), submission())
+	expectFailing(t, n, "")
+	reader := c.dial(n, "reader/dashboard")
+	decreev1.NewTransactionsClient(reader).Submit(t.Context(), submission())
+	expectFailing(t, n, "submit: 1 PERMISSION_DENIED of 1")
+
+	// A client learns the reason, but not the message about somebody else's request.
+	status, err := decreev1.NewClusterClient(c.dial(n, "client/shop")).Status(t.Context(), &decreev1.StatusRequest{})
+	if text := fmt.Sprint(status.GetFailingRequests()); err != nil || !strings.Contains(text, reasonDenied) || strings.Contains(text, "dashboard") {
+		t.Errorf("a client sees %s (%v)", text, err)
+	}
+	look, err := decreev1.NewLiveClient(reader).Look(t.Context(), &decreev1.LookRequest{})
+	if text := fmt.Sprint(look.GetView().GetStatus().GetFailingRequests()); err != nil || !strings.Contains(text, "dashboard") {
+		t.Errorf("a reader sees %s (%v)", text, err)
+	}
+}
+
+func TestRejectedHTTPRequestsAreCountedByRoute(t *testing.T) {
+	var network testNetwork
+	n := network.leader(t, "n1")
+	for _, path := range []string{"/v1/transactions", "/v1/transactions/x:commit", "/wp-login.php"} {
+		n.requests.rejectedHTTP(httptest.NewRequest(http.MethodPost, path, nil), errors.New("broken"))
+	}
+	expectFailing(t, n, "commit: 1 INTERNAL of 1; submit: 1 INTERNAL of 1")
+}
