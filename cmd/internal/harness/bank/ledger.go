@@ -70,6 +70,13 @@ func (l *Ledger) Entries() []Entry {
 	return slices.Clone(l.entries)
 }
 
+// after returns a copy of the entries that follow the first n, and the number of all entries.
+func (l *Ledger) after(n int) (entries []Entry, total int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.entries[min(n, len(l.entries)):]), len(l.entries)
+}
+
 // Running are the orders that have no answer yet.
 func (l *Ledger) Running() []Order {
 	l.mu.Lock()

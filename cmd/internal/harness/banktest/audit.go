@@ -72,6 +72,7 @@ func (r *run) auditOffice(ctx context.Context, office bank.Live) error {
 // one account.
 type evidence struct {
 	bank.Evidence
+	audit      bank.Audit
 	history    []history.Op
 	judged     bank.Findings
 	violations []history.Violation
@@ -86,7 +87,10 @@ func (r *run) audit(ctx context.Context) ([]bank.Check, error) {
 	if err != nil {
 		return nil, err
 	}
-	return r.checks(collected), nil
+	checks := r.checks(collected)
+	r.status.AfterAudit(ctx, r.evidence.audit)
+	text := fmt.Sprintf("checked %d times after clients had been failing for 10s or the audit found a difference", r.status.Asked)
+	return append(checks, bank.NewCheck("status", text, r.status.Found)), nil
 }
 
 // checks are the audit of what was read.
@@ -95,6 +99,7 @@ func (r *run) checks(read bank.Evidence) []bank.Check {
 	r.evidence.judged, r.evidence.violations = read.AuditHistory(r.bank.History)
 	r.evidence.history = r.bank.History.Ops()
 	found := read.Audit(r.bank.Ledger.Refusals())
+	r.evidence.audit = found
 	branches, resolved := 0, 0
 	for _, c := range read.Contents {
 		branches += len(c.Branches)

@@ -182,6 +182,7 @@ type run struct {
 	plan        *plan // of faults
 	faults      faultLog
 	live        liveAudit
+	status      bank.StatusCheck
 	evidence    evidence // what the audit read
 }
 
@@ -201,6 +202,7 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	if err := r.start(ctx); err != nil {
 		return Result{}, err
 	}
+	r.status = bank.StatusCheck{Ledger: r.bank.Ledger, AllIsWell: bank.AskStatus(cfg.Binary, r.cluster, r.certs.OperatorEnv())}
 	// From here on the end of ctx is no reason to leave without an audit.
 	if err := r.traffic(ctx); err != nil {
 		return Result{}, err

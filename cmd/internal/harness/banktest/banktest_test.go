@@ -77,7 +77,7 @@ func TestBank(t *testing.T) {
 		t.Fatalf("%v\n%s\n%s", err, out, testcluster.Logs(cfg.Dir))
 	}
 	t.Logf("\n%s", out)
-	if !result.Passed || result.Findings != 0 || len(result.Checks) != 8 || result.Committed == 0 || result.Aborted == 0 || result.Unknown != 0 {
+	if !result.Passed || result.Findings != 0 || len(result.Checks) != 9 || result.Committed == 0 || result.Aborted == 0 || result.Unknown != 0 {
 		t.Errorf("result %+v", result)
 	}
 	if result.AbortReasons[askedTooMuch] == 0 {
@@ -140,7 +140,7 @@ func TestBankWithFaults(t *testing.T) {
 			cfg := short(t, out)
 			cfg.Workers, cfg.Faults, cfg.FaultEvery, cfg.MySQL, cfg.TLS = 12, AllKinds(), time.Second, WithMySQL(), tls
 			cfg.Seed = seedOfAllKinds(cfg, faults)
-			if result := runUntil(t, cfg, out, ends...); len(result.Faults) != len(AllKinds()) || len(result.Checks) != 9 {
+			if result := runUntil(t, cfg, out, ends...); len(result.Faults) != len(AllKinds()) || len(result.Checks) != 10 {
 				t.Errorf("result %+v", result)
 			}
 		})
@@ -273,10 +273,12 @@ func TestAuditFails(t *testing.T) {
 		}
 	}
 	result, err := Run(t.Context(), cfg)
-	if !errors.Is(err, ErrWrong) || result.Passed || result.Findings != 2 {
+	if !errors.Is(err, ErrWrong) || result.Passed || result.Findings != 3 {
 		t.Errorf("error %v, result %+v\n%s", err, result, out)
 	}
-	for _, want := range []string{"WRONG  money      the total balance is 99999, but it started at 100000", "FAILED: 2 findings", "the nodes' data and logs are in " + cfg.Dir} {
+	for _, want := range []string{"WRONG  money      the total balance is 99999, but it started at 100000", "FAILED: 3 findings",
+		"WRONG  status     status said that all is well", // decree cannot know of a theft behind its back
+		"the nodes' data and logs are in " + cfg.Dir} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is not in:\n%s", want, out)
 		}

@@ -94,6 +94,7 @@ func (r *run) phase(open context.Context, goal int) error {
 	failures := make(chan error, len(tasks))
 	var meanwhile sync.WaitGroup
 	meanwhile.Go(func() { r.progress(running) })
+	meanwhile.Go(func() { r.status.Watch(running) })
 	meanwhile.Go(func() { r.watchEpochs(running, goal, end) })
 	for _, task := range tasks {
 		meanwhile.Go(func() {

@@ -62,8 +62,9 @@ type cluster struct {
 	participants []*testcluster.Participant
 	certs        *testcerts.Certificates // nil is plain text
 	bank         *bank.Bank
-	epoch        uint64 // the last that was seen
-	cells        int    // that it has run
+	allIsWell    func(context.Context) (bool, error) // runs decree status
+	epoch        uint64                              // the last that was seen
+	cells        int                                 // that it has run
 }
 
 // startCluster starts a cluster with its participants and opens the accounts.
@@ -88,6 +89,7 @@ func startCluster(ctx context.Context, cfg Config, support faults.Support) (_ *c
 	if err := c.startNodes(cfg.LogStore); err != nil {
 		return nil, err
 	}
+	c.allIsWell = bank.AskStatus(cfg.Binary, c.Cluster, c.certs.OperatorEnv())
 	return c, c.openBank(ctx)
 }
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
@@ -65,9 +66,16 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 		result.found.Add(r.auditUndecided(ctx))
 	}
 	traffic := bank.Traffic{Seed: seed, AtLeast: transfers, Workers: clients, Pace: pace, InterfereEvery: interfereEvery}
+	status := &bank.StatusCheck{Ledger: c.bank.Ledger, AllIsWell: c.allIsWell}
+	defer func() { result.found.Add(status.Found) }()
+	watching, stopWatching := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() { status.Watch(watching) })
 	err = c.bank.RunDuring(ctx, traffic, func(bank.Entry) {}, func(ctx context.Context) error {
 		return errors.Join(fault(ctx), c.StartEnded())
 	})
+	stopWatching()
+	watcher.Wait()
 	if err == nil {
 		err = r.awaitSettled(ctx)
 	}
@@ -81,7 +89,8 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 	if err != nil {
 		return result, err
 	}
-	return result, c.audit(ctx, &result)
+	err = c.audit(ctx, &result, status)
+	return result, err
 }
 
 // holdTries is how often the leader is tried to be held: between being found and
@@ -339,14 +348,16 @@ func (r *cellRun) auditUndecided(ctx context.Context) (found bank.Findings) {
 
 // audit holds everything against everything else: all that the cluster has ever run, and
 // the history of this cell.
-func (c *cluster) audit(ctx context.Context, result *CellResult) error {
+func (c *cluster) audit(ctx context.Context, result *CellResult, status *bank.StatusCheck) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	evidence, err := c.bank.Collect(ctx)
 	if err != nil {
 		return err
 	}
-	result.found.Add(evidence.Audit(c.bank.Ledger.Refusals()).All())
+	audit := evidence.Audit(c.bank.Ledger.Refusals())
+	result.found.Add(audit.All())
+	status.AfterAudit(ctx, audit)
 	found, violations := evidence.AuditHistory(c.bank.History)
 	result.found.Add(found)
 	result.violations = violations
