@@ -59,6 +59,7 @@ test-race: databases ## run all tests, including the long ones, with the race de
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest ./participants/service/providertest
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
 
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server
 	scripts/test-databases.sh
