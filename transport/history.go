@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 const (
@@ -60,6 +61,10 @@ func (s *live) recordHistory(ctx context.Context) {
 	}
 }
 
+// chartReader is the caller that a node names when it reads the leader's figures. No client is
+// behind that call, and the node role by itself may not call Look.
+var chartReader = certs.Identity{Role: certs.Reader, Name: "charts"}
+
 // sample reads the cluster's activity. Only the leader measures it, so followers copy the
 // leader's figures. That way the history survives the failure that an operator wants to look at.
 func (s *live) sample(ctx context.Context) *decreev1.Sample {
@@ -67,7 +72,7 @@ func (s *live) sample(ctx context.Context) *decreev1.Sample {
 	defer cancel()
 	v := s.view()
 	if leader := s.cfg.Node.Status().Leader; leader.ID != "" && leader.ID != s.observer.self {
-		if theirs := s.viewOf(ctx, leader); theirs.GetLeading() {
+		if theirs := s.viewOf(asCaller(ctx, chartReader), leader); theirs.GetLeading() {
 			v = theirs
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -53,4 +54,17 @@ func TestHistoryIsBackfilledWithOlderSamplesOnly(t *testing.T) {
 	wantSamples(t, prependOlder(nil, numberedSamples(2, 9)), 2, 9)
 	wantSamples(t, prependOlder(numberedSamples(5, 8), nil), 5, 8)
 	wantSamples(t, prependOlder(numberedSamples(maxSamples, maxSamples+3), numberedSamples(0, maxSamples)), 3, maxSamples+3)
+}
+
+func TestFollowerSamplesTheLeaderWithTLS(t *testing.T) {
+	c := newSecuredCluster(t)
+	leader := c.node("n1", func(cfg *Config) { cfg.Pulse = func() Pulse { return Pulse{PerSecond: 12} } })
+	leader.coordinator.lead(true)
+	leader.node.believe("n1")
+	follower := c.node("n2", nil)
+	follower.follow("n1")
+	poll.Until(t, "a sample with the leader's figures", func() bool {
+		sample := (&live{Server: follower.Server}).sample(t.Context())
+		return sample.GetLeader() == "n1" && sample.GetPulse().GetPerSecond() == 12
+	})
 }
