@@ -77,6 +77,13 @@ func (w *Watch) Next(ctx context.Context) (*txn.Transaction, error) {
 	}
 }
 
+// Err returns why the watch has ended, or nil while it is subscribed. It does not block.
+func (w *Watch) Err() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.ended
+}
+
 // Close ends the watch; it may be called at any time, and more than once.
 func (w *Watch) Close() {
 	w.feed.remove(w)

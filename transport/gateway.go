@@ -78,6 +78,7 @@ func (s *Server) openGateway() error {
 		runtime.WithIncomingHeaderMatcher(func(string) (string, bool) { return "", false }),
 		runtime.WithOutgoingHeaderMatcher(func(string) (string, bool) { return "", false }),
 		runtime.WithForwardResponseOption(markReplay),
+		runtime.WithForwardResponseOption(flushSubscription),
 		runtime.WithMetadata(gatewayMetadata),
 		runtime.WithDisablePathLengthFallback(),
 		runtime.WithDisableHTTPMethodOverride(),
@@ -133,6 +134,22 @@ func markReplay(_ context.Context, w http.ResponseWriter, response proto.Message
 	return nil
 }
 
+// flushSubscription passes on a watch's headers as soon as it is subscribed. The gateway calls it
+// with a nil message before it waits for the first event.
+func flushSubscription(ctx context.Context, w http.ResponseWriter, event proto.Message) error {
+	if event != nil {
+		return nil
+	}
+	if md, _ := runtime.ServerMetadataFromContext(ctx); len(md.HeaderMD.Get(metadataSubscribed)) == 0 {
+		return nil
+	}
+	w.WriteHeader(http.StatusOK)
+	if err := http.NewResponseController(w).Flush(); err != nil {
+		return fmt.Errorf("send the headers: %w", err)
+	}
+	return nil
+}
+
 // healthz says that the process serves, and 503 once it is going away.
 func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	if s.stopping.Err() != nil || s.retired.Load() {
@@ -163,7 +180,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 
 // checked bounds and checks a request before the gateway reads it, which ignores
 // parameters that it does not know.
-func (s *Server) checked(next http.Handler) http.Handler {
+func (s *Server) checked(next *runtime.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// To the gateway, GET of {txid}:commit is a GET of a transaction.
 		if _, verb, ok := strings.Cut(path.Base(r.URL.Path), ":"); ok && verb != "" {
@@ -183,6 +200,9 @@ func (s *Server) checked(next http.Handler) http.Handler {
 		r.Body = &requestBody{text: body, keys: r.Header.Values(keyHeader)}
 		if strings.HasSuffix(r.URL.Path, ":watch") {
 			w.Header().Set("X-Accel-Buffering", "no") // nginx would hold back what is smaller than its buffer
+			// The gateway would set the type at the first event, after the headers have been sent.
+			_, format := runtime.MarshalerForRequest(next, r)
+			w.Header().Set("Content-Type", format.ContentType(nil))
 		}
 		bounded := &boundedWriter{ResponseWriter: w, control: http.NewResponseController(w)}
 		next.ServeHTTP(bounded, r.WithContext(context.WithValue(r.Context(), writerKey{}, bounded)))
@@ -203,7 +223,7 @@ type writerKey struct{} // of the request's context
 
 // WriteHeader implements http.ResponseWriter.
 func (w *boundedWriter) WriteHeader(code int) {
-	if w.ended {
+	if w.began {
 		return
 	}
 	w.began = true
@@ -246,7 +266,7 @@ func (w *boundedWriter) setDeadline() error {
 	return nil
 }
 
-// streamError answers a stream that fails before its first message as any other call: what the
+// streamError answers a stream that fails before its headers are sent as any other call: what the
 // gateway writes of it then is dropped.
 func streamError(ctx context.Context, err error) *status.Status {
 	st := status.Convert(err)

@@ -118,6 +118,7 @@ func (s *live) WatchCluster(req *decreev1.WatchClusterRequest, stream grpc.Serve
 	default:
 		return refuse(&coordinator.BusyError{What: "too many watches on this node", RetryAfter: busyDelay}, "")
 	}
+	confirmSubscription(stream.Context())
 	pace := time.NewTicker(viewInterval)
 	defer pace.Stop()
 	var cursor int

@@ -5,11 +5,22 @@ import (
 	"fmt"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
+
+// metadataSubscribed is the response header of a watch that has been accepted. It lets the gateway
+// distinguish that from a rejection, whose headers are empty.
+const metadataSubscribed = "decree-subscribed"
+
+// confirmSubscription sends a watch's response headers without waiting for its first event. Call
+// it only once the watch can no longer be rejected and will see every later change.
+func confirmSubscription(ctx context.Context) {
+	_ = grpc.SendHeader(ctx, metadata.Pairs(metadataSubscribed, "true")) // If the client is gone, ctx ends too.
+}
 
 // Watch implements the RPC, from what this node applies. It waits for the first state of a
 // transaction that is not known yet.
@@ -44,6 +55,10 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 	caller := coordinator.CallerOf(ctx)
 	w := s.cfg.Machine.Watch(one)
 	defer w.Close()
+	if err := w.Err(); err != nil {
+		return fmt.Errorf("watch: %w", err)
+	}
+	confirmSubscription(ctx)
 	var last *txn.Transaction
 	if one != nil {
 		last, _ = s.visible(ctx, *one)
