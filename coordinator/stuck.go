@@ -176,12 +176,38 @@ func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
 // not wait for the attempts. skipped has an entry for each branch: nil, or why it was left alone.
 func (c *Coordinator) RetryDeliveries(ctx context.Context, ids []BranchID) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(_ context.Context, t *term, tx *txn.Transaction, branch int) error {
-		if !tx.Branches[branch-1].Owed() {
-			return txn.ErrSettled
+		if of := tx.Branches[branch-1]; !of.Owed() {
+			return notOwed(of)
 		}
 		t.retryNow(tx.Branches[branch-1].Participant, tx.ID)
 		return nil
 	})
+}
+
+// notOwedError explains why a branch has no delivery. It matches txn.ErrSettled but replaces its
+// text, which would claim that the branch applied the decision.
+type notOwedError string
+
+func (e notOwedError) Error() string { return string(e) }
+func (notOwedError) Unwrap() error   { return txn.ErrSettled }
+
+// notOwed returns the reason why a branch that is not owed a delivery cannot be retried or redirected.
+func notOwed(b txn.Branch) error {
+	const repair = "; decree no longer delivers to it, so repair the participant's data and then run decree delivery resolve"
+	switch {
+	case b.Resolved == txn.Commit:
+		return notOwedError("an operator has resolved the branch as committed")
+	case b.Resolved == txn.Abort:
+		return notOwedError("an operator has resolved the branch as aborted")
+	case b.Receipt == txn.HeuristicCommit:
+		return notOwedError("the branch is damaged: it committed although the decision was to abort" + repair)
+	case b.Receipt == txn.HeuristicAbort:
+		return notOwedError("the branch is damaged: it was rolled back or lost although the decision was to commit" + repair)
+	case b.Receipt.Heuristic():
+		return notOwedError("the branch is damaged: its outcome is unknown; decree no longer delivers to it, so check the participant's data and then run decree delivery resolve")
+	default:
+		return notOwedError("the branch has already applied the decision or had nothing to apply")
+	}
 }
 
 func (t *term) retryNow(participant string, id txn.TxID) {
@@ -204,7 +230,7 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
 		of := tx.Branches[branch-1]
 		if !of.Owed() {
-			return txn.ErrSettled
+			return notOwed(of)
 		}
 		t.mu.Lock()
 		q := t.queue(of.Participant)

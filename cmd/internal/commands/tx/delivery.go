@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -57,13 +58,33 @@ func (f *deliveryFilter) register(cmd *cobra.Command) {
 	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(slices.Sorted(maps.Keys(deliveryStates)), cobra.ShellCompDirectiveNoFileComp))
 }
 
-// list reads all pages. The user's patience bounds each call.
-func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Client) (all []*decreev1.Delivery, err error) {
+// list returns the deliveries that match. If filters match nothing, it warns about a participant
+// that is not registered and about the failing deliveries that they hide.
+func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Client) ([]*decreev1.Delivery, error) {
 	state, known := deliveryStates[f.state]
 	if !known && f.state != "" {
 		return nil, cli.Usagef("--state %q: must be retrying, set-aside or damaged", f.state)
 	}
 	req := &decreev1.ListDeliveriesRequest{Participant: f.participant, State: state, ErrorContains: f.errorText, PageSize: deliveryBatch}
+	found, err := readDeliveries(ctx, env, c, req, math.MaxInt)
+	if err != nil || len(found) > 0 || !f.isSet() {
+		return found, err
+	}
+	if f.participant != "" {
+		warnOfUnregistered(ctx, env, c, f.participant)
+	}
+	// The list is complete without this hint, so an error here does not fail the command.
+	if others, _ := readDeliveries(ctx, env, c, &decreev1.ListDeliveriesRequest{PageSize: 1}, 1); len(others) > 0 {
+		env.Warn("other deliveries are failing; run decree delivery list without filters to see them")
+	}
+	return nil, nil
+}
+
+func (f *deliveryFilter) isSet() bool { return *f != deliveryFilter{} }
+
+// readDeliveries reads pages until the last one, or until it has enough deliveries. The user's
+// patience bounds each call.
+func readDeliveries(ctx context.Context, env *cli.Env, c *client.Client, req *decreev1.ListDeliveriesRequest, enough int) (all []*decreev1.Delivery, err error) {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
 		page, err := c.Deliveries(bounded, req)
@@ -72,7 +93,7 @@ func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Clien
 			return nil, err
 		}
 		all = append(all, page.GetDeliveries()...)
-		if req.PageToken = page.GetNextPageToken(); req.GetPageToken() == "" {
+		if req.PageToken = page.GetNextPageToken(); req.GetPageToken() == "" || len(all) >= enough {
 			return all, nil
 		}
 	}
@@ -122,6 +143,8 @@ func deliveryListCommand(env *cli.Env) *cobra.Command {
 				for _, d := range all {
 					env.Out.Linef("%s", deliveryName(d.GetTxid(), d.GetBranch()))
 				}
+			case len(all) == 0 && filter.isSet():
+				env.Out.Linef("No deliveries match these filters.")
 			case len(all) == 0:
 				env.Out.Linef("No failing deliveries were found.")
 			default:
@@ -205,7 +228,7 @@ func (b *bulkAction) register(cmd *cobra.Command) {
 // selected returns the deliveries that the arguments name or the filters find. listed is nil for
 // arguments.
 func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Client, args []string) (refs []*decreev1.DeliveryRef, listed []*decreev1.Delivery, err error) {
-	if filtered := b.all || b.deliveryFilter != (deliveryFilter{}); filtered == (len(args) > 0) {
+	if filtered := b.all || b.isSet(); filtered == (len(args) > 0) {
 		return nil, nil, cli.Usagef("either name deliveries as TXID/BRANCH, or select them with --participant, --state, --error or --all")
 	}
 	for _, arg := range args {
