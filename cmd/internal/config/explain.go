@@ -83,14 +83,14 @@ func Explain(flags *pflag.FlagSet, environ, ignored []string) (Server, []Setting
 }
 
 // CheckFile checks a file by itself. What it leaves to flags and variables is no mistake.
-func CheckFile(path string) []*Problem {
+func CheckFile(path string) (Server, []*Problem) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	Register(flags)
 	if err := flags.Set(fileFlag, path); err != nil {
-		return []*Problem{{Text: err.Error()}}
+		return Server{}, []*Problem{{Text: err.Error()}}
 	}
-	_, _, problems := Explain(flags, nil, nil)
-	return slices.DeleteFunc(problems, func(p *Problem) bool { return p.Place == "" })
+	c, _, problems := Explain(flags, nil, nil)
+	return c, slices.DeleteFunc(problems, func(p *Problem) bool { return p.Place == "" })
 }
 
 func (r *reading) complain(at origin, err error) {

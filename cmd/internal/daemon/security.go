@@ -34,16 +34,31 @@ func openSecurity(cfg config.Server, log hclog.Logger) (*security, error) {
 	var s security
 	var problems []error
 	var err error
-	files := certs.Files{CA: cfg.TLSCA, Certificate: cfg.TLSCert, Key: cfg.TLSKey}
-	if s.certificates, err = certs.OpenNode(files, log); err != nil {
-		problems = append(problems, fmt.Errorf("tls-cert, tls-key and tls-ca: %w", err))
+	if s.certificates, err = openCertificates(cfg, log); err != nil {
+		problems = append(problems, fmt.Errorf("%s: %w", certificateSettings, err))
 	}
-	if cfg.AccessFile != "" {
-		if s.access, err = access.Open(cfg.AccessFile, log); err != nil {
-			problems = append(problems, fmt.Errorf("access-file: %w", err))
-		}
+	if s.access, err = openAccess(cfg, log); err != nil {
+		problems = append(problems, fmt.Errorf("%s: %w", accessSetting, err))
 	}
 	return &s, errors.Join(problems...)
+}
+
+// The settings that errors in the files are reported under.
+const (
+	certificateSettings = "tls-cert, tls-key and tls-ca"
+	accessSetting       = "access-file"
+)
+
+func openCertificates(cfg config.Server, log hclog.Logger) (*certs.Source, error) {
+	return certs.OpenNode(certs.Files{CA: cfg.TLSCA, Certificate: cfg.TLSCert, Key: cfg.TLSKey}, log)
+}
+
+// openAccess returns nil if no access file is configured.
+func openAccess(cfg config.Server, log hclog.Logger) (*access.File, error) {
+	if cfg.AccessFile == "" {
+		return nil, nil
+	}
+	return access.Open(cfg.AccessFile, log)
 }
 
 // ofAPI is the security of the API.

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"os"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/cmd/internal/daemon"
 )
 
 func configCommand(env *cli.Env) *cobra.Command {
@@ -90,17 +92,26 @@ func configCheckCommand(env *cli.Env) *cobra.Command {
 
 With FILE, only that file is checked, and settings that it leaves to flags or variables are not
 errors. Without FILE, the flags, variables and configuration file are checked together, as
-decree server would check them.`,
+decree server would check them.
+
+The certificates and the access file are read as the node reads them. If this user may not read a
+file, or if none of the files exists on this machine, the command warns that it could not check
+them. decree doctor treats that as a failure, and also checks the data directory and the ports.`,
 		Example: "  decree config check /etc/decree.yaml\n  decree config check --config /etc/decree.yaml --node-id n1",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			var cfg config.Server
 			var problems []*config.Problem
 			if len(args) == 1 {
-				problems = config.CheckFile(args[0])
+				cfg, problems = config.CheckFile(args[0])
 			} else {
-				_, _, problems = config.Explain(cmd.Flags(), os.Environ(), foreignVariables())
+				cfg, problems = checkSettings(cmd)
 			}
-			return configChecked(env, problems)
+			rejected, unchecked := daemon.Check(cfg)
+			for _, p := range unchecked {
+				env.Warn("warning: not checked: " + p.Error())
+			}
+			return configChecked(env, append(problems, rejected...), len(unchecked) > 0)
 		},
 	}
 	cmd.Flags().SortFlags = false
@@ -108,7 +119,19 @@ decree server would check them.`,
 	return cmd
 }
 
-func configChecked(env *cli.Env, problems []*config.Problem) error {
+// checkSettings reads the flags, the variables and the file as decree server does. That includes
+// the OTEL_ variables, which the tracer reads.
+func checkSettings(cmd *cobra.Command) (config.Server, []*config.Problem) {
+	cfg, _, problems := config.Explain(cmd.Flags(), os.Environ(), foreignVariables())
+	_, stop, err := openTracer(cmd.Context(), cfg, hclog.NewNullLogger()) // It connects only to send a span.
+	if err != nil {
+		return cfg, append(problems, &config.Problem{Text: err.Error()})
+	}
+	stop()
+	return cfg, problems
+}
+
+func configChecked(env *cli.Env, problems []*config.Problem, filesUnchecked bool) error {
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
 			OK       bool              `json:"ok"`
@@ -120,7 +143,11 @@ func configChecked(env *cli.Env, problems []*config.Problem) error {
 		return nil
 	}
 	if len(problems) == 0 {
-		env.Out.Linef("the configuration is valid")
+		verdict := "the configuration is valid"
+		if filesUnchecked {
+			verdict += ", but the node will not start unless it can read the files that were not checked"
+		}
+		env.Out.Linef("%s", verdict)
 		return nil
 	}
 	for _, problem := range problems {

@@ -3,7 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
-	"os"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-hclog"
@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/cmd/internal/daemon"
 	"github.com/decree-tx/decree/cmd/internal/doctor"
 	"github.com/decree-tx/decree/cmd/internal/drivers"
 	"github.com/decree-tx/decree/transport/certs"
@@ -21,7 +22,7 @@ import (
 const doctorHelp = `Checks a node's setup. Run it on the node's machine, before or after the node starts. It accepts
 the same flags, environment variables and configuration file as decree server.
 
-  config        configuration errors, as reported by decree config check
+  config        errors in the settings and the access file, as reported by decree config check
   data          the data directory's owner, and whether it is writable
   file system   that the log is not on a memory, network or container file system
   space         free space, compared with --disk-headroom and --disk-reserve
@@ -50,9 +51,10 @@ func doctorCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().SortFlags = false
 	config.Register(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cfg, _, problems := config.Explain(cmd.Flags(), os.Environ(), foreignVariables())
+		cfg, problems := checkSettings(cmd)
+		rejected, unreadable := daemon.Check(cfg)
 		patient := doctor.Target{
-			Config: cfg, Problems: problems, Drivers: drivers.All(), Version: cli.ReadBuildInfo().String(),
+			Config: cfg, Problems: slices.Concat(problems, rejected, unreadable), Drivers: drivers.All(), Version: cli.ReadBuildInfo().String(),
 			Network: networkOf(cfg),
 			Connect: func(endpoints []string) (*client.Client, error) {
 				return client.New(client.Config{Endpoints: endpoints, Security: doctorSecurity(cfg)})
