@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"strings"
 
@@ -33,6 +34,9 @@ type Config struct {
 	Profiles bool
 	// Certs has nodes, participants and clients speak mutual TLS; nil is plain text.
 	Certs *testcerts.Certificates
+	// Access has the lines of the nodes' access file, such as a token's. Tokens require TLS, so
+	// StartCluster creates certificates if Certs is nil.
+	Access []string
 	// PlainParticipants leaves participants in plain text all the same.
 	PlainParticipants bool
 }
@@ -66,6 +70,9 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 		cfg.Nodes = 3
 	}
 	c := &Cluster{Supervisor: s, cfg: cfg}
+	if err := c.writeAccess(); err != nil {
+		return nil, err
+	}
 	addresses, err := s.nodeAddresses(cfg, ports.Check)
 	if err != nil {
 		return nil, err
@@ -83,12 +90,30 @@ func (s *Supervisor) StartCluster(cfg Config) (*Cluster, error) {
 			return nil, err
 		}
 	}
-	if c.Admin, err = c.Dial(cfg.Certs.Operator()); err != nil {
+	if c.Admin, err = c.Dial(c.Operator()); err != nil {
 		return nil, err
 	}
-	c.Client, err = c.Dial(cfg.Certs.Client())
+	c.Client, err = c.Dial(c.cfg.Certs.Client())
 	return c, err
 }
+
+// writeAccess creates the access file and the certificates that Config.Access asks for.
+func (c *Cluster) writeAccess() (err error) {
+	if len(c.cfg.Access) == 0 {
+		return nil
+	}
+	if c.cfg.Certs == nil {
+		if c.cfg.Certs, err = c.NewCertificates(testcerts.LongLife); err != nil {
+			return err
+		}
+	}
+	file := c.Path(c.cfg.Prefix + "access")
+	c.cfg.Args = slices.Concat(c.cfg.Args, []string{"--access-file", file})
+	return os.WriteFile(file, []byte(strings.Join(c.cfg.Access, "\n")+"\n"), 0o600)
+}
+
+// Operator returns the certificate of Admin and the CA that it trusts. It is zero without TLS.
+func (c *Cluster) Operator() client.Security { return c.cfg.Certs.Operator() }
 
 func (c *Cluster) nodeID(i int) string { return fmt.Sprintf("%sn%d", c.cfg.Prefix, i+1) }
 
