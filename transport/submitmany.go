@@ -52,6 +52,8 @@ type submitStream struct {
 	open     int           // received, and their answers not yet sent; guarded by mu
 	answered []*streamCall // and not yet sent; guarded by mu
 	spare    []*streamCall // to be used again; guarded by mu
+
+	unanswered map[uint64]*streamCall // by sequence; guarded by mu
 }
 
 // SubmitMany implements the RPC. It returns when every submission that it received
@@ -62,6 +64,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 		server: s, stream: stream, hops: hops(ctx), openedBy: admissionOf(ctx),
 		deadlines: newDeadlines(ctx, func(c *startedCall, cause error) { s.cfg.Coordinator.StopWaiting(&c.Waiter, cause) }),
 		ready:     make(chan struct{}, 1), room: make(chan struct{}, 1), done: make(chan struct{}),
+		unanswered: make(map[uint64]*streamCall),
 	}
 	window := uint32(min(s.cfg.MaxPerStream, math.MaxUint32)) //nolint:gosec // bounded
 	if err := stream.Send(&decreev1.SubmitManyResponse{Window: window}); err != nil {
@@ -87,12 +90,34 @@ func (m *submitStream) receive() error {
 		case err != nil:
 			return fmt.Errorf("receive submissions: %w", err)
 		}
+		for _, sequence := range frame.GetCanceled() { // first, because a new submission may reuse the sequence
+			m.cancel(sequence)
+		}
 		for _, one := range frame.GetSubmissions() {
 			m.awaitRoom(m.server.cfg.MaxPerStream)
 			if c := m.newCall(one); !c.start() {
 				m.server.workers.start(c)
 			}
 		}
+	}
+}
+
+// cancel ends the wait for a submission, as the end of its context does for a call.
+func (m *submitStream) cancel(sequence uint64) {
+	m.mu.Lock()
+	c := m.unanswered[sequence]
+	if c == nil {
+		m.mu.Unlock()
+		return
+	}
+	c.canceled = true
+	if c.cancelRun != nil {
+		c.cancelRun()
+	}
+	started := c.started
+	m.mu.Unlock()
+	if started != nil {
+		m.server.cfg.Coordinator.StopWaiting(&started.Waiter, context.Canceled)
 	}
 }
 
@@ -114,13 +139,15 @@ func (m *submitStream) newCall(one *decreev1.Submission) *streamCall {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.open++
+	var c *streamCall
 	if n := len(m.spare); n > 0 {
-		c := m.spare[n-1]
-		m.spare = m.spare[:n-1]
-		c.submission = one
-		return c
+		c, m.spare = m.spare[n-1], m.spare[:n-1]
+	} else {
+		c = &streamCall{stream: m, submit: newSubmitCall(m.server)}
 	}
-	return &streamCall{stream: m, submission: one, submit: newSubmitCall(m.server)}
+	c.submission, c.answer.Sequence = one, one.GetSequence()
+	m.unanswered[one.GetSequence()] = c
+	return c
 }
 
 // streamCall is one submission of the stream.
@@ -134,18 +161,23 @@ type streamCall struct {
 	answer     decreev1.SubmissionAnswer
 	caller     certs.Identity // nobody where the API is not secured
 	pass       access.Pass
+
+	// These let the client cancel the submission.
+	started   *startedCall       // set by start before the coordinator gets the submission
+	cancelRun context.CancelFunc // ends the context of run; guarded by stream.mu
+	canceled  bool               // guarded by stream.mu
 }
 
 // reset makes the call ready for another submission, and frees this one's payloads.
 func (c *streamCall) reset() {
 	c.submission, c.submit.request, c.submit.submission = nil, nil, coordinator.Submission{}
 	c.begun, c.victim, c.deadline, c.caller = false, nil, nil, certs.Identity{}
+	c.started, c.cancelRun, c.canceled = nil, nil, false
 	c.answer.Reset()
 }
 
 // begin admits the caller and checks the request.
 func (c *streamCall) begin() error {
-	c.answer.Sequence = c.submission.GetSequence()
 	req := c.submission.GetRequest()
 	if req == nil {
 		req = &decreev1.SubmitRequest{} // as gRPC has it of an empty message
@@ -193,6 +225,7 @@ func (c *streamCall) start() bool {
 	}
 	c.submit.request = nil // a submission may wait for long
 	started := &startedCall{streamCall: c}
+	c.started = started
 	c.deadline.add(started)
 	if err := server.cfg.Coordinator.SubmitAsync(c.submit.submission, &started.Waiter, started); err != nil {
 		c.deadline.remove(started)
@@ -242,7 +275,13 @@ func (c *streamCall) run() {
 			return
 		}
 	}
-	ctx := context.Context(c.deadline)
+	ctx, cancel := context.WithCancel(c.deadline)
+	defer cancel()
+	c.stream.mu.Lock()
+	if c.cancelRun = cancel; c.canceled {
+		cancel()
+	}
+	c.stream.mu.Unlock()
 	if c.stream.openedBy != nil {
 		ctx = asCaller(ctx, c.caller)
 	}
@@ -296,6 +335,9 @@ func errorMessage(err error) *decreev1.Error {
 // queueAnswer gives an answer to the sender.
 func (m *submitStream) queueAnswer(c *streamCall) {
 	m.mu.Lock()
+	if sequence := c.answer.GetSequence(); m.unanswered[sequence] == c {
+		delete(m.unanswered, sequence)
+	}
 	m.answered = append(m.answered, c)
 	first := len(m.answered) == 1
 	m.mu.Unlock()

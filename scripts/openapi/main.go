@@ -91,29 +91,54 @@ func (d *document) addRoutes(file string) error {
 	}
 	var config struct {
 		HTTP struct {
-			Rules []map[string]string `yaml:"rules"`
+			Rules []rule `yaml:"rules"`
 		} `yaml:"http"`
 	}
 	if err := yaml.Unmarshal(text, &config); err != nil {
 		return fmt.Errorf("read %s: %w", file, err)
 	}
-	for _, rule := range config.HTTP.Rules {
-		method := d.methods[protoreflect.FullName(rule["selector"])]
+	for _, r := range config.HTTP.Rules {
+		method := d.methods[protoreflect.FullName(r.Selector)]
 		if method == nil {
-			return fmt.Errorf("%s: no method %s", file, rule["selector"])
+			return fmt.Errorf("%s: no method %s", file, r.Selector)
 		}
-		for _, verb := range []string{"get", "put", "post", "delete"} {
-			if path := rule[verb]; path != "" {
-				if err := d.addOperation(verb, path, rule["body"], method); err != nil {
-					return err
-				}
+		if err := d.addOperation(r, "", method); err != nil {
+			return err
+		}
+		for _, byKey := range r.Additional {
+			if err := d.addOperation(byKey, "ByKey", method); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
 }
 
-func (d *document) addOperation(verb, path, body string, method *protogen.Method) error {
+// rule is a route in gateway.yaml. It has a path for one HTTP method.
+type rule struct {
+	Selector, Body         string
+	Get, Put, Post, Delete string
+	// Additional has the route that takes a key in the place of a txid.
+	Additional []rule `yaml:"additional_bindings"`
+}
+
+func (r rule) route() (verb, path string) {
+	switch {
+	case r.Get != "":
+		return "get", r.Get
+	case r.Put != "":
+		return "put", r.Put
+	case r.Post != "":
+		return "post", r.Post
+	default:
+		return "delete", r.Delete
+	}
+}
+
+// addOperation describes a route. variant distinguishes the routes of one method.
+func (d *document) addOperation(r rule, variant string, method *protogen.Method) error {
+	verb, path := r.route()
+	body := r.Body
 	service, name := method.Parent, string(method.Desc.Name())
 	tag := string(service.Desc.Name())
 	if !slices.ContainsFunc(d.tags, func(t object) bool { return t[0].value == tag }) {
@@ -125,7 +150,7 @@ func (d *document) addOperation(verb, path, body string, method *protogen.Method
 		return fmt.Errorf("%s has no comment", method.Desc.FullName())
 	}
 	summary, more, _ := strings.Cut(strings.TrimSuffix(about, "."), ". ")
-	operation := of("operationId", tag+"_"+name, "tags", []string{tag}, "summary", summary)
+	operation := of("operationId", tag+"_"+name+variant, "tags", []string{tag}, "summary", summary)
 	if more != "" {
 		operation = append(operation, field{"description", about})
 	}
@@ -152,7 +177,7 @@ func (d *document) addOperation(verb, path, body string, method *protogen.Method
 			input = fieldOf(input, body).Message
 		}
 		schema := d.schemas.request(input, bound)
-		operation = append(operation, field{"requestBody", of("required", len(required[input.Desc.Name()]) > 0, "content", jsonOf(schema))})
+		operation = append(operation, field{"requestBody", of("required", len(required[input.Desc.Name()]) > 0 || variant != "", "content", jsonOf(schema))})
 	}
 	failed := of("$ref", "#/components/responses/Error")
 	operation = append(operation, field{"responses", of("200", response, "4XX", failed, "5XX", failed)})

@@ -8,8 +8,10 @@ http:
     - {selector: decree.v1.Transactions.Begin, post: "/v1/transactions:begin", body: "*"}
     - {selector: decree.v1.Transactions.Enlist, post: "/v1/transactions/{txid}:enlist", body: "*"}
     - {selector: decree.v1.Transactions.Commit, post: "/v1/transactions/{txid}:commit", body: "*"}
-    - {selector: decree.v1.Transactions.Abort, post: "/v1/transactions/{txid}:abort", body: "*"}
-    - {selector: decree.v1.Transactions.Inquire, post: "/v1/transactions/{txid}:inquire", body: "*"}
+    - {selector: decree.v1.Transactions.Abort, post: "/v1/transactions/{txid}:abort", body: "*",
+       additional_bindings: [{post: "/v1/transactions:abort", body: "*"}]}
+    - {selector: decree.v1.Transactions.Inquire, post: "/v1/transactions/{txid}:inquire", body: "*",
+       additional_bindings: [{post: "/v1/transactions:inquire", body: "*"}]}
     - {selector: decree.v1.Transactions.Get, get: "/v1/transactions/{txid}"}
     - {selector: decree.v1.Transactions.List, get: /v1/transactions}
     - {selector: decree.v1.Transactions.Watch, get: "/v1/transactions:watch"}

@@ -50,12 +50,13 @@ type stream struct {
 	// encodeMu is held while a frame is written, which reads what callers own.
 	encodeMu sync.Mutex
 
-	mu      sync.Mutex
-	closing bool          // takes no more; guarded by mu
-	window  int           // bounds slots; guarded by mu
-	waiting []*submission // not yet sent; guarded by mu
-	slots   []*submission // by sequence, those without an answer; guarded by mu
-	free    []uint64      // the sequences without a submission; guarded by mu
+	mu       sync.Mutex
+	closing  bool          // takes no more; guarded by mu
+	window   int           // bounds slots; guarded by mu
+	waiting  []*submission // not yet sent; guarded by mu
+	slots    []*submission // by sequence, those without an answer; guarded by mu
+	canceled []uint64      // the sequences to cancel in the next frame; guarded by mu
+	free     []uint64      // the sequences without a submission; guarded by mu
 }
 
 // enqueue queues a submission, unless untilDeposed has ended: whoever ends it cuts the stream
@@ -112,6 +113,10 @@ func (s *stream) await(ctx context.Context, one *submission) (kept bool, err err
 		return false, nil
 	}
 	if one.sent {
+		if errors.Is(ctx.Err(), context.Canceled) { // the server already knows the deadline
+			s.canceled = append(s.canceled, one.message.GetSequence())
+			signal(s.ready)
+		}
 		s.mu.Unlock()
 		s.encodeMu.Lock() // the caller may change its payload after this
 		defer s.encodeMu.Unlock()
@@ -211,10 +216,11 @@ func (s *stream) nextFrame() (frame *decreev1.SubmitManyRequest, last bool) {
 		size += s.waiting[n].size
 		n++
 	}
-	if n == 0 {
+	if n == 0 && len(s.canceled) == 0 {
 		return nil, s.closing
 	}
-	frame = &decreev1.SubmitManyRequest{Submissions: make([]*decreev1.Submission, n)}
+	frame = &decreev1.SubmitManyRequest{Submissions: make([]*decreev1.Submission, n), Canceled: s.canceled}
+	s.canceled = nil
 	now := time.Now()
 	for i, one := range s.waiting[:n] {
 		one.sent = true

@@ -1084,8 +1084,12 @@ func (x *Error) GetDetails() []*anypb.Any {
 }
 
 type SubmitManyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Submissions   []*Submission          `protobuf:"bytes,1,rep,name=submissions,proto3" json:"submissions,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Submissions []*Submission          `protobuf:"bytes,1,rep,name=submissions,proto3" json:"submissions,omitempty"`
+	// The sequences of submissions from earlier messages that the client no longer waits for.
+	// This is the equivalent of canceling a call: a transaction that has started continues,
+	// but it is not retried. The server still answers each of them.
+	Canceled      []uint64 `protobuf:"varint,2,rep,packed,name=canceled,proto3" json:"canceled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1123,6 +1127,13 @@ func (*SubmitManyRequest) Descriptor() ([]byte, []int) {
 func (x *SubmitManyRequest) GetSubmissions() []*Submission {
 	if x != nil {
 		return x.Submissions
+	}
+	return nil
+}
+
+func (x *SubmitManyRequest) GetCanceled() []uint64 {
+	if x != nil {
+		return x.Canceled
 	}
 	return nil
 }
@@ -1201,7 +1212,8 @@ type BeginRequest struct {
 	//
 	// If a transaction with this key has committed or has damage, Begin returns its result
 	// and opens nothing. While another attempt is undecided, Begin fails with
-	// KEY_IN_PROGRESS. After any other abort, Begin opens a new attempt.
+	// KEY_IN_PROGRESS. If the key itself was aborted, Begin fails with TRANSACTION_ABORTED.
+	// After any other abort, Begin opens a new attempt.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// A random string that identifies this attempt and lets other services join it: 16 to 64
 	// letters, digits, hyphens and underscores. The server generates one if it is empty.
@@ -1850,7 +1862,12 @@ type AbortRequest struct {
 	Wait   Wait                   `protobuf:"varint,3,opt,name=wait,proto3,enum=decree.v1.Wait" json:"wait,omitempty"`
 	// The secret from BeginResponse.join, set by a service that has joined the transaction.
 	// Such a service can abort the transaction only until Commit is called.
-	Secret        string `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`
+	Secret string `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`
+	// An idempotency key, used instead of a txid.
+	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	// With a key, the identity that uses it, such as "client/shop". The default is the caller.
+	// Only an operator may name another identity.
+	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1913,6 +1930,20 @@ func (x *AbortRequest) GetSecret() string {
 	return ""
 }
 
+func (x *AbortRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *AbortRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 type AbortResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
@@ -1958,8 +1989,13 @@ func (x *AbortResponse) GetResult() *Result {
 }
 
 type InquireRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Txid          string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Txid  string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	// An idempotency key, used instead of a txid.
+	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// With a key, the identity that uses it, such as "client/shop". The default is the caller.
+	// Only an operator may name another identity.
+	Owner         string `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1997,6 +2033,20 @@ func (*InquireRequest) Descriptor() ([]byte, []int) {
 func (x *InquireRequest) GetTxid() string {
 	if x != nil {
 		return x.Txid
+	}
+	return ""
+}
+
+func (x *InquireRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *InquireRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
 	}
 	return ""
 }
@@ -2728,9 +2778,10 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12.\n" +
-	"\adetails\x18\x03 \x03(\v2\x14.google.protobuf.AnyR\adetails\"L\n" +
+	"\adetails\x18\x03 \x03(\v2\x14.google.protobuf.AnyR\adetails\"h\n" +
 	"\x11SubmitManyRequest\x127\n" +
-	"\vsubmissions\x18\x01 \x03(\v2\x15.decree.v1.SubmissionR\vsubmissions\"\x7f\n" +
+	"\vsubmissions\x18\x01 \x03(\v2\x15.decree.v1.SubmissionR\vsubmissions\x12\x1a\n" +
+	"\bcanceled\x18\x02 \x03(\x04R\bcanceled\"\x7f\n" +
 	"\x12SubmitManyResponse\x125\n" +
 	"\aanswers\x18\x01 \x03(\v2\x1b.decree.v1.SubmissionAnswerR\aanswers\x12\x1a\n" +
 	"\bdraining\x18\x02 \x01(\bR\bdraining\x12\x16\n" +
@@ -2780,16 +2831,20 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\traw_value\x18\x05 \x01(\fH\x00R\brawValueB\b\n" +
 	"\x06stored\";\n" +
 	"\x0eCommitResponse\x12)\n" +
-	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"w\n" +
+	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"\x9f\x01\n" +
 	"\fAbortRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12#\n" +
 	"\x04wait\x18\x03 \x01(\x0e2\x0f.decree.v1.WaitR\x04wait\x12\x16\n" +
-	"\x06secret\x18\x04 \x01(\tR\x06secret\":\n" +
+	"\x06secret\x18\x04 \x01(\tR\x06secret\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x06 \x01(\tR\x05owner\":\n" +
 	"\rAbortResponse\x12)\n" +
-	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"$\n" +
+	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"L\n" +
 	"\x0eInquireRequest\x12\x12\n" +
-	"\x04txid\x18\x01 \x01(\tR\x04txid\"<\n" +
+	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\tR\x05owner\"<\n" +
 	"\x0fInquireResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\" \n" +
 	"\n" +

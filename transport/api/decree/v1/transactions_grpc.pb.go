@@ -72,11 +72,19 @@ type TransactionsClient interface {
 	// Abort aborts a transaction. It fails with TRANSACTION_COMMITTED if the transaction has
 	// already committed. Aborting an unknown txid writes a tombstone, so that the txid can
 	// never run.
+	//
+	// With a key instead of a txid, Abort aborts the request that has that idempotency key,
+	// including one that has not arrived yet. Once it returns an aborted outcome, nothing has
+	// committed with the key, and nothing will for as long as the key is retained.
 	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
 	// Inquire returns the authoritative outcome of a transaction. A transaction that is
 	// still in progress is reported as undecided. A txid that is not in the log is aborted
 	// first, so that it cannot commit later. In contrast, NOT_FOUND from Get guarantees
 	// nothing.
+	//
+	// With a key instead of a txid, Inquire returns the outcome of the request that has that
+	// idempotency key. If nothing has committed and nothing is in progress, it aborts the key
+	// first, as Abort does.
 	Inquire(ctx context.Context, in *InquireRequest, opts ...grpc.CallOption) (*InquireResponse, error)
 	// Get returns a transaction as the responding node knows it. If it shows a decision,
 	// that decision is final.
@@ -247,11 +255,19 @@ type TransactionsServer interface {
 	// Abort aborts a transaction. It fails with TRANSACTION_COMMITTED if the transaction has
 	// already committed. Aborting an unknown txid writes a tombstone, so that the txid can
 	// never run.
+	//
+	// With a key instead of a txid, Abort aborts the request that has that idempotency key,
+	// including one that has not arrived yet. Once it returns an aborted outcome, nothing has
+	// committed with the key, and nothing will for as long as the key is retained.
 	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
 	// Inquire returns the authoritative outcome of a transaction. A transaction that is
 	// still in progress is reported as undecided. A txid that is not in the log is aborted
 	// first, so that it cannot commit later. In contrast, NOT_FOUND from Get guarantees
 	// nothing.
+	//
+	// With a key instead of a txid, Inquire returns the outcome of the request that has that
+	// idempotency key. If nothing has committed and nothing is in progress, it aborts the key
+	// first, as Abort does.
 	Inquire(context.Context, *InquireRequest) (*InquireResponse, error)
 	// Get returns a transaction as the responding node knows it. If it shows a decision,
 	// that decision is final.
