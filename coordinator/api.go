@@ -47,7 +47,7 @@ type Opening struct {
 }
 
 // Result is what a client learns. Decision is Undecided only in answers of
-// Inquire and Open.
+// Inquire, InquireKey and Open.
 type Result struct {
 	Transaction *txn.Transaction // the applied state behind the answer
 	// Delivered reports that every branch has acknowledged the decision. It may
@@ -121,6 +121,8 @@ type View interface {
 	// LastRuns finds that transaction for each owner that has used the key, in any order and
 	// in a slice that the caller may change.
 	LastRuns(key string) []*txn.Transaction
+	// Runs finds all transactions with a key, of all owners.
+	Runs(key string) []*txn.Transaction
 	// HoldsResults reports whether the log can hold keys, what branches answer, and that an
 	// abort may be tried again: not before all nodes are upgraded.
 	HoldsResults() bool
@@ -128,6 +130,8 @@ type View interface {
 	HoldsRecords() bool
 	// HoldsTraces reports the same of the trace context of branches.
 	HoldsTraces() bool
+	// HoldsAbortedKeys reports the same of runs that abort their key.
+	HoldsAbortedKeys() bool
 	// Open calls yield for every unfinished transaction, oldest id first, on a
 	// view that does not change meanwhile, until yield returns false.
 	Open(yield func(*txn.Transaction) bool)

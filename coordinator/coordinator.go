@@ -33,6 +33,7 @@ type Coordinator struct {
 	term       atomic.Pointer[term] // nil while this node does not lead
 	retired    atomic.Bool          // it takes nothing new
 	recordings recordings
+	requests   keyedRequests
 }
 
 // New makes a coordinator that leads nothing yet. The error is that of

@@ -272,6 +272,8 @@ type memLog struct {
 	fate    func(txn.Command) fate
 	barrier func() error // nil means that barriers pass
 	old     bool         // a node of the cluster knows no results
+
+	noAbortedKeys bool // a node of the cluster cannot read a run that aborts its key
 }
 
 type queued struct {
@@ -416,6 +418,19 @@ func (l *memLog) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 func (l *memLog) HoldsResults() bool { return !l.old }
 func (l *memLog) HoldsRecords() bool { return !l.old }
 func (l *memLog) HoldsTraces() bool  { return !l.old }
+
+func (l *memLog) HoldsAbortedKeys() bool { return !l.old && !l.noAbortedKeys }
+
+func (l *memLog) Runs(key string) (runs []*txn.Transaction) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, tx := range l.state {
+		if tx.Key() == key {
+			runs = append(runs, tx)
+		}
+	}
+	return runs
+}
 
 func (l *memLog) LastRun(owner txn.Owner, key string) (last *txn.Transaction, ok bool) {
 	l.mu.Lock()

@@ -20,7 +20,8 @@ func (c *Coordinator) Begin(ctx context.Context, id txn.TxID, timeout time.Durat
 // returns the transaction that it opened, or ErrAborted or ErrCommitted if that is decided.
 //
 // With a key, it instead returns the outcome of an earlier attempt that committed or has damage,
-// and ErrKeyInProgress while an attempt with another secret has not ended.
+// and ErrKeyInProgress while an attempt with another secret has not ended. It returns ErrAborted
+// if the key was aborted.
 func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 	t := c.current()
 	if t == nil {
@@ -40,6 +41,8 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 			return a.replay(), nil
 		}
 		return a.drive.await(ctx, WaitDelivery, true)
+	case tx.AbortsKey():
+		return Result{}, fmt.Errorf("its key was aborted and cannot be used again: %w", abortedFor(tx))
 	case repeatsKey && (tx.State != txn.Active || !tx.HasSecret(o.Secret)):
 		return Result{}, ErrKeyInProgress
 	case tx.Decision() == txn.Abort:
@@ -266,6 +269,7 @@ func (d *drive) seal(ctx context.Context, tx *txn.Transaction, p txn.Prepare) er
 // Abort decides abort, unless the transaction is decided: a committed one answers
 // ErrCommitted. A txid that the log does not know gets a tombstone (rule R6).
 // A service that has joined the transaction can abort it only until it is sealed.
+// Aborting a run of a keyed request also stops the reruns of that request.
 func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, until Wait) (r Result, err error) {
 	t := c.current()
 	if t == nil {
@@ -286,7 +290,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	t.mu.Unlock()
 	switch {
 	case d != nil:
-		r, err = d.await(ctx, until, false)
+		r, err = d.await(ctx, WaitDecision, false)
 	case errors.Is(err, txn.ErrUnknown):
 		finished, err = t.tombstone(ctx, id, why)
 	}
@@ -298,6 +302,12 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 		return Result{}, err
 	case r.Decision() == txn.Commit:
 		return Result{}, ErrCommitted
+	}
+	if err := t.stopReruns(ctx, r.Transaction, reason); err != nil {
+		return Result{}, err
+	}
+	if d != nil {
+		return d.await(ctx, until, false)
 	}
 	return r, nil
 }

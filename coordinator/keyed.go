@@ -25,17 +25,8 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, unfit error) (ad
 	if t.ended {
 		return admission{}, ErrNotLeader
 	}
-	begin := t.log.Now()
-	driven := t.keyed[txn.KeyedID(s.Owner, s.Key, begin).KeyHash()]
-	runs := t.appliedRuns(s.Owner, s.Key)
-	for _, d := range driven {
-		runs = append(runs, d.Run())
-	}
-	for _, run := range runs {
-		if run.Owner == s.Owner {
-			begin = max(begin, run.ID.Time().Add(time.Millisecond))
-		}
-	}
+	runs := t.latestRuns(s.Owner, s.Key)
+	s.ID = t.nextRunID(s.Owner, s.Key, runs)
 	switch run, err := t.view.Cluster().ResolveKey(s.Owner, print, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		d, finished, err := t.lookup(run.ID)
@@ -45,17 +36,12 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, unfit error) (ad
 	case err != nil:
 		return admission{}, err
 	}
-	for _, d := range driven {
+	for _, d := range t.keyed[s.ID.KeyHash()] {
 		// A service may name what it undoes by the payload, which all runs share: a late undo
 		// would take back the next run's work.
 		if !d.Owner().Foreign(s.Owner) && d.Same(print) && d.owesAny(txn.WithPayload) {
 			return admission{drive: d}, nil
 		}
-	}
-	s.ID = txn.KeyedID(s.Owner, s.Key, begin)
-	for t.taken(s.ID) {
-		begin = begin.Add(time.Millisecond)
-		s.ID = txn.KeyedID(s.Owner, s.Key, begin)
 	}
 	if err := cmp.Or(t.admissible(s), unfit); err != nil {
 		t.cfg.Meter.Refused(err)
@@ -65,6 +51,30 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, unfit error) (ad
 	d.registerKey()
 	t.orphans.runStarted(d)
 	return admission{drive: d, started: true}, nil
+}
+
+// latestRuns is appliedRuns with the runs that are being driven, which may not be staged yet. mu is held.
+func (t *term) latestRuns(owner txn.Owner, key string) []*txn.Transaction {
+	runs := t.appliedRuns(owner, key)
+	for _, d := range t.keyed[txn.KeyedID(owner, key, 0).KeyHash()] {
+		runs = append(runs, d.Run())
+	}
+	return runs
+}
+
+// nextRunID returns an unused txid that is later than those of the owner's runs. mu is held.
+func (t *term) nextRunID(owner txn.Owner, key string, runs []*txn.Transaction) txn.TxID {
+	begin := t.log.Now()
+	for _, run := range runs {
+		if run.Owner == owner {
+			begin = max(begin, run.ID.Time().Add(time.Millisecond))
+		}
+	}
+	for ; ; begin = begin.Add(time.Millisecond) {
+		if id := txn.KeyedID(owner, key, begin); !t.taken(id) {
+			return id
+		}
+	}
 }
 
 // appliedRuns returns the latest applied run of each owner whose use of a key counts for a
@@ -141,6 +151,39 @@ type keyedWait struct {
 	pause   *time.Timer // until the next run; nil while one is under way
 	last    Result      // of the run before the pause
 	stopped error       // why the client waits no longer
+	final   bool        // no further run may begin
+}
+
+// keyedRequests holds the keyed requests that are in progress on this node.
+type keyedRequests struct {
+	mu    sync.Mutex
+	byKey map[string][]*keyedWait // guarded by mu
+}
+
+func (r *keyedRequests) add(k *keyedWait) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byKey == nil {
+		r.byKey = make(map[string][]*keyedWait)
+	}
+	r.byKey[k.s.Key] = append(r.byKey[k.s.Key], k)
+}
+
+func (r *keyedRequests) remove(k *keyedWait) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if rest := slices.DeleteFunc(r.byKey[k.s.Key], func(other *keyedWait) bool { return other == k }); len(rest) > 0 {
+		r.byKey[k.s.Key] = rest
+	} else {
+		delete(r.byKey, k.s.Key)
+	}
+}
+
+// find returns the requests that share an owner's key.
+func (r *keyedRequests) find(owner txn.Owner, key string) []*keyedWait {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(r.byKey[key]), func(k *keyedWait) bool { return k.s.Owner.Foreign(owner) })
 }
 
 // submitKeyed is SubmitAsync for a submission with a key.
@@ -150,7 +193,18 @@ func (c *Coordinator) submitKeyed(s Submission, w *Waiter, to Listener) error {
 	}
 	k := &keyedWait{c: c, s: s, until: time.Now().Add(s.Timeout), to: to}
 	w.keyed.Store(k)
-	return k.begin()
+	c.requests.add(k)
+	err := k.begin()
+	if err != nil {
+		c.requests.remove(k)
+	}
+	return err
+}
+
+// finish answers the client.
+func (k *keyedWait) finish(r Result, err error) {
+	k.c.requests.remove(k)
+	k.to.Answered(r, err)
 }
 
 // begin begins a run, or joins one. Where the error is nil, Answered hears of its end.
@@ -192,14 +246,14 @@ func (k *keyedWait) Answered(r Result, err error) {
 	}
 	k.mu.Lock()
 	pause := k.c.backoff(k.runs)
-	if again = again && k.stopped == nil && time.Until(k.until) > pause; again {
+	if again = again && k.stopped == nil && !k.final && time.Until(k.until) > pause; again {
 		k.runs++
 		k.last = r
 		k.pause = time.AfterFunc(pause, k.beginAgain)
 	}
 	k.mu.Unlock()
 	if !again {
-		k.to.Answered(r, err)
+		k.finish(r, err)
 	}
 }
 
@@ -210,11 +264,33 @@ func (k *keyedWait) beginAgain() {
 		return
 	}
 	k.pause = nil
+	last, final := k.last, k.final
 	k.mu.Unlock()
+	if final && last.Transaction != nil {
+		k.finish(last, nil)
+		return
+	}
 	k.s.Timeout = max(time.Until(k.until), time.Millisecond)
 	if err := k.begin(); err != nil {
-		k.to.Answered(Result{}, err)
+		k.finish(Result{}, err)
 	}
+}
+
+// skipPause ends the pause before the next run, if the request is in one.
+func (k *keyedWait) skipPause() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.pause != nil && k.pause.Stop() {
+		k.pause.Reset(0)
+	}
+}
+
+// stopRerunning makes the request's latest run its last.
+func (k *keyedWait) stopRerunning() {
+	k.mu.Lock()
+	k.final = true
+	k.mu.Unlock()
+	k.skipPause()
 }
 
 // stop ends the wait for a cause. In a pause the client gets the answer of the last run.
@@ -232,9 +308,9 @@ func (k *keyedWait) stop(cause error) {
 	case !paused:
 		k.run.stop(cause)
 	case last.Transaction == nil:
-		k.to.Answered(Result{}, errors.Join(ErrOutcomeUnknown, cause))
+		k.finish(Result{}, errors.Join(ErrOutcomeUnknown, cause))
 	default:
-		k.to.Answered(last, nil)
+		k.finish(last, nil)
 	}
 }
 

@@ -24,6 +24,7 @@ type order struct {
 	key      string
 	contents []content
 	answer   txn.TxID // guarded by World.mu: the run that was told for good
+	aborted  bool     // guarded by World.mu: an abort or inquiry by key reported it as aborted
 }
 
 func (o *order) String() string { return fmt.Sprintf("%s of %q", o.key, o.owner) }
@@ -32,7 +33,8 @@ func (o *order) String() string { return fmt.Sprintf("%s of %q", o.key, o.owner)
 var errAgain = errors.New("the order can be retried")
 
 // startOrder has something asked for under a key in a while: by one client or by several, at any
-// nodes, now and then with another content or by two owners; and somebody may meddle with a run.
+// nodes, now and then with another content or by two owners; and somebody may meddle with a run,
+// or give up on the order.
 func (w *World) startOrder(in time.Duration) {
 	w.nextOrder++
 	o := &order{key: fmt.Sprint("order-", w.nextOrder), contents: []content{w.newContent(orderMark)}}
@@ -45,6 +47,9 @@ func (w *World) startOrder(in time.Duration) {
 		orders = append(orders, &order{owner: txn.OwnerOf("ann"), key: o.key, contents: []content{w.newContent(orderMark)}})
 	case 2, 3:
 		w.client(in+w.shortDelay(), txn.TxID{}, func(c *client) { c.meddle(o) })
+	}
+	if w.rng.IntN(3) == 0 { // before the order arrives, during a run, or between two runs
+		w.client(max(0, in+between(w.rng, -20*time.Millisecond, 20*time.Millisecond)+w.shortDelay()), txn.TxID{}, func(c *client) { c.giveUp(o) })
 	}
 	w.mu.Lock()
 	w.orders = append(w.orders, orders...)
@@ -90,7 +95,7 @@ func (c *client) checkAnswer(o *order, what content, tx *txn.Transaction) {
 	if before != (txn.TxID{}) && before != tx.ID {
 		c.violation("client %d received %s as %s by transaction %s, but an earlier response named %s", c.n, o, tx.Decision(), tx.ID, before)
 	}
-	if tx.Fingerprint != what.fingerprint() {
+	if tx.Fingerprint != what.fingerprint() && !tx.AbortsKey() {
 		c.violation("client %d submitted %s, but received the outcome of different content in %s", c.n, o, tx.ID)
 	}
 	c.checkResults(tx)
@@ -130,6 +135,27 @@ func (c *client) meddle(o *order) {
 			return n.Coordinator.Abort(ctx, tx.ID, "changed my mind", coordinator.WaitDecision)
 		}
 	})
+}
+
+// giveUp aborts an order, or asks for its outcome, by its key.
+func (c *client) giveUp(o *order) {
+	kind, wait := history.Abort, coordinator.Wait(c.rng.IntN(2))
+	if c.rng.IntN(3) == 0 {
+		kind = history.Inquire
+	}
+	told := c.run(o.String(), kind, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+		switch {
+		case !n.Machine.HoldsAbortedKeys():
+			return coordinator.Result{}, coordinator.ErrNotLeader // the API rejects it
+		case kind == history.Inquire:
+			return n.Coordinator.InquireKey(ctx, o.owner, o.key)
+		default:
+			return n.Coordinator.AbortKey(ctx, o.owner, o.key, "gave up", wait)
+		}
+	})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	o.aborted = told == history.Aborted
 }
 
 // scriptRun draws a participant's answer to a run when it first hears of it: nobody knows the
@@ -174,7 +200,7 @@ func (w *World) auditOrder(o *order, procs []*process) {
 	for _, c := range o.contents {
 		for i, b := range c.branches {
 			want := 0
-			if committed != nil && committed.Fingerprint == c.fingerprint() && committed.Branches[i].Vote != txn.VoteReadOnly {
+			if committed != nil && !o.aborted && committed.Fingerprint == c.fingerprint() && committed.Branches[i].Vote != txn.VoteReadOnly {
 				want = 1
 			}
 			if n := w.effectsOf(b); n != want {

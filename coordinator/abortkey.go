@@ -1,0 +1,210 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// This file gives a key its final outcome. A commit is final, and so is an abort that no run can
+// follow. In every other case the leader aborts the run in progress, if there is one, and then
+// stages a run that is aborted from the start (txn.Stage.Abort). The state machine accepts that run
+// only if the previous one is aborted, and accepts no run after it. So it does not matter which of
+// an abort and a delayed request reaches the log first, or which leader proposes them.
+
+// ErrAbortKeyUnavailable is returned while the log cannot hold a run that aborts its key.
+var ErrAbortKeyUnavailable error = &BusyError{What: "a key cannot be aborted or inquired about until all nodes are upgraded", RetryAfter: time.Second}
+
+// AbortKey ensures that nothing commits with an owner's key for as long as the key is retained, or
+// returns ErrCommitted. After a restore it may return txn.ErrKeyOutcomeLost or txn.ErrLost. It
+// returns txn.ErrKeyReused if the outcome depends on a run that the caller may not see.
+func (c *Coordinator) AbortKey(ctx context.Context, owner txn.Owner, key, reason string, until Wait) (Result, error) {
+	t := c.current()
+	if t == nil {
+		return Result{}, ErrNotLeader
+	}
+	run, err := t.settleKey(ctx, keyQuery{owner: owner, key: key, reason: reason, interrupt: true})
+	switch {
+	case err != nil:
+		return Result{}, err
+	case run.Decision() == txn.Commit:
+		return Result{}, fmt.Errorf("%w: the key belongs to transaction %s", ErrCommitted, run.ID)
+	}
+	return t.abortedKey(ctx, run, until)
+}
+
+// InquireKey is like AbortKey, but returns a commit as a result, and leaves a request that is in
+// progress undecided. Between two runs of that request, the result has no txid.
+func (c *Coordinator) InquireKey(ctx context.Context, owner txn.Owner, key string) (Result, error) {
+	t := c.current()
+	if t == nil {
+		return Result{}, ErrNotLeader
+	}
+	if err := c.log.Barrier(ctx); err != nil {
+		return Result{}, err
+	}
+	run, err := t.settleKey(ctx, keyQuery{owner: owner, key: key, reason: "the key was inquired about while no request with it was in progress"})
+	switch {
+	case err != nil:
+		return Result{}, err
+	case run.Decision() == txn.Undecided:
+		return Result{Transaction: run}, nil
+	case run.Decision() == txn.Commit:
+		return t.awaitRun(ctx, run, WaitDecision)
+	}
+	return t.abortedKey(ctx, run, WaitDecision)
+}
+
+// stopReruns is called when a client has aborted a run. If the run had already failed for a
+// temporary reason and its request is still in progress, it aborts the key, as if the client's
+// abort had come first. Otherwise the key stays available for the client's next request.
+func (t *term) stopReruns(ctx context.Context, run *txn.Transaction, reason string) error {
+	requests := t.requests.find(run.Owner, run.Key())
+	if !run.MayRerun() || len(requests) == 0 {
+		return nil
+	}
+	if !t.view.HoldsAbortedKeys() {
+		for _, k := range requests {
+			k.stopRerunning()
+		}
+	}
+	_, err := t.settleKey(ctx, keyQuery{owner: run.Owner, key: run.Key(), reason: reason, interrupt: true})
+	if errors.Is(err, ErrAbortKeyUnavailable) || errors.Is(err, txn.ErrKeyOutcomeLost) || errors.Is(err, txn.ErrKeyReused) {
+		return nil // no rerun can start, and the caller asked only about one run
+	}
+	return err
+}
+
+// keyQuery is a request for the final outcome of a key.
+type keyQuery struct {
+	owner     txn.Owner
+	key       string
+	reason    string // recorded with an abort
+	interrupt bool   // abort a request that is in progress, instead of reporting it as undecided
+}
+
+// settleKey returns the run that has the key's final outcome. Without q.interrupt, it may
+// return an undecided one.
+func (t *term) settleKey(ctx context.Context, q keyQuery) (*txn.Transaction, error) {
+	for {
+		run, pending, err := t.advanceKey(CallerOf(ctx), q)
+		if err != nil {
+			return nil, err
+		}
+		if pending == nil {
+			if run.Decision() == txn.Abort {
+				for _, k := range t.requests.find(q.owner, q.key) {
+					k.skipPause()
+				}
+			}
+			return run, nil
+		}
+		if _, err := pending.await(ctx, WaitDecision, false); err != nil {
+			// Why that run failed says nothing about the key, so the cause is not wrapped.
+			return nil, fmt.Errorf("%w: %s", ErrOutcomeUnknown, err.Error())
+		}
+	}
+}
+
+// advanceKey returns either the answer to a query, or a drive whose decision comes first.
+func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ended {
+		return nil, nil, ErrNotLeader
+	}
+	runs := t.latestRuns(q.owner, q.key)
+	id, cluster := t.nextRunID(q.owner, q.key, runs), t.view.Cluster()
+	if err := cluster.CheckGroup(id); err != nil {
+		return nil, nil, err
+	}
+	why := txn.Reason{Code: txn.ReasonClient, Detail: clip(q.reason)}
+	run, err := cluster.FinalRun(q.owner, runs)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case run == nil && !q.interrupt && len(t.requests.find(q.owner, q.key)) > 0:
+		return &txn.Transaction{State: txn.Preparing}, nil, nil
+	case run == nil:
+		d, err := t.beginKeyAbort(txn.Stage{ID: id, Owner: q.owner, Key: q.key, Timeout: t.cfg.DefaultTimeout, Abort: why})
+		return nil, d, err
+	case !by.sees(run.Owner, false, nil):
+		return nil, nil, txn.ErrKeyReused
+	case run.State.Decided():
+		return run, nil, nil
+	}
+	d, _, err := t.lookup(run.ID)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case d == nil: // it was decided without a drive since runs was read
+		return nil, nil, ErrOutcomeUnknown
+	case run.AbortsKey():
+	case !q.interrupt:
+		return run, nil, nil
+	default:
+		d.carryOut(d.Withdraw(why), nil)
+	}
+	return nil, d, nil
+}
+
+// beginKeyAbort stages a run that aborts its key. It is admitted when other transactions are not,
+// because an overloaded cluster is where clients give up. mu is held.
+func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
+	if !t.view.HoldsAbortedKeys() {
+		return nil, ErrAbortKeyUnavailable
+	}
+	if len(t.live) >= t.cfg.MaxUnfinished+maxCallerCommands {
+		return nil, &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
+	}
+	if err := t.checkID(s.ID); err != nil {
+		return nil, err
+	}
+	d := t.begin(s, "")
+	d.registerKey()
+	return d, nil
+}
+
+// abortedKey returns the result for a key whose last run is final and aborted. An earlier run may
+// still be rolling back, or may have damage, and the result reports that too.
+func (t *term) abortedKey(ctx context.Context, final *txn.Transaction, until Wait) (Result, error) {
+	all := Result{Transaction: final, Delivered: true}
+	for _, run := range t.view.Runs(final.Key()) {
+		if run.Owner != final.Owner {
+			continue
+		}
+		r, err := t.awaitRun(ctx, run, until)
+		if err != nil {
+			return Result{}, err
+		}
+		if r.Transaction.Damage() > all.Transaction.Damage() {
+			all.Transaction = r.Transaction
+		}
+		all.Delivered = all.Delivered && r.Delivered
+		all.Owed = append(all.Owed, r.Owed...)
+	}
+	slices.Sort(all.Owed)
+	all.Owed = slices.Compact(all.Owed)
+	return all, nil
+}
+
+// awaitRun returns the current result of a decided run.
+func (t *term) awaitRun(ctx context.Context, run *txn.Transaction, until Wait) (Result, error) {
+	if run.State.Finished() {
+		return ResultOf(run), nil
+	}
+	t.mu.Lock()
+	d, finished, err := t.lookup(run.ID)
+	t.mu.Unlock()
+	switch {
+	case err != nil:
+		return Result{}, err
+	case finished != nil:
+		return ResultOf(finished), nil
+	}
+	return d.await(ctx, until, false)
+}
