@@ -30,6 +30,8 @@ type Coordinator interface {
 	Seal(ctx context.Context, p txn.Prepare, w coordinator.Wait) (coordinator.Result, error)
 	Abort(ctx context.Context, id txn.TxID, reason string, w coordinator.Wait) (coordinator.Result, error)
 	Inquire(ctx context.Context, id txn.TxID) (coordinator.Result, error)
+	AbortKey(ctx context.Context, owner txn.Owner, key, reason string, w coordinator.Wait) (coordinator.Result, error)
+	InquireKey(ctx context.Context, owner txn.Owner, key string) (coordinator.Result, error)
 	Check(ctx context.Context, participant string) (coordinator.Inspection, error)
 	Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, coordinator.Evidence, error)
 	Deliveries(id txn.TxID) []coordinator.Delivery

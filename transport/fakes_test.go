@@ -192,6 +192,14 @@ func (c *fakeCoordinator) Inquire(ctx context.Context, id txn.TxID) (coordinator
 	return c.inquire(ctx, id)
 }
 
+func (c *fakeCoordinator) AbortKey(ctx context.Context, owner txn.Owner, key, _ string, _ coordinator.Wait) (coordinator.Result, error) {
+	return c.InquireKey(ctx, owner, key)
+}
+
+func (c *fakeCoordinator) InquireKey(_ context.Context, owner txn.Owner, key string) (coordinator.Result, error) {
+	return aborted(txn.KeyedID(owner, key, 0), txn.Reason{Code: txn.ReasonClient, Detail: owner.String()}), nil
+}
+
 func (c *fakeCoordinator) Check(ctx context.Context, participant string) (coordinator.Inspection, error) {
 	if c.check == nil {
 		return coordinator.Inspection{Recovers: true, Prepared: 2}, nil

@@ -264,6 +264,9 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 
 // Abort implements the RPC.
 func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*decreev1.AbortResponse, error) {
+	if namesKey(req) {
+		return s.abortKey(ctx, req)
+	}
 	var bad invalidError
 	id := parseTxID(req.GetTxid(), &bad)
 	wait, secret := parseWait(req.GetWait(), &bad), parseSecret(req.GetSecret(), &bad)
@@ -291,7 +294,7 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Abort, req),
 		fromState: func() (*decreev1.AbortResponse, bool) {
 			r, ok := s.applied(joining(ctx, secret), id)
-			if !ok || r.Decision() != txn.Abort {
+			if !ok || r.Decision() != txn.Abort || r.Transaction.MayRerun() { // only the leader can stop reruns
 				return nil, false
 			}
 			return &decreev1.AbortResponse{Result: resultMessage(r)}, true

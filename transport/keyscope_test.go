@@ -1,6 +1,8 @@
 package transport
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -68,5 +70,64 @@ func TestOperatorAbortIsNotReplayedFromStateWhileKeysAreLost(t *testing.T) {
 	log.apply(fsm.Audited{Who: "ada", Action: "accept keys", Command: fsm.AcceptKeys{}})
 	if _, ok := call.fromState(); !ok {
 		t.Error("the abort is not replayed after keys were accepted")
+	}
+}
+
+func TestOnlyAnOperatorNamesTheOwnerOfAKey(t *testing.T) {
+	c := newSecuredCluster(t)
+	n := c.leaderNode("n1")
+	n.log.register("a")
+	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelAbortKey})
+	web := txn.OwnerOf("client/web")
+	n.log.apply(txn.Stage{
+		ID: txn.KeyedID(web, "used", n.log.machine.Cluster().Now), Owner: web, Key: "used", Branches: []txn.Branch{txn.NewBranch("a", nil)},
+	})
+	for _, tt := range []struct{ caller, key, owner, want string }{
+		{"client/batch", "used", "", "client/batch"},
+		{"client/web", "used", "client/web", "client/web"},
+		{"client/batch", "used", "client/web", reasonDenied},
+		{"participant/a", "used", "", reasonDenied},
+		{"operator/ada", "used", "client/web", "client/web"},
+		{"operator/ada", "used", "", reasonInvalidRequest},
+		{"operator/ada", "used", "web", reasonInvalidRequest},
+		{"operator/ada", "new", "", "operator/ada"},
+	} {
+		api := decreev1.NewTransactionsClient(c.dial(n, tt.caller))
+		inquiry, inquireErr := api.Inquire(t.Context(), &decreev1.InquireRequest{Key: tt.key, Owner: tt.owner})
+		abort, abortErr := api.Abort(t.Context(), &decreev1.AbortRequest{Key: tt.key, Owner: tt.owner})
+		for i, r := range []*decreev1.Result{inquiry.GetResult(), abort.GetResult()} {
+			err := []error{inquireErr, abortErr}[i]
+			got := r.GetReason().GetDetail() // the fake puts the owner there
+			if err != nil {
+				got = reasonOf(err)
+			}
+			if got != tt.want {
+				t.Errorf("%+v: got %s (%v)", tt, got, err)
+			}
+		}
+	}
+}
+
+func TestParticipantLearnsNoDataOfOthers(t *testing.T) {
+	c := newSecuredCluster(t)
+	n := c.leaderNode("n1")
+	branches := []txn.Branch{txn.NewBranch("courier", nil), txn.NewBranch("bank", nil)}
+	committed := &txn.Transaction{ID: txid(t), State: txn.Committed, Branches: branches, Extra: &txn.Extra{
+		Value:   []byte("secret voucher"),
+		Results: []txn.BranchResult{{Branch: 1, Result: []byte("parcel")}, {Branch: 2, Result: []byte("secret account")}},
+	}}
+	aborted := &txn.Transaction{ID: txid(t), State: txn.Aborted, Branches: branches, Reason: txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "secret balance"}}
+	n.coordinator.inquire = func(_ context.Context, id txn.TxID) (coordinator.Result, error) {
+		return coordinator.ResultOf(map[txn.TxID]*txn.Transaction{committed.ID: committed, aborted.ID: aborted}[id]), nil
+	}
+	for caller, seesAll := range map[string]bool{"participant/courier": false, "client/shop": true} {
+		for _, tx := range []*txn.Transaction{committed, aborted} {
+			answer, err := decreev1.NewTransactionsClient(c.dial(n, caller)).Inquire(t.Context(), &decreev1.InquireRequest{Txid: tx.ID.String()})
+			r := answer.GetResult()
+			if err != nil || r.GetOutcome() != decreev1.Outcome(tx.Decision()) || strings.Contains(r.String(), "secret") != seesAll ||
+				tx == committed && string(r.GetResults()["courier"]) != "parcel" {
+				t.Errorf("%s got %v, %v", caller, r, err)
+			}
+		}
 	}
 }

@@ -48,7 +48,7 @@ func (s *Server) auditOverride(ctx context.Context, action string, id txn.TxID, 
 	}
 	begun := ""
 	if t, known := s.cfg.Machine.Transaction(id); known {
-		if t.State.Decided() || t.Owner == coordinator.CallerOf(ctx).Owner {
+		if t.State.Decided() && !(action == "abort" && t.MayRerun()) || t.Owner == coordinator.CallerOf(ctx).Owner {
 			return nil
 		}
 		begun = "begun by " + cmp.Or(t.Owner.String(), anonymous)

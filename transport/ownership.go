@@ -2,11 +2,13 @@ package transport
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
@@ -42,6 +44,15 @@ func (s *Server) visible(ctx context.Context, id txn.TxID) (*txn.Transaction, bo
 		return nil, false
 	}
 	return t, true
+}
+
+// restrictToParticipant removes from a result the data that did not come from one participant.
+func restrictToParticipant(r *decreev1.Result, name string) {
+	r.Value = nil
+	maps.DeleteFunc(r.Results, func(from string, _ []byte) bool { return from != name })
+	if why := r.GetReason(); why != nil && why.GetParticipant() != name {
+		why.Detail = ""
+	}
 }
 
 // ownersDelay is when a client that is too early tries again: the leader of a new

@@ -134,6 +134,7 @@ var refusals = [...]refusal{
 	{txn.ErrKeyReused, codes.AlreadyExists, reasonKeyReused},
 	{coordinator.ErrKeyInProgress, codes.Aborted, reasonKeyInProgress},
 	{txn.ErrKeysLost, codes.FailedPrecondition, reasonKeysLost},
+	{txn.ErrKeyOutcomeLost, codes.FailedPrecondition, reasonKeysLost},
 	{txn.ErrKeyHeld, codes.DeadlineExceeded, reasonOutcomeUnknown}, // no run of its own: the other's answer is not known yet
 	{txn.ErrEmpty, codes.InvalidArgument, reasonEmpty},
 	{txn.ErrTooManyBranches, codes.InvalidArgument, reasonTooManyBranches},

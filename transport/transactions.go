@@ -231,6 +231,9 @@ func (s *Server) applied(ctx context.Context, id txn.TxID) (coordinator.Result, 
 
 // Inquire implements the RPC.
 func (s *transactions) Inquire(ctx context.Context, req *decreev1.InquireRequest) (*decreev1.InquireResponse, error) {
+	if namesKey(req) {
+		return s.inquireKey(ctx, req)
+	}
 	id, err := txidOf(req.GetTxid())
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())
@@ -238,7 +241,7 @@ func (s *transactions) Inquire(ctx context.Context, req *decreev1.InquireRequest
 	answer := func(r coordinator.Result) *decreev1.InquireResponse {
 		return &decreev1.InquireResponse{Result: resultMessage(r)}
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.InquireResponse]{
+	response, err := callLeader(ctx, s.Server, &leaderCall[*decreev1.InquireResponse]{
 		txid:   req.GetTxid(),
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.InquireResponse, error) {
@@ -257,6 +260,10 @@ func (s *transactions) Inquire(ctx context.Context, req *decreev1.InquireRequest
 			return answer(r), true
 		},
 	})
+	if name := coordinator.CallerOf(ctx).Participant; name != "" && err == nil {
+		restrictToParticipant(response.GetResult(), name) // after forwarding, because the leader may be older
+	}
+	return response, err
 }
 
 // Get implements the RPC. What is decided in this node's state is final; of

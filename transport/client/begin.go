@@ -71,7 +71,8 @@ func (c *Client) BeginAs(ctx context.Context, txid string, timeout time.Duration
 // BeginWith is like [Client.Begin], but takes options. Most applications use [Transact],
 // which also commits or aborts.
 //
-// If the key has already committed or has damage, BeginWith returns a *[ReplayedError].
+// If the key has already committed or has damage, BeginWith returns a *[ReplayedError]. If
+// the key was aborted with [Client.AbortKey], it returns [ErrAborted].
 // While another attempt with the key is undecided, it waits for that attempt to end. It
 // returns [ErrKeyInProgress] when ctx is done, or 30 seconds after an attempt with the same
 // timeout would have expired.

@@ -18,6 +18,7 @@
 // it to an error. If the context is done before the outcome is known, Submit returns an
 // *[UnknownError] and the transaction may still commit. Before you assume that it did not,
 // submit it again with the same key or txid, or call [Client.Inquire] with the txid.
+// To give up on a request with a key, call [Client.AbortKey].
 //
 // Test for success with [Result.Err], not with the Outcome alone. A participant can fail
 // to carry out a commit, for example when a payment provider refuses the capture. The

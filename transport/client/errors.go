@@ -146,7 +146,7 @@ func (e *Error) Is(target error) bool {
 // An UnknownError reports that the context was done before the outcome was known. It means
 // neither success nor failure: the transaction may have committed, may have aborted, or
 // may still be running. To find out, submit it again with the same key or txid, or call
-// [Client.Inquire] with the txid.
+// [Client.Inquire] with the txid. To give up on a key, call [Client.AbortKey].
 type UnknownError struct {
 	TxID string // empty if the transaction has a key
 	Key  string

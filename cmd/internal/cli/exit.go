@@ -211,7 +211,7 @@ func hintFor(err error) string {
 	var unknown *client.UnknownError
 	switch {
 	case errors.As(err, &unknown) && unknown.Key != "":
-		return "submit the same request again: with the key " + Escape(unknown.Key) + " it commits at most once"
+		return "run the same command again: with the key " + Escape(unknown.Key) + " the request commits at most once; to give up, run decree tx abort --" + IdempotencyKeyFlag + " KEY"
 	case errors.As(err, &unknown):
 		return "to find out the outcome, run decree tx inquire " + Escape(unknown.TxID) + "  (or submit again with --txid " + Escape(unknown.TxID) + ")"
 	case errors.Is(err, client.ErrNotFound):

@@ -247,18 +247,27 @@ func commitCommand(env *cli.Env) *cobra.Command {
 func abortCommand(env *cli.Env) *cobra.Command {
 	var reason string
 	var wait cli.WaitFlag
+	var target keyTarget
+	abort := func(ctx context.Context, c *client.Client, args []string) (client.Result, error) {
+		if target.key != "" {
+			target.options.Reason, target.options.Wait = reason, client.Wait(wait)
+			return c.AbortKey(ctx, target.key, target.options)
+		}
+		tx, err := resumeOrJoin(ctx, env, c, args[0])
+		if err != nil {
+			return client.Result{}, err
+		}
+		tx.Wait = client.Wait(wait)
+		return tx.Abort(ctx, reason)
+	}
 	cmd := &cobra.Command{
-		Use:   "abort TXID",
+		Use:   "abort [TXID]",
 		Short: "abort a transaction so that it can never commit",
-		Long:  "Aborts the transaction, or fails if it has already committed. If the txid is unknown, it is\nrecorded as aborted and can never run.\n\n" + joinHelp,
-		Args:  cobra.ExactArgs(1),
+		Long: "Aborts the transaction, or fails if it has already committed. If the txid is unknown, it is\n" +
+			"recorded as aborted and can never run.\n\n" + keyOutcomeHelp + "\n\n" + joinHelp,
+		Example: "  decree tx abort $txid\n  decree tx abort --idempotency-key order-4711 --reason 'the customer left'",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			tx, err := resumeOrJoin(ctx, env, c, args[0])
-			if err != nil {
-				return err
-			}
-			tx.Wait = client.Wait(wait)
-			r, err := tx.Abort(ctx, reason)
+			r, err := abort(ctx, c, args)
 			if err != nil {
 				return err
 			}
@@ -269,6 +278,7 @@ func abortCommand(env *cli.Env) *cobra.Command {
 			return nil // aborted is what was asked for
 		}),
 	}
+	target.register(env, cmd)
 	cmd.Flags().StringVar(&reason, "reason", "", "reason to record with the abort")
 	cmd.Flags().Var(&wait, "wait", "return after the decision, or after delivery to every participant that can be reached")
 	return cmd

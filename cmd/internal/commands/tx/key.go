@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/transport/client"
 )
 
 // certKeyFlag is the file of a certificate's key in all commands. Without a certificate that was
@@ -30,13 +31,8 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 			*key, named = either, true
 			env.Conn.Security.Key = env.Conn.ContextKeyFile
 		case named || env.Conn.Security.Certificate != "":
-			path, err := config.Path(either)
-			if err != nil {
-				return cli.Usagef("--%s %q: %w", certKeyFlag, either, err)
-			}
-			env.Conn.Security.Key = path
-			if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-				env.Advice = "when a certificate is set, --" + certKeyFlag + " is its private key file; pass the request's key with --" + cli.IdempotencyKeyFlag
+			if err := useCertKey(env, either); err != nil {
+				return err
 			}
 		default:
 			*key, named = either, true
@@ -44,6 +40,54 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 		}
 		if named && txn.CheckKey(*key) != nil { // an empty one would be none
 			return cli.Usagef("--%s %q: %w", cli.IdempotencyKeyFlag, *key, txn.ErrInvalidKey)
+		}
+		return nil
+	}
+}
+
+// useCertKey takes the value of --key as the file of the certificate's private key.
+func useCertKey(env *cli.Env, file string) error {
+	path, err := config.Path(file)
+	if err != nil {
+		return cli.Usagef("--%s %q: %w", certKeyFlag, file, err)
+	}
+	env.Conn.Security.Key = path
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+		env.Advice = "when a certificate is set, --" + certKeyFlag + " is its private key file; pass the request's key with --" + cli.IdempotencyKeyFlag
+	}
+	return nil
+}
+
+const keyOutcomeHelp = `With --idempotency-key instead of TXID, the command applies to the request with that key, even
+if the request has not arrived yet. Once the outcome is "aborted", nothing can commit with the
+key. Keys belong to the identity that uses them, so an operator names it with --owner.`
+
+// keyTarget is the key that a command takes in the place of a TXID argument.
+type keyTarget struct {
+	key     string
+	options client.KeyOptions
+}
+
+// register adds the flags to a command, and makes it require either a key or a txid.
+func (k *keyTarget) register(env *cli.Env, cmd *cobra.Command) {
+	registerKey(env, cmd, &k.key, "the request's idempotency `key`, instead of TXID")
+	cmd.Flags().StringVar(&k.options.Owner, "owner", "", "the `identity` that uses the key, such as client/shop (default: your own)")
+	cmd.Args = cobra.MaximumNArgs(1)
+	readKey := cmd.PreRunE
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if flags := cmd.Flags(); len(args) == 1 && flags.Changed(certKeyFlag) && !flags.Changed(cli.IdempotencyKeyFlag) && k.options.Owner == "" {
+			// With a txid, --key can only be the certificate's.
+			return useCertKey(env, flags.Lookup(certKeyFlag).Value.String())
+		}
+		switch err := readKey(cmd, args); {
+		case err != nil:
+			return err
+		case len(args) == 0 && k.key == "":
+			return cli.Usagef("give a TXID or --%s", cli.IdempotencyKeyFlag)
+		case len(args) == 1 && k.key != "":
+			return cli.Usagef("give either a TXID or --%s, not both", cli.IdempotencyKeyFlag)
+		case k.key == "" && k.options.Owner != "":
+			return cli.Usagef("--owner requires --%s", cli.IdempotencyKeyFlag)
 		}
 		return nil
 	}

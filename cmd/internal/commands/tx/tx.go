@@ -151,19 +151,30 @@ func errKeyAndTxID() error {
 }
 
 func inquireCommand(env *cli.Env) *cobra.Command {
-	return &cobra.Command{
-		Use:   "inquire TXID",
+	var target keyTarget
+	cmd := &cobra.Command{
+		Use:   "inquire [TXID]",
 		Short: "get the final outcome of a transaction",
-		Long:  "Returns the final outcome of a transaction. Use it after a request ended with an unknown\noutcome. If the cluster does not know the txid, it records it as aborted so that it can never\nrun. The exit code reports the outcome:\n\n" + cli.ExitCodeHelp,
-		Args:  cobra.ExactArgs(1),
-		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			r, err := c.Inquire(ctx, args[0])
+		Long: "Returns the final outcome of a transaction. Use it after a request ended with an unknown\n" +
+			"outcome. If the cluster does not know the txid, it records it as aborted so that it can never\nrun.\n\n" +
+			keyOutcomeHelp + "\nIf nothing has committed and nothing is in progress, this command aborts the key.\n\n" +
+			"The exit code reports the outcome:\n\n" + cli.ExitCodeHelp,
+		Example: "  decree tx inquire $txid\n  decree tx inquire --idempotency-key order-4711",
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+			var r client.Result
+			if target.key != "" {
+				r, err = c.InquireKey(ctx, target.key, target.options)
+			} else {
+				r, err = c.Inquire(ctx, args[0])
+			}
 			if err != nil {
 				return err
 			}
 			return outcome(env, r)
 		}),
 	}
+	target.register(env, cmd)
+	return cmd
 }
 
 // outcome shows a result and turns it into the exit code.
