@@ -2,8 +2,8 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Database } from "./adapters.js";
 import { backoffMs, type ClientOptions, Connection, milliseconds } from "./connection.js";
-import { RefusedError, RejectedError } from "./errors.js";
-import { type Decision, type Result, resultOf } from "./outcome.js";
+import { AbortedError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { type Decision, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Attempt, type Enlisted, type Transaction } from "./transaction.js";
 
 export interface SubmitOptions {
@@ -58,7 +58,7 @@ type Begun = Decision | { outcome?: undefined; txid: string; join: string; branc
 const DEFAULT_TIMEOUT_MS = 60_000;
 // The server's limit for a stored value, which is checked here before anything is prepared.
 const MAX_VALUE_BYTES = 4096;
-// A read gets one of these reasons if the node, or the leader behind it, is too old to have the route.
+// A request gets one of these reasons if the node, or the leader behind it, is too old to have the route.
 const NO_SUCH_ROUTE = ["NO_SUCH_METHOD", "HTTP_404", "UNIMPLEMENTED"];
 const HEADER_VALUE = /^([0-9a-f-]{36})\.([\w-]{16,64})$/i;
 
@@ -80,6 +80,36 @@ export class Client {
       if (!again) return resultOf(decision, undefined);
       await sleep(backoffMs(attempt));
     }
+  }
+
+  /**
+   * Aborts the request with this key, even if it has not reached the cluster yet. If this returns, nothing has committed
+   * with the key, and nothing will while the key is retained. If the key has committed, it throws RejectedError with the
+   * reason TRANSACTION_COMMITTED.
+   */
+  async abortKey(key: string, options: { reason?: string } = {}): Promise<void> {
+    const { outcome } = await this.#askAboutKey(":abort", key, { reason: options.reason });
+    if (outcome !== "aborted") throw new UnknownError(undefined, new Error(`the response to an abort says "${outcome}"`));
+  }
+
+  /** Returns the outcome of the request with this key. If nothing has committed or is in progress, it aborts the key first. */
+  inquireKey<T = unknown>(key: string): Promise<KeyOutcome<T>> {
+    return this.#askAboutKey(":inquire", key, {});
+  }
+
+  async #askAboutKey<T>(verb: string, key: string, request: object): Promise<KeyOutcome<T>> {
+    let answer: Decision | { outcome: "undecided" };
+    try {
+      answer = await this.#connection.post(verb, { ...request, key: checkKey(key ?? "") });
+    } catch (error) {
+      const reason = error instanceof RejectedError ? error.reason : "";
+      if (error instanceof UnavailableError || reason === "KEYS_LOST" || reason === "TXID_LOST") throw new UnknownError(undefined, error as Error);
+      if (!NO_SUCH_ROUTE.includes(reason)) throw error;
+      throw new RejectedError("UNIMPLEMENTED", `this cluster cannot abort or inquire by key; upgrade all of its nodes (${(error as Error).message})`);
+    }
+    if (answer.outcome !== "committed" && answer.outcome !== "aborted") return { outcome: "undecided" };
+    if (answer.outcome === "aborted" && !answer.damage) return { outcome: "aborted" };
+    return { outcome: "committed", result: resultOf(answer, answer.value as T) };
   }
 
   /**
@@ -108,11 +138,15 @@ export class Client {
   async transactionWithResult<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Result<T>> {
     const { key, timeoutMs = DEFAULT_TIMEOUT_MS, ...rest } = options;
     const databases = databasesOf(rest);
-    const begun = await this.#connection.post<Begun>(":begin", {
+    const request = {
       ...(checkKey(key) === undefined ? { txid: uuidv7() } : { key }),
       secret: randomBytes(24).toString("base64url"),
       timeout: duration(timeoutMs),
       external: databases.map(([name]) => name),
+    };
+    const begun = await this.#connection.post<Begun>(":begin", request).catch((error: unknown) => {
+      const keyAborted = key !== undefined && error instanceof RejectedError && error.reason === "TRANSACTION_ABORTED";
+      throw keyAborted ? new AbortedError(error.txid ?? "", { code: "client", detail: error.message, retry: false }) : error;
     });
     if (begun.outcome) return resultOf(begun, begun.value as T);
 

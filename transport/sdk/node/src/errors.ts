@@ -12,7 +12,7 @@ export class DecreeError extends Error {
 export class AbortedError extends DecreeError {
   constructor(txid: string, readonly reason: AbortReason) {
     const by = reason.participant ? ` by ${reason.participant}` : "";
-    super(`transaction ${txid} was aborted${by}: ${reason.detail || reason.code}`, txid);
+    super(`${txid ? `transaction ${txid}` : "the transaction"} was aborted${by}: ${reason.detail || reason.code}`, txid);
   }
 }
 

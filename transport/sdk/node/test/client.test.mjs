@@ -117,3 +117,15 @@ for (const [status, sent, reason, message] of [
     assert.equal(node.requests.length, 1);
   });
 }
+
+test("an abort by key succeeds only on a confirmed abort", async (t) => {
+  for (const [reply, name, patienceMs] of [
+    [failure(404, "NO_SUCH_METHOD"), "RejectedError"],
+    [failure(409, "KEYS_LOST"), "UnknownError"],
+    [failure(503, "NOT_LEADER"), "UnknownError", 50],
+    [{ outcome: "undecided" }, "UnknownError"],
+    [{ ...aborted(), damage: "heuristic-commit" }, "DamagedError"],
+  ]) {
+    await assert.rejects(clientOf([await startNode(t, [reply])], { patienceMs }).abortKey("order-1"), { name });
+  }
+});

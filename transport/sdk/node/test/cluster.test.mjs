@@ -43,6 +43,12 @@ test("the fixture starts a cluster that runs transactions", async (t) => {
   await client.transaction({}, ({ tx }) => client.join(tx.header, {}, (joined) => joined.tx.add("bank-a", deposit(5))));
   await assert.rejects(client.submit({ "bank-a": deposit(-500) }), { name: "AbortedError" });
   await assert.rejects(client.submit({ missing: {} }), { name: "RejectedError", reason: "UNKNOWN_PARTICIPANT" });
+  await client.abortKey("late", { reason: "gave up" });
+  await assert.rejects(client.submit({ "bank-a": deposit(9) }, { key: "late" }), { name: "AbortedError", message: /gave up/ });
+  await assert.rejects(client.transaction({ key: "late" }, assert.fail), { name: "AbortedError", message: /gave up/ });
+  assert.deepEqual(await client.inquireKey("late"), { outcome: "aborted" });
+  assert.equal((await client.inquireKey("order-1")).result.value, "70");
+  await assert.rejects(client.abortKey("order-1"), { name: "RejectedError", reason: "TRANSACTION_COMMITTED" });
   for (const replayed of [false, true]) {
     const result = await client.submit({ "bank-a": deposit(1) }, { key: "order-2" });
     assert.deepEqual([result.results, result.replayed], [{ "bank-a": { carol: "76" } }, replayed]);

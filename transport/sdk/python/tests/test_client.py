@@ -225,6 +225,18 @@ class ScriptedNodes(unittest.TestCase):
                 self.client(node).read({"a": {}})
             self.assertEqual((caught.exception.reason, len(node.bodies)), (reason, 1))
 
+    def test_abort_by_key_succeeds_only_on_a_confirmed_abort(self):
+        damaged = 200, aborted(False)[1] | {"damage": "heuristic-commit"}
+        for response, error in (
+            (rejection(404, "NO_SUCH_METHOD"), decree.Rejected),
+            (rejection(409, "KEYS_LOST"), decree.Unknown),
+            (rejection(503, "NOT_LEADER"), decree.Unknown),
+            ((200, {"outcome": "undecided"}), decree.Unknown),
+            (damaged, decree.Damaged),
+        ):
+            with self.subTest(response=response), self.assertRaises(error):
+                self.client(self.node(response)).abort_key("k")
+
     def test_rejects_bad_settings(self):
         url = self.dead_url()
         for endpoints, options in ((None, {}), (url[7:], {}), (url, {"token": "t"}), (url, {"patience": 0})):
@@ -278,6 +290,20 @@ class SecuredCluster(unittest.TestCase):
             self.add(client, "keyed", -5)
         error = caught.exception
         self.assertEqual((error.code, error.participant, error.retry), ("vote", "bank-a", False))
+
+    def test_abort_and_inquire_by_key(self):
+        client = self.client(token=self.dev["token"])
+        client.abort_key("late", reason="gave up")
+        with self.assertRaisesRegex(decree.Aborted, "gave up"):
+            self.add(client, "final", key="late")
+        self.assertEqual(client.inquire_key("late"), decree.KeyOutcome("aborted"))
+        paid = self.add(client, "final", key="paid")
+        outcome = client.inquire_key("paid")
+        self.assertEqual((outcome.outcome, outcome.result.txid), ("committed", paid.txid))
+        self.assertEqual(outcome.result.results, {"bank-a": {"final": "1"}})
+        with self.assertRaises(decree.Rejected) as caught:
+            client.abort_key("paid")
+        self.assertEqual(caught.exception.reason, "TRANSACTION_COMMITTED")
 
     def test_threads_get_their_own_responses(self):
         client, accounts = self.client(token=self.dev["token"]), [f"thread-{i}" for i in range(40)]

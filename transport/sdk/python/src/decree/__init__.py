@@ -10,7 +10,7 @@ import importlib
 from typing import TYPE_CHECKING
 
 from ._block import HEADER, Block, Transaction
-from ._client import Client, ReadResult, Result
+from ._client import Client, KeyOutcome, ReadResult, Result
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown
 
 __all__ = [
@@ -20,6 +20,7 @@ __all__ = [
     "Client",
     "Damaged",
     "Error",
+    "KeyOutcome",
     "ReadResult",
     "Refused",
     "Rejected",

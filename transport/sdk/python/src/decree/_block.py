@@ -248,7 +248,12 @@ class Block(Generic[T]):
         branches = _checked(self._adapt, self._databases)
         client = self._client or _default_client()
         body = identify(key) | {"secret": secrets.token_urlsafe(24), "timeout": f"{self._timeout:.3f}s"}
-        answer = client._post(":begin", body | {"external": list(branches)}, body.get("txid", ""))
+        try:
+            answer = client._post(":begin", body | {"external": list(branches)}, body.get("txid", ""))
+        except Rejected as error:
+            if key is not None and error.reason == "TRANSACTION_ABORTED":  # the key itself was aborted
+                raise Aborted(error.message, error.txid, "client") from error
+            raise
         if answer.get("outcome"):
             return result_of(answer)
         tx = Transaction(client, answer["txid"], answer.get("join", ""))

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from ._errors import Aborted, Damaged, Rejected, Unavailable, Unknown
@@ -44,6 +44,15 @@ class Result:
     owed: tuple[str, ...] = ()
     #: Whether an earlier request started this transaction.
     replayed: bool = False
+
+
+@dataclass(frozen=True)
+class KeyOutcome:
+    """What became of the request with an idempotency key. Only "undecided" can still change."""
+
+    outcome: Literal["committed", "aborted", "undecided"]
+    #: The result, if the request committed.
+    result: Result | None = None
 
 
 @dataclass(frozen=True)
@@ -221,6 +230,42 @@ class Client:
                     raise
             time.sleep(backoff(attempt))
             attempt += 1
+
+    def abort_key(self, key: str, *, reason: str = "") -> None:
+        """Aborts the request with this key, even if it has not reached the cluster yet.
+
+        If it returns, nothing has committed with the key, and nothing will while the key is retained.
+        If the key has committed, it raises Rejected with the reason TRANSACTION_COMMITTED.
+        """
+        self._ask_about_key(":abort", key, {"reason": reason})
+
+    def inquire_key(self, key: str) -> KeyOutcome:
+        """Returns the outcome of the request with this key.
+
+        If nothing has committed and nothing is in progress, it aborts the key first, as abort_key does.
+        """
+        return self._ask_about_key(":inquire", key, {})
+
+    def _ask_about_key(self, verb: str, key: str, body: JSON) -> KeyOutcome:
+        if not key:
+            raise ValueError("the idempotency key is empty")
+        try:
+            answer = self._post(verb, body | {"key": key}, "")
+        except Unavailable as error:
+            raise Unknown(f"the request with the key {key!r} may or may not commit: {error}") from error
+        except Rejected as error:
+            if error.reason in ("KEYS_LOST", "TXID_LOST"):
+                raise Unknown(error.message, error.txid) from error
+            if error.status not in (404, 405, 501):
+                raise
+            message = f"this cluster cannot abort or inquire by key; upgrade all of its nodes ({error})"
+            raise Rejected(message, "", "UNIMPLEMENTED", error.status) from error
+        if verb == ":inquire" and answer.get("outcome") == "undecided":
+            return KeyOutcome("undecided")
+        try:
+            return KeyOutcome("committed", result_of(answer))
+        except Aborted:
+            return KeyOutcome("aborted")
 
     def read(self, branches: Mapping[str, Any], *, timeout: float = 15) -> ReadResult:
         """Runs one JSON payload of queries for each SQL participant, in snapshots that agree.
