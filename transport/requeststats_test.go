@@ -93,7 +93,7 @@ func TestDeniedCallersAreCountedButStrangersAreNot(t *testing.T) {
 	decreev1.NewTransactionsClient(reader).Submit(t.Context(), submission())
 	expectFailing(t, n, "submit: 1 PERMISSION_DENIED of 1")
 
-	// A client learns the reason, but not the message about somebody else's request.
+	// A client learns the reason, but not the message about another caller's request.
 	status, err := decreev1.NewClusterClient(c.dial(n, "client/shop")).Status(t.Context(), &decreev1.StatusRequest{})
 	if text := fmt.Sprint(status.GetFailingRequests()); err != nil || !strings.Contains(text, reasonDenied) || strings.Contains(text, "dashboard") {
 		t.Errorf("a client sees %s (%v)", text, err)

@@ -83,7 +83,7 @@ func restored(r *decreev1.Restoration) (found []Trouble) {
 		found = append(found, Trouble{
 			Kind: "restore", Subject: "txids",
 			Problem: "The cluster was restored, and rejects all new transactions with TXID_LOST until " + until.AsTime().Format(time.RFC3339) + ".",
-			Lost:    "It cannot tell them from transactions whose decisions were lost.",
+			Lost:    "It cannot distinguish them from transactions whose decisions were lost.",
 			Remedy:  "Wait until then, and meanwhile run decree tx unresolved",
 		})
 	}

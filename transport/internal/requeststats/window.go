@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// Enough is the fewest failures that are more than somebody's typing mistakes.
+	// Enough is the fewest failures that are unlikely to be typing mistakes.
 	Enough = 5
 	// span is short so that earlier successes cannot hide an outage for long.
 	span = 10 * time.Second

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -26,7 +27,7 @@ func TestStatusReportsWhatClientsExperience(t *testing.T) {
 	statusSays(t, all, exitFailed, "Most keyed submit requests to n", `UNKNOWN_PARTICIPANT: unknown participant "bank-typo"`)
 
 	// Restore one node. The operator's endpoints still name the two others.
-	if _, err := c.Client.Begin(t.Context(), patience); err != nil {
+	if _, err := c.Client.Begin(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	file, n1 := filepath.Join(c.Dir(), "decree.snap"), c.Nodes[0]
