@@ -92,7 +92,7 @@ func hashOf(name string) uint64 {
 	return h.Sum64() >> 16
 }
 
-// damageTrial is a stopped cluster, with what its clients were told.
+// damageTrial is a stopped cluster, with the answers that its clients received.
 type damageTrial struct {
 	*trio
 	root    string
@@ -261,7 +261,7 @@ func (d *damageTrial) check() {
 }
 
 // ask makes a node the leader, and checks that it gives an order's first answer. If the victim has
-// refused to serve, any leader answers in its place.
+// refused to serve, any leader answers instead.
 func (d *damageTrial) ask(id string, o order, what string, call func(context.Context, *Node) (coordinator.Result, error)) {
 	poll.NoError(d.t, "the answer to "+what, func() error {
 		d.replaceVictim()
