@@ -189,7 +189,7 @@ func TestAbortByKeyAgreesWithTheParticipants(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if n := r.fakes["a"].Count(commitOp, participanttest.AnyTx); n != commits || commits == 0 || aborts == 0 {
-			t.Errorf("the participant received %d commits; clients were told of %d commits and %d aborts", n, commits, aborts)
+			t.Errorf("the participant received %d commits; clients received %d commits and %d aborts", n, commits, aborts)
 		}
 	})
 }

@@ -33,7 +33,7 @@ func (o *order) String() string { return fmt.Sprintf("%s of %q", o.key, o.owner)
 var errAgain = errors.New("the order can be retried")
 
 // startOrder has something asked for under a key in a while: by one client or by several, at any
-// nodes, now and then with another content or by two owners; and somebody may meddle with a run,
+// nodes, now and then with another content or by two owners; and a client may meddle with a run,
 // or give up on the order.
 func (w *World) startOrder(in time.Duration) {
 	w.nextOrder++

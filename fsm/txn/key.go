@@ -133,7 +133,7 @@ func (t *Transaction) freesKey() bool {
 	return t.Decision() == Abort && (t.Interactive || t.Reason.MayRetry())
 }
 
-// MayRerun reports whether the transaction is an aborted run that the leader repeats by itself,
+// MayRerun reports whether the transaction is an aborted run that the leader repeats automatically,
 // for as long as a request with its key is in progress.
 func (t *Transaction) MayRerun() bool { return t.Key() != "" && !t.Interactive && t.freesKey() }
 
@@ -178,7 +178,7 @@ func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction)
 	return nil, nil
 }
 
-// FinalRun returns the run that decides what became of a key, from the same runs as
+// FinalRun returns the run that determines the outcome of a key, from the same runs as
 // [Cluster.ResolveKey]. That is a committed run, or else an undecided one, or else an abort that no
 // run can follow. It returns nil if nothing has committed but a request still could: the key
 // needs a run that aborts it. The error is [ErrKeyOutcomeLost].

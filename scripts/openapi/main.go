@@ -118,7 +118,7 @@ func (d *document) addRoutes(file string) error {
 type rule struct {
 	Selector, Body         string
 	Get, Put, Post, Delete string
-	// Additional has the route that takes a key in the place of a txid.
+	// Additional has the route that takes a key instead of a txid.
 	Additional []rule `yaml:"additional_bindings"`
 }
 

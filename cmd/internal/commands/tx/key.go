@@ -62,7 +62,7 @@ const keyOutcomeHelp = `With --idempotency-key instead of TXID, the command appl
 if the request has not arrived yet. Once the outcome is "aborted", nothing can commit with the
 key. Keys belong to the identity that uses them, so an operator names it with --owner.`
 
-// keyTarget is the key that a command takes in the place of a TXID argument.
+// keyTarget is the key that a command takes instead of a TXID argument.
 type keyTarget struct {
 	key     string
 	options client.KeyOptions

@@ -21,7 +21,7 @@ export interface Result<T = undefined> {
   replayed: boolean;
 }
 
-/** What became of the request with an idempotency key. Only "undecided" can still change. */
+/** The outcome of the request with an idempotency key. Only "undecided" can still change. */
 export type KeyOutcome<T = unknown> = { outcome: "committed"; result: Result<T> } | { outcome: "aborted" | "undecided" };
 
 /** The API's response for a decided transaction. */

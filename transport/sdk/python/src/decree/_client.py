@@ -48,7 +48,7 @@ class Result:
 
 @dataclass(frozen=True)
 class KeyOutcome:
-    """What became of the request with an idempotency key. Only "undecided" can still change."""
+    """The outcome of the request with an idempotency key. Only "undecided" can still change."""
 
     outcome: Literal["committed", "aborted", "undecided"]
     #: The result, if the request committed.
