@@ -66,8 +66,8 @@ func (m *Machine) store() *history.Store {
 }
 
 // replaceAdvice says what an operator can do about a damaged history.
-const replaceAdvice = `replace this node: start one with a new id and an empty data directory, add it with "decree node add", ` +
-	`and remove this one with "decree node remove"`
+const replaceAdvice = `replace this node: start one with a new id and an empty data directory, add it with "decree cluster add", ` +
+	`and remove this one with "decree cluster remove"`
 
 // storeFailed says what an operator can do about a history store that fails.
 func storeFailed(err error) error {

@@ -409,6 +409,16 @@ var mutants = []mutant{
 		in:     "cluster Node.sendHistory", from: "!n.cfg.History.NeedsHistory(head)", to: "head != nil",
 	},
 	{
+		name: "older-log-is-accepted", rules: "R15", levels: "1", test: "coordinator/node.TestADamagedNodeRefusesOrAnswersCorrectly",
+		breaks: "A node starts with an older copy of its log.",
+		in:     "cluster mayOpen", from: "return found.RolledBack", to: "return nil",
+	},
+	{
+		name: "latest-clock-wins", rules: "R11", levels: "1", test: "coordinator/node.TestARestartedLeaderChecksItsClock",
+		breaks: "One clock that is years ahead moves cluster time.",
+		in:     "cluster Node.MajorityClock", from: "clocks[quorum-1].Add", to: "clocks[0].Add",
+	},
+	{
 		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "TestNewTermNeedsNoClient",
 		breaks: "A new leader ignores transactions that were preparing.",
 		in:     "coordinator term.takeOver", from: "t.resume(tx)", to: "if tx.State != txn.Preparing { t.resume(tx) }",
