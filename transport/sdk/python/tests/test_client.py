@@ -297,6 +297,8 @@ class SecuredCluster(unittest.TestCase):
         with self.assertRaisesRegex(decree.Aborted, "gave up"):
             self.add(client, "final", key="late")
         self.assertEqual(client.inquire_key("late"), decree.KeyOutcome("aborted"))
+        with self.assertRaisesRegex(decree.Aborted, "gave up"):
+            decree.Block(self.fail, {}, client, 5).run(self.fail, key="late")
         paid = self.add(client, "final", key="paid")
         outcome = client.inquire_key("paid")
         self.assertEqual((outcome.outcome, outcome.result.txid), ("committed", paid.txid))
