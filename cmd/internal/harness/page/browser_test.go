@@ -71,7 +71,15 @@ var (
 	phone = look{width: 390, height: 844, phone: true}
 )
 
-// open opens a tab. When the test ends, nothing may have gone wrong in it.
+type signedOutKey struct{}
+
+// signedOut returns the same browser, but its new tabs start without a token.
+func signedOut(browser context.Context) context.Context {
+	return context.WithValue(browser, signedOutKey{}, true)
+}
+
+// open opens a tab that is signed in as an operator. When the test ends, nothing may have gone
+// wrong in it.
 func open(t testing.TB, browser context.Context, url string, l look) *tab {
 	t.Helper()
 	ctx, cancel := chromedp.NewContext(browser)
@@ -84,6 +92,10 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 	if l.dark {
 		scheme = "dark"
 	}
+	var signIn string
+	if browser.Value(signedOutKey{}) == nil {
+		signIn = fmt.Sprintf(`if (location.host) sessionStorage.setItem("token", %q);`, operatorToken)
+	}
 	p.run(
 		runtime.Enable(), log.Enable(),
 		emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
@@ -93,7 +105,7 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 			{Name: "prefers-color-scheme", Value: scheme},
 		}),
 		chromedp.ActionFunc(func(ctx context.Context) error {
-			_, err := cdppage.AddScriptToEvaluateOnNewDocument(`
+			_, err := cdppage.AddScriptToEvaluateOnNewDocument(signIn + `
 				window.violations = [];
 				addEventListener("securitypolicyviolation", (e) => window.violations.push(e.violatedDirective + " " + e.blockedURI + " " + e.sample));`).Do(ctx)
 			return err

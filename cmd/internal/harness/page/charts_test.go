@@ -29,7 +29,7 @@ func TestChartsShowWhatHappenedBeforeThePageLoaded(t *testing.T) {
 	sampled := func(leader *testcluster.Node) {
 		poll.Until(t, "samples from "+leader.Name(), func() bool {
 			order("delivery", declined)
-			_, history, _ := strings.Cut(strings.ReplaceAll(body(t, "http://"+witness.HTTP+"/v1/live?history=true"), " ", ""), `"history":`)
+			_, history, _ := strings.Cut(strings.ReplaceAll(x.body(x.url(witness)+"/v1/live?history=true"), " ", ""), `"history":`)
 			return strings.Count(history, `"leader":"`+leader.Name()+`"`) >= 2
 		})
 	}
@@ -43,7 +43,7 @@ func TestChartsShowWhatHappenedBeforeThePageLoaded(t *testing.T) {
 		order("decision", behaviour{FailCommits: -1}) // payments now counts as down
 	}
 
-	g := newGallery(t, newBrowser(t), "http://"+old.HTTP+"/")
+	g := newGallery(t, newBrowser(t), x.url(old)+"/")
 	g.mayLose(true)
 	g.reads(".failovers", old.Name()+" to "+next.Name())
 	for _, chart := range []string{"throughput", "aborts", "backlog", "latency"} {

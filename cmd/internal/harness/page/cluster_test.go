@@ -19,6 +19,8 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 // root is the top of the repository.
@@ -46,7 +48,11 @@ type testCluster struct {
 	t       testing.TB
 	bin     string
 	service *service
+	web     *http.Client // trusts the cluster's CA
 }
+
+// The clusters use TLS and tokens, as in production. Tabs and commands act as this operator.
+var operatorToken, operatorAccess = access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
 
 func newTestCluster(t testing.TB) *testCluster {
 	x := startNodes(t, testcluster.Config{Nodes: 3})
@@ -54,14 +60,26 @@ func newTestCluster(t testing.TB) *testCluster {
 	return x
 }
 
-// startNodes starts a cluster without participants and waits for a leader.
+// startNodes starts a secured cluster without participants and waits for a leader.
 func startNodes(t testing.TB, cfg testcluster.Config) *testCluster {
+	t.Helper()
+	cfg.Access, cfg.PlainParticipants = []string{operatorAccess}, true
+	x := startPlainNodes(t, cfg)
+	ca, err := certs.Open(certs.Files{CA: x.Operator().CA}, nil)
+	must(t, err)
+	x.web = &http.Client{Transport: &http.Transport{TLSClientConfig: ca.Client("")}}
+	t.Cleanup(x.web.CloseIdleConnections)
+	return x
+}
+
+// startPlainNodes is startNodes without TLS, unless cfg asks for it.
+func startPlainNodes(t testing.TB, cfg testcluster.Config) *testCluster {
 	t.Helper()
 	if cfg.Nodes > 1 {
 		// Browsers can starve the nodes, and a transaction's timeline is lost with its leader.
 		cfg.Args = append(cfg.Args, "--heartbeat-timeout=2s", "--election-timeout=2s", "--leader-lease=2s")
 	}
-	x := &testCluster{t: t, bin: decreeBinary(t), service: newService(t)}
+	x := &testCluster{t: t, bin: decreeBinary(t), service: newService(t), web: http.DefaultClient}
 	x.Cluster = startCluster(t, cfg)
 	x.leader()
 	return x
@@ -124,8 +142,32 @@ func (x *testCluster) try(args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, x.bin, args...)
 	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
+	if x.secured() {
+		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+operatorToken)
+	}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
+}
+
+func (x *testCluster) secured() bool { return x.Operator().CA != "" }
+
+// url returns the address of a node's web UI and HTTP API, without a final slash.
+func (x *testCluster) url(n *testcluster.Node) string {
+	if x.secured() {
+		return "https://" + n.HTTP
+	}
+	return "http://" + n.HTTP
+}
+
+func (x *testCluster) get(url string) (*http.Response, error) {
+	req, err := http.NewRequest(http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	if x.secured() {
+		req.Header.Set("Authorization", "Bearer "+operatorToken)
+	}
+	return x.web.Do(req)
 }
 
 // api reads the JSON API of any node that answers.
@@ -133,7 +175,7 @@ func (x *testCluster) api(path string, into any) error {
 	err := errors.New("no node answers")
 	for _, n := range x.Nodes {
 		var res *http.Response
-		if res, err = http.Get("http://" + n.HTTP + path); err != nil {
+		if res, err = x.get(x.url(n) + path); err != nil {
 			continue
 		}
 		defer res.Body.Close()
@@ -188,7 +230,7 @@ func (x *testCluster) awaitEverywhere(id string) {
 	x.t.Helper()
 	for _, n := range x.Nodes {
 		poll.Until(x.t, n.Name()+" to know "+id, func() bool {
-			return strings.Contains(body(x.t, "http://"+n.HTTP+"/v1/transactions/"+id), `"STATE_`)
+			return strings.Contains(x.body(x.url(n)+"/v1/transactions/"+id), `"STATE_`)
 		})
 	}
 }
@@ -199,16 +241,12 @@ func (x *testCluster) state(id string) string {
 	return strings.ToLower(strings.TrimPrefix(got.Transaction.State, "STATE_"))
 }
 
-func body(t testing.TB, url string) string {
-	t.Helper()
-	res, err := http.Get(url)
-	if err != nil {
-		t.Fatal(err)
-	}
+func (x *testCluster) body(url string) string {
+	x.t.Helper()
+	res, err := x.get(url)
+	must(x.t, err)
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(x.t, err)
 	return string(text)
 }

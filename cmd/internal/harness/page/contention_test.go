@@ -38,7 +38,7 @@ const deadlockVictim = `(() => {
 func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
 	t.Parallel()
 	x := startNodes(t, testcluster.Config{Nodes: 1})
-	g := newGallery(t, newBrowser(t), "http://"+x.leader().HTTP+"/")
+	g := newGallery(t, newBrowser(t), x.url(x.leader())+"/")
 	id := newTxID(t)
 	g.eval(fmt.Sprintf(`(() => {
 		const txid = %q, timeline = JSON.stringify(%s), real = fetch;

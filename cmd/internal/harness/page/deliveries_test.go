@@ -18,7 +18,7 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	for range 3 {
 		x.submit("decision", branch("billing", behaviour{FailCommits: -1}))
 	}
-	p := open(t, newBrowser(t), "http://"+x.Nodes[0].HTTP+"/#/deliveries/billing", desk)
+	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries/billing", desk)
 	p.wants("three failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 3`)
 	p.run(chromedp.Click("#redirect"))
 	p.reads("dialog h2", "Redirect 3")
@@ -40,5 +40,5 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	resolve("1")
 	p.reads("#resolve", "Resolve all matching")
 	resolve("2")
-	p.reads(".deliveries .empty", "No failing deliveries")
+	p.wants("an empty list", `document.querySelector(".deliveries .empty")`)
 }

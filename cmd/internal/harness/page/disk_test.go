@@ -30,7 +30,7 @@ func TestFullDisk(t *testing.T) {
 		Nodes: 1, Args: []string{"--disk-headroom", "4MiB", "--disk-reserve", "4MiB"},
 		DataDir: func(id string) string { return filepath.Join(disk, id) },
 	})
-	p := open(t, newBrowser(t), "http://"+x.Nodes[0].HTTP, desk)
+	p := open(t, newBrowser(t), x.url(x.Nodes[0]), desk)
 	p.reads(".led", "n1 is the leader")
 
 	stranger := filepath.Join(disk, "stranger")

@@ -29,7 +29,7 @@ func TestOrdersDuringAnOutage(t *testing.T) {
 
 	browser := newBrowser(t)
 	at := func(name, hash string, check func(p *tab)) {
-		t.Run(name, func(t *testing.T) { check(open(t, browser, "http://"+x.Nodes[0].HTTP+"/"+hash, desk)) })
+		t.Run(name, func(t *testing.T) { check(open(t, browser, x.url(x.Nodes[0])+"/"+hash, desk)) })
 	}
 	row := func(id string) string { return fmt.Sprintf(".trow[data-txid='%s'] ", id) }
 

@@ -27,7 +27,7 @@ func TestPage(t *testing.T) {
 	x := newTestCluster(t)
 	browser := newBrowser(t)
 	s := tell(x)
-	home := "http://" + x.follower().HTTP + "/"
+	home := x.url(x.follower()) + "/"
 
 	t.Run("overview", func(t *testing.T) {
 		p := open(t, browser, home, desk)
@@ -37,7 +37,7 @@ func TestPage(t *testing.T) {
 		p.wants("the oldest", `document.querySelector(".tile a")?.hash.length > 30`)
 		p.wants("the latest", `document.querySelectorAll(".latest li").length === 5`)
 		p.wants("four charts", `document.querySelectorAll(".uplot canvas").length === 4`)
-		p.reads(".open", "Not secured")
+		p.reads("#tools button", "Sign out")
 		p.run(chromedp.Click("#banner a", chromedp.ByQuery))
 		p.reads("h1", "damaged")
 	})
@@ -230,17 +230,17 @@ const evil = `<img src=x onerror="window.pwned=1"><script>window.pwned=1</script
 // that went through a real cluster.
 func hostile(t *testing.T, x *testCluster, browser ctx) {
 	id := x.submit("delivery", branch("orders", behaviour{Vote: "abort", Reason: evil}))
-	p := open(t, browser, "http://"+x.leader().HTTP+"/#/tx/"+id, desk)
+	p := open(t, browser, x.url(x.leader())+"/#/tx/"+id, desk)
 	p.reads(".verdict", "<img src=x onerror=")
 	p.goTo("#/tx")
 	p.reads(".list .why", "<img src=x onerror=")
 
-	target, err := url.Parse("http://" + x.leader().HTTP)
+	target, err := url.Parse(x.url(x.leader()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	real := httputil.NewSingleHostReverseProxy(target)
-	real.FlushInterval = -1
+	real.Transport, real.FlushInterval = x.web.Transport, -1
 	real.ModifyResponse = func(r *http.Response) error {
 		if !strings.HasPrefix(r.Request.URL.Path, "/v1/") || strings.Contains(r.Request.URL.Path, "watch") {
 			return nil
@@ -294,7 +294,7 @@ func poison(v any, name string) any {
 // failover kills the leader while a page of another node is open, and then that node too.
 func failover(t *testing.T, x *testCluster, browser ctx) {
 	leader, other := x.leader(), x.follower()
-	p := open(t, browser, "http://"+other.HTTP+"/#/cluster", desk)
+	p := open(t, browser, x.url(other)+"/#/cluster", desk)
 	p.reads("article.leads", leader.Name())
 	p.mayLose(true)
 	must(t, leader.Kill())
@@ -329,7 +329,7 @@ func TestHundredThousand(t *testing.T) {
 		t.Logf("%d transactions", n)
 		return n >= many
 	})
-	p := open(t, newBrowser(t), "http://"+x.follower().HTTP+"/#/tx", desk)
+	p := open(t, newBrowser(t), x.url(x.follower())+"/#/tx", desk)
 	p.wants("the first rows", `document.querySelectorAll(".list .trow").length > 10`)
 	p.press(end)
 	p.wants("the last of all", fmt.Sprintf(`document.querySelector(".list").dataset.total >= %d`, many))

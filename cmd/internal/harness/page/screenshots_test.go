@@ -18,6 +18,8 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
 var screenshots = flag.String("screenshots", "", "write the README's picture of the page into this directory")
@@ -58,17 +60,20 @@ func (x *testCluster) traffic(rate string) {
 	x.t.Cleanup(func() { close(done); <-stopped })
 }
 
+// The picture shows a cluster without TLS, as decree dev starts one.
 func TestScreenshots(t *testing.T) {
 	t.Parallel()
-	x := newTestCluster(t)
+	x := startPlainNodes(t, testcluster.Config{Nodes: 3})
+	x.register()
 	// This opens the connections, so that the picture shows ordinary timings.
 	x.submitWithKey("order-4710", "delivery", branch("orders", behaviour{}), branch("payments", behaviour{}), branch("shipping", behaviour{}))
 	id := x.submitWithKey("order-4711", "delivery",
 		branch("orders", behaviour{PrepareMS: 9, CommitMS: 7, Result: json.RawMessage(`{"order_id":4711}`)}),
 		branch("payments", behaviour{PrepareMS: 16, CommitMS: 11, Result: json.RawMessage(`{"charge":"ch_93f2"}`)}),
 		branch("shipping", behaviour{PrepareMS: 5, CommitMS: 5}))
-	p := open(t, newBrowser(t), "http://"+x.leader().HTTP+"/#/tx/"+id, look{width: 1280, height: 890})
+	p := open(t, signedOut(newBrowser(t)), x.url(x.leader())+"/#/tx/"+id, look{width: 1280, height: 890})
 	p.run(chromedp.WaitReady("svg.timeline .receipt", chromedp.ByQuery))
+	p.reads(".open", "Not secured")
 	p.keep(cmp.Or(*screenshots, t.TempDir()), "commit-light")
 }
 

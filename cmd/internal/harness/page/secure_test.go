@@ -111,7 +111,7 @@ func (p *tab) signIn(token string) {
 func TestSignIn(t *testing.T) {
 	t.Parallel()
 	c := newSecuredNode(t)
-	browser := newBrowser(t)
+	browser := signedOut(newBrowser(t))
 	p := open(t, browser, c.url+"/#/participants", look{width: 1280, height: 800, refused: true})
 	p.reads("#banner", "Sign in to see this cluster.")
 	p.reads("main h1", "Sign in")
@@ -160,7 +160,7 @@ func TestSignIn(t *testing.T) {
 func TestExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	c := newSecuredNode(t)
-	p := open(t, newBrowser(t), c.url, look{width: 1280, height: 800, refused: true})
+	p := open(t, signedOut(newBrowser(t)), c.url, look{width: 1280, height: 800, refused: true})
 	p.signIn(c.reader)
 	c.issue("15s") // only now, so that it cannot expire during the setup
 	p.reads("#banner", "The certificate of n1 has expired. Nothing is lost. Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.")

@@ -20,7 +20,7 @@ func TestUpdatesLeaveHandsAlone(t *testing.T) {
 	x.traffic("50")
 	s := tell(x)
 	home := x.leader()
-	p := open(t, newBrowser(t), "http://"+home.HTTP+"/#/tx/"+s.pending, look{width: 1280, height: 1200})
+	p := open(t, newBrowser(t), x.url(home)+"/#/tx/"+s.pending, look{width: 1280, height: 1200})
 	p.eval(`performance.setResourceTimingBufferSize(1e6)`)
 	updates := func(n int) {
 		t.Helper()

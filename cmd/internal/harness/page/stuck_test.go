@@ -21,7 +21,7 @@ func TestFollowingAStuckTransaction(t *testing.T) {
 	x := startNodes(t, testcluster.Config{Nodes: 1})
 	browser := newBrowser(t)
 	at := func(name, hash string, story func(p *tab)) {
-		t.Run(name, func(t *testing.T) { story(open(t, browser, "http://"+x.Nodes[0].HTTP+"/"+hash, desk)) })
+		t.Run(name, func(t *testing.T) { story(open(t, browser, x.url(x.Nodes[0])+"/"+hash, desk)) })
 	}
 	at("first minute", "#/", firstMinute)
 
@@ -35,8 +35,8 @@ func TestFollowingAStuckTransaction(t *testing.T) {
 	at("verdict", "#/tx/"+stuck, selectionInAVerdict)
 	at("not green", "#/tx/"+stuck, func(p *tab) {
 		p.reads(".verdict", "HTTP 503")
-		p.reads(".open", "Not secured")
-		p.wants("a warning's colour", `getComputedStyle(document.querySelector("h1"), "::before").color === getComputedStyle(document.querySelector(".open")).color`)
+		p.eval(`document.body.appendChild(Object.assign(document.createElement("i"), { id: "warning" })).style.color = "var(--orange)"`)
+		p.wants("a warning's colour", `getComputedStyle(document.querySelector("h1"), "::before").color === getComputedStyle(document.querySelector("#warning")).color`)
 	})
 	at("skip to content", "#/tx/"+stuck, func(p *tab) {
 		p.reads("h1", "delivery pending")
@@ -49,7 +49,7 @@ func TestFollowingAStuckTransaction(t *testing.T) {
 	at("cause", "#/tx/"+owed, func(p *tab) { p.reads(".verdict", ": connection refused. Nothing is lost") })
 	at("its end", "#/tx?state=unfinished", func(p *tab) {
 		p.lists(owed, stuck)
-		found := open(p.t, browser, "http://"+x.Nodes[0].HTTP+"/#/tx?find="+stuck, desk)
+		found := open(p.t, browser, x.url(x.Nodes[0])+"/#/tx?find="+stuck, desk)
 		found.reads(".list .state", "committing")
 		x.service.heal()
 		found.reads(".list .state", "committed")

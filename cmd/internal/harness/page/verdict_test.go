@@ -23,7 +23,7 @@ func TestTroubles(t *testing.T) {
 	x := startNodes(t, testcluster.Config{Nodes: 3})
 	browser := newBrowser(t)
 	last := x.follower() // of the three to answer
-	home := "http://" + last.HTTP + "/"
+	home := x.url(last) + "/"
 	p := open(t, browser, home, desk)
 	g := newGallery(t, browser, home)
 
@@ -98,7 +98,7 @@ func TestTroubles(t *testing.T) {
 	p.reads(".verdict", "Fix payments; decree retries automatically.")
 	p.goTo("#/tx/" + s.no)
 	p.reads(".verdict", "payments voted no: the balance of alice is 12, and 30 are asked for. No changes were committed.")
-	finds(p, s, stuck, long, last)
+	finds(p, s, stuck, long, home)
 
 	p.goTo("#/participants")
 	p.wants("broken participants first", `/(Down|Failing) for/.test(document.querySelector("article")?.textContent)`)
@@ -154,15 +154,15 @@ func TestTroubles(t *testing.T) {
 }
 
 // finds looks for transactions as people do.
-func finds(p *tab, s stories, stuck, long string, home *testcluster.Node) {
+func finds(p *tab, s stories, stuck, long, home string) {
 	p.t.Helper()
 	p.goTo("#/tx")
 	p.reads(".list .why", long+" has been unreachable for")
 	for typed, found := range map[string]string{
-		s.no[:8] + "…" + s.no[len(s.no)-6:]:               s.no,
-		"http://" + home.HTTP + "/#/tx/" + s.damage + " ": s.damage,
-		"the balance of ALICE":                            s.no,
-		long[:20]:                                         stuck,
+		s.no[:8] + "…" + s.no[len(s.no)-6:]: s.no,
+		home + "#/tx/" + s.damage + " ":     s.damage,
+		"the balance of ALICE":              s.no,
+		long[:20]:                           stuck,
 	} {
 		p.eval(fmt.Sprintf(`(() => { const f = document.getElementById("find"); f.value = %q; f.dispatchEvent(new Event("input")); })()`, typed))
 		p.wants("what "+typed+" finds", fmt.Sprintf(`[...document.querySelectorAll(".list .trow")].map((row) => row.dataset.txid).join() === %q`, found))
