@@ -90,7 +90,7 @@ func (c *testCluster) addNode(ctx context.Context, id string) {
 	c.t.Helper()
 	_, err := c.AddNode(ctx, id)
 	c.must(err)
-	c.Admin, err = c.Dial(client.Security{}) // a client only asks the nodes that it was configured with
+	c.Admin, err = c.Dial(c.Operator()) // a client only asks the nodes that it was configured with
 	c.must(err)
 }
 
@@ -189,7 +189,7 @@ func (c *testCluster) checkKeys(ctx context.Context, n *testcluster.Node, first 
 }
 
 func TestRestoreAfterAllIsLost(t *testing.T) {
-	c := startClusterOf(t, frequentSnapshots())
+	c := startSecuredCluster(t, frequentSnapshots())
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
 	keys := c.commitKeys(ctx)
@@ -319,7 +319,7 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 	if snapshots {
 		cfg = frequentSnapshots()
 	}
-	c := startClusterOf(t, cfg)
+	c := startSecuredCluster(t, cfg)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
 	keys := c.commitKeys(ctx)

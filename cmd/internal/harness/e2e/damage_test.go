@@ -12,13 +12,14 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 func TestDamageIsSeen(t *testing.T) {
-	m := &shopTest{testCluster: startCluster(t)}
+	m := &shopTest{testCluster: startSecuredCluster(t, testcluster.Config{})}
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})
 	m.register("orders", "postgres", postgres, orderTables)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

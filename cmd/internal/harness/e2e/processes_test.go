@@ -16,6 +16,8 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 // patience bounds a wait for an event. It only detects a hang.
@@ -68,6 +70,20 @@ type testCluster struct {
 func startCluster(t testing.TB) *testCluster {
 	t.Helper()
 	return startClusterOf(t, testcluster.Config{})
+}
+
+// startSecuredCluster is startClusterOf with TLS, for the tests that follow the operator's manual.
+// Commands in this process authenticate with an operator's token. Client is an operator too,
+// because these tests also use it to register and check participants.
+func startSecuredCluster(t testing.TB, cfg testcluster.Config) *testCluster {
+	t.Helper()
+	token, line := access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
+	cfg.Access, cfg.PlainParticipants = []string{line}, true
+	c := startClusterOf(t, cfg)
+	c.Client = c.Admin
+	t.Setenv("DECREE_CA", c.Operator().CA)
+	t.Setenv("DECREE_TOKEN", token)
+	return c
 }
 
 // steadyLeader has the flags for a test that fails if the leader changes unasked. With the default

@@ -13,7 +13,7 @@ import (
 )
 
 func TestStatusOfAClusterInTrouble(t *testing.T) {
-	c := startClusterOf(t, testcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
+	c := startSecuredCluster(t, testcluster.Config{Args: steadyLeader}) // The simulated service exists at one node only.
 	all := strings.Join(c.Endpoints(), ",")
 	statusSays(t, all, exitOK, "All is well. ", " is the leader, and all participants are reachable.")
 
@@ -91,7 +91,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 }
 
 func TestAStuckTransactionIsTold(t *testing.T) {
-	c := startCluster(t)
+	c := startSecuredCluster(t, testcluster.Config{})
 	c.holdAll("after-decision")
 	defer c.releaseAll("after-decision")
 	txid := mustTxID(t)

@@ -69,7 +69,7 @@ func (c *testCluster) get(s *testcluster.Node, txid string) *decreev1.Transactio
 
 // getOnce asks one node, nil where it does not answer.
 func (c *testCluster) getOnce(ctx context.Context, s *testcluster.Node, txid string) *decreev1.Transaction {
-	one, err := client.New(client.Config{Endpoints: []string{s.Endpoint}})
+	one, err := c.DialNode(s)
 	if err != nil {
 		c.t.Fatal(err)
 	}

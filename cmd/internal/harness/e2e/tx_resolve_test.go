@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/commands"
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -22,7 +23,7 @@ import (
 const confirmLength = 6
 
 func TestParticipantGoneForEver(t *testing.T) {
-	c := startCluster(t)
+	c := startSecuredCluster(t, testcluster.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	c.await("the level that has resolved branches", func(ctx context.Context) bool {
@@ -120,7 +121,7 @@ func TestParticipantGoneForEver(t *testing.T) {
 			var stdout bytes.Buffer
 			commands.Run(ctx, []string{"audit", "--endpoints", s.Endpoint}, strings.NewReader(""), &stdout, &stdout)
 			text := stdout.String()
-			for _, want := range []string{"anonymous", "resolve branch", txid, "branch 2 as committed", "seen in the backup", "delete participant", "burnt down"} {
+			for _, want := range []string{"operator/ada", "resolve branch", txid, "branch 2 as committed", "seen in the backup", "delete participant", "burnt down"} {
 				if !strings.Contains(text, want) {
 					return false
 				}
