@@ -70,6 +70,7 @@ func (s *Server) openGateway() error {
 		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 			if body, ok := r.Body.(*requestBody); ok && body.mistake != nil {
 				err = refuse(body.mistake, "")
+				s.requests.rejectedHTTP(r, err)
 			}
 			writeError(w, status.Convert(err))
 		}),
@@ -194,6 +195,7 @@ func (s *Server) checked(next *runtime.ServeMux) http.Handler {
 			err = checkTarget(r)
 		}
 		if err != nil {
+			s.requests.rejectedHTTP(r, err)
 			writeError(w, status.Convert(refuse(err, "")))
 			return
 		}

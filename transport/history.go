@@ -62,7 +62,7 @@ func (s *live) recordHistory(ctx context.Context) {
 }
 
 // chartReader is the caller that a node names when it reads the leader's figures. No client is
-// behind that call, and the node role by itself may not call Look.
+// behind that call, and the node role may not call Look.
 var chartReader = certs.Identity{Role: certs.Reader, Name: "charts"}
 
 // sample reads the cluster's activity. Only the leader measures it, so followers copy the

@@ -2,10 +2,7 @@ package transport
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -107,8 +104,8 @@ func TestDeniedCallersAreCountedButStrangersAreNot(t *testing.T) {
 func TestRejectedHTTPRequestsAreCountedByRoute(t *testing.T) {
 	var network testNetwork
 	n := network.leader(t, "n1")
-	for _, path := range []string{"/v1/transactions", "/v1/transactions/x:commit", "/wp-login.php"} {
-		n.requests.rejectedHTTP(httptest.NewRequest(http.MethodPost, path, nil), errors.New("broken"))
-	}
-	expectFailing(t, n, "commit: 1 INTERNAL of 1; submit: 1 INTERNAL of 1")
+	n.curl(t, "POST", "/v1/transactions", "not JSON")
+	n.curl(t, "POST", "/v1/transactions", `{"brunches": []}`)
+	n.curl(t, "POST", "/wp-login.php", "not JSON")
+	expectFailing(t, n, "submit: 2 INVALID_REQUEST of 2")
 }

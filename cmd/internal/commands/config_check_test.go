@@ -63,7 +63,7 @@ func TestChecksReportWhatStopsTheNode(t *testing.T) {
 		})
 	}
 
-	t.Run("a file by itself", func(t *testing.T) {
+	t.Run("only a file", func(t *testing.T) {
 		file := write("node.yaml", "tls_cert: "+in("node-n1.pem")+"\naccess_file: "+typos+"\n")
 		if got := run(t, nil, "", "config", "check", file); got.exit != cli.ExitUsage || !strings.Contains(got.stdout, "clinet") || !strings.HasSuffix(got.stdout, "2 mistakes\n") {
 			t.Errorf("%+v", got)

@@ -82,8 +82,8 @@ func (f *deliveryFilter) list(ctx context.Context, env *cli.Env, c *client.Clien
 
 func (f *deliveryFilter) isSet() bool { return *f != deliveryFilter{} }
 
-// readDeliveries reads pages until the last one, or until it has enough deliveries. The user's
-// patience bounds each call.
+// readDeliveries reads pages until the last one, or until it has enough deliveries. The flag
+// --patience bounds each call.
 func readDeliveries(ctx context.Context, env *cli.Env, c *client.Client, req *decreev1.ListDeliveriesRequest, enough int) (all []*decreev1.Delivery, err error) {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
