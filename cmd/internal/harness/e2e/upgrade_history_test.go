@@ -24,6 +24,7 @@ func TestHistoryOfAReleaseIsKept(t *testing.T) {
 		c.compactLogs(ctx)
 		backup, inBackup := c.Path("release.snap"), maps.Clone(keys)
 		c.mustExec(release, "snapshot", "save", backup, "--endpoints", n1.Endpoint)
+		c.commitOne() // The backup ended the log with a barrier, which the applied index does not count.
 
 		// The current code opens the store after a crash of the release.
 		c.killAndStart(n1, current)
