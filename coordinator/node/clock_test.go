@@ -188,7 +188,7 @@ func TestARestartedLeaderChecksItsClock(t *testing.T) {
 				for _, id := range ids[:len(tt.clocks)] {
 					x.start(id)
 				}
-				moved := x.leader(nil).writer.Now().Std().Sub(time.Now())
+				moved := time.Until(x.leader(nil).writer.Now().Std())
 				if (moved - tt.want).Abs() > time.Second {
 					t.Fatalf("cluster time has moved by %s, want %s", moved, tt.want)
 				}
