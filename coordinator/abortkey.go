@@ -181,15 +181,30 @@ func (t *term) abortedKey(ctx context.Context, final *txn.Transaction, until Wai
 		if err != nil {
 			return Result{}, err
 		}
-		if r.Transaction.Damage() > all.Transaction.Damage() {
-			all.Transaction = r.Transaction
-		}
-		all.Delivered = all.Delivered && r.Delivered
-		all.Owed = append(all.Owed, r.Owed...)
+		all.include(r)
 	}
-	slices.Sort(all.Owed)
-	all.Owed = slices.Compact(all.Owed)
 	return all, nil
+}
+
+// withEarlierRuns is abortedKey for a request that meets an aborted key. It waits for nothing, so a
+// rollback counts as owed until its acknowledgement is in the log.
+func (c *Coordinator) withEarlierRuns(r Result) Result {
+	final := r.Transaction
+	for _, run := range c.view.Runs(final.Key()) {
+		if run.Owner == final.Owner && run.ID != final.ID {
+			r.include(ResultOf(run))
+		}
+	}
+	return r
+}
+
+// include adds the damage of another run of the same key, and what that run still owes.
+func (r *Result) include(run Result) {
+	if run.Transaction.Damage() > r.Transaction.Damage() {
+		r.Transaction = run.Transaction
+	}
+	r.Delivered = r.Delivered && run.Delivered
+	r.Owed = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Owed, run.Owed))))
 }
 
 // awaitRun returns the current result of a decided run.

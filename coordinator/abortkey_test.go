@@ -198,12 +198,14 @@ func TestAbortedKeyReportsWhatEarlierRunsOwe(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		w, _ := r.submitBlocked("o1")
-		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort)} {
-			if res.Delivered || !slices.Equal(res.Owed, []string{"a"}) {
+		results := []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(order("o1", "a", "b"), txn.Abort)}
+		r.mustEnd(w, txn.Abort)
+		for i, res := range append(results, w.result) {
+			submitted := i >= 2 // a submission may also list b, whose acknowledgement is not logged yet
+			if res.Delivered || !slices.Contains(res.Owed, "a") || !submitted && len(res.Owed) > 1 {
 				t.Errorf("got %+v, want the rollback at a to be owed", res)
 			}
 		}
-		r.mustEnd(w, txn.Abort)
 		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
 		time.Sleep(10 * time.Minute)
 		if res := r.inquireKey("o1", txn.Abort); !res.Delivered {
@@ -217,7 +219,7 @@ func TestAbortedKeyReportsDamageOfAnEarlierRun(t *testing.T) {
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
 		damaged := r.mustRun(order("o1", "a", "b"), txn.Abort).Transaction
-		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort)} {
+		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(order("o1", "a", "b"), txn.Abort)} {
 			if res.Transaction.ID != damaged.ID || res.Transaction.Damage() != txn.HeuristicCommit {
 				t.Errorf("got %+v, want the damaged run", res.Transaction)
 			}

@@ -204,6 +204,9 @@ func (c *Coordinator) submitKeyed(s Submission, w *Waiter, to Listener) error {
 // finish answers the client.
 func (k *keyedWait) finish(r Result, err error) {
 	k.c.requests.remove(k)
+	if err == nil && r.Transaction != nil && r.Transaction.AbortsKey() {
+		r = k.c.withEarlierRuns(r)
+	}
 	k.to.Answered(r, err)
 }
 

@@ -125,7 +125,7 @@ epoch %d with only this node.
 }
 
 // showRecovered says what was made, and what to do next.
-func showRecovered(env *cli.Env, id, dir, replaced string, r txn.Restored) {
+func showRecovered(env *cli.Env, id, address, dir, replaced string, r txn.Restored) {
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
 			Node     string    `json:"node"`
@@ -140,7 +140,7 @@ func showRecovered(env *cli.Env, id, dir, replaced string, r txn.Restored) {
 	if replaced != "" {
 		env.Out.Linef("the previous contents are in %s", replaced)
 	}
-	env.Out.Linef("next: start it with decree server --node-id %s --data-dir %s; add nodes with empty directories (decree server --join, decree cluster add); then run decree tx unresolved", id, dir)
+	env.Out.Linef("next: start it with decree server --node-id %s --data-dir %s --peers %s=%s; add nodes with empty directories (decree server --join, decree cluster add); then run decree tx unresolved", id, dir, id, address)
 }
 
 func recoverCommand(env *cli.Env) *cobra.Command {
@@ -205,7 +205,7 @@ func recoverNode(env *cli.Env, r recoveryFlags) (err error) {
 	if err != nil {
 		return err
 	}
-	showRecovered(env, s.ID, r.dir, replaced, restored)
+	showRecovered(env, s.ID, r.advertise, r.dir, replaced, restored)
 	return nil
 }
 

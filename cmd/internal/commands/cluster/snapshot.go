@@ -337,6 +337,6 @@ func restore(env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlag
 	if err != nil {
 		return err
 	}
-	showRecovered(env, id, r.dir, "", restored)
+	showRecovered(env, id, r.advertise, r.dir, "", restored)
 	return nil
 }
