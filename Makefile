@@ -28,7 +28,7 @@ LONGEST := ./participants/postgres ./cluster ./participants/mysql
 QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/harness/|/databases')
 # The race detector makes the tests some five times slower; a test that has not
 # ended by then hangs.
-TIMEOUT ?= 20m
+TIMEOUT ?= 30m
 
 .DEFAULT_GOAL := help
 .PHONY: help monitoring build unit verify test test-short test-race whole databases databases-matrix nats-versions failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
