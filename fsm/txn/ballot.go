@@ -48,17 +48,17 @@ func (b *Ballot) Cast(branch int, v Vote, why Reason) {
 	}
 	b.votes[branch-1] = v
 	if v == VoteAbort {
-		b.Withdraw(why)
+		b.RequestAbort(why)
 	}
 }
 
 // heard reports whether a branch has voted.
 func (b *Ballot) heard(branch int) bool { return b.votes[branch-1] != VoteNone }
 
-// Withdraw makes the verdict an abort unless there is a reason to abort already:
+// RequestAbort makes the verdict an abort unless there is a reason to abort already:
 // time is up, or the client asked. A no that comes in time goes before a branch that
 // gave no answer: it has the application's reason.
-func (b *Ballot) Withdraw(why Reason) {
+func (b *Ballot) RequestAbort(why Reason) {
 	if b.abort.Code == ReasonNone || b.abort.Code == ReasonUnavailable && why.Code == ReasonVote {
 		b.abort = why
 	}

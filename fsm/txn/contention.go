@@ -46,7 +46,7 @@ type LockWait struct {
 	since uint64 // Contention.clock at the first of the reports in a row that listed it
 }
 
-// Victim is a transaction to abort, with [Drive.Withdraw], because it is in a deadlock.
+// Victim is a transaction to abort, with [Drive.RequestAbort], because it is in a deadlock.
 type Victim struct {
 	Drive  *Drive
 	Reason Reason
@@ -64,7 +64,7 @@ const (
 	// orderedFor is how long participants stay in order after the last sign of contention.
 	orderedFor = 2 * time.Second
 	// waitCredit is how much each report of a lock wait prolongs the order, up to orderedFor. It is
-	// four times OrderedPollInterval, so the occasional wait of an uncontended load does not keep it.
+	// four times SlowPollInterval, so the occasional wait of an uncontended load does not keep it.
 	waitCredit = 400 * time.Millisecond
 	// reportLifetime is how long a report counts as the present state.
 	reportLifetime = 250 * time.Millisecond
@@ -73,8 +73,8 @@ const (
 
 	// PollInterval is how often a participant is asked for lock waits while a deadlock is suspected.
 	PollInterval = 10 * time.Millisecond
-	// OrderedPollInterval is how often it is asked otherwise, if it is asked at all.
-	OrderedPollInterval = 100 * time.Millisecond
+	// SlowPollInterval is how often it is asked otherwise, if it is asked at all.
+	SlowPollInterval = 100 * time.Millisecond
 )
 
 // DeadlockDetail begins the detail of the reason with which a deadlock's victim is aborted.
@@ -83,17 +83,17 @@ const DeadlockDetail = "deadlock: "
 // Deadlock reports whether the leader aborted a transaction to end a deadlock.
 func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Detail, DeadlockDetail) }
 
-// Ordered reports whether a participant is prepared in order with others at present.
-func (c *Contention) Ordered(participant string) bool {
+// Sequential reports whether a participant is prepared in order with others at present.
+func (c *Contention) Sequential(participant string) bool {
 	return c != nil && c.ordered[participant] != nil
 }
 
-// AnyOrdered reports whether any participant is.
-func (c *Contention) AnyOrdered() bool { return len(c.ordered) > 0 }
+// AnySequential reports whether any participant is.
+func (c *Contention) AnySequential() bool { return len(c.ordered) > 0 }
 
 // before reports whether a must have voted before b is asked to prepare.
 func (c *Contention) before(a, b string) bool {
-	return a < b && c.Ordered(a) && c.ordered[a] == c.ordered[b]
+	return a < b && c.Sequential(a) && c.ordered[a] == c.ordered[b]
 }
 
 // Advance returns participants to parallel prepares once their contention has ended.
@@ -126,10 +126,10 @@ func (c *Contention) StillContended(now Time, participant string) {
 	}
 }
 
-// Conflicted notes that a branch has voted a retryable no after a time. From a participant that
+// OnConflict notes that a branch has voted a retryable no after a time. From a participant that
 // cannot report lock waits, such a lock timeout is the only sign of a deadlock. Call it before
-// [Drive.Voted].
-func (c *Contention) Conflicted(now Time, d *Drive, branch int, took time.Duration) {
+// [Drive.OnVote].
+func (c *Contention) OnConflict(now Time, d *Drive, branch int, took time.Duration) {
 	if held := d.held(); took >= conflictWait && len(held) > 0 {
 		c.order(now, append(held, d.branches[branch-1].Participant))
 	}
@@ -142,16 +142,16 @@ func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (
 	for _, w := range c.reports[participant].waits {
 		if w.waiting() && (w.outOfOrder() || len(w.Blockers) > 0 && !w.again) {
 			// The longer a wait lasts without a deadlock, the less often it is worth a look.
-			return min(max(oldest/8, PollInterval), OrderedPollInterval), true
+			return min(max(oldest/8, PollInterval), SlowPollInterval), true
 		}
 	}
 	switch {
 	case c.suspects[participant]:
 		return PollInterval, true
 	case oldest >= max(PollInterval, 3*usual):
-		return min(max(oldest/4, PollInterval), OrderedPollInterval), true
-	case c.Ordered(participant), oldest >= OrderedPollInterval:
-		return OrderedPollInterval, true
+		return min(max(oldest/4, PollInterval), SlowPollInterval), true
+	case c.Sequential(participant), oldest >= SlowPollInterval:
+		return SlowPollInterval, true
 	}
 	return 0, false
 }

@@ -37,7 +37,7 @@ func (c *contended) stage(participants string) txn.Stage {
 func (c *contended) open(participants string) (*txn.Drive, string) {
 	s := c.stage(participants)
 	d, first := c.Open(s, true)
-	return d, asked(d, first) + asked(d, d.Answered(s, txn.Applied, newMachine(c.t).apply(s), nil))
+	return d, asked(d, first) + asked(d, d.OnOwnProposal(s, txn.Applied, newMachine(c.t).apply(s), nil))
 }
 
 // holding begins a transaction whose branches at the held participants have voted yes.
@@ -64,7 +64,7 @@ func branchAt(d *txn.Drive, participant string) int {
 
 func vote(d *txn.Drive, participant string, v txn.Vote) txn.Acts {
 	n := branchAt(d, participant)
-	return d.Voted(n, v, nil, txn.Reason{Code: txn.ReasonVote, Branch: n})
+	return d.OnVote(n, v, nil, txn.Reason{Code: txn.ReasonVote, Branch: n})
 }
 
 // report says, one poll interval later, that transactions wait at a participant.
@@ -105,8 +105,8 @@ func (c *contended) wantVictims(got []txn.Victim, want ...*txn.Drive) {
 func (c *contended) wantAsked(participants, want string) *txn.Drive {
 	c.t.Helper()
 	d, got := c.open(participants)
-	if got != want || d.InOrder() != (want != participants) {
-		c.t.Fatalf("a transaction at %q asks %q (in order: %t), want %q", participants, got, d.InOrder(), want)
+	if got != want || d.PreparedSequentially() != (want != participants) {
+		c.t.Fatalf("a transaction at %q asks %q (in order: %t), want %q", participants, got, d.PreparedSequentially(), want)
 	}
 	return d
 }
@@ -135,7 +135,7 @@ func TestDeadlockBetweenTwoParticipants(t *testing.T) {
 		t.Errorf("the reason does not name the wait: %+v", why)
 	}
 	for _, v := range victims {
-		if d, ok := v.Drive.Withdraw(v.Reason).Propose.(txn.Decide); !ok || d.Decision != txn.Abort || !d.Reason.Deadlock() {
+		if d, ok := v.Drive.RequestAbort(v.Reason).Propose.(txn.Decide); !ok || d.Decision != txn.Abort || !d.Reason.Deadlock() {
 			t.Errorf("a victim proposes %+v", d)
 		}
 	}
@@ -174,7 +174,7 @@ func TestWaitsWithoutACycleAbortNobody(t *testing.T) {
 		"the other waiter has voted since": func(c *contended) []*txn.Drive { return []*txn.Drive{c.holding("abc", "ab")} },
 		"the other waiter is being aborted": func(c *contended) []*txn.Drive {
 			d := c.holding("ab", "a")
-			d.Withdraw(txn.TimeIsUp)
+			d.RequestAbort(txn.TimeIsUp)
 			return []*txn.Drive{d}
 		},
 		"the other waiter's branch is deferred": func(c *contended) []*txn.Drive {
@@ -232,7 +232,7 @@ func TestPreparesReturnToParallel(t *testing.T) {
 	for range 100 { // Continued lock waits keep the order.
 		waiting = c.wantAsked("ab", "a")
 		c.report("a", waiting)
-		c.pass(txn.OrderedPollInterval)
+		c.pass(txn.SlowPollInterval)
 	}
 	for range 5 { // An occasional wait does not.
 		c.report("a", c.holding("a", ""))
@@ -262,14 +262,14 @@ func TestAnAbortReleasesNoPrepare(t *testing.T) {
 	c.wantReleased(c.wantAsked("ab", "a"), "a", txn.VoteAbort, "")
 
 	withdrawn := c.wantAsked("ab", "a")
-	withdrawn.Withdraw(txn.TimeIsUp)
+	withdrawn.RequestAbort(txn.TimeIsUp)
 	c.wantReleased(withdrawn, "a", txn.VoteCommit, "")
 
 	// Before staging is applied, the abort cannot be proposed yet.
 	s, k := c.stage("ab"), newMachine(t)
 	d, _ := c.Open(s, true)
 	c.wantReleased(d, "a", txn.VoteAbort, "")
-	k.wants(d.Answered(s, txn.Applied, k.apply(s), nil), decidesAbort, txn.GoesOn)
+	k.wants(d.OnOwnProposal(s, txn.Applied, k.apply(s), nil), decidesAbort, txn.Continue)
 }
 
 // An earlier drive may have prepared any branch. If the next one held that branch back, it would
@@ -287,9 +287,9 @@ func TestResumedTransactionsAskEveryBranch(t *testing.T) {
 	s.Interactive = true
 	d, _ = c.Resume(k.apply(s), c.now)
 	for _, b := range branchesAt("ba") {
-		d.Noticed(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b}))
+		d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b}))
 	}
-	if got := asked(d, d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID}))); got != "a" {
+	if got := asked(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID}))); got != "a" {
 		t.Errorf("a transaction that was active asks %q, want only a", got)
 	}
 }
@@ -299,14 +299,14 @@ func (c *contended) sealed(participants, external string) (*txn.Drive, string) {
 	s, k := c.stage(""), newMachine(c.t)
 	s.Interactive = true
 	d, _ := c.Open(s, true)
-	d.Answered(s, txn.Applied, k.apply(s), nil)
+	d.OnOwnProposal(s, txn.Applied, k.apply(s), nil)
 	for _, b := range branchesAt(participants) {
 		b.External = b.Participant == external
-		k.wantsNothing(d.Noticed(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b})))
+		k.wantsNothing(d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b})))
 		c.wantVictims(c.report(b.Participant, d)) // The leader has sent no prepare that could wait.
 	}
 	votes := []txn.BranchVote{{Branch: branchAt(d, external), Vote: txn.VoteCommit}}
-	return d, asked(d, d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID, Votes: votes})))
+	return d, asked(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID, Votes: votes})))
 }
 
 func TestBranchesOfApplicationsCountAsPrepared(t *testing.T) {
@@ -330,10 +330,10 @@ func TestBranchesOfApplicationsCountAsPrepared(t *testing.T) {
 
 func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
 	c := newContended(t)
-	c.Conflicted(c.now, c.holding("ab", "b"), 1, time.Millisecond) // It did not wait.
-	c.Conflicted(c.now, c.holding("ab", ""), 1, time.Second)       // It held nothing meanwhile.
+	c.OnConflict(c.now, c.holding("ab", "b"), 1, time.Millisecond) // It did not wait.
+	c.OnConflict(c.now, c.holding("ab", ""), 1, time.Second)       // It held nothing meanwhile.
 	c.wantAsked("ab", "ab")
-	c.Conflicted(c.now, c.holding("abc", "b"), 1, time.Second)
+	c.OnConflict(c.now, c.holding("abc", "b"), 1, time.Second)
 	c.wantAsked("abc", "ac")
 }
 

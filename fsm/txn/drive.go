@@ -56,7 +56,7 @@ type End uint8
 // looks what is applied, and calls [Drive.AfterBarrier] (rule R5). After Release nothing
 // is left to be done, and the caller forgets the drive.
 const (
-	GoesOn End = iota
+	Continue End = iota
 	AwaitBarrier
 	Release
 )
@@ -100,9 +100,9 @@ func (c *Contention) Open(s Stage, early bool) (*Drive, Acts) {
 // TimeIsUp is the reason of a transaction that was not decided before its deadline.
 var TimeIsUp = Reason{Code: ReasonTimeout, Detail: "the transaction timed out"}
 
-// Expire is Withdraw at the deadline. The reason names the bound that was met, and who
+// Expire is RequestAbort at the deadline. The reason names the bound that was met, and who
 // has not voted by then.
-func (d *Drive) Expire() Acts { return d.Withdraw(d.timeIsUp()) }
+func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeIsUp()) }
 
 func (d *Drive) timeIsUp() Reason {
 	why := TimeIsUp
@@ -132,7 +132,7 @@ func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 		d.ballot = NewBallot(nil) // Not even a deferred branch has a vote before the transaction is sealed.
 	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
-		d.ballot.Withdraw(d.timeIsUp())
+		d.ballot.RequestAbort(d.timeIsUp())
 	}
 	return d, d.advance(tx)
 }
@@ -155,9 +155,9 @@ func (d *Drive) adopt(branches []Branch) {
 	}
 }
 
-// Answered takes what became of the drive's own proposal: a Stage, a RecordVote, a Decide or
+// OnOwnProposal takes what became of the drive's own proposal: a Stage, a RecordVote, a Decide or
 // an Acknowledge. tx is the state after it; err is why it was refused.
-func (d *Drive) Answered(c Command, f Fate, tx *Transaction, err error) Acts {
+func (d *Drive) OnOwnProposal(c Command, f Fate, tx *Transaction, err error) Acts {
 	if d.stopped {
 		return Acts{}
 	}
@@ -167,9 +167,9 @@ func (d *Drive) Answered(c Command, f Fate, tx *Transaction, err error) Acts {
 	return d.written(c, f, tx, err)
 }
 
-// Noticed takes what became of somebody else's command about the transaction. One
+// OnOtherCommand takes what became of somebody else's command about the transaction. One
 // that is being staged learns what is so from its own entry.
-func (d *Drive) Noticed(f Fate, tx *Transaction) Acts {
+func (d *Drive) OnOtherCommand(f Fate, tx *Transaction) Acts {
 	switch {
 	case d.stopped || d.tx == nil:
 		return Acts{}
@@ -346,17 +346,17 @@ func (d *Drive) decide(c Decide) Command {
 	return c
 }
 
-// Said notes why the application votes no, before its votes are proposed. A client that says
+// SetRejectionReasons notes why the application votes no, before its votes are proposed. A client that says
 // it again may come late: what branches have answered since stays.
-func (d *Drive) Said(votes []BranchVote) {
+func (d *Drive) SetRejectionReasons(votes []BranchVote) {
 	if d.active() {
 		d.said = slices.Clone(votes)
 	}
 }
 
-// Voted takes a branch's answer to prepare, from 1; result comes with a yes, and why is
+// OnVote takes a branch's answer to prepare, from 1; result comes with a yes, and why is
 // kept for VoteAbort, which an ambiguous answer counts as.
-func (d *Drive) Voted(branch int, v Vote, result []byte, why Reason) Acts {
+func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 	if d.stopped || d.Decided() {
 		return Acts{}
 	}
@@ -370,10 +370,13 @@ func (d *Drive) Voted(branch int, v Vote, result []byte, why Reason) Acts {
 	return Acts{Propose: d.consider(), Calls: d.release()}
 }
 
+// Voted is the former name of [Drive.OnVote].
+func (d *Drive) Voted(n int, v Vote, res []byte, why Reason) Acts { return d.OnVote(n, v, res, why) }
+
 // answered keeps a branch's result for the decision. One past the bounds is a reason to abort.
 func (d *Drive) answered(branch int, result []byte) {
 	if err := d.CheckResult(len(result)); err != nil {
-		d.ballot.Withdraw(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
+		d.ballot.RequestAbort(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
 		return
 	}
 	d.said = append(d.said, BranchVote{Branch: branch, Result: result})
@@ -407,19 +410,19 @@ func (d *Drive) results() (results []BranchResult) {
 	return results
 }
 
-// Withdraw asks for an abort: time is up, or the client wants it. It comes too late
+// RequestAbort asks for an abort: time is up, or the client wants it. It comes too late
 // where a decision is on its way.
-func (d *Drive) Withdraw(why Reason) Acts {
+func (d *Drive) RequestAbort(why Reason) Acts {
 	if d.stopped {
 		return Acts{}
 	}
-	d.ballot.Withdraw(why)
+	d.ballot.RequestAbort(why)
 	return Acts{Propose: d.consider()}
 }
 
-// Heard takes a branch's answer to phase two, and tells whether it is news. The
+// OnReceipt takes a branch's answer to phase two, and tells whether it is news. The
 // caller logs [Drive.Receipts] when it sees fit.
-func (d *Drive) Heard(branch int, r Receipt) bool {
+func (d *Drive) OnReceipt(branch int, r Receipt) bool {
 	if d.stopped || d.heard[branch-1] != ReceiptNone {
 		return false
 	}
@@ -453,15 +456,15 @@ func (d *Drive) Wants(w Work) bool {
 	}
 }
 
-// Drives reports whether a participant's prepared branch is this drive's matter. A
+// OwnsBranch reports whether a participant's prepared branch is this drive's matter. A
 // transaction that is being staged may have sent any prepare.
-func (d *Drive) Drives(participant string, branch int) bool {
+func (d *Drive) OwnsBranch(participant string, branch int) bool {
 	return d.tx == nil || branch <= len(d.branches) && d.branches[branch-1].Participant == participant
 }
 
-// Same reports whether a submission with this content may join the drive (rule
+// MatchesContent reports whether a submission with this content may join the drive (rule
 // R11). A tombstone has no content: it answers every submission with its abort.
-func (d *Drive) Same(print Fingerprint) bool {
+func (d *Drive) MatchesContent(print Fingerprint) bool {
 	return d.Tombstone() || d.print == print
 }
 
@@ -493,8 +496,8 @@ func (d *Drive) Run() *Transaction {
 // (rule R2).
 func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
 
-// AllHeard reports whether every branch has answered to phase two.
-func (d *Drive) AllHeard() bool {
+// HasAllReceipts reports whether every branch has answered to phase two.
+func (d *Drive) HasAllReceipts() bool {
 	for _, r := range d.heard {
 		if r == ReceiptNone {
 			return false
@@ -506,7 +509,7 @@ func (d *Drive) AllHeard() bool {
 // Delivered reports whether a client that waits for delivery may be told of it:
 // no branch owes an answer.
 func (d *Drive) Delivered() bool {
-	if !d.Decided() || !d.AllHeard() {
+	if !d.Decided() || !d.HasAllReceipts() {
 		return false
 	}
 	for i := range d.heard {

@@ -62,7 +62,7 @@ func (k *machine) wants(got txn.Acts, propose string, end txn.End, calls ...txn.
 
 func (k *machine) wantsNothing(got txn.Acts) {
 	k.t.Helper()
-	k.wants(got, "", txn.GoesOn)
+	k.wants(got, "", txn.Continue)
 }
 
 var (
@@ -86,22 +86,22 @@ func TestPreparesLeaveEarlyOrLate(t *testing.T) {
 		k := newMachine(t)
 		d, acts := txn.Open(staging(), early)
 		if early {
-			k.wants(acts, stages, txn.GoesOn, prepares...)
-			k.wantsNothing(d.Voted(1, txn.VoteCommit, nil, txn.Reason{}))
-			acts := d.Voted(2, txn.VoteCommit, nil, txn.Reason{})
-			k.wants(acts, decidesCommit, txn.GoesOn)
-			k.wantsNothing(d.Withdraw(txn.TimeIsUp)) // too late
-			k.wantsNothing(d.Answered(staging(), txn.Applied, k.apply(staging()), nil))
-			k.wants(d.Answered(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.GoesOn, commits...)
+			k.wants(acts, stages, txn.Continue, prepares...)
+			k.wantsNothing(d.OnVote(1, txn.VoteCommit, nil, txn.Reason{}))
+			acts := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{})
+			k.wants(acts, decidesCommit, txn.Continue)
+			k.wantsNothing(d.RequestAbort(txn.TimeIsUp)) // too late
+			k.wantsNothing(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil))
+			k.wants(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.Continue, commits...)
 
 			k = newMachine(t)
 			d, _ = txn.Open(staging(), true)
-			k.wantsNothing(d.Voted(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote, Branch: 1}))
-			k.wants(d.Answered(staging(), txn.Applied, k.apply(staging()), nil), decidesAbort, txn.GoesOn)
+			k.wantsNothing(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote, Branch: 1}))
+			k.wants(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), decidesAbort, txn.Continue)
 			continue
 		}
-		k.wants(acts, stages, txn.GoesOn)
-		k.wants(d.Answered(staging(), txn.Applied, k.apply(staging()), nil), decidesNothing, txn.GoesOn, prepares...)
+		k.wants(acts, stages, txn.Continue)
+		k.wants(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), decidesNothing, txn.Continue, prepares...)
 	}
 }
 
@@ -110,10 +110,10 @@ func TestPreparesLeaveEarlyOrLate(t *testing.T) {
 func TestRepeatedVotesKeepResults(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Open(staging(), false)
-	d.Answered(staging(), txn.Applied, k.apply(staging()), nil)
-	d.Voted(1, txn.VoteCommit, []byte("17"), txn.Reason{})
-	d.Said([]txn.BranchVote{{Branch: 2, Vote: txn.VoteCommit}})
-	acts := d.Voted(2, txn.VoteCommit, nil, txn.Reason{})
+	d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
+	d.OnVote(1, txn.VoteCommit, []byte("17"), txn.Reason{})
+	d.SetRejectionReasons([]txn.BranchVote{{Branch: 2, Vote: txn.VoteCommit}})
+	acts := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{})
 	if c, ok := acts.Propose.(txn.Decide); !ok || len(c.Results) != 1 || string(c.Results[0].Result) != "17" {
 		t.Errorf("proposed %+v", acts.Propose)
 	}
@@ -124,8 +124,8 @@ func TestRepeatedVotesKeepResults(t *testing.T) {
 func TestRefusedStagingAbortsWhatIsPrepared(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Open(staging(), true)
-	acts := d.Answered(staging(), txn.Refused, nil, txn.ErrFuture)
-	k.wants(acts, decidesAbort, txn.GoesOn)
+	acts := d.OnOwnProposal(staging(), txn.Refused, nil, txn.ErrFuture)
+	k.wants(acts, decidesAbort, txn.Continue)
 	if !acts.Refused {
 		t.Error("the client is not told")
 	}
@@ -133,7 +133,7 @@ func TestRefusedStagingAbortsWhatIsPrepared(t *testing.T) {
 	if len(c.Branches) != 2 || c.Branches[0].Payload != nil || c.Branches[0].Digest != pair()[0].Digest {
 		t.Errorf("the abort names %+v", c.Branches)
 	}
-	k.wants(d.Answered(c, txn.Applied, k.apply(c), nil), decidesNothing, txn.GoesOn, aborts...)
+	k.wants(d.OnOwnProposal(c, txn.Applied, k.apply(c), nil), decidesNothing, txn.Continue, aborts...)
 }
 
 // R1, R4: a commit that followed its staging into the log is nothing where the state
@@ -142,23 +142,23 @@ func TestCommitBehindRefusedStaging(t *testing.T) {
 	for _, tombstone := range []bool{false, true} {
 		k := newMachine(t)
 		d, _ := txn.Open(staging(), true)
-		d.Voted(1, txn.VoteCommit, nil, txn.Reason{})
-		commit := d.Voted(2, txn.VoteCommit, nil, txn.Reason{}).Propose
+		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
+		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
 		var abort txn.Acts
 		if tombstone {
 			k.apply(txn.Presume{ID: staging().ID})
-			abort = d.Answered(staging(), txn.Applied, k.apply(staging()), nil)
-			k.wantsNothing(d.Answered(commit, txn.Applied, k.apply(commit), nil))
+			abort = d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
+			k.wantsNothing(d.OnOwnProposal(commit, txn.Applied, k.apply(commit), nil))
 		} else {
-			abort = d.Answered(staging(), txn.Refused, nil, txn.ErrFuture)
+			abort = d.OnOwnProposal(staging(), txn.Refused, nil, txn.ErrFuture)
 			_, _, err := txn.Step(k.at, nil, commit)
 			if !errors.Is(err, txn.ErrUnknown) {
 				t.Fatalf("the commit of what was not staged: %v", err)
 			}
-			k.wantsNothing(d.Answered(commit, txn.Refused, nil, err))
+			k.wantsNothing(d.OnOwnProposal(commit, txn.Refused, nil, err))
 		}
-		k.wants(abort, decidesAbort, txn.GoesOn)
-		k.wants(d.Answered(abort.Propose, txn.Applied, k.apply(abort.Propose), nil), decidesNothing, txn.GoesOn, aborts...)
+		k.wants(abort, decidesAbort, txn.Continue)
+		k.wants(d.OnOwnProposal(abort.Propose, txn.Applied, k.apply(abort.Propose), nil), decidesNothing, txn.Continue, aborts...)
 	}
 }
 
@@ -168,9 +168,9 @@ func TestUnclearCommitBehindStaging(t *testing.T) {
 	for _, fate := range []txn.Fate{txn.Unclear, txn.Unwritten} {
 		k := newMachine(t)
 		d, _ := txn.Open(staging(), true)
-		d.Voted(1, txn.VoteCommit, nil, txn.Reason{})
-		commit := d.Voted(2, txn.VoteCommit, nil, txn.Reason{}).Propose
-		k.wants(d.Answered(commit, fate, nil, nil), decidesNothing, txn.AwaitBarrier)
+		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
+		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
+		k.wants(d.OnOwnProposal(commit, fate, nil, nil), decidesNothing, txn.AwaitBarrier)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestRefusedStagingThatEndsThere(t *testing.T) {
 	} {
 		k := newMachine(t)
 		d, _ := txn.Open(staging(), tt.early)
-		acts := d.Answered(staging(), tt.fate, nil, tt.why)
+		acts := d.OnOwnProposal(staging(), tt.fate, nil, tt.why)
 		k.wants(acts, decidesNothing, txn.Release)
 		if !acts.Refused || !d.Stopped() {
 			t.Errorf("%v: told %t, stopped %t", tt.why, acts.Refused, d.Stopped())
@@ -202,12 +202,12 @@ func TestTombstoneTakesOverEarlyPrepares(t *testing.T) {
 	k := newMachine(t)
 	k.apply(txn.Presume{ID: staging().ID})
 	d, _ := txn.Open(staging(), true)
-	acts := d.Answered(staging(), txn.Applied, k.apply(staging()), nil)
-	k.wants(acts, decidesAbort, txn.GoesOn)
+	acts := d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
+	k.wants(acts, decidesAbort, txn.Continue)
 	if acts.Refused {
 		t.Error("an abort that stands is an answer, and no refusal")
 	}
-	k.wants(d.Answered(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.GoesOn, aborts...)
+	k.wants(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.Continue, aborts...)
 }
 
 // R5: a drive that cannot know stops, whatever it was told of and whatever it hears
@@ -218,38 +218,38 @@ func TestUnclearProposal(t *testing.T) {
 		return newMachine(t), d
 	}
 	k, d := open()
-	k.wants(d.Answered(staging(), txn.Unclear, nil, nil), decidesNothing, txn.AwaitBarrier)
-	if d.Heard(1, txn.Done) || d.Wants(prepares[0]) || d.Wants(commits[0]) {
+	k.wants(d.OnOwnProposal(staging(), txn.Unclear, nil, nil), decidesNothing, txn.AwaitBarrier)
+	if d.OnReceipt(1, txn.Done) || d.Wants(prepares[0]) || d.Wants(commits[0]) {
 		t.Error("a stopped drive goes on")
 	}
 	for _, acts := range []txn.Acts{
-		d.Answered(staging(), txn.Applied, k.apply(staging()), nil), d.Noticed(txn.Applied, k.state),
-		d.Voted(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}), d.Withdraw(txn.TimeIsUp),
+		d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), d.OnOtherCommand(txn.Applied, k.state),
+		d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}), d.RequestAbort(txn.TimeIsUp),
 	} {
 		k.wantsNothing(acts)
 	}
 	next, acts := d.AfterBarrier(k.state, beginning) // it was staged after all
-	k.wants(acts, decidesNothing, txn.GoesOn, prepares...)
+	k.wants(acts, decidesNothing, txn.Continue, prepares...)
 	if next.Decided() {
 		t.Error("decided by nobody")
 	}
 
 	k, d = open()
-	d.Answered(staging(), txn.Unclear, nil, nil)
+	d.OnOwnProposal(staging(), txn.Unclear, nil, nil)
 	_, acts = d.AfterBarrier(nil, beginning) // it was not
-	k.wants(acts, decidesAbort, txn.GoesOn)
+	k.wants(acts, decidesAbort, txn.Continue)
 
 	late, _ := txn.Open(staging(), false)
-	late.Answered(staging(), txn.Unclear, nil, nil)
+	late.OnOwnProposal(staging(), txn.Unclear, nil, nil)
 	if next, acts := late.AfterBarrier(nil, beginning); next != nil || acts.Propose != nil {
 		t.Errorf("nothing was prepared, and %+v is due", acts)
 	}
 
 	k, d = open()
-	d.Answered(staging(), txn.Applied, k.apply(staging()), nil)
-	k.wants(d.Noticed(txn.Unclear, nil), decidesNothing, txn.AwaitBarrier) // somebody else's command
-	k.wantsNothing(d.Voted(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}))
-	k.wantsNothing(d.Withdraw(txn.TimeIsUp))
+	d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
+	k.wants(d.OnOtherCommand(txn.Unclear, nil), decidesNothing, txn.AwaitBarrier) // somebody else's command
+	k.wantsNothing(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}))
+	k.wantsNothing(d.RequestAbort(txn.TimeIsUp))
 	k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit, ReadOnly: []int{1, 2}})
 	if next, _ := d.AfterBarrier(k.state, beginning); next != nil {
 		t.Errorf("%s is driven on", k.state.State)
@@ -261,17 +261,17 @@ func TestUnclearProposal(t *testing.T) {
 func TestRefusedProposals(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Resume(k.apply(staging()), beginning)
-	c := d.Withdraw(txn.TimeIsUp).Propose
-	k.wants(d.Answered(c, txn.Unwritten, nil, nil), decidesNothing, txn.AwaitBarrier)
+	c := d.RequestAbort(txn.TimeIsUp).Propose
+	k.wants(d.OnOwnProposal(c, txn.Unwritten, nil, nil), decidesNothing, txn.AwaitBarrier)
 
 	d, _ = txn.Resume(k.apply(c), beginning)
-	d.Heard(1, txn.Done)
-	d.Heard(2, txn.Done)
+	d.OnReceipt(1, txn.Done)
+	d.OnReceipt(2, txn.Done)
 	receipts := d.Receipts()
 	if len(receipts.Receipts) != 2 {
 		t.Fatalf("receipts %+v", receipts)
 	}
-	k.wants(d.Answered(receipts, txn.Refused, nil, fmt.Errorf("entry: %w", txn.ErrUnknown)), decidesNothing, txn.Release)
+	k.wants(d.OnOwnProposal(receipts, txn.Refused, nil, fmt.Errorf("entry: %w", txn.ErrUnknown)), decidesNothing, txn.Release)
 }
 
 // A barrier may show a state before the answer to an earlier entry arrives.
@@ -281,9 +281,9 @@ func TestOlderStatesAreDropped(t *testing.T) {
 	committing := k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit})
 	half := k.apply(txn.Acknowledge{ID: staging().ID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})
 	d, acts := txn.Resume(half, beginning)
-	k.wants(acts, decidesNothing, txn.GoesOn, commits[1])
+	k.wants(acts, decidesNothing, txn.Continue, commits[1])
 	for _, older := range []*txn.Transaction{preparing, committing} {
-		k.wantsNothing(d.Noticed(txn.Applied, older))
+		k.wantsNothing(d.OnOtherCommand(txn.Applied, older))
 		if d.Transaction() != half {
 			t.Errorf("went back to %s", older.State)
 		}
@@ -294,7 +294,7 @@ func TestOlderStatesAreDropped(t *testing.T) {
 	without := begun.state
 	with := begun.apply(txn.Enlist{ID: staging().ID, Branch: pair()[0]})
 	d, _ = txn.Resume(with, beginning)
-	k.wantsNothing(d.Noticed(txn.Applied, without))
+	k.wantsNothing(d.OnOtherCommand(txn.Applied, without))
 	if len(d.Branches()) != 1 {
 		t.Error("lost a branch")
 	}
@@ -305,9 +305,9 @@ func TestResumeAfterTheDeadline(t *testing.T) {
 	k := newMachine(t)
 	tx := k.apply(staging())
 	_, acts := txn.Resume(tx, tx.Deadline()-1)
-	k.wants(acts, decidesNothing, txn.GoesOn, prepares...)
+	k.wants(acts, decidesNothing, txn.Continue, prepares...)
 	_, acts = txn.Resume(tx, tx.Deadline())
-	k.wants(acts, decidesAbort, txn.GoesOn)
+	k.wants(acts, decidesAbort, txn.Continue)
 }
 
 // R9: whoever waits for delivery hears of it together with the damage, which is read
@@ -316,16 +316,16 @@ func TestDeliveredWaitsForTheDamage(t *testing.T) {
 	k := newMachine(t)
 	k.apply(staging())
 	d, _ := txn.Resume(k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit}), beginning)
-	if d.Heard(1, txn.Done); d.Delivered() {
+	if d.OnReceipt(1, txn.Done); d.Delivered() {
 		t.Error("delivered to a half")
 	}
-	if !d.Heard(2, txn.HeuristicAbort) || d.Heard(2, txn.Done) {
+	if !d.OnReceipt(2, txn.HeuristicAbort) || d.OnReceipt(2, txn.Done) {
 		t.Error("the first answer stands")
 	}
 	if d.Delivered() {
 		t.Error("delivered before the damage is replicated")
 	}
-	k.wants(d.Answered(d.Receipts(), txn.Applied, k.apply(d.Receipts()), nil), decidesNothing, txn.Release)
+	k.wants(d.OnOwnProposal(d.Receipts(), txn.Applied, k.apply(d.Receipts()), nil), decidesNothing, txn.Release)
 	if !d.Delivered() || d.Transaction().Damage() != txn.HeuristicAbort {
 		t.Errorf("delivered %t, damage %s", d.Delivered(), d.Transaction().Damage())
 	}
@@ -384,11 +384,11 @@ func TestOrphan(t *testing.T) {
 // own, and is no orphan; later only those that it has are not.
 func TestDrives(t *testing.T) {
 	d, _ := txn.Open(staging(), true)
-	if !d.Drives("bank", 1) || !d.Drives("shop", 2) {
+	if !d.OwnsBranch("bank", 1) || !d.Drives("shop", 2) {
 		t.Error("what is being staged is given up")
 	}
 	d, _ = txn.Resume(newMachine(t).apply(staging()), beginning)
-	if !d.Drives("bank", 1) || !d.Drives("shop", 2) || d.Drives("bank", 2) || d.Drives("bank", 3) {
+	if !d.OwnsBranch("bank", 1) || !d.Drives("shop", 2) || d.Drives("bank", 2) || d.Drives("bank", 3) {
 		t.Error("branches are mistaken")
 	}
 }
@@ -398,14 +398,14 @@ func TestSame(t *testing.T) {
 	d, _ := txn.Open(staging(), false)
 	print := txn.ContentFingerprint(false, pair())
 	other := txn.ContentFingerprint(false, pair()[:1])
-	if !d.Same(print) || d.Same(other) {
+	if !d.MatchesContent(print) || d.MatchesContent(other) {
 		t.Error("content is mistaken")
 	}
 	d, _ = txn.Resume(newMachine(t).apply(txn.Presume{ID: staging().ID}), beginning)
-	if !d.Same(print) || !d.Same(other) {
+	if !d.MatchesContent(print) || !d.MatchesContent(other) {
 		t.Error("a tombstone refuses")
 	}
-	if d.Drives("bank", 1) {
+	if d.OwnsBranch("bank", 1) {
 		t.Error("a tombstone without branches drives one")
 	}
 	if !reflect.DeepEqual(d.Transaction().Branches, d.Branches()) {
@@ -422,5 +422,5 @@ func TestResumeDoesNotCommitAnUnsealedTransaction(t *testing.T) {
 	message.Mode = txn.Deferred
 	d, acts := txn.Resume(k.apply(txn.Enlist{ID: s.ID, Branch: message}), beginning)
 	k.wantsNothing(acts)
-	k.wants(d.Noticed(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), decidesCommit, txn.GoesOn)
+	k.wants(d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), decidesCommit, txn.Continue)
 }

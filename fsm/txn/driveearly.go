@@ -21,13 +21,13 @@ func (d *Drive) PrepareEarly(branch int) Acts {
 	return Acts{Calls: []Work{{PrepareBranch, branch}}}
 }
 
-// votedEarly is Voted for an Active transaction.
+// votedEarly is OnVote for an Active transaction.
 func (d *Drive) votedEarly(branch int, v Vote, result []byte, why Reason) Acts {
 	if v == VoteAbort {
-		return d.Withdraw(why)
+		return d.RequestAbort(why)
 	}
 	if err := d.CheckResult(len(result)); err != nil {
-		return d.Withdraw(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
+		return d.RequestAbort(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
 	}
 	c := RecordVote{ID: d.id, Branch: branch, Vote: v, Result: result}
 	d.ahead = append(d.ahead, c)

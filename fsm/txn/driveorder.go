@@ -6,7 +6,7 @@ package txn
 // heldBack reports whether a branch's prepare must wait for the vote of another branch.
 func (d *Drive) heldBack(branch int) bool {
 	participant := d.branches[branch-1].Participant
-	if !d.contention.Ordered(participant) {
+	if !d.contention.Sequential(participant) {
 		return false
 	}
 	for i := range d.branches {
@@ -36,8 +36,8 @@ func (d *Drive) HeldBack(branch int) bool {
 	return d.inOrder && d.preparing() && d.asked[branch-1] == 0 && !d.ballot.heard(branch)
 }
 
-// InOrder reports whether the drive has held back a prepare until another branch had voted.
-func (d *Drive) InOrder() bool { return d.inOrder }
+// PreparedSequentially reports whether the drive has held back a prepare until another branch had voted.
+func (d *Drive) PreparedSequentially() bool { return d.inOrder }
 
 // preparing reports whether the drive is collecting votes, and may still commit.
 func (d *Drive) preparing() bool {

@@ -213,9 +213,9 @@ func (c Cluster) MayHaveLostRun(t *Transaction) bool {
 	return c.KeysLost() && (t.freesKey() || t.Reason.Code == ReasonOperator)
 }
 
-// Overtaken reports whether somebody aborted a run before the log knew its key. Its reason reads
+// AbortedBeforeStaging reports whether somebody aborted a run before the log knew its key. Its reason reads
 // as a refusal for good, and yet the key is free: that is no answer for the key's client.
-func (t *Transaction) Overtaken() bool {
+func (t *Transaction) AbortedBeforeStaging() bool {
 	return t.Tombstone() && t.Decision() == Abort && !t.Reason.MayRetry()
 }
 

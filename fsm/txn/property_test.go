@@ -227,7 +227,7 @@ func TestBallotNeedsEveryVote(t *testing.T) {
 				ballot.Stage()
 				staged = true
 			case 1:
-				ballot.Withdraw(txn.Reason{Code: txn.ReasonTimeout})
+				ballot.RequestAbort(txn.Reason{Code: txn.ReasonTimeout})
 				no = true
 			default:
 				n := rapid.IntRange(1, len(branches)).Draw(t, "branch")

@@ -382,7 +382,7 @@ func (s *transcript) vote(t *testing.T, name string, d *datadriven.TestData) {
 
 func (s *transcript) withdraw(t *testing.T, name string, why txn.Reason) {
 	t.Helper()
-	s.ballot(name).Withdraw(why)
+	s.ballot(name).RequestAbort(why)
 	s.conclude(t, name)
 }
 

@@ -163,7 +163,7 @@ func TestBallotWaitsForTheSeal(t *testing.T) {
 	if v, ok := open.Verdict(); ok {
 		t.Errorf("an open transaction got the verdict %+v", v)
 	}
-	open.Withdraw(txn.Reason{Code: txn.ReasonClient})
+	open.RequestAbort(txn.Reason{Code: txn.ReasonClient})
 	if v, ok := open.Verdict(); !ok || v.Decision != txn.Abort {
 		t.Errorf("verdict %+v %t after the client withdrew", v, ok)
 	}

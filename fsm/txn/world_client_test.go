@@ -259,7 +259,7 @@ func (l *leader) submit(s txn.Stage, until milestone, tell func(answer)) {
 		tell(answer{err: errNotLeader})
 	case l.inDoubt(known):
 		tell(answer{err: txn.ErrLost})
-	case d != nil && !d.Same(print), known != nil && !known.Tombstone() && known.Fingerprint != print:
+	case d != nil && !d.MatchesContent(print), known != nil && !known.Tombstone() && known.Fingerprint != print:
 		tell(answer{err: errMismatch})
 	case d != nil:
 		d.await(until, tell)
@@ -342,7 +342,7 @@ func (l *leader) abort(id txn.TxID, tell func(answer)) {
 	switch {
 	case l.over(), l.inDoubt(known):
 	case d != nil:
-		l.carry(d, d.Withdraw(why), nil)
+		l.carry(d, d.RequestAbort(why), nil)
 		d.await(untilDecided, tell)
 	case known != nil:
 		tell(answer{tx: known, delivered: true})

@@ -248,7 +248,7 @@ func lastRun(states map[txn.TxID]*txn.Transaction, name keyName) (last *txn.Tran
 // it: it asks again where the run may be followed by another.
 func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) {
 	tell := func(a answer) {
-		if a.err == nil && a.tx.Overtaken() {
+		if a.err == nil && a.tx.AbortedBeforeStaging() {
 			a = answer{err: errUnknown}
 		}
 		client(a)

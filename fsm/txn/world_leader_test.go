@@ -215,7 +215,7 @@ func (l *leader) begin(s txn.Stage) *drive {
 func (l *leader) setDeadline(d *drive, left time.Duration) {
 	l.w.after(max(left, 0), func() {
 		if !l.over() {
-			l.carry(d, d.Withdraw(txn.TimeIsUp), nil)
+			l.carry(d, d.RequestAbort(txn.TimeIsUp), nil)
 		}
 	})
 }
@@ -249,7 +249,7 @@ func (l *leader) propose(d *drive, c txn.Command) {
 	}
 	l.write(c, func(tx *txn.Transaction, err error) {
 		if !l.over() {
-			l.carry(d, d.Answered(c, fateOf(err), tx, err), err)
+			l.carry(d, d.OnOwnProposal(c, fateOf(err), tx, err), err)
 		}
 	})
 }
@@ -261,7 +261,7 @@ func (l *leader) command(c txn.Command, done func(*txn.Transaction, error)) {
 			return
 		}
 		if d := l.find(c.Transaction()); d != nil {
-			l.carry(d, d.Noticed(fateOf(err), tx), err)
+			l.carry(d, d.OnOtherCommand(fateOf(err), tx), err)
 		}
 		done(tx, err)
 	})
@@ -278,7 +278,7 @@ func (l *leader) catchUp(d *drive) {
 	}
 	if tx.State.Decided() && (d.known == nil || !d.known.State.Decided()) {
 		l.w.at(l, "the decision is applied")
-		if d.InOrder() {
+		if d.PreparedSequentially() {
 			l.w.stats.inOrder++
 		}
 	}
@@ -404,13 +404,13 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 		ended()
 		w.at(l, "a vote is heard")
 		if vote.Kind == txn.VoteAbort && vote.Retry {
-			l.contention.Conflicted(l.clock(), d.Drive, call.Branch, w.now.Sub(sent))
+			l.contention.OnConflict(l.clock(), d.Drive, call.Branch, w.now.Sub(sent))
 		}
 		kind, why := vote.Kind, txn.Reason{Code: txn.ReasonVote, Branch: call.Branch, Detail: vote.Reason, Retry: vote.Retry}
 		if err != nil {
 			kind, why = txn.VoteAbort, txn.Reason{Code: txn.ReasonUnavailable, Branch: call.Branch, Detail: err.Error()}
 		}
-		l.carry(d, d.Voted(call.Branch, kind, []byte(vote.Result), why), nil)
+		l.carry(d, d.OnVote(call.Branch, kind, []byte(vote.Result), why), nil)
 	}
 	b := l.branch(r, d.id, call.Branch, d.Branches()[call.Branch-1].Digest)
 	w.send(r, call.Kind, b, voted)
@@ -464,7 +464,7 @@ func (w *world) mayLeave(id txn.TxID, kind txn.WorkKind, r *resource, number int
 }
 
 func (l *leader) acknowledge(d *drive, branch int, receipt txn.Receipt) {
-	if !d.Heard(branch, receipt) {
+	if !d.OnReceipt(branch, receipt) {
 		return
 	}
 	if d.heardAt == 0 {
@@ -483,7 +483,7 @@ func (l *leader) scheduleFlush(d *drive) {
 		d.flushing = false
 		switch {
 		case l.over() || d.Stopped():
-		case d.AllHeard() || l.w.now.Sub(d.heardAt) >= partialAfter:
+		case d.HasAllReceipts() || l.w.now.Sub(d.heardAt) >= partialAfter:
 			d.heardAt = 0
 			l.propose(d, d.Receipts())
 		default:
@@ -521,7 +521,7 @@ func (l *leader) endOrphans(r *resource, first []branchID) {
 	l.barrier(func() {
 		suspects := slices.DeleteFunc(first, func(b branchID) bool {
 			d := l.find(b.txid)
-			return d != nil && d.Drives(r.name, b.number)
+			return d != nil && d.OwnsBranch(r.name, b.number)
 		})
 		l.w.after(l.w.short(), func() {
 			for _, b := range suspects {

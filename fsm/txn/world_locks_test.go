@@ -14,7 +14,7 @@ import (
 
 const (
 	hotRows = 2 // per participant
-	// shortLockTimeout is long enough for Contention.Conflicted to take it for a lock timeout.
+	// shortLockTimeout is long enough for Contention.OnConflict to take it for a lock timeout.
 	shortLockTimeout = 120 * time.Millisecond
 	// slowPrepare is the longest that a slow prepare works once it has its locks.
 	slowPrepare = 60 * time.Millisecond
@@ -180,7 +180,7 @@ func (l *leader) report(r *resource, reported []participants.LockWait) {
 			l.w.violate("a deadlock's victim is a drive that has ended: %s", victim.Reason)
 		}
 		l.w.say("epoch %d aborts %s: %s", l.epoch, l.w.name(d.id), victim.Reason)
-		l.carry(d, d.Withdraw(victim.Reason), nil)
+		l.carry(d, d.RequestAbort(victim.Reason), nil)
 	}
 }
 
@@ -218,7 +218,7 @@ func (w *world) runHot(bursts int) {
 	if w.stats.lockTimeouts > 0 {
 		w.violate("%d prepares waited until their lock timeout although every participant reports lock waits", w.stats.lockTimeouts)
 	}
-	if w.leader.contention.Advance(w.leader.clock()); slices.ContainsFunc(w.resources, func(r *resource) bool { return w.leader.contention.Ordered(r.name) }) {
+	if w.leader.contention.Advance(w.leader.clock()); slices.ContainsFunc(w.resources, func(r *resource) bool { return w.leader.contention.Sequential(r.name) }) {
 		w.violate("participants are still prepared in order long after the last lock wait")
 	}
 }

@@ -43,7 +43,7 @@ var mutants = []mutant{
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRefusedDecisionIsPaced",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
-		in:     "fsm/txn Drive.Voted", from: "return Acts{Propose: d.consider(), Calls: d.release()}", to: `
+		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.release()}", to: `
 			a := Acts{Propose: d.consider(), Calls: d.release()}
 			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit {
 				for i := range d.branches {
