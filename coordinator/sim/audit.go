@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -129,7 +129,7 @@ func (w *World) audit() {
 		}
 	}
 	ops := forJudge(w.record.Ops())
-	for _, v := range history.Judge(ops) {
+	for _, v := range linearizability.Check(ops) {
 		w.violation("%v", v)
 	}
 	w.Histories, w.Orders, w.Calls = len(w.contents), len(w.orders), len(ops)
@@ -248,7 +248,7 @@ func (w *World) auditBranch(id txn.TxID, number int, b txn.Branch, ran bool, tx 
 		w.violation("%s applied %q at %s, but its payload is %q", branch.Name(), payload, b.Participant, b.Payload)
 	}
 	if state == participants.StatusCommitted && (tx == nil || tx.Key() == "") {
-		w.record.Found(auditClient, id.String(), history.Committed, b.Participant)
+		w.record.Found(auditClient, id.String(), linearizability.Committed, b.Participant)
 	}
 }
 
@@ -268,7 +268,7 @@ func (w *World) stopAll() {
 // with its violations.
 func (w *World) Save(dir, replay string) error {
 	ops := forJudge(w.record.Ops())
-	if err := history.Save(dir, replay, ops, history.Judge(ops)); err != nil {
+	if err := linearizability.Save(dir, replay, ops, linearizability.Check(ops)); err != nil {
 		return err
 	}
 	return os.WriteFile(filepath.Join(dir, "story.txt"), []byte(w.Story()), 0o644)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -209,10 +209,10 @@ func (c *client) submit(id txn.TxID, what content) {
 	submit := func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Submit(ctx, s)
 	}
-	c.countAnswer(c.run(id.String(), history.Run, submit))
+	c.countAnswer(c.run(id.String(), linearizability.Run, submit))
 	if c.rng.IntN(4) == 0 {
 		time.Sleep(between(c.rng, 0, 400*time.Millisecond))
-		c.run(id.String(), history.Run, submit)
+		c.run(id.String(), linearizability.Run, submit)
 	}
 }
 
@@ -221,10 +221,10 @@ type nodeCall func(context.Context, *node.Node) (coordinator.Result, error)
 
 // run repeats a call until its answer is an outcome, or the client has had enough. Each
 // call that may have done something is one of the history, about a txid or an order.
-func (c *client) run(register string, kind history.Kind, call nodeCall) history.Answer {
+func (c *client) run(register string, kind linearizability.Kind, call nodeCall) linearizability.Answer {
 	ctx, cancel := c.context()
 	defer cancel()
-	mayCommit := kind == history.Run
+	mayCommit := kind == linearizability.Run
 	for {
 		end := c.record.Begin(c.n, kind, register)
 		r, where, err := c.ask(ctx, call)
@@ -232,7 +232,7 @@ func (c *client) run(register string, kind history.Kind, call nodeCall) history.
 		case err == nil:
 			a := answer(r.Decision())
 			end(a, where, "")
-			if a == history.Committed {
+			if a == linearizability.Committed {
 				c.noteReported(r.Transaction.ID)
 			}
 			if mayCommit {
@@ -240,27 +240,27 @@ func (c *client) run(register string, kind history.Kind, call nodeCall) history.
 			}
 			return a
 		case errors.Is(err, errAgain):
-			end(history.Undecided, where, err.Error())
-			return history.Undecided
+			end(linearizability.Undecided, where, err.Error())
+			return linearizability.Undecided
 		case mayCommit && errors.Is(err, coordinator.ErrAborted):
-			end(history.Aborted, where, err.Error())
-			return history.Aborted
+			end(linearizability.Aborted, where, err.Error())
+			return linearizability.Aborted
 		case !mayCommit && errors.Is(err, coordinator.ErrCommitted):
-			end(history.Committed, where, "")
-			return history.Committed
+			end(linearizability.Committed, where, "")
+			return linearizability.Committed
 		case errors.Is(err, coordinator.ErrOutcomeUnknown):
-			end(history.Unknown, where, err.Error())
+			end(linearizability.Unknown, where, err.Error())
 			if ctx.Err() != nil || mayCommit && c.rng.IntN(10) == 0 {
-				return history.Unknown
+				return linearizability.Unknown
 			}
 		case errors.Is(err, coordinator.ErrNotLeader),
 			mayCommit && (errors.Is(err, txn.ErrContentMismatch) || errors.Is(err, txn.ErrKeyReused) || errors.Is(err, txn.ErrSealed)):
-			end(history.Unknown, where, refused)
+			end(linearizability.Unknown, where, refused)
 			return refused
 		default:
-			end(history.Unknown, where, err.Error())
+			end(linearizability.Unknown, where, err.Error())
 			c.violation("client %d, %s of %s at %s: %v", c.n, kind, register, where, err)
-			return history.Unknown
+			return linearizability.Unknown
 		}
 		c.pause(ctx)
 	}
@@ -309,14 +309,14 @@ func (c *client) pause(ctx context.Context) {
 	}
 }
 
-func answer(d txn.Decision) history.Answer {
+func answer(d txn.Decision) linearizability.Answer {
 	switch d {
 	case txn.Commit:
-		return history.Committed
+		return linearizability.Committed
 	case txn.Abort:
-		return history.Aborted
+		return linearizability.Aborted
 	default:
-		return history.Undecided
+		return linearizability.Undecided
 	}
 }
 
@@ -354,7 +354,7 @@ func (c *client) interact(id txn.TxID, what content) {
 	leaves, aborts := c.rng.IntN(8) == 0, c.rng.IntN(10) == 0
 	timeout := c.timeout()
 
-	end := c.record.Begin(c.n, history.Run, id.String())
+	end := c.record.Begin(c.n, linearizability.Run, id.String())
 	step := func(call func(*node.Node) error) bool {
 		for {
 			_, where, err := c.ask(ctx, func(_ context.Context, n *node.Node) (coordinator.Result, error) {
@@ -378,7 +378,7 @@ func (c *client) interact(id txn.TxID, what content) {
 		c.mu.Lock()
 		c.unsealed[id] = true
 		c.mu.Unlock()
-		end(history.Unknown, "", refused)
+		end(linearizability.Unknown, "", refused)
 	}
 	if !step(func(n *node.Node) error { _, err := n.Coordinator.Begin(ctx, id, timeout); return err }) {
 		quit()
@@ -409,8 +409,8 @@ func (c *client) interact(id txn.TxID, what content) {
 		c.abort(id)
 		return
 	}
-	end(history.Unknown, "", refused) // nothing so far asked for a commit
-	c.countAnswer(c.run(id.String(), history.Run, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+	end(linearizability.Unknown, "", refused) // nothing so far asked for a commit
+	c.countAnswer(c.run(id.String(), linearizability.Run, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Commit(ctx, id, votes, coordinator.Wait(c.n%2))
 	}))
 }
@@ -430,27 +430,27 @@ func (c *client) prepareExternal(id txn.TxID, number int, b txn.Branch) txn.Vote
 
 // abort asks for an abort until it knows what became of that.
 func (c *client) abort(id txn.TxID) {
-	told := c.run(id.String(), history.Abort, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+	told := c.run(id.String(), linearizability.Abort, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Abort(ctx, id, "changed my mind", coordinator.WaitDecision)
 	})
-	if told == history.Committed {
+	if told == linearizability.Committed {
 		c.noteReported(id)
 	}
 }
 
 // inquire asks for an outcome that will stand.
 func (c *client) inquire(id txn.TxID) {
-	c.run(id.String(), history.Inquire, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+	c.run(id.String(), linearizability.Inquire, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Inquire(ctx, id)
 	})
 }
 
 // forJudge is the history for its judge: a run that was refused did nothing, except
 // that somebody may have aborted what it left behind (rules R4 and R6).
-func forJudge(ops []history.Op) []history.Op {
+func forJudge(ops []linearizability.Op) []linearizability.Op {
 	for i := range ops {
-		if ops[i].Kind == history.Run && ops[i].Note == refused {
-			ops[i].Kind, ops[i].Return = history.Abort, 0
+		if ops[i].Kind == linearizability.Run && ops[i].Note == refused {
+			ops[i].Kind, ops[i].Return = linearizability.Abort, 0
 		}
 	}
 	return ops

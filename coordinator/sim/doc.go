@@ -7,7 +7,7 @@
 // when, to whom; what clients ask for and how long they wait; what each participant
 // answers; how long links and disks take. A world ends with everything repaired and
 // finished, and with an audit: what clients were told is a history that
-// coordinator/history judges, and nodes and participants must agree on every
+// coordinator/linearizability judges, and nodes and participants must agree on every
 // transaction, each with one effect or none.
 //
 // In two worlds of five, participants lock a few hot rows, so that prepares wait and

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/coordinator/node"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -81,7 +81,7 @@ func (c *client) order(o *order, what content) {
 		return r, err
 	}
 	for range 1 + c.rng.IntN(3) {
-		c.countAnswer(c.run(o.String(), history.Run, submit))
+		c.countAnswer(c.run(o.String(), linearizability.Run, submit))
 		time.Sleep(between(c.rng, 0, 400*time.Millisecond))
 	}
 }
@@ -139,15 +139,15 @@ func (c *client) meddle(o *order) {
 
 // giveUp aborts an order, or asks for its outcome, by its key.
 func (c *client) giveUp(o *order) {
-	kind, wait := history.Abort, coordinator.Wait(c.rng.IntN(2))
+	kind, wait := linearizability.Abort, coordinator.Wait(c.rng.IntN(2))
 	if c.rng.IntN(3) == 0 {
-		kind = history.Inquire
+		kind = linearizability.Inquire
 	}
 	told := c.run(o.String(), kind, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		switch {
 		case !n.Machine.HoldsAbortedKeys():
 			return coordinator.Result{}, coordinator.ErrNotLeader // the API rejects it
-		case kind == history.Inquire:
+		case kind == linearizability.Inquire:
 			return n.Coordinator.InquireKey(ctx, o.owner, o.key)
 		default:
 			return n.Coordinator.AbortKey(ctx, o.owner, o.key, "gave up", wait)
@@ -155,7 +155,7 @@ func (c *client) giveUp(o *order) {
 	})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	o.aborted = told == history.Aborted
+	o.aborted = told == linearizability.Aborted
 }
 
 // scriptRun draws a participant's answer to a run when it first hears of it: nobody knows the

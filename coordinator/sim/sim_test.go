@@ -19,7 +19,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -102,7 +102,7 @@ func TestViolationLeavesEvidence(t *testing.T) {
 		want  string
 	}{
 		"a client was told the other thing": {func(w *World, id txn.TxID, _ *txn.Transaction) {
-			w.record.Begin(9999, history.Run, id.String())(history.Aborted, "n1", "")
+			w.record.Begin(9999, linearizability.Run, id.String())(linearizability.Aborted, "n1", "")
 		}, "are not linearizable"},
 		"an effect is missing": {func(w *World, id txn.TxID, tx *txn.Transaction) {
 			w.fakes[tx.Branches[0].Participant].Lose(w.branch(id, 1))

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -60,7 +60,7 @@ type Tally struct {
 	// Faults are what was done, and Ended the terms that ended with it, by name.
 	Faults, Ended map[string]int
 	// Told are the answers that clients got.
-	Told map[history.Answer]int
+	Told map[linearizability.Answer]int
 	// Transactions by their end, and Never those that no log ever heard of.
 	Committed, Aborted, Never int
 	Histories, Calls          int
@@ -72,7 +72,7 @@ type Tally struct {
 }
 
 func (t *Tally) init() {
-	t.Told, t.Faults, t.Ended = map[history.Answer]int{}, map[string]int{}, map[string]int{}
+	t.Told, t.Faults, t.Ended = map[linearizability.Answer]int{}, map[string]int{}, map[string]int{}
 }
 
 // Add sums up.
@@ -194,7 +194,7 @@ func (w *World) addStruck(c stepCounts) {
 }
 
 // countAnswer counts an answer.
-func (w *World) countAnswer(a history.Answer) {
+func (w *World) countAnswer(a linearizability.Answer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.Told[a]++

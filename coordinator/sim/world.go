@@ -13,7 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster/clustertest"
 	"github.com/decree-tx/decree/coordinator"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -67,7 +67,7 @@ type World struct {
 	rng     *rand.Rand // of the goroutine that runs the world; see round
 	network *clustertest.Network
 	fakes   participanttest.Fakes
-	record  *history.Recorder
+	record  *linearizability.Recorder
 	clients sync.WaitGroup
 	exits   sync.WaitGroup // processes: each is waited for to its end
 	routes  cutRoutes
@@ -146,7 +146,7 @@ func newWorld(p Plan) *World {
 	}
 	w := &World{
 		plan: p, began: time.Now(), rng: rng, nextNode: 1,
-		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, record: history.NewRecorder(),
+		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, record: linearizability.NewRecorder(),
 		members: map[string]*member{}, contents: map[txn.TxID][]content{}, unsealed: map[txn.TxID]bool{},
 		underway: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
 		commits: map[string][]txn.TxID{},

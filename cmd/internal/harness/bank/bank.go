@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 )
 
 // Bank is accounts at several participants of a cluster, and those who move money between
@@ -30,7 +30,7 @@ type Bank struct {
 	Sim      *testcluster.Participant // a simulated service that takes part in some transfers; nil for none
 	Timeout  time.Duration            // of a call: how long a client waits for its outcome
 	Ledger   *Ledger
-	History  *history.Recorder // of every call and its answer; nil keeps none
+	History  *linearizability.Recorder // of every call and its answer; nil keeps none
 
 	id   string // the cluster's, under which participants know it; set by Open
 	next int    // number of the next transfer; Run's, of which there is one at a time

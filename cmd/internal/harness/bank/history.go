@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -17,28 +17,28 @@ import (
 
 // record writes a call that is about to be made into the history, if one is kept; the
 // function takes what came of it.
-func (b *Bank) record(number int, kind history.Kind, txid string) (ended func(client.Result, error)) {
+func (b *Bank) record(number int, kind linearizability.Kind, txid string) (ended func(client.Result, error)) {
 	if b.History == nil {
 		return func(client.Result, error) {}
 	}
 	end := b.History.Begin(number, kind, txid)
 	return func(r client.Result, err error) {
 		if err != nil {
-			end(history.Unknown, "", err.Error())
+			end(linearizability.Unknown, "", err.Error())
 			return
 		}
 		end(answer(r.Outcome), "", r.Reason.Detail)
 	}
 }
 
-func answer(o client.Outcome) history.Answer {
+func answer(o client.Outcome) linearizability.Answer {
 	switch o {
 	case client.Committed:
-		return history.Committed
+		return linearizability.Committed
 	case client.Aborted:
-		return history.Aborted
+		return linearizability.Aborted
 	default:
-		return history.Undecided
+		return linearizability.Undecided
 	}
 }
 
@@ -73,17 +73,17 @@ func (b *Bank) interfere(ctx context.Context, number int, what interference, aft
 	defer cancel()
 	switch what {
 	case repeat:
-		ended := b.record(number, history.Run, o.TxID)
+		ended := b.record(number, linearizability.Run, o.TxID)
 		r, err := b.Cluster.Client.Submit(ctx, b.Transaction(o))
 		ended(r, err)
 		b.Ledger.noteRefusal("submitted again", o.TxID, err)
 	case inquire:
-		ended := b.record(number, history.Inquire, o.TxID)
+		ended := b.record(number, linearizability.Inquire, o.TxID)
 		r, err := b.Cluster.Client.Inquire(ctx, o.TxID)
 		ended(r, err)
 		b.Ledger.noteRefusal("inquired about", o.TxID, err)
 	default:
-		ended := b.record(number, history.Observe, o.TxID)
+		ended := b.record(number, linearizability.Observe, o.TxID)
 		seen, err := b.Cluster.Client.Get(ctx, o.TxID)
 		if errors.Is(err, client.ErrNotFound) {
 			err = nil // which promises nothing, and neither does Undecided here
@@ -121,7 +121,7 @@ func (b *Bank) Resolve(ctx context.Context) {
 			continue
 		}
 		bounded, cancel := context.WithTimeout(ctx, b.Timeout)
-		ended := b.record(0, history.Inquire, e.TxID)
+		ended := b.record(0, linearizability.Inquire, e.TxID)
 		r, err := b.Cluster.Client.Inquire(bounded, e.TxID)
 		cancel()
 		ended(r, err)
@@ -134,7 +134,7 @@ func (b *Bank) Resolve(ctx context.Context) {
 // AuditHistory adds what nodes and participants show in the end to a history, for the
 // transactions that it tells of, and has it judged: whether all that was told and found of
 // each can be true of one decision, made once (rule R1).
-func (e Evidence) AuditHistory(h *history.Recorder) (found Findings, violations []history.Violation) {
+func (e Evidence) AuditHistory(h *linearizability.Recorder) (found Findings, violations []linearizability.Violation) {
 	told, observer := map[string]bool{}, 0
 	for _, op := range h.Ops() {
 		told[op.TxID] = true
@@ -156,20 +156,20 @@ func (e Evidence) AuditHistory(h *history.Recorder) (found Findings, violations 
 			}
 		}
 	}
-	violations = history.Judge(h.Ops())
+	violations = linearizability.Check(h.Ops())
 	for _, v := range violations {
 		found.Note("%v", v)
 	}
 	return found, violations
 }
 
-func statusAnswer(s participants.Status) history.Answer {
+func statusAnswer(s participants.Status) linearizability.Answer {
 	switch s {
 	case participants.StatusCommitted:
-		return history.Committed
+		return linearizability.Committed
 	case participants.StatusAborted:
-		return history.Aborted
+		return linearizability.Aborted
 	default:
-		return history.Undecided
+		return linearizability.Undecided
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -27,11 +27,11 @@ import (
 // R1 and R5), and an outcome that was not learnt in time is learnt later.
 
 // judge makes a history of a world's orders and has it judged.
-func (w *world) judge() (Findings, []history.Violation) {
-	h := history.NewRecorder()
+func (w *world) judge() (Findings, []linearizability.Violation) {
+	h := linearizability.NewRecorder()
 	b := &Bank{History: h}
 	for _, e := range w.Entries {
-		b.record(0, history.Run, e.TxID)(e.Result, e.Err)
+		b.record(0, linearizability.Run, e.TxID)(e.Result, e.Err)
 	}
 	return w.AuditHistory(h)
 }
@@ -129,7 +129,7 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 	}
 	t.Cleanup(func() { c.Close() }) //nolint:errcheck // nothing is under way
 	b := newBank(t)
-	b.Cluster, b.Timeout, b.History, b.Sim = &testcluster.Cluster{Client: c}, 30*time.Second, history.NewRecorder(), nil
+	b.Cluster, b.Timeout, b.History, b.Sim = &testcluster.Cluster{Client: c}, 30*time.Second, linearizability.NewRecorder(), nil
 	return b
 }
 
@@ -196,13 +196,13 @@ func TestInterference(t *testing.T) {
 			t.Fatalf("%+v, %v", e, err)
 		}
 	}
-	seen := map[history.Kind]int{}
+	seen := map[linearizability.Kind]int{}
 	for _, o := range b.History.Ops() {
-		if o.Client == 1 && o.Answer == history.Committed {
+		if o.Client == 1 && o.Answer == linearizability.Committed {
 			seen[o.Kind]++
 		}
 	}
-	if seen[history.Run] == 0 || seen[history.Inquire] == 0 || seen[history.Observe] == 0 || len(b.Ledger.Refusals()) != 0 {
+	if seen[linearizability.Run] == 0 || seen[linearizability.Inquire] == 0 || seen[linearizability.Observe] == 0 || len(b.Ledger.Refusals()) != 0 {
 		t.Errorf("calls by kind: %v; refusals %v", seen, b.Ledger.Refusals())
 	}
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -29,7 +29,7 @@ func (b *Bank) submit(ctx context.Context, number int, o Order) (Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.Timeout)
 	defer cancel()
 	b.Ledger.begin(o)
-	ended := b.record(number, history.Run, o.TxID)
+	ended := b.record(number, linearizability.Run, o.TxID)
 	e := Entry{Order: o, Submitted: time.Now()}
 	e.Result, e.Err = b.Cluster.Client.Submit(ctx, b.Transaction(o))
 	e.Answered = time.Now()

@@ -14,7 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 )
 
 const (
@@ -73,9 +73,9 @@ func (r *run) auditOffice(ctx context.Context, office bank.Live) error {
 type evidence struct {
 	bank.Evidence
 	audit      bank.Audit
-	history    []history.Op
+	history    []linearizability.Op
 	judged     bank.Findings
-	violations []history.Violation
+	violations []linearizability.Violation
 }
 
 // audit reads everything, every node, and every resource behind decree's back, and holds it
@@ -146,7 +146,7 @@ func (r *run) checkFailovers() bank.Check {
 // save writes a line for every single thing, so that grep tells the story, and the
 // history with its violations and the command of a test like this one.
 func (e evidence) save(dir, command string) (path string, err error) {
-	if err := history.Save(filepath.Join(dir, "history"), command, e.history, e.violations); err != nil {
+	if err := linearizability.Save(filepath.Join(dir, "history"), command, e.history, e.violations); err != nil {
 		return "", err
 	}
 	path = filepath.Join(dir, "evidence.txt")

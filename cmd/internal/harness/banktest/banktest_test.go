@@ -19,7 +19,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -238,9 +238,9 @@ func execute(ctx context.Context, dir, office string, statements ...string) erro
 // TestForgedAnswerIsFound forges what the history says: an order that was committed
 // was told to be aborted too. It is found, and can be looked at.
 func TestForgedAnswerIsFound(t *testing.T) {
-	h := history.NewRecorder()
-	h.Begin(0, history.Run, "t1")(history.Committed, "", "")
-	h.Begin(1, history.Run, "t1")(history.Aborted, "", "forged")
+	h := linearizability.NewRecorder()
+	h.Begin(0, linearizability.Run, "t1")(linearizability.Committed, "", "")
+	h.Begin(1, linearizability.Run, "t1")(linearizability.Aborted, "", "forged")
 	r := &run{bank: &bank.Bank{Ledger: &bank.Ledger{}, History: h}}
 	checks := r.checks(bank.Evidence{Nodes: []bank.NodeView{{Node: "n1"}}})
 	i := slices.IndexFunc(checks, func(c bank.Check) bool { return c.Name == "history" && c.Findings == 1 })

@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/participants/loopback/ports"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -38,7 +38,7 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	r.bank = &bank.Bank{
-		Cluster: r.cluster, Accounts: r.cfg.Accounts, Hot: r.cfg.Hot, Balance: balance, Timeout: r.stepTimeout(), Ledger: &bank.Ledger{}, History: history.NewRecorder(),
+		Cluster: r.cluster, Accounts: r.cfg.Accounts, Hot: r.cfg.Hot, Balance: balance, Timeout: r.stepTimeout(), Ledger: &bank.Ledger{}, History: linearizability.NewRecorder(),
 	}
 	if err := r.openOffices(ctx); err != nil {
 		return err

@@ -34,7 +34,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -144,7 +144,7 @@ type CellResult struct {
 	Evidence     string   `json:"evidence,omitempty"` // the directory with all that is known of a wrong one
 
 	found      bank.Findings
-	violations []history.Violation
+	violations []linearizability.Violation
 }
 
 func (r *CellResult) count(entries []bank.Entry) {
@@ -288,7 +288,7 @@ func (r *run) keep(c *CellResult) {
 	c.Evidence = dir
 	text := r.again(*c) + "\n" + strings.Join(c.Wrong, "\n") + "\n"
 	err := errors.Join(
-		history.Save(filepath.Join(dir, "history"), r.again(*c), r.cluster.bank.History.Ops(), c.violations),
+		linearizability.Save(filepath.Join(dir, "history"), r.again(*c), r.cluster.bank.History.Ops(), c.violations),
 		os.WriteFile(filepath.Join(dir, "wrong.txt"), []byte(text), 0o644),
 	)
 	if err != nil {

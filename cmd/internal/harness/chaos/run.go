@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/coordinator/history"
+	"github.com/decree-tx/decree/coordinator/linearizability"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -50,7 +50,7 @@ type cellRun struct {
 func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (result CellResult, err error) {
 	r := &cellRun{cluster: c, cell: cell, round: round}
 	first := len(c.bank.Ledger.Entries())
-	c.bank.History = history.NewRecorder()
+	c.bank.History = linearizability.NewRecorder()
 	result = CellResult{Cell: cell, Round: round}
 	began := time.Now()
 	defer func() { result.Seconds = time.Since(began).Seconds() }()

@@ -1,4 +1,4 @@
-package history
+package linearizability
 
 // What is proven: the judge accepts what a register that is written once could have
 // told, and refuses what it could not, in particular each way in which a failover
@@ -18,7 +18,7 @@ func op(k Kind, a Answer, from, to int64) Op {
 	return Op{Client: int(from), Kind: k, TxID: "t1", Answer: a, Call: from, Return: to}
 }
 
-func TestJudge(t *testing.T) {
+func TestCheckAcceptsOnlyLinearizableHistories(t *testing.T) {
 	tests := []struct {
 		name  string
 		ops   []Op
@@ -48,7 +48,7 @@ func TestJudge(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			other := op(Run, Aborted, 1, 2)
 			other.TxID = "t2" // another transaction's fate says nothing
-			found := Judge(append([]Op{other}, tt.ops...))
+			found := Check(append([]Op{other}, tt.ops...))
 			if wrong := len(found) == 1; wrong != tt.wrong || wrong && found[0].TxID != "t1" {
 				t.Errorf("found %v, want a violation: %t", found, tt.wrong)
 			}
@@ -58,7 +58,7 @@ func TestJudge(t *testing.T) {
 
 // Many recorders' clients at once, with calls that overlap: a call that returned
 // before another left is before it in the history.
-func TestRecorder(t *testing.T) {
+func TestRecorderOrdersConcurrentCalls(t *testing.T) {
 	r := NewRecorder()
 	var clients sync.WaitGroup
 	for n := range 8 {
@@ -73,8 +73,8 @@ func TestRecorder(t *testing.T) {
 	r.Begin(9, Run, "t1")(Unknown, "n2", "cut")
 	r.Found(9, "t1", Committed, "bank")
 	ops := r.Ops()
-	if len(ops) != 403 || len(Judge(ops)) != 0 {
-		t.Fatalf("%d calls, %v", len(ops), Judge(ops))
+	if len(ops) != 403 || len(Check(ops)) != 0 {
+		t.Fatalf("%d calls, %v", len(ops), Check(ops))
 	}
 	last := map[int]int64{}
 	for _, o := range ops[:400] {
@@ -90,10 +90,10 @@ func TestRecorder(t *testing.T) {
 	}
 }
 
-func TestSave(t *testing.T) {
+func TestSaveWritesHistoryVisualizationAndReplayCommand(t *testing.T) {
 	ops := []Op{op(Run, Committed, 1, 2), op(Run, Aborted, 3, 4)}
 	dir := filepath.Join(t.TempDir(), "found")
-	if err := Save(dir, "go test -seed 7", ops, Judge(ops)); err != nil {
+	if err := Save(dir, "go test -seed 7", ops, Check(ops)); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"replay.txt": "-seed 7", "history.jsonl": `"answer":"aborted"`, "t1.html": "committed"} {

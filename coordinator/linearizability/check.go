@@ -1,4 +1,4 @@
-package history
+package linearizability
 
 import (
 	"encoding/json"
@@ -65,10 +65,10 @@ func (v Violation) Error() string {
 	return s
 }
 
-// Judge returns the transactions whose calls no order explains in which each took
+// Check returns the transactions whose calls no order explains in which each took
 // effect at one moment between its call and its return, and the first decision
 // stood. It takes some microseconds a transaction.
-func Judge(ops []Op) []Violation {
+func Check(ops []Op) []Violation {
 	var found []Violation
 	for _, part := range byTransaction(ops) {
 		if !porcupine.CheckOperations(model, operations(part)) {
