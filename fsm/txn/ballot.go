@@ -28,8 +28,8 @@ func NewBallot(branches []Branch) Ballot {
 	return b
 }
 
-// explain gives the application's no the reason that came with it.
-func (b *Ballot) explain(votes []BranchVote) {
+// setRejectionReason gives the application's no the reason that came with it.
+func (b *Ballot) setRejectionReason(votes []BranchVote) {
 	for _, v := range votes {
 		if v.Branch == b.abort.Branch && (v.Reason != "" || v.Retry) {
 			b.abort.Detail, b.abort.Retry = v.Reason, v.Retry
@@ -52,8 +52,8 @@ func (b *Ballot) Cast(branch int, v Vote, why Reason) {
 	}
 }
 
-// heard reports whether a branch has voted.
-func (b *Ballot) heard(branch int) bool { return b.votes[branch-1] != VoteNone }
+// hasVoted reports whether a branch has voted.
+func (b *Ballot) hasVoted(branch int) bool { return b.votes[branch-1] != VoteNone }
 
 // RequestAbort makes the verdict an abort unless there is a reason to abort already:
 // time is up, or the client asked. A no that comes in time goes before a branch that
@@ -64,8 +64,8 @@ func (b *Ballot) RequestAbort(why Reason) {
 	}
 }
 
-// missing names the participants that have not voted.
-func (b *Ballot) missing(branches []Branch) string {
+// missingVoters names the participants that have not voted.
+func (b *Ballot) missingVoters(branches []Branch) string {
 	var names []string
 	for i, v := range b.votes {
 		if v == VoteNone && i < len(branches) {

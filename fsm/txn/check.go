@@ -24,7 +24,7 @@ func (t *Transaction) Check() error {
 		return fmt.Errorf("the transaction is %s with reason %s", t.State, t.Reason)
 	case t.State == Active && !t.Interactive:
 		return errors.New("the transaction is Active, but not interactive")
-	case t.Key() != "" && (t.Tombstone() && !t.Interactive || CheckKey(t.Key()) != nil || !ofKey(t.ID, t.Owner, t.Key())):
+	case t.Key() != "" && (t.Tombstone() && !t.Interactive || CheckKey(t.Key()) != nil || !matchesKey(t.ID, t.Owner, t.Key())):
 		return fmt.Errorf("the key %q does not belong to this transaction", t.Key())
 	case t.Secret() != "" && (!t.Interactive || CheckSecret(t.Secret()) != nil):
 		return errors.New("the transaction has an invalid secret")

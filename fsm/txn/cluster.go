@@ -83,7 +83,7 @@ func (c Cluster) Lead(h Header) (Cluster, error) {
 		return c, fmt.Errorf("%w: epoch %d, the cluster is at %d", ErrStaleEpoch, h.Epoch, c.Epoch)
 	}
 	c.Epoch = h.Epoch
-	return c.advance(h), nil
+	return c.advanceTime(h), nil
 }
 
 // Admit checks that an entry comes from the leader of the current epoch, and
@@ -92,10 +92,10 @@ func (c Cluster) Admit(h Header) (Cluster, error) {
 	if h.Epoch != c.Epoch {
 		return c, fmt.Errorf("%w: epoch %d, the cluster is at %d", ErrStaleEpoch, h.Epoch, c.Epoch)
 	}
-	return c.advance(h), nil
+	return c.advanceTime(h), nil
 }
 
-func (c Cluster) advance(h Header) Cluster {
+func (c Cluster) advanceTime(h Header) Cluster {
 	c.Now = max(c.Now, h.Time)
 	c.Horizon = max(c.Horizon, h.Horizon)
 	return c

@@ -28,9 +28,9 @@ type Contention struct {
 	// others. Without it, every wait that crosses another counts as a deadlock.
 	Drives func(participant string) iter.Seq[*Drive]
 
-	clock   uint64                 // counts the reports, to order waits and the beginnings of drives
-	reports map[string]lockReport  // the latest of each participant
-	ordered map[string]*orderedSet // by member
+	clock      uint64                    // counts the reports, to order waits and the beginnings of drives
+	reports    map[string]lockReport     // the latest of each participant
+	sequential map[string]*sequentialSet // by member
 	// suspects are the participants at which a transaction is prepared that was reported waiting
 	// elsewhere since their own last report.
 	suspects map[string]bool
@@ -42,8 +42,8 @@ type LockWait struct {
 	Branch   int    // from 1
 	Blockers []TxID // the unprepared transactions that it waits for at the same participant, if known
 
-	again bool   // the previous report listed it too
-	since uint64 // Contention.clock at the first of the reports in a row that listed it
+	repeated bool   // the previous report listed it too
+	since    uint64 // Contention.clock at the first of the reports in a row that listed it
 }
 
 // Victim is a transaction to abort, with [Drive.RequestAbort], because it is in a deadlock.
@@ -57,15 +57,15 @@ type lockReport struct {
 	waits []LockWait
 }
 
-// orderedSet is participants that are prepared in order until a time.
-type orderedSet struct{ until Time }
+// sequentialSet is participants that are prepared in order until a time.
+type sequentialSet struct{ until Time }
 
 const (
-	// orderedFor is how long participants stay in order after the last sign of contention.
-	orderedFor = 2 * time.Second
-	// waitCredit is how much each report of a lock wait prolongs the order, up to orderedFor. It is
+	// sequentialFor is how long participants stay in order after the last sign of contention.
+	sequentialFor = 2 * time.Second
+	// waitExtension is how much each report of a lock wait prolongs the order, up to orderedFor. It is
 	// four times SlowPollInterval, so the occasional wait of an uncontended load does not keep it.
-	waitCredit = 400 * time.Millisecond
+	waitExtension = 400 * time.Millisecond
 	// reportLifetime is how long a report counts as the present state.
 	reportLifetime = 250 * time.Millisecond
 	// conflictWait is how long a prepare must have taken for a retryable no to count as a lock timeout.
@@ -85,44 +85,44 @@ func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Det
 
 // Sequential reports whether a participant is prepared in order with others at present.
 func (c *Contention) Sequential(participant string) bool {
-	return c != nil && c.ordered[participant] != nil
+	return c != nil && c.sequential[participant] != nil
 }
 
 // AnySequential reports whether any participant is.
-func (c *Contention) AnySequential() bool { return len(c.ordered) > 0 }
+func (c *Contention) AnySequential() bool { return len(c.sequential) > 0 }
 
-// before reports whether a must have voted before b is asked to prepare.
-func (c *Contention) before(a, b string) bool {
-	return a < b && c.Sequential(a) && c.ordered[a] == c.ordered[b]
+// preparesBefore reports whether a must have voted before b is asked to prepare.
+func (c *Contention) preparesBefore(a, b string) bool {
+	return a < b && c.Sequential(a) && c.sequential[a] == c.sequential[b]
 }
 
 // Advance returns participants to parallel prepares once their contention has ended.
 func (c *Contention) Advance(now Time) {
-	maps.DeleteFunc(c.ordered, func(_ string, set *orderedSet) bool { return set.until <= now })
+	maps.DeleteFunc(c.sequential, func(_ string, set *sequentialSet) bool { return set.until <= now })
 }
 
-// order puts participants in order, together with those that any of them is in order with already.
-func (c *Contention) order(now Time, participants []string) {
-	if c.ordered == nil {
-		c.ordered = map[string]*orderedSet{}
+// makeSequential puts participants in order, together with those that any of them is in order with already.
+func (c *Contention) makeSequential(now Time, participants []string) {
+	if c.sequential == nil {
+		c.sequential = map[string]*sequentialSet{}
 	}
-	set := &orderedSet{until: now.Add(orderedFor)}
+	set := &sequentialSet{until: now.Add(sequentialFor)}
 	for _, p := range participants {
-		if old := c.ordered[p]; old != nil && old != set {
-			for member := range c.ordered {
-				if c.ordered[member] == old {
-					c.ordered[member] = set
+		if old := c.sequential[p]; old != nil && old != set {
+			for member := range c.sequential {
+				if c.sequential[member] == old {
+					c.sequential[member] = set
 				}
 			}
 		}
-		c.ordered[p] = set
+		c.sequential[p] = set
 	}
 }
 
 // StillContended keeps a participant in order a little longer, if it is.
 func (c *Contention) StillContended(now Time, participant string) {
-	if set := c.ordered[participant]; set != nil {
-		set.until = min(set.until.Add(waitCredit), now.Add(orderedFor))
+	if set := c.sequential[participant]; set != nil {
+		set.until = min(set.until.Add(waitExtension), now.Add(sequentialFor))
 	}
 }
 
@@ -130,8 +130,8 @@ func (c *Contention) StillContended(now Time, participant string) {
 // cannot report lock waits, such a lock timeout is the only sign of a deadlock. Call it before
 // [Drive.OnVote].
 func (c *Contention) OnConflict(now Time, d *Drive, branch int, took time.Duration) {
-	if held := d.held(); took >= conflictWait && len(held) > 0 {
-		c.order(now, append(held, d.branches[branch-1].Participant))
+	if held := d.preparedAt(); took >= conflictWait && len(held) > 0 {
+		c.makeSequential(now, append(held, d.branches[branch-1].Participant))
 	}
 }
 
@@ -140,7 +140,7 @@ func (c *Contention) OnConflict(now Time, d *Drive, branch int, took time.Durati
 // long its prepares have taken lately.
 func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (time.Duration, bool) {
 	for _, w := range c.reports[participant].waits {
-		if w.waiting() && (w.outOfOrder() || len(w.Blockers) > 0 && !w.again) {
+		if w.waiting() && (w.mayCloseCycle() || len(w.Blockers) > 0 && !w.repeated) {
 			// The longer a wait lasts without a deadlock, the less often it is worth a look.
 			return min(max(oldest/8, PollInterval), SlowPollInterval), true
 		}
@@ -159,20 +159,22 @@ func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (
 // waiting reports whether a prepare that was reported is still outstanding, and still matters.
 func (w LockWait) waiting() bool {
 	d := w.Drive
-	return d.preparing() && w.Branch >= 1 && w.Branch <= len(d.branches) && d.outstanding(w.Branch)
+	return d.collectingVotes() && w.Branch >= 1 && w.Branch <= len(d.branches) && d.outstanding(w.Branch)
 }
 
 func (w LockWait) participant() string { return w.Drive.branches[w.Branch-1].Participant }
 
-// outOfOrder reports whether the transaction holds, or may soon hold, locks at a participant that
+// mayCloseCycle reports whether the transaction holds, or may soon hold, locks at a participant that
 // comes after the one at which it waits. Every cycle has such a wait.
-func (w LockWait) outOfOrder() bool { return w.later(func(string) bool { return true }) != "" }
+func (w LockWait) mayCloseCycle() bool {
+	return w.laterParticipant(func(string) bool { return true }) != ""
+}
 
-// later returns such a participant among those that count, or "".
-func (w LockWait) later(counts func(string) bool) string {
+// laterParticipant returns such a participant among those that count, or "".
+func (w LockWait) laterParticipant(counts func(string) bool) string {
 	d := w.Drive
 	for i, b := range d.branches {
-		if b.Participant > w.participant() && counts(b.Participant) && (d.holds(i+1) || d.outstanding(i+1)) {
+		if b.Participant > w.participant() && counts(b.Participant) && (d.isPrepared(i+1) || d.outstanding(i+1)) {
 			return b.Participant
 		}
 	}
@@ -190,7 +192,7 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 	}
 	for i := range waits {
 		w := &waits[i]
-		if w.since, w.again = earlier[w.Drive]; !w.again {
+		if w.since, w.repeated = earlier[w.Drive]; !w.repeated {
 			w.since = c.clock
 		}
 	}
@@ -203,7 +205,7 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 		c.reports, c.suspects = map[string]lockReport{}, map[string]bool{}
 	}
 	for _, w := range waits {
-		for _, held := range w.Drive.held() {
+		for _, held := range w.Drive.preparedAt() {
 			c.suspects[held] = true
 		}
 	}
@@ -216,19 +218,19 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 	if len(cycle) == 0 {
 		return victims
 	}
-	c.order(now, cycle)
+	c.makeSequential(now, cycle)
 	// Waits that cross for a moment are ordinary. Only those that outlast a report are a deadlock.
 	// Nor is it one while they may all be queueing behind transactions that are merely slow.
 	running := c.oldestRunning(cycle, current)
 	cycle = cycleThrough(participant, slices.DeleteFunc(slices.Clone(current), func(w LockWait) bool {
 		began, found := running[w.participant()]
-		return !w.again || found && began < w.since
+		return !w.repeated || found && began < w.since
 	}))
 	// All waits against the order end at once. If only one did, the next in the queue for its lock
 	// would take its place, and the deadlock would last for as many reports as there are clients.
 	inCycle := func(p string) bool { return slices.Contains(cycle, p) }
 	for _, w := range current {
-		if later := w.later(inCycle); later != "" && inCycle(w.participant()) {
+		if later := w.laterParticipant(inCycle); later != "" && inCycle(w.participant()) {
 			victims = append(victims, w.victim("transactions were waiting for each other's locks at %s and %s; "+
 				"these participants are now prepared in order", w.participant(), later))
 		}
@@ -281,7 +283,7 @@ func (c *Contention) currentWaits(now Time) (waits []LockWait) {
 func cycleThrough(participant string, waits []LockWait) (cycle []string) {
 	next := map[string][]string{}
 	for _, w := range waits {
-		for _, held := range w.Drive.held() {
+		for _, held := range w.Drive.preparedAt() {
 			if !slices.Contains(next[held], w.participant()) {
 				next[held] = append(next[held], w.participant())
 			}
@@ -304,7 +306,7 @@ func localVictims(waits []LockWait) (victims []Victim) {
 	}
 	for _, w := range slices.SortedFunc(slices.Values(waits), func(a, b LockWait) int { return slices.Compare(b.Drive.id[:], a.Drive.id[:]) }) {
 		// A report may be put together from several moments, so it must say so twice.
-		if id := w.Drive.id; w.again && slices.Contains(reachable(next, id), id) {
+		if id := w.Drive.id; w.repeated && slices.Contains(reachable(next, id), id) {
 			victims = append(victims, w.victim("transactions were waiting for each other's locks within %s; "+
 				"lock rows in the same order in every branch", w.participant()))
 			delete(next, id)

@@ -17,26 +17,26 @@ import (
 // people who wait. So the server and the simulation make the same decisions. It is
 // not safe for concurrent use.
 type Drive struct {
-	id       TxID
-	print    Fingerprint // of the content; zero for a tombstone
-	owner    Owner       // who began it
-	timeout  time.Duration
-	branches []Branch // as proposed or as last applied
+	id          TxID
+	fingerprint Fingerprint // of the content; zero for a tombstone
+	owner       Owner       // who began it
+	timeout     time.Duration
+	branches    []Branch // as proposed or as last applied
 
 	tx        *Transaction // as last applied; nil until staged
 	ballot    Ballot
-	early     bool // prepares left, or may have, before staging was applied
+	eager     bool // prepares left, or may have, before staging was applied
 	proposing bool // a decision is on its way through the log, perhaps behind its staging
 	stopped   bool // it met an unknown outcome, or failed: it goes no further
 
 	contention *Contention // says which prepares wait for each other; may be nil
 	began      uint64      // by the clock of the contention; 0 if it was resumed
-	inOrder    bool        // a prepare was held back
+	sequential bool        // a prepare was held back
 
-	said  []BranchVote // what came with votes: the application's reasons, and results
-	ahead []RecordVote // the votes that were heard while the transaction was Active
-	asked []WorkKind   // by branch: the work last asked for
-	heard []Receipt    // by branch: phase two's answers, replicated or not
+	voteDetails []BranchVote // what came with votes: the application's reasons, and results
+	earlyVotes  []RecordVote // the votes that were heard while the transaction was Active
+	requested   []WorkKind   // by branch: the work last asked for
+	receipts    []Receipt    // by branch: phase two's answers, replicated or not
 }
 
 // Acts is what an event made due. The zero Acts is nothing.
@@ -75,10 +75,10 @@ const (
 // Open begins a new transaction. Where early is set its prepares leave beside the
 // staging entry, which is right only where every branch's participant can list
 // what it holds prepared (rule R4). An interactive transaction has no prepares yet.
-func Open(s Stage, early bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, early) }
+func Open(s Stage, eager bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, eager) }
 
 // Open is the function [Open] for a drive that prepares contended participants in order.
-func (c *Contention) Open(s Stage, early bool) (*Drive, Acts) {
+func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
 	d := newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
 	d.owner, d.timeout, d.contention = s.Owner, s.Timeout, c
 	if c != nil {
@@ -87,10 +87,10 @@ func (c *Contention) Open(s Stage, early bool) (*Drive, Acts) {
 	a := Acts{Propose: s}
 	if s.Interactive {
 		d.ballot = NewBallot(nil)
-	} else if d.early = early && len(s.Branches) > 0; d.early {
+	} else if d.eager = eager && len(s.Branches) > 0; d.eager {
 		for i := range s.Branches {
 			if s.Branches[i].Mode != Deferred {
-				a.Calls = d.ask(a.Calls, Work{PrepareBranch, i + 1})
+				a.Calls = d.request(a.Calls, Work{PrepareBranch, i + 1})
 			}
 		}
 	}
@@ -102,16 +102,16 @@ var TimeIsUp = Reason{Code: ReasonTimeout, Detail: "the transaction timed out"}
 
 // Expire is RequestAbort at the deadline. The reason names the bound that was met, and who
 // has not voted by then.
-func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeIsUp()) }
+func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeoutReason()) }
 
-func (d *Drive) timeIsUp() Reason {
+func (d *Drive) timeoutReason() Reason {
 	why := TimeIsUp
 	if d.active() {
 		why.Detail = fmt.Sprintf("it was not committed within its timeout of %s", d.timeout)
 		return why
 	}
 	why.Detail = fmt.Sprintf("it was not decided within its timeout of %s", d.timeout)
-	if missing := d.ballot.missing(d.branches); missing != "" {
+	if missing := d.ballot.missingVoters(d.branches); missing != "" {
 		why.Detail += "; no vote came from " + missing
 	}
 	return why
@@ -132,26 +132,26 @@ func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 		d.ballot = NewBallot(nil) // Not even a deferred branch has a vote before the transaction is sealed.
 	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
-		d.ballot.RequestAbort(d.timeIsUp())
+		d.ballot.RequestAbort(d.timeoutReason())
 	}
 	return d, d.advance(tx)
 }
 
-func newDrive(id TxID, branches []Branch, print Fingerprint) *Drive {
-	d := &Drive{id: id, print: print, ballot: NewBallot(branches)}
-	d.adopt(branches)
+func newDrive(id TxID, branches []Branch, fingerprint Fingerprint) *Drive {
+	d := &Drive{id: id, fingerprint: fingerprint, ballot: NewBallot(branches)}
+	d.setBranches(branches)
 	return d
 }
 
-// adopt follows the branches of the applied state: they grow while a transaction is
+// setBranches follows the branches of the applied state: they grow while a transaction is
 // Active, and a tombstone that came before staging has none.
-func (d *Drive) adopt(branches []Branch) {
+func (d *Drive) setBranches(branches []Branch) {
 	d.branches = branches
-	n := min(len(d.heard), len(branches))
-	d.asked, d.heard = d.asked[:n], d.heard[:n]
-	for len(d.heard) < len(branches) {
-		d.asked = append(d.asked, 0)
-		d.heard = append(d.heard, ReceiptNone)
+	n := min(len(d.receipts), len(branches))
+	d.requested, d.receipts = d.requested[:n], d.receipts[:n]
+	for len(d.receipts) < len(branches) {
+		d.requested = append(d.requested, 0)
+		d.receipts = append(d.receipts, ReceiptNone)
 	}
 }
 
@@ -162,9 +162,9 @@ func (d *Drive) OnOwnProposal(c Command, f Fate, tx *Transaction, err error) Act
 		return Acts{}
 	}
 	if _, ok := c.(Stage); ok {
-		return d.staged(f, tx, err)
+		return d.onStageResult(f, tx, err)
 	}
-	return d.written(c, f, tx, err)
+	return d.onCommandResult(c, f, tx, err)
 }
 
 // OnOtherCommand takes what became of somebody else's command about the transaction. One
@@ -182,8 +182,8 @@ func (d *Drive) OnOtherCommand(f Fate, tx *Transaction) Acts {
 	}
 }
 
-// staged takes the answer to the staging entry.
-func (d *Drive) staged(f Fate, tx *Transaction, err error) Acts {
+// onStageResult takes the answer to the staging entry.
+func (d *Drive) onStageResult(f Fate, tx *Transaction, err error) Acts {
 	switch {
 	case f == Unclear:
 		return d.stop()
@@ -191,21 +191,21 @@ func (d *Drive) staged(f Fate, tx *Transaction, err error) Acts {
 		d.stopped = true
 		return Acts{Refused: true, End: Release}
 	case f == Refused:
-		a := d.refused(err)
+		a := d.abortUnstaged(err)
 		a.Refused = true
 		return a
-	case tx.Tombstone() && tx.Decision() == Abort && d.early:
-		return d.refused(nil)
+	case tx.Tombstone() && tx.Decision() == Abort && d.eager:
+		return d.abortUnstaged(nil)
 	default:
 		return d.advance(tx)
 	}
 }
 
-// refused ends a transaction that the state machine would not stage. Where prepares
+// abortUnstaged ends a transaction that the state machine would not stage. Where prepares
 // have left, their abort is logged and delivered (rule R4). why is nil where the
 // transaction turned out to be aborted already.
-func (d *Drive) refused(why error) Acts {
-	if !d.early || errors.Is(why, ErrContentMismatch) {
+func (d *Drive) abortUnstaged(why error) Acts {
+	if !d.eager || errors.Is(why, ErrContentMismatch) {
 		d.stopped = true
 		return Acts{End: Release}
 	}
@@ -226,11 +226,11 @@ func withoutPayloads(branches []Branch) []Branch {
 	return bare
 }
 
-// written takes the answer to a vote, a decision or receipts. What became of a decision
+// onCommandResult takes the answer to a vote, a decision or receipts. What became of a decision
 // is read from the state, which may hold another one that was first (rule R1). Even
 // a definite refusal leaves the outcome to the next leader: to this one it is
 // unknown.
-func (d *Drive) written(c Command, f Fate, tx *Transaction, err error) Acts {
+func (d *Drive) onCommandResult(c Command, f Fate, tx *Transaction, err error) Acts {
 	decision, decides := c.(Decide)
 	switch {
 	case decision.Decision == Commit && d.tx == nil && (f == Applied || f == Refused):
@@ -264,10 +264,10 @@ func (d *Drive) stop() Acts {
 func (d *Drive) AfterBarrier(tx *Transaction, now Time) (*Drive, Acts) {
 	unstaged := tx == nil && d.tx == nil || tx != nil && tx.Tombstone() && tx.Decision() == Abort && len(tx.Branches) == 0
 	switch {
-	case d.early && unstaged:
-		next := newDrive(d.id, d.branches, d.print)
-		next.early, next.owner, next.timeout = true, d.owner, d.timeout
-		return next, next.refused(nil)
+	case d.eager && unstaged:
+		next := newDrive(d.id, d.branches, d.fingerprint)
+		next.eager, next.owner, next.timeout = true, d.owner, d.timeout
+		return next, next.abortUnstaged(nil)
 	case tx != nil && !tx.State.Finished():
 		return d.contention.Resume(tx, now)
 	default:
@@ -282,10 +282,10 @@ func (d *Drive) advance(tx *Transaction) Acts {
 	if d.tx != nil && precedes(tx, d.tx) {
 		return Acts{} // a barrier has shown this drive a later state already
 	}
-	d.absorb(tx)
+	d.setState(tx)
 	a := Acts{Propose: d.consider()}
 	for _, w := range Pending(tx) {
-		a.Calls = d.ask(a.Calls, w)
+		a.Calls = d.request(a.Calls, w)
 	}
 	if tx.State.Finished() {
 		a.End = Release
@@ -293,14 +293,14 @@ func (d *Drive) advance(tx *Transaction) Acts {
 	return a
 }
 
-// absorb notes a newly applied state.
-func (d *Drive) absorb(tx *Transaction) {
+// setState notes a newly applied state.
+func (d *Drive) setState(tx *Transaction) {
 	sealed := d.tx != nil && d.tx.State == Active && tx.State == Preparing
-	d.adopt(tx.Branches)
+	d.setBranches(tx.Branches)
 	d.tx = tx
 	if sealed {
 		d.ballot = NewBallot(tx.Branches)
-		d.ballot.explain(d.said)
+		d.ballot.setRejectionReason(d.voteDetails)
 		d.castEarlyVotes()
 	}
 	d.ballot.Stage()
@@ -308,19 +308,19 @@ func (d *Drive) absorb(tx *Transaction) {
 		return
 	}
 	for i, b := range tx.Branches {
-		if !b.Owed() && d.heard[i] == ReceiptNone {
-			d.heard[i] = max(b.Receipt, Done)
+		if !b.Owed() && d.receipts[i] == ReceiptNone {
+			d.receipts[i] = max(b.Receipt, Done)
 		}
 	}
 }
 
-// ask appends work for a branch, unless it was asked for already, or is a prepare
+// request appends work for a branch, unless it was asked for already, or is a prepare
 // that could not change the decision any more or must wait for its turn.
-func (d *Drive) ask(calls []Work, w Work) []Work {
-	if w.Branch == 0 || d.asked[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.heldBack(w.Branch)) {
+func (d *Drive) request(calls []Work, w Work) []Work {
+	if w.Branch == 0 || d.requested[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.mustWait(w.Branch)) {
 		return calls
 	}
-	d.asked[w.Branch-1] = w.Kind
+	d.requested[w.Branch-1] = w.Kind
 	return append(calls, w)
 }
 
@@ -335,7 +335,7 @@ func (d *Drive) consider() Command {
 		return nil
 	}
 	if verdict.Decision == Commit {
-		verdict.Results = d.results()
+		verdict.Results = d.leaderResults()
 	}
 	return d.decide(verdict)
 }
@@ -350,7 +350,7 @@ func (d *Drive) decide(c Decide) Command {
 // it again may come late: what branches have answered since stays.
 func (d *Drive) SetRejectionReasons(votes []BranchVote) {
 	if d.active() {
-		d.said = slices.Clone(votes)
+		d.voteDetails = slices.Clone(votes)
 	}
 }
 
@@ -361,31 +361,31 @@ func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 		return Acts{}
 	}
 	if d.active() {
-		return d.votedEarly(branch, v, result, why)
+		return d.onEarlyVote(branch, v, result, why)
 	}
-	if len(result) > 0 && !d.ballot.heard(branch) {
-		d.answered(branch, result)
+	if len(result) > 0 && !d.ballot.hasVoted(branch) {
+		d.addResult(branch, result)
 	}
 	d.ballot.Cast(branch, v, why)
-	return Acts{Propose: d.consider(), Calls: d.release()}
+	return Acts{Propose: d.consider(), Calls: d.nextPrepares()}
 }
 
 // Voted is the former name of [Drive.OnVote].
 func (d *Drive) Voted(n int, v Vote, res []byte, why Reason) Acts { return d.OnVote(n, v, res, why) }
 
-// answered keeps a branch's result for the decision. One past the bounds is a reason to abort.
-func (d *Drive) answered(branch int, result []byte) {
+// addResult keeps a branch's result for the decision. One past the bounds is a reason to abort.
+func (d *Drive) addResult(branch int, result []byte) {
 	if err := d.CheckResult(len(result)); err != nil {
 		d.ballot.RequestAbort(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
 		return
 	}
-	d.said = append(d.said, BranchVote{Branch: branch, Result: result})
+	d.voteDetails = append(d.voteDetails, BranchVote{Branch: branch, Result: result})
 }
 
 // CheckResult returns an error if the transaction has no space for another result of size bytes.
 func (d *Drive) CheckResult(size int) error {
-	total := size + sizeOf(d.results())
-	for _, v := range d.unrecorded() {
+	total := size + sizeOf(d.leaderResults())
+	for _, v := range d.unrecordedVotes() {
 		total += len(v.Result)
 	}
 	if d.tx != nil {
@@ -400,9 +400,9 @@ func (d *Drive) CheckResult(size int) error {
 	return nil
 }
 
-// results are those that no entry has yet: of the branches that the leader has prepared.
-func (d *Drive) results() (results []BranchResult) {
-	for _, v := range d.said {
+// leaderResults are those that no entry has yet: of the branches that the leader has prepared.
+func (d *Drive) leaderResults() (results []BranchResult) {
+	for _, v := range d.voteDetails {
 		if v.Result != nil && v.Branch <= len(d.branches) && !d.branches[v.Branch-1].External {
 			results = append(results, BranchResult{Branch: v.Branch, Result: v.Result})
 		}
@@ -423,10 +423,10 @@ func (d *Drive) RequestAbort(why Reason) Acts {
 // OnReceipt takes a branch's answer to phase two, and tells whether it is news. The
 // caller logs [Drive.Receipts] when it sees fit.
 func (d *Drive) OnReceipt(branch int, r Receipt) bool {
-	if d.stopped || d.heard[branch-1] != ReceiptNone {
+	if d.stopped || d.receipts[branch-1] != ReceiptNone {
 		return false
 	}
-	d.heard[branch-1] = r
+	d.receipts[branch-1] = r
 	return true
 }
 
@@ -435,8 +435,8 @@ func (d *Drive) OnReceipt(branch int, r Receipt) bool {
 func (d *Drive) Receipts() Acknowledge {
 	c := Acknowledge{ID: d.id}
 	for i, b := range d.tx.Branches {
-		if b.Owed() && d.heard[i] != ReceiptNone {
-			c.Receipts = append(c.Receipts, BranchReceipt{Branch: i + 1, Receipt: d.heard[i]})
+		if b.Owed() && d.receipts[i] != ReceiptNone {
+			c.Receipts = append(c.Receipts, BranchReceipt{Branch: i + 1, Receipt: d.receipts[i]})
 		}
 	}
 	return c
@@ -464,15 +464,15 @@ func (d *Drive) OwnsBranch(participant string, branch int) bool {
 
 // MatchesContent reports whether a submission with this content may join the drive (rule
 // R11). A tombstone has no content: it answers every submission with its abort.
-func (d *Drive) MatchesContent(print Fingerprint) bool {
-	return d.Tombstone() || d.print == print
+func (d *Drive) MatchesContent(fingerprint Fingerprint) bool {
+	return d.Tombstone() || d.fingerprint == fingerprint
 }
 
 // Owner is who began the transaction.
 func (d *Drive) Owner() Owner { return d.owner }
 
 // Tombstone reports that nobody here knows what the transaction was to be.
-func (d *Drive) Tombstone() bool { return d.print == Fingerprint{} }
+func (d *Drive) Tombstone() bool { return d.fingerprint == Fingerprint{} }
 
 // Stopped reports that the drive goes no further.
 func (d *Drive) Stopped() bool { return d.stopped }
@@ -489,7 +489,7 @@ func (d *Drive) Run() *Transaction {
 	if d.tx != nil {
 		return d.tx
 	}
-	return &Transaction{ID: d.id, State: Preparing, Owner: d.owner, Fingerprint: d.print}
+	return &Transaction{ID: d.id, State: Preparing, Owner: d.owner, Fingerprint: d.fingerprint}
 }
 
 // Decided reports whether the decision is applied, which is when it may be told
@@ -498,7 +498,7 @@ func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
 
 // HasAllReceipts reports whether every branch has answered to phase two.
 func (d *Drive) HasAllReceipts() bool {
-	for _, r := range d.heard {
+	for _, r := range d.receipts {
 		if r == ReceiptNone {
 			return false
 		}
@@ -512,7 +512,7 @@ func (d *Drive) Delivered() bool {
 	if !d.Decided() || !d.HasAllReceipts() {
 		return false
 	}
-	for i := range d.heard {
+	for i := range d.receipts {
 		if d.Owes(i + 1) {
 			return false
 		}
@@ -524,7 +524,7 @@ func (d *Drive) Delivered() bool {
 // client may be told. Damage counts once it is replicated: whoever is told that a branch
 // has answered must be told of that too, and reads it from the applied state.
 func (d *Drive) Owes(branch int) bool {
-	r := d.heard[branch-1]
+	r := d.receipts[branch-1]
 	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
 }
 
@@ -538,13 +538,13 @@ func precedes(a, b *Transaction) bool {
 	case a.State != b.State:
 		return a.State < b.State
 	case a.State == Active:
-		return voted(a) < voted(b)
+		return countVotes(a) < countVotes(b)
 	default:
-		return owed(a) > owed(b) || resolved(a) < resolved(b)
+		return countOwed(a) > countOwed(b) || countResolved(a) < countResolved(b)
 	}
 }
 
-func resolved(t *Transaction) int {
+func countResolved(t *Transaction) int {
 	n := 0
 	for i := range t.Branches {
 		if t.Branches[i].Resolved != Undecided {
@@ -554,7 +554,7 @@ func resolved(t *Transaction) int {
 	return n
 }
 
-func owed(t *Transaction) int {
+func countOwed(t *Transaction) int {
 	n := 0
 	for _, b := range t.Branches {
 		if b.Owed() {

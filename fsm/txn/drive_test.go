@@ -384,11 +384,11 @@ func TestOrphan(t *testing.T) {
 // own, and is no orphan; later only those that it has are not.
 func TestDrives(t *testing.T) {
 	d, _ := txn.Open(staging(), true)
-	if !d.OwnsBranch("bank", 1) || !d.Drives("shop", 2) {
+	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) {
 		t.Error("what is being staged is given up")
 	}
 	d, _ = txn.Resume(newMachine(t).apply(staging()), beginning)
-	if !d.OwnsBranch("bank", 1) || !d.Drives("shop", 2) || d.Drives("bank", 2) || d.Drives("bank", 3) {
+	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) || d.OwnsBranch("bank", 2) || d.OwnsBranch("bank", 3) {
 		t.Error("branches are mistaken")
 	}
 }

@@ -14,15 +14,15 @@ func (d *Drive) PrepareEarly(branch int) Acts {
 	if d.stopped || d.proposing || !d.active() {
 		return Acts{}
 	}
-	if b := d.branches[branch-1]; !b.PreparedByLeader() || b.Vote != VoteNone || d.asked[branch-1] != 0 {
+	if b := d.branches[branch-1]; !b.PreparedByLeader() || b.Vote != VoteNone || d.requested[branch-1] != 0 {
 		return Acts{}
 	}
-	d.asked[branch-1] = PrepareBranch
+	d.requested[branch-1] = PrepareBranch
 	return Acts{Calls: []Work{{PrepareBranch, branch}}}
 }
 
-// votedEarly is OnVote for an Active transaction.
-func (d *Drive) votedEarly(branch int, v Vote, result []byte, why Reason) Acts {
+// onEarlyVote is OnVote for an Active transaction.
+func (d *Drive) onEarlyVote(branch int, v Vote, result []byte, why Reason) Acts {
 	if v == VoteAbort {
 		return d.RequestAbort(why)
 	}
@@ -30,28 +30,28 @@ func (d *Drive) votedEarly(branch int, v Vote, result []byte, why Reason) Acts {
 		return d.RequestAbort(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
 	}
 	c := RecordVote{ID: d.id, Branch: branch, Vote: v, Result: result}
-	d.ahead = append(d.ahead, c)
+	d.earlyVotes = append(d.earlyVotes, c)
 	return Acts{Propose: c}
 }
 
-// unrecorded returns the early votes that the applied state does not have.
-func (d *Drive) unrecorded() []RecordVote {
-	return slices.DeleteFunc(slices.Clone(d.ahead), func(c RecordVote) bool { return d.branches[c.Branch-1].Vote != VoteNone })
+// unrecordedVotes returns the early votes that the applied state does not have.
+func (d *Drive) unrecordedVotes() []RecordVote {
+	return slices.DeleteFunc(slices.Clone(d.earlyVotes), func(c RecordVote) bool { return d.branches[c.Branch-1].Vote != VoteNone })
 }
 
 // castEarlyVotes puts into a new ballot the early votes that the seal overtook in the log.
 func (d *Drive) castEarlyVotes() {
-	overtaken := d.unrecorded()
-	d.ahead = nil
+	overtaken := d.unrecordedVotes()
+	d.earlyVotes = nil
 	for _, c := range overtaken {
 		if len(c.Result) > 0 {
-			d.answered(c.Branch, c.Result)
+			d.addResult(c.Branch, c.Result)
 		}
 		d.ballot.Cast(c.Branch, c.Vote, Reason{})
 	}
 }
 
-func voted(t *Transaction) (n int) {
+func countVotes(t *Transaction) (n int) {
 	for i := range t.Branches {
 		if t.Branches[i].Vote != VoteNone {
 			n++

@@ -63,8 +63,8 @@ type KeyHash [8]byte
 // KeyHash returns the hash of the key that a txid was made for. It is random in other txids.
 func (id TxID) KeyHash() KeyHash { return KeyHash(id[8:]) }
 
-// ofKey reports whether a txid is one of [KeyedID].
-func ofKey(id TxID, owner Owner, key string) bool {
+// matchesKey reports whether a txid is one of [KeyedID].
+func matchesKey(id TxID, owner Owner, key string) bool {
 	return KeyedID(owner, key, id.Time()) == id
 }
 
@@ -107,13 +107,13 @@ func (t *Transaction) AbortsKey() bool { return t.Fingerprint == noContent }
 // NextRun says whether a transaction under the key of t, whose last run t is, may begin with
 // this content: nil where t was aborted and may be tried again, else [ErrKeyHeld] or
 // [ErrKeyReused].
-func (t *Transaction) NextRun(print Fingerprint) error {
+func (t *Transaction) NextRun(fingerprint Fingerprint) error {
 	switch {
 	case t.Tombstone() && t.Decision() == Abort:
 		return nil // it ended before the log knew it: nobody has refused its content
 	case t.AbortsKey():
 		return ErrKeyHeld
-	case !t.hasContent(print):
+	case !t.hasContent(fingerprint):
 		return ErrKeyReused
 	case !t.freesKey():
 		return ErrKeyHeld
@@ -123,8 +123,8 @@ func (t *Transaction) NextRun(print Fingerprint) error {
 
 // hasContent is true for an interactive transaction even after an operator's decision has
 // cleared its fingerprint, because its branches were never a part of that.
-func (t *Transaction) hasContent(print Fingerprint) bool {
-	return t.Fingerprint == print || t.Tombstone() && t.Interactive && print == ContentFingerprint(true, nil)
+func (t *Transaction) hasContent(fingerprint Fingerprint) bool {
+	return t.Fingerprint == fingerprint || t.Tombstone() && t.Interactive && fingerprint == ContentFingerprint(true, nil)
 }
 
 // freesKey reports whether the transaction was aborted in a way that allows another run. Any
@@ -147,7 +147,7 @@ func (t *Transaction) MayRerun() bool { return t.Key() != "" && !t.Interactive &
 //
 // A nil error means that a new run may start. [ErrKeyHeld] comes with the run that answers the
 // request, [ErrKeyReused] with the run that has other content, and [ErrKeysLost] with none.
-func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction) (*Transaction, error) {
+func (c Cluster) ResolveKey(owner Owner, fingerprint Fingerprint, runs []*Transaction) (*Transaction, error) {
 	runs = slices.DeleteFunc(runs, func(t *Transaction) bool { return t.Tombstone() && t.Key() == "" || t.Owner.Foreign(owner) })
 	slices.SortFunc(runs, func(a, b *Transaction) int { // the owner's runs first, then the latest
 		switch own := a.Owner == owner; {
@@ -161,8 +161,8 @@ func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction)
 	})
 	for _, t := range runs {
 		// An abort with damage may have taken effect at a participant, so it is not retried.
-		damaged := t.hasContent(print) && t.Damage() != ReceiptNone
-		if damaged || errors.Is(t.NextRun(print), ErrKeyHeld) && !c.MayHaveLostRun(t) {
+		damaged := t.hasContent(fingerprint) && t.Damage() != ReceiptNone
+		if damaged || errors.Is(t.NextRun(fingerprint), ErrKeyHeld) && !c.MayHaveLostRun(t) {
 			return t, ErrKeyHeld
 		}
 	}
@@ -171,8 +171,8 @@ func (c Cluster) ResolveKey(owner Owner, print Fingerprint, runs []*Transaction)
 		return nil, ErrKeysLost
 	case len(runs) == 0:
 		return nil, nil
-	case runs[0].Owner == owner && !runs[0].hasContent(print),
-		!slices.ContainsFunc(runs, func(t *Transaction) bool { return t.hasContent(print) }):
+	case runs[0].Owner == owner && !runs[0].hasContent(fingerprint),
+		!slices.ContainsFunc(runs, func(t *Transaction) bool { return t.hasContent(fingerprint) }):
 		return runs[0], ErrKeyReused
 	}
 	return nil, nil

@@ -17,7 +17,7 @@ const (
 
 var workNames = [...]string{"none", "await-client", "prepare", "decide", "commit", "abort"}
 
-func (k WorkKind) String() string { return name(workNames[:], int(k)) }
+func (k WorkKind) String() string { return enumName(workNames[:], int(k)) }
 
 // Work is one thing owed to a transaction.
 type Work struct {
@@ -80,9 +80,9 @@ func pendingDelivery(t *Transaction, kind WorkKind) []Work {
 	return work
 }
 
-// effects is the work that next is owed and prev was not. Within one state work
+// newWork is the work that next is owed and prev was not. Within one state work
 // only ever ends, and no two states share a kind of work.
-func effects(prev, next *Transaction) []Work {
+func newWork(prev, next *Transaction) []Work {
 	if prev != nil && prev.State == next.State {
 		return nil
 	}

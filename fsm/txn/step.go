@@ -27,7 +27,7 @@ func Step(at At, t *Transaction, c Command) (*Transaction, []Work, error) {
 	if err != nil {
 		return t, nil, err
 	}
-	return next, effects(t, next), nil
+	return next, newWork(t, next), nil
 }
 
 func step(at At, t *Transaction, c Command) (*Transaction, error) {
@@ -65,9 +65,9 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 }
 
 func stage(at At, t *Transaction, c Stage) (*Transaction, error) {
-	print := ContentFingerprint(c.Interactive, c.Branches)
+	fingerprint := ContentFingerprint(c.Interactive, c.Branches)
 	if t != nil {
-		if t.Tombstone() || t.Fingerprint == print && !t.Owner.Foreign(c.Owner) && (c.Key == "" || c.Key == t.Key() && c.Owner == t.Owner) {
+		if t.Tombstone() || t.Fingerprint == fingerprint && !t.Owner.Foreign(c.Owner) && (c.Key == "" || c.Key == t.Key() && c.Owner == t.Owner) {
 			return t, nil
 		}
 		return nil, ErrContentMismatch
@@ -75,14 +75,14 @@ func stage(at At, t *Transaction, c Stage) (*Transaction, error) {
 	if err := at.CheckID(c.ID); err != nil {
 		return nil, err
 	}
-	if c.Key != "" && (CheckKey(c.Key) != nil || !ofKey(c.ID, c.Owner, c.Key)) {
+	if c.Key != "" && (CheckKey(c.Key) != nil || !matchesKey(c.ID, c.Owner, c.Key)) {
 		return nil, ErrInvalidKey
 	}
 	t = &Transaction{
 		ID:          c.ID,
 		State:       Active,
 		Interactive: c.Interactive,
-		Fingerprint: print,
+		Fingerprint: fingerprint,
 		Timeout:     c.Timeout,
 		Owner:       c.Owner,
 		Staged:      at.stamp(),
@@ -90,9 +90,9 @@ func stage(at At, t *Transaction, c Stage) (*Transaction, error) {
 	t.setExtra(Extra{Key: c.Key, Secret: c.Secret})
 	switch {
 	case c.Abort != Reason{}:
-		t = decided(at, t, Aborting)
+		t = withDecision(at, t, Aborting)
 		t.Reason = c.Abort
-		return settle(at, t), nil
+		return finishIfDelivered(at, t), nil
 	case !c.Interactive:
 		t.State = Preparing
 	case len(c.Branches) == 0:
@@ -239,7 +239,7 @@ func decideCommit(at At, t *Transaction, c Decide) (*Transaction, error) {
 	case votedNo(t.Branches):
 		return nil, ErrAgainstVote
 	}
-	next := decided(at, t, Committing)
+	next := withDecision(at, t, Committing)
 	for _, n := range c.ReadOnly {
 		if n < 1 || n > len(next.Branches) {
 			return nil, ErrNoSuchBranch
@@ -253,7 +253,7 @@ func decideCommit(at At, t *Transaction, c Decide) (*Transaction, error) {
 	if err := next.addResults(c.Results); err != nil {
 		return nil, err
 	}
-	return settle(at, next), nil
+	return finishIfDelivered(at, next), nil
 }
 
 // addResults gives a copy that nobody else has seen what more branches have answered.
@@ -298,27 +298,27 @@ func decideAbort(at At, t *Transaction, c Decide) (*Transaction, error) {
 	case !t.Tombstone() && len(c.Branches) > 0:
 		return nil, ErrContentMismatch // staged with other content: its fate is not the proposer's to seal
 	case t.Tombstone() && t.Decision() == Abort && len(t.Branches) == 0 && len(c.Branches) > 0:
-		return settle(at, adopt(t, c.Branches)), nil
+		return finishIfDelivered(at, adoptBranches(t, c.Branches)), nil
 	case t.State.Decided():
 		return t, nil // R1: the first decision wins
 	}
-	next := decided(at, t, Aborting)
+	next := withDecision(at, t, Aborting)
 	next.Reason = c.Reason
 	if t.Tombstone() {
-		next = adopt(next, c.Branches)
+		next = adoptBranches(next, c.Branches)
 	}
-	return settle(at, next), nil
+	return finishIfDelivered(at, next), nil
 }
 
-// adopt gives a tombstone the branches to which prepares left, so that the abort,
+// adoptBranches gives a tombstone the branches to which prepares left, so that the abort,
 // which stands already, reaches them.
-func adopt(t *Transaction, branches []Branch) *Transaction {
+func adoptBranches(t *Transaction, branches []Branch) *Transaction {
 	next := t.clone()
 	next.State = Aborting
 	next.Finished = Stamp{}
 	next.Branches = append([]Branch(nil), branches...)
-	releaseDeferred(next)
-	forgetPayloads(next)
+	skipDeferred(next)
+	dropPayloads(next)
 	return next
 }
 
@@ -347,7 +347,7 @@ func arbitrate(at At, t *Transaction, c Arbitrate) (*Transaction, error) {
 	if c.Decision == Abort {
 		state = Aborting
 	}
-	next := decided(at, t, state)
+	next := withDecision(at, t, state)
 	if t.State != Preparing {
 		next.Fingerprint = Fingerprint{}
 	}
@@ -355,10 +355,10 @@ func arbitrate(at At, t *Transaction, c Arbitrate) (*Transaction, error) {
 		next.Branches[i].Vote = VoteNone // a no from before the restore does not speak against the decision
 	}
 	if c.Decision == Abort {
-		releaseDeferred(next)
+		skipDeferred(next)
 		next.Reason = Reason{Code: ReasonOperator, Detail: c.Detail}
 	}
-	return settle(at, next), nil
+	return finishIfDelivered(at, next), nil
 }
 
 func acknowledge(at At, t *Transaction, c Acknowledge) (*Transaction, error) {
@@ -375,14 +375,14 @@ func acknowledge(at At, t *Transaction, c Acknowledge) (*Transaction, error) {
 			return nil, ErrNoSuchBranch
 		}
 		if b := &next.Branches[r.Branch-1]; b.Owed() && r.Receipt != ReceiptNone {
-			b.Receipt = receiptUnder(next.Decision(), r.Receipt)
+			b.Receipt = normalizeReceipt(next.Decision(), r.Receipt)
 			changed = true
 		}
 	}
 	if !changed {
 		return t, nil
 	}
-	return settle(at, next), nil
+	return finishIfDelivered(at, next), nil
 }
 
 // resolve ends what a branch is owed, or takes note of its damage. A branch that has
@@ -408,37 +408,37 @@ func resolve(at At, t *Transaction, c Resolve) (*Transaction, error) {
 	next := t.clone()
 	next.Branches[c.Branch-1].Resolved = c.As
 	if t.State.Finished() {
-		forgetPayloads(next)
+		dropPayloads(next)
 		return next, nil
 	}
-	return settle(at, next), nil
+	return finishIfDelivered(at, next), nil
 }
 
-// receiptUnder is what a receipt means under a decision: a participant that decided
+// normalizeReceipt is what a receipt means under a decision: a participant that decided
 // alone, and as everyone else did, is no damage.
-func receiptUnder(d Decision, r Receipt) Receipt {
+func normalizeReceipt(d Decision, r Receipt) Receipt {
 	if r == HeuristicCommit && d == Commit || r == HeuristicAbort && d == Abort {
 		return Done
 	}
 	return r
 }
 
-// decided copies t into a decided state, without the payloads that only
+// withDecision copies t into a decided state, without the payloads that only
 // preparing needs.
-func decided(at At, t *Transaction, s State) *Transaction {
+func withDecision(at At, t *Transaction, s State) *Transaction {
 	next := t.clone()
 	next.State = s
 	next.Decided = at.stamp()
 	if s == Aborting {
 		next.dropResults()
-		releaseDeferred(next)
+		skipDeferred(next)
 	}
-	forgetPayloads(next)
+	dropPayloads(next)
 	return next
 }
 
-// releaseDeferred leaves out of phase two, which is an abort's, what was asked nothing.
-func releaseDeferred(t *Transaction) {
+// skipDeferred leaves out of phase two, which is an abort's, what was asked nothing.
+func skipDeferred(t *Transaction) {
 	for i := range t.Branches {
 		if b := &t.Branches[i]; b.Mode == Deferred {
 			b.Vote = VoteReadOnly
@@ -446,8 +446,8 @@ func releaseDeferred(t *Transaction) {
 	}
 }
 
-// forgetPayloads drops the payloads and records that phase two does not need.
-func forgetPayloads(t *Transaction) {
+// dropPayloads drops the payloads and records that phase two does not need.
+func dropPayloads(t *Transaction) {
 	for i := range t.Branches {
 		b := &t.Branches[i]
 		if !b.keepsPayload() {
@@ -459,10 +459,10 @@ func forgetPayloads(t *Transaction) {
 	}
 }
 
-// settle finishes a decided transaction once no branch is owed anything. It may
+// finishIfDelivered finishes a decided transaction once no branch is owed anything. It may
 // change next, which nobody else has seen yet.
-func settle(at At, next *Transaction) *Transaction {
-	forgetPayloads(next)
+func finishIfDelivered(at At, next *Transaction) *Transaction {
+	dropPayloads(next)
 	for _, b := range next.Branches {
 		if b.Owed() {
 			return next

@@ -28,7 +28,7 @@ const (
 
 var stateNames = [...]string{"None", "Active", "Preparing", "Committing", "Aborting", "Committed", "Aborted"}
 
-func (s State) String() string { return name(stateNames[:], int(s)) }
+func (s State) String() string { return enumName(stateNames[:], int(s)) }
 
 // Decided reports whether the transaction's fate is sealed.
 func (s State) Decided() bool { return s >= Committing }
@@ -49,7 +49,7 @@ const (
 
 var voteNames = [...]string{"none", "commit", "read-only", "abort"}
 
-func (v Vote) String() string { return name(voteNames[:], int(v)) }
+func (v Vote) String() string { return enumName(voteNames[:], int(v)) }
 
 // Decision is the fate of a transaction, written once (rule R1).
 type Decision uint8
@@ -63,7 +63,7 @@ const (
 
 var decisionNames = [...]string{"undecided", "commit", "abort"}
 
-func (d Decision) String() string { return name(decisionNames[:], int(d)) }
+func (d Decision) String() string { return enumName(decisionNames[:], int(d)) }
 
 // Receipt is how a branch's phase two ended.
 type Receipt uint8
@@ -81,7 +81,7 @@ const (
 
 var receiptNames = [...]string{"none", "done", "heuristic-commit", "heuristic-abort", "heuristic-hazard"}
 
-func (r Receipt) String() string { return name(receiptNames[:], int(r)) }
+func (r Receipt) String() string { return enumName(receiptNames[:], int(r)) }
 
 // Heuristic reports whether r tells of damage.
 func (r Receipt) Heuristic() bool { return r >= HeuristicCommit }
@@ -103,7 +103,7 @@ const (
 
 var reasonNames = [...]string{"none", "vote", "unavailable", "timeout", "client", "presumed", "refused", "operator"}
 
-func (c ReasonCode) String() string { return name(reasonNames[:], int(c)) }
+func (c ReasonCode) String() string { return enumName(reasonNames[:], int(c)) }
 
 // MaxReasonDetail bounds Reason.Detail in bytes: it comes from participants and
 // is replicated.
@@ -141,7 +141,7 @@ const (
 
 var modeNames = [...]string{"prepared", "with-payload", "deferred"}
 
-func (m Mode) String() string { return name(modeNames[:], int(m)) }
+func (m Mode) String() string { return enumName(modeNames[:], int(m)) }
 
 // Digest identifies a branch's content, so that a second prepare with another
 // content is refused (rule R8).
@@ -197,7 +197,7 @@ func NewBranch(participant string, payload []byte) Branch {
 // the stack.
 func contentDigest(participant string, payload []byte) Digest {
 	var small [512]byte
-	if 2*fieldHead+len(participant)+len(payload) > len(small) {
+	if 2*lengthPrefixSize+len(participant)+len(payload) > len(small) {
 		return streamedDigest(participant, payload)
 	}
 	return sha256.Sum256(appendField(appendField(small[:0], participant), payload))
@@ -439,15 +439,15 @@ func ContentFingerprint(interactive bool, branches []Branch) Fingerprint {
 	return sha256.Sum256(content)
 }
 
-// fieldHead is the length that appendField writes before a field's bytes, so that
+// lengthPrefixSize is the length that appendField writes before a field's bytes, so that
 // ("ab","c") and ("a","bc") differ.
-const fieldHead = 8
+const lengthPrefixSize = 8
 
 func appendField[T string | []byte](to []byte, field T) []byte {
 	return append(binary.BigEndian.AppendUint64(to, uint64(len(field))), field...)
 }
 
-func name(names []string, i int) string {
+func enumName(names []string, i int) string {
 	if i < len(names) {
 		return names[i]
 	}

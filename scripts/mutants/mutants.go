@@ -43,11 +43,11 @@ var mutants = []mutant{
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRefusedDecisionIsPaced",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
-		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.release()}", to: `
-			a := Acts{Propose: d.consider(), Calls: d.release()}
+		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares()}", to: `
+			a := Acts{Propose: d.consider(), Calls: d.nextPrepares()}
 			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit {
 				for i := range d.branches {
-					a.Calls = d.ask(a.Calls, Work{CommitBranch, i + 1})
+					a.Calls = d.request(a.Calls, Work{CommitBranch, i + 1})
 				}
 			}
 			return a`,
@@ -75,7 +75,7 @@ var mutants = []mutant{
 	{
 		name: "unknown-decision-is-proposed-again", rules: "R5", levels: "1", test: "TestRefusedProposals",
 		breaks: "The drive keeps proposing after an unknown outcome.",
-		in:     "fsm/txn Drive.written", from: "return d.stop()", to: "d.proposing = false; return Acts{Propose: d.consider()}",
+		in:     "fsm/txn Drive.onCommandResult", from: "return d.stop()", to: "d.proposing = false; return Acts{Propose: d.consider()}",
 	},
 	{
 		name: "state-goes-back", rules: "R1 R5", levels: "1", test: "TestOlderStatesAreDropped",
@@ -95,7 +95,7 @@ var mutants = []mutant{
 	{
 		name: "finished-on-first-receipt", rules: "R10", levels: "123", test: "TestTranscripts",
 		breaks: "The receipt of one branch finishes the transaction.",
-		in:     "fsm/txn settle", from: "if b.Owed() { return next }", to: "if !b.Owed() { break }; return next",
+		in:     "fsm/txn finishIfDelivered", from: "if b.Owed() { return next }", to: "if !b.Owed() { break }; return next",
 	},
 	{
 		name: "retry-runs-again", rules: "R11", levels: "12", test: "TestTombstoneTakesOverEarlyPrepares",
@@ -135,7 +135,7 @@ var mutants = []mutant{
 	{
 		name: "clock-in-apply", rules: "R12", levels: "12", test: "TestWorldsPlayAgain",
 		breaks: "Cluster time is read from the clock of the node that applies an entry.",
-		in:     "fsm/txn Cluster.advance", from: "max(c.Now, h.Time)", to: "max(c.Now, h.Time, Time(time.Now().UnixNano()))",
+		in:     "fsm/txn Cluster.advanceTime", from: "max(c.Now, h.Time)", to: "max(c.Now, h.Time, Time(time.Now().UnixNano()))",
 	},
 	{
 		name: "deadline-that-passed-is-forgotten", rules: "R13", levels: "1", test: "TestResumeAfterTheDeadline",
@@ -150,22 +150,22 @@ var mutants = []mutant{
 	{
 		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNobody",
 		breaks: "A branch that has not voted counts as holding locks, so a queue is taken for a deadlock.",
-		in:     "fsm/txn Drive.holds", from: "== VoteCommit", to: "!= VoteAbort",
+		in:     "fsm/txn Drive.isPrepared", from: "== VoteCommit", to: "!= VoteAbort",
 	},
 	{
 		name: "deadlock-aborts-the-ordered", rules: "R14", levels: "1", test: "TestDeadlockBetweenTwoParticipants",
 		breaks: "A deadlock aborts the transactions that follow the order instead of those that go against it.",
-		in:     "fsm/txn LockWait.later", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
+		in:     "fsm/txn LockWait.laterParticipant", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
 	},
 	{
 		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAnAbortReleasesNoPrepare",
 		breaks: "A deferred prepare is sent although its transaction can only abort.",
-		in:     "fsm/txn Drive.release", from: "!d.inOrder || !d.preparing()", to: "!d.inOrder",
+		in:     "fsm/txn Drive.nextPrepares", from: "!d.sequential || !d.collectingVotes()", to: "!d.sequential",
 	},
 	{
 		name: "order-never-ends", rules: "R14", levels: "1", test: "TestPreparesReturnToParallel",
 		breaks: "An occasional lock wait keeps participants in order forever.",
-		in:     "fsm/txn Contention.StillContended", from: "set.until.Add(waitCredit)", to: "now.Add(orderedFor)",
+		in:     "fsm/txn Contention.StillContended", from: "set.until.Add(waitExtension)", to: "now.Add(sequentialFor)",
 	},
 	{
 		name: "held-is-driven", rules: "R13 R15", levels: "12", test: "TestTranscripts",
