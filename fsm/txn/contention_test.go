@@ -37,7 +37,7 @@ func (c *contended) stage(participants string) txn.Stage {
 func (c *contended) open(participants string) (*txn.Drive, string) {
 	s := c.stage(participants)
 	d, first := c.Open(s, true)
-	return d, asked(d, first) + asked(d, d.OnOwnProposal(s, txn.Applied, newMachine(c.t).apply(s), nil))
+	return d, preparesIn(d, first) + preparesIn(d, d.OnOwnProposal(s, txn.Applied, newMachine(c.t).apply(s), nil))
 }
 
 // holding begins a transaction whose branches at the held participants have voted yes.
@@ -49,7 +49,7 @@ func (c *contended) holding(participants, held string) *txn.Drive {
 	return d
 }
 
-func asked(d *txn.Drive, a txn.Acts) (participants string) {
+func preparesIn(d *txn.Drive, a txn.Acts) (participants string) {
 	for _, w := range a.Calls {
 		if w.Kind == txn.PrepareBranch {
 			participants += d.Branches()[w.Branch-1].Participant
@@ -73,17 +73,17 @@ func (c *contended) report(participant string, waiting ...*txn.Drive) []txn.Vict
 	for _, d := range waiting {
 		waits = append(waits, txn.LockWait{Drive: d, Branch: branchAt(d, participant)})
 	}
-	c.pass(txn.PollInterval)
+	c.advance(txn.PollInterval)
 	return c.Report(c.now, participant, waits)
 }
 
-func (c *contended) pass(d time.Duration) {
+func (c *contended) advance(d time.Duration) {
 	c.now = c.now.Add(d)
 	c.Advance(c.now)
 }
 
-// cross makes waits cross once between two participants, which puts them in order.
-func (c *contended) cross(a, b string) {
+// crossWaits makes waits cross once between two participants, which puts them in order.
+func (c *contended) crossWaits(a, b string) {
 	one, other := c.holding(a+b, a), c.holding(a+b, b)
 	c.report(b, one)
 	c.report(a, other)
@@ -101,8 +101,8 @@ func (c *contended) wantVictims(got []txn.Victim, want ...*txn.Drive) {
 	}
 }
 
-// wantAsked checks which participants a new transaction asks to prepare at once.
-func (c *contended) wantAsked(participants, want string) *txn.Drive {
+// wantPrepares checks which participants a new transaction asks to prepare at once.
+func (c *contended) wantPrepares(participants, want string) *txn.Drive {
 	c.t.Helper()
 	d, got := c.open(participants)
 	if got != want || d.PreparedSequentially() != (want != participants) {
@@ -111,10 +111,10 @@ func (c *contended) wantAsked(participants, want string) *txn.Drive {
 	return d
 }
 
-// wantReleased checks which participants a vote causes to be asked.
-func (c *contended) wantReleased(d *txn.Drive, participant string, v txn.Vote, want string) {
+// wantPreparesAfterVote checks which participants a vote causes to be asked.
+func (c *contended) wantPreparesAfterVote(d *txn.Drive, participant string, v txn.Vote, want string) {
 	c.t.Helper()
-	if got := asked(d, vote(d, participant, v)); got != want {
+	if got := preparesIn(d, vote(d, participant, v)); got != want {
 		c.t.Fatalf("after the vote %s at %s it asks %q, want %q", v, participant, got, want)
 	}
 }
@@ -123,9 +123,9 @@ func TestDeadlockBetweenTwoParticipants(t *testing.T) {
 	c := newContended(t)
 	with, against, queued := c.holding("ab", "a"), c.holding("ba", "b"), c.holding("ab", "")
 	c.wantVictims(c.report("b", with, queued))
-	c.wantAsked("ba", "ba")
+	c.wantPrepares("ba", "ba")
 	c.wantVictims(c.report("a", against, queued)) // Waits that cross once only cause an order.
-	c.wantAsked("ba", "a")
+	c.wantPrepares("ba", "a")
 	c.wantVictims(c.report("b", with, queued))
 
 	// The queued transaction would get the lock at b next and form the same deadlock.
@@ -153,16 +153,16 @@ func TestDeadlockBetweenThreeParticipants(t *testing.T) {
 	c.wantVictims(c.report("a", ca, outside))
 	c.wantVictims(c.report("a", ca, outside), ca)
 
-	d := c.wantAsked("cdba", "da")
-	c.wantReleased(d, "d", txn.VoteCommit, "")
-	c.wantReleased(d, "a", txn.VoteReadOnly, "b")
-	c.wantReleased(d, "b", txn.VoteCommit, "c")
+	d := c.wantPrepares("cdba", "da")
+	c.wantPreparesAfterVote(d, "d", txn.VoteCommit, "")
+	c.wantPreparesAfterVote(d, "a", txn.VoteReadOnly, "b")
+	c.wantPreparesAfterVote(d, "b", txn.VoteCommit, "c")
 	if decide, ok := vote(d, "c", txn.VoteCommit).Propose.(txn.Decide); !ok || decide.Decision != txn.Commit {
 		t.Errorf("after the last vote it proposes %+v", decide)
 	}
 }
 
-func TestWaitsWithoutACycleAbortNobody(t *testing.T) {
+func TestWaitsWithoutACycleAbortNothing(t *testing.T) {
 	for name, other := range map[string]func(*contended) []*txn.Drive{
 		"the other participant is only slow": func(c *contended) []*txn.Drive { c.holding("ab", "a"); return nil },
 		"the other waiter holds nothing":     func(c *contended) []*txn.Drive { return []*txn.Drive{c.holding("ab", "")} },
@@ -191,20 +191,20 @@ func TestWaitsWithoutACycleAbortNobody(t *testing.T) {
 				c.wantVictims(c.report("a", against))
 				c.wantVictims(c.report("b", others...))
 			}
-			c.wantAsked("ab", "ab")
+			c.wantPrepares("ab", "ab")
 		})
 	}
 }
 
-func TestOldReportsAbortNobody(t *testing.T) {
+func TestStaleReportsAbortNothing(t *testing.T) {
 	c := newContended(t)
 	with, against := c.holding("ab", "a"), c.holding("ab", "b")
 	c.report("b", with)
 	c.report("b", with)
-	c.pass(time.Second)
+	c.advance(time.Second)
 	c.wantVictims(c.report("a", against))
 	c.wantVictims(c.report("a", against))
-	c.wantAsked("ab", "ab")
+	c.wantPrepares("ab", "ab")
 }
 
 func TestDeadlockWithinAParticipantAbortsTheYoungest(t *testing.T) {
@@ -222,63 +222,63 @@ func TestDeadlockWithinAParticipantAbortsTheYoungest(t *testing.T) {
 	if !strings.Contains(victims[0].Reason.Detail, "within a") {
 		t.Errorf("the reason does not name the participant: %s", victims[0].Reason)
 	}
-	c.wantAsked("ab", "ab") // An order would not prevent it.
+	c.wantPrepares("ab", "ab") // An order would not prevent it.
 }
 
 func TestPreparesReturnToParallel(t *testing.T) {
 	c := newContended(t)
-	c.cross("a", "b")
+	c.crossWaits("a", "b")
 	var waiting *txn.Drive
 	for range 100 { // Continued lock waits keep the order.
-		waiting = c.wantAsked("ab", "a")
+		waiting = c.wantPrepares("ab", "a")
 		c.report("a", waiting)
-		c.pass(txn.SlowPollInterval)
+		c.advance(txn.SlowPollInterval)
 	}
 	for range 5 { // An occasional wait does not.
 		c.report("a", c.holding("a", ""))
-		c.pass(time.Second)
+		c.advance(time.Second)
 	}
-	c.wantAsked("ab", "ab")
-	c.wantReleased(waiting, "a", txn.VoteCommit, "b")
+	c.wantPrepares("ab", "ab")
+	c.wantPreparesAfterVote(waiting, "a", txn.VoteCommit, "b")
 }
 
-func TestOrderedSetsAreIndependentUntilTheyCross(t *testing.T) {
+func TestSequentialSetsAreIndependentUntilTheirWaitsCross(t *testing.T) {
 	c := newContended(t)
-	c.cross("a", "b")
-	c.pass(time.Second)
-	c.cross("c", "d")
-	c.wantAsked("dcba", "ca")
-	c.pass(1500 * time.Millisecond)
-	c.wantAsked("dcba", "cba")
+	c.crossWaits("a", "b")
+	c.advance(time.Second)
+	c.crossWaits("c", "d")
+	c.wantPrepares("dcba", "ca")
+	c.advance(1500 * time.Millisecond)
+	c.wantPrepares("dcba", "cba")
 
-	c.cross("a", "b")
-	c.cross("b", "c")
-	c.wantAsked("dcba", "a")
+	c.crossWaits("a", "b")
+	c.crossWaits("b", "c")
+	c.wantPrepares("dcba", "a")
 }
 
-func TestAnAbortReleasesNoPrepare(t *testing.T) {
+func TestAbortSendsNoHeldBackPrepare(t *testing.T) {
 	c := newContended(t)
-	c.cross("a", "b")
-	c.wantReleased(c.wantAsked("ab", "a"), "a", txn.VoteAbort, "")
+	c.crossWaits("a", "b")
+	c.wantPreparesAfterVote(c.wantPrepares("ab", "a"), "a", txn.VoteAbort, "")
 
-	withdrawn := c.wantAsked("ab", "a")
+	withdrawn := c.wantPrepares("ab", "a")
 	withdrawn.RequestAbort(txn.TimeIsUp)
-	c.wantReleased(withdrawn, "a", txn.VoteCommit, "")
+	c.wantPreparesAfterVote(withdrawn, "a", txn.VoteCommit, "")
 
 	// Before staging is applied, the abort cannot be proposed yet.
 	s, k := c.stage("ab"), newMachine(t)
 	d, _ := c.Open(s, true)
-	c.wantReleased(d, "a", txn.VoteAbort, "")
-	k.wants(d.OnOwnProposal(s, txn.Applied, k.apply(s), nil), decidesAbort, txn.Continue)
+	c.wantPreparesAfterVote(d, "a", txn.VoteAbort, "")
+	k.wantActs(d.OnOwnProposal(s, txn.Applied, k.apply(s), nil), proposesAbort, txn.Continue)
 }
 
 // An earlier drive may have prepared any branch. If the next one held that branch back, it would
 // not learn of its locks, and no report could show the deadlock that they are part of.
-func TestResumedTransactionsAskEveryBranch(t *testing.T) {
+func TestResumedTransactionPreparesEveryBranch(t *testing.T) {
 	c := newContended(t)
-	c.cross("a", "b")
+	c.crossWaits("a", "b")
 	d, acts := c.Resume(newMachine(t).apply(c.stage("ba")), c.now)
-	if got := asked(d, acts); got != "ba" {
+	if got := preparesIn(d, acts); got != "ba" {
 		t.Errorf("a transaction that was preparing asks %q, want both branches", got)
 	}
 
@@ -289,7 +289,7 @@ func TestResumedTransactionsAskEveryBranch(t *testing.T) {
 	for _, b := range branchesAt("ba") {
 		d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b}))
 	}
-	if got := asked(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID}))); got != "a" {
+	if got := preparesIn(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID}))); got != "a" {
 		t.Errorf("a transaction that was active asks %q, want only a", got)
 	}
 }
@@ -302,16 +302,16 @@ func (c *contended) sealed(participants, external string) (*txn.Drive, string) {
 	d.OnOwnProposal(s, txn.Applied, k.apply(s), nil)
 	for _, b := range branchesAt(participants) {
 		b.External = b.Participant == external
-		k.wantsNothing(d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b})))
+		k.wantNoActs(d.OnOtherCommand(txn.Applied, k.apply(txn.Enlist{ID: s.ID, Branch: b})))
 		c.wantVictims(c.report(b.Participant, d)) // The leader has sent no prepare that could wait.
 	}
 	votes := []txn.BranchVote{{Branch: branchAt(d, external), Vote: txn.VoteCommit}}
-	return d, asked(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID, Votes: votes})))
+	return d, preparesIn(d, d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID, Votes: votes})))
 }
 
-func TestBranchesOfApplicationsCountAsPrepared(t *testing.T) {
+func TestExternalBranchesCountAsPrepared(t *testing.T) {
 	c := newContended(t)
-	c.cross("a", "b")
+	c.crossWaits("a", "b")
 	if _, got := c.sealed("ba", "a"); got != "b" {
 		t.Errorf("with the application's vote at a it asks %q, want b", got)
 	}
@@ -328,16 +328,16 @@ func TestBranchesOfApplicationsCountAsPrepared(t *testing.T) {
 	c.wantVictims(c.report("a", against), against)
 }
 
-func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
+func TestLockTimeoutMakesPreparesSequential(t *testing.T) {
 	c := newContended(t)
 	c.OnConflict(c.now, c.holding("ab", "b"), 1, time.Millisecond) // It did not wait.
 	c.OnConflict(c.now, c.holding("ab", ""), 1, time.Second)       // It held nothing meanwhile.
-	c.wantAsked("ab", "ab")
+	c.wantPrepares("ab", "ab")
 	c.OnConflict(c.now, c.holding("abc", "b"), 1, time.Second)
-	c.wantAsked("abc", "ac")
+	c.wantPrepares("abc", "ac")
 }
 
-func TestParticipantsArePolledOnlyWithAReason(t *testing.T) {
+func TestParticipantsArePolledOnlyWhenSlowOrContended(t *testing.T) {
 	c := newContended(t)
 	const usual = 5 * time.Millisecond
 	if _, wanted := c.NextPoll("a", usual, usual); wanted {

@@ -37,16 +37,16 @@ func (k *machine) apply(c txn.Command) *txn.Transaction {
 	return next
 }
 
-func pair() []txn.Branch {
+func twoBranches() []txn.Branch {
 	return []txn.Branch{txn.NewBranch("bank", []byte("take")), txn.NewBranch("shop", []byte("give"))}
 }
 
-func staging() txn.Stage {
-	return txn.Stage{ID: newID(beginning, 1), Branches: pair(), Timeout: time.Minute}
+func stageCommand() txn.Stage {
+	return txn.Stage{ID: newID(beginning, 1), Branches: twoBranches(), Timeout: time.Minute}
 }
 
-// wants checks what an event made due: the proposal by its kind, calls, the end.
-func (k *machine) wants(got txn.Acts, propose string, end txn.End, calls ...txn.Work) {
+// wantActs checks what an event made due: the proposal by its kind, calls, the end.
+func (k *machine) wantActs(got txn.Acts, propose string, end txn.End, calls ...txn.Work) {
 	k.t.Helper()
 	kind := ""
 	if got.Propose != nil {
@@ -60,9 +60,9 @@ func (k *machine) wants(got txn.Acts, propose string, end txn.End, calls ...txn.
 	}
 }
 
-func (k *machine) wantsNothing(got txn.Acts) {
+func (k *machine) wantNoActs(got txn.Acts) {
 	k.t.Helper()
-	k.wants(got, "", txn.Continue)
+	k.wantActs(got, "", txn.Continue)
 }
 
 var (
@@ -72,36 +72,36 @@ var (
 )
 
 const (
-	stages         = "txn.Stage"
-	decidesCommit  = "txn.Decide commit"
-	decidesAbort   = "txn.Decide abort"
-	decidesNothing = ""
+	proposesStage  = "txn.Stage"
+	proposesCommit = "txn.Decide commit"
+	proposesAbort  = "txn.Decide abort"
+	noProposal     = ""
 )
 
 // R4: prepares leave before staging is applied where the caller says so, and only
 // then. A commit then follows its staging into the log, and goes there once; an abort
 // waits until staging is applied.
-func TestPreparesLeaveEarlyOrLate(t *testing.T) {
-	for _, early := range []bool{true, false} {
+func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
+	for _, eager := range []bool{true, false} {
 		k := newMachine(t)
-		d, acts := txn.Open(staging(), early)
-		if early {
-			k.wants(acts, stages, txn.Continue, prepares...)
-			k.wantsNothing(d.OnVote(1, txn.VoteCommit, nil, txn.Reason{}))
+		d, acts := txn.Open(stageCommand(), eager)
+		if eager {
+			k.wantActs(acts, proposesStage, txn.Continue, prepares...)
+			k.wantNoActs(d.OnVote(1, txn.VoteCommit, nil, txn.Reason{}))
 			acts := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{})
-			k.wants(acts, decidesCommit, txn.Continue)
-			k.wantsNothing(d.RequestAbort(txn.TimeIsUp)) // too late
-			k.wantsNothing(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil))
-			k.wants(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.Continue, commits...)
+			k.wantActs(acts, proposesCommit, txn.Continue)
+			k.wantNoActs(d.RequestAbort(txn.TimeIsUp)) // too late
+			k.wantNoActs(d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil))
+			k.wantActs(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), noProposal, txn.Continue, commits...)
 
 			k = newMachine(t)
-			d, _ = txn.Open(staging(), true)
-			k.wantsNothing(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote, Branch: 1}))
-			k.wants(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), decidesAbort, txn.Continue)
+			d, _ = txn.Open(stageCommand(), true)
+			k.wantNoActs(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote, Branch: 1}))
+			k.wantActs(d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil), proposesAbort, txn.Continue)
 			continue
 		}
-		k.wants(acts, stages, txn.Continue)
-		k.wants(d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), decidesNothing, txn.Continue, prepares...)
+		k.wantActs(acts, proposesStage, txn.Continue)
+		k.wantActs(d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil), noProposal, txn.Continue, prepares...)
 	}
 }
 
@@ -109,8 +109,8 @@ func TestPreparesLeaveEarlyOrLate(t *testing.T) {
 // that nobody could end them.
 func TestRepeatedVotesKeepResults(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Open(staging(), false)
-	d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
+	d, _ := txn.Open(stageCommand(), false)
+	d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
 	d.OnVote(1, txn.VoteCommit, []byte("17"), txn.Reason{})
 	d.SetRejectionReasons([]txn.BranchVote{{Branch: 2, Vote: txn.VoteCommit}})
 	acts := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{})
@@ -121,64 +121,64 @@ func TestRepeatedVotesKeepResults(t *testing.T) {
 
 // R4: what was prepared for a transaction that the state machine refuses is aborted
 // by a logged decision that names the branches, without the payloads that may be why.
-func TestRefusedStagingAbortsWhatIsPrepared(t *testing.T) {
+func TestRejectedStagingAbortsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Open(staging(), true)
-	acts := d.OnOwnProposal(staging(), txn.Refused, nil, txn.ErrFuture)
-	k.wants(acts, decidesAbort, txn.Continue)
+	d, _ := txn.Open(stageCommand(), true)
+	acts := d.OnOwnProposal(stageCommand(), txn.Refused, nil, txn.ErrFuture)
+	k.wantActs(acts, proposesAbort, txn.Continue)
 	if !acts.Refused {
 		t.Error("the client is not told")
 	}
 	c := acts.Propose.(txn.Decide)
-	if len(c.Branches) != 2 || c.Branches[0].Payload != nil || c.Branches[0].Digest != pair()[0].Digest {
+	if len(c.Branches) != 2 || c.Branches[0].Payload != nil || c.Branches[0].Digest != twoBranches()[0].Digest {
 		t.Errorf("the abort names %+v", c.Branches)
 	}
-	k.wants(d.OnOwnProposal(c, txn.Applied, k.apply(c), nil), decidesNothing, txn.Continue, aborts...)
+	k.wantActs(d.OnOwnProposal(c, txn.Applied, k.apply(c), nil), noProposal, txn.Continue, aborts...)
 }
 
 // R1, R4: a commit that followed its staging into the log is nothing where the state
 // machine did not stage, or found a tombstone: the drive goes by the abort alone.
-func TestCommitBehindRefusedStaging(t *testing.T) {
+func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 	for _, tombstone := range []bool{false, true} {
 		k := newMachine(t)
-		d, _ := txn.Open(staging(), true)
+		d, _ := txn.Open(stageCommand(), true)
 		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
 		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
 		var abort txn.Acts
 		if tombstone {
-			k.apply(txn.Presume{ID: staging().ID})
-			abort = d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
-			k.wantsNothing(d.OnOwnProposal(commit, txn.Applied, k.apply(commit), nil))
+			k.apply(txn.Presume{ID: stageCommand().ID})
+			abort = d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
+			k.wantNoActs(d.OnOwnProposal(commit, txn.Applied, k.apply(commit), nil))
 		} else {
-			abort = d.OnOwnProposal(staging(), txn.Refused, nil, txn.ErrFuture)
+			abort = d.OnOwnProposal(stageCommand(), txn.Refused, nil, txn.ErrFuture)
 			_, _, err := txn.Step(k.at, nil, commit)
 			if !errors.Is(err, txn.ErrUnknown) {
 				t.Fatalf("the commit of what was not staged: %v", err)
 			}
-			k.wantsNothing(d.OnOwnProposal(commit, txn.Refused, nil, err))
+			k.wantNoActs(d.OnOwnProposal(commit, txn.Refused, nil, err))
 		}
-		k.wants(abort, decidesAbort, txn.Continue)
-		k.wants(d.OnOwnProposal(abort.Propose, txn.Applied, k.apply(abort.Propose), nil), decidesNothing, txn.Continue, aborts...)
+		k.wantActs(abort, proposesAbort, txn.Continue)
+		k.wantActs(d.OnOwnProposal(abort.Propose, txn.Applied, k.apply(abort.Propose), nil), noProposal, txn.Continue, aborts...)
 	}
 }
 
 // R5: where it is not known what became of the commit behind a staging, the drive
 // stops.
-func TestUnclearCommitBehindStaging(t *testing.T) {
+func TestFailedPipelinedCommitStopsTheDrive(t *testing.T) {
 	for _, fate := range []txn.Fate{txn.Unclear, txn.Unwritten} {
 		k := newMachine(t)
-		d, _ := txn.Open(staging(), true)
+		d, _ := txn.Open(stageCommand(), true)
 		d.OnVote(1, txn.VoteCommit, nil, txn.Reason{})
 		commit := d.OnVote(2, txn.VoteCommit, nil, txn.Reason{}).Propose
-		k.wants(d.OnOwnProposal(commit, fate, nil, nil), decidesNothing, txn.AwaitBarrier)
+		k.wantActs(d.OnOwnProposal(commit, fate, nil, nil), noProposal, txn.AwaitBarrier)
 	}
 }
 
 // Nothing is to be aborted where no prepare has left, and not by the one whose txid
 // belongs to another's content.
-func TestRefusedStagingThatEndsThere(t *testing.T) {
+func TestFailedStagingEndsWithoutAnAbort(t *testing.T) {
 	for _, tt := range []struct {
-		early bool
+		eager bool
 		fate  txn.Fate
 		why   error
 	}{
@@ -187,9 +187,9 @@ func TestRefusedStagingThatEndsThere(t *testing.T) {
 		{true, txn.Unwritten, nil}, // the next leader's orphan scan ends what is prepared
 	} {
 		k := newMachine(t)
-		d, _ := txn.Open(staging(), tt.early)
-		acts := d.OnOwnProposal(staging(), tt.fate, nil, tt.why)
-		k.wants(acts, decidesNothing, txn.Release)
+		d, _ := txn.Open(stageCommand(), tt.eager)
+		acts := d.OnOwnProposal(stageCommand(), tt.fate, nil, tt.why)
+		k.wantActs(acts, noProposal, txn.Release)
 		if !acts.Refused || !d.Stopped() {
 			t.Errorf("%v: told %t, stopped %t", tt.why, acts.Refused, d.Stopped())
 		}
@@ -198,59 +198,59 @@ func TestRefusedStagingThatEndsThere(t *testing.T) {
 
 // R4, R6: a tombstone that was there first takes over the branches to which prepares
 // have left.
-func TestTombstoneTakesOverEarlyPrepares(t *testing.T) {
+func TestTombstoneAdoptsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
-	k.apply(txn.Presume{ID: staging().ID})
-	d, _ := txn.Open(staging(), true)
-	acts := d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
-	k.wants(acts, decidesAbort, txn.Continue)
+	k.apply(txn.Presume{ID: stageCommand().ID})
+	d, _ := txn.Open(stageCommand(), true)
+	acts := d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
+	k.wantActs(acts, proposesAbort, txn.Continue)
 	if acts.Refused {
 		t.Error("an abort that stands is an answer, and no refusal")
 	}
-	k.wants(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), decidesNothing, txn.Continue, aborts...)
+	k.wantActs(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), noProposal, txn.Continue, aborts...)
 }
 
 // R5: a drive that cannot know stops, whatever it was told of and whatever it hears
 // afterwards; what the barrier shows decides who goes on.
-func TestUnclearProposal(t *testing.T) {
+func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	open := func() (*machine, *txn.Drive) {
-		d, _ := txn.Open(staging(), true)
+		d, _ := txn.Open(stageCommand(), true)
 		return newMachine(t), d
 	}
 	k, d := open()
-	k.wants(d.OnOwnProposal(staging(), txn.Unclear, nil, nil), decidesNothing, txn.AwaitBarrier)
+	k.wantActs(d.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil), noProposal, txn.AwaitBarrier)
 	if d.OnReceipt(1, txn.Done) || d.Wants(prepares[0]) || d.Wants(commits[0]) {
 		t.Error("a stopped drive goes on")
 	}
 	for _, acts := range []txn.Acts{
-		d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil), d.OnOtherCommand(txn.Applied, k.state),
+		d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil), d.OnOtherCommand(txn.Applied, k.state),
 		d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}), d.RequestAbort(txn.TimeIsUp),
 	} {
-		k.wantsNothing(acts)
+		k.wantNoActs(acts)
 	}
 	next, acts := d.AfterBarrier(k.state, beginning) // it was staged after all
-	k.wants(acts, decidesNothing, txn.Continue, prepares...)
+	k.wantActs(acts, noProposal, txn.Continue, prepares...)
 	if next.Decided() {
 		t.Error("decided by nobody")
 	}
 
 	k, d = open()
-	d.OnOwnProposal(staging(), txn.Unclear, nil, nil)
+	d.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil)
 	_, acts = d.AfterBarrier(nil, beginning) // it was not
-	k.wants(acts, decidesAbort, txn.Continue)
+	k.wantActs(acts, proposesAbort, txn.Continue)
 
-	late, _ := txn.Open(staging(), false)
-	late.OnOwnProposal(staging(), txn.Unclear, nil, nil)
+	late, _ := txn.Open(stageCommand(), false)
+	late.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil)
 	if next, acts := late.AfterBarrier(nil, beginning); next != nil || acts.Propose != nil {
 		t.Errorf("nothing was prepared, and %+v is due", acts)
 	}
 
 	k, d = open()
-	d.OnOwnProposal(staging(), txn.Applied, k.apply(staging()), nil)
-	k.wants(d.OnOtherCommand(txn.Unclear, nil), decidesNothing, txn.AwaitBarrier) // somebody else's command
-	k.wantsNothing(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}))
-	k.wantsNothing(d.RequestAbort(txn.TimeIsUp))
-	k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit, ReadOnly: []int{1, 2}})
+	d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
+	k.wantActs(d.OnOtherCommand(txn.Unclear, nil), noProposal, txn.AwaitBarrier) // somebody else's command
+	k.wantNoActs(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}))
+	k.wantNoActs(d.RequestAbort(txn.TimeIsUp))
+	k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit, ReadOnly: []int{1, 2}})
 	if next, _ := d.AfterBarrier(k.state, beginning); next != nil {
 		t.Errorf("%s is driven on", k.state.State)
 	}
@@ -258,11 +258,11 @@ func TestUnclearProposal(t *testing.T) {
 
 // A definite refusal of a decision leaves it to the next leader: this one knows
 // nothing more (R5). Receipts of what was forgotten meanwhile need nobody.
-func TestRefusedProposals(t *testing.T) {
+func TestFailedProposalIsNotRepeated(t *testing.T) {
 	k := newMachine(t)
-	d, _ := txn.Resume(k.apply(staging()), beginning)
+	d, _ := txn.Resume(k.apply(stageCommand()), beginning)
 	c := d.RequestAbort(txn.TimeIsUp).Propose
-	k.wants(d.OnOwnProposal(c, txn.Unwritten, nil, nil), decidesNothing, txn.AwaitBarrier)
+	k.wantActs(d.OnOwnProposal(c, txn.Unwritten, nil, nil), noProposal, txn.AwaitBarrier)
 
 	d, _ = txn.Resume(k.apply(c), beginning)
 	d.OnReceipt(1, txn.Done)
@@ -271,30 +271,30 @@ func TestRefusedProposals(t *testing.T) {
 	if len(receipts.Receipts) != 2 {
 		t.Fatalf("receipts %+v", receipts)
 	}
-	k.wants(d.OnOwnProposal(receipts, txn.Refused, nil, fmt.Errorf("entry: %w", txn.ErrUnknown)), decidesNothing, txn.Release)
+	k.wantActs(d.OnOwnProposal(receipts, txn.Refused, nil, fmt.Errorf("entry: %w", txn.ErrUnknown)), noProposal, txn.Release)
 }
 
 // A barrier may show a state before the answer to an earlier entry arrives.
 func TestOlderStatesAreDropped(t *testing.T) {
 	k := newMachine(t)
-	preparing := k.apply(staging())
-	committing := k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit})
-	half := k.apply(txn.Acknowledge{ID: staging().ID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})
+	preparing := k.apply(stageCommand())
+	committing := k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit})
+	half := k.apply(txn.Acknowledge{ID: stageCommand().ID, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}})
 	d, acts := txn.Resume(half, beginning)
-	k.wants(acts, decidesNothing, txn.Continue, commits[1])
+	k.wantActs(acts, noProposal, txn.Continue, commits[1])
 	for _, older := range []*txn.Transaction{preparing, committing} {
-		k.wantsNothing(d.OnOtherCommand(txn.Applied, older))
+		k.wantNoActs(d.OnOtherCommand(txn.Applied, older))
 		if d.Transaction() != half {
 			t.Errorf("went back to %s", older.State)
 		}
 	}
 
 	begun := newMachine(t)
-	begun.apply(txn.Stage{ID: staging().ID, Interactive: true, Timeout: time.Minute})
+	begun.apply(txn.Stage{ID: stageCommand().ID, Interactive: true, Timeout: time.Minute})
 	without := begun.state
-	with := begun.apply(txn.Enlist{ID: staging().ID, Branch: pair()[0]})
+	with := begun.apply(txn.Enlist{ID: stageCommand().ID, Branch: twoBranches()[0]})
 	d, _ = txn.Resume(with, beginning)
-	k.wantsNothing(d.OnOtherCommand(txn.Applied, without))
+	k.wantNoActs(d.OnOtherCommand(txn.Applied, without))
 	if len(d.Branches()) != 1 {
 		t.Error("lost a branch")
 	}
@@ -303,19 +303,19 @@ func TestOlderStatesAreDropped(t *testing.T) {
 // R13: what is left of its time is all that a transaction has under the next leader.
 func TestResumeAfterTheDeadline(t *testing.T) {
 	k := newMachine(t)
-	tx := k.apply(staging())
+	tx := k.apply(stageCommand())
 	_, acts := txn.Resume(tx, tx.Deadline()-1)
-	k.wants(acts, decidesNothing, txn.Continue, prepares...)
+	k.wantActs(acts, noProposal, txn.Continue, prepares...)
 	_, acts = txn.Resume(tx, tx.Deadline())
-	k.wants(acts, decidesAbort, txn.Continue)
+	k.wantActs(acts, proposesAbort, txn.Continue)
 }
 
 // R9: whoever waits for delivery hears of it together with the damage, which is read
 // from the applied state.
-func TestDeliveredWaitsForTheDamage(t *testing.T) {
+func TestDeliveredWaitsUntilDamageIsReplicated(t *testing.T) {
 	k := newMachine(t)
-	k.apply(staging())
-	d, _ := txn.Resume(k.apply(txn.Decide{ID: staging().ID, Decision: txn.Commit}), beginning)
+	k.apply(stageCommand())
+	d, _ := txn.Resume(k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit}), beginning)
 	if d.OnReceipt(1, txn.Done); d.Delivered() {
 		t.Error("delivered to a half")
 	}
@@ -325,29 +325,29 @@ func TestDeliveredWaitsForTheDamage(t *testing.T) {
 	if d.Delivered() {
 		t.Error("delivered before the damage is replicated")
 	}
-	k.wants(d.OnOwnProposal(d.Receipts(), txn.Applied, k.apply(d.Receipts()), nil), decidesNothing, txn.Release)
+	k.wantActs(d.OnOwnProposal(d.Receipts(), txn.Applied, k.apply(d.Receipts()), nil), noProposal, txn.Release)
 	if !d.Delivered() || d.Transaction().Damage() != txn.HeuristicAbort {
 		t.Errorf("delivered %t, damage %s", d.Delivered(), d.Transaction().Damage())
 	}
 }
 
 // R6: what a prepared branch that nobody drives is told.
-func TestOrphan(t *testing.T) {
-	id := staging().ID
+func TestOrphanFollowsTheLoggedDecision(t *testing.T) {
+	id := stageCommand().ID
 	k := newMachine(t)
-	preparing := k.apply(staging())
+	preparing := k.apply(stageCommand())
 	committing := k.apply(txn.Decide{ID: id, Decision: txn.Commit})
 	committed := k.apply(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}, {Branch: 2, Receipt: txn.Done}}})
 	tombstone := newMachine(t).apply(txn.Presume{ID: id})
 	// Its first branch only read, and is owed nothing: what is prepared under its name
 	// was left by a submission of other content.
 	reader := newMachine(t)
-	reader.apply(staging())
+	reader.apply(stageCommand())
 	reading := reader.apply(txn.Decide{ID: id, Decision: txn.Commit, ReadOnly: []int{1}})
 	read := reader.apply(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 2, Receipt: txn.Done}}})
 	// An operator has said that its first branch committed, against the decision.
 	operator := newMachine(t)
-	operator.apply(staging())
+	operator.apply(stageCommand())
 	operator.apply(txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.TimeIsUp})
 	resolved := operator.apply(txn.Resolve{ID: id, Branch: 1, As: txn.Commit})
 	for _, tt := range []struct {
@@ -382,27 +382,27 @@ func TestOrphan(t *testing.T) {
 
 // R6: while a transaction is being staged any prepared branch of its txid may be its
 // own, and is no orphan; later only those that it has are not.
-func TestDrives(t *testing.T) {
-	d, _ := txn.Open(staging(), true)
+func TestDriveOwnsEveryBranchUntilStaged(t *testing.T) {
+	d, _ := txn.Open(stageCommand(), true)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) {
 		t.Error("what is being staged is given up")
 	}
-	d, _ = txn.Resume(newMachine(t).apply(staging()), beginning)
+	d, _ = txn.Resume(newMachine(t).apply(stageCommand()), beginning)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) || d.OwnsBranch("bank", 2) || d.OwnsBranch("bank", 3) {
 		t.Error("branches are mistaken")
 	}
 }
 
 // R11: the same content joins, other content does not; a tombstone answers all.
-func TestSame(t *testing.T) {
-	d, _ := txn.Open(staging(), false)
-	print := txn.ContentFingerprint(false, pair())
-	other := txn.ContentFingerprint(false, pair()[:1])
-	if !d.MatchesContent(print) || d.MatchesContent(other) {
+func TestOnlyTheSameContentJoinsADrive(t *testing.T) {
+	d, _ := txn.Open(stageCommand(), false)
+	fingerprint := txn.ContentFingerprint(false, twoBranches())
+	other := txn.ContentFingerprint(false, twoBranches()[:1])
+	if !d.MatchesContent(fingerprint) || d.MatchesContent(other) {
 		t.Error("content is mistaken")
 	}
-	d, _ = txn.Resume(newMachine(t).apply(txn.Presume{ID: staging().ID}), beginning)
-	if !d.MatchesContent(print) || !d.MatchesContent(other) {
+	d, _ = txn.Resume(newMachine(t).apply(txn.Presume{ID: stageCommand().ID}), beginning)
+	if !d.MatchesContent(fingerprint) || !d.MatchesContent(other) {
 		t.Error("a tombstone refuses")
 	}
 	if d.OwnsBranch("bank", 1) {
@@ -421,6 +421,6 @@ func TestResumeDoesNotCommitAnUnsealedTransaction(t *testing.T) {
 	message := txn.NewBranch("events", []byte("paid"))
 	message.Mode = txn.Deferred
 	d, acts := txn.Resume(k.apply(txn.Enlist{ID: s.ID, Branch: message}), beginning)
-	k.wantsNothing(acts)
-	k.wants(d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), decidesCommit, txn.Continue)
+	k.wantNoActs(acts)
+	k.wantActs(d.OnOtherCommand(txn.Applied, k.apply(txn.Prepare{ID: s.ID})), proposesCommit, txn.Continue)
 }

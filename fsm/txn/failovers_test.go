@@ -43,7 +43,7 @@ import (
 
 var (
 	failovers = flag.Int("failovers", defaultFailovers(), "how many failovers TestFailovers plays")
-	aSeed     = flag.Uint64("failovers.seed", 0, "play this world alone, and tell its story with -v")
+	seedFlag  = flag.Uint64("failovers.seed", 0, "play this world alone, and tell its story with -v")
 )
 
 // defaultFailovers are fewer under the race detector: a world is one goroutine, and two of
@@ -70,21 +70,21 @@ func firstSeed() uint64 {
 // for what one failover leaves behind to meet the next ones.
 const failoversPerWorld = 50
 
-// play plays one world. What it was stopped by is empty where all is well.
-func play(seed uint64, story io.Writer) (s stats, wrong string) {
-	return playWith(seed, story, func(w *world) { w.run(failoversPerWorld) })
+// simulate plays one world. What it was stopped by is empty where all is well.
+func simulate(seed uint64, trace io.Writer) (s stats, failure string) {
+	return simulateWith(seed, trace, func(w *world) { w.run(failoversPerWorld) })
 }
 
-func playWith(seed uint64, story io.Writer, run func(*world)) (s stats, wrong string) {
-	w := newWorld(seed, story)
+func simulateWith(seed uint64, trace io.Writer, run func(*world)) (s stats, failure string) {
+	w := newWorld(seed, trace)
 	defer func() {
 		if p := recover(); p != nil {
 			v, ok := p.(violation)
 			if !ok {
 				panic(p)
 			}
-			w.say("!!! %s", v.text)
-			wrong = v.text
+			w.logf("!!! %s", v.text)
+			failure = v.text
 		}
 		s = w.stats
 	}()
@@ -93,12 +93,12 @@ func playWith(seed uint64, story io.Writer, run func(*world)) (s stats, wrong st
 }
 
 func TestFailovers(t *testing.T) {
-	if *aSeed != 0 {
-		var story bytes.Buffer
-		_, wrong := play(*aSeed, &story)
-		t.Logf("\n%s", &story)
-		if wrong != "" {
-			t.Error(wrong)
+	if *seedFlag != 0 {
+		var trace bytes.Buffer
+		_, failure := simulate(*seedFlag, &trace)
+		t.Logf("\n%s", &trace)
+		if failure != "" {
+			t.Error(failure)
 		}
 		return
 	}
@@ -108,7 +108,7 @@ func TestFailovers(t *testing.T) {
 	}
 	t.Logf("worlds %d and on", first)
 	began := time.Now()
-	total := stats{falls: map[string]int{}}
+	total := stats{failuresByStep: map[string]int{}}
 	var (
 		mu   sync.Mutex
 		next atomic.Uint64
@@ -118,11 +118,11 @@ func TestFailovers(t *testing.T) {
 	for range runtime.GOMAXPROCS(0) {
 		done.Go(func() {
 			for n := next.Add(1) - 1; n < worlds && !t.Failed(); n = next.Add(1) - 1 {
-				s, wrong := play(first+n, nil)
+				s, failure := simulate(first+n, nil)
 				mu.Lock()
 				total.add(s)
-				if wrong != "" {
-					t.Errorf("world %d: %s\n%s", first+n, wrong, retell(first+n))
+				if failure != "" {
+					t.Errorf("world %d: %s\n%s", first+n, failure, saveTrace(first+n))
 				}
 				mu.Unlock()
 			}
@@ -136,42 +136,42 @@ func TestFailovers(t *testing.T) {
 // before a lock timeout does.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	first, worlds := firstSeed(), uint64(*failovers/1000+1)
-	var story io.Writer
-	if *aSeed != 0 {
-		first, worlds, story = *aSeed, 1, t.Output()
+	var trace io.Writer
+	if *seedFlag != 0 {
+		first, worlds, trace = *seedFlag, 1, t.Output()
 	}
-	total := stats{falls: map[string]int{}}
+	total := stats{failuresByStep: map[string]int{}}
 	for n := range worlds {
-		s, wrong := playWith(first+n, story, func(w *world) { w.runHot(30) })
-		if wrong != "" {
-			t.Fatalf("%s\nagain: go test ./fsm/txn -run %s -failovers.seed=%d", wrong, t.Name(), first+n)
+		s, failure := simulateWith(first+n, trace, func(w *world) { w.runHot(30) })
+		if failure != "" {
+			t.Fatalf("%s\nagain: go test ./fsm/txn -run %s -failovers.seed=%d", failure, t.Name(), first+n)
 		}
 		total.add(s)
 	}
 	t.Logf("worlds %d and on: of %d transactions %d committed, %d were prepared in order and %d were aborted for a deadlock",
-		first, total.transactions, total.committed, total.inOrder, total.deadlocks)
-	if total.deadlocks == 0 || total.inOrder == 0 {
+		first, total.transactions, total.committed, total.sequential, total.deadlocks)
+	if total.deadlocks == 0 || total.sequential == 0 {
 		t.Error("no deadlock was broken, or nothing was prepared in order")
 	}
 }
 
 // A client's abort overtakes the staging of a run under a key, in one of very many worlds.
-func TestWorldWhereAnAbortOvertakesARun(t *testing.T) {
-	if _, wrong := play(8382128359932927921, nil); wrong != "" {
-		t.Error(wrong)
+func TestKeyIsRetriedAfterAnAbortBeforeStaging(t *testing.T) {
+	if _, failure := simulate(8382128359932927921, nil); failure != "" {
+		t.Error(failure)
 	}
 }
 
-// retell plays a world that failed again, leaves its story in a file, and returns how
+// saveTrace plays a world that failed again, leaves its story in a file, and returns how
 // it ends.
-func retell(seed uint64) string {
-	var story bytes.Buffer
-	play(seed, &story)
+func saveTrace(seed uint64) string {
+	var trace bytes.Buffer
+	simulate(seed, &trace)
 	path := filepath.Join(os.TempDir(), fmt.Sprintf("decree-world-%d.txt", seed))
-	if err := os.WriteFile(path, story.Bytes(), 0o644); err != nil {
+	if err := os.WriteFile(path, trace.Bytes(), 0o644); err != nil {
 		path = err.Error()
 	}
-	lines := strings.Split(strings.TrimSpace(story.String()), "\n")
+	lines := strings.Split(strings.TrimSpace(trace.String()), "\n")
 	return fmt.Sprintf("...\n%s\nthe whole story: %s\nagain: go test ./fsm/txn -run TestFailovers -failovers.seed=%d -v",
 		strings.Join(lines[max(0, len(lines)-40):], "\n"), path, seed)
 }
@@ -183,33 +183,33 @@ func (s *stats) report(t *testing.T, took time.Duration) {
 		"%d damaged, %d branches left to an operator; %d restores lost %d decisions, operators made %d; "+
 		"%d runs for requests with a key, which were answered for good %d times",
 		s.failovers, took.Round(time.Millisecond), float64(s.failovers)/took.Seconds(), s.transactions, s.committed, s.aborted,
-		s.answers, s.unknown, s.late, s.misplaced, s.bounced, s.refused, s.forgotten, s.damaged, s.left,
-		s.restores, s.lost, s.words, s.runs, s.orders)
+		s.answers, s.unknown, s.late, s.staleEntries, s.unwritten, s.refused, s.forgotten, s.damaged, s.leftPrepared,
+		s.restores, s.lost, s.arbitrations, s.runs, s.finalAnswers)
 	t.Logf("%d transactions were prepared in order and %d were aborted for a deadlock; %d prepares ended in a lock timeout",
-		s.inOrder, s.deadlocks, s.lockTimeouts)
-	if s.failovers >= 10_000 && (s.inOrder == 0 || s.deadlocks == 0 || s.lockTimeouts == 0) {
+		s.sequential, s.deadlocks, s.lockTimeouts)
+	if s.failovers >= 10_000 && (s.sequential == 0 || s.deadlocks == 0 || s.lockTimeouts == 0) {
 		t.Error("nothing was prepared in order, no deadlock was broken, or no lock wait timed out")
 	}
 	for _, step := range append([]string{"any moment"}, steps...) {
-		t.Logf("%8d leaders fell when %s", s.falls[step], step)
-		if s.failovers >= 1000 && s.falls[step] == 0 {
+		t.Logf("%8d leaders fell when %s", s.failuresByStep[step], step)
+		if s.failovers >= 1000 && s.failuresByStep[step] == 0 {
 			t.Errorf("none of %d leaders fell when %s", s.failovers, step)
 		}
 	}
-	if s.committed == 0 || s.aborted == 0 || s.misplaced == 0 || s.late == 0 || s.orders == 0 {
+	if s.committed == 0 || s.aborted == 0 || s.staleEntries == 0 || s.late == 0 || s.finalAnswers == 0 {
 		t.Error("too little of one kind has happened to prove anything")
 	}
-	if s.failovers >= 10_000 && (s.lost == 0 || s.words == 0) {
+	if s.failovers >= 10_000 && (s.lost == 0 || s.arbitrations == 0) {
 		t.Error("no restore has lost anything, or no operator decided what was lost")
 	}
 }
 
 // The same seed plays the same world, to the letter.
-func TestWorldsPlayAgain(t *testing.T) {
+func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := range uint64(5) {
 		var a, b bytes.Buffer
-		play(seed+1, &a)
-		play(seed+1, &b)
+		simulate(seed+1, &a)
+		simulate(seed+1, &b)
 		if a.Len() == 0 || !bytes.Equal(a.Bytes(), b.Bytes()) {
 			t.Errorf("world %d tells two stories, of %d and %d bytes", seed+1, a.Len(), b.Len())
 		}

@@ -8,9 +8,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestATransactionHasOneGroup holds R1 and R6 across clusters that share out the txids:
+// TestAnotherGroupsTxidIsRejected holds R1 and R6 across clusters that share out the txids:
 // of a txid that is another's, no command makes a transaction.
-func TestATransactionHasOneGroup(t *testing.T) {
+func TestAnotherGroupsTxidIsRejected(t *testing.T) {
 	id := newID(beginning, 1)
 	work := []txn.Branch{txn.NewBranch("a", nil)}
 	for number := 1; number <= 3; number++ {

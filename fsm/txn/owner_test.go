@@ -9,7 +9,7 @@ import (
 )
 
 // R11 for two who use one txid: a retry is only the one who began it.
-func TestOnlyItsOwnerSubmitsATransactionAgain(t *testing.T) {
+func TestAnotherOwnerCannotResubmitATxid(t *testing.T) {
 	web, shop, nobody := txn.OwnerOf("client/web"), txn.OwnerOf("client/shop"), txn.OwnerOf("")
 	if web != txn.OwnerOf("client/"+"web") || web.String() != "client/web" || nobody.String() != "" || nobody.Known() {
 		t.Fatalf("%s, %s, %q", web, shop, nobody)

@@ -33,7 +33,7 @@ func TestAnyCommandsKeepTheRules(t *testing.T) {
 		at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}}
 		var state *txn.Transaction
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
-			at = later(t, at)
+			at = nextEntry(t, at)
 			c := anyCommand(t, id)
 			before := deepCopy(state)
 
@@ -51,16 +51,16 @@ func TestAnyCommandsKeepTheRules(t *testing.T) {
 					t.Fatalf("%T again changed something: %+v, %v", c, again, err)
 				}
 			}
-			checkEnd(t, state, next)
-			checkWord(t, state, next, c)
-			checkLost(t, at, state, next, c)
+			checkFinished(t, state, next)
+			checkResolve(t, state, next, c)
+			checkLostDecision(t, at, state, next, c)
 			state = next
 		}
 	})
 }
 
-// checkLost holds that a decision that may be a second one is an operator's.
-func checkLost(t *rapid.T, at txn.At, prev, next *txn.Transaction, c txn.Command) {
+// checkLostDecision holds that a decision that may be a second one is an operator's.
+func checkLostDecision(t *rapid.T, at txn.At, prev, next *txn.Transaction, c txn.Command) {
 	lost := prev == nil && at.Lost(c.Transaction()) || prev != nil && at.Held(prev)
 	_, operator := c.(txn.Arbitrate)
 	if lost && next != prev && !operator {
@@ -72,21 +72,21 @@ func checkLost(t *rapid.T, at txn.At, prev, next *txn.Transaction, c txn.Command
 	}
 }
 
-// checkWord holds that nobody but an operator resolves a branch, only one that is owed
+// checkResolve holds that nobody but an operator resolves a branch, only one that is owed
 // something or damaged, once, and that what the participant said stays.
-func checkWord(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
+func checkResolve(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
 	if prev == nil || next == prev {
 		return
 	}
-	word, operator := c.(txn.Resolve)
+	resolve, operator := c.(txn.Resolve)
 	for i := range prev.Branches {
 		was, is := prev.Branches[i], next.Branches[i]
 		switch {
 		case is.Resolved == was.Resolved:
-			if operator && i+1 == word.Branch {
+			if operator && i+1 == resolve.Branch {
 				t.Fatalf("resolved in vain: %+v", is)
 			}
-		case !operator || word.Branch != i+1 || is.Resolved != word.As || was.Resolved != txn.Undecided:
+		case !operator || resolve.Branch != i+1 || is.Resolved != resolve.As || was.Resolved != txn.Undecided:
 			t.Fatalf("%T made %+v of %+v", c, is, was)
 		case !was.Owed() && !was.Receipt.Heuristic():
 			t.Fatalf("there was nothing to be resolved: %+v", was)
@@ -100,9 +100,9 @@ func checkWord(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
 	}
 }
 
-// checkEnd holds that a finished transaction stays as it is, but for a tombstone
+// checkFinished holds that a finished transaction stays as it is, but for a tombstone
 // that takes over branches (R4), and for damage of which an operator takes note.
-func checkEnd(t *rapid.T, prev, next *txn.Transaction) {
+func checkFinished(t *rapid.T, prev, next *txn.Transaction) {
 	if prev == nil || !prev.State.Finished() || next == prev {
 		return
 	}
@@ -114,7 +114,7 @@ func checkEnd(t *rapid.T, prev, next *txn.Transaction) {
 	}
 }
 
-func later(t *rapid.T, at txn.At) txn.At {
+func nextEntry(t *rapid.T, at txn.At) txn.At {
 	at.Index++
 	at.Now = at.Now.Add(time.Duration(rapid.Int64Range(0, int64(time.Minute)).Draw(t, "later")))
 	if rapid.IntRange(0, 9).Draw(t, "new leader") == 0 {
@@ -149,13 +149,13 @@ func anyCommand(t *rapid.T, id txn.TxID) txn.Command {
 	case 2:
 		c := txn.Prepare{ID: id}
 		for range rapid.IntRange(0, 3).Draw(t, "votes") {
-			c.Votes = append(c.Votes, txn.BranchVote{Branch: anyNumber(t), Vote: txn.Vote(rapid.IntRange(0, 3).Draw(t, "vote"))})
+			c.Votes = append(c.Votes, txn.BranchVote{Branch: anyBranchNumber(t), Vote: txn.Vote(rapid.IntRange(0, 3).Draw(t, "vote"))})
 		}
 		return c
 	case 3:
 		c := txn.Decide{ID: id, Decision: txn.Commit}
 		for range rapid.IntRange(0, 2).Draw(t, "read-only branches") {
-			c.ReadOnly = append(c.ReadOnly, anyNumber(t))
+			c.ReadOnly = append(c.ReadOnly, anyBranchNumber(t))
 		}
 		return c
 	case 4:
@@ -169,17 +169,17 @@ func anyCommand(t *rapid.T, id txn.TxID) txn.Command {
 	case 6:
 		return txn.Arbitrate{ID: id, Decision: txn.Decision(rapid.IntRange(1, 2).Draw(t, "decision")), Detail: "ann"}
 	case 7, 8:
-		return txn.Resolve{ID: id, Branch: anyNumber(t), As: txn.Decision(rapid.IntRange(1, 2).Draw(t, "as"))}
+		return txn.Resolve{ID: id, Branch: anyBranchNumber(t), As: txn.Decision(rapid.IntRange(1, 2).Draw(t, "as"))}
 	default:
 		c := txn.Acknowledge{ID: id}
 		for range rapid.IntRange(0, 4).Draw(t, "receipts") {
-			c.Receipts = append(c.Receipts, txn.BranchReceipt{Branch: anyNumber(t), Receipt: txn.Receipt(rapid.IntRange(0, 4).Draw(t, "receipt"))})
+			c.Receipts = append(c.Receipts, txn.BranchReceipt{Branch: anyBranchNumber(t), Receipt: txn.Receipt(rapid.IntRange(0, 4).Draw(t, "receipt"))})
 		}
 		return c
 	}
 }
 
-func anyNumber(t *rapid.T) int {
+func anyBranchNumber(t *rapid.T) int {
 	return rapid.SampledFrom([]int{1, 1, 2, 2, 3, 4, 0}).Draw(t, "branch")
 }
 

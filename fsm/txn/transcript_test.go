@@ -91,7 +91,7 @@ func newTranscript() *transcript {
 	}
 }
 
-func (s *transcript) say(format string, args ...any) { fmt.Fprintf(&s.out, format+"\n", args...) }
+func (s *transcript) printf(format string, args ...any) { fmt.Fprintf(&s.out, format+"\n", args...) }
 
 func (s *transcript) play(t *testing.T, d *datadriven.TestData) {
 	t.Helper()
@@ -108,7 +108,7 @@ func (s *transcript) play(t *testing.T, d *datadriven.TestData) {
 		s.lead()
 	case "clock":
 		s.clock = beginning.Add(duration(t, d.CmdArgs[0].Key))
-		s.say("%s after the beginning", s.clock.Sub(beginning))
+		s.printf("%s after the beginning", s.clock.Sub(beginning))
 	case "horizon":
 		s.moveHorizon(beginning.Add(duration(t, d.CmdArgs[0].Key)))
 	case "save":
@@ -124,19 +124,19 @@ func (s *transcript) play(t *testing.T, d *datadriven.TestData) {
 func (s *transcript) restore(r txn.Restored) {
 	c, err := s.saved.cluster.Reopen(r)
 	if err != nil {
-		s.say("refused: %s", err)
+		s.printf("refused: %s", err)
 		return
 	}
 	s.cluster, s.states = c, maps.Clone(s.saved.states)
 	clear(s.ballots)
 	clear(s.results)
-	s.say("epoch %d -> %d", s.saved.cluster.Epoch, c.Epoch)
+	s.printf("epoch %d -> %d", s.saved.cluster.Epoch, c.Epoch)
 	for _, name := range sortedKeys(s.states) {
 		held := ""
 		if c.Held(s.states[name]) {
 			held = ", held for an operator"
 		}
-		s.say("%s %s%s", name, s.states[name].State, held)
+		s.printf("%s %s%s", name, s.states[name].State, held)
 	}
 }
 
@@ -144,14 +144,14 @@ func (s *transcript) lead() {
 	before := s.cluster.Epoch
 	c, err := s.cluster.Lead(s.header())
 	if err != nil {
-		s.say("refused: %s", err)
+		s.printf("refused: %s", err)
 		return
 	}
 	s.index++
 	s.cluster = c
 	clear(s.ballots)
 	clear(s.results)
-	s.say("epoch %d -> %d", before, c.Epoch)
+	s.printf("epoch %d -> %d", before, c.Epoch)
 	for _, name := range sortedKeys(s.states) {
 		if !s.states[name].State.Finished() {
 			s.pending(name)
@@ -164,12 +164,12 @@ func (s *transcript) moveHorizon(h txn.Time) {
 	header.Horizon = h
 	c, err := s.cluster.Admit(header)
 	if err != nil {
-		s.say("refused: %s", err)
+		s.printf("refused: %s", err)
 		return
 	}
 	s.index++
 	s.cluster = c
-	s.say("horizon %s", c.Horizon.Sub(beginning))
+	s.printf("horizon %s", c.Horizon.Sub(beginning))
 }
 
 func (s *transcript) header() txn.Header { return txn.Header{Epoch: s.epoch, Time: s.clock} }
@@ -184,7 +184,7 @@ func (s *transcript) transact(t *testing.T, d *datadriven.TestData) {
 		b := txn.NewBallot(branches(d))
 		s.ballots[name] = &b
 		for i, b := range branches(d) {
-			s.say("effect: prepare branch=%d %s", i+1, b.Participant)
+			s.printf("effect: prepare branch=%d %s", i+1, b.Participant)
 		}
 	case "stage":
 		key, _ := value(d, "key")
@@ -206,10 +206,10 @@ func (s *transcript) transact(t *testing.T, d *datadriven.TestData) {
 	case "vote":
 		s.vote(t, name, d)
 	case "timeout":
-		s.withdraw(t, name, txn.Reason{Code: txn.ReasonTimeout})
+		s.requestAbort(t, name, txn.Reason{Code: txn.ReasonTimeout})
 	case "withdraw":
 		why, _ := value(d, "reason")
-		s.withdraw(t, name, txn.Reason{Code: txn.ReasonClient, Detail: why})
+		s.requestAbort(t, name, txn.Reason{Code: txn.ReasonClient, Detail: why})
 	case "decide":
 		s.apply(t, name, decision(t, id, d))
 	case "arbitrate":
@@ -231,7 +231,7 @@ func (s *transcript) transact(t *testing.T, d *datadriven.TestData) {
 		s.apply(t, name, txn.Acknowledge{ID: id, Receipts: receipts(t, d)})
 	case "forget":
 		delete(s.states, name)
-		s.say("%s is no longer known", name)
+		s.printf("%s is no longer known", name)
 	case "show":
 		s.show(name)
 	case "pending":
@@ -247,7 +247,7 @@ func (s *transcript) apply(t *testing.T, name string, c txn.Command) bool {
 	t.Helper()
 	cluster, err := s.cluster.Admit(s.header())
 	if err != nil {
-		s.say("refused: %s", err)
+		s.printf("refused: %s", err)
 		return false
 	}
 	s.index++
@@ -262,11 +262,11 @@ func (s *transcript) apply(t *testing.T, name string, c txn.Command) bool {
 		err = txn.CheckRun(s.lastRun(next), next)
 	}
 	if err != nil {
-		s.say("refused: %s", err)
+		s.printf("refused: %s", err)
 		return false
 	}
 	s.states[name] = next
-	s.say("%s %s", name, change(prev, next))
+	s.printf("%s %s", name, change(prev, next))
 	for _, w := range due {
 		s.work("effect: ", next, w)
 	}
@@ -328,19 +328,19 @@ func (s *transcript) staged(t *testing.T, name string) {
 		s.ballots[name] = &b
 	}
 	s.ballots[name].Stage()
-	s.conclude(t, name)
+	s.proposeVerdict(t, name)
 }
 
-// conclude proposes the ballot's verdict, if there is one.
-func (s *transcript) conclude(t *testing.T, name string) {
+// proposeVerdict proposes the ballot's verdict, if there is one.
+func (s *transcript) proposeVerdict(t *testing.T, name string) {
 	t.Helper()
 	verdict, ok := s.ballots[name].Verdict()
 	if !ok {
-		s.say("no verdict yet")
+		s.printf("no verdict yet")
 		return
 	}
 	if s.states[name] == nil {
-		s.say("a %s follows the staging into the log", verdict.Decision)
+		s.printf("a %s follows the staging into the log", verdict.Decision)
 		return
 	}
 	verdict.ID = s.ids[name]
@@ -377,20 +377,20 @@ func (s *transcript) vote(t *testing.T, name string, d *datadriven.TestData) {
 		s.results[name] = append(s.results[name], txn.BranchResult{Branch: branch, Result: []byte(result)})
 	}
 	s.ballot(name).Cast(branch, vote, txn.Reason{Code: txn.ReasonVote, Branch: branch, Detail: why, Retry: d.HasArg("retry")})
-	s.conclude(t, name)
+	s.proposeVerdict(t, name)
 }
 
-func (s *transcript) withdraw(t *testing.T, name string, why txn.Reason) {
+func (s *transcript) requestAbort(t *testing.T, name string, why txn.Reason) {
 	t.Helper()
 	s.ballot(name).RequestAbort(why)
-	s.conclude(t, name)
+	s.proposeVerdict(t, name)
 }
 
 func (s *transcript) pending(name string) {
 	t := s.states[name]
 	due := txn.Pending(t)
 	if len(due) == 0 {
-		s.say("%s %s: owed nothing", name, t.State)
+		s.printf("%s %s: owed nothing", name, t.State)
 	}
 	for _, w := range due {
 		s.work(fmt.Sprintf("%s %s: owed ", name, t.State), t, w)
@@ -399,16 +399,16 @@ func (s *transcript) pending(name string) {
 
 func (s *transcript) work(prefix string, t *txn.Transaction, w txn.Work) {
 	if w.Branch == 0 {
-		s.say("%s%s", prefix, w)
+		s.printf("%s%s", prefix, w)
 		return
 	}
-	s.say("%s%s %s", prefix, w, t.Branches[w.Branch-1].Participant)
+	s.printf("%s%s %s", prefix, w, t.Branches[w.Branch-1].Participant)
 }
 
 func (s *transcript) show(name string) {
 	t := s.states[name]
 	if t == nil {
-		s.say("%s is unknown", name)
+		s.printf("%s is unknown", name)
 		return
 	}
 	kind := "one-shot"
@@ -418,7 +418,7 @@ func (s *transcript) show(name string) {
 	if t.Tombstone() {
 		kind = "tombstone"
 	}
-	s.say("%s %s, %s, decision %s, damage %s", name, t.State, kind, t.Decision(), t.Damage())
+	s.printf("%s %s, %s, decision %s, damage %s", name, t.State, kind, t.Decision(), t.Damage())
 	for i, b := range t.Branches {
 		external := ""
 		if b.External {
@@ -432,23 +432,23 @@ func (s *transcript) show(name string) {
 		if r := t.Result(i + 1); r != nil {
 			result = fmt.Sprintf(", result %q", r)
 		}
-		s.say("  branch %d %s%s: payload %q, vote %s, receipt %s%s%s", i+1, b.Participant, external, b.Payload, b.Vote, b.Receipt, resolved, result)
+		s.printf("  branch %d %s%s: payload %q, vote %s, receipt %s%s%s", i+1, b.Participant, external, b.Payload, b.Vote, b.Receipt, resolved, result)
 	}
 	if t.Key() != "" {
-		s.say("  key %q of %q", t.Key(), t.Owner)
+		s.printf("  key %q of %q", t.Key(), t.Owner)
 	}
 	if t.Reason != (txn.Reason{}) {
-		s.say("  reason: %s", t.Reason)
+		s.printf("  reason: %s", t.Reason)
 	}
 	for _, at := range []struct {
 		what string
 		txn.Stamp
 	}{{"staged", t.Staged}, {"decided", t.Decided}, {"finished", t.Finished}} {
 		if at.Stamp != (txn.Stamp{}) {
-			s.say("  %s by entry %d of epoch %d at %s", at.what, at.Index, at.Epoch, at.At.Sub(beginning))
+			s.printf("  %s by entry %d of epoch %d at %s", at.what, at.Index, at.Epoch, at.At.Sub(beginning))
 		}
 	}
 	if !t.State.Decided() {
-		s.say("  deadline %s", t.Deadline().Sub(beginning))
+		s.printf("  deadline %s", t.Deadline().Sub(beginning))
 	}
 }

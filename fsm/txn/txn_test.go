@@ -94,9 +94,9 @@ func TestFarFutureIDIsRefused(t *testing.T) {
 	}
 }
 
-// TestTooManyBranches holds R14 at its edge: the last branch fits, one more is
+// TestBranchLimitIsEnforced holds R14 at its edge: the last branch fits, one more is
 // refused, whether staged, enlisted or taken over by an abort.
-func TestTooManyBranches(t *testing.T) {
+func TestBranchLimitIsEnforced(t *testing.T) {
 	id, at := newID(beginning, 1), txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}, Index: 1}
 	branches := make([]txn.Branch, txn.MaxBranches+1)
 	for i := range branches {
@@ -175,9 +175,9 @@ func TestBallotWaitsForTheSeal(t *testing.T) {
 	}
 }
 
-// TestImpossibleStatesAreFound breaks good transactions in each way that Check
+// TestCheckRejectsImpossibleStates breaks good transactions in each way that Check
 // knows: restore depends on it.
-func TestImpossibleStatesAreFound(t *testing.T) {
+func TestCheckRejectsImpossibleStates(t *testing.T) {
 	stamp := txn.Stamp{Index: 1, Epoch: 1, At: beginning}
 	good := func(s txn.State) txn.Transaction {
 		t := txn.Transaction{ID: newID(beginning, 1), State: s, Fingerprint: txn.Fingerprint{1}, Staged: stamp}
@@ -232,9 +232,9 @@ func TestImpossibleStatesAreFound(t *testing.T) {
 	}
 }
 
-// TestNames holds what people read in logs and answers, and that a number of no
+// TestStringMethodsReturnReadableNames holds what people read in logs and answers, and that a number of no
 // name does not end in a panic there.
-func TestNames(t *testing.T) {
+func TestStringMethodsReturnReadableNames(t *testing.T) {
 	for _, c := range []struct {
 		got  fmt.Stringer
 		want string
@@ -280,7 +280,7 @@ func TestDigestsSeparateTheirFields(t *testing.T) {
 
 // A payload may be hashed in one piece or in several: it is the same content, and a
 // digest that an earlier version wrote must still match.
-func TestDigestOfContent(t *testing.T) {
+func TestDigestIsStableAtEveryPayloadSize(t *testing.T) {
 	for _, size := range []int{0, 1, 494, 495, 496, 497, 5000} {
 		payload := bytes.Repeat([]byte{7}, size)
 		var fields []byte

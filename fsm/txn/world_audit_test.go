@@ -22,7 +22,7 @@ func (w *world) audit() {
 			len(w.open), w.name(id), w.states[id].State, txn.Pending(w.states[id]))
 	}
 	for _, id := range w.allKnown() {
-		tx := w.truth(id)
+		tx := w.actualOutcome(id)
 		if tx == nil || !tx.State.Decided() {
 			continue // lost before its decision, and nobody holds any of it
 		}
@@ -36,7 +36,7 @@ func (w *world) audit() {
 			w.stats.damaged++
 		}
 		for i := range tx.Branches {
-			w.carriedOut(tx, i+1)
+			w.checkBranch(tx, i+1)
 		}
 	}
 	for _, r := range w.resources {
@@ -51,10 +51,10 @@ func (w *world) allKnown() []txn.TxID {
 	return slices.SortedFunc(maps.Keys(known), func(a, b txn.TxID) int { return bytes.Compare(a[:], b[:]) })
 }
 
-// carriedOut holds that a branch has done what was decided, on the content that was
+// checkBranch holds that a branch has done what was decided, on the content that was
 // decided about, or shows the damage. What a participant has forgotten, it has
 // forgotten by right.
-func (w *world) carriedOut(tx *txn.Transaction, number int) {
+func (w *world) checkBranch(tx *txn.Transaction, number int) {
 	b := tx.Branches[number-1]
 	r := w.resource(b.Participant)
 	k := branchID{tx.ID, number}
@@ -64,11 +64,11 @@ func (w *world) carriedOut(tx *txn.Transaction, number int) {
 	}
 	record := r.records[k]
 	switch {
-	case w.confused(tx.ID):
+	case w.ambiguous(tx.ID):
 	case record.Status == participants.StatusUnknown && want == participants.StatusAborted && w.lost[tx.ID] != nil: // nobody was left to tell it
 	case b.Receipt.Heuristic():
 	case b.Vote == txn.VoteReadOnly && tx.Decision() == txn.Commit:
-		if w.lost[tx.ID] == nil && !r.gave(k, string(tx.Result(number)), true) {
+		if w.lost[tx.ID] == nil && !r.returned(k, string(tx.Result(number)), true) {
 			w.violate("R8: branch %d of %s has read %q, and clients are told %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
 		}
 	case record.Status == participants.StatusUnknown && r.fence.Expired(tx.ID):
@@ -77,7 +77,7 @@ func (w *world) carriedOut(tx *txn.Transaction, number int) {
 		}
 	case record.Status != want || want == participants.StatusCommitted && record.Digest != b.Digest:
 		w.violate("R1: %s is %s, and branch %d at %s is %s", w.name(tx.ID), tx.State, number, r.name, record.Status)
-	case want == participants.StatusCommitted && w.lost[tx.ID] == nil && !r.meddled[k] && !r.gave(k, string(tx.Result(number)), false):
+	case want == participants.StatusCommitted && w.lost[tx.ID] == nil && !r.endedManually[k] && !r.returned(k, string(tx.Result(number)), false):
 		w.violate("R8: branch %d of %s has answered %q, and clients are told %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
 	}
 }
@@ -85,9 +85,9 @@ func (w *world) carriedOut(tx *txn.Transaction, number int) {
 // audit holds that a participant holds nothing prepared, and has committed what was
 // to be committed, once.
 func (r *resource) audit() {
-	for _, k := range r.held {
-		if r.w.last[k.txid] == nil && k.txid.Time() < r.w.cluster.Horizon || r.w.confused(k.txid) {
-			r.w.stats.left++ // nobody may presume an id that may have been forgotten, or tell whose content this is
+	for _, k := range r.prepared {
+		if r.w.last[k.txid] == nil && k.txid.Time() < r.w.cluster.Horizon || r.w.ambiguous(k.txid) {
+			r.w.stats.leftPrepared++ // nobody may presume an id that may have been forgotten, or tell whose content this is
 			continue
 		}
 		r.w.violate("R13: %s still holds branch %d of %s prepared, which is %s", r.name, k.number, r.w.name(k.txid), stateOf(r.w.last[k.txid]))
@@ -100,14 +100,14 @@ func (r *resource) audit() {
 		return cmp.Or(bytes.Compare(a.txid[:], b.txid[:]), cmp.Compare(a.number, b.number))
 	})
 	for _, k := range done {
-		tx := r.w.truth(k.txid)
-		if r.meddled[k] || r.w.confused(k.txid) {
+		tx := r.w.actualOutcome(k.txid)
+		if r.endedManually[k] || r.w.ambiguous(k.txid) {
 			continue
 		}
 		decided := tx != nil && tx.Decision() == txn.Commit && tx.Branch(r.name) == k.number
 		if decided {
 			b := tx.Branches[k.number-1]
-			decided = b.Vote != txn.VoteReadOnly && b.Digest == r.took[k]
+			decided = b.Vote != txn.VoteReadOnly && b.Digest == r.committedDigest[k]
 		}
 		if r.effects[k] != 1 || !decided {
 			r.w.violate("R11: branch %d of %s took effect %d times at %s; the transaction is %s",

@@ -14,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// plan is one client's way through one transaction.
-type plan struct {
+// txClient is one client's way through one transaction.
+type txClient struct {
 	w        *world
 	id       txn.TxID
 	branches []txn.Branch
@@ -29,48 +29,48 @@ type plan struct {
 	tries       int
 }
 
-// nextPlan begins a transaction, and after it the next.
-func (w *world) nextPlan() {
-	if w.calm {
+// nextTxClient begins a transaction, and after it the next.
+func (w *world) nextTxClient() {
+	if w.faultsOff {
 		return
 	}
 	w.stats.transactions++
-	p := w.newPlan()
-	w.plans = append(w.plans, p)
+	p := w.newTxClient()
+	w.txClients = append(w.txClients, p)
 	w.after(0, p.call)
-	w.after(think+w.upTo(think), w.nextPlan)
-	if w.often(100, 400) { // a twin, perhaps with other content
+	w.after(thinkTime+w.upTo(thinkTime), w.nextTxClient)
+	if w.chanceEither(100, 400) { // a twin, perhaps with other content
 		twin := *p
-		if twin.interactive = false; w.often(300, 700) || p.interactive {
+		if twin.interactive = false; w.chanceEither(300, 700) || p.interactive {
 			twin.branches = w.otherContent(p.branches)
-			w.disputed[p.id] = true
+			w.reusedTxids[p.id] = true
 		}
-		w.plans = append(w.plans, &twin)
-		w.after(w.upTo(think), twin.call)
+		w.txClients = append(w.txClients, &twin)
+		w.after(w.upTo(thinkTime), twin.call)
 	}
 	if w.chance(80) {
-		w.after(w.upTo(think), func() { w.interfere(p.id, (*leader).abort) })
+		w.after(w.upTo(thinkTime), func() { w.interfere(p.id, (*leader).abort) })
 	}
 	if w.chance(80) {
-		w.after(w.upTo(2*think), func() { w.interfere(p.id, (*leader).inquire) })
+		w.after(w.upTo(2*thinkTime), func() { w.interfere(p.id, (*leader).inquire) })
 	}
-	if w.meddled && w.chance(200) {
+	if w.manualEnds && w.chance(200) {
 		r := w.resources[w.rng.IntN(resources)]
-		w.after(w.upTo(2*think), r.meddle)
+		w.after(w.upTo(2*thinkTime), r.endManually)
 	}
 }
 
-func (w *world) newPlan() *plan {
+func (w *world) newTxClient() *txClient {
 	n := w.stats.transactions
 	made := w.now
-	if w.perilous { // by a clock that is ahead, as far as a restore allows for
+	if w.hasRestores { // by a clock that is ahead, as far as a restore allows for
 		made = made.Add(time.Duration(w.rng.Int64N(int64(restoreSkew))))
 	}
 	id := idAt(made, uint64(n))
 	w.names[id] = fmt.Sprint("t", n)
-	p := &plan{
+	p := &txClient{
 		w: w, id: id, branches: w.newBranches(), interactive: w.chance(200),
-		timeout: 20*time.Millisecond + w.upTo(5*patience), until: untilDecided + milestone(w.rng.IntN(2)),
+		timeout: 20*time.Millisecond + w.upTo(5*requestTimeout), until: untilDecided + milestone(w.rng.IntN(2)),
 	}
 	for i := range p.branches {
 		p.branches[i].External = p.interactive && w.chance(400)
@@ -115,16 +115,16 @@ func (w *world) anyLeader() *leader {
 }
 
 // call makes one call, and others until the matter is settled.
-func (p *plan) call() {
+func (p *txClient) call() {
 	w := p.w
 	l := w.anyLeader()
 	if l == nil {
-		w.after(w.upTo(think), p.call)
+		w.after(w.upTo(thinkTime), p.call)
 		return
 	}
 	p.tries++
 	settled := false
-	hear := func(a answer) {
+	onAnswer := func(a answer) {
 		if settled {
 			return
 		}
@@ -132,72 +132,72 @@ func (p *plan) call() {
 		if a.err == nil && w.chance(20) {
 			a = answer{err: errUnknown} // the answer is lost
 		}
-		p.hear(a)
+		p.onAnswer(a)
 	}
-	w.after(patience, func() { hear(answer{err: errUnknown}) })
+	w.after(requestTimeout, func() { onAnswer(answer{err: errUnknown}) })
 	switch {
 	case !p.interactive:
-		l.submit(txn.Stage{ID: p.id, Branches: p.branches, Timeout: p.timeout}, p.until, hear)
+		l.submit(txn.Stage{ID: p.id, Branches: p.branches, Timeout: p.timeout}, p.until, onAnswer)
 	case !p.begun:
-		l.submit(txn.Stage{ID: p.id, Interactive: true, Timeout: p.timeout}, untilStaged, hear)
+		l.submit(txn.Stage{ID: p.id, Interactive: true, Timeout: p.timeout}, untilStaged, onAnswer)
 	case p.enlisted < len(p.branches):
-		l.enlist(p.id, p.branches[p.enlisted], hear)
+		l.enlist(p.id, p.branches[p.enlisted], onAnswer)
 	default:
-		l.seal(p.id, p.votes(), p.until, hear)
+		l.seal(p.id, p.votes(), p.until, onAnswer)
 	}
 }
 
-// hear takes an answer: what is definite ends a step, what is not repeats it.
-func (p *plan) hear(a answer) {
+// onAnswer takes an answer: what is definite ends a step, what is not repeats it.
+func (p *txClient) onAnswer(a answer) {
 	w := p.w
 	switch {
 	case errors.Is(a.err, txn.ErrLost): // a person has to decide
-		w.after(shift, p.call)
+		w.after(operatorInterval, p.call)
 		return
 	case errors.Is(a.err, errUnknown) || errors.Is(a.err, errNotLeader):
 		w.stats.unknown++
-		if p.tries < 30 || w.calm {
-			w.after(w.upTo(think), p.call)
+		if p.tries < 30 || w.faultsOff {
+			w.after(w.upTo(thinkTime), p.call)
 		}
 		return
 	case a.err != nil:
-		w.say("%s: its client is told: %v", w.name(p.id), a.err)
+		w.logf("%s: its client is told: %v", w.name(p.id), a.err)
 		return
 	case p.interactive && !a.tx.State.Decided():
-		p.goOn(a.tx)
+		p.nextStep(a.tx)
 		return
 	}
-	w.told(p.id, a)
+	w.checkAnswer(p.id, a)
 }
 
-// goOn is an interactive client's next step after one that is replicated.
-func (p *plan) goOn(tx *txn.Transaction) {
+// nextStep is an interactive client's next step after one that is replicated.
+func (p *txClient) nextStep(tx *txn.Transaction) {
 	if !p.begun {
 		p.begun = true
 	} else if p.enlisted < len(p.branches) {
 		b := p.branches[p.enlisted]
 		p.enlisted++
 		if n := tx.Branch(b.Participant); n != 0 && b.External {
-			p.stageItself(n, b)
+			p.prepareExternal(n, b)
 		}
 	}
-	p.w.after(p.w.short(), p.call)
+	p.w.after(p.w.latency(), p.call)
 }
 
-// stageItself is an application's work on its own branch, prepared with the helper:
+// prepareExternal is an application's work on its own branch, prepared with the helper:
 // as a prepare of the epoch that enlisted it.
-func (p *plan) stageItself(number int, b txn.Branch) {
+func (p *txClient) prepareExternal(number int, b txn.Branch) {
 	r := p.w.resource(b.Participant)
 	k := branchID{p.id, number}
 	if _, known := r.records[k].Prepare(r.fence, participants.Branch{TxID: p.id, Digest: b.Digest}); !known {
 		r.run(k, participants.Branch{Digest: b.Digest})
-		p.w.say("%s: the application has prepared branch=%d of %s itself", r.name, number, p.w.name(p.id))
+		p.w.logf("%s: the application has prepared branch=%d of %s itself", r.name, number, p.w.name(p.id))
 	}
 }
 
 // votes are those of the external branches: yes where the application has prepared
 // its content, and that stands.
-func (p *plan) votes() []txn.BranchVote {
+func (p *txClient) votes() []txn.BranchVote {
 	tx := p.w.states[p.id]
 	if tx == nil {
 		return nil
@@ -222,146 +222,146 @@ func (w *world) interfere(id txn.TxID, how func(*leader, txn.TxID, func(answer))
 	if l := w.anyLeader(); l != nil {
 		how(l, id, func(a answer) {
 			if a.err == nil && a.tx.State.Decided() {
-				w.told(id, a)
+				w.checkAnswer(id, a)
 			}
 		})
 	}
 }
 
-// told holds that what somebody is told stands (rules R1, R2 and R5), and that
+// checkAnswer holds that what somebody is told stands (rules R1, R2 and R5), and that
 // nobody hears of delivery before every branch has carried out the decision, or of
 // the damage together with it.
-func (w *world) told(id txn.TxID, a answer) {
+func (w *world) checkAnswer(id txn.TxID, a answer) {
 	w.stats.answers++
 	tx := w.last[id]
-	w.say("%s: somebody is told %s, delivered %t", w.name(id), a.tx.Decision(), a.delivered)
+	w.logf("%s: somebody is told %s, delivered %t", w.name(id), a.tx.Decision(), a.delivered)
 	if tx == nil || tx.Decision() != a.tx.Decision() || a.tx.Decision() == txn.Undecided {
 		w.violate("R2: of %s somebody was told %s, and the log says %s", w.name(id), a.tx.Decision(), stateOf(tx))
 	}
-	if before := w.heard[id]; before != txn.Undecided && before != a.tx.Decision() {
+	if before := w.reported[id]; before != txn.Undecided && before != a.tx.Decision() {
 		w.violate("R15: of %s somebody was told %s, and was told %s before", w.name(id), a.tx.Decision(), before)
 	}
-	w.heard[id] = a.tx.Decision()
+	w.reported[id] = a.tx.Decision()
 	if !a.delivered {
 		return
 	}
 	for i := range a.tx.Branches {
-		w.carriedOut(a.tx, i+1)
+		w.checkBranch(a.tx, i+1)
 	}
 }
 
 // submit is Coordinator.Submit, and Begin.
-func (l *leader) submit(s txn.Stage, until milestone, tell func(answer)) {
-	print := txn.ContentFingerprint(s.Interactive, s.Branches)
+func (l *leader) submit(s txn.Stage, until milestone, respond func(answer)) {
+	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	d, known := l.lookup(s.ID)
 	switch {
 	case l.over():
-		tell(answer{err: errNotLeader})
+		respond(answer{err: errNotLeader})
 	case l.inDoubt(known):
-		tell(answer{err: txn.ErrLost})
-	case d != nil && !d.MatchesContent(print), known != nil && !known.Tombstone() && known.Fingerprint != print:
-		tell(answer{err: errMismatch})
+		respond(answer{err: txn.ErrLost})
+	case d != nil && !d.MatchesContent(fingerprint), known != nil && !known.Tombstone() && known.Fingerprint != fingerprint:
+		respond(answer{err: errMismatch})
 	case d != nil:
-		d.await(until, tell)
+		d.await(until, respond)
 	case known != nil:
-		tell(answer{tx: known, delivered: known.State.Finished()})
+		respond(answer{tx: known, delivered: known.State.Finished()})
 	default:
 		c := l.w.cluster
 		c.Now = max(c.Now, l.clock())
 		if err := c.CheckID(s.ID); err != nil {
-			tell(answer{err: err})
+			respond(answer{err: err})
 			return
 		}
-		l.begin(s).await(until, tell)
+		l.begin(s).await(until, respond)
 	}
 }
 
 // enlist is Coordinator.Enlist.
-func (l *leader) enlist(id txn.TxID, b txn.Branch, tell func(answer)) {
-	l.staged(id, tell, func(*drive, *txn.Transaction) {
-		l.request(txn.Enlist{ID: id, Branch: b}, tell)
+func (l *leader) enlist(id txn.TxID, b txn.Branch, respond func(answer)) {
+	l.whenStaged(id, respond, func(*drive, *txn.Transaction) {
+		l.request(txn.Enlist{ID: id, Branch: b}, respond)
 	})
 }
 
 // seal is Coordinator.Commit.
-func (l *leader) seal(id txn.TxID, votes []txn.BranchVote, until milestone, tell func(answer)) {
-	l.staged(id, tell, func(d *drive, tx *txn.Transaction) {
+func (l *leader) seal(id txn.TxID, votes []txn.BranchVote, until milestone, respond func(answer)) {
+	l.whenStaged(id, respond, func(d *drive, tx *txn.Transaction) {
 		if tx.State != txn.Active {
-			d.await(until, tell)
+			d.await(until, respond)
 			return
 		}
 		l.request(txn.Prepare{ID: id, Votes: votes}, func(a answer) {
 			switch d := l.find(id); {
 			case a.err != nil:
-				tell(a)
+				respond(a)
 			case d != nil:
-				d.await(until, tell)
+				d.await(until, respond)
 			default:
-				tell(answer{tx: a.tx, delivered: a.tx.State.Finished()})
+				respond(answer{tx: a.tx, delivered: a.tx.State.Finished()})
 			}
 		})
 	})
 }
 
-// staged goes on with a transaction that is driven and staged.
-func (l *leader) staged(id txn.TxID, tell func(answer), then func(*drive, *txn.Transaction)) {
+// whenStaged goes on with a transaction that is driven and staged.
+func (l *leader) whenStaged(id txn.TxID, respond func(answer), then func(*drive, *txn.Transaction)) {
 	d, known := l.lookup(id)
 	switch {
 	case l.over():
-		tell(answer{err: errNotLeader})
+		respond(answer{err: errNotLeader})
 	case l.inDoubt(known), d == nil && known == nil && l.w.cluster.Lost(id):
-		tell(answer{err: txn.ErrLost})
+		respond(answer{err: txn.ErrLost})
 	case d != nil:
 		d.await(untilStaged, func(a answer) {
 			if a.err != nil {
-				tell(a)
+				respond(a)
 				return
 			}
 			then(d, a.tx)
 		})
 	case known != nil:
-		tell(answer{tx: known, delivered: true})
+		respond(answer{tx: known, delivered: true})
 	default:
-		tell(answer{err: txn.ErrUnknown})
+		respond(answer{err: txn.ErrUnknown})
 	}
 }
 
 // request proposes a caller's command and tells what came of it; nothing, where the
 // leader goes first, but that it is not known.
-func (l *leader) request(c txn.Command, tell func(answer)) {
-	l.inquiries = append(l.inquiries, func() { tell(answer{err: errUnknown}) })
+func (l *leader) request(c txn.Command, respond func(answer)) {
+	l.inquiries = append(l.inquiries, func() { respond(answer{err: errUnknown}) })
 	l.command(c, func(tx *txn.Transaction, err error) {
-		tell(answer{tx: tx, err: err, delivered: err == nil && tx.State.Finished()})
+		respond(answer{tx: tx, err: err, delivered: err == nil && tx.State.Finished()})
 	})
 }
 
 // abort is Coordinator.Abort.
-func (l *leader) abort(id txn.TxID, tell func(answer)) {
+func (l *leader) abort(id txn.TxID, respond func(answer)) {
 	why := txn.Reason{Code: txn.ReasonClient}
 	d, known := l.lookup(id)
 	switch {
 	case l.over(), l.inDoubt(known):
 	case d != nil:
-		l.carry(d, d.RequestAbort(why), nil)
-		d.await(untilDecided, tell)
+		l.execute(d, d.RequestAbort(why), nil)
+		d.await(untilDecided, respond)
 	case known != nil:
-		tell(answer{tx: known, delivered: true})
+		respond(answer{tx: known, delivered: true})
 	default:
-		l.request(txn.Decide{ID: id, Decision: txn.Abort, Reason: why}, tell)
+		l.request(txn.Decide{ID: id, Decision: txn.Abort, Reason: why}, respond)
 	}
 }
 
 // inquire is Coordinator.Inquire.
-func (l *leader) inquire(id txn.TxID, tell func(answer)) {
+func (l *leader) inquire(id txn.TxID, respond func(answer)) {
 	l.barrier(func() {
 		switch d, known := l.lookup(id); {
 		case l.inDoubt(known):
 		case known != nil:
-			tell(answer{tx: known, delivered: true})
+			respond(answer{tx: known, delivered: true})
 		case d != nil:
-			d.await(untilStaged, tell)
+			d.await(untilStaged, respond)
 		default:
-			l.request(txn.Presume{ID: id}, tell)
+			l.request(txn.Presume{ID: id}, respond)
 		}
 	})
 }

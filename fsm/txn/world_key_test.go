@@ -36,66 +36,66 @@ func (n keyName) overlaps(other keyName) bool {
 	return n.key == other.key && !n.owner.Foreign(other.owner)
 }
 
-// order is what is asked for under a key, with what the judge knows of it.
-type order struct {
+// keyedRequest is what is asked for under a key, with what the judge knows of it.
+type keyedRequest struct {
 	keyName
 	first    []txn.Branch      // the content of the first request
 	contents []txn.Fingerprint // that were asked for
 	runs     int               // that were begun
-	answer   *txn.Transaction  // told for good; nil while there is none
+	final    *txn.Transaction  // told for good; nil while there is none
 }
 
-// errand is one client's way to the answer of an order.
-type errand struct {
+// keyedClient is one client's way to the answer of an order.
+type keyedClient struct {
 	w        *world
-	order    *order
+	request  *keyedRequest
 	branches []txn.Branch
 	timeout  time.Duration
 	until    milestone
 	tries    int
 }
 
-// nextOrder has something asked for under a new key or an old one, and after it the next.
-func (w *world) nextOrder() {
-	if w.calm {
+// nextKeyedRequest has something asked for under a new key or an old one, and after it the next.
+func (w *world) nextKeyedRequest() {
+	if w.faultsOff {
 		return
 	}
-	w.after(2*think+w.upTo(2*think), w.nextOrder)
-	key := fmt.Sprint("k", len(w.orders)+1)
-	if n := len(w.orders); n > 0 && w.chance(100) { // somebody else's word for something else
-		key = w.orders[w.rng.IntN(n)].key
+	w.after(2*thinkTime+w.upTo(2*thinkTime), w.nextKeyedRequest)
+	key := fmt.Sprint("k", len(w.keyedRequests)+1)
+	if n := len(w.keyedRequests); n > 0 && w.chance(100) { // somebody else's word for something else
+		key = w.keyedRequests[w.rng.IntN(n)].key
 	}
-	o := &order{keyName: keyName{owners[w.rng.IntN(len(owners))], key}}
-	if i := slices.IndexFunc(w.orders, func(other *order) bool { return other.keyName == o.keyName }); i >= 0 {
-		o = w.orders[i]
+	o := &keyedRequest{keyName: keyName{owners[w.rng.IntN(len(owners))], key}}
+	if i := slices.IndexFunc(w.keyedRequests, func(other *keyedRequest) bool { return other.keyName == o.keyName }); i >= 0 {
+		o = w.keyedRequests[i]
 	} else {
-		w.orders = append(w.orders, o)
+		w.keyedRequests = append(w.keyedRequests, o)
 	}
 	content := w.newBranches()
-	if i := slices.IndexFunc(w.orders, func(other *order) bool { return other.key == key }); w.orders[i].first != nil && w.chance(500) {
-		content = w.orders[i].first // the same request, perhaps after authentication was turned on or off
+	if i := slices.IndexFunc(w.keyedRequests, func(other *keyedRequest) bool { return other.key == key }); w.keyedRequests[i].first != nil && w.chance(500) {
+		content = w.keyedRequests[i].first // the same request, perhaps after authentication was turned on or off
 	}
 	if o.first == nil {
 		o.first = content
 	}
 	for range 1 + w.rng.IntN(3) {
-		if w.often(50, 200) {
+		if w.chanceEither(50, 200) {
 			content = w.otherContent(content)
 		}
-		e := &errand{w: w, order: o, branches: content, timeout: 20*time.Millisecond + w.upTo(5*patience), until: untilDecided + milestone(w.rng.IntN(2))}
-		w.after(w.upTo(think), e.call)
+		e := &keyedClient{w: w, request: o, branches: content, timeout: 20*time.Millisecond + w.upTo(5*requestTimeout), until: untilDecided + milestone(w.rng.IntN(2))}
+		w.after(w.upTo(thinkTime), e.call)
 		if w.chance(300) { // it comes back, perhaps when the answer is forgotten
-			w.after(w.late(), e.call)
+			w.after(w.longDelay(), e.call)
 		}
 	}
 	if w.chance(100) {
-		w.after(w.upTo(think), func() { w.interfereWith(o) })
+		w.after(w.upTo(thinkTime), func() { w.interfereWith(o) })
 	}
 }
 
 // interfereWith has somebody abort one of an order's runs, or ask for it, who has seen its txid
 // in the log or at a participant.
-func (w *world) interfereWith(o *order) {
+func (w *world) interfereWith(o *keyedRequest) {
 	var seen []txn.TxID
 	for _, tx := range w.states {
 		if nameOf(tx) == o.keyName {
@@ -103,7 +103,7 @@ func (w *world) interfereWith(o *order) {
 		}
 	}
 	for _, r := range w.resources {
-		for _, k := range r.held {
+		for _, k := range r.prepared {
 			if txn.KeyedID(o.owner, o.key, k.txid.Time()) == k.txid {
 				seen = append(seen, k.txid)
 			}
@@ -122,20 +122,20 @@ func (w *world) interfereWith(o *order) {
 }
 
 // call asks, and again until there is an answer.
-func (e *errand) call() {
+func (e *keyedClient) call() {
 	w := e.w
 	l := w.anyLeader()
 	if l == nil {
-		w.after(w.upTo(think), e.call)
+		w.after(w.upTo(thinkTime), e.call)
 		return
 	}
 	e.tries++
-	print := txn.ContentFingerprint(false, e.branches)
-	if !slices.Contains(e.order.contents, print) {
-		e.order.contents = append(e.order.contents, print)
+	fingerprint := txn.ContentFingerprint(false, e.branches)
+	if !slices.Contains(e.request.contents, fingerprint) {
+		e.request.contents = append(e.request.contents, fingerprint)
 	}
-	answered, before := false, e.order.answer
-	hear := func(a answer) {
+	answered, before := false, e.request.final
+	onAnswer := func(a answer) {
 		if answered {
 			return
 		}
@@ -143,62 +143,62 @@ func (e *errand) call() {
 		if a.err == nil && w.chance(20) {
 			a = answer{err: errUnknown} // the answer is lost
 		}
-		e.hear(a, print, before)
+		e.onAnswer(a, fingerprint, before)
 	}
-	w.after(patience, func() { hear(answer{err: errUnknown}) })
-	l.submitKeyed(txn.Stage{Branches: e.branches, Timeout: e.timeout, Owner: e.order.owner, Key: e.order.key}, e.until, hear)
+	w.after(requestTimeout, func() { onAnswer(answer{err: errUnknown}) })
+	l.submitKeyed(txn.Stage{Branches: e.branches, Timeout: e.timeout, Owner: e.request.owner, Key: e.request.key}, e.until, onAnswer)
 }
 
-// hear takes an answer. before is what had been told for good when the client asked.
-func (e *errand) hear(a answer, print txn.Fingerprint, before *txn.Transaction) {
-	w, o := e.w, e.order
+// onAnswer takes an answer. before is what had been told for good when the client asked.
+func (e *keyedClient) onAnswer(a answer, fingerprint txn.Fingerprint, before *txn.Transaction) {
+	w, o := e.w, e.request
 	switch {
 	case errors.Is(a.err, txn.ErrLost):
-		w.after(shift, e.call)
+		w.after(operatorInterval, e.call)
 		return
 	case errors.Is(a.err, txn.ErrKeysLost):
 		if e.tries < 30 {
-			w.after(shift, e.call)
+			w.after(operatorInterval, e.call)
 		}
 		return
 	case errors.Is(a.err, txn.ErrKeyReused):
-		if !slices.ContainsFunc(w.orders, func(other *order) bool {
-			return other.overlaps(o.keyName) && slices.ContainsFunc(other.contents, func(p txn.Fingerprint) bool { return p != print })
+		if !slices.ContainsFunc(w.keyedRequests, func(other *keyedRequest) bool {
+			return other.overlaps(o.keyName) && slices.ContainsFunc(other.contents, func(p txn.Fingerprint) bool { return p != fingerprint })
 		}) {
 			w.violate("R11: %s was used with one content, and is refused for another", o.key)
 		}
 		return
 	case a.err != nil:
 		w.stats.unknown++
-		if e.tries < 30 || w.calm {
-			w.after(w.upTo(think), e.call)
+		if e.tries < 30 || w.faultsOff {
+			w.after(w.upTo(thinkTime), e.call)
 		}
 		return
 	}
-	w.told(a.tx.ID, a)
+	w.checkAnswer(a.tx.ID, a)
 	if a.tx.Key() != "" && a.tx.Owner != o.owner { // several such runs may answer the same request
-		if !nameOf(a.tx).overlaps(o.keyName) || a.tx.Fingerprint != print {
+		if !nameOf(a.tx).overlaps(o.keyName) || a.tx.Fingerprint != fingerprint {
 			w.violate("R11: %s is answered with %s, which has another owner or other content", o.key, w.name(a.tx.ID))
 		}
 		return
 	}
-	switch again := a.tx.NextRun(print) == nil; {
+	switch again := a.tx.NextRun(fingerprint) == nil; {
 	case again != (a.tx.Decision() == txn.Abort && a.tx.Reason.MayRetry()):
 		w.violate("R11: %s may be tried again: %t, and the reason of %s says something else: %s", o.key, again, w.name(a.tx.ID), a.tx.Reason)
 	case again && before != nil && w.remembers(before):
 		w.violate("R11: %s may be tried again, somebody is told, and before that it was %s by %s", o.key, before.Decision(), w.name(before.ID))
 	case again:
-		if e.tries < 30 || w.calm {
-			w.after(w.upTo(think), e.call)
+		if e.tries < 30 || w.faultsOff {
+			w.after(w.upTo(thinkTime), e.call)
 		}
-	case a.tx.Fingerprint != print:
+	case a.tx.Fingerprint != fingerprint:
 		w.violate("R11: %s is answered with %s, which is other content's", o.key, w.name(a.tx.ID))
-	case o.answer != nil && o.answer.ID != a.tx.ID && w.remembers(o.answer):
+	case o.final != nil && o.final.ID != a.tx.ID && w.remembers(o.final):
 		w.violate("R11: %s is %s by %s, somebody is told, and before that it was %s by %s",
-			o.key, a.tx.Decision(), w.name(a.tx.ID), o.answer.Decision(), w.name(o.answer.ID))
+			o.key, a.tx.Decision(), w.name(a.tx.ID), o.final.Decision(), w.name(o.final.ID))
 	default:
-		o.answer = a.tx
-		w.stats.orders++
+		o.final = a.tx
+		w.stats.finalAnswers++
 	}
 }
 
@@ -209,9 +209,9 @@ func (w *world) remembers(run *txn.Transaction) bool {
 	return tx != nil && tx.Key() != ""
 }
 
-// mayRun holds that of all runs for one key at most one commits, and that none begins after an
+// checkKey holds that of all runs for one key at most one commits, and that none begins after an
 // answer. A key is held for as long as the log has its last run.
-func (w *world) mayRun(prev, next *txn.Transaction) {
+func (w *world) checkKey(prev, next *txn.Transaction) {
 	if next.Key() == "" || prev != nil && prev.Decision() == next.Decision() {
 		return
 	}
@@ -224,9 +224,9 @@ func (w *world) mayRun(prev, next *txn.Transaction) {
 			w.violate("R11: %s commits twice, as %s and as %s", next.Key(), w.name(tx.ID), w.name(next.ID))
 		}
 	}
-	for _, o := range w.orders {
-		if prev == nil && o.keyName == nameOf(next) && o.answer != nil && w.remembers(o.answer) {
-			w.violate("R11: %s runs again as %s, and was %s by %s", o.key, w.name(next.ID), o.answer.Decision(), w.name(o.answer.ID))
+	for _, o := range w.keyedRequests {
+		if prev == nil && o.keyName == nameOf(next) && o.final != nil && w.remembers(o.final) {
+			w.violate("R11: %s runs again as %s, and was %s by %s", o.key, w.name(next.ID), o.final.Decision(), w.name(o.final.ID))
 		}
 	}
 }
@@ -247,36 +247,36 @@ func lastRun(states map[txn.TxID]*txn.Transaction, name keyName) (last *txn.Tran
 // submitKeyed is Coordinator.Submit with a key. The client does itself what the server does for
 // it: it asks again where the run may be followed by another.
 func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) {
-	tell := func(a answer) {
+	respond := func(a answer) {
 		if a.err == nil && a.tx.AbortedBeforeStaging() {
 			a = answer{err: errUnknown}
 		}
 		client(a)
 	}
 	if l.over() {
-		tell(answer{err: errNotLeader})
+		respond(answer{err: errNotLeader})
 		return
 	}
-	print, begin := txn.ContentFingerprint(false, s.Branches), l.clock()
+	fingerprint, begin := txn.ContentFingerprint(false, s.Branches), l.clock()
 	runs := l.runsOf(s.Key)
 	for _, run := range runs {
 		if run.Owner == s.Owner {
 			begin = max(begin, run.ID.Time().Add(time.Millisecond))
 		}
 	}
-	switch run, err := l.w.cluster.ResolveKey(s.Owner, print, runs); {
+	switch run, err := l.w.cluster.ResolveKey(s.Owner, fingerprint, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		switch d, known := l.lookup(run.ID); {
 		case d != nil:
-			d.await(until, tell)
+			d.await(until, respond)
 		case l.inDoubt(known):
-			tell(answer{err: txn.ErrLost})
+			respond(answer{err: txn.ErrLost})
 		default:
-			tell(answer{tx: known, delivered: true})
+			respond(answer{tx: known, delivered: true})
 		}
 		return
 	case err != nil:
-		tell(answer{err: err})
+		respond(answer{err: err})
 		return
 	}
 	s.ID = txn.KeyedID(s.Owner, s.Key, begin)
@@ -287,12 +287,12 @@ func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) 
 	c := l.w.cluster
 	c.Now = max(c.Now, l.clock())
 	if err := c.CheckID(s.ID); err != nil {
-		tell(answer{err: err})
+		respond(answer{err: err})
 		return
 	}
 	l.w.nameRun(s)
 	l.scanKeyed(s)
-	l.begin(s).await(until, tell)
+	l.begin(s).await(until, respond)
 }
 
 // runsOf returns each owner's latest applied run of a key, and the runs that the leader drives.
@@ -320,7 +320,7 @@ func (w *world) nameRun(s txn.Stage) {
 	if w.names[s.ID] != "" {
 		return // a leader before has begun it, in the same millisecond
 	}
-	for _, o := range w.orders {
+	for _, o := range w.keyedRequests {
 		if o.keyName == (keyName{s.Owner, s.Key}) {
 			o.runs++
 			w.stats.runs++

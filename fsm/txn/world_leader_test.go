@@ -29,28 +29,28 @@ type leader struct {
 	contention txn.Contention
 	watches    map[*resource]*lockWatch
 
-	queue      []proposal
-	unanswered []*entry // on their way, in log order
-	flying     []*entry // proposed and not committed, in order
-	lands      txn.Time // when the last of them will be
+	queue        []proposal
+	unanswered   []*entry // on their way, in log order
+	inFlight     []*entry // proposed and not committed, in order
+	lastCommitAt txn.Time // when the last of them will be
 
-	drives    []*drive // all that it drives, in order of their beginning
-	stopped   []*drive
-	held      []*txn.Transaction // in doubt since before a restore
-	settling  bool
-	inquiries []func() // of callers that nobody answers if the leader goes
+	drives         []*drive // all that it drives, in order of their beginning
+	stopped        []*drive
+	held           []*txn.Transaction // in doubt since before a restore
+	barrierPending bool
+	inquiries      []func() // of callers that nobody answers if the leader goes
 }
 
 // drive is a txn.Drive with those who wait for it.
 type drive struct {
 	*txn.Drive
-	id       txn.TxID
-	known    *txn.Transaction
-	failure  error
-	waiters  []waiter
-	tries    int
-	heardAt  txn.Time
-	flushing bool
+	id             txn.TxID
+	known          *txn.Transaction
+	failure        error
+	waiters        []waiter
+	tries          int
+	firstReceiptAt txn.Time
+	flushing       bool
 }
 
 // answer is what a caller is told.
@@ -71,7 +71,7 @@ const (
 
 type waiter struct {
 	until milestone
-	tell  func(answer)
+	reply func(answer)
 }
 
 func newLeader(w *world) *leader {
@@ -128,36 +128,36 @@ func (l *leader) takeOver() {
 		}
 	}
 	for _, r := range l.w.resources {
-		if r.lists {
-			l.w.after(orphanGrace+l.w.short(), func() { l.scan(r) })
+		if r.canList {
+			l.w.after(orphanGrace+l.w.latency(), func() { l.scan(r) })
 		}
 	}
 }
 
-// notice ends a leader that learns that its term is over: whoever waits is told what
+// stepDown ends a leader that learns that its term is over: whoever waits is told what
 // is known.
-func (l *leader) notice() {
+func (l *leader) stepDown() {
 	if l.over() {
 		return
 	}
 	l.ended = true
 	l.w.deposed = slices.DeleteFunc(l.w.deposed, func(o *leader) bool { return o == l })
-	l.w.say("--- epoch %d knows that it is over", l.epoch)
-	l.hangUp()
+	l.w.logf("--- epoch %d knows that it is over", l.epoch)
+	l.failWaiters()
 }
 
-// hangUp ends everybody's wait. Those who called a process that crashed see their
+// failWaiters ends everybody's wait. Those who called a process that crashed see their
 // connection cut, which says no more than that.
-func (l *leader) hangUp() {
+func (l *leader) failWaiters() {
 	for _, d := range l.drives {
 		waiters := d.waiters
 		d.waiters = nil
 		for _, a := range waiters {
-			a.tell(answer{err: errUnknown})
+			a.reply(answer{err: errUnknown})
 		}
 	}
-	for _, tell := range l.inquiries {
-		tell()
+	for _, respond := range l.inquiries {
+		respond()
 	}
 	l.inquiries = nil
 }
@@ -188,40 +188,40 @@ func (l *leader) inDoubt(tx *txn.Transaction) bool { return tx != nil && l.w.clu
 
 func (l *leader) resume(tx *txn.Transaction) *drive {
 	core, acts := l.contention.Resume(tx, l.clock())
-	return l.takeUp(tx.ID, core, acts)
+	return l.addDrive(tx.ID, core, acts)
 }
 
-func (l *leader) takeUp(id txn.TxID, core *txn.Drive, acts txn.Acts) *drive {
+func (l *leader) addDrive(id txn.TxID, core *txn.Drive, acts txn.Acts) *drive {
 	d := &drive{Drive: core, id: id}
 	l.drives = append(l.drives, d)
 	if tx := d.Transaction(); tx != nil && !tx.State.Decided() {
 		l.setDeadline(d, tx.Deadline().Sub(l.clock()))
 	}
-	l.carry(d, acts, nil)
+	l.execute(d, acts, nil)
 	return d
 }
 
 func (l *leader) begin(s txn.Stage) *drive {
-	early := !slices.ContainsFunc(s.Branches, func(b txn.Branch) bool { return !l.w.resource(b.Participant).lists })
+	eager := !slices.ContainsFunc(s.Branches, func(b txn.Branch) bool { return !l.w.resource(b.Participant).canList })
 	l.contention.Advance(l.clock())
-	core, acts := l.contention.Open(s, early)
+	core, acts := l.contention.Open(s, eager)
 	d := &drive{Drive: core, id: s.ID}
 	l.drives = append(l.drives, d)
 	l.setDeadline(d, s.Timeout)
-	l.carry(d, acts, nil)
+	l.execute(d, acts, nil)
 	return d
 }
 
 func (l *leader) setDeadline(d *drive, left time.Duration) {
 	l.w.after(max(left, 0), func() {
 		if !l.over() {
-			l.carry(d, d.RequestAbort(txn.TimeIsUp), nil)
+			l.execute(d, d.RequestAbort(txn.TimeIsUp), nil)
 		}
 	})
 }
 
-// carry carries out what an event made due.
-func (l *leader) carry(d *drive, a txn.Acts, err error) {
+// execute carries out what an event made due.
+func (l *leader) execute(d *drive, a txn.Acts, err error) {
 	l.catchUp(d)
 	if a.Refused {
 		d.fail(err)
@@ -230,26 +230,26 @@ func (l *leader) carry(d *drive, a txn.Acts, err error) {
 		l.propose(d, a.Propose)
 	}
 	for _, call := range a.Calls {
-		l.ask(d, call, l.w.upTo(time.Millisecond))
+		l.enqueue(d, call, l.w.upTo(time.Millisecond))
 	}
 	switch a.End {
 	case txn.AwaitBarrier:
-		l.halt(d)
+		l.awaitBarrier(d)
 	case txn.Release:
-		l.release(d)
+		l.removeDrive(d)
 	}
 }
 
 func (l *leader) propose(d *drive, c txn.Command) {
 	switch c.(type) {
 	case txn.Decide:
-		l.w.at(l, "the decision is proposed")
+		l.w.atStep(l, "the decision is proposed")
 	case txn.Acknowledge:
-		l.w.at(l, "receipts are proposed")
+		l.w.atStep(l, "receipts are proposed")
 	}
 	l.write(c, func(tx *txn.Transaction, err error) {
 		if !l.over() {
-			l.carry(d, d.OnOwnProposal(c, fateOf(err), tx, err), err)
+			l.execute(d, d.OnOwnProposal(c, fateOf(err), tx, err), err)
 		}
 	})
 }
@@ -261,7 +261,7 @@ func (l *leader) command(c txn.Command, done func(*txn.Transaction, error)) {
 			return
 		}
 		if d := l.find(c.Transaction()); d != nil {
-			l.carry(d, d.OnOtherCommand(fateOf(err), tx), err)
+			l.execute(d, d.OnOtherCommand(fateOf(err), tx), err)
 		}
 		done(tx, err)
 	})
@@ -274,28 +274,28 @@ func (l *leader) catchUp(d *drive) {
 		return
 	}
 	if d.known == nil {
-		l.w.at(l, "staging is applied")
+		l.w.atStep(l, "staging is applied")
 	}
 	if tx.State.Decided() && (d.known == nil || !d.known.State.Decided()) {
-		l.w.at(l, "the decision is applied")
+		l.w.atStep(l, "the decision is applied")
 		if d.PreparedSequentially() {
-			l.w.stats.inOrder++
+			l.w.stats.sequential++
 		}
 	}
 	d.known = tx
-	d.tell()
+	d.notifyWaiters()
 }
 
-// tell answers whoever waits for no more than what is so by now.
-func (d *drive) tell() {
+// notifyWaiters answers whoever waits for no more than what is so by now.
+func (d *drive) notifyWaiters() {
 	waiters := d.waiters
 	d.waiters = nil // an answer may bring the next question
 	for _, a := range waiters {
 		switch {
 		case d.reached(a.until):
-			a.tell(answer{tx: d.Transaction(), delivered: d.Delivered()})
+			a.reply(answer{tx: d.Transaction(), delivered: d.Delivered()})
 		case d.failure != nil && !d.Decided():
-			a.tell(answer{err: d.failure})
+			a.reply(answer{err: d.failure})
 		default:
 			d.waiters = append(d.waiters, a)
 		}
@@ -313,54 +313,54 @@ func (d *drive) reached(m milestone) bool {
 	}
 }
 
-func (d *drive) await(until milestone, tell func(answer)) {
-	d.waiters = append(d.waiters, waiter{until, tell})
-	d.tell()
+func (d *drive) await(until milestone, respond func(answer)) {
+	d.waiters = append(d.waiters, waiter{until, respond})
+	d.notifyWaiters()
 }
 
 func (d *drive) fail(err error) {
 	if d.failure == nil {
 		d.failure = err
-		d.tell()
+		d.notifyWaiters()
 	}
 }
 
-func (l *leader) release(d *drive) {
+func (l *leader) removeDrive(d *drive) {
 	l.drives = slices.DeleteFunc(l.drives, func(o *drive) bool { return o == d })
 }
 
-// halt has the leader find out, behind a barrier, what became of a drive's
+// awaitBarrier has the leader find out, behind a barrier, what became of a drive's
 // transaction (rule R5).
-func (l *leader) halt(d *drive) {
+func (l *leader) awaitBarrier(d *drive) {
 	d.fail(errUnknown)
 	l.stopped = append(l.stopped, d)
-	if !l.settling {
-		l.settling = true
-		l.barrier(l.settle)
+	if !l.barrierPending {
+		l.barrierPending = true
+		l.barrier(l.resumeStopped)
 	}
 }
 
 // barrier calls then once everything that was committed before is applied, if the
 // leader still leads by then.
 func (l *leader) barrier(then func()) {
-	l.w.after(l.w.short(), func() {
+	l.w.after(l.w.latency(), func() {
 		if l.w.leader == l {
 			then()
 		}
 	})
 }
 
-func (l *leader) settle() {
-	l.settling = false
+func (l *leader) resumeStopped() {
+	l.barrierPending = false
 	batch := l.stopped
 	l.stopped = nil
 	for _, old := range batch {
 		if l.find(old.id) != old {
 			continue
 		}
-		l.release(old)
+		l.removeDrive(old)
 		if core, acts := old.AfterBarrier(l.view(old.id), l.clock()); core != nil {
-			l.takeUp(old.id, core, acts)
+			l.addDrive(old.id, core, acts)
 		}
 	}
 }
@@ -370,8 +370,8 @@ func (l *leader) branch(r *resource, id txn.TxID, number int, digest txn.Digest)
 	return participants.Branch{Cluster: clusterID, TxID: id, Number: number, Epoch: l.epoch, Digest: digest, Horizon: l.horizon(r)}
 }
 
-// ask sends work to its branch after it has waited in a queue, while it is wanted.
-func (l *leader) ask(d *drive, call txn.Work, wait time.Duration) {
+// enqueue sends work to its branch after it has waited in a queue, while it is wanted.
+func (l *leader) enqueue(d *drive, call txn.Work, wait time.Duration) {
 	l.w.after(wait, func() {
 		b := d.Branches()
 		if l.over() || !d.Wants(call) || call.Branch > len(b) {
@@ -381,8 +381,8 @@ func (l *leader) ask(d *drive, call txn.Work, wait time.Duration) {
 		switch {
 		case call.Kind != txn.PrepareBranch:
 			l.deliver(d, r, call)
-		case d.Transaction() == nil && !r.lists: // follows its staging (rule R4)
-			l.ask(d, call, l.w.short())
+		case d.Transaction() == nil && !r.canList: // follows its staging (rule R4)
+			l.enqueue(d, call, l.w.latency())
 		default:
 			l.prepare(d, r, call)
 		}
@@ -391,8 +391,8 @@ func (l *leader) ask(d *drive, call txn.Work, wait time.Duration) {
 
 func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	w := l.w
-	w.at(l, "a prepare leaves")
-	if d.Transaction() == nil && !r.lists {
+	w.atStep(l, "a prepare leaves")
+	if d.Transaction() == nil && !r.canList {
 		w.violate("R4: a prepare of %s left before staging, to %s which cannot list", w.name(d.id), r.name)
 	}
 	answered, sent, ended := false, w.now, l.watchPrepare(r)
@@ -402,7 +402,7 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 		}
 		answered = true
 		ended()
-		w.at(l, "a vote is heard")
+		w.atStep(l, "a vote is heard")
 		if vote.Kind == txn.VoteAbort && vote.Retry {
 			l.contention.OnConflict(l.clock(), d.Drive, call.Branch, w.now.Sub(sent))
 		}
@@ -410,19 +410,19 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 		if err != nil {
 			kind, why = txn.VoteAbort, txn.Reason{Code: txn.ReasonUnavailable, Branch: call.Branch, Detail: err.Error()}
 		}
-		l.carry(d, d.OnVote(call.Branch, kind, []byte(vote.Result), why), nil)
+		l.execute(d, d.OnVote(call.Branch, kind, []byte(vote.Result), why), nil)
 	}
 	b := l.branch(r, d.id, call.Branch, d.Branches()[call.Branch-1].Digest)
 	w.send(r, call.Kind, b, voted)
-	w.at(l, "a branch has prepared")
+	w.atStep(l, "a branch has prepared")
 	w.after(callTimeout+w.lockTimeout, func() { voted(participants.Vote{}, errCut) })
 }
 
 // deliver tells a branch the decision, again and again until it answers (rule R10).
 func (l *leader) deliver(d *drive, r *resource, call txn.Work) {
 	w := l.w
-	w.at(l, "a delivery leaves")
-	w.mayLeave(d.id, call.Kind, r, call.Branch)
+	w.atStep(l, "a delivery leaves")
+	w.checkDelivery(d.id, call.Kind, r, call.Branch)
 	answered := false
 	heard := func(_ participants.Vote, err error) {
 		if answered || l.over() {
@@ -435,20 +435,20 @@ func (l *leader) deliver(d *drive, r *resource, call txn.Work) {
 		}
 		if err != nil {
 			d.tries++
-			l.ask(d, call, w.upTo(min(backoffCap, time.Millisecond<<min(d.tries, 10))))
+			l.enqueue(d, call, w.upTo(min(backoffCap, time.Millisecond<<min(d.tries, 10))))
 			return
 		}
-		w.at(l, "a delivery is heard")
+		w.atStep(l, "a delivery is heard")
 		l.acknowledge(d, call.Branch, txn.Done)
 	}
 	w.send(r, call.Kind, l.branch(r, d.id, call.Branch, txn.Digest{}), heard)
 	w.after(callTimeout, func() { heard(participants.Vote{}, errCut) })
 }
 
-// mayLeave holds that a delivery tells an applied decision (rule R2). To a branch
+// checkDelivery holds that a delivery tells an applied decision (rule R2). To a branch
 // that is not the transaction's, left by a submission with other content, a commit
 // means an abort.
-func (w *world) mayLeave(id txn.TxID, kind txn.WorkKind, r *resource, number int) {
+func (w *world) checkDelivery(id txn.TxID, kind txn.WorkKind, r *resource, number int) {
 	tx := w.last[id]
 	if tx == nil || !tx.State.Decided() {
 		w.violate("R2: %s of %s leaves, which is %s", kind, w.name(id), stateOf(tx))
@@ -467,10 +467,10 @@ func (l *leader) acknowledge(d *drive, branch int, receipt txn.Receipt) {
 	if !d.OnReceipt(branch, receipt) {
 		return
 	}
-	if d.heardAt == 0 {
-		d.heardAt = l.w.now
+	if d.firstReceiptAt == 0 {
+		d.firstReceiptAt = l.w.now
 	}
-	d.tell()
+	d.notifyWaiters()
 	l.scheduleFlush(d)
 }
 
@@ -483,8 +483,8 @@ func (l *leader) scheduleFlush(d *drive) {
 		d.flushing = false
 		switch {
 		case l.over() || d.Stopped():
-		case d.HasAllReceipts() || l.w.now.Sub(d.heardAt) >= partialAfter:
-			d.heardAt = 0
+		case d.HasAllReceipts() || l.w.now.Sub(d.firstReceiptAt) >= partialAfter:
+			d.firstReceiptAt = 0
 			l.propose(d, d.Receipts())
 		default:
 			l.scheduleFlush(d)
@@ -498,7 +498,7 @@ func (l *leader) scan(r *resource) {
 		return
 	}
 	l.w.after(scanInterval, func() { l.scan(r) })
-	l.endOrphans(r, slices.Clone(r.held))
+	l.endOrphans(r, slices.Clone(r.prepared))
 }
 
 // scanKeyed ends the orphans of a key that has a new run, ahead of the first scan.
@@ -507,8 +507,8 @@ func (l *leader) scanKeyed(run txn.Stage) {
 		return
 	}
 	for _, b := range run.Branches {
-		if r := l.w.resource(b.Participant); r.lists {
-			l.endOrphans(r, slices.DeleteFunc(slices.Clone(r.held), func(k branchID) bool { return k.txid.KeyHash() != run.ID.KeyHash() }))
+		if r := l.w.resource(b.Participant); r.canList {
+			l.endOrphans(r, slices.DeleteFunc(slices.Clone(r.prepared), func(k branchID) bool { return k.txid.KeyHash() != run.ID.KeyHash() }))
 		}
 	}
 }
@@ -523,9 +523,9 @@ func (l *leader) endOrphans(r *resource, first []branchID) {
 			d := l.find(b.txid)
 			return d != nil && d.OwnsBranch(r.name, b.number)
 		})
-		l.w.after(l.w.short(), func() {
+		l.w.after(l.w.latency(), func() {
 			for _, b := range suspects {
-				if slices.Contains(r.held, b) && !l.over() {
+				if slices.Contains(r.prepared, b) && !l.over() {
 					l.endOrphan(r, b)
 				}
 			}
@@ -544,8 +544,8 @@ func (l *leader) endOrphan(r *resource, b branchID) {
 		if kind == 0 {
 			return
 		}
-		l.w.say("epoch %d ends the orphaned branch %d of %s at %s: %s", l.epoch, b.number, l.w.name(b.txid), r.name, kind)
-		l.w.mayLeave(b.txid, kind, r, b.number)
+		l.w.logf("epoch %d ends the orphaned branch %d of %s at %s: %s", l.epoch, b.number, l.w.name(b.txid), r.name, kind)
+		l.w.checkDelivery(b.txid, kind, r, b.number)
 		l.w.send(r, kind, l.branch(r, b.txid, b.number, txn.Digest{}), func(participants.Vote, error) {})
 	}
 	if tx := l.view(b.txid); tx != nil {

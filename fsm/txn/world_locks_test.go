@@ -54,7 +54,7 @@ func (r *resource) receive(op txn.WorkKind, b participants.Branch, reply func(pa
 	w.after(w.lockTimeout, func() {
 		if slices.Contains(r.requests, q) && r.needsLocks(q) {
 			w.stats.lockTimeouts++
-			w.say("%s: %s branch=%d gives up waiting for row %d", r.name, w.name(b.TxID), b.Number, q.row)
+			w.logf("%s: %s branch=%d gives up waiting for row %d", r.name, w.name(b.TxID), b.Number, q.row)
 			r.remember(q.id(), participants.Refused(participants.Conflict("lock timeout")))
 		}
 		r.grant()
@@ -126,7 +126,7 @@ type lockWatch struct {
 
 // watchPrepare notes a prepare that leaves, and returns the function to call when it has ended.
 func (l *leader) watchPrepare(r *resource) (ended func()) {
-	if l.w.lockTimeout == 0 || !r.reports {
+	if l.w.lockTimeout == 0 || !r.reportsWaits {
 		return func() {}
 	}
 	if l.watches[r] == nil {
@@ -136,7 +136,7 @@ func (l *leader) watchPrepare(r *resource) (ended func()) {
 	watch.sent = append(watch.sent, sent)
 	if !watch.running {
 		watch.running = true
-		l.w.after(txn.PollInterval, func() { l.look(r, watch) })
+		l.w.after(txn.PollInterval, func() { l.poll(r, watch) })
 	}
 	return func() {
 		i := slices.Index(watch.sent, sent)
@@ -144,13 +144,13 @@ func (l *leader) watchPrepare(r *resource) (ended func()) {
 	}
 }
 
-// look polls a participant if a poll is due. The report is a little old when it arrives.
-func (l *leader) look(r *resource, watch *lockWatch) {
+// poll polls a participant if a poll is due. The report is a little old when it arrives.
+func (l *leader) poll(r *resource, watch *lockWatch) {
 	w := l.w
 	if watch.running = !l.over() && len(watch.sent) > 0; !watch.running {
 		return
 	}
-	again := func() { w.after(txn.PollInterval, func() { l.look(r, watch) }) }
+	again := func() { w.after(txn.PollInterval, func() { l.poll(r, watch) }) }
 	interval, wanted := l.contention.NextPoll(r.name, w.now.Sub(watch.sent[0]), 5*time.Millisecond)
 	if !wanted || w.now.Sub(watch.polledAt) < interval || w.chance(20) {
 		again()
@@ -158,7 +158,7 @@ func (l *leader) look(r *resource, watch *lockWatch) {
 	}
 	watch.polledAt = w.now
 	reported := r.lockWaits(l.epoch)
-	w.after(w.short(), func() {
+	w.after(w.latency(), func() {
 		if !l.over() {
 			l.report(r, reported)
 			again()
@@ -179,8 +179,8 @@ func (l *leader) report(r *resource, reported []participants.LockWait) {
 		if d == nil || d.Drive != victim.Drive {
 			l.w.violate("a deadlock's victim is a drive that has ended: %s", victim.Reason)
 		}
-		l.w.say("epoch %d aborts %s: %s", l.epoch, l.w.name(d.id), victim.Reason)
-		l.carry(d, d.RequestAbort(victim.Reason), nil)
+		l.w.logf("epoch %d aborts %s: %s", l.epoch, l.w.name(d.id), victim.Reason)
+		l.execute(d, d.RequestAbort(victim.Reason), nil)
 	}
 }
 
@@ -198,22 +198,22 @@ func (w *world) auditDeadlock(tx *txn.Transaction) {
 // runHot plays bursts of transactions on hot rows while nothing fails, with a pause after some
 // bursts that is long enough for parallel prepares to return. It panics with a violation.
 func (w *world) runHot(bursts int) {
-	w.calm, w.perilous, w.meddled, w.forgetful = true, false, false, false
+	w.faultsOff, w.hasRestores, w.manualEnds, w.expiresHistory = true, false, false, false
 	w.lockTimeout = 2 * time.Second
 	for _, r := range w.resources {
-		r.reports = true
+		r.reportsWaits = true
 	}
 	w.elect()
 	for range bursts {
 		for range 2 + w.rng.IntN(12) {
 			w.stats.transactions++
-			p := w.newPlan()
+			p := w.newTxClient()
 			p.timeout, p.interactive = time.Minute, w.rng.IntN(8) == 0
 			w.after(w.upTo(10*time.Millisecond), p.call)
 		}
-		w.pass(w.upTo(time.Second << (2 * w.rng.IntN(2))))
+		w.runFor(w.upTo(time.Second << (2 * w.rng.IntN(2))))
 	}
-	w.pass(calmTime)
+	w.runFor(settleTime)
 	w.audit()
 	if w.stats.lockTimeouts > 0 {
 		w.violate("%d prepares waited until their lock timeout although every participant reports lock waits", w.stats.lockTimeouts)
@@ -223,8 +223,8 @@ func (w *world) runHot(bursts int) {
 	}
 }
 
-// pass plays the events of a span of time.
-func (w *world) pass(d time.Duration) {
+// runFor plays the events of a span of time.
+func (w *world) runFor(d time.Duration) {
 	over := false
 	for w.after(d, func() { over = true }); !over; {
 		w.step()

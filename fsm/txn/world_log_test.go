@@ -44,7 +44,7 @@ type entry struct {
 	proposals []proposal
 	dropped   bool // never committed
 	answered  bool // its leader knows what it will ever know
-	tell      func()
+	notify    func()
 }
 
 // commit applies an entry, which every node does alike, and returns the answers.
@@ -53,7 +53,7 @@ func (w *world) commit(e *entry) (states []*txn.Transaction, errs []error) {
 	cluster, err := w.cluster.Admit(e.header)
 	switch {
 	case err != nil:
-		w.say("entry %d of epoch %d is refused: %v", w.index, e.header.Epoch, err)
+		w.logf("entry %d of epoch %d is refused: %v", w.index, e.header.Epoch, err)
 	case e.header.Epoch != w.opened:
 		w.violate("R3: an entry of epoch %d is taken in epoch %d", e.header.Epoch, w.opened)
 	default:
@@ -103,13 +103,13 @@ func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 		}
 	}
 	if err != nil {
-		w.say("entry %d: %T of %s is refused: %v", at.Index, c, w.name(id), err)
+		w.logf("entry %d: %T of %s is refused: %v", at.Index, c, w.name(id), err)
 		return prev, err
 	}
 	if next == prev {
 		return prev, nil
 	}
-	w.say("entry %d: %s %s -> %s", at.Index, w.name(id), stateOf(prev), next.State)
+	w.logf("entry %d: %s %s -> %s", at.Index, w.name(id), stateOf(prev), next.State)
 	if problem := next.Check(); problem != nil {
 		w.violate("no such state: %s of %s: %v", next.State, w.name(id), problem)
 	}
@@ -126,8 +126,8 @@ func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 			}
 		}
 	}
-	w.mayFollow(prev, next, c)
-	w.mayRun(prev, next)
+	w.checkAfterRestore(prev, next, c)
+	w.checkKey(prev, next)
 	w.put(prev, next)
 	return next, nil
 }
@@ -159,81 +159,81 @@ var steps = []string{
 	"the decision is applied", "a delivery leaves", "a delivery is heard", "receipts are proposed", "the epoch is opened",
 }
 
-// at marks a step of the protocol: the leader falls here if that was arranged.
-func (w *world) at(l *leader, step string) {
-	if w.armed == step && w.leader == l {
-		w.armed = ""
-		w.after(0, func() { w.fall(step) }) // before any other event, but for those of this moment
+// atStep marks a step of the protocol: the leader falls here if that was arranged.
+func (w *world) atStep(l *leader, step string) {
+	if w.failAtStep == step && w.leader == l {
+		w.failAtStep = ""
+		w.after(0, func() { w.failLeader(step) }) // before any other event, but for those of this moment
 	}
 }
 
-// planFall arranges for the leader's end: at a step, or at some moment.
-func (w *world) planFall() {
-	if w.calm {
+// scheduleFailover arranges for the leader's end: at a step, or at some moment.
+func (w *world) scheduleFailover() {
+	if w.faultsOff {
 		return
 	}
 	if w.rng.IntN(3) > 0 {
-		w.armed = steps[w.rng.IntN(len(steps))]
+		w.failAtStep = steps[w.rng.IntN(len(steps))]
 		return
 	}
-	w.after(w.upTo(120*time.Millisecond), func() { w.fall("any moment") })
+	w.after(w.upTo(120*time.Millisecond), func() { w.failLeader("any moment") })
 }
 
-// fall ends the leadership of whoever leads, in one of four ways: the process
+// failLeader ends the leadership of whoever leads, in one of four ways: the process
 // crashes; it is cut off, or sleeps, and does not know; its leadership is transferred,
 // and it knows at once; it loses its leadership and is told a moment later.
-func (w *world) fall(step string) {
+func (w *world) failLeader(step string) {
 	l := w.leader
-	if l == nil || w.calm {
+	if l == nil || w.faultsOff {
 		return
 	}
-	w.stats.falls[step]++
+	w.stats.failuresByStep[step]++
 	w.leader = nil
-	survivors := w.rng.IntN(len(l.flying) + 1)
-	for _, e := range l.flying[survivors:] {
+	survivors := w.rng.IntN(len(l.inFlight) + 1)
+	for _, e := range l.inFlight[survivors:] {
 		e.dropped = true
 	}
-	w.arrivals = slices.Clone(l.flying[:survivors])
-	if w.perilous && len(l.flying) > 0 {
-		w.saved = append(w.saved, w.survivor(l))
+	w.inherited = slices.Clone(l.inFlight[:survivors])
+	if w.hasRestores && len(l.inFlight) > 0 {
+		w.saved = append(w.saved, w.recoveredState(l))
 	}
 	l.states, l.cluster = maps.Clone(w.states), w.cluster // what it has applied; it goes on from there, if it goes on
 	switch w.rng.IntN(4) {
 	case 0:
-		w.say("--- epoch %d crashes (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.flying))
+		w.logf("--- epoch %d crashes (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.inFlight))
 		l.dead = true
-		l.hangUp()
+		l.failWaiters()
 	case 1:
-		w.say("--- epoch %d hands over (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.flying))
-		l.notice()
+		w.logf("--- epoch %d hands over (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.inFlight))
+		l.stepDown()
 	default:
-		w.say("--- epoch %d is cut off (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.flying))
+		w.logf("--- epoch %d is cut off (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.inFlight))
 		w.deposed = append(w.deposed, l)
-		for _, e := range l.flying {
+		for _, e := range l.inFlight {
 			if w.chance(700) {
-				w.after(w.short(), func() { l.answer(e, nil, nil) })
+				w.after(w.latency(), func() { l.answer(e, nil, nil) })
 			}
 		}
-		w.after(w.upTo(2*patience), l.notice)
+		w.after(w.upTo(2*requestTimeout), l.stepDown)
 	}
-	w.after(w.short(), w.elect)
+	w.after(w.latency(), w.elect)
 }
 
 // elect makes the next leader: it passes its barrier, which applies what the one
 // before got committed, opens its epoch, and takes over.
 func (w *world) elect() {
 	w.term += 1 + uint64(w.rng.IntN(2))
-	for _, e := range w.arrivals {
+	for _, e := range w.inherited {
 		w.commit(e)
 	}
-	w.arrivals = nil
+	w.inherited = nil
 	if w.chance(50) {
-		w.say("--- term %d ends before its epoch is opened", w.term)
-		w.after(w.short(), w.elect)
+		w.logf("--- term %d ends before its epoch is opened", w.term)
+		w.after(w.latency(), w.elect)
 		return
 	}
 	wall := w.now
-	if !w.forgetful && !w.perilous && w.chance(100) { // clocks are assumed to differ by less than the retention, or a restore's skew
+	if !w.expiresHistory && !w.hasRestores && w.chance(100) { // clocks are assumed to differ by less than the retention, or a restore's skew
 		wall = wall.Add(time.Duration(w.rng.Int64N(int64(2*time.Hour))) - time.Hour)
 	}
 	cluster, err := w.cluster.Lead(txn.Header{Epoch: w.term, Time: max(wall, w.cluster.Now)})
@@ -243,18 +243,18 @@ func (w *world) elect() {
 	w.index++
 	w.cluster, w.opened = cluster, w.term
 	w.stats.failovers++
-	w.say("--- epoch %d is opened, %d unfinished", w.term, len(w.open))
+	w.logf("--- epoch %d is opened, %d unfinished", w.term, len(w.open))
 	l := newLeader(w)
 	w.leader = l
-	if w.armed == "" {
-		w.planFall()
+	if w.failAtStep == "" {
+		w.scheduleFailover()
 	}
-	w.at(l, "the epoch is opened")
+	w.atStep(l, "the epoch is opened")
 	l.takeOver()
-	w.after(20*think, func() { // a step that does not come must not keep it up for ever
-		if w.leader == l && w.armed != "" {
-			w.armed = ""
-			w.fall("any moment")
+	w.after(20*thinkTime, func() { // a step that does not come must not keep it up for ever
+		if w.leader == l && w.failAtStep != "" {
+			w.failAtStep = ""
+			w.failLeader("any moment")
 		}
 	})
 }
@@ -275,35 +275,35 @@ func (l *leader) pump() {
 func (l *leader) send() {
 	n := 1 + l.w.rng.IntN(len(l.queue))
 	e := &entry{header: txn.Header{Epoch: l.epoch, Time: l.clock()}, proposals: l.queue[:n:n]}
-	if l.w.forgetful {
+	if l.w.expiresHistory {
 		e.header.Horizon = l.clock().Add(-shortRetention)
 	}
 	l.queue = l.queue[n:]
 	l.unanswered = append(l.unanswered, e)
-	if l.w.often(5, 100) { // Raft's queue is full: it was not taken, and the leader leads on
-		l.w.stats.bounced++
-		l.w.after(l.w.short(), func() { l.bounce(e) })
+	if l.w.chanceEither(5, 100) { // Raft's queue is full: it was not taken, and the leader leads on
+		l.w.stats.unwritten++
+		l.w.after(l.w.latency(), func() { l.rejectEntry(e) })
 		return
 	}
 	if l.w.leader != l {
-		l.sendInVain(e)
+		l.sendDeposed(e)
 		return
 	}
-	l.flying = append(l.flying, e)
-	l.lands = max(l.lands, l.w.now).Add(l.w.short())
-	l.w.after(l.lands.Sub(l.w.now), func() { l.land(e) })
+	l.inFlight = append(l.inFlight, e)
+	l.lastCommitAt = max(l.lastCommitAt, l.w.now).Add(l.w.latency())
+	l.w.after(l.lastCommitAt.Sub(l.w.now), func() { l.commitEntry(e) })
 	if l.w.chance(5) { // the proposal times out, and its entry is committed all the same
 		l.w.after(l.w.upTo(time.Millisecond), func() { l.answer(e, nil, nil) })
 	}
 }
 
-// land commits a leader's entry, unless it has fallen meanwhile: then the election
+// commitEntry commits a leader's entry, unless it has fallen meanwhile: then the election
 // has judged it.
-func (l *leader) land(e *entry) {
+func (l *leader) commitEntry(e *entry) {
 	if l.w.leader != l {
 		return
 	}
-	l.flying = l.flying[1:]
+	l.inFlight = l.inFlight[1:]
 	states, errs := l.w.commit(e)
 	if l.w.chance(5) { // applied, but the answer is lost
 		states, errs = nil, nil
@@ -317,7 +317,7 @@ func (l *leader) answer(e *entry, states []*txn.Transaction, errs []error) {
 		return
 	}
 	e.answered = true
-	e.tell = func() {
+	e.notify = func() {
 		for i, p := range e.proposals {
 			if states == nil {
 				p.done(nil, errUnknown)
@@ -326,39 +326,39 @@ func (l *leader) answer(e *entry, states []*txn.Transaction, errs []error) {
 			}
 		}
 	}
-	l.tell()
+	l.notifyProposers()
 }
 
-// bounce tells an entry's proposers that it certainly was not written.
-func (l *leader) bounce(e *entry) {
+// rejectEntry tells an entry's proposers that it certainly was not written.
+func (l *leader) rejectEntry(e *entry) {
 	e.answered = true
-	e.tell = func() {
+	e.notify = func() {
 		for _, p := range e.proposals {
 			p.done(nil, errNotLeader)
 		}
 	}
-	l.tell()
+	l.notifyProposers()
 }
 
-// tell answers what there is an answer to, in log order, and goes on.
-func (l *leader) tell() {
+// notifyProposers answers what there is an answer to, in log order, and goes on.
+func (l *leader) notifyProposers() {
 	for !l.dead && len(l.unanswered) > 0 && l.unanswered[0].answered {
 		first := l.unanswered[0]
 		l.unanswered = l.unanswered[1:]
-		first.tell()
+		first.notify()
 	}
 	l.pump()
 }
 
-// sendInVain is what a deposed leader's entry comes to: nobody ever commits it, and
+// sendDeposed is what a deposed leader's entry comes to: nobody ever commits it, and
 // the leader learns that its outcome is unknown, or nothing. Or it ends up in the log
 // after all, under the term of the leader that is (upstream #695).
-func (l *leader) sendInVain(e *entry) {
+func (l *leader) sendDeposed(e *entry) {
 	w := l.w
 	switch {
 	case w.leader != nil && w.chance(300):
-		w.stats.misplaced++
-		w.after(w.short(), func() {
+		w.stats.staleEntries++
+		w.after(w.latency(), func() {
 			if w.leader == nil || l.dead {
 				return
 			}
@@ -366,6 +366,6 @@ func (l *leader) sendInVain(e *entry) {
 			l.answer(e, states, errs)
 		})
 	case w.chance(700):
-		w.after(w.short(), func() { l.answer(e, nil, nil) })
+		w.after(w.latency(), func() { l.answer(e, nil, nil) })
 	}
 }

@@ -12,29 +12,29 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// shift is how often an operator looks.
-const shift = 200 * time.Millisecond
+// operatorInterval is how often an operator looks.
+const operatorInterval = 200 * time.Millisecond
 
 func (w *world) operate() {
-	w.after(shift/2+w.upTo(shift), w.operate)
+	w.after(operatorInterval/2+w.upTo(operatorInterval), w.operate)
 	if w.leader == nil {
 		return
 	}
 	if w.cluster.KeysLost() && w.rng.IntN(2) == 0 { // decree cluster accept-keys
 		w.cluster.Restored.KeysAccepted = true
-		w.say("--- an operator accepts keys")
+		w.logf("--- an operator accepts keys")
 	}
 	for _, id := range w.unresolved() {
-		if word := w.word(id); word != txn.Undecided {
-			w.leader.arbitrate(id, word)
+		if d := w.operatorDecision(id); d != txn.Undecided {
+			w.leader.arbitrate(id, d)
 		}
 	}
-	for _, p := range w.plans {
+	for _, p := range w.txClients {
 		tx := w.states[p.id]
 		switch {
 		case tx == nil || w.leader == nil:
 		case tx.Troubled() && w.rng.IntN(2) == 0:
-			w.takeNote(tx)
+			w.resolveDamage(tx)
 		case w.lost[p.id] == nil && w.chance(5): // the wrong txid
 			w.leader.arbitrate(p.id, txn.Commit+txn.Decision(w.rng.IntN(2)))
 		}
@@ -50,10 +50,10 @@ func (w *world) unresolved() (list []txn.TxID) {
 		}
 	}
 	for _, r := range w.resources {
-		for _, k := range r.held {
+		for _, k := range r.prepared {
 			tx := w.states[k.txid]
 			beyond := tx == nil && (w.cluster.Lost(k.txid) || k.txid.Time() < w.cluster.Horizon)
-			unreached := !r.lists && tx != nil && tx.Tombstone()
+			unreached := !r.canList && tx != nil && tx.Tombstone()
 			if (beyond || unreached) && !slices.Contains(list, k.txid) {
 				list = append(list, k.txid)
 			}
@@ -62,12 +62,12 @@ func (w *world) unresolved() (list []txn.TxID) {
 	return list
 }
 
-// word is the operator's decision: what a client was told, else what is proven, else what
+// operatorDecision is the operator's decision: what a client was told, else what is proven, else what
 // harms nobody, once nothing from before the restore can arrive any more. Undecided
 // waits. Clients come first because of a branch that only read: where an operator's commit
 // reached it, it looks aborted after the next restore.
-func (w *world) word(id txn.TxID) txn.Decision {
-	tx, proven, told := w.states[id], w.proven(id), w.heard[id]
+func (w *world) operatorDecision(id txn.TxID) txn.Decision {
+	tx, proven, told := w.states[id], w.proven(id), w.reported[id]
 	switch {
 	case tx != nil && tx.State.Decided():
 		return tx.Decision() // once more, for a participant that was not reached
@@ -75,7 +75,7 @@ func (w *world) word(id txn.TxID) txn.Decision {
 		return told
 	case proven != txn.Undecided:
 		return proven
-	case w.now < w.restored.Add(belatedMost+callTimeout):
+	case w.now < w.restored.Add(maxMessageDelay+callTimeout):
 		return txn.Undecided
 	case tx != nil && tx.State == txn.Preparing && w.allPrepared(tx) && w.rng.IntN(2) == 0:
 		return txn.Commit
@@ -89,28 +89,28 @@ func (w *world) word(id txn.TxID) txn.Decision {
 // word of the one that committed: nobody commits by himself (rule R7).
 func (w *world) proven(id txn.TxID) txn.Decision {
 	proven := txn.Undecided
-	for _, k := range w.asked(id) {
+	for _, k := range w.candidateBranches(id) {
 		switch k.at.records[k.branchID].Status {
 		case participants.StatusCommitted:
-			w.mayProve(k, txn.Commit)
+			w.checkEvidence(k, txn.Commit)
 			return txn.Commit
 		case participants.StatusAborted:
-			w.mayProve(k, txn.Abort)
+			w.checkEvidence(k, txn.Abort)
 			proven = txn.Abort
 		}
 	}
 	return proven
 }
 
-// place is a branch at its participant.
-type place struct {
+// placedBranch is a branch at its participant.
+type placedBranch struct {
 	branchID
 	at *resource
 }
 
-// asked are the branches of which an operator asks the participants: those that are
+// candidateBranches are the branches of which an operator asks the participants: those that are
 // known, or all that there may be.
-func (w *world) asked(id txn.TxID) (list []place) {
+func (w *world) candidateBranches(id txn.TxID) (list []placedBranch) {
 	tx := w.states[id]
 	for _, r := range w.resources {
 		number := 0
@@ -119,20 +119,20 @@ func (w *world) asked(id txn.TxID) (list []place) {
 		}
 		for n := 1; n <= resources; n++ {
 			if n == number || number == 0 && (tx == nil || tx.State != txn.Preparing) {
-				list = append(list, place{branchID{id, n}, r})
+				list = append(list, placedBranch{branchID{id, n}, r})
 			}
 		}
 	}
 	return list
 }
 
-// mayProve holds that a participant's evidence is true of the decision that was lost. That
+// checkEvidence holds that a participant's evidence is true of the decision that was lost. That
 // a branch only read is lost, too, and an operator's commit closes it as aborted.
-func (w *world) mayProve(k place, d txn.Decision) {
+func (w *world) checkEvidence(k placedBranch, d txn.Decision) {
 	was := w.lost[k.txid]
 	committed := was != nil && was.Decision() == txn.Commit
 	switch {
-	case w.disputed[k.txid], d == txn.Abort && committed && w.onlyRead(k.branchID):
+	case w.reusedTxids[k.txid], d == txn.Abort && committed && w.onlyRead(k.branchID):
 	case (d == txn.Commit) != committed && (d == txn.Commit || committed):
 		w.violate("R15: %s shows a %s of %s, which was %s before the restore", k.at.name, d, w.name(k.txid), stateOf(was))
 	}
@@ -147,9 +147,9 @@ func (w *world) allPrepared(tx *txn.Transaction) bool {
 	return true
 }
 
-// takeNote is decree tx resolve of the first damaged branch, with the word of one
+// resolveDamage is decree tx resolve of the first damaged branch, with the word of one
 // operator or of two.
-func (w *world) takeNote(tx *txn.Transaction) {
+func (w *world) resolveDamage(tx *txn.Transaction) {
 	n := slices.IndexFunc(tx.Branches, func(b txn.Branch) bool { return b.Receipt.Heuristic() && b.Resolved == txn.Undecided })
 	for range 1 + w.rng.IntN(2) {
 		w.leader.request(txn.Resolve{ID: tx.ID, Branch: n + 1, As: txn.Commit + txn.Decision(w.rng.IntN(2))}, func(answer) {})
@@ -173,7 +173,7 @@ func (l *leader) arbitrate(id txn.TxID, d txn.Decision) {
 // branches the log does not know.
 func (l *leader) endReported(id txn.TxID) {
 	for _, r := range l.w.resources {
-		for n := 1; n <= resources && !r.lists; n++ {
+		for n := 1; n <= resources && !r.canList; n++ {
 			if k := (branchID{id, n}); r.records[k].Status == participants.StatusPrepared {
 				l.endOrphan(r, k)
 			}

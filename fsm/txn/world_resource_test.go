@@ -24,28 +24,28 @@ type branchID struct {
 
 // resource is a participant.
 type resource struct {
-	w       *world
-	name    string
-	lists   bool
-	fence   participants.Fence
-	records map[branchID]participants.Record
-	held    []branchID // prepared, in order
-	effects map[branchID]int
-	took    map[branchID]txn.Digest // the content that took effect
-	meddled map[branchID]bool       // ended by hand
-	results map[branchID][]string   // of all runs
-	ranIn   map[branchID]uint64     // the epoch that had it run last
-	reruns  bool                    // for a new leader it ends a prepared branch, whose result it can't tell again, and runs it anew
+	w               *world
+	name            string
+	canList         bool
+	fence           participants.Fence
+	records         map[branchID]participants.Record
+	prepared        []branchID // prepared, in order
+	effects         map[branchID]int
+	committedDigest map[branchID]txn.Digest // the content that took effect
+	endedManually   map[branchID]bool       // ended by hand
+	results         map[branchID][]string   // of all runs
+	ranIn           map[branchID]uint64     // the epoch that had it run last
+	reruns          bool                    // for a new leader it ends a prepared branch, whose result it can't tell again, and runs it anew
 
-	reports  bool                // it can report lock waits
-	queues   [hotRows][]branchID // by row; the first branch holds the lock
-	requests []*lockRequest      // in order of arrival
+	reportsWaits bool                // it can report lock waits
+	queues       [hotRows][]branchID // by row; the first branch holds the lock
+	requests     []*lockRequest      // in order of arrival
 }
 
 func newResource(w *world, name string) *resource {
 	return &resource{
-		w: w, name: name, lists: w.rng.IntN(4) > 0,
-		records: map[branchID]participants.Record{}, effects: map[branchID]int{}, took: map[branchID]txn.Digest{}, meddled: map[branchID]bool{},
+		w: w, name: name, canList: w.rng.IntN(4) > 0,
+		records: map[branchID]participants.Record{}, effects: map[branchID]int{}, committedDigest: map[branchID]txn.Digest{}, endedManually: map[branchID]bool{},
 		results: map[branchID][]string{}, ranIn: map[branchID]uint64{}, reruns: w.rng.IntN(4) == 0,
 	}
 }
@@ -63,20 +63,20 @@ func (w *world) send(r *resource, op txn.WorkKind, b participants.Branch, back f
 	if w.chance(20) {
 		return
 	}
-	delay := w.short()
-	if w.often(10, 200) {
+	delay := w.latency()
+	if w.chanceEither(10, 200) {
 		w.stats.late++
-		delay = w.late()
+		delay = w.longDelay()
 	}
 	w.after(delay, func() {
 		r.receive(op, b, func(vote participants.Vote, err error) {
 			if !w.chance(20) {
-				w.after(w.short(), func() { back(vote, err) })
+				w.after(w.latency(), func() { back(vote, err) })
 			}
 		})
 	})
 	if w.chance(15) {
-		w.after(w.late(), func() { r.receive(op, b, func(participants.Vote, error) {}) })
+		w.after(w.longDelay(), func() { r.receive(op, b, func(participants.Vote, error) {}) })
 	}
 }
 
@@ -102,7 +102,7 @@ func (r *resource) handle(op txn.WorkKind, b participants.Branch) (vote particip
 		var after participants.Record
 		if after, err = before.Commit(fence, b); before.Status == participants.StatusPrepared {
 			r.effects[k]++
-			r.took[k] = before.Digest
+			r.committedDigest[k] = before.Digest
 		}
 		r.remember(k, after)
 	case txn.AbortBranch:
@@ -111,9 +111,9 @@ func (r *resource) handle(op txn.WorkKind, b participants.Branch) (vote particip
 		r.remember(k, after)
 	}
 	if after := r.records[k].Status; after != before.Status {
-		r.w.say("%s: %s branch=%d %s -> %s", r.name, r.w.name(b.TxID), b.Number, before.Status, after)
+		r.w.logf("%s: %s branch=%d %s -> %s", r.name, r.w.name(b.TxID), b.Number, before.Status, after)
 	}
-	if damage, ok := errors.AsType[*participants.Heuristic](err); ok && !r.meddled[k] && !r.w.mayMiss(k, damage) {
+	if damage, ok := errors.AsType[*participants.Heuristic](err); ok && !r.endedManually[k] && !r.w.restoreExplains(k, damage) {
 		r.w.violate("R9: nobody meddled, and %s of %s ended in damage: %s", r.name, r.w.name(b.TxID), damage.Detail)
 	}
 	return vote, err
@@ -128,20 +128,20 @@ func (r *resource) forget(f participants.Fence) {
 	}
 }
 
-// meddle ends a prepared branch by hand, as an operator of the resource might: rolled
+// endManually ends a prepared branch by hand, as an operator of the resource might: rolled
 // back without a trace, or committed.
-func (r *resource) meddle() {
-	if len(r.held) == 0 {
+func (r *resource) endManually() {
+	if len(r.prepared) == 0 {
 		return
 	}
-	k := r.held[r.w.rng.IntN(len(r.held))]
-	r.meddled[k] = true
+	k := r.prepared[r.w.rng.IntN(len(r.prepared))]
+	r.endedManually[k] = true
 	record := participants.Record{}
 	if r.w.rng.IntN(2) == 0 {
 		record = participants.Record{Status: participants.StatusCommitted, Digest: r.records[k].Digest}
 		r.effects[k]++
 	}
-	r.w.say("%s: an operator ends branch=%d of %s by hand, which is %s now", r.name, k.number, r.w.name(k.txid), record.Status)
+	r.w.logf("%s: an operator ends branch=%d of %s by hand, which is %s now", r.name, k.number, r.w.name(k.txid), record.Status)
 	r.set(k, record)
 }
 
@@ -152,9 +152,9 @@ func (r *resource) prepare(k branchID, b participants.Branch) participants.Vote 
 		return r.run(k, b)
 	case known:
 		return v
-	case b.Digest[0] < 16, r.w.contested && b.Digest[0] < 64: // it only reads, whenever it is asked, and nothing of it is kept
+	case b.Digest[0] < 16, r.w.reusesTxids && b.Digest[0] < 64: // it only reads, whenever it is asked, and nothing of it is kept
 		v := participants.ReadOnly()
-		v.Result = r.answer(k, b)
+		v.Result = r.newResult(k, b)
 		return v
 	case r.w.rng.IntN(10) == 0:
 		v := participants.No("there is not enough")
@@ -171,14 +171,14 @@ func (r *resource) prepare(k branchID, b participants.Branch) participants.Vote 
 // run is the work of a branch that is prepared then.
 func (r *resource) run(k branchID, b participants.Branch) participants.Vote {
 	record := b.Prepared()
-	record.Result = r.answer(k, b)
+	record.Result = r.newResult(k, b)
 	r.remember(k, record)
 	r.ranIn[k] = b.Epoch
 	return participants.Vote{Kind: txn.VoteCommit, Result: record.Result}
 }
 
-// answer is the result of a run, where the content has one; no other run has the same.
-func (r *resource) answer(k branchID, b participants.Branch) (result string) {
+// newResult is the result of a run, where the content has one; no other run has the same.
+func (r *resource) newResult(k branchID, b participants.Branch) (result string) {
 	if b.Digest[1]%2 == 0 {
 		result = fmt.Sprintf("run %d of branch %d of %s at %s", len(r.results[k])+1, k.number, r.w.name(k.txid), r.name)
 	}
@@ -186,9 +186,9 @@ func (r *resource) answer(k branchID, b participants.Branch) (result string) {
 	return result
 }
 
-// gave reports whether a result may be told of a branch: it is that of the run that took effect,
+// returned reports whether a result may be told of a branch: it is that of the run that took effect,
 // or of any that only read.
-func (r *resource) gave(k branchID, result string, readOnly bool) bool {
+func (r *resource) returned(k branchID, result string, readOnly bool) bool {
 	runs := r.results[k]
 	if !readOnly && len(runs) > 0 {
 		runs = runs[len(runs)-1:]
@@ -212,12 +212,12 @@ func (r *resource) set(k branchID, after participants.Record) {
 	if was == is {
 		return
 	}
-	place, _ := slices.BinarySearchFunc(r.held, k, func(a, b branchID) int {
+	place, _ := slices.BinarySearchFunc(r.prepared, k, func(a, b branchID) int {
 		return cmp.Or(slices.Compare(a.txid[:], b.txid[:]), cmp.Compare(a.number, b.number))
 	})
 	if is {
-		r.held = slices.Insert(r.held, place, k)
+		r.prepared = slices.Insert(r.prepared, place, k)
 	} else {
-		r.held = slices.Delete(r.held, place, place+1)
+		r.prepared = slices.Delete(r.prepared, place, place+1)
 	}
 }

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	saveInterval = 300 * time.Millisecond
-	lifespan     = time.Second           // of a perilous cluster, at most
-	restoreSkew  = 20 * time.Millisecond // what a restore allows clients' clocks
+	saveInterval       = 300 * time.Millisecond
+	maxClusterLifetime = time.Second           // of a perilous cluster, at most
+	restoreSkew        = 20 * time.Millisecond // what a restore allows clients' clocks
 )
 
 // backup is the replicated state at one entry, with what the judge knew of it.
@@ -36,51 +36,51 @@ func (w *world) copyState() backup {
 
 // save is decree snapshot save.
 func (w *world) save() {
-	if w.calm {
+	if w.faultsOff {
 		return
 	}
 	if w.opened != 0 {
 		w.saved = append(w.saved, w.copyState())
-		w.say("--- the state is saved, as of entry %d", w.index)
+		w.logf("--- the state is saved, as of entry %d", w.index)
 	}
 	w.after(w.upTo(saveInterval), w.save)
 }
 
-// perish loses every node, and begins again from one of the last copies.
-func (w *world) perish() {
+// loseCluster loses every node, and begins again from one of the last copies.
+func (w *world) loseCluster() {
 	switch {
-	case w.calm:
+	case w.faultsOff:
 		return
 	case len(w.saved) == 0:
-		w.after(saveInterval, w.perish)
+		w.after(saveInterval, w.loseCluster)
 		return
 	}
-	w.after(lifespan/4+w.upTo(lifespan), w.perish)
-	w.say("--- every node is lost")
+	w.after(maxClusterLifetime/4+w.upTo(maxClusterLifetime), w.loseCluster)
+	w.logf("--- every node is lost")
 	nodes := w.deposed
 	if w.leader != nil {
 		nodes = append(nodes, w.leader)
-		w.leader, w.armed = nil, ""
-		w.after(w.short(), w.elect) // else there is an election to come
+		w.leader, w.failAtStep = nil, ""
+		w.after(w.latency(), w.elect) // else there is an election to come
 	}
-	w.deposed, w.arrivals = nil, nil
+	w.deposed, w.inherited = nil, nil
 	for _, l := range nodes {
 		l.dead = true
 	}
 	for _, l := range nodes {
-		l.hangUp()
+		l.failWaiters()
 	}
 	i := max(0, len(w.saved)-1-w.rng.IntN(3))
 	w.restore(w.saved[i])
 	w.saved = w.saved[:i+1] // what was saved later is of a life that is over
 }
 
-// survivor is the state of the node that led, by a log whose last entries others may
+// recoveredState is the state of the node that led, by a log whose last entries others may
 // overrule: decree cluster recover takes back what they decide.
-func (w *world) survivor(l *leader) backup {
+func (w *world) recoveredState(l *leader) backup {
 	b := w.copyState()
 	proven := b.index
-	for _, e := range l.flying {
+	for _, e := range l.inFlight {
 		b.index++
 		cluster, err := b.cluster.Admit(e.header)
 		if err != nil {
@@ -121,7 +121,7 @@ func (b *backup) keep(id txn.TxID, tx *txn.Transaction) {
 func (w *world) restore(b backup) {
 	w.stats.restores++
 	for id, tx := range w.last {
-		w.lose(tx, b.last[id])
+		w.recordLost(tx, b.last[id])
 	}
 	for id, tx := range b.states {
 		if !tx.State.Decided() && w.lost[id] == nil {
@@ -130,7 +130,7 @@ func (w *world) restore(b backup) {
 	}
 	w.cluster, w.index, w.states, w.last, w.open = w.reopen(b.cluster), b.index, maps.Clone(b.states), maps.Clone(b.last), slices.Clone(b.open)
 	w.term, w.opened, w.restored = w.cluster.Epoch, w.cluster.Epoch, w.now
-	w.say("--- restored as of entry %d, in epoch %d: %d unfinished", w.index, w.term, len(w.open))
+	w.logf("--- restored as of entry %d, in epoch %d: %d unfinished", w.index, w.term, len(w.open))
 }
 
 // reopen gives the state a new life, in the epoch that decree snapshot restore takes: the
@@ -149,9 +149,9 @@ func (w *world) reopen(c txn.Cluster) txn.Cluster {
 	return again
 }
 
-// lose has the judge remember a transaction that the copy does not have, or not decided:
+// recordLost has the judge remember a transaction that the copy does not have, or not decided:
 // by its content and decision, where it had them.
-func (w *world) lose(tx, copied *txn.Transaction) {
+func (w *world) recordLost(tx, copied *txn.Transaction) {
 	if copied != nil && copied.State.Decided() {
 		if copied.Decision() != tx.Decision() {
 			w.violate("R15: %s comes back as %s, and was %s", w.name(tx.ID), copied.State, tx.State)
@@ -166,10 +166,10 @@ func (w *world) lose(tx, copied *txn.Transaction) {
 	}
 }
 
-// mayFollow holds what a restored cluster may do about a transaction that it has lost, or
+// checkAfterRestore holds what a restored cluster may do about a transaction that it has lost, or
 // has undecided since before: nothing, until an operator decides. An operator decides
 // nothing else, and does not contradict what anybody has seen.
-func (w *world) mayFollow(prev, next *txn.Transaction, c txn.Command) {
+func (w *world) checkAfterRestore(prev, next *txn.Transaction, c txn.Command) {
 	id := next.ID
 	was, inDoubt := w.lost[id]
 	if _, staged := c.(txn.Stage); staged && prev == nil && inDoubt {
@@ -178,28 +178,28 @@ func (w *world) mayFollow(prev, next *txn.Transaction, c txn.Command) {
 	if !next.State.Decided() || prev != nil && prev.State.Decided() {
 		return
 	}
-	_, word := c.(txn.Arbitrate)
+	_, byOperator := c.(txn.Arbitrate)
 	unknown := prev == nil && id.Time() <= max(w.cluster.Restored.Until, w.cluster.Horizon)
 	switch {
-	case !word && inDoubt:
+	case !byOperator && inDoubt:
 		w.violate("R15: a %T decides %s, which was %s before a restore", c, w.name(id), was.State)
-	case !word:
+	case !byOperator:
 		return
 	case !inDoubt && !unknown:
 		w.violate("R15: an operator decides %s, of which nothing is lost: it was %s", w.name(id), stateOf(prev))
 	case inDoubt && was.State.Decided() && was.Decision() == next.Decision():
 		return // and the judge still knows the content
-	case inDoubt && w.seen(was) && !w.disputed[id]:
+	case inDoubt && w.seen(was) && !w.reusedTxids[id]:
 		w.violate("R15: an operator decides %s of %s, and somebody has seen that it was %s", next.Decision(), w.name(id), was.State)
 	}
-	w.stats.words++
+	w.stats.arbitrations++
 	w.lost[id] = next
 }
 
 // seen reports whether anybody has seen a decision: a client, or a participant that did
 // what it says.
 func (w *world) seen(tx *txn.Transaction) bool {
-	if w.heard[tx.ID] != txn.Undecided {
+	if w.reported[tx.ID] != txn.Undecided {
 		return true
 	}
 	return tx.Decision() == txn.Commit && slices.ContainsFunc(w.resources, func(r *resource) bool {
@@ -207,9 +207,9 @@ func (w *world) seen(tx *txn.Transaction) bool {
 	})
 }
 
-// truth is what became of a transaction: as the log has it, or as it was where the log
+// actualOutcome is what became of a transaction: as the log has it, or as it was where the log
 // has nothing but its decision, or has forgotten it.
-func (w *world) truth(id txn.TxID) *txn.Transaction {
+func (w *world) actualOutcome(id txn.TxID) *txn.Transaction {
 	tx, was := w.last[id], w.lost[id]
 	if was != nil && was.State.Decided() && (tx == nil || tx.Tombstone() && tx.Decision() == was.Decision()) {
 		return was
@@ -217,14 +217,14 @@ func (w *world) truth(id txn.TxID) *txn.Transaction {
 	return tx
 }
 
-// confused reports whether a txid was used with several contents, and lost: what is left
+// ambiguous reports whether a txid was used with several contents, and lost: what is left
 // of them at the participants cannot be told apart.
-func (w *world) confused(id txn.TxID) bool { return w.disputed[id] && w.lost[id] != nil }
+func (w *world) ambiguous(id txn.TxID) bool { return w.reusedTxids[id] && w.lost[id] != nil }
 
-// mayMiss reports whether damage is no more than what a restore makes of what is lost: a
+// restoreExplains reports whether damage is no more than what a restore makes of what is lost: a
 // commit reaches a branch that only read, which is lost.
-func (w *world) mayMiss(k branchID, damage *participants.Heuristic) bool {
-	return w.confused(k.txid) || damage.Receipt == txn.HeuristicAbort && w.onlyRead(k)
+func (w *world) restoreExplains(k branchID, damage *participants.Heuristic) bool {
+	return w.ambiguous(k.txid) || damage.Receipt == txn.HeuristicAbort && w.onlyRead(k)
 }
 
 // onlyRead reports whether a branch had nothing to commit by a decision that was lost.

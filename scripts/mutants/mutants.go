@@ -63,17 +63,17 @@ var mutants = []mutant{
 		in:     "fsm/txn Ballot.Verdict", from: "case VoteNone: return Decide{}, false", to: "case VoteNone: if i == 0 { return Decide{}, false }",
 	},
 	{
-		name: "abort-before-staging", rules: "R4", levels: "1", test: "TestPreparesLeaveEarlyOrLate",
+		name: "abort-before-staging", rules: "R4", levels: "1", test: "TestPreparesAreSentBeforeOrAfterStaging",
 		breaks: "An abort is proposed before staging is applied, and does not name the branches.",
 		in:     "fsm/txn Ballot.Verdict", from: "!b.staged", to: "false",
 	},
 	{
-		name: "tombstone-takes-no-branches", rules: "R4", levels: "1", test: "TestTombstoneTakesOverEarlyPrepares",
+		name: "tombstone-takes-no-branches", rules: "R4", levels: "1", test: "TestTombstoneAdoptsPreparedBranches",
 		breaks: "A tombstone does not record the branches that an abort lists.",
 		in:     "fsm/txn decideAbort", from: "t.Tombstone() && t.Decision() == Abort", to: "false",
 	},
 	{
-		name: "unknown-decision-is-proposed-again", rules: "R5", levels: "1", test: "TestRefusedProposals",
+		name: "unknown-decision-is-proposed-again", rules: "R5", levels: "1", test: "TestFailedProposalIsNotRepeated",
 		breaks: "The drive keeps proposing after an unknown outcome.",
 		in:     "fsm/txn Drive.onCommandResult", from: "return d.stop()", to: "d.proposing = false; return Acts{Propose: d.consider()}",
 	},
@@ -83,7 +83,7 @@ var mutants = []mutant{
 		in:     "fsm/txn Drive.advance", from: "precedes(tx, d.tx)", to: "tx == d.tx",
 	},
 	{
-		name: "orphan-of-a-reader-is-committed", rules: "R8", levels: "1", test: "TestOrphan",
+		name: "orphan-of-a-reader-is-committed", rules: "R8", levels: "1", test: "TestOrphanFollowsTheLoggedDecision",
 		breaks: "A transaction that is prepared under the name of a read-only branch is committed.",
 		in:     "fsm/txn Orphan", from: "&& tx.Branches[branch-1].Vote != VoteReadOnly", to: "",
 	},
@@ -98,7 +98,7 @@ var mutants = []mutant{
 		in:     "fsm/txn finishIfDelivered", from: "if b.Owed() { return next }", to: "if !b.Owed() { break }; return next",
 	},
 	{
-		name: "retry-runs-again", rules: "R11", levels: "12", test: "TestTombstoneTakesOverEarlyPrepares",
+		name: "retry-runs-again", rules: "R11", levels: "12", test: "TestTombstoneAdoptsPreparedBranches",
 		breaks: "Staging a finished transaction runs it again.",
 		in:     "fsm/txn stage", from: "t != nil", to: "t != nil && !t.State.Finished()",
 	},
@@ -133,7 +133,7 @@ var mutants = []mutant{
 		in:     "fsm/txn Cluster.ResolveKey", from: "t.Owner.Foreign(owner)", to: "t.Owner != owner",
 	},
 	{
-		name: "clock-in-apply", rules: "R12", levels: "12", test: "TestWorldsPlayAgain",
+		name: "clock-in-apply", rules: "R12", levels: "12", test: "TestSimulationIsDeterministic",
 		breaks: "Cluster time is read from the clock of the node that applies an entry.",
 		in:     "fsm/txn Cluster.advanceTime", from: "max(c.Now, h.Time)", to: "max(c.Now, h.Time, Time(time.Now().UnixNano()))",
 	},
@@ -148,7 +148,7 @@ var mutants = []mutant{
 		in:     "fsm/txn Contention.oldestRunning", from: "c.Drives == nil", to: "c != nil",
 	},
 	{
-		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNobody",
+		name: "one-sided-wait-is-a-deadlock", rules: "R14", levels: "1", test: "TestWaitsWithoutACycleAbortNothing",
 		breaks: "A branch that has not voted counts as holding locks, so a queue is taken for a deadlock.",
 		in:     "fsm/txn Drive.isPrepared", from: "== VoteCommit", to: "!= VoteAbort",
 	},
@@ -158,7 +158,7 @@ var mutants = []mutant{
 		in:     "fsm/txn LockWait.laterParticipant", from: "b.Participant > w.participant()", to: "b.Participant < w.participant()",
 	},
 	{
-		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAnAbortReleasesNoPrepare",
+		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAbortSendsNoHeldBackPrepare",
 		breaks: "A deferred prepare is sent although its transaction can only abort.",
 		in:     "fsm/txn Drive.nextPrepares", from: "!d.sequential || !d.collectingVotes()", to: "!d.sequential",
 	},
