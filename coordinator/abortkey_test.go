@@ -36,7 +36,7 @@ func (r *rig) inquireKey(key string, want txn.Decision) Result {
 // order waits for the next. That one would commit.
 func (r *rig) submitBlocked(key string) (*submission, txn.TxID) {
 	r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
-	w := r.submit(background, order(key, "a", "b"))
+	w := r.submit(background, keyedTransfer(key, "a", "b"))
 	for paused := false; !paused; {
 		time.Sleep(100 * time.Microsecond)
 		synctest.Wait()
@@ -67,7 +67,7 @@ func TestAbortedKeyRejectsEveryLaterRequest(t *testing.T) {
 		r.depose()
 		r.lead()
 		for _, key := range []string{"aborted", "inquired"} {
-			for _, s := range []Submission{order(key, "a", "b"), order(key, "c")} {
+			for _, s := range []Submission{keyedTransfer(key, "a", "b"), keyedTransfer(key, "c")} {
 				if res := r.mustRun(s, txn.Abort); res.Transaction.Reason.MayRetry() || !res.Replayed {
 					t.Errorf("%s: got %+v, want a replayed permanent abort", key, res)
 				}
@@ -85,7 +85,7 @@ func TestAbortedKeyRejectsEveryLaterRequest(t *testing.T) {
 
 func TestCommittedKeyCannotBeAborted(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		committed := r.mustRun(order("o1", "a", "b"), txn.Commit)
+		committed := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		if _, err := r.c.AbortKey(background, txn.Owner{}, "o1", "", WaitDelivery); !errors.Is(err, ErrCommitted) {
 			t.Errorf("AbortKey returned %v", err)
 		}
@@ -101,8 +101,8 @@ func TestInquiryLeavesARequestInProgressAlone(t *testing.T) {
 		r.inquireKey("o1", txn.Undecided)
 		r.mustEnd(w, txn.Commit)
 
-		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: answer("1"), Delay: time.Second})
-		w = r.submit(background, order("o2", "a", "b"))
+		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith("1"), Delay: time.Second})
+		w = r.submit(background, keyedTransfer("o2", "a", "b"))
 		r.inquireKey("o2", txn.Undecided)
 		r.mustEnd(w, txn.Commit)
 	})
@@ -129,7 +129,7 @@ func TestAbortOfAFailedRunStopsReruns(t *testing.T) {
 				if upgraded { // A follower would send the request to the next leader.
 					r.depose()
 					r.lead()
-					r.mustRun(order("o1", "a", "b"), txn.Abort)
+					r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
 				}
 				r.wantNoCommit()
 			})
@@ -140,11 +140,11 @@ func TestAbortOfAFailedRunStopsReruns(t *testing.T) {
 func TestAbortOfAFailedRunLeavesAnIdleKeyAvailable(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
-		failed := r.mustRun(order("o1", "a", "b"), txn.Abort)
+		failed := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
 		r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
 		res, err := r.c.Abort(background, failed.Transaction.ID, "", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
-		r.mustRun(order("o1", "a", "b"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 	})
 }
 
@@ -175,7 +175,7 @@ func TestAbortByKeyAgreesWithTheParticipants(t *testing.T) {
 		for i := range 30 {
 			key := fmt.Sprint("o", i)
 			submitted := make(chan *submission, 1)
-			time.AfterFunc(2*time.Millisecond, func() { submitted <- r.submit(background, order(key, "a", "b")) })
+			time.AfterFunc(2*time.Millisecond, func() { submitted <- r.submit(background, keyedTransfer(key, "a", "b")) })
 			time.Sleep(time.Duration(i) * 250 * time.Microsecond)
 			res, err := r.c.AbortKey(background, txn.Owner{}, key, "", WaitDelivery)
 			if errors.Is(err, ErrCommitted) {
@@ -198,7 +198,7 @@ func TestAbortedKeyReportsWhatEarlierRunsOwe(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		w, _ := r.submitBlocked("o1")
-		results := []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(order("o1", "a", "b"), txn.Abort)}
+		results := []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)}
 		r.mustEnd(w, txn.Abort)
 		for i, res := range append(results, w.result) {
 			submitted := i >= 2 // a submission may also list b, whose acknowledgement is not logged yet
@@ -218,8 +218,8 @@ func TestAbortedKeyReportsDamageOfAnEarlierRun(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
-		damaged := r.mustRun(order("o1", "a", "b"), txn.Abort).Transaction
-		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(order("o1", "a", "b"), txn.Abort)} {
+		damaged := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort).Transaction
+		for _, res := range []Result{r.abortKey("o1"), r.inquireKey("o1", txn.Abort), r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)} {
 			if res.Transaction.ID != damaged.ID || res.Transaction.Damage() != txn.HeuristicCommit {
 				t.Errorf("got %+v, want the damaged run", res.Transaction)
 			}
@@ -233,7 +233,7 @@ func TestAbortByKeyAffectsOneOwner(t *testing.T) {
 		asAnn := As(background, Caller{Owner: ann})
 		res, err := r.c.AbortKey(asAnn, ann, "o1", "", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
-		s := order("o1", "a")
+		s := keyedTransfer("o1", "a")
 		s.Owner = bob
 		r.mustRun(s, txn.Commit)
 		s.Owner = ann
@@ -241,7 +241,7 @@ func TestAbortByKeyAffectsOneOwner(t *testing.T) {
 		r.inquireKey("o1", txn.Commit) // A caller without an identity could be either of them.
 
 		// This commit from before authentication may be ann's, or may be none of her business.
-		r.mustRun(order("o2", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o2", "a"), txn.Commit)
 		if _, err := r.c.InquireKey(asAnn, ann, "o2"); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("InquireKey returned %v", err)
 		}
@@ -261,7 +261,7 @@ func TestKeyIsNotReportedAbortedWithoutEvidence(t *testing.T) {
 		"after a restore":    {restored(false), txn.ErrKeyOutcomeLost},
 		"after accept-keys":  {restored(true), txn.ErrKeyOutcomeLost},
 		"in the wrong group": {func(l *memLog) { l.cluster.Group = elsewhere }, txn.ErrOtherGroup},
-		"the entry is lost":  {func(l *memLog) { l.fate = func(txn.Command) fate { return fate{true, ErrOutcomeUnknown} } }, ErrOutcomeUnknown},
+		"the entry is lost":  {func(l *memLog) { l.fault = func(txn.Command) fault { return fault{true, ErrOutcomeUnknown} } }, ErrOutcomeUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, Config{}, func(r *rig) {

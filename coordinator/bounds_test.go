@@ -34,7 +34,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 		if grown := runtime.NumGoroutine() - before; grown > cfg.DeliveriesInFlight+8 {
 			t.Errorf("%d more goroutines for %d waiting transactions", grown, waiting)
 		}
-		_, err := r.run(r.briefly(), transfer(r.id(), "a", "b"))
+		_, err := r.run(r.shortContext(), transfer(r.id(), "a", "b"))
 		wantBusy(t, "past the quota", err)
 		start := time.Now()
 		r.mustRun(transfer(r.id(), "a", "c"), txn.Commit)
@@ -52,7 +52,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 
 // R14: a branch that alone fails does not hold up its neighbours at the same
 // participant.
-func TestPoisonedBranchDelaysNobody(t *testing.T) {
+func TestPoisonedBranchDoesNotDelayOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
 		r.fakes["a"].Script(commitOp, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("disk sector"), Stay: true})
@@ -72,7 +72,7 @@ func TestPoisonedBranchDelaysNobody(t *testing.T) {
 
 // R4 and R14: bad input is refused before anything leaves this node, and leaves nothing
 // behind.
-func TestRefusals(t *testing.T) {
+func TestInvalidSubmissionsLeaveNothingBehind(t *testing.T) {
 	run(t, Config{MaxPayload: 100, MaxTransactionBytes: 150}, func(r *rig) {
 		ok := func() Submission { return transfer(r.id(), "a", "b") }
 		payload := func(s Submission, i, n int) Submission {
@@ -109,7 +109,7 @@ func TestRefusals(t *testing.T) {
 
 // The cost that the design sets: one staging, one decision, and one receipt for
 // the whole transaction.
-func TestCommandsPerTransaction(t *testing.T) {
+func TestTransactionWritesThreeCommands(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const n = 20
 		for range n {
@@ -126,7 +126,7 @@ func TestCommandsPerTransaction(t *testing.T) {
 
 // A changed registration is opened anew, once the calls under way are done; a
 // deleted one is closed.
-func TestRegistrationsChange(t *testing.T) {
+func TestDriverFollowsRegistrationChanges(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		r.register("a", 2)
@@ -137,11 +137,11 @@ func TestRegistrationsChange(t *testing.T) {
 		// A call that is under way is waited for, and then all goes on.
 		slow := r.id()
 		r.fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
-		underWay := r.submit(background, transfer(slow, "a", "b"))
+		inFlight := r.submit(background, transfer(slow, "a", "b"))
 		time.Sleep(time.Second / 2)
 		r.register("a", 3)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
-		r.mustEnd(underWay, txn.Commit)
+		r.mustEnd(inFlight, txn.Commit)
 		if got := r.revision("a"); got != 3 {
 			t.Errorf("a is open at revision %d", got)
 		}
@@ -168,7 +168,7 @@ func TestRegistrationsChange(t *testing.T) {
 // R10 and R11: the horizon that a participant is told never passes a branch that
 // it is owed, or it could forget the proof that it committed before the
 // acknowledgement arrives. Other participants are not held back.
-func TestHorizonWaitsForWhatIsOwed(t *testing.T) {
+func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		stuck := r.id()
 		lost := participanttest.Answer{Err: errors.New("answer lost"), Stay: true} // carried out, every time
@@ -188,12 +188,12 @@ func TestHorizonWaitsForWhatIsOwed(t *testing.T) {
 				t.Errorf("b, which is owed a branch of %s, was told the horizon %s", stuck.Time().Std(), c.Branch.Horizon.Std())
 			}
 		}
-		var told txn.Time
+		var sent txn.Time
 		for _, c := range r.fakes["a"].Calls() {
-			told = max(told, c.Branch.Horizon)
+			sent = max(sent, c.Branch.Horizon)
 		}
-		if told != horizon {
-			t.Errorf("a was told the horizon %s, want %s", told.Std(), horizon.Std())
+		if sent != horizon {
+			t.Errorf("a was told the horizon %s, want %s", sent.Std(), horizon.Std())
 		}
 		r.fakes["b"].Unscript(commitOp, stuck)
 		time.Sleep(time.Minute)
@@ -227,7 +227,7 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 			t.Errorf("an hour of retries is told as %+v", d[1])
 		}
 		tries := r.fakes["b"].Count(commitOp, id)
-		if most := 3600*2/10 + 200; tries > most { // full jitter: half the cap on average
+		if limit := 3600*2/10 + 200; tries > limit { // full jitter: half the cap on average
 			t.Errorf("%d tries in an hour: no backoff", tries)
 		}
 		r.fakes["b"].Unscript(commitOp, id)
@@ -240,7 +240,7 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 
 // R11: a retry is answered with the recorded outcome even where a participant has
 // been deleted since.
-func TestRetryAfterItsParticipantIsGone(t *testing.T) {
+func TestRetryIsAnsweredAfterItsParticipantIsDeleted(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)

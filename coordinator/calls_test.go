@@ -18,7 +18,7 @@ import (
 
 // R10 and R14: a delivery that hangs is tried again when its own timeout is over,
 // however long that of a prepare which left before it.
-func TestTimeoutIsThatOfThePhase(t *testing.T) {
+func TestDeliveryTimeoutIsIndependentOfPrepareTimeout(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Hour, DeliveryTimeout: time.Second, MaxTimeout: time.Hour}
 	run(t, cfg, func(r *rig) {
 		vote, never := make(chan struct{}), make(chan struct{})
@@ -44,9 +44,9 @@ func TestTimeoutIsThatOfThePhase(t *testing.T) {
 // none of them leave. Only prepares can be started.
 type neverSent struct {
 	participants.Participant
-	silent bool // its calls can be given up
-	mu     sync.Mutex
-	held   []participants.Listener // guarded by mu
+	cancelable bool // its calls can be given up
+	mu         sync.Mutex
+	held       []participants.Listener // guarded by mu
 }
 
 func (u *neverSent) Check([]byte) error { return nil }
@@ -66,7 +66,7 @@ func (u *neverSent) Start(c participants.Call, to participants.Listener) (partic
 }
 
 // Cancel comes too late, unless it is silent: the listener is about to hear.
-func (u *neverSent) Cancel() bool { return u.silent }
+func (u *neverSent) Cancel() bool { return u.cancelable }
 
 func (u *neverSent) release() { u.fail(participants.ErrNotStarted) }
 
@@ -92,8 +92,8 @@ func withNeverSent(r *rig) *neverSent {
 }
 
 // R8: a prepare that has not left by the decision never leaves.
-func TestNoPrepareLeavesAfterTheDecision(t *testing.T) {
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+func TestNoPrepareIsSentAfterTheDecision(t *testing.T) {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		late, refused := withNeverSent(r), r.id()
 		r.fakes["a"].Script(prepareOp, refused, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(refused, "a", "c"), txn.Abort)
@@ -105,9 +105,9 @@ func TestNoPrepareLeavesAfterTheDecision(t *testing.T) {
 
 // R14: a call that ends as it is given up is counted once, and leaves when it
 // turns out not to have left.
-func TestGivingUpACallThatIsAboutToEnd(t *testing.T) {
+func TestCallThatEndsWhileBeingCanceledIsCountedOnce(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
-	play(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		late, id := withNeverSent(r), r.id()
 		waiting := r.submit(background, transfer(id, "c"))
 		time.Sleep(cfg.PrepareTimeout)
@@ -121,10 +121,10 @@ func TestGivingUpACallThatIsAboutToEnd(t *testing.T) {
 }
 
 // A participant is told the deadline, and may be the first to give up.
-func TestLimitIsNamedWhoeverGivesUpFirst(t *testing.T) {
+func TestTimeoutFlagIsNamedWhenTheParticipantTimesOutFirst(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
 	for after, want := range map[time.Duration]bool{cfg.PrepareTimeout - 1: false, cfg.PrepareTimeout: true} {
-		play(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+		runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 			late := withNeverSent(r)
 			waiting := r.submit(background, transfer(r.id(), "c"))
 			time.Sleep(after)
@@ -138,7 +138,7 @@ func TestLimitIsNamedWhoeverGivesUpFirst(t *testing.T) {
 	}
 }
 
-func TestLateDamageIsNotTakenForATimeout(t *testing.T) {
+func TestLateDamageIsNotMistakenForATimeout(t *testing.T) {
 	damage := &participants.Heuristic{Receipt: txn.HeuristicAbort}
 	limit := &limitError{time.Second, "delivery-timeout"}
 	if err := limit.before(damage); damageIn(err) != damage {
@@ -148,10 +148,10 @@ func TestLateDamageIsNotTakenForATimeout(t *testing.T) {
 
 // R14: calls that left together, to a participant that does not answer, are due together.
 // They are given up some at a time, and others have their turn between.
-func TestCallsAreGivenUpInTurns(t *testing.T) {
+func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
-	play(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
-		withNeverSent(r).silent = true
+	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+		withNeverSent(r).cancelable = true
 		var waiting []*submission
 		for range 2*expiredAtOnce + 1 {
 			waiting = append(waiting, r.submit(background, transfer(r.id(), "c")))
@@ -194,23 +194,23 @@ func (r *rig) wantIdle(name string) {
 
 // A client may stop waiting while its submission is being started, and
 // has left when it does so again afterwards (rule R5).
-func TestStopWaitingBesideSubmitAsync(t *testing.T) {
-	play(t, Config{}, true, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
+func TestStopWaitingRacesWithSubmitAsync(t *testing.T) {
+	runWithDriver(t, Config{}, true, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		vote := make(chan struct{})
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: vote, Stay: true})
 		for range 20 {
 			var w Waiter
-			told, left := make(resultChan, 1), make(chan struct{})
+			results, stopped := make(resultChan, 1), make(chan struct{})
 			go func() {
-				defer close(left)
+				defer close(stopped)
 				r.c.StopWaiting(&w, context.Canceled)
 			}()
-			if err := r.c.SubmitAsync(transfer(r.id(), "a"), &w, told); err != nil {
+			if err := r.c.SubmitAsync(transfer(r.id(), "a"), &w, results); err != nil {
 				t.Fatal(err)
 			}
-			<-left
+			<-stopped
 			r.c.StopWaiting(&w, context.Canceled)
-			if a := <-told; !errors.Is(a.err, ErrOutcomeUnknown) {
+			if a := <-results; !errors.Is(a.err, ErrOutcomeUnknown) {
 				t.Errorf("told %v", a.err)
 			}
 		}
@@ -231,12 +231,12 @@ func TestWorkerPool(t *testing.T) {
 		ended := make(chan struct{})
 		p := newWorkerPool(&work, ended)
 		const jobs = maxIdleWorkers + 100
-		var under sync.WaitGroup // would wait for ever if a job waited for another
-		under.Add(jobs)
+		var running sync.WaitGroup // would wait for ever if a job waited for another
+		running.Add(jobs)
 		for range jobs {
 			p.run(jobFunc(func() {
-				under.Done()
-				under.Wait()
+				running.Done()
+				running.Wait()
 			}))
 		}
 		synctest.Wait()

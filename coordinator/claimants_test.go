@@ -70,7 +70,7 @@ func TestBranchOfUnknownOwnerStaysPrepared(t *testing.T) {
 	}
 }
 
-func TestScanLogsWhatItDid(t *testing.T) {
+func TestScanLogsItsRollbacks(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		var log strings.Builder
 		r.depose()

@@ -26,7 +26,7 @@ const (
 
 var background = context.Background()
 
-func TestAllYesCommits(t *testing.T) {
+func TestUnanimousYesVotesCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
@@ -82,7 +82,7 @@ func TestReadOnlyIsAnsweredOnceItIsApplied(t *testing.T) {
 }
 
 // R4 and R8: one no is enough, and the abort reaches whoever voted it too.
-func TestOneNoAbortsAll(t *testing.T) {
+func TestOneNoVoteAbortsAllBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("balance too low")})
@@ -132,7 +132,7 @@ func TestTimeoutRacesLastVote(t *testing.T) {
 
 // R4: prepares leave before staging is applied only where every participant can
 // list what it holds prepared.
-func TestStagingPrecedesPreparesOfWhoCannotList(t *testing.T) {
+func TestStagingPrecedesPreparesIfAParticipantCannotRecover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
 		early := r.id()
@@ -159,14 +159,14 @@ func TestDecisionFollowsStaging(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.log.latency = time.Second
-		var order []string
-		r.log.withFate(func(c txn.Command) fate {
-			order = append(order, fmt.Sprintf("%T", c))
-			return fate{}
+		var commands []string
+		r.log.injectFaults(func(c txn.Command) fault {
+			commands = append(commands, fmt.Sprintf("%T", c))
+			return fault{}
 		})
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
-		if len(order) < 2 || order[0] != "txn.Stage" || order[1] != "txn.Decide" {
-			t.Errorf("the log got %v", order)
+		if len(commands) < 2 || commands[0] != "txn.Stage" || commands[1] != "txn.Decide" {
+			t.Errorf("the log got %v", commands)
 		}
 	})
 }
@@ -176,9 +176,9 @@ func TestRefusedStagingIsAbortedEverywhere(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		refusal := errors.New("refused")
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			_, stage := c.(txn.Stage)
-			return fate{lost: stage, err: map[bool]error{true: refusal}[stage]}
+			return fault{lost: stage, err: map[bool]error{true: refusal}[stage]}
 		})
 		_, err := r.run(background, transfer(id, "a", "b"))
 		if !errors.Is(err, refusal) {
@@ -195,7 +195,7 @@ func TestRefusedStagingIsAbortedEverywhere(t *testing.T) {
 
 // R11: the same txid with the same content joins, with other content is refused,
 // live or finished; and there is one run.
-func TestRepeatedTxid(t *testing.T) {
+func TestRepeatedTxidRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		release := make(chan struct{})
@@ -224,7 +224,7 @@ func TestRepeatedTxid(t *testing.T) {
 
 // R8 and R6: an orphan is found, aborted through the log and then at its
 // participant; a live branch and one that came between the lists are left alone.
-func TestOrphans(t *testing.T) {
+func TestScanAbortsOnlyOrphans(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		orphan, foreign, expired := r.id(), r.id(), idAt(time.Now().Add(-48*time.Hour), 9)
 		stray := func(cluster string, id txn.TxID) {
@@ -279,9 +279,9 @@ func TestLatePrepareIsFoundByTheScan(t *testing.T) {
 
 // R9: damage is recorded as damage, told to whoever listens, and ends the delivery.
 func TestHeuristicIsRecorded(t *testing.T) {
-	var heard []Damage
-	run(t, Config{OnDamage: func(d Damage) { heard = append(heard, d) }}, func(r *rig) {
-		heard = nil
+	var reported []Damage
+	run(t, Config{OnDamage: func(d Damage) { reported = append(reported, d) }}, func(r *rig) {
+		reported = nil
 		id := r.id()
 		r.fakes["b"].Script(commitOp, id, participanttest.Answer{
 			Fate: participanttest.Dropped,
@@ -295,15 +295,15 @@ func TestHeuristicIsRecorded(t *testing.T) {
 		if tx := r.stored(id); tx.Damage() != txn.HeuristicAbort || tx.State != txn.Committed {
 			t.Errorf("the log has %s, damage %s", tx.State, tx.Damage())
 		}
-		if want := (Damage{id, "b", 2, txn.HeuristicAbort, "rolled back by hand"}); !slices.Equal(heard, []Damage{want}) {
-			t.Errorf("heard of %+v, want %+v once", heard, want)
+		if want := (Damage{id, "b", 2, txn.HeuristicAbort, "rolled back by hand"}); !slices.Equal(reported, []Damage{want}) {
+			t.Errorf("heard of %+v, want %+v once", reported, want)
 		}
 		r.wantCalls("b", id, prepareOp, commitOp)
 	})
 }
 
 // A read-only branch is left out of phase two.
-func TestReadOnlyBranch(t *testing.T) {
+func TestReadOnlyBranchSkipsPhaseTwo(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.ReadOnly()})
@@ -314,7 +314,7 @@ func TestReadOnlyBranch(t *testing.T) {
 }
 
 // Receipts share the entry of the next decision, long before they would be logged without one.
-func TestReceiptsJoinADecision(t *testing.T) {
+func TestReceiptsAreLoggedWithTheNextDecision(t *testing.T) {
 	run(t, Config{ReceiptDelay: time.Hour}, func(r *rig) {
 		first, second := r.id(), r.id()
 		r.mustRun(transfer(first, "a", "b"), txn.Commit)

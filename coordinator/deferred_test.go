@@ -17,21 +17,21 @@ import (
 
 // mailbox is a participant that is asked nothing before the commit, with its driver.
 type mailbox struct {
-	mu      sync.Mutex
-	down    bool
-	letters []string // by payload
-	aborts  int
+	mu       sync.Mutex
+	down     bool
+	payloads []string // by payload
+	aborts   int
 }
 
 func (*mailbox) Check([]byte) error   { return nil }
 func (*mailbox) Mode([]byte) txn.Mode { return txn.Deferred }
 func (*mailbox) Recovers() bool       { return false }
 func (*mailbox) Close() error         { return nil }
-func (m *mailbox) set(down bool)      { m.mu.Lock(); m.down = down; m.mu.Unlock() }
-func (m *mailbox) has() (all []string) {
+func (m *mailbox) setDown(down bool)  { m.mu.Lock(); m.down = down; m.mu.Unlock() }
+func (m *mailbox) messages() (all []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return append(all, m.letters...)
+	return append(all, m.payloads...)
 }
 
 func (*mailbox) CheckPayload(_, payload []byte) error {
@@ -58,7 +58,7 @@ func (m *mailbox) Commit(_ context.Context, b participants.Branch) error {
 	if string(b.Payload) == "to nobody" {
 		return errors.New("no such address")
 	}
-	m.letters = append(m.letters, string(b.Payload))
+	m.payloads = append(m.payloads, string(b.Payload))
 	return nil
 }
 
@@ -79,11 +79,11 @@ func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty")})
 		r.mustRun(transfer(r.id(), "a", "mail"), txn.Abort)
-		if r.mail.aborts != 0 || len(r.mail.has()) != 0 {
-			t.Errorf("an abort was told: %d, %q", r.mail.aborts, r.mail.has())
+		if r.mail.aborts != 0 || len(r.mail.messages()) != 0 {
+			t.Errorf("an abort was told: %d, %q", r.mail.aborts, r.mail.messages())
 		}
 
-		r.mail.set(true)
+		r.mail.setDown(true)
 		id := r.id()
 		s := transfer(id, "a", "mail")
 		s.Wait = WaitDecision
@@ -94,12 +94,12 @@ func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 		}
 		r.depose()
 		r.lead()
-		r.mail.set(false)
+		r.mail.setDown(false)
 		time.Sleep(time.Minute)
 		if tx := r.stored(id); tx.State != txn.Committed || tx.Branches[1].Payload != nil {
 			t.Errorf("at the end: %s with %q", tx.State, tx.Branches[1].Payload)
 		}
-		if got := r.mail.has(); len(got) != 1 || got[0] != "work for mail" {
+		if got := r.mail.messages(); len(got) != 1 || got[0] != "work for mail" {
 			t.Errorf("letters %q", got)
 		}
 	})
@@ -107,7 +107,7 @@ func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 
 // A payload that can never be delivered is refused before anything has happened. The answer of
 // what ran before stays to be had.
-func TestUnfitPayloadIsRefused(t *testing.T) {
+func TestInvalidPayloadIsRejected(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		empty := Submission{ID: r.id(), Branches: []txn.Branch{txn.NewBranch("a", nil), txn.NewBranch("mail", nil)}}
 		if _, err := r.run(background, empty); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), `"mail": an empty letter`) {
@@ -129,15 +129,15 @@ func TestUnfitPayloadIsRefused(t *testing.T) {
 // What waits for one participant alone is refused past a bound, and others are not.
 func TestUndeliveredBytesAreBounded(t *testing.T) {
 	run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
-		r.mail.set(true)
-		letter := Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", make([]byte, maxOwedBytes))}}
-		r.mustRun(letter, txn.Commit)
+		r.mail.setDown(true)
+		large := Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", make([]byte, maxOwedBytes))}}
+		r.mustRun(large, txn.Commit)
 		var busy *BusyError
 		if _, err := r.run(background, transfer(r.id(), "mail")); !errors.As(err, &busy) {
 			t.Errorf("got %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a"), txn.Commit)
-		r.mail.set(false)
+		r.mail.setDown(false)
 		time.Sleep(time.Minute)
 		r.mustRun(transfer(r.id(), "mail"), txn.Commit)
 	})
@@ -145,7 +145,7 @@ func TestUndeliveredBytesAreBounded(t *testing.T) {
 
 // A letter that nobody takes fails so often that its participant counts as down. Others leave
 // at once all the same.
-func TestAnUndeliverableLetterDelaysNoOther(t *testing.T) {
+func TestUndeliverableMessageDoesNotDelayOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mustRun(Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", []byte("to nobody"))}}, txn.Commit)
 		for sent := 1; sent <= 5; sent++ {
@@ -154,7 +154,7 @@ func TestAnUndeliverableLetterDelaysNoOther(t *testing.T) {
 			s.Wait = WaitDecision
 			r.mustRun(s, txn.Commit)
 			time.Sleep(100 * time.Millisecond)
-			if n := len(r.mail.has()); n != sent {
+			if n := len(r.mail.messages()); n != sent {
 				t.Errorf("%d of %d letters have come", n, sent)
 			}
 		}
@@ -162,9 +162,9 @@ func TestAnUndeliverableLetterDelaysNoOther(t *testing.T) {
 }
 
 // Nobody reads at a mailbox what was just committed: one that is down is not waited for.
-func TestAMailboxThatIsDownHoldsUpNoAnswer(t *testing.T) {
+func TestClientDoesNotWaitForADeferredParticipantThatIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.mail.set(true)
+		r.mail.setDown(true)
 		for range 2 * downAfter {
 			began := time.Now()
 			res := r.mustRun(transfer(r.id(), "a", "mail"), txn.Commit)

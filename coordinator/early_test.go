@@ -13,7 +13,7 @@ import (
 )
 
 // begun opens an interactive transaction that has time to spare.
-func (r *rig) begun() txn.TxID {
+func (r *rig) beginInteractive() txn.TxID {
 	r.t.Helper()
 	id := r.id()
 	if _, err := r.c.Open(background, Opening{ID: id, Secret: someSecret, Timeout: time.Hour}); err != nil {
@@ -35,7 +35,7 @@ func (r *rig) mustPrepareEarly(id txn.TxID, participant, want string) {
 
 func TestEarlyResultSurvivesAFailoverWithoutASecondPrepare(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		id := r.begun()
+		id := r.beginInteractive()
 		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41")})
 		r.mustPrepareEarly(id, "a", "41")
 		r.depose()
@@ -60,9 +60,9 @@ func TestEarlyResultSurvivesAFailoverWithoutASecondPrepare(t *testing.T) {
 	})
 }
 
-func TestEarlyNoAbortsTheTransaction(t *testing.T) {
+func TestEarlyNoVoteAbortsTheTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		id := r.begun()
+		id := r.beginInteractive()
 		r.mustPrepareEarly(id, "a", "")
 		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("card declined")})
 		for range 2 {
@@ -78,9 +78,9 @@ func TestEarlyNoAbortsTheTransaction(t *testing.T) {
 
 func TestEarlyPrepareIsRepeatedWhenItsVoteIsLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		id := r.begun()
+		id := r.beginInteractive()
 		r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41")})
-		r.failFirst(isA[txn.RecordVote], fate{lost: true, err: ErrOutcomeUnknown})
+		r.failFirst(isA[txn.RecordVote], fault{lost: true, err: ErrOutcomeUnknown})
 		if _, err := r.c.EnlistPrepared(background, id, txn.NewBranch("a", nil)); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v for a vote that was not replicated", err)
 		}
@@ -93,7 +93,7 @@ func TestEarlyPrepareIsRepeatedWhenItsVoteIsLost(t *testing.T) {
 func TestCommitOvertakesAnEarlyPrepare(t *testing.T) {
 	for _, voteAfter := range []time.Duration{5 * time.Millisecond, time.Second} {
 		run(t, Config{}, func(r *rig) {
-			id, hold := r.begun(), make(chan struct{})
+			id, hold := r.beginInteractive(), make(chan struct{})
 			r.fakes["a"].Script(prepareOp, id, participanttest.Answer{Vote: participants.Yes().With("41"), Hold: hold})
 			done := make(chan struct{})
 			go func() {
@@ -116,7 +116,7 @@ func TestCommitOvertakesAnEarlyPrepare(t *testing.T) {
 
 func TestOnlyBranchesThatDecreePreparesCanBePreparedEarly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		id := r.begun()
+		id := r.beginInteractive()
 		for _, b := range []txn.Branch{external("a"), txn.NewBranch("mail", nil)} {
 			if _, err := r.c.EnlistPrepared(background, id, b); !errors.Is(err, ErrInvalid) {
 				t.Errorf("%s: got %v", b.Participant, err)

@@ -50,8 +50,8 @@ func (d database) ConfirmPrepared(ctx context.Context, b participants.Branch) (p
 	return participants.Yes(), err
 }
 
-func runWithDatabases(t *testing.T, story func(r *rig)) {
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver { return databases{d} }, story)
+func runWithDatabases(t *testing.T, scenario func(r *rig)) {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return databases{d} }, scenario)
 }
 
 // enlistExternal enlists a branch, and prepares it as its application would if prepared is set.
@@ -71,7 +71,7 @@ func (r *rig) enlistExternal(ctx context.Context, id txn.TxID, participant strin
 func TestYesVoteThatIsNotConfirmedAborts(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		for participant, want := range map[string]txn.ReasonCode{"b": txn.ReasonVote, "c": txn.ReasonUnavailable} {
-			id := r.begun()
+			id := r.beginInteractive()
 			votes := []txn.BranchVote{r.enlistExternal(background, id, "a", true), r.enlistExternal(background, id, participant, false)}
 			res, err := r.c.Commit(background, id, votes, WaitDelivery)
 			r.mustDecide(res, err, txn.Abort)
@@ -87,7 +87,7 @@ func TestYesVoteThatIsNotConfirmedAborts(t *testing.T) {
 
 func TestClientThatGivesUpDuringConfirmationDoesNotAbort(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
-		id := r.begun()
+		id := r.beginInteractive()
 		ctx, cancel := context.WithTimeout(background, time.Millisecond)
 		defer cancel()
 		_, err := r.c.Commit(ctx, id, []txn.BranchVote{r.enlistExternal(background, id, "c", true)}, WaitDelivery)
@@ -100,7 +100,7 @@ func TestClientThatGivesUpDuringConfirmationDoesNotAbort(t *testing.T) {
 func TestJoinedBranchGetsItsVoteFromTheDatabase(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		for prepared, want := range map[bool]txn.Decision{true: txn.Commit, false: txn.Abort} {
-			id := r.begun()
+			id := r.beginInteractive()
 			own := r.enlistExternal(background, id, "a", true)
 			r.enlistExternal(As(background, Caller{Secret: someSecret}), id, "b", prepared)
 			r.depose()
@@ -111,11 +111,11 @@ func TestJoinedBranchGetsItsVoteFromTheDatabase(t *testing.T) {
 	})
 }
 
-func TestWhatAServiceThatJoinsMayDo(t *testing.T) {
+func TestJoiningServiceMayOnlyEnlistAndAbort(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		billing := txn.OwnerOf("client/billing")
 		as := func(secret string) context.Context { return As(background, Caller{Owner: billing, Secret: secret}) }
-		id := r.begun()
+		id := r.beginInteractive()
 		own := r.enlistExternal(background, id, "a", true)
 		for _, secret := range []string{"", otherSecret} {
 			_, enlisting := r.c.Enlist(as(secret), id, external("b"))
@@ -137,7 +137,7 @@ func TestWhatAServiceThatJoinsMayDo(t *testing.T) {
 			t.Errorf("aborting after the commit: %v", err)
 		}
 
-		id = r.begun()
+		id = r.beginInteractive()
 		for range 2 {
 			res, err = r.c.Abort(as(someSecret), id, "out of stock", WaitDelivery)
 			r.mustDecide(res, err, txn.Abort)
@@ -154,7 +154,7 @@ func TestWhatAServiceThatJoinsMayDo(t *testing.T) {
 
 func TestJoiningNeedsADatabaseThatCanConfirm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		_, err := r.c.Enlist(As(background, Caller{Secret: someSecret}), r.begun(), external("a"))
+		_, err := r.c.Enlist(As(background, Caller{Secret: someSecret}), r.beginInteractive(), external("a"))
 		if !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "SQL database") {
 			t.Errorf("got %v", err)
 		}

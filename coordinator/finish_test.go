@@ -65,7 +65,7 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 	})
 }
 
-func TestFinishGivesUpWhomItCannotReach(t *testing.T) {
+func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Err: errDown, Stay: true})

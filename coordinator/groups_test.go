@@ -67,7 +67,7 @@ func TestAnotherGroupsTransactionIsRefusedByEveryCall(t *testing.T) {
 // A branch that is prepared under this cluster's id for another group's transaction can
 // only be a participant's fault. The scan writes no tombstone for it, sends it nothing, and
 // ends the others.
-func TestTheScanLeavesAnotherGroupsBranches(t *testing.T) {
+func TestScanIgnoresAnotherGroupsBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.join(group.Group{Number: 1, Of: 2})
 		foreign := r.branch(r.idOf(group.Group{Number: 2, Of: 2}), 1)
@@ -89,18 +89,18 @@ func TestTheScanLeavesAnotherGroupsBranches(t *testing.T) {
 // R4: a cluster that is told its group while a submission is being admitted refuses it
 // before a prepare leaves. The group and the participant appear between the look at the
 // txid and the look at the participants, which no client can arrange; the test's view can.
-func TestTheGroupIsLookedAtAfterTheParticipants(t *testing.T) {
+func TestGroupIsCheckedAfterTheParticipants(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		g := group.Group{Number: 1, Of: 2}
 		foreign := r.idOf(group.Group{Number: 2, Of: 2})
-		look := func(do func()) {
+		onLookup := func(do func()) {
 			r.log.mu.Lock()
 			defer r.log.mu.Unlock()
-			r.log.whileLooking = do
+			r.log.onParticipantLookup = do
 		}
-		look(func() { r.log.cluster.Group = g })
+		onLookup(func() { r.log.cluster.Group = g })
 		_, err := r.run(background, transfer(foreign, "a", "b"))
-		look(nil)
+		onLookup(nil)
 		if !errors.Is(err, txn.ErrOtherGroup) {
 			t.Errorf("it was let in: %v", err)
 		}

@@ -36,24 +36,24 @@ type rig struct {
 // run plays a story with participants a, b and c in a bubble, and checks at its
 // end that every call kept the contract. It plays it three times: calls to the
 // participants have a goroutine each, or they and the clients have none, or either.
-func run(t *testing.T, cfg Config, story func(r *rig)) {
+func run(t *testing.T, cfg Config, scenario func(r *rig)) {
 	t.Helper()
-	ways := map[string]func(participants.Driver) participants.Driver{
+	variants := map[string]func(participants.Driver) participants.Driver{
 		"calls":  func(d participants.Driver) participants.Driver { return d },
 		"starts": func(d participants.Driver) participants.Driver { return participanttest.Starting{Driver: d} },
 		"sometimes": func(d participants.Driver) participants.Driver {
 			return participanttest.Starting{Driver: d, Sometimes: true}
 		},
 	}
-	for name, way := range ways {
-		t.Run(name, func(t *testing.T) { play(t, cfg, name == "starts", way, story) })
+	for name, wrap := range variants {
+		t.Run(name, func(t *testing.T) { runWithDriver(t, cfg, name == "starts", wrap, scenario) })
 	}
 }
 
-func play(t *testing.T, cfg Config, begins bool, way func(participants.Driver) participants.Driver, story func(r *rig)) {
+func runWithDriver(t *testing.T, cfg Config, async bool, wrap func(participants.Driver) participants.Driver, scenario func(r *rig)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, async: begins, log: newMemLog(), fakes: participanttest.Fakes{}, mail: &mailbox{}}
+		r := &rig{t: t, async: async, log: newMemLog(), fakes: participanttest.Fakes{}, mail: &mailbox{}}
 		for _, name := range []string{"a", "b", "c"} {
 			r.fakes[name] = participanttest.NewFake()
 			r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Revision: 1}
@@ -61,12 +61,12 @@ func play(t *testing.T, cfg Config, begins bool, way func(participants.Driver) p
 		r.log.participants["mail"] = participants.Registration{Name: "mail", Driver: "mailbox", Mode: txn.Deferred, Revision: 1}
 		logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: testWriter{t}})
 		var err error
-		r.c, err = New(cfg, r.log, r.log, participants.Drivers{"fake": way(r.fakes), "mailbox": r.mail}, logger)
+		r.c, err = New(cfg, r.log, r.log, participants.Drivers{"fake": wrap(r.fakes), "mailbox": r.mail}, logger)
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.lead()
-		story(r)
+		scenario(r)
 		r.depose()
 		r.log.stop()
 		for name, f := range r.fakes {
@@ -152,12 +152,12 @@ func (r *rig) run(ctx context.Context, s Submission) (Result, error) {
 // submitAsync is Submit by way of Start.
 func (r *rig) submitAsync(ctx context.Context, s Submission) (Result, error) {
 	var w Waiter
-	told := make(resultChan, 1)
-	if err := r.c.SubmitAsync(s, &w, told); err != nil {
+	results := make(resultChan, 1)
+	if err := r.c.SubmitAsync(s, &w, results); err != nil {
 		return Result{}, err
 	}
 	defer context.AfterFunc(ctx, func() { r.c.StopWaiting(&w, context.Cause(ctx)) })()
-	a := <-told
+	a := <-results
 	return a.result, a.err
 }
 
@@ -260,18 +260,18 @@ type memLog struct {
 	quit    chan struct{}
 	stopped chan struct{}
 
-	mu           sync.Mutex
-	queue        []queued
-	state        map[txn.TxID]*txn.Transaction
-	participants map[string]participants.Registration
-	cluster      txn.Cluster
-	index        uint64
-	entries      map[string]int // written, by type of command
-	whileLooking func()         // where set, called by a look at a participant
+	mu                  sync.Mutex
+	queue               []queued
+	state               map[txn.TxID]*txn.Transaction
+	participants        map[string]participants.Registration
+	cluster             txn.Cluster
+	index               uint64
+	entries             map[string]int // written, by type of command
+	onParticipantLookup func()         // where set, called by a look at a participant
 	// fate tells what becomes of a command; nil means that all is well.
-	fate    func(txn.Command) fate
-	barrier func() error // nil means that barriers pass
-	old     bool         // a node of the cluster knows no results
+	fault      func(txn.Command) fault
+	barrier    func() error // nil means that barriers pass
+	hasOldNode bool         // a node of the cluster knows no results
 
 	noAbortedKeys bool // a node of the cluster cannot read a run that aborts its key
 }
@@ -283,7 +283,7 @@ type queued struct {
 }
 
 // fate of a command: whether it is applied, and the error that its proposer gets.
-type fate struct {
+type fault struct {
 	lost bool
 	err  error
 }
@@ -335,8 +335,8 @@ func (l *memLog) run() {
 		case <-l.quit:
 			return
 		}
-		const moment = time.Nanosecond
-		time.Sleep(moment) // virtual: what is proposed in one moment shares an entry
+		const instant = time.Nanosecond
+		time.Sleep(instant) // virtual: what is proposed in one moment shares an entry
 		l.mu.Lock()
 		batch := l.queue
 		l.queue = nil
@@ -345,7 +345,7 @@ func (l *memLog) run() {
 			l.index++
 		}
 		l.mu.Unlock()
-		time.Sleep(latency - moment)
+		time.Sleep(latency - instant)
 		var answers []func()
 		for _, q := range batch {
 			tx, err := l.apply(q, batches)
@@ -364,9 +364,9 @@ func (l *memLog) run() {
 func (l *memLog) apply(q queued, sameEntry bool) (*txn.Transaction, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var f fate
-	if l.fate != nil {
-		f = l.fate(q.c)
+	var f fault
+	if l.fault != nil {
+		f = l.fault(q.c)
 	}
 	if f.lost {
 		return nil, f.err
@@ -415,11 +415,11 @@ func (l *memLog) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 	return tx, ok
 }
 
-func (l *memLog) HoldsResults() bool { return !l.old }
-func (l *memLog) HoldsRecords() bool { return !l.old }
-func (l *memLog) HoldsTraces() bool  { return !l.old }
+func (l *memLog) HoldsResults() bool { return !l.hasOldNode }
+func (l *memLog) HoldsRecords() bool { return !l.hasOldNode }
+func (l *memLog) HoldsTraces() bool  { return !l.hasOldNode }
 
-func (l *memLog) HoldsAbortedKeys() bool { return !l.old && !l.noAbortedKeys }
+func (l *memLog) HoldsAbortedKeys() bool { return !l.hasOldNode && !l.noAbortedKeys }
 
 func (l *memLog) Runs(key string) (runs []*txn.Transaction) {
 	l.mu.Lock()
@@ -479,8 +479,8 @@ func (l *memLog) Open(yield func(*txn.Transaction) bool) {
 func (l *memLog) Participant(name string) (participants.Registration, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.whileLooking != nil {
-		l.whileLooking()
+	if l.onParticipantLookup != nil {
+		l.onParticipantLookup()
 	}
 	r, ok := l.participants[name]
 	return r, ok
@@ -512,10 +512,10 @@ func (l *memLog) AppliedIndex() uint64 {
 func (l *memLog) ClusterID() string { return "test-cluster" }
 
 // withFate scripts the log.
-func (l *memLog) withFate(f func(txn.Command) fate) {
+func (l *memLog) injectFaults(f func(txn.Command) fault) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.fate = f
+	l.fault = f
 }
 
 func isClosed(c chan struct{}) bool {

@@ -16,7 +16,7 @@ import (
 )
 
 // R1 and R11: each step repeated gives the same answer, and the decision stands.
-func TestInteractive(t *testing.T) {
+func TestInteractiveCallsAreIdempotent(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		tx, err := r.c.Begin(background, id, time.Minute)
@@ -62,7 +62,7 @@ func TestInteractive(t *testing.T) {
 }
 
 // R1: an abort, the client's or that of time, stands against a later commit.
-func TestInteractiveEnds(t *testing.T) {
+func TestInteractiveAbortIsFinal(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		empty := r.id()
 		if _, err := r.c.Begin(background, empty, time.Minute); err != nil {
@@ -100,7 +100,7 @@ func TestInteractiveEnds(t *testing.T) {
 
 // R6: an inquiry about an unknown txid writes its abort first; a submission that
 // comes later is answered with it. An inquiry about a live one changes nothing.
-func TestInquiry(t *testing.T) {
+func TestInquiryAbortsOnlyUnknownTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		res, err := r.c.Inquire(background, id)
@@ -125,7 +125,7 @@ func TestInquiry(t *testing.T) {
 
 // R1 and R6: a client's abort that overtakes everything leaves a tombstone; one that comes
 // while votes are out aborts what is live.
-func TestClientAbort(t *testing.T) {
+func TestClientAbortsUnknownAndPreparingTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		first := r.id()
 		res, err := r.c.Abort(background, first, "never mind", WaitDelivery)
@@ -144,7 +144,7 @@ func TestClientAbort(t *testing.T) {
 
 // R4: an abort that was proposed for an unknown txid while its staging was on the way
 // must still reach the branches.
-func TestAbortMeetsStagingInTheLog(t *testing.T) {
+func TestAbortThatOvertakesStagingReachesTheBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.log.latency = time.Second
@@ -169,15 +169,15 @@ func TestAbortMeetsStagingInTheLog(t *testing.T) {
 
 // The reason of an application's own no is the abort's, to whoever asks. Whether it may be tried
 // again is left out while an old node could not read it.
-func TestApplicationsReason(t *testing.T) {
+func TestAbortReportsTheApplicationsReason(t *testing.T) {
 	for _, old := range []bool{false, true} {
-		t.Run(fmt.Sprint("old=", old), func(t *testing.T) { testApplicationsReason(t, old) })
+		t.Run(fmt.Sprint("old=", old), func(t *testing.T) { testAbortReportsTheApplicationsReason(t, old) })
 	}
 }
 
-func testApplicationsReason(t *testing.T, old bool) {
+func testAbortReportsTheApplicationsReason(t *testing.T, old bool) {
 	run(t, Config{}, func(r *rig) {
-		r.log.old = old
+		r.log.hasOldNode = old
 		id := r.id()
 		if _, err := r.c.Begin(background, id, time.Minute); err != nil {
 			t.Fatal(err)

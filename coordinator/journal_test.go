@@ -35,8 +35,8 @@ func (j *journaling) Open(ctx context.Context, r participants.Registration, log 
 	return slowService{p, j}, err
 }
 
-func (j *journaling) play(t *testing.T, story func(r *rig)) {
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver { j.Driver = d; return j }, story)
+func (j *journaling) runScenario(t *testing.T, scenario func(r *rig)) {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { j.Driver = d; return j }, scenario)
 }
 
 func (j *journaling) wantAborts(t *testing.T, want ...string) {
@@ -91,7 +91,7 @@ func (r *rig) abortedByB() txn.TxID {
 
 func TestAbortWaitsForTheAnswerToAJournaledPrepare(t *testing.T) {
 	j := &journaling{}
-	j.play(t, func(r *rig) {
+	j.runScenario(t, func(r *rig) {
 		id := r.abortedByB()
 		time.Sleep(30 * time.Second)
 		j.wantAborts(t)
@@ -106,7 +106,7 @@ func TestAbortWaitsForTheAnswerToAJournaledPrepare(t *testing.T) {
 
 func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 	j := &journaling{abortErr: &participants.Heuristic{Receipt: txn.HeuristicHazard}}
-	j.play(t, func(r *rig) {
+	j.runScenario(t, func(r *rig) {
 		id := r.abortedByB()
 		r.depose()
 		r.lead()
@@ -124,16 +124,16 @@ func TestNewLeaderFindsTheRecordAndDamageKeepsIt(t *testing.T) {
 
 func TestNoJournalUntilAllNodesAreUpgraded(t *testing.T) {
 	j := &journaling{}
-	j.play(t, func(r *rig) {
-		r.log.old = true
+	j.runScenario(t, func(r *rig) {
+		r.log.hasOldNode = true
 		r.mustRun(transfer(r.id(), "a"), txn.Abort)
 		j.wantAborts(t, "no journal")
 	})
 }
 
 func TestOverlappingCallsCannotBothSaveAndARestoreVoidsAnEmptyJournal(t *testing.T) {
-	(&journaling{}).play(t, func(r *rig) {
-		id, term := r.begun(), r.c.current()
+	(&journaling{}).runScenario(t, func(r *rig) {
+		id, term := r.beginInteractive(), r.c.current()
 		for _, name := range []string{"a", "b"} {
 			if _, err := r.c.Enlist(background, id, txn.NewBranch(name, nil)); err != nil {
 				t.Fatal(err)

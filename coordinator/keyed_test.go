@@ -18,7 +18,7 @@ import (
 )
 
 // order is a submission with a key.
-func order(key string, names ...string) Submission {
+func keyedTransfer(key string, names ...string) Submission {
 	s := transfer(txn.TxID{}, names...)
 	s.Key = key
 	return s
@@ -26,18 +26,18 @@ func order(key string, names ...string) Submission {
 
 // A lock is no answer: the request goes on with another run, and is told the one that
 // committed, as is every repetition.
-func TestRunsUntilThereIsAnAnswer(t *testing.T) {
+func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx,
 			participanttest.Answer{Vote: participants.Conflict("a row is locked")}, participanttest.Answer{Err: errors.New("cut")})
-		first := r.mustRun(order("o1", "a", "b"), txn.Commit)
+		first := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		if n := r.fakes["b"].Count(prepareOp, participanttest.AnyTx); n != 3 {
 			t.Errorf("%d runs, want 3", n)
 		}
-		if again := r.mustRun(order("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
+		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
 			t.Errorf("told of %s, and of %s before", again.Transaction.ID, first.Transaction.ID)
 		}
-		if _, err := r.run(background, order("o1", "a")); !errors.Is(err, txn.ErrKeyReused) {
+		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("other content: %v", err)
 		}
 	})
@@ -45,11 +45,11 @@ func TestRunsUntilThereIsAnAnswer(t *testing.T) {
 
 // An aborted run whose participant does not answer is driven for long, by the next leader too.
 // It does not hide the commit that came after it.
-func TestAnOlderRunHidesNoCommit(t *testing.T) {
+func TestUnfinishedAbortedRunDoesNotHideALaterCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
-		first := r.mustRun(order("o1", "a", "b"), txn.Commit)
+		first := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		time.Sleep(time.Minute) // its receipts are in the log
 		r.depose()
 		r.lead()
@@ -57,7 +57,7 @@ func TestAnOlderRunHidesNoCommit(t *testing.T) {
 			t.Fatalf("%d transactions are driven, want the aborted run", n)
 		}
 		prepared := r.fakes["a"].Count(prepareOp, participanttest.AnyTx)
-		if again := r.mustRun(order("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
+		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
 			t.Errorf("told of %s, and of %s before", again.Transaction.ID, first.Transaction.ID)
 		}
 		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != prepared {
@@ -71,11 +71,11 @@ func TestAnOlderRunHidesNoCommit(t *testing.T) {
 // and is answered alike: with the same transaction and the same results.
 func TestKeyRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: answer(`{"id":17}`), Delay: time.Second})
-		first, second := r.submit(background, order("o1", "a", "b")), r.submit(background, order("o1", "a", "b"))
+		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(`{"id":17}`), Delay: time.Second})
+		first, second := r.submit(background, keyedTransfer("o1", "a", "b")), r.submit(background, keyedTransfer("o1", "a", "b"))
 		r.mustEnd(first, txn.Commit)
 		r.mustEnd(second, txn.Commit)
-		third := r.mustRun(order("o1", "a", "b"), txn.Commit)
+		third := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		for _, other := range []Result{second.result, third} {
 			if other.Transaction.ID != first.result.Transaction.ID || string(other.Transaction.Result(1)) != `{"id":17}` {
 				t.Errorf("answered with %s and %q, the first with %s", other.Transaction.ID, other.Transaction.Result(1), first.result.Transaction.ID)
@@ -87,16 +87,16 @@ func TestKeyRunsOnce(t *testing.T) {
 	})
 }
 
-func answer(result string) participants.Vote {
+func yesWith(result string) participants.Vote {
 	return participants.Vote{Kind: txn.VoteCommit, Result: result}
 }
 
 // A definite no stands: it is told again, and nothing runs.
-func TestKeyKeepsANo(t *testing.T) {
+func TestKeyReplaysANoVote(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("account is empty")})
-		refused := r.mustRun(order("o1", "a", "b"), txn.Abort)
-		again := r.mustRun(order("o1", "a", "b"), txn.Abort)
+		refused := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
+		again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort)
 		if again.Transaction.ID != refused.Transaction.ID || refused.Transaction.Reason.MayRetry() {
 			t.Errorf("refused as %s (%s), then as %s", refused.Transaction.ID, refused.Transaction.Reason, again.Transaction.ID)
 		}
@@ -104,28 +104,28 @@ func TestKeyKeepsANo(t *testing.T) {
 }
 
 // The time of a request covers all of its runs. The next request goes on.
-func TestKeyIsTriedWithinItsTime(t *testing.T) {
+func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
 		began := time.Now()
-		if res := r.mustRun(order("o1", "a"), txn.Abort); !res.Transaction.Reason.MayRetry() {
+		if res := r.mustRun(keyedTransfer("o1", "a"), txn.Abort); !res.Transaction.Reason.MayRetry() {
 			t.Errorf("aborted for good: %s", res.Transaction.Reason)
 		}
-		if took := time.Since(began); took > order("", "a").Timeout {
+		if took := time.Since(began); took > keyedTransfer("", "a").Timeout {
 			t.Errorf("answered after %s", took)
 		}
 		r.fakes["a"].Unscript(prepareOp, participanttest.AnyTx)
-		r.mustRun(order("o1", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 	})
 }
 
 // A client that goes away has its answer at once, in a run or in the pause after it, and no
 // run follows.
-func TestKeyStopsWithItsClient(t *testing.T) {
+func TestRerunsStopWhenTheClientCancels(t *testing.T) {
 	run(t, Config{BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
 		ctx, cancel := context.WithCancel(background)
-		w := r.submit(ctx, order("o1", "a"))
+		w := r.submit(ctx, keyedTransfer("o1", "a"))
 		time.Sleep(3 * time.Second)
 		cancel()
 		if !w.answered() || w.err == nil && w.result.Decision() != txn.Abort || w.err != nil && !errors.Is(w.err, ErrOutcomeUnknown) {
@@ -142,7 +142,7 @@ func TestKeyStopsWithItsClient(t *testing.T) {
 
 // An abort that reaches the log before its run leaves the key free. A client that was told
 // "aborted for good" would see a repetition commit.
-func TestAnAbortBeforeItsRunIsNoAnswer(t *testing.T) {
+func TestAbortThatOvertakesItsRunIsNotFinal(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
 		overtaken := func(s Submission) (Result, error) {
@@ -150,24 +150,24 @@ func TestAnAbortBeforeItsRunIsNoAnswer(t *testing.T) {
 			synctest.Wait()
 			return r.run(background, s)
 		}
-		res, err := overtaken(order("o1", "a"))
+		res, err := overtaken(keyedTransfer("o1", "a"))
 		r.mustDecide(res, err, txn.Commit)
 
-		hurried := order("o2", "a")
-		hurried.Timeout = time.Second
-		if res, err := overtaken(hurried); !errors.Is(err, ErrOutcomeUnknown) {
+		shortTimeout := keyedTransfer("o2", "a")
+		shortTimeout.Timeout = time.Second
+		if res, err := overtaken(shortTimeout); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("without time for another run: %v, %v", res.Transaction, err)
 		}
-		r.mustRun(order("o2", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o2", "a"), txn.Commit)
 	})
 }
 
 // The next leader finds the run that the last one had staged, and its client joins it.
-func TestKeyOutlivesItsLeader(t *testing.T) {
+func TestKeyedRetryJoinsItsRunAfterAFailover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		held := make(chan struct{})
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: held})
-		lost := r.submit(background, order("o1", "a", "b"))
+		lost := r.submit(background, keyedTransfer("o1", "a", "b"))
 		time.Sleep(time.Second)
 		r.depose()
 		if <-lost.done; !errors.Is(lost.err, ErrOutcomeUnknown) {
@@ -175,7 +175,7 @@ func TestKeyOutlivesItsLeader(t *testing.T) {
 		}
 		close(held)
 		r.lead()
-		r.mustRun(order("o1", "a", "b"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit)
 		if n := r.written("txn.Stage"); n != 1 {
 			t.Errorf("%d runs", n)
 		}
@@ -190,27 +190,27 @@ func TestKeysAreLostWithARestore(t *testing.T) {
 		r.log.cluster.Restored = txn.Restored{Epoch: r.epoch, Until: r.log.cluster.Now}
 		r.log.mu.Unlock()
 		time.Sleep(time.Second)
-		if _, err := r.run(background, order("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
+		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
 			t.Errorf("got %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a"), txn.Commit)
 		r.log.mu.Lock()
 		r.log.cluster.Restored.KeysAccepted = true
 		r.log.mu.Unlock()
-		r.mustRun(order("o1", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 	})
 }
 
 // Of two owners in some thousands the txids of one key differ in nothing. Each has runs of its
 // own all the same, in the same millisecond too.
-func TestOwnersShareAKeyAndNoRun(t *testing.T) {
+func TestOwnersWithCollidingTxidsGetSeparateRuns(t *testing.T) {
 	other := bob
 	for n := 0; txn.KeyedID(ann, "o1", 0) != txn.KeyedID(other, "o1", 0); n++ {
 		other = txn.OwnerOf(fmt.Sprint("client/bob", n))
 	}
 	run(t, Config{}, func(r *rig) {
 		for range 2 {
-			first, second := r.submit(background, orderBy(ann, "o1", "a", "b")), r.submit(background, orderBy(other, "o1", "a", "b"))
+			first, second := r.submit(background, keyedTransferBy(ann, "o1", "a", "b")), r.submit(background, keyedTransferBy(other, "o1", "a", "b"))
 			r.mustEnd(first, txn.Commit)
 			r.mustEnd(second, txn.Commit)
 			if first.result.Transaction.ID == second.result.Transaction.ID {
@@ -234,16 +234,16 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		for range 2 {
-			if res := r.mustRun(order("o1", "a", "b"), txn.Abort); !res.Transaction.Reason.MayRetry() {
+			if res := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort); !res.Transaction.Reason.MayRetry() {
 				t.Errorf("aborted for good: %s", res.Transaction.Reason)
 			}
 			r.depose()
 			r.lead()
 		}
 		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
-		patient := order("o1", "a", "b")
-		patient.Timeout = time.Minute
-		r.mustRun(patient, txn.Commit)
+		longTimeout := keyedTransfer("o1", "a", "b")
+		longTimeout.Timeout = time.Minute
+		r.mustRun(longTimeout, txn.Commit)
 		if n := r.written("txn.Stage"); n != 2 {
 			t.Errorf("%d runs, want 2", n)
 		}
@@ -251,10 +251,10 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 }
 
 // A Waiter that has served a key can be stopped when it serves a txid.
-func TestWaiterIsUsedAgainAfterAKey(t *testing.T) {
+func TestWaiterCanBeReusedAfterAKeyedRequest(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		w, answers := &Waiter{}, make(resultChan, 1)
-		if err := r.c.SubmitAsync(order("o1", "a"), w, answers); err != nil {
+		if err := r.c.SubmitAsync(keyedTransfer("o1", "a"), w, answers); err != nil {
 			t.Fatal(err)
 		}
 		<-answers
@@ -274,14 +274,14 @@ func TestKeyReusedNamesTheFirstRequest(t *testing.T) {
 		reuse := func() KeyReusedError {
 			t.Helper()
 			var reused *KeyReusedError
-			if _, err := r.run(background, order("o1", "b")); !errors.As(err, &reused) {
+			if _, err := r.run(background, keyedTransfer("o1", "b")); !errors.As(err, &reused) {
 				t.Fatalf("got %v, want a KeyReusedError", err)
 			}
 			return *reused
 		}
 		held := make(chan struct{})
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: held})
-		first := r.submit(background, order("o1", "a"))
+		first := r.submit(background, keyedTransfer("o1", "a"))
 		synctest.Wait()
 		running := reuse()
 		close(held)
@@ -301,7 +301,7 @@ func TestKeyReusedNamesTheFirstRequest(t *testing.T) {
 
 func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		for _, s := range []Submission{order("o1", "a"), transfer(r.id(), "a")} {
+		for _, s := range []Submission{keyedTransfer("o1", "a"), transfer(r.id(), "a")} {
 			r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Yes(), Delay: time.Second})
 			first := r.submit(background, s)
 			synctest.Wait()
@@ -314,7 +314,7 @@ func TestOnlyRepeatedRequestsAreReplayed(t *testing.T) {
 			}
 		}
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
-		if r.mustRun(order("o2", "a"), txn.Commit).Replayed {
+		if r.mustRun(keyedTransfer("o2", "a"), txn.Commit).Replayed {
 			t.Error("the second run of one request is marked as replayed")
 		}
 	})
@@ -326,7 +326,7 @@ func TestADamagedAbortIsNotRetried(t *testing.T) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicCommit}})
 		for range 2 {
-			if got := r.mustRun(order("o1", "a", "b"), txn.Abort); got.Transaction.Damage() != txn.HeuristicCommit {
+			if got := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort); got.Transaction.Damage() != txn.HeuristicCommit {
 				t.Errorf("the response reports damage %s", got.Transaction.Damage())
 			}
 			time.Sleep(time.Minute)

@@ -21,7 +21,7 @@ func TestKeyedRetryEndsOnlyItsOwnOrphan(t *testing.T) {
 	run(t, Config{OrphanGrace: time.Hour}, func(r *rig) {
 		own, byTxID := r.leaveOrphan(txn.KeyedID(anonymous, "o1", r.log.Now())), r.leaveOrphan(r.id())
 		time.Sleep(time.Second)
-		r.mustRun(order("o1", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 		time.Sleep(keyedScanPause)
 		if s := r.fakes["a"].State(own); s != participants.StatusAborted {
 			t.Errorf("the first run of the key is %s", s)
@@ -37,7 +37,7 @@ func TestKeyedRetryEndsAnOrphanThatAppearsLater(t *testing.T) {
 		time.Sleep(time.Second)
 		lock := make(chan struct{})
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: lock})
-		retry := r.submit(background, order("o1", "a"))
+		retry := r.submit(background, keyedTransfer("o1", "a"))
 		time.Sleep(time.Second)
 		own := r.leaveOrphan(first)
 		time.Sleep(2 * keyedScanPause)
@@ -53,7 +53,7 @@ func TestKeyedScansStopAfterTheFirstOrphanScan(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		time.Sleep(r.c.cfg.OrphanGrace + time.Second)
 		before := r.fakes["a"].Count(participanttest.Recover, participanttest.AnyTx)
-		r.mustRun(order("o1", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("o1", "a"), txn.Commit)
 		time.Sleep(time.Second)
 		if n := r.fakes["a"].Count(participanttest.Recover, participanttest.AnyTx) - before; n != 0 {
 			t.Errorf("a keyed request caused %d scans", n)

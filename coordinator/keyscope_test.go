@@ -15,17 +15,17 @@ import (
 
 var anonymous, ann, bob = txn.Owner{}, txn.OwnerOf("client/ann"), txn.OwnerOf("client/bob")
 
-func orderBy(owner txn.Owner, key string, names ...string) Submission {
-	s := order(key, names...)
+func keyedTransferBy(owner txn.Owner, key string, names ...string) Submission {
+	s := keyedTransfer(key, names...)
 	s.Owner = owner
 	return s
 }
 
 // inBothDirections plays a story in which authentication is turned on, and one in which it is
 // turned off.
-func inBothDirections(t *testing.T, story func(r *rig, before, after txn.Owner)) {
-	t.Run("on", func(t *testing.T) { run(t, Config{}, func(r *rig) { story(r, anonymous, ann) }) })
-	t.Run("off", func(t *testing.T) { run(t, Config{}, func(r *rig) { story(r, ann, anonymous) }) })
+func inBothDirections(t *testing.T, scenario func(r *rig, before, after txn.Owner)) {
+	t.Run("on", func(t *testing.T) { run(t, Config{}, func(r *rig) { scenario(r, anonymous, ann) }) })
+	t.Run("off", func(t *testing.T) { run(t, Config{}, func(r *rig) { scenario(r, ann, anonymous) }) })
 }
 
 func (r *rig) mustReplay(s Submission, first Result) {
@@ -37,11 +37,11 @@ func (r *rig) mustReplay(s Submission, first Result) {
 
 func TestKeyIsReplayedAfterAuthenticationChanges(t *testing.T) {
 	inBothDirections(t, func(r *rig, before, after txn.Owner) {
-		first := r.mustRun(orderBy(before, "o1", "a"), txn.Commit)
+		first := r.mustRun(keyedTransferBy(before, "o1", "a"), txn.Commit)
 		time.Sleep(time.Minute)
-		r.mustReplay(orderBy(after, "o1", "a"), first)
+		r.mustReplay(keyedTransferBy(after, "o1", "a"), first)
 
-		_, err := r.run(background, orderBy(after, "o1", "b"))
+		_, err := r.run(background, keyedTransferBy(after, "o1", "b"))
 		if !errors.Is(err, txn.ErrKeyReused) {
 			r.t.Fatalf("other content: got %v, want ErrKeyReused", err)
 		}
@@ -53,9 +53,9 @@ func TestKeyIsReplayedAfterAuthenticationChanges(t *testing.T) {
 
 func TestUnstagedRunIsJoinedAfterAuthenticationChanges(t *testing.T) {
 	inBothDirections(t, func(r *rig, before, after txn.Owner) {
-		first := r.submit(background, orderBy(before, "o1", "a"))
+		first := r.submit(background, keyedTransferBy(before, "o1", "a"))
 		synctest.Wait()
-		second := r.mustRun(orderBy(after, "o1", "a"), txn.Commit)
+		second := r.mustRun(keyedTransferBy(after, "o1", "a"), txn.Commit)
 		r.mustEnd(first, txn.Commit)
 		if second.Transaction.ID != first.result.Transaction.ID {
 			r.t.Errorf("the key ran as %s and as %s", first.result.Transaction.ID, second.Transaction.ID)
@@ -65,20 +65,20 @@ func TestUnstagedRunIsJoinedAfterAuthenticationChanges(t *testing.T) {
 
 func TestRetryAfterAuthenticationChangesCountsInBothScopes(t *testing.T) {
 	inBothDirections(t, func(r *rig, before, after txn.Owner) {
-		r.abortRetryably(orderBy(before, "o1", "a"))
-		retry := r.mustRun(orderBy(after, "o1", "a"), txn.Commit)
+		r.abortRetryably(keyedTransferBy(before, "o1", "a"))
+		retry := r.mustRun(keyedTransferBy(after, "o1", "a"), txn.Commit)
 		time.Sleep(time.Minute)
-		r.mustReplay(orderBy(before, "o1", "a"), retry)
+		r.mustReplay(keyedTransferBy(before, "o1", "a"), retry)
 	})
 }
 
 func TestAnonymousRequestFindsTheOwnerWithItsContent(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		anns := r.mustRun(orderBy(ann, "o1", "a"), txn.Commit)
-		bobs := r.mustRun(orderBy(bob, "o1", "b"), txn.Commit)
+		anns := r.mustRun(keyedTransferBy(ann, "o1", "a"), txn.Commit)
+		bobs := r.mustRun(keyedTransferBy(bob, "o1", "b"), txn.Commit)
 		time.Sleep(time.Minute)
-		r.mustReplay(order("o1", "a"), anns)
-		r.mustReplay(order("o1", "b"), bobs)
+		r.mustReplay(keyedTransfer("o1", "a"), anns)
+		r.mustReplay(keyedTransfer("o1", "b"), bobs)
 	})
 }
 
@@ -105,21 +105,21 @@ func (r *rig) acceptKeys() {
 
 func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		committed := r.mustRun(order("committed", "a"), txn.Commit)
+		committed := r.mustRun(keyedTransfer("committed", "a"), txn.Commit)
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("the account is empty")})
-		refused := r.mustRun(order("refused", "a"), txn.Abort)
-		r.abortRetryably(order("retryable", "a"))
+		refused := r.mustRun(keyedTransfer("refused", "a"), txn.Abort)
+		r.abortRetryably(keyedTransfer("retryable", "a"))
 		r.loseKeys()
 
-		r.mustReplay(order("committed", "a"), committed)
-		r.mustReplay(order("refused", "a"), refused)
-		for _, s := range []Submission{order("retryable", "a"), order("retryable", "b"), orderBy(ann, "retryable", "a")} {
+		r.mustReplay(keyedTransfer("committed", "a"), committed)
+		r.mustReplay(keyedTransfer("refused", "a"), refused)
+		for _, s := range []Submission{keyedTransfer("retryable", "a"), keyedTransfer("retryable", "b"), keyedTransferBy(ann, "retryable", "a")} {
 			if _, err := r.run(background, s); !errors.Is(err, txn.ErrKeysLost) {
 				t.Errorf("%q at %s: got %v, want ErrKeysLost", s.Owner, s.Branches[0].Participant, err)
 			}
 		}
 		r.acceptKeys()
-		r.mustRun(order("retryable", "a"), txn.Commit)
+		r.mustRun(keyedTransfer("retryable", "a"), txn.Commit)
 	})
 }
 
@@ -128,17 +128,17 @@ func TestOnlyFinalAnswersAreReplayedWhileKeysAreLost(t *testing.T) {
 func TestOperatorAbortIsNotReplayedWhileKeysAreLost(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
-		r.submit(background, order("o1", "a"))
+		r.submit(background, keyedTransfer("o1", "a"))
 		time.Sleep(time.Second)
 		r.loseKeys()
 		held, _ := r.log.LastRun(anonymous, "o1")
 		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: held.ID, Decision: txn.Abort}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.run(background, order("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
+		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeysLost) {
 			t.Errorf("got %v, want ErrKeysLost", err)
 		}
 		r.acceptKeys()
-		r.mustRun(order("o1", "a"), txn.Abort)
+		r.mustRun(keyedTransfer("o1", "a"), txn.Abort)
 	})
 }

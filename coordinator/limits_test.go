@@ -24,7 +24,7 @@ func wantBusy(t testing.TB, what string, err error) {
 }
 
 // briefly bounds calls that must be refused: one that is not would wait for ever.
-func (r *rig) briefly() context.Context {
+func (r *rig) shortContext() context.Context {
 	ctx, cancel := context.WithTimeout(background, time.Second)
 	r.t.Cleanup(cancel)
 	return ctx
@@ -41,9 +41,9 @@ func TestUnfinishedTransactionsAreBounded(t *testing.T) {
 		if _, err := r.c.Begin(background, second, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		_, err := r.run(r.briefly(), transfer(r.id(), "b"))
+		_, err := r.run(r.shortContext(), transfer(r.id(), "b"))
 		wantBusy(t, "a third, one-shot", err)
-		_, err = r.c.Begin(r.briefly(), r.id(), time.Hour)
+		_, err = r.c.Begin(r.shortContext(), r.id(), time.Hour)
 		wantBusy(t, "a third, interactive", err)
 		if _, err := r.c.Begin(background, second, time.Hour); err != nil {
 			t.Errorf("the second again: %v", err)
@@ -51,7 +51,7 @@ func TestUnfinishedTransactionsAreBounded(t *testing.T) {
 		close(vote)
 		r.mustEnd(w, txn.Commit)
 		time.Sleep(time.Second)
-		res, err := r.run(r.briefly(), transfer(r.id(), "b"))
+		res, err := r.run(r.shortContext(), transfer(r.id(), "b"))
 		r.mustDecide(res, err, txn.Commit)
 	})
 }
@@ -70,12 +70,12 @@ func TestUndecidedPayloadsAreBounded(t *testing.T) {
 		r.fakes["a"].Script(prepareOp, held, participanttest.Answer{Hold: vote})
 		w := r.submit(background, big(held, "a"))
 		time.Sleep(time.Second)
-		_, err := r.run(r.briefly(), big(r.id(), "b"))
+		_, err := r.run(r.shortContext(), big(r.id(), "b"))
 		wantBusy(t, "too many bytes in all", err)
 		close(vote)
 		<-w.done
 		for range 5 {
-			res, err := r.run(r.briefly(), big(r.id(), "b"))
+			res, err := r.run(r.shortContext(), big(r.id(), "b"))
 			r.mustDecide(res, err, txn.Commit)
 		}
 	})
@@ -83,7 +83,7 @@ func TestUndecidedPayloadsAreBounded(t *testing.T) {
 
 // The hazard "disk full": while Config.Admit refuses, no transaction or branch begins. What
 // is under way is decided and delivered, and can be asked about.
-func TestRefusingTheNewEndsWhatIsUnderWay(t *testing.T) {
+func TestAdmittedTransactionsFinishWhileAdmissionIsClosed(t *testing.T) {
 	var full atomic.Bool
 	admit := func() error {
 		if full.Load() {
@@ -93,9 +93,9 @@ func TestRefusingTheNewEndsWhatIsUnderWay(t *testing.T) {
 	}
 	run(t, Config{Admit: admit}, func(r *rig) {
 		vote := make(chan struct{})
-		inside, open := r.id(), r.id()
-		r.fakes["a"].Script(prepareOp, inside, participanttest.Answer{Hold: vote})
-		w := r.submit(background, transfer(inside, "a", "b"))
+		admitted, open := r.id(), r.id()
+		r.fakes["a"].Script(prepareOp, admitted, participanttest.Answer{Hold: vote})
+		w := r.submit(background, transfer(admitted, "a", "b"))
 		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
@@ -105,19 +105,19 @@ func TestRefusingTheNewEndsWhatIsUnderWay(t *testing.T) {
 		time.Sleep(time.Second)
 		full.Store(true)
 
-		_, err := r.run(r.briefly(), transfer(r.id(), "b"))
+		_, err := r.run(r.shortContext(), transfer(r.id(), "b"))
 		wantBusy(t, "a new one", err)
-		_, err = r.c.Begin(r.briefly(), r.id(), time.Hour)
+		_, err = r.c.Begin(r.shortContext(), r.id(), time.Hour)
 		wantBusy(t, "a new interactive one", err)
-		_, err = r.c.Enlist(r.briefly(), open, txn.NewBranch("b", nil))
+		_, err = r.c.Enlist(r.shortContext(), open, txn.NewBranch("b", nil))
 		wantBusy(t, "a new branch", err)
 		if _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); err != nil {
 			t.Errorf("a branch again: %v", err)
 		}
-		again := r.submit(background, transfer(inside, "a", "b"))
+		again := r.submit(background, transfer(admitted, "a", "b"))
 		close(vote)
-		for _, of := range []*submission{w, again} {
-			r.mustEnd(of, txn.Commit)
+		for _, s := range []*submission{w, again} {
+			r.mustEnd(s, txn.Commit)
 		}
 		res, err := r.c.Commit(background, open, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
@@ -141,9 +141,9 @@ func TestEnlistingIsBounded(t *testing.T) {
 		if _, err := r.c.Enlist(background, first, txn.NewBranch("a", make([]byte, 60))); err != nil {
 			t.Fatal(err)
 		}
-		_, err := r.c.Enlist(r.briefly(), second, txn.NewBranch("a", nil))
+		_, err := r.c.Enlist(r.shortContext(), second, txn.NewBranch("a", nil))
 		wantBusy(t, "past the participant's quota", err)
-		if _, err := r.c.Enlist(r.briefly(), first, txn.NewBranch("b", make([]byte, 60))); !errors.Is(err, ErrTooLarge) {
+		if _, err := r.c.Enlist(r.shortContext(), first, txn.NewBranch("b", make([]byte, 60))); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("past the transaction's bytes: %v", err)
 		}
 		if tx := r.stored(first); len(tx.Branches) != 1 {
@@ -159,7 +159,7 @@ func TestEnlistingIsBounded(t *testing.T) {
 }
 
 // underWay counts the calls of op that a participant has not answered.
-func underWay(f *participanttest.Fake, op participanttest.Op) (n int) {
+func callsInFlight(f *participanttest.Fake, op participanttest.Op) (n int) {
 	for _, c := range f.Calls() {
 		if c.Op == op && !c.Ended {
 			n++
@@ -178,7 +178,7 @@ func TestPreparesInFlightAreBounded(t *testing.T) {
 		for range 20 {
 			all = append(all, r.submit(background, transfer(r.id(), "a")))
 			all[len(all)-1].answered() // they share r.id
-			if n := underWay(r.fakes["a"], prepareOp); n > cfg.PreparesInFlight {
+			if n := callsInFlight(r.fakes["a"], prepareOp); n > cfg.PreparesInFlight {
 				t.Fatalf("%d prepares under way, at most %d", n, cfg.PreparesInFlight)
 			}
 		}
@@ -222,7 +222,7 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 		time.Sleep(time.Minute)
 		for range 100 {
 			time.Sleep(time.Second / 2)
-			if n := underWay(r.fakes["a"], commitOp); n > 1 {
+			if n := callsInFlight(r.fakes["a"], commitOp); n > 1 {
 				t.Fatalf("%d deliveries under way to a participant that is down", n)
 			}
 		}
@@ -236,7 +236,7 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 
 // R14: a branch that always fails keeps its pauses, though its neighbours' success
 // tells its queue, again and again, that the participant is well.
-func TestPoisonedBranchKeepsItsPauses(t *testing.T) {
+func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
 		r.fakes["a"].Script(commitOp, poisoned, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
@@ -251,8 +251,8 @@ func TestPoisonedBranchKeepsItsPauses(t *testing.T) {
 		}
 		tries := r.fakes["a"].Count(commitOp, poisoned)
 		perMinute := 2 * time.Minute / r.c.cfg.BackoffCap // full jitter: half the cap on average
-		if most := 2*minutes*int(perMinute) + 20; tries > most {
-			t.Errorf("%d tries in %d minutes, at most some %d", tries, minutes, most)
+		if limit := 2*minutes*int(perMinute) + 20; tries > limit {
+			t.Errorf("%d tries in %d minutes, at most some %d", tries, minutes, limit)
 		}
 	})
 }

@@ -11,18 +11,18 @@ import (
 )
 
 // withHotRow plays a story in which every prepare at a, b and c locks the same row.
-func withHotRow(t *testing.T, cfg Config, report bool, story func(r *rig)) {
+func withHotRow(t *testing.T, cfg Config, report bool, scenario func(r *rig)) {
 	t.Helper()
-	play(t, cfg, false, func(d participants.Driver) participants.Driver {
+	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver {
 		for _, f := range d.(participanttest.Fakes) {
 			f.UseLocks(participanttest.Locks{Rows: func(participants.Branch) []string { return []string{"hot"} }, Timeout: 2 * time.Second, Report: report})
 		}
 		return d
-	}, story)
+	}, scenario)
 }
 
 // cross submits two transactions that each get one of the rows at a and b, and wait for the other.
-func (r *rig) cross() (holdsA, holdsB *submission) {
+func (r *rig) submitDeadlock() (holdsA, holdsB *submission) {
 	first, second := r.id(), r.id()
 	r.fakes["b"].Script(prepareOp, first, participanttest.Answer{Delay: time.Millisecond})
 	r.fakes["a"].Script(prepareOp, second, participanttest.Answer{Delay: time.Millisecond})
@@ -30,7 +30,7 @@ func (r *rig) cross() (holdsA, holdsB *submission) {
 }
 
 // preparedInOrder runs a transaction alone, and reports whether its timeline has a prepare held back.
-func (r *rig) preparedInOrder(names ...string) bool {
+func (r *rig) preparedSequentially(names ...string) bool {
 	id := r.id()
 	r.mustRun(transfer(id, names...), txn.Commit)
 	for _, b := range r.c.Timelines(id)[0].Branches {
@@ -45,7 +45,7 @@ func (r *rig) lockTimeouts() int { return r.fakes["a"].LockTimeouts() + r.fakes[
 
 func TestADeadlockEndsBeforeALockTimeout(t *testing.T) {
 	withHotRow(t, Config{}, true, func(r *rig) {
-		holdsA, holdsB := r.cross()
+		holdsA, holdsB := r.submitDeadlock()
 		r.mustEnd(holdsA, txn.Commit)
 		r.mustEnd(holdsB, txn.Abort)
 		victim := holdsB.result.Transaction
@@ -56,11 +56,11 @@ func TestADeadlockEndsBeforeALockTimeout(t *testing.T) {
 			t.Error("the victim's timeline does not show its wait at a")
 		}
 
-		if !r.preparedInOrder("b", "a") || r.preparedInOrder("a", "c") {
+		if !r.preparedSequentially("b", "a") || r.preparedSequentially("a", "c") {
 			t.Error("want a and b in order, and c in parallel with them")
 		}
 		time.Sleep(5 * time.Second)
-		if r.preparedInOrder("b", "a") {
+		if r.preparedSequentially("b", "a") {
 			t.Error("prepares are still in order after the contention has ended")
 		}
 	})
@@ -71,12 +71,12 @@ func TestManyClientsOnOneRowAllCommit(t *testing.T) {
 	for _, inFlight := range []int{256, 4} {
 		withHotRow(t, Config{PreparesInFlight: inFlight}, true, func(r *rig) {
 			r.mustRun(transfer(r.id(), "a", "b"), txn.Commit) // opens the drivers
-			holdsA, holdsB := r.cross()
+			holdsA, holdsB := r.submitDeadlock()
 			time.Sleep(2 * time.Millisecond)
 			var clients []*submission
 			for n := range 40 {
 				names := []string{"a", "b", "a"}[n%2:][:2]
-				clients = append(clients, r.submit(background, order(fmt.Sprint("order-", n), names...)))
+				clients = append(clients, r.submit(background, keyedTransfer(fmt.Sprint("order-", n), names...)))
 			}
 			for _, c := range clients {
 				r.mustEnd(c, txn.Commit)
@@ -90,8 +90,8 @@ func TestManyClientsOnOneRowAllCommit(t *testing.T) {
 	}
 }
 
-func TestSlowParticipantsCauseNoAbortAndNoOrder(t *testing.T) {
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver {
+func TestSlowParticipantsCauseNoAbortOrSequentialPrepares(t *testing.T) {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {
 		for _, f := range d.(participanttest.Fakes) {
 			f.UseLocks(participanttest.Locks{Rows: func(b participants.Branch) []string { return []string{b.TxID.String()} }, Report: true})
 		}
@@ -103,7 +103,7 @@ func TestSlowParticipantsCauseNoAbortAndNoOrder(t *testing.T) {
 		for _, s := range []*submission{r.submit(background, transfer(first, "a", "b")), r.submit(background, transfer(second, "a", "b"))} {
 			r.mustEnd(s, txn.Commit)
 		}
-		if r.preparedInOrder("a", "b") {
+		if r.preparedSequentially("a", "b") {
 			t.Error("slow participants are prepared in order")
 		}
 	})
@@ -111,9 +111,9 @@ func TestSlowParticipantsCauseNoAbortAndNoOrder(t *testing.T) {
 
 // Two transactions wait at a and b, and each is prepared where the other waits. Both only queue
 // behind a third, which waits for the slow participant c.
-func TestQueuesBehindASlowTransactionAreNoDeadlock(t *testing.T) {
+func TestWaitsBehindASlowTransactionAreNotADeadlock(t *testing.T) {
 	rows := map[string]string{}
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {
 		for _, f := range d.(participanttest.Fakes) {
 			f.UseLocks(participanttest.Locks{Rows: func(b participants.Branch) []string { return []string{rows[b.Name()]} }, Report: true})
 		}
@@ -133,9 +133,9 @@ func TestQueuesBehindASlowTransactionAreNoDeadlock(t *testing.T) {
 	})
 }
 
-func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
+func TestLockTimeoutStartsSequentialPreparesWithoutLockReports(t *testing.T) {
 	withHotRow(t, Config{}, false, func(r *rig) {
-		holdsA, holdsB := r.cross()
+		holdsA, holdsB := r.submitDeadlock()
 		<-holdsA.done
 		<-holdsB.done
 		timeouts := r.lockTimeouts()
@@ -145,25 +145,25 @@ func TestALockTimeoutOrdersParticipantsThatCannotReport(t *testing.T) {
 		for round := range 60 { // ten seconds, far longer than one lock timeout keeps the order
 			var clients []*submission
 			for n := range 8 {
-				clients = append(clients, r.submit(background, order(fmt.Sprint(round, "-", n), "b", "a")))
+				clients = append(clients, r.submit(background, keyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
 			}
 			for _, c := range clients {
 				r.mustEnd(c, txn.Commit)
 			}
 		}
-		if ordered := r.preparedInOrder("a", "b"); timeouts == 0 || r.lockTimeouts() != timeouts || !ordered {
-			t.Errorf("%d lock timeouts at first and %d in the end, in order: %t", timeouts, r.lockTimeouts(), ordered)
+		if sequential := r.preparedSequentially("a", "b"); timeouts == 0 || r.lockTimeouts() != timeouts || !sequential {
+			t.Errorf("%d lock timeouts at first and %d in the end, in order: %t", timeouts, r.lockTimeouts(), sequential)
 		}
 	})
 }
 
-func TestANewLeaderLearnsTheOrderAgain(t *testing.T) {
+func TestNewLeaderStartsWithParallelPrepares(t *testing.T) {
 	withHotRow(t, Config{}, true, func(r *rig) {
 		for range 2 {
-			if r.preparedInOrder("a", "b") {
+			if r.preparedSequentially("a", "b") {
 				t.Error("a new leader begins with ordered prepares")
 			}
-			holdsA, holdsB := r.cross()
+			holdsA, holdsB := r.submitDeadlock()
 			r.mustEnd(holdsA, txn.Commit)
 			r.mustEnd(holdsB, txn.Abort)
 			time.Sleep(100 * time.Millisecond) // the receipts reach the log

@@ -16,7 +16,7 @@ import (
 // one sitting. Each function is in its file, and is called by the function before it. Where a row
 // begins with "by", that one says what calls its first function: a function further up, or
 // something else.
-func TestDesignLeadsThroughTheCode(t *testing.T) {
+func TestDesignTablesMatchTheCode(t *testing.T) {
 	design, err := os.ReadFile("DESIGN.md")
 	if err != nil {
 		t.Fatal(err)

@@ -23,7 +23,7 @@ import (
 // once, with the time that it took.
 
 // tally is a Meter that keeps what it hears.
-type tally struct {
+type fakeMeter struct {
 	mu           sync.Mutex
 	decided      []Decided
 	delivered    map[txn.TxID]time.Duration
@@ -34,81 +34,81 @@ type tally struct {
 }
 
 // again begins a story: run plays it several times.
-func (y *tally) again() {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.decided, y.refused, y.unregistered = nil, nil, nil
-	y.delivered, y.calls, y.took = map[txn.TxID]time.Duration{}, map[string]int{}, map[string]time.Duration{}
+func (m *fakeMeter) reset() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.decided, m.refused, m.unregistered = nil, nil, nil
+	m.delivered, m.calls, m.took = map[txn.TxID]time.Duration{}, map[string]int{}, map[string]time.Duration{}
 }
 
-func (y *tally) Decided(d Decided) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.decided = append(y.decided, d)
+func (m *fakeMeter) Decided(d Decided) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.decided = append(m.decided, d)
 }
 
-func (y *tally) Delivered(id txn.TxID, took time.Duration) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.delivered[id] = took
+func (m *fakeMeter) Delivered(id txn.TxID, took time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.delivered[id] = took
 }
 
-func (y *tally) Refused(err error) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.refused = append(y.refused, err)
+func (m *fakeMeter) Refused(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.refused = append(m.refused, err)
 }
 
-func (y *tally) Unregistered(name string) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.unregistered = append(y.unregistered, name)
+func (m *fakeMeter) Unregistered(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.unregistered = append(m.unregistered, name)
 }
 
-func (y *tally) Participant(name string) ParticipantMeter { return tallied{y, name} }
+func (m *fakeMeter) Participant(name string) ParticipantMeter { return fakeParticipantMeter{m, name} }
 
-type tallied struct {
-	*tally
+type fakeParticipantMeter struct {
+	*fakeMeter
 	participant string
 }
 
-func (y tallied) Called(kind txn.WorkKind, r CallResult, took time.Duration) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	what := fmt.Sprintf("%s %s %s", y.participant, kind, r)
-	y.calls[what]++
-	y.took[what] = took
+func (m fakeParticipantMeter) Called(kind txn.WorkKind, r CallResult, took time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	what := fmt.Sprintf("%s %s %s", m.participant, kind, r)
+	m.calls[what]++
+	m.took[what] = took
 }
 
-func (y *tally) wantCalls(t *testing.T, want map[string]int) {
+func (m *fakeMeter) wantCalls(t *testing.T, want map[string]int) {
 	t.Helper()
 	synctest.Wait()
-	y.mu.Lock()
-	defer y.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for what, n := range want {
-		if y.calls[what] != n {
-			t.Errorf("%q was counted %d times, want %d", what, y.calls[what], n)
+		if m.calls[what] != n {
+			t.Errorf("%q was counted %d times, want %d", what, m.calls[what], n)
 		}
 	}
 	total, wanted := 0, 0
-	for _, n := range y.calls {
+	for _, n := range m.calls {
 		total += n
 	}
 	for _, n := range want {
 		wanted += n
 	}
 	if total != wanted {
-		t.Errorf("%d calls were counted, want %d: %v", total, wanted, y.calls)
+		t.Errorf("%d calls were counted, want %d: %v", total, wanted, m.calls)
 	}
 }
 
-func (y *tally) wantDecided(t *testing.T, want ...Decided) {
+func (m *fakeMeter) wantDecided(t *testing.T, want ...Decided) {
 	t.Helper()
 	synctest.Wait()
-	y.mu.Lock()
-	defer y.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	const slack = 10 * time.Millisecond // an entry takes a millisecond or two
-	got := slices.Clone(y.decided)
+	got := slices.Clone(m.decided)
 	for i := range got {
 		got[i].Preparing, got[i].Deciding = got[i].Preparing.Round(slack), got[i].Deciding.Round(slack)
 	}
@@ -120,9 +120,9 @@ func (y *tally) wantDecided(t *testing.T, want ...Decided) {
 // The phases of one transaction, of which a takes 30ms to prepare and b fails to commit
 // once.
 func TestMeterTimesPhases(t *testing.T) {
-	meter := &tally{}
+	meter := &fakeMeter{}
 	run(t, Config{Meter: meter, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
-		meter.again()
+		meter.reset()
 		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Delay: 30 * time.Millisecond})
 		r.fakes["b"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: errors.New("not now")})
 		id := r.id()
@@ -147,9 +147,9 @@ func TestMeterTimesPhases(t *testing.T) {
 // refusal and a tombstone are counted, and take none; and what an earlier leader
 // decided is not counted again.
 func TestMeterCountsEachDecisionOnce(t *testing.T) {
-	meter := &tally{}
+	meter := &fakeMeter{}
 	run(t, Config{Meter: meter}, func(r *rig) {
-		meter.again()
+		meter.reset()
 		ctx := context.Background()
 		interactive, unknown, stuck := r.id(), r.id(), r.id()
 		if _, err := r.c.Begin(ctx, interactive, time.Minute); err != nil {
@@ -198,7 +198,7 @@ func TestMeterCountsEachDecisionOnce(t *testing.T) {
 }
 
 // What one participant has before it, while it answers neither prepare nor commit.
-func TestLoads(t *testing.T) {
+func TestLoadsCountCallsInFlight(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		hold := make(chan struct{})
 		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Hold: hold, Stay: true})
@@ -230,7 +230,7 @@ func TestLoads(t *testing.T) {
 }
 
 // Of a participant whose deliveries fail its load has the last error, and since when.
-func TestLoadsTellOfFailures(t *testing.T) {
+func TestLoadsReportDeliveryFailures(t *testing.T) {
 	run(t, Config{BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
 		id := r.id()
 		r.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("no route to it"), Stay: true})
@@ -252,15 +252,15 @@ func TestLoadsTellOfFailures(t *testing.T) {
 		}
 		r.fakes["b"].Unscript(participanttest.Commit, id)
 		time.Sleep(10 * time.Second)
-		if well := load(); well.Failures != 0 || well.LastError != "" || well.FailingSince != 0 {
-			t.Errorf("when it answers: %+v", well)
+		if recovered := load(); recovered.Failures != 0 || recovered.LastError != "" || recovered.FailingSince != 0 {
+			t.Errorf("when it answers: %+v", recovered)
 		}
 	})
 }
 
 // A transaction that takes its time is told of once, with its phases and branches; a
 // crowd of them is not told one by one, and neither is a crowd of failed prepares.
-func TestSlowTransactionsAreTold(t *testing.T) {
+func TestSlowTransactionsAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	run(t, Config{SlowTransaction: time.Second, BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
 		out.Reset()
@@ -277,7 +277,7 @@ func TestSlowTransactionsAreTold(t *testing.T) {
 		if _, err := r.run(ctx, transfer(slow, "a", "b")); err != nil {
 			t.Fatal(err)
 		}
-		told := func() []string {
+		logged := func() []string {
 			var lines []string
 			for line := range strings.Lines(out.String()) {
 				if strings.Contains(line, "slow transaction") {
@@ -286,7 +286,7 @@ func TestSlowTransactionsAreTold(t *testing.T) {
 			}
 			return lines
 		}
-		lines := told()
+		lines := logged()
 		if len(lines) != 1 {
 			t.Fatalf("%d lines, want one:\n%s", len(lines), out.String())
 		}
@@ -299,13 +299,13 @@ func TestSlowTransactionsAreTold(t *testing.T) {
 		out.Reset()
 		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx,
 			participanttest.Answer{Delay: 2 * time.Second, Err: errors.New("cut"), Stay: true})
-		var crowd sync.WaitGroup
+		var clients sync.WaitGroup
 		for range 50 {
 			s := transfer(r.id(), "a")
-			crowd.Go(func() { r.run(ctx, s) })
+			clients.Go(func() { r.run(ctx, s) })
 		}
-		crowd.Wait()
-		if n := len(told()); n == 0 || n > 5 {
+		clients.Wait()
+		if n := len(logged()); n == 0 || n > 5 {
 			t.Errorf("a crowd of 50 is told in %d lines:\n%s", n, out.String())
 		}
 		if n := strings.Count(out.String(), "prepare failed"); n != 1 {

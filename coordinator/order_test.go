@@ -75,13 +75,13 @@ func (b *broker) received(key string) (payloads []string) {
 	return payloads
 }
 
-func runWithBroker(t *testing.T, maxRun int, story func(r *rig, b *broker)) {
+func runWithBroker(t *testing.T, maxRun int, scenario func(r *rig, b *broker)) {
 	b := &broker{mailbox: &mailbox{}, maxRun: maxRun, fails: func() bool { return false }}
-	play(t, Config{}, false, func(participants.Driver) participants.Driver { return b }, func(r *rig) {
+	runWithDriver(t, Config{}, false, func(participants.Driver) participants.Driver { return b }, func(r *rig) {
 		r.log.mu.Lock()
 		r.log.participants["events"] = participants.Registration{Name: "events", Driver: "fake", Mode: txn.Deferred, Revision: 1}
 		r.log.mu.Unlock()
-		story(r, b)
+		scenario(r, b)
 	})
 }
 
@@ -99,11 +99,11 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 		runWithBroker(t, maxRun, func(r *rig, b *broker) {
 			b.fails = func() bool { return rand.N(10) == 0 }
 			r.log.latency, r.log.batches = time.Millisecond, true
-			r.log.withFate(func(txn.Command) fate {
+			r.log.injectFaults(func(txn.Command) fault {
 				if rand.N(20) == 0 {
-					return fate{lost: rand.N(2) == 0, err: ErrOutcomeUnknown}
+					return fault{lost: rand.N(2) == 0, err: ErrOutcomeUnknown}
 				}
-				return fate{}
+				return fault{}
 			})
 			var mu sync.Mutex
 			var sent []Submission
@@ -123,7 +123,7 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 			}
 			for i := range 6 {
 				time.Sleep(150 * time.Millisecond)
-				b.set(i%3 == 1)
+				b.setDown(i%3 == 1)
 				r.depose()
 				r.lead()
 			}
@@ -181,7 +181,7 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 
 func TestBacklogOfOneKeyIsCommittedInRuns(t *testing.T) {
 	runWithBroker(t, 50, func(r *rig, b *broker) {
-		b.set(true)
+		b.setDown(true)
 		for n := range 200 {
 			r.mustRun(message(fmt.Sprint("x:", n), WaitDecision), txn.Commit)
 		}

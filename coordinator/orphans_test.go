@@ -17,7 +17,7 @@ import (
 // R1 and R7: a resource that is registered under two names lists, under each, what
 // it holds prepared for the other. The scan under one name must not abort what is
 // committed, and not yet delivered, under the other.
-func TestScanUnderAnotherName(t *testing.T) {
+func TestScanUnderASecondNameKeepsAnUndeliveredCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["twin-of-a"] = r.fakes["a"]
 		r.register("twin-of-a", 1)
@@ -43,7 +43,7 @@ func TestScanUnderAnotherName(t *testing.T) {
 }
 
 // R10: an orphan that cannot be ended does not keep the others waiting.
-func TestStuckOrphanHidesNone(t *testing.T) {
+func TestStuckOrphanDoesNotBlockOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const orphans = 4
 		var ids [orphans]txn.TxID
@@ -77,10 +77,10 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		time.Sleep(time.Second) // the first scan is over
 		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
-		told := make(chan error, 1)
+		errs := make(chan error, 1)
 		go func() {
 			_, err := r.c.Check(background, "a")
-			told <- err
+			errs <- err
 		}()
 		synctest.Wait()
 		old := r.c.current()
@@ -89,7 +89,7 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 		if took := time.Since(start); took != 0 { // virtual
 			t.Errorf("the term's end waited %s for a check", took)
 		}
-		if err := <-told; !errors.Is(err, ErrNotLeader) {
+		if err := <-errs; !errors.Is(err, ErrNotLeader) {
 			t.Errorf("the check under way: %v", err)
 		}
 		if _, _, err := old.join(background); !errors.Is(err, ErrNotLeader) {
@@ -106,7 +106,7 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 // back: the scan leaves it the time for that, and what nobody claims is ended after.
 // R10, R13: a participant that was away when it was scanned is scanned again soon, and
 // not only with the next round.
-func TestScanComesBackSoon(t *testing.T) {
+func TestFailedScanIsRetriedEarly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		orphan := r.branch(r.id(), 1)
 		orphan.Epoch = r.epoch

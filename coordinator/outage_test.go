@@ -30,7 +30,7 @@ const (
 	// heapEach bounds what a pending delivery may cost, in bytes: the transaction,
 	// its drive and its place in the queue's heap, and here also the log's and the
 	// fake's memory of it.
-	heapEach = 8 << 10
+	maxHeapPerDelivery = 8 << 10
 	// heapDrift bounds by how much the heap may differ between two rounds of
 	// retries, for each pending delivery: the noise of the runtime, spread over them.
 	heapDrift = 128
@@ -40,24 +40,24 @@ const (
 // passes through it goes to a fake.
 type outage struct {
 	participanttest.Fakes
-	way   atomic.Pointer[string] // nil while it is up
+	mode  atomic.Pointer[string] // nil while it is up
 	tries atomic.Int64           // calls of phase two that met it down
 }
 
 const (
-	refusing  = "its calls are refused"
-	hanging   = "its calls hang"
-	unopening = "it cannot be opened"
+	refusing    = "its calls are refused"
+	hanging     = "its calls hang"
+	failingOpen = "it cannot be opened"
 )
 
 var errDown = errors.New("connection refused")
 
 // fails is how a call fares while the participant is down; nil while it is up.
 func (o *outage) fails(ctx context.Context) error {
-	switch way := o.way.Load(); {
-	case way == nil:
+	switch mode := o.mode.Load(); {
+	case mode == nil:
 		return nil
-	case *way == hanging:
+	case *mode == hanging:
 		<-ctx.Done()
 		return ctx.Err()
 	default:
@@ -66,7 +66,7 @@ func (o *outage) fails(ctx context.Context) error {
 }
 
 func (o *outage) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
-	if way := o.way.Load(); way != nil && *way == unopening {
+	if mode := o.mode.Load(); mode != nil && *mode == failingOpen {
 		o.tries.Add(1)
 		return nil, errDown
 	}
@@ -95,49 +95,49 @@ func (p *downable) Recover(ctx context.Context, cluster string) ([]participants.
 	return p.Participant.Recover(ctx, cluster)
 }
 
-func TestTenMinutesDown(t *testing.T) {
-	for way, cfg := range map[string]Config{
+func TestLongOutageHasBoundedCost(t *testing.T) {
+	for mode, cfg := range map[string]Config{
 		// Retries at this rate go many times round the thousand in ten minutes.
-		refusing:  {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
-		unopening: {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
-		hanging:   {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond, DeliveryTimeout: 100 * time.Millisecond},
+		refusing:    {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
+		failingOpen: {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
+		hanging:     {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond, DeliveryTimeout: 100 * time.Millisecond},
 	} {
-		if way != refusing && testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" {
+		if mode != refusing && testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" {
 			continue
 		}
-		t.Run(way, func(t *testing.T) {
-			run(t, cfg, func(r *rig) { playOutage(r, way) })
+		t.Run(mode, func(t *testing.T) {
+			run(t, cfg, func(r *rig) { runOutage(r, mode) })
 		})
 	}
 }
 
-func playOutage(r *rig, way string) {
+func runOutage(r *rig, mode string) {
 	r.fakes["d"] = participanttest.NewFake()
 	down := &outage{Fakes: r.fakes}
 	r.c.drivers["outage"] = down
 	r.registerOutage(1)
 
 	// The first of everything is paid for before anything is measured.
-	r.pending(0, "a", "d")
+	r.commitWithoutWaiting(0, "a", "d")
 	r.slowest("a", "c")
 	usual := r.slowest("a", "c")
 	heapBefore, callsBefore := liveHeap(), r.fakes["d"].Count(commitOp, participanttest.AnyTx)
 
 	first := refusing // it falls between its votes and the commits
-	down.way.Store(&first)
+	down.mode.Store(&first)
 	var waiting []txn.TxID
 	for i := range outageBranches {
-		waiting = append(waiting, r.pending(1+i, "a", "d"))
+		waiting = append(waiting, r.commitWithoutWaiting(1+i, "a", "d"))
 	}
-	down.way.Store(&way)
-	if way == unopening {
+	down.mode.Store(&mode)
+	if mode == failingOpen {
 		r.registerOutage(2)
 	}
 	began := time.Now()
 	time.Sleep(time.Minute)
 	heap, goroutines := liveHeap(), runtime.NumGoroutine()
-	if each := (heap - heapBefore) / outageBranches; each > heapEach {
-		r.t.Errorf("a pending delivery costs %d bytes, want at most %d", each, heapEach)
+	if each := (heap - heapBefore) / outageBranches; each > maxHeapPerDelivery {
+		r.t.Errorf("a pending delivery costs %d bytes, want at most %d", each, maxHeapPerDelivery)
 	}
 	r.t.Logf("%d pending deliveries at %d bytes each, %d goroutines in all", outageBranches, (heap-heapBefore)/outageBranches, goroutines)
 	for time.Since(began) < outageLasts/2 {
@@ -151,7 +151,7 @@ func playOutage(r *rig, way string) {
 			r.t.Errorf("a transaction elsewhere took %s, and %s before the outage", took, usual)
 		}
 		time.Sleep(outageLasts / 20)
-		if n := runtime.NumGoroutine(); n > goroutines+smallChange {
+		if n := runtime.NumGoroutine(); n > goroutines+transientGoroutines {
 			r.t.Errorf("after %s there are %d goroutines, and %d after a minute", time.Since(began), n, goroutines)
 		}
 	}
@@ -163,7 +163,7 @@ func playOutage(r *rig, way string) {
 	}
 	r.t.Logf("%d tries in %s", down.tries.Load(), outageLasts)
 
-	down.way.Store(nil)
+	down.mode.Store(nil)
 	time.Sleep(2 * (r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout)) // the last failure's pause, then all at once
 	for _, id := range waiting {
 		tx := r.stored(id)
@@ -184,7 +184,7 @@ func playOutage(r *rig, way string) {
 const tolerance = 2
 
 // smallChange is how many goroutines of the moment there may be: a scan, a call.
-const smallChange = 4
+const transientGoroutines = 4
 
 func (r *rig) registerOutage(revision uint64) {
 	r.log.mu.Lock()
@@ -193,7 +193,7 @@ func (r *rig) registerOutage(revision uint64) {
 }
 
 // pending commits a transaction whose deliveries go on after the answer.
-func (r *rig) pending(n int, names ...string) txn.TxID {
+func (r *rig) commitWithoutWaiting(n int, names ...string) txn.TxID {
 	r.t.Helper()
 	s := transfer(idAt(time.Now(), 0), names...)
 	binary.BigEndian.PutUint16(s.ID[12:], uint16(n))

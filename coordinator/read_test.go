@@ -84,14 +84,14 @@ func (r *fakeReader) Run(ctx context.Context) (string, error) {
 
 func (r *fakeReader) Close() { r.d.open.Add(-1) }
 
-func playReads(t *testing.T, cfg Config, story func(r *rig, d *snapshots)) {
+func runWithSnapshots(t *testing.T, cfg Config, scenario func(r *rig, d *snapshots)) {
 	t.Helper()
 	d := &snapshots{}
-	play(t, cfg, false, func(fakes participants.Driver) participants.Driver {
+	runWithDriver(t, cfg, false, func(fakes participants.Driver) participants.Driver {
 		d.Driver, d.fakes, d.gate = fakes, fakes.(participanttest.Fakes), make(chan struct{})
 		return d
 	}, func(r *rig) {
-		story(r, d)
+		scenario(r, d)
 		if synctest.Wait(); d.open.Load() != 0 {
 			t.Errorf("%d readers were not closed", d.open.Load())
 		}
@@ -143,7 +143,7 @@ func (r *rig) decide(id txn.TxID) {
 }
 
 func TestAReadSeesExactlyTheCommitsUpToItsPosition(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		early, slow, late := r.id(), r.id(), r.id()
 		r.fakes["a"].Script(participanttest.Commit, early, participanttest.Answer{Delay: 100 * time.Millisecond})
 		r.fakes["a"].Script(participanttest.Commit, slow, participanttest.Answer{Delay: 200 * time.Millisecond})
@@ -165,7 +165,7 @@ func TestAReadSeesExactlyTheCommitsUpToItsPosition(t *testing.T) {
 }
 
 func TestWritersDoNotWaitForAReadersStatements(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		result := r.startRead("run", "run")
 		began := time.Now()
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
@@ -178,7 +178,7 @@ func TestWritersDoNotWaitForAReadersStatements(t *testing.T) {
 }
 
 func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		result, id := r.startRead("snapshot", ""), r.id()
 		writer := r.submit(background, transfer(id, "a", "b"))
 		time.Sleep(maxHold / 2)
@@ -195,7 +195,7 @@ func TestALateSnapshotFailsTheReadAndNotTheWriters(t *testing.T) {
 }
 
 func TestWaitingReadsShareOneHold(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		first := r.startRead("snapshot", "snapshot")
 		second := r.startRead("", "")
 		time.Sleep(100 * time.Millisecond)
@@ -216,7 +216,7 @@ func TestAReadFailsWithoutAHoldWhileACommitIsStuck(t *testing.T) {
 		"acknowledged": {Delay: 4 * time.Second},
 	} {
 		t.Run(text, func(t *testing.T) {
-			playReads(t, Config{}, func(r *rig, _ *snapshots) {
+			runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
 				stuck := r.id()
 				r.fakes["b"].Script(participanttest.Commit, stuck, answer)
 				r.decide(stuck)
@@ -232,8 +232,8 @@ func TestAReadFailsWithoutAHoldWhileACommitIsStuck(t *testing.T) {
 	}
 }
 
-func TestAFailedReadDoesNotNameTheTransactionInItsWay(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, _ *snapshots) {
+func TestFailedReadDoesNotNameTheBlockingTransaction(t *testing.T) {
+	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
 		stuck := r.id()
 		r.fakes["b"].Script(participanttest.Commit, stuck,
 			participanttest.Answer{Err: errors.New(stuck.String() + " is busy"), Fate: participanttest.Dropped, Stay: true})
@@ -246,7 +246,7 @@ func TestAFailedReadDoesNotNameTheTransactionInItsWay(t *testing.T) {
 }
 
 func TestANewLeaderDeliversInheritedCommitsBeforeItReads(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, _ *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
 		id := r.id()
 		r.fakes["b"].Script(participanttest.Commit, id,
 			participanttest.Answer{Err: errors.New("down"), Fate: participanttest.Dropped}, participanttest.Answer{Delay: time.Second})
@@ -262,7 +262,7 @@ func TestANewLeaderDeliversInheritedCommitsBeforeItReads(t *testing.T) {
 }
 
 func TestADeposedLeaderServesNoRead(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		result := r.startRead("snapshot", "")
 		r.log.mu.Lock()
 		r.log.barrier = func() error { return ErrNotLeader }
@@ -283,7 +283,7 @@ func TestADeposedLeaderServesNoRead(t *testing.T) {
 }
 
 func TestAReadHoldsBackEveryNameOfADatabase(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		r.log.mu.Lock()
 		for _, name := range []string{"a", "c"} {
 			r.log.participants[name] = participants.Registration{Name: name, Driver: "fake", Identity: "db", Revision: 1}
@@ -300,7 +300,7 @@ func TestAReadHoldsBackEveryNameOfADatabase(t *testing.T) {
 }
 
 func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		leadToOneDatabase := func(name string) {
 			r.log.mu.Lock()
 			defer r.log.mu.Unlock()
@@ -328,7 +328,7 @@ func TestANameThatIsAddedDuringAReadCannotTearIt(t *testing.T) {
 
 func TestImpossibleReadsFailWithTheReason(t *testing.T) {
 	var recovering atomic.Bool
-	playReads(t, Config{Recovering: func(name string) bool { return name == "b" && recovering.Load() }}, func(r *rig, _ *snapshots) {
+	runWithSnapshots(t, Config{Recovering: func(name string) bool { return name == "b" && recovering.Load() }}, func(r *rig, _ *snapshots) {
 		_, err := r.startRead("", "write")()
 		wantReadError(t, err, false, `participant "b": the statement writes`)
 		_, err = r.c.Read(background, transfer(r.id(), "a", "c").Branches, 0)
@@ -352,7 +352,7 @@ func TestImpossibleReadsFailWithTheReason(t *testing.T) {
 }
 
 func TestAnExportStaysOpenWithoutBlockingANewRegistration(t *testing.T) {
-	playReads(t, Config{}, func(r *rig, d *snapshots) {
+	runWithSnapshots(t, Config{}, func(r *rig, d *snapshots) {
 		export := func(ctx context.Context) <-chan error {
 			ended := make(chan error, 1)
 			go func() { ended <- r.c.Export(ctx, []string{"a", "b"}, 0, func(ReadResult) error { return nil }) }()

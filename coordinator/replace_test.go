@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-func TestReplace(t *testing.T) {
+func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		old, restored := r.fakes["b"], participanttest.NewFake()
 		old.Script(commitOp, participanttest.AnyTx, participanttest.Answer{Err: errDown, Fate: participanttest.Dropped, Stay: true})
@@ -82,7 +82,7 @@ func TestReplace(t *testing.T) {
 }
 
 // A registration that is refused changes nothing, and lets new transactions in again.
-func TestReplaceRefused(t *testing.T) {
+func TestFailedReplaceReopensAdmission(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		if _, err := r.c.Replace(background, "b", func(context.Context) error { return errDown }); !errors.Is(err, errDown) {
 			t.Errorf("it says %v", err)

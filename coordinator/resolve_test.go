@@ -24,7 +24,7 @@ func stuckAtB(r *rig) (id txn.TxID, waiting *submission) {
 }
 
 // R10: only the word ends the delivery.
-func TestResolvedBranchIsLeftAlone(t *testing.T) {
+func TestResolvedBranchGetsNoMoreDeliveries(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Mute(true) // or the orphan scan would tell it the decision
 		id, waiting := stuckAtB(r)
@@ -63,7 +63,7 @@ func TestResolvedBranchIsLeftAlone(t *testing.T) {
 
 // A branch of a transaction that goes on elsewhere: the rest is delivered, and the resolved
 // one is not told again meanwhile.
-func TestResolvedBesideAnotherThatIsStuck(t *testing.T) {
+func TestResolvingOneBranchKeepsRetryingTheOther(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		down := participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("connection refused"), Stay: true}
@@ -76,12 +76,12 @@ func TestResolvedBesideAnotherThatIsStuck(t *testing.T) {
 			t.Fatalf("%+v, %v", tx, err)
 		}
 		time.Sleep(time.Second)
-		told, asked := r.fakes["b"].Count(commitOp, id), r.fakes["a"].Count(commitOp, id)
+		commitsAtB, commitsAtA := r.fakes["b"].Count(commitOp, id), r.fakes["a"].Count(commitOp, id)
 		time.Sleep(10 * time.Minute)
-		if n := r.fakes["b"].Count(commitOp, id); n != told {
-			t.Errorf("b was told %d times more", n-told)
+		if n := r.fakes["b"].Count(commitOp, id); n != commitsAtB {
+			t.Errorf("b was told %d times more", n-commitsAtB)
 		}
-		if r.fakes["a"].Count(commitOp, id) == asked {
+		if r.fakes["a"].Count(commitOp, id) == commitsAtA {
 			t.Error("a is not tried any more")
 		}
 		r.fakes["a"].Unscript(commitOp, id)
@@ -99,7 +99,7 @@ func TestResolvedBesideAnotherThatIsStuck(t *testing.T) {
 }
 
 // One that comes back after all hears the decision, where the operator said the same.
-func TestParticipantReturnsAfterItWasGivenUp(t *testing.T) {
+func TestResolvedBranchGetsTheDecisionWhenItsParticipantReturns(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id, _ := stuckAtB(r)
 		if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: 2, As: txn.Commit}); err != nil {
@@ -114,7 +114,7 @@ func TestParticipantReturnsAfterItWasGivenUp(t *testing.T) {
 }
 
 // The evidence is what the participant says now.
-func TestExamine(t *testing.T) {
+func TestExamineReportsTheCurrentBranchStatus(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id, _ := stuckAtB(r)
 		for branch, want := range map[int]participants.Status{1: participants.StatusCommitted, 2: participants.StatusPrepared} {

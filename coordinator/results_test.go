@@ -35,9 +35,9 @@ func TestResultThatCannotBeStoredFollowsThePolicy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPolicy := func(d participants.Driver) participants.Driver { return policyDriver{d, tt.policy} }
-			play(t, Config{}, false, withPolicy, func(r *rig) {
-				r.log.old = tt.upgrading
-				r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: answer(tt.result)})
+			runWithDriver(t, Config{}, false, withPolicy, func(r *rig) {
+				r.log.hasOldNode = tt.upgrading
+				r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(tt.result)})
 				res := r.mustRun(transfer(r.id(), "a"), tt.want)
 				if got := string(res.Transaction.Result(1)); got != tt.stored {
 					t.Errorf("the stored result is %.20q, want %q", got, tt.stored)

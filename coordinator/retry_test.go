@@ -16,7 +16,7 @@ import (
 var errRejected = errors.New("no such account")
 
 // failing commits n transactions whose delivery to a always fails in the given way.
-func (r *rig) failing(n int, a participanttest.Answer) (ids []BranchID) {
+func (r *rig) commitUndeliverable(n int, a participanttest.Answer) (ids []BranchID) {
 	a.Fate, a.Stay = participanttest.Dropped, true
 	for i := range n {
 		s := transfer(idAt(time.Now(), 0), "a", "b")
@@ -38,12 +38,12 @@ func (r *rig) loadOfA() Load {
 	return Load{}
 }
 
-func TestFailingDeliveriesAreSetAsideAndDelayNobody(t *testing.T) {
+func TestFailingDeliveriesAreSetAsideAndDoNotDelayOthers(t *testing.T) {
 	for name, err := range map[string]error{"classified": &participants.Undeliverable{Err: errRejected}, "inferred": errRejected} {
 		t.Run(name, func(t *testing.T) {
 			run(t, Config{DeliveriesInFlight: 16}, func(r *rig) {
 				usual := r.slowest("a", "b")
-				bad := r.failing(20, participanttest.Answer{Err: err})
+				bad := r.commitUndeliverable(20, participanttest.Answer{Err: err})
 				for _, when := range []string{"before", "after"} {
 					for range 5 {
 						time.Sleep(20 * time.Second)
@@ -109,7 +109,7 @@ type minuteTimeout struct{ participants.Driver }
 func (minuteTimeout) Timeout([]byte) time.Duration { return time.Minute }
 
 func TestParticipantSetsItsOwnDeliveryTimeout(t *testing.T) {
-	play(t, Config{}, false, func(d participants.Driver) participants.Driver {
+	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver {
 		return minuteTimeout{participanttest.Starting{Driver: d}}
 	}, func(r *rig) {
 		s := transfer(r.id(), "a", "b")
@@ -124,7 +124,7 @@ func TestParticipantSetsItsOwnDeliveryTimeout(t *testing.T) {
 
 func TestStuckDeliveriesAreListedRetriedAndResolved(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		bad := r.failing(30, participanttest.Answer{Err: &participants.Undeliverable{Err: errRejected}})
+		bad := r.commitUndeliverable(30, participanttest.Answer{Err: &participants.Undeliverable{Err: errRejected}})
 		time.Sleep(time.Hour)
 		seen := map[txn.TxID]int{}
 		for q := (StuckQuery{Limit: 7, Match: func(s StuckDelivery) bool { return s.SetAside }}); ; {

@@ -29,13 +29,13 @@ func (r *rig) failBarriers(failing bool) {
 }
 
 // failFirst gives the first command of a type a fate.
-func (r *rig) failFirst(is func(txn.Command) bool, f fate) {
-	struck := false
-	r.log.withFate(func(c txn.Command) fate {
-		if struck || !is(c) {
-			return fate{}
+func (r *rig) failFirst(is func(txn.Command) bool, f fault) {
+	injected := false
+	r.log.injectFaults(func(c txn.Command) fault {
+		if injected || !is(c) {
+			return fault{}
 		}
-		struck = true
+		injected = true
 		return f
 	})
 }
@@ -47,10 +47,10 @@ func isA[C txn.Command](c txn.Command) bool {
 
 // R1: another decision stands in the log already when the driver's own is
 // applied. The client and the participants hear the first, and that only.
-func TestAnotherDecisionWasFirst(t *testing.T) {
+func TestFirstDecisionInTheLogWins(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.log.withFate(func(c txn.Command) fate { // called with the log's lock held
+		r.log.injectFaults(func(c txn.Command) fault { // called with the log's lock held
 			if d, ok := c.(txn.Decide); ok && d.Decision == txn.Commit {
 				abort := txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.Reason{Code: txn.ReasonTimeout}}
 				at := txn.At{Cluster: r.log.cluster, Index: r.log.index + 1}
@@ -60,7 +60,7 @@ func TestAnotherDecisionWasFirst(t *testing.T) {
 				}
 				r.log.state[id] = next
 			}
-			return fate{}
+			return fault{}
 		})
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		r.wantCalls("a", id, prepareOp, abortOp)
@@ -116,7 +116,7 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 
 // R2 and R6: the abort of a txid that the log does not know is answered once its
 // tombstone is applied.
-func TestAbortOfTheUnknownIsAnsweredOnceItIsApplied(t *testing.T) {
+func TestAbortOfAnUnknownTxidWaitsForItsTombstone(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour
 		id := r.id()
@@ -176,7 +176,7 @@ func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 
 // R3: a term has ended only when its last goroutine has, even one that is inside a
 // call which is deaf to its context.
-func TestTermWaitsForWhatIsDeaf(t *testing.T) {
+func TestTermWaitsForCallsThatIgnoreCancellation(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		entered, release := make(chan struct{}), make(chan struct{})
 		r.log.mu.Lock()
@@ -209,7 +209,7 @@ func TestTermWaitsForWhatIsDeaf(t *testing.T) {
 // R5, of staging that was applied although its answer was lost: until a barrier
 // has told what became of it, nothing more is proposed and nobody is called, not
 // even for the prepare that was still waiting in its queue. Then it goes on.
-func TestUnknownStagingStopsTheDriver(t *testing.T) {
+func TestUnknownStagingStopsTheDrive(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, ScanInterval: 24 * time.Hour}, func(r *rig) {
 		first, id := r.id(), r.id()
 		vote := make(chan struct{})
@@ -217,7 +217,7 @@ func TestUnknownStagingStopsTheDriver(t *testing.T) {
 		w := r.submit(background, transfer(first, "b")) // fills the queue of b
 		time.Sleep(time.Second)
 		r.failBarriers(true)
-		r.failFirst(isA[txn.Stage], fate{err: ErrOutcomeUnknown})
+		r.failFirst(isA[txn.Stage], fault{err: ErrOutcomeUnknown})
 		s := transfer(id, "a", "b")
 		s.Timeout = time.Hour
 		if _, err := r.run(background, s); !errors.Is(err, ErrOutcomeUnknown) {
@@ -243,7 +243,7 @@ func TestUnknownStagingStopsTheDriver(t *testing.T) {
 
 // R5, of the seal of an interactive transaction: a leader that still leads goes on
 // behind a barrier from what is applied, and needs nobody to ask again.
-func TestUnknownSealGoesOnBehindABarrier(t *testing.T) {
+func TestUnknownSealResumesAfterABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		if _, err := r.c.Begin(background, id, time.Hour); err != nil {
@@ -252,7 +252,7 @@ func TestUnknownSealGoesOnBehindABarrier(t *testing.T) {
 		if _, err := r.c.Enlist(background, id, txn.NewBranch("a", nil)); err != nil {
 			t.Fatal(err)
 		}
-		r.failFirst(isA[txn.Prepare], fate{err: ErrOutcomeUnknown})
+		r.failFirst(isA[txn.Prepare], fault{err: ErrOutcomeUnknown})
 		if _, err := r.c.Commit(background, id, nil, WaitDelivery); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
@@ -265,12 +265,12 @@ func TestUnknownSealGoesOnBehindABarrier(t *testing.T) {
 
 // R5 and R10, of receipts: an entry whose fate is not known, or that is lost, is
 // not what ends a transaction.
-func TestUnknownReceiptsAreLoggedInTheEnd(t *testing.T) {
+func TestUnknownReceiptsAreEventuallyLogged(t *testing.T) {
 	for name, lost := range map[string]bool{"applied": false, "lost": true} {
 		t.Run(name, func(t *testing.T) {
 			run(t, Config{}, func(r *rig) {
 				id := r.id()
-				r.failFirst(isA[txn.Acknowledge], fate{lost: lost, err: ErrOutcomeUnknown})
+				r.failFirst(isA[txn.Acknowledge], fault{lost: lost, err: ErrOutcomeUnknown})
 				r.mustRun(transfer(id, "a", "b"), txn.Commit)
 				time.Sleep(time.Minute)
 				if tx := r.stored(id); tx.State != txn.Committed {
@@ -286,9 +286,9 @@ func TestUnknownReceiptsAreLoggedInTheEnd(t *testing.T) {
 
 // R5: the leadership ends while a call's entry is on its way, which may yet be
 // applied. None of the calls is told that nothing happened.
-func TestTermEndsWhileCallsAreInTheLog(t *testing.T) {
+func TestPendingCallsGetAnUnknownOutcomeWhenTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		open, fresh, unheardOf, undecided := r.id(), r.id(), r.id(), r.id()
+		open, fresh, unknown, undecided := r.id(), r.id(), r.id(), r.id()
 		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
@@ -303,8 +303,8 @@ func TestTermEndsWhileCallsAreInTheLog(t *testing.T) {
 			{name: "submit", make: func() error { _, err := r.run(background, transfer(undecided, "a")); return err }},
 			{name: "begin", make: func() error { _, err := r.c.Begin(background, fresh, 0); return err }},
 			{name: "enlist", make: func() error { _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); return err }},
-			{name: "abort", make: func() error { _, err := r.c.Abort(background, unheardOf, "", WaitDelivery); return err }},
-			{name: "inquire", make: func() error { _, err := r.c.Inquire(background, unheardOf); return err }},
+			{name: "abort", make: func() error { _, err := r.c.Abort(background, unknown, "", WaitDelivery); return err }},
+			{name: "inquire", make: func() error { _, err := r.c.Inquire(background, unknown); return err }},
 		}
 		for _, c := range calls {
 			c.answer = make(chan error, 1)
@@ -349,7 +349,7 @@ func TestInquiryNeedsABarrier(t *testing.T) {
 
 // R6: the scan acts behind a barrier, and only on what the participant still lists
 // after it.
-func TestScanActsOnWhatBothListsHold(t *testing.T) {
+func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		ended, orphan := r.id(), r.id()
 		stray := func(id txn.TxID) participants.Branch {
@@ -409,7 +409,7 @@ func TestScanLeavesLiveTransactionsAlone(t *testing.T) {
 // R1 and R6: an orphan of a transaction that is known hears its decision: the
 // branch that belongs to a committed one is committed. Another one, which a
 // refused content has left behind at the same participant, is aborted.
-func TestOrphansOfACommittedTransaction(t *testing.T) {
+func TestScanCommitsOnlyTheBranchesOfACommittedTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
@@ -432,10 +432,10 @@ func TestOrphansOfACommittedTransaction(t *testing.T) {
 // R4 and R8: a first submission prepared and was never staged. The same txid then
 // comes with other content, which the log cannot know: the digest that travels with
 // each prepare lets the participant refuse it.
-func TestOtherContentWasLeftPrepared(t *testing.T) {
+func TestBranchPreparedWithOtherContentIsRejected(t *testing.T) {
 	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) {
 		id := r.id()
-		r.failFirst(isA[txn.Stage], fate{lost: true, err: ErrNotLeader})
+		r.failFirst(isA[txn.Stage], fault{lost: true, err: ErrNotLeader})
 		w := r.submit(background, transfer(id, "a", "b"))
 		<-w.done
 		if !errors.Is(w.err, ErrNotLeader) {

@@ -18,14 +18,14 @@ func TestStagingAndCommitShareAnEntry(t *testing.T) {
 		r.log.latency = time.Second
 		r.learnPrepareTime("a", "b")
 		var log []string
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			switch c := c.(type) {
 			case txn.Stage:
 				log = append(log, "stage")
 			case txn.Decide:
 				log = append(log, c.Decision.String())
 			}
-			return fate{}
+			return fault{}
 		})
 		began := time.Now()
 		s := transfer(r.id(), "a", "b")
@@ -107,7 +107,7 @@ func TestStagingIsHeldBriefly(t *testing.T) {
 
 // R14: a prepare that is under way when its transaction is decided gives its place in
 // the queue to the next one, whether its participant ever answers or not.
-func TestDecisionMakesRoomForPrepares(t *testing.T) {
+func TestDecisionFreesPrepareSlots(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, PrepareTimeout: time.Hour}, func(r *rig) {
 		stuck, next := r.id(), r.id()
 		r.fakes["a"].Script(prepareOp, stuck, participanttest.Answer{Hold: make(chan struct{})})

@@ -202,12 +202,12 @@ func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		lost := false
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			if _, ok := c.(txn.Decide); !ok || lost {
-				return fate{}
+				return fault{}
 			}
 			lost = true
-			return fate{lost: true, err: ErrOutcomeUnknown}
+			return fault{lost: true, err: ErrOutcomeUnknown}
 		})
 		begun := r.log.Now()
 		if _, err := r.run(background, transfer(id, "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {

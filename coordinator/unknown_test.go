@@ -17,21 +17,21 @@ import (
 
 // R5: when the fate of a decision is unknown, the driver stops: the client learns
 // Unknown, nobody is told anything, and after a barrier the applied state decides.
-func TestUnknownDecision(t *testing.T) {
+func TestUnknownDecisionIsSettledAfterABarrier(t *testing.T) {
 	for _, applied := range []bool{true, false} {
 		t.Run(fmt.Sprintf("applied=%t", applied), func(t *testing.T) {
 			run(t, Config{}, func(r *rig) {
 				id := r.id()
-				struck := false
-				r.log.withFate(func(c txn.Command) fate {
-					if _, decide := c.(txn.Decide); decide && !struck {
-						struck = true
-						return fate{lost: !applied, err: ErrOutcomeUnknown}
+				injected := false
+				r.log.injectFaults(func(c txn.Command) fault {
+					if _, decide := c.(txn.Decide); decide && !injected {
+						injected = true
+						return fault{lost: !applied, err: ErrOutcomeUnknown}
 					}
-					return fate{}
+					return fault{}
 				})
-				barred := errors.New("no barrier yet")
-				r.log.barrier = func() error { return barred }
+				barrierErr := errors.New("no barrier yet")
+				r.log.barrier = func() error { return barrierErr }
 
 				_, err := r.run(background, transfer(id, "a", "b"))
 				if !errors.Is(err, ErrOutcomeUnknown) {
@@ -63,11 +63,11 @@ func TestUnknownDecision(t *testing.T) {
 func TestUnknownStagingIsCleanedUp(t *testing.T) {
 	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) { // not by the scan
 		id := r.id()
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			if _, stage := c.(txn.Stage); stage {
-				return fate{lost: true, err: ErrOutcomeUnknown}
+				return fault{lost: true, err: ErrOutcomeUnknown}
 			}
-			return fate{}
+			return fault{}
 		})
 		_, err := r.run(background, transfer(id, "a", "b"))
 		if !errors.Is(err, ErrOutcomeUnknown) {
@@ -78,14 +78,14 @@ func TestUnknownStagingIsCleanedUp(t *testing.T) {
 		if tx := r.stored(id); tx == nil || tx.State != txn.Aborted {
 			t.Errorf("the log has %+v", tx)
 		}
-		r.log.withFate(nil)
+		r.log.injectFaults(nil)
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
 	})
 }
 
 // R13: a new term prepares again what was preparing, and delivers what was
 // decided.
-func TestNewTermGoesOn(t *testing.T) {
+func TestNewTermResumesUnfinishedTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		preparing, committing := r.id(), r.id()
 		r.fakes["b"].Script(prepareOp, preparing, participanttest.Answer{Hold: make(chan struct{})})
@@ -116,10 +116,10 @@ func TestNewTermGoesOn(t *testing.T) {
 
 // R13: a new term goes on although no client comes back, and with what is left of the
 // transaction's time.
-func TestNewTermNeedsNoClient(t *testing.T) {
+func TestNewTermResumesWithoutAClient(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		willing, late := r.id(), r.id()
-		for _, id := range []txn.TxID{willing, late} {
+		prompt, late := r.id(), r.id()
+		for _, id := range []txn.TxID{prompt, late} {
 			r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: make(chan struct{})})
 			r.submit(background, transfer(id, "a", "b"))
 		}
@@ -128,7 +128,7 @@ func TestNewTermNeedsNoClient(t *testing.T) {
 		r.fakes["b"].Script(prepareOp, late, participanttest.Answer{Hold: make(chan struct{})})
 		r.lead()
 		time.Sleep(3 * time.Second)
-		if tx := r.stored(willing); tx.State != txn.Committed {
+		if tx := r.stored(prompt); tx.State != txn.Committed {
 			t.Errorf("the new term left it %s", tx.State)
 		}
 		if tx := r.stored(late); tx.State != txn.Preparing {
@@ -150,26 +150,26 @@ func TestMessagesCarryTheirEpoch(t *testing.T) {
 		r.fakes["a"].Stage(r.branch(r.id(), 1)) // nobody drives it
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		time.Sleep(2 * time.Minute) // past a scan
-		told := map[participanttest.Op]int{}
+		calls := map[participanttest.Op]int{}
 		for _, f := range r.fakes {
 			for _, c := range f.Calls() {
 				if c.Op == participanttest.Recover {
 					continue
 				}
-				told[c.Op]++
+				calls[c.Op]++
 				if c.Branch.Epoch != 2 {
 					t.Errorf("in epoch 2 a branch was told to %s in epoch %d", c.Op, c.Branch.Epoch)
 				}
 			}
 		}
-		if told[prepareOp] != 2 || told[commitOp] != 2 || told[abortOp] != 1 {
-			t.Errorf("told %v", told)
+		if calls[prepareOp] != 2 || calls[commitOp] != 2 || calls[abortOp] != 1 {
+			t.Errorf("told %v", calls)
 		}
 	})
 }
 
 // R3: after its term a coordinator refuses, and nothing of the term is left.
-func TestNotLeading(t *testing.T) {
+func TestCallsFailAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.depose()
 		id := r.id()
@@ -188,10 +188,10 @@ func TestNotLeading(t *testing.T) {
 
 // R5: a definite refusal of staging is told as such: nothing was written, ask the
 // leader.
-func TestStagingOnADeposedLeader(t *testing.T) {
+func TestRejectedStagingReturnsNotLeader(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.log.withFate(func(txn.Command) fate { return fate{lost: true, err: ErrNotLeader} })
+		r.log.injectFaults(func(txn.Command) fault { return fault{lost: true, err: ErrNotLeader} })
 		_, err := r.run(background, transfer(id, "a"))
 		if !errors.Is(err, ErrNotLeader) || errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
@@ -206,7 +206,7 @@ func TestStagingOnADeposedLeader(t *testing.T) {
 }
 
 // R5: a client that goes away is told nothing definite, and leaves its transaction to run on.
-func TestClientGoesAway(t *testing.T) {
+func TestTransactionContinuesAfterItsClientCancels(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		release := make(chan struct{})

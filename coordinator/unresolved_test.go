@@ -90,7 +90,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 					t.Errorf("%s: %s was told %d times to abort", id, name, n)
 				}
 			}
-			r.isLost(id)
+			r.wantOutcomeLost(id)
 		}
 		for name, id := range map[string]txn.TxID{"b": lost, "c": orphan.TxID} {
 			if got := r.status(name, id, map[string]int{"b": 2, "c": 1}[name]); got != participants.StatusPrepared {
@@ -101,9 +101,9 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 			t.Errorf("a retry of what the backup knows: %v", err)
 		}
 
-		list, away, more, err := r.c.Unresolved(background)
-		if err != nil || len(away) != 0 || more || len(list) != 3 {
-			t.Fatalf("%d listed, away %v, more %t, %v", len(list), away, more, err)
+		list, unreachable, more, err := r.c.Unresolved(background)
+		if err != nil || len(unreachable) != 0 || more || len(list) != 3 {
+			t.Fatalf("%d listed, away %v, more %t, %v", len(list), unreachable, more, err)
 		}
 		for i, id := range ids {
 			if list[i].ID != id || (list[i].Transaction != nil) != (id == held) {
@@ -142,7 +142,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 }
 
 // isLost holds that nobody is told an outcome, and that nothing is run.
-func (r *rig) isLost(id txn.TxID) {
+func (r *rig) wantOutcomeLost(id txn.TxID) {
 	r.t.Helper()
 	calls := map[string]func() error{
 		"submit":  func() error { _, err := r.run(background, transfer(id, "a", "b")); return err },
@@ -195,7 +195,7 @@ func (r *rig) arbitrate(d txn.Decision, ids ...txn.TxID) {
 
 // What is held for an operator is not forgotten by its participants: the horizon that
 // they are told does not pass it.
-func TestHorizonWaitsForWhatIsHeld(t *testing.T) {
+func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		hold := make(chan struct{})
@@ -224,14 +224,14 @@ func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		time.Sleep(time.Second) // the first scan is over
 		r.fakes["a"].Script(participanttest.Recover, participanttest.AnyTx, participanttest.Answer{Hold: make(chan struct{})})
-		told := make(chan error, 1)
+		errs := make(chan error, 1)
 		go func() {
 			_, _, _, err := r.c.Unresolved(background)
-			told <- err
+			errs <- err
 		}()
 		time.Sleep(time.Second)
 		r.depose()
-		if err := <-told; err == nil {
+		if err := <-errs; err == nil {
 			t.Error("it was answered although its term was over")
 		}
 		if _, _, _, err := r.c.Unresolved(background); !errors.Is(err, ErrNotLeader) {
@@ -242,9 +242,9 @@ func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 }
 
 // A participant that keeps no record of ends still shows what it holds prepared.
-func TestEvidenceOfAListAlone(t *testing.T) {
-	hidden := func(d participants.Driver) participants.Driver { return unrecorded{d} }
-	play(t, Config{}, false, hidden, func(r *rig) {
+func TestEvidenceFallsBackToListingPreparedBranches(t *testing.T) {
+	hidden := func(d participants.Driver) participants.Driver { return withoutStatus{d} }
+	runWithDriver(t, Config{}, false, hidden, func(r *rig) {
 		b := r.save()
 		orphan := r.branch(r.id(), 3)
 		orphan.Epoch = r.epoch
@@ -262,16 +262,16 @@ func TestEvidenceOfAListAlone(t *testing.T) {
 }
 
 // unrecorded hides the participants' record of ends.
-type unrecorded struct{ participants.Driver }
+type withoutStatus struct{ participants.Driver }
 
-func (d unrecorded) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (d withoutStatus) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := d.Driver.Open(ctx, r, log)
 	return struct{ participants.Participant }{p}, err
 }
 
 // What a participant holds that cannot list it no scan finds: an operator's decision
 // reaches it all the same, and once more when it is said once more (R10, R15).
-func TestAnOperatorReachesWhatCannotBeListed(t *testing.T) {
+func TestOperatorDecisionReachesParticipantsThatCannotRecover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["c"].Mute(true)
 		b := r.save()

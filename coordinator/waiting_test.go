@@ -16,14 +16,14 @@ import (
 )
 
 // refuses has a participant refuse calls, until Unscript.
-func (r *rig) refuses(name string, id txn.TxID, ops ...participanttest.Op) {
+func (r *rig) failCalls(name string, id txn.TxID, ops ...participanttest.Op) {
 	for _, op := range ops {
 		r.fakes[name].Script(op, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errDown, Stay: true})
 	}
 }
 
 // mustOwe checks an answer, who owes it an acknowledgement, and that it came after a time.
-func (r *rig) mustOwe(began time.Time, after time.Duration, res Result, err error, want txn.Decision, owed ...string) {
+func (r *rig) wantResponse(began time.Time, after time.Duration, res Result, err error, want txn.Decision, owed ...string) {
 	r.t.Helper()
 	r.mustDecide(res, err, want)
 	if res.Delivered != (len(owed) == 0) || !slices.Equal(res.Owed, owed) {
@@ -34,14 +34,14 @@ func (r *rig) mustOwe(began time.Time, after time.Duration, res Result, err erro
 	}
 }
 
-func TestAbortIsToldWithoutTheDead(t *testing.T) {
+func TestAbortReturnsWhileParticipantIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 10 * time.Millisecond
-		r.refuses("b", participanttest.AnyTx, prepareOp, abortOp)
+		r.failCalls("b", participanttest.AnyTx, prepareOp, abortOp)
 		for range 3 * downAfter { // b counts as down after some of them
 			id, began := r.id(), time.Now()
 			res, err := r.run(background, transfer(id, "a", "b"))
-			r.mustOwe(began, 2*r.log.latency, res, err, txn.Abort, "b")
+			r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort, "b")
 			r.wantCalls("a", id, prepareOp, abortOp)
 		}
 
@@ -49,9 +49,9 @@ func TestAbortIsToldWithoutTheDead(t *testing.T) {
 		r.fakes["a"].Script(abortOp, slow, participanttest.Answer{Delay: 2 * time.Second})
 		began := time.Now()
 		res, err := r.run(background, transfer(slow, "a", "b"))
-		r.mustOwe(began, 2*time.Second+2*r.log.latency, res, err, txn.Abort, "b")
-		if told, err := r.c.Inquire(background, slow); err != nil || !slices.Equal(told.Owed, []string{"b"}) {
-			t.Errorf("asked again, %q owe an answer (%v)", told.Owed, err)
+		r.wantResponse(began, 2*time.Second+2*r.log.latency, res, err, txn.Abort, "b")
+		if again, err := r.c.Inquire(background, slow); err != nil || !slices.Equal(again.Owed, []string{"b"}) {
+			t.Errorf("asked again, %q owe an answer (%v)", again.Owed, err)
 		}
 
 		r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
@@ -59,7 +59,7 @@ func TestAbortIsToldWithoutTheDead(t *testing.T) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty"), Delay: time.Millisecond})
 		began = time.Now()
 		res, err = r.run(background, transfer(r.id(), "a", "b"))
-		r.mustOwe(began, 2*r.log.latency, res, err, txn.Abort) // b is back, as its vote says
+		r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort) // b is back, as its vote says
 	})
 }
 
@@ -67,7 +67,7 @@ func TestCommitWaitsForARestart(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const restart = 4 * time.Second
 		id := r.id()
-		r.refuses("b", id, commitOp)
+		r.failCalls("b", id, commitOp)
 		time.AfterFunc(restart, func() { r.fakes["b"].Unscript(commitOp, id) })
 		began := time.Now()
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
@@ -77,15 +77,15 @@ func TestCommitWaitsForARestart(t *testing.T) {
 	})
 }
 
-func TestCommitIsToldWithoutTheDead(t *testing.T) {
+func TestCommitReturnsAfterAGracePeriodWhileParticipantIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		grace := r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout
 		id := r.id()
-		r.refuses("b", id, commitOp)
+		r.failCalls("b", id, commitOp)
 		for range 2 { // whoever asks again waits again, for b may be back
 			began := time.Now()
 			res, err := r.run(background, transfer(id, "a", "b"))
-			r.mustOwe(began, grace, res, err, txn.Commit, "b")
+			r.wantResponse(began, grace, res, err, txn.Commit, "b")
 		}
 		r.fakes["b"].Unscript(commitOp, id)
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
@@ -96,8 +96,8 @@ func TestCommitIsToldWithoutTheDead(t *testing.T) {
 }
 
 // A statement has its transaction's time, and whoever meets a bound is told which.
-func TestBoundsAreNamed(t *testing.T) {
-	for name, story := range map[string]struct {
+func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
+	for name, scenario := range map[string]struct {
 		cfg     Config
 		timeout time.Duration
 		takes   time.Duration
@@ -109,19 +109,19 @@ func TestBoundsAreNamed(t *testing.T) {
 		"past the operator's": {Config{PrepareTimeout: 2 * time.Second}, time.Minute, time.Hour, txn.ReasonUnavailable, []string{"2s", "--prepare-timeout"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run(t, story.cfg, func(r *rig) {
+			run(t, scenario.cfg, func(r *rig) {
 				s := transfer(r.id(), "a", "b")
-				s.Timeout = story.timeout
-				r.fakes["b"].Script(prepareOp, s.ID, participanttest.Answer{Delay: story.takes})
+				s.Timeout = scenario.timeout
+				r.fakes["b"].Script(prepareOp, s.ID, participanttest.Answer{Delay: scenario.takes})
 				res, err := r.run(background, s)
 				if err != nil {
 					t.Fatal(err)
 				}
 				why := res.Transaction.Reason
-				if why.Code != story.want || res.Decision() == txn.Commit != (story.want == txn.ReasonNone) {
+				if why.Code != scenario.want || res.Decision() == txn.Commit != (scenario.want == txn.ReasonNone) {
 					t.Errorf("%s: %s", res.Decision(), why)
 				}
-				for _, word := range story.named {
+				for _, word := range scenario.named {
 					if !strings.Contains(why.Detail, word) {
 						t.Errorf("%q does not name %q", why.Detail, word)
 					}
@@ -132,10 +132,10 @@ func TestBoundsAreNamed(t *testing.T) {
 }
 
 // An application's no is the reason that is told, whichever branch had no answer first.
-func TestNoGoesBeforeSilence(t *testing.T) {
+func TestNoVoteTakesPrecedenceOverAFailedPrepare(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 100 * time.Millisecond
-		r.refuses("a", participanttest.AnyTx, prepareOp)
+		r.failCalls("a", participanttest.AnyTx, prepareOp)
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("no money"), Delay: time.Millisecond})
 		res := r.mustRun(transfer(r.id(), "a", "b"), txn.Abort)
 		if want := (txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "no money"}); res.Transaction.Reason != want {

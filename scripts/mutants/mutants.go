@@ -41,7 +41,7 @@ var mutants = []mutant{
 		in:     "coordinator/node lossCheck.check", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
 	},
 	{
-		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRefusedDecisionIsPaced",
+		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRejectedDecisionIsRetriedWithBackoff",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
 		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares()}", to: `
 			a := Acts{Propose: d.consider(), Calls: d.nextPrepares()}
@@ -143,7 +143,7 @@ var mutants = []mutant{
 		in:     "fsm/txn Contention.Resume", from: "now >= tx.Deadline()", to: "now < 0",
 	},
 	{
-		name: "slow-holder-is-a-deadlock", rules: "R14", levels: "1", test: "coordinator.TestQueuesBehindASlowTransactionAreNoDeadlock",
+		name: "slow-holder-is-a-deadlock", rules: "R14", levels: "1", test: "coordinator.TestWaitsBehindASlowTransactionAreNotADeadlock",
 		breaks: "Transactions that queue behind a slow one are aborted as if they were deadlocked.",
 		in:     "fsm/txn Contention.oldestRunning", from: "c.Drives == nil", to: "c != nil",
 	},
@@ -314,12 +314,12 @@ var mutants = []mutant{
 		in:     "coordinator/node Proven.Apply", from: "len(p.recent) > maxInFlight", to: "len(p.recent) > 0",
 	},
 	{
-		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestRefusedDecisionIsPaced",
+		name: "told-when-proposed", rules: "R2", levels: "13", test: "TestRejectedDecisionIsRetriedWithBackoff",
 		breaks: "The client receives the outcome when the decision is proposed.",
 		in:     "coordinator drive.write", from: "d.noteProposal(c)", to: "if _, decides := c.(txn.Decide); decides { d.decided = true; d.notifyWaiters() }",
 	},
 	{
-		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "TestQueuedPrepareWaitsForStagingWhereItMust",
+		name: "queued-prepare-does-not-wait", rules: "R4", levels: "1", test: "TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover",
 		breaks: "A prepare in a queue does not wait for staging at a participant that cannot list.",
 		in:     "coordinator participantQueue.prepare", from: "!p.Recovers()", to: "ctx.Err() != nil",
 	},
@@ -334,22 +334,22 @@ var mutants = []mutant{
 		in:     "coordinator Coordinator.Inquire", from: "c.log.Barrier(ctx)", to: "ctx.Err()",
 	},
 	{
-		name: "orphan-aborted-unlogged", rules: "R6", levels: "13", test: "TestOrphans",
+		name: "orphan-aborted-unlogged", rules: "R6", levels: "13", test: "TestScanAbortsOnlyOrphans",
 		breaks: "An orphan of an unknown transaction is aborted without a tombstone.",
 		in:     "coordinator orphanScanner.end", from: "tx, err = t.propose(ctx, txn.Presume{ID: b.txid})", to: "tx = &txn.Transaction{ID: b.txid, State: txn.Aborted}",
 	},
 	{
-		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "TestScanActsOnWhatBothListsHold",
+		name: "scan-trusts-one-list", rules: "R6", levels: "1", test: "TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier",
 		breaks: "The scan acts on branches that appear only in its first listing.",
 		in:     "coordinator orphanScanner.confirm", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
 	},
 	{
-		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "TestHorizonWaitsForWhatIsOwed",
+		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "Delivery to a branch stops after ten attempts.",
 		in:     "coordinator participantQueue.deliveryFailed", from: "q.scheduleOf(c).push(c)", to: "if branch.attempts < 10 { q.scheduleOf(c).push(c) }",
 	},
 	{
-		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonWaitsForWhatIsOwed",
+		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "A participant receives a horizon that is past a transaction not yet delivered to it.",
 		in:     "coordinator participantQueue.branch", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
 	},
@@ -419,7 +419,7 @@ var mutants = []mutant{
 		in:     "cluster Node.MajorityClock", from: "clocks[quorum-1].Add", to: "clocks[0].Add",
 	},
 	{
-		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "TestNewTermNeedsNoClient",
+		name: "preparing-is-not-taken-over", rules: "R13", levels: "1", test: "TestNewTermResumesWithoutAClient",
 		breaks: "A new leader ignores transactions that were preparing.",
 		in:     "coordinator term.takeOver", from: "t.resume(tx)", to: "if tx.State != txn.Preparing { t.resume(tx) }",
 	},

@@ -16,7 +16,7 @@ import (
 )
 
 // wantNothingHeld checks that the term holds nothing for transactions that are over.
-func (r *rig) wantNothingHeld() {
+func (r *rig) wantNoLeaks() {
 	r.t.Helper()
 	synctest.Wait()
 	t := r.c.current()
@@ -35,7 +35,7 @@ func (r *rig) wantNothingHeld() {
 
 // An abort of an unknown txid is applied before a staging that had no prepare leave:
 // the submission ends at once, and no quota is lost.
-func TestTombstoneBeforeStagingWithoutPrepares(t *testing.T) {
+func TestTombstoneBeforeStagingEndsTheSubmission(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Mute(true)
 		r.log.latency = time.Second
@@ -59,20 +59,20 @@ func TestTombstoneBeforeStagingWithoutPrepares(t *testing.T) {
 		}
 		<-aborted
 		r.wantCalls("a", id)
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
 // A begin that is refused by the state machine, because its id expired on the way,
 // ends there: no branch has prepared, and nothing is owed.
-func TestBeginRefused(t *testing.T) {
+func TestRejectedBeginProposesNoDecision(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		decides := 0
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			if _, ok := c.(txn.Decide); ok {
 				decides++
 			}
-			return fate{lost: true, err: txn.ErrExpired}
+			return fault{lost: true, err: txn.ErrExpired}
 		})
 		if _, err := r.c.Begin(background, r.id(), time.Minute); !errors.Is(err, txn.ErrExpired) {
 			t.Fatalf("got %v", err)
@@ -81,21 +81,21 @@ func TestBeginRefused(t *testing.T) {
 		if decides != 0 {
 			t.Errorf("%d decisions proposed", decides)
 		}
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
 // R5: where staging a begin has failed, the client's next attempt begins it.
-func TestUnknownBeginCanBeRepeated(t *testing.T) {
+func TestBeginCanBeRetriedAfterAnUnknownOutcome(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		struck := false
-		r.log.withFate(func(c txn.Command) fate {
-			if _, ok := c.(txn.Stage); ok && !struck {
-				struck = true
-				return fate{lost: true, err: ErrOutcomeUnknown}
+		injected := false
+		r.log.injectFaults(func(c txn.Command) fault {
+			if _, ok := c.(txn.Stage); ok && !injected {
+				injected = true
+				return fault{lost: true, err: ErrOutcomeUnknown}
 			}
-			return fate{}
+			return fault{}
 		})
 		if _, err := r.c.Begin(background, id, time.Minute); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
@@ -108,27 +108,27 @@ func TestUnknownBeginCanBeRepeated(t *testing.T) {
 }
 
 // A log that refuses a decision over and over is not asked without pause.
-func TestRefusedDecisionIsPaced(t *testing.T) {
+func TestRejectedDecisionIsRetriedWithBackoff(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		decides := 0
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			if _, ok := c.(txn.Decide); ok {
 				decides++
-				return fate{lost: true, err: errors.New("refused")}
+				return fault{lost: true, err: errors.New("refused")}
 			}
-			return fate{}
+			return fault{}
 		})
 		if _, err := r.run(background, transfer(r.id(), "a", "b")); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("got %v", err)
 		}
 		time.Sleep(10 * time.Minute)
 		synctest.Wait()
-		if most := 10 * 60; decides < 2 || decides > most {
-			t.Errorf("%d decisions proposed in ten minutes, want some and at most %d", decides, most)
+		if limit := 10 * 60; decides < 2 || decides > limit {
+			t.Errorf("%d decisions proposed in ten minutes, want some and at most %d", decides, limit)
 		}
-		r.log.withFate(nil)
+		r.log.injectFaults(nil)
 		time.Sleep(time.Minute)
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
@@ -140,12 +140,12 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		release := make(chan struct{})
 		r.fakes["b"].Script(commitOp, id, participanttest.Answer{Hold: release})
 		acknowledgements := 0
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			if _, ok := c.(txn.Acknowledge); !ok {
-				return fate{}
+				return fault{}
 			}
 			acknowledgements++
-			return fate{lost: true, err: ErrOutcomeUnknown}
+			return fault{lost: true, err: ErrOutcomeUnknown}
 		})
 		r.log.barrier = func() error { return errors.New("no barrier yet") }
 		s := transfer(id, "a", "b")
@@ -157,7 +157,7 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		r.log.mu.Unlock()
 		// a's receipt is logged alone after a while; b's comes while that is on its way.
 		poll.Until(t, "the first receipt to leave the queue", func() bool {
-			return !r.asksTerm(func(t *term) bool { return len(t.receipts) > 0 })
+			return !r.inspectTerm(func(t *term) bool { return len(t.receipts) > 0 })
 		})
 		close(release)
 		time.Sleep(time.Minute)
@@ -165,7 +165,7 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		if acknowledgements != 1 {
 			t.Errorf("%d acknowledgements proposed, want the first alone", acknowledgements)
 		}
-		r.log.withFate(nil)
+		r.log.injectFaults(nil)
 		r.log.mu.Lock()
 		r.log.barrier = nil
 		r.log.mu.Unlock()
@@ -173,17 +173,17 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		if tx := r.stored(id); tx.State != txn.Committed {
 			t.Errorf("ended %s", tx.State)
 		}
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
 // asksTerm puts a question to the term.
-func (r *rig) asksTerm(question func(*term) bool) bool {
+func (r *rig) inspectTerm(check func(*term) bool) bool {
 	synctest.Wait()
 	t := r.c.current()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return question(t)
+	return check(t)
 }
 
 // R14: payloads of enlisted branches count against the bound too, from the moment
@@ -221,7 +221,7 @@ func TestEnlistedPayloadsAreBounded(t *testing.T) {
 			t.Errorf("after the other's end: %v", err)
 		}
 		time.Sleep(2 * time.Minute) // two runs out of time
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
@@ -230,16 +230,16 @@ func TestEnlistedPayloadsAreBounded(t *testing.T) {
 func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.log.withFate(func(c txn.Command) fate {
+		r.log.injectFaults(func(c txn.Command) fault {
 			switch c := c.(type) {
 			case txn.Stage:
-				return fate{lost: true, err: ErrTooLarge}
+				return fault{lost: true, err: ErrTooLarge}
 			case txn.Decide:
 				if payloadBytes(c.Branches) > 0 {
 					t.Error("the abort carries payloads")
 				}
 			}
-			return fate{}
+			return fault{}
 		})
 		if _, err := r.run(background, transfer(id, "a", "b")); !errors.Is(err, ErrTooLarge) {
 			t.Fatalf("got %v", err)
@@ -248,12 +248,12 @@ func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 		if tx := r.stored(id); tx == nil || tx.State != txn.Aborted {
 			t.Errorf("the log has %+v", tx)
 		}
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
 
 // R3: an enlisting that meets the end of the term changes nothing in it.
-func TestEnlistAfterTheTerm(t *testing.T) {
+func TestEnlistFailsAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		if _, err := r.c.Begin(background, id, time.Minute); err != nil {
@@ -282,7 +282,7 @@ func TestEnlistAfterTheTerm(t *testing.T) {
 
 // R4: whether a participant can list what it holds prepared is asked once more when
 // the prepare leaves: the registration may have changed while it was queued.
-func TestQueuedPrepareWaitsForStagingWhereItMust(t *testing.T) {
+func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1}, func(r *rig) {
 		r.log.latency = time.Second
 		first, second := r.id(), r.id()
@@ -305,23 +305,23 @@ func TestQueuedPrepareWaitsForStagingWhereItMust(t *testing.T) {
 }
 
 // R14: commands of callers that have gone are bounded while the log stalls.
-func TestCallersComeAndGo(t *testing.T) {
+func TestCommandsOfCanceledCallersAreBounded(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour
-		gone, cancel := context.WithCancel(background)
+		canceled, cancel := context.WithCancel(background)
 		cancel()
 		term := r.c.current()
 		id := r.id()
 		for i := range maxCallerCommands {
-			if _, err := term.propose(gone, txn.Presume{ID: id}); !errors.Is(err, ErrOutcomeUnknown) {
+			if _, err := term.propose(canceled, txn.Presume{ID: id}); !errors.Is(err, ErrOutcomeUnknown) {
 				t.Fatalf("command %d: %v", i+1, err)
 			}
 		}
 		var busy *BusyError
-		if _, err := term.propose(gone, txn.Presume{ID: id}); !errors.As(err, &busy) {
+		if _, err := term.propose(canceled, txn.Presume{ID: id}); !errors.As(err, &busy) {
 			t.Errorf("past the bound: %v", err)
 		}
 		time.Sleep(3 * time.Hour)
-		r.wantNothingHeld()
+		r.wantNoLeaks()
 	})
 }
