@@ -32,8 +32,8 @@ func (r *rig) inquireKey(key string, want txn.Decision) Result {
 	return res
 }
 
-// submitBlocked returns an order and its first run, once a lock at b has aborted that run and the
-// order waits for the next. That one would commit.
+// submitBlocked submits a keyed request, and returns it with the txid of its first run once a lock conflict
+// at b has aborted that run. The request is then waiting to start its next run, which would commit.
 func (r *rig) submitBlocked(key string) (*submission, txn.TxID) {
 	r.fakes["b"].Script(prepareOp, participanttest.AnyTx, lockedRow)
 	w := r.submit(background, keyedTransfer(key, "a", "b"))
@@ -240,7 +240,7 @@ func TestAbortByKeyAffectsOneOwner(t *testing.T) {
 		r.mustRun(s, txn.Abort)
 		r.inquireKey("o1", txn.Commit) // A caller without an identity could be either of them.
 
-		// This commit from before authentication may be ann's, or may be none of her business.
+		// This commit was made before authentication was enabled, so it may or may not belong to ann.
 		r.mustRun(keyedTransfer("o2", "a"), txn.Commit)
 		if _, err := r.c.InquireKey(asAnn, ann, "o2"); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("InquireKey returned %v", err)

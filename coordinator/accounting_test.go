@@ -1,7 +1,7 @@
 package coordinator
 
-// That what the term counts comes out even and stays within its bounds, and that nothing
-// turns in circles, however a transaction or the term ends.
+// These tests check that the term's counters stay within their limits and return to zero, and that nothing is
+// retried in a busy loop, however a transaction or the term ends.
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// wantNothingHeld checks that the term holds nothing for transactions that are over.
+// wantNoLeaks checks that the term holds no resources for finished transactions.
 func (r *rig) wantNoLeaks() {
 	r.t.Helper()
 	synctest.Wait()
@@ -33,8 +33,8 @@ func (r *rig) wantNoLeaks() {
 	}
 }
 
-// An abort of an unknown txid is applied before a staging that had no prepare leave:
-// the submission ends at once, and no quota is lost.
+// The abort of an unknown txid is applied before its staging, and no prepare has been sent. The submission
+// ends immediately and leaks no quota.
 func TestTombstoneBeforeStagingEndsTheSubmission(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Mute(true)
@@ -55,7 +55,7 @@ func TestTombstoneBeforeStagingEndsTheSubmission(t *testing.T) {
 		}
 		r.mustDecide(w.result, w.err, txn.Abort)
 		if !w.result.Delivered {
-			t.Error("nothing was prepared, and yet something is to be delivered")
+			t.Error("a delivery is pending although nothing was prepared")
 		}
 		<-aborted
 		r.wantCalls("a", id)
@@ -63,8 +63,8 @@ func TestTombstoneBeforeStagingEndsTheSubmission(t *testing.T) {
 	})
 }
 
-// A begin that is refused by the state machine, because its id expired on the way,
-// ends there: no branch has prepared, and nothing is owed.
+// The state machine rejects a Begin whose txid expired during replication. No branch has prepared, so there
+// is nothing to abort.
 func TestRejectedBeginProposesNoDecision(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		decides := 0
@@ -85,7 +85,7 @@ func TestRejectedBeginProposesNoDecision(t *testing.T) {
 	})
 }
 
-// R5: where staging a begin has failed, the client's next attempt begins it.
+// If the staging of a Begin is lost, the client's retry opens the transaction (R5).
 func TestBeginCanBeRetriedAfterAnUnknownOutcome(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -102,12 +102,11 @@ func TestBeginCanBeRetriedAfterAnUnknownOutcome(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if tx, err := r.c.Begin(background, id, time.Minute); err != nil || tx.State != txn.Active {
-			t.Errorf("begun again: %v, %v", tx, err)
+			t.Errorf("second Begin: %v, %v", tx, err)
 		}
 	})
 }
 
-// A log that refuses a decision over and over is not asked without pause.
 func TestRejectedDecisionIsRetriedWithBackoff(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		decides := 0
@@ -132,8 +131,8 @@ func TestRejectedDecisionIsRetriedWithBackoff(t *testing.T) {
 	})
 }
 
-// R5: a transaction that is stopped proposes nothing more, receipts that came
-// meanwhile included. The transaction ends all the same.
+// After an unknown outcome, a drive proposes nothing more, not even receipts that have arrived since. The
+// transaction still finishes once a barrier passes (R5).
 func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -155,7 +154,8 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		r.log.mu.Lock()
 		r.log.latency = 10 * time.Millisecond
 		r.log.mu.Unlock()
-		// a's receipt is logged alone after a while; b's comes while that is on its way.
+		// The receipt from a is proposed alone after ReceiptDelay. The one from b arrives during its
+		// replication.
 		poll.Until(t, "the first receipt to leave the queue", func() bool {
 			return !r.inspectTerm(func(t *term) bool { return len(t.receipts) > 0 })
 		})
@@ -163,7 +163,7 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if acknowledgements != 1 {
-			t.Errorf("%d acknowledgements proposed, want the first alone", acknowledgements)
+			t.Errorf("%d acknowledgements proposed, want only the first", acknowledgements)
 		}
 		r.log.injectFaults(nil)
 		r.log.mu.Lock()
@@ -177,7 +177,7 @@ func TestStoppedTransactionLogsNoReceipts(t *testing.T) {
 	})
 }
 
-// asksTerm puts a question to the term.
+// inspectTerm calls check with the term locked.
 func (r *rig) inspectTerm(check func(*term) bool) bool {
 	synctest.Wait()
 	t := r.c.current()
@@ -186,8 +186,7 @@ func (r *rig) inspectTerm(check func(*term) bool) bool {
 	return check(t)
 }
 
-// R14: payloads of enlisted branches count against the bound too, from the moment
-// in which they are on their way.
+// The payload of an enlisted branch counts against the limit as soon as it is proposed (R14).
 func TestEnlistedPayloadsAreBounded(t *testing.T) {
 	run(t, Config{MaxUndecidedBytes: 1000}, func(r *rig) {
 		one, two := r.id(), r.id()
@@ -206,7 +205,7 @@ func TestEnlistedPayloadsAreBounded(t *testing.T) {
 		synctest.Wait()
 		var busy *BusyError
 		if _, err := r.c.Enlist(background, two, txn.NewBranch("a", big)); !errors.As(err, &busy) {
-			t.Errorf("while the other is on its way: %v", err)
+			t.Errorf("while the other is being replicated: %v", err)
 		}
 		if err := <-done; err != nil {
 			t.Fatal(err)
@@ -218,15 +217,14 @@ func TestEnlistedPayloadsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.c.Enlist(background, two, txn.NewBranch("a", big)); err != nil {
-			t.Errorf("after the other's end: %v", err)
+			t.Errorf("after the other has ended: %v", err)
 		}
-		time.Sleep(2 * time.Minute) // two runs out of time
+		time.Sleep(2 * time.Minute) // two times out
 		r.wantNoLeaks()
 	})
 }
 
-// An abort of what was refused for its size carries no payloads, or it would be
-// refused as well.
+// If a staging is rejected as too large, the abort must omit the payloads, or it would be rejected too.
 func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -252,7 +250,7 @@ func TestRefusedStagingIsAbortedWithoutPayloads(t *testing.T) {
 	})
 }
 
-// R3: an enlisting that meets the end of the term changes nothing in it.
+// An Enlist call does not modify a term that has ended (R3).
 func TestEnlistFailsAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -280,8 +278,8 @@ func TestEnlistFailsAfterTheTermEnds(t *testing.T) {
 	})
 }
 
-// R4: whether a participant can list what it holds prepared is asked once more when
-// the prepare leaves: the registration may have changed while it was queued.
+// A prepare may precede its staging only if the participant can list its prepared branches (R4). That is
+// checked again when the prepare is sent, because the registration may have changed while it was queued.
 func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1}, func(r *rig) {
 		r.log.latency = time.Second
@@ -292,7 +290,7 @@ func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		two := r.submit(background, transfer(second, "a"))
 		synctest.Wait()
-		r.fakes["a"].Mute(true) // and now it is one that cannot list
+		r.fakes["a"].Mute(true) // it can no longer list its prepared branches
 		close(release)
 		synctest.Wait()
 		if tx := r.stored(second); tx != nil {
@@ -304,7 +302,7 @@ func TestQueuedPrepareWaitsForStagingIfParticipantCannotRecover(t *testing.T) {
 	})
 }
 
-// R14: commands of callers that have gone are bounded while the log stalls.
+// While the log is stalled, the commands left behind by canceled callers are bounded (R14).
 func TestCommandsOfCanceledCallersAreBounded(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour

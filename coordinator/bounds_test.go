@@ -1,6 +1,6 @@
 package coordinator
 
-// What is bounded, refused before it begins, and kept from spreading (R10, R14).
+// These tests cover resource limits, input validation and the isolation of failing participants (R10, R14).
 
 import (
 	"context"
@@ -15,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R14: a participant that never answers costs no goroutine for each transaction
-// that waits for it, is refused past its quota, and slows nobody else down.
+// A participant that never responds does not cost a goroutine for each waiting transaction. Transactions
+// beyond its quota are rejected, and other participants are not slowed down (R14).
 func TestDeadParticipantIsBounded(t *testing.T) {
 	const waiting = 2000
 	cfg := Config{MaxUnfinishedPerParticipant: waiting, DefaultTimeout: time.Hour, PreparesInFlight: 32, DeliveriesInFlight: 16}
@@ -38,7 +38,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 		wantBusy(t, "past the quota", err)
 		start := time.Now()
 		r.mustRun(transfer(r.id(), "a", "c"), txn.Commit)
-		if took := time.Since(start); took > 2*r.log.latency { // virtual: staging and decision
+		if took := time.Since(start); took > 2*r.log.latency { // in virtual time, for the staging and the decision
 			t.Errorf("a transaction elsewhere took %s", took)
 		}
 
@@ -50,8 +50,7 @@ func TestDeadParticipantIsBounded(t *testing.T) {
 	})
 }
 
-// R14: a branch that alone fails does not hold up its neighbours at the same
-// participant.
+// A branch that keeps failing does not delay other branches at the same participant (R14).
 func TestPoisonedBranchDoesNotDelayOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
@@ -64,14 +63,13 @@ func TestPoisonedBranchDoesNotDelayOthers(t *testing.T) {
 			start := time.Now()
 			res := r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 			if took := time.Since(start); !res.Delivered || took > r.c.cfg.BackoffCap {
-				t.Fatalf("a neighbour took %s, delivered %t", took, res.Delivered)
+				t.Fatalf("another transaction took %s, delivered %t", took, res.Delivered)
 			}
 		}
 	})
 }
 
-// R4 and R14: bad input is refused before anything leaves this node, and leaves nothing
-// behind.
+// Invalid input is rejected before anything is proposed or sent to a participant (R4, R14).
 func TestInvalidSubmissionsLeaveNothingBehind(t *testing.T) {
 	run(t, Config{MaxPayload: 100, MaxTransactionBytes: 150}, func(r *rig) {
 		ok := func() Submission { return transfer(r.id(), "a", "b") }
@@ -107,8 +105,7 @@ func TestInvalidSubmissionsLeaveNothingBehind(t *testing.T) {
 	})
 }
 
-// The cost that the design sets: one staging, one decision, and one receipt for
-// the whole transaction.
+// A transaction costs one staging, one decision and one command for all of its receipts.
 func TestTransactionWritesThreeCommands(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const n = 20
@@ -124,8 +121,8 @@ func TestTransactionWritesThreeCommands(t *testing.T) {
 	})
 }
 
-// A changed registration is opened anew, once the calls under way are done; a
-// deleted one is closed.
+// The driver of a changed registration is reopened once its calls in flight have ended. The driver of a
+// deleted registration is closed.
 func TestDriverFollowsRegistrationChanges(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
@@ -134,7 +131,7 @@ func TestDriverFollowsRegistrationChanges(t *testing.T) {
 		if got := r.revision("a"); got != 2 {
 			t.Errorf("a is open at revision %d", got)
 		}
-		// A call that is under way is waited for, and then all goes on.
+		// The change waits for a call in flight, and both transactions commit.
 		slow := r.id()
 		r.fakes["a"].Script(participanttest.Prepare, slow, participanttest.Answer{Delay: time.Second})
 		inFlight := r.submit(background, transfer(slow, "a", "b"))
@@ -165,13 +162,13 @@ func TestDriverFollowsRegistrationChanges(t *testing.T) {
 	})
 }
 
-// R10 and R11: the horizon that a participant is told never passes a branch that
-// it is owed, or it could forget the proof that it committed before the
-// acknowledgement arrives. Other participants are not held back.
+// The horizon sent to a participant never passes a branch that it has yet to acknowledge. Otherwise it could
+// forget its proof of the commit while the commit is still being retried (R10, R11). The horizon of other
+// participants advances as usual.
 func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		stuck := r.id()
-		lost := participanttest.Answer{Err: errors.New("answer lost"), Stay: true} // carried out, every time
+		lost := participanttest.Answer{Err: errors.New("answer lost"), Stay: true} // the commit takes effect every time
 		r.fakes["b"].Script(commitOp, stuck, lost)
 		s := transfer(stuck, "a", "b")
 		s.Wait = WaitDecision
@@ -185,7 +182,7 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		for _, c := range r.fakes["b"].Calls() {
 			if c.Branch.Horizon > stuck.Time() {
-				t.Errorf("b, which is owed a branch of %s, was told the horizon %s", stuck.Time().Std(), c.Branch.Horizon.Std())
+				t.Errorf("b, which is owed a branch of %s, received the horizon %s", stuck.Time().Std(), c.Branch.Horizon.Std())
 			}
 		}
 		var sent txn.Time
@@ -193,7 +190,7 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 			sent = max(sent, c.Branch.Horizon)
 		}
 		if sent != horizon {
-			t.Errorf("a was told the horizon %s, want %s", sent.Std(), horizon.Std())
+			t.Errorf("a received the horizon %s, want %s", sent.Std(), horizon.Std())
 		}
 		r.fakes["b"].Unscript(commitOp, stuck)
 		time.Sleep(time.Minute)
@@ -203,8 +200,8 @@ func TestHorizonNeverPassesAnUndeliveredBranch(t *testing.T) {
 	})
 }
 
-// R10 and R11: while a commit keeps failing, nobody who submits the txid is told
-// that it is delivered; the decision is told in time for the client's deadline.
+// While a commit keeps failing, Submit returns the decision before the client's deadline, and never reports
+// it as delivered (R10, R11).
 func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -215,7 +212,7 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 			cancel()
 			r.mustDecide(res, err, txn.Commit)
 			if res.Delivered {
-				t.Fatal("told delivered while a branch had not acknowledged")
+				t.Fatal("reported as delivered while a branch had not acknowledged")
 			}
 		}
 		time.Sleep(time.Hour)
@@ -224,7 +221,7 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 		}
 		d := r.c.Deliveries(id)
 		if d[1].Attempts < 100 || d[1].LastError == "" {
-			t.Errorf("an hour of retries is told as %+v", d[1])
+			t.Errorf("an hour of retries is reported as %+v", d[1])
 		}
 		tries := r.fakes["b"].Count(commitOp, id)
 		if limit := 3600*2/10 + 200; tries > limit { // full jitter: half the cap on average
@@ -238,8 +235,7 @@ func TestNotDeliveredBeforeEveryBranchAcknowledged(t *testing.T) {
 	})
 }
 
-// R11: a retry is answered with the recorded outcome even where a participant has
-// been deleted since.
+// A retry gets the recorded outcome even if a participant has been deleted since (R11).
 func TestRetryIsAnsweredAfterItsParticipantIsDeleted(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()

@@ -16,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R10 and R14: a delivery that hangs is tried again when its own timeout is over,
-// however long that of a prepare which left before it.
+// A delivery that hangs is retried after the delivery timeout, even if an earlier prepare with a much longer
+// timeout is still in flight (R10, R14).
 func TestDeliveryTimeoutIsIndependentOfPrepareTimeout(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Hour, DeliveryTimeout: time.Second, MaxTimeout: time.Hour}
 	run(t, cfg, func(r *rig) {
@@ -40,11 +40,11 @@ func TestDeliveryTimeoutIsIndependentOfPrepareTimeout(t *testing.T) {
 	})
 }
 
-// neverSent is a driver whose participant holds the calls that were started, and lets
-// none of them leave. Only prepares can be started.
+// neverSent is a driver that accepts asynchronous prepares and never sends them. It declines to start other
+// kinds of call asynchronously.
 type neverSent struct {
 	participants.Participant
-	cancelable bool // its calls can be given up
+	cancelable bool // whether Cancel succeeds
 	mu         sync.Mutex
 	held       []participants.Listener // guarded by mu
 }
@@ -65,7 +65,7 @@ func (u *neverSent) Start(c participants.Call, to participants.Listener) (partic
 	return u, true
 }
 
-// Cancel comes too late, unless it is silent: the listener is about to hear.
+// Cancel normally reports that it is too late, which means that the listener is about to be called.
 func (u *neverSent) Cancel() bool { return u.cancelable }
 
 func (u *neverSent) release() { u.fail(participants.ErrNotStarted) }
@@ -79,19 +79,19 @@ func (u *neverSent) fail(err error) {
 	u.held = nil
 }
 
-// withNeverSent has c be such a participant, opened, and returns it.
+// withNeverSent registers c with a neverSent driver, opens it and returns the driver.
 func withNeverSent(r *rig) *neverSent {
 	u := &neverSent{Participant: r.fakes["c"]}
 	r.c.drivers["never-sent"] = u
 	r.log.mu.Lock()
 	r.log.participants["c"] = participants.Registration{Name: "c", Driver: "never-sent", Revision: 2}
 	r.log.mu.Unlock()
-	res, err := r.run(background, transfer(r.id(), "c")) // by a call, which opens it
+	res, err := r.run(background, transfer(r.id(), "c")) // the first call is a blocking one, and opens the driver
 	r.mustDecide(res, err, txn.Commit)
 	return u
 }
 
-// R8: a prepare that has not left by the decision never leaves.
+// A prepare that has not been sent by the time of the decision is never sent (R8).
 func TestNoPrepareIsSentAfterTheDecision(t *testing.T) {
 	runWithDriver(t, Config{}, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		late, refused := withNeverSent(r), r.id()
@@ -103,8 +103,8 @@ func TestNoPrepareIsSentAfterTheDecision(t *testing.T) {
 	})
 }
 
-// R14: a call that ends as it is given up is counted once, and leaves when it
-// turns out not to have left.
+// A call that ends while it is being canceled is counted once. If it turns out never to have been sent, it is
+// sent then (R14).
 func TestCallThatEndsWhileBeingCanceledIsCountedOnce(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
@@ -120,7 +120,7 @@ func TestCallThatEndsWhileBeingCanceledIsCountedOnce(t *testing.T) {
 	})
 }
 
-// A participant is told the deadline, and may be the first to give up.
+// A participant receives the deadline, so it may time out before the coordinator does.
 func TestTimeoutFlagIsNamedWhenTheParticipantTimesOutFirst(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
 	for after, want := range map[time.Duration]bool{cfg.PrepareTimeout - 1: false, cfg.PrepareTimeout: true} {
@@ -146,8 +146,8 @@ func TestLateDamageIsNotMistakenForATimeout(t *testing.T) {
 	}
 }
 
-// R14: calls that left together, to a participant that does not answer, are due together.
-// They are given up some at a time, and others have their turn between.
+// Calls that were sent together to an unresponsive participant expire together. They are canceled in batches,
+// so that other work can run in between (R14).
 func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
 	cfg := Config{PrepareTimeout: time.Second}
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
@@ -162,7 +162,7 @@ func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
 		calls := &term.queue("c").startedPrepares
 		for _, want := range []int{2*expiredAtOnce + 1, expiredAtOnce + 1, 1} {
 			if n := calls.len(); n != want {
-				t.Errorf("%d calls are under way, want %d", n, want)
+				t.Errorf("%d calls are in flight, want %d", n, want)
 			}
 			term.queue("c").expireCalls(calls, time.Now().Add(cfg.PrepareTimeout))
 		}
@@ -180,7 +180,7 @@ func (s *startedCalls) len() (n int) {
 	return n
 }
 
-// wantIdle checks that no prepare of a participant is under way, or counted so.
+// wantIdle checks that a participant has no prepare in flight or counted as in flight.
 func (r *rig) wantIdle(name string) {
 	r.t.Helper()
 	synctest.Wait()
@@ -188,12 +188,12 @@ func (r *rig) wantIdle(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if q := t.queue(name); q.preparing != 0 || q.startedPrepares.first != nil {
-		r.t.Errorf("%d prepares of %s are under way", q.preparing, name)
+		r.t.Errorf("%d prepares of %s are in flight", q.preparing, name)
 	}
 }
 
-// A client may stop waiting while its submission is being started, and
-// has left when it does so again afterwards (rule R5).
+// StopWaiting may run concurrently with SubmitAsync. A second call after both have returned always ends the
+// wait with an unknown outcome (R5).
 func TestStopWaitingRacesWithSubmitAsync(t *testing.T) {
 	runWithDriver(t, Config{}, true, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		vote := make(chan struct{})
@@ -211,7 +211,7 @@ func TestStopWaitingRacesWithSubmitAsync(t *testing.T) {
 			<-stopped
 			r.c.StopWaiting(&w, context.Canceled)
 			if a := <-results; !errors.Is(a.err, ErrOutcomeUnknown) {
-				t.Errorf("told %v", a.err)
+				t.Errorf("got %v", a.err)
 			}
 		}
 		close(vote)
@@ -223,15 +223,15 @@ type jobFunc func()
 
 func (f jobFunc) run() { f() }
 
-// No job waits for another one, goroutines stay for the next jobs up to a bound, and
-// none outlives the term (rules R3 and R14).
+// No job waits for another, a bounded number of idle goroutines are reused, and none outlives the term (R3,
+// R14).
 func TestWorkerPool(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var work sync.WaitGroup
 		ended := make(chan struct{})
 		p := newWorkerPool(&work, ended)
 		const jobs = maxIdleWorkers + 100
-		var running sync.WaitGroup // would wait for ever if a job waited for another
+		var running sync.WaitGroup // deadlocks unless all jobs run concurrently
 		running.Add(jobs)
 		for range jobs {
 			p.run(jobFunc(func() {
@@ -241,20 +241,20 @@ func TestWorkerPool(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := len(p.idle); n != maxIdleWorkers {
-			t.Errorf("%d goroutines stay, want %d", n, maxIdleWorkers)
+			t.Errorf("%d goroutines are idle, want %d", n, maxIdleWorkers)
 		}
 		done := false
 		p.run(jobFunc(func() { done = true }))
 		synctest.Wait()
 		if n := len(p.idle); !done || n != maxIdleWorkers {
-			t.Errorf("a later job is done: %t, by one of %d that stay", done, n)
+			t.Errorf("a later job ran: %t; %d goroutines are idle", done, n)
 		}
 		close(ended)
 		work.Wait()
 	})
 }
 
-// Contexts last their length at least, and those of one moment are one.
+// A context lasts at least its length, and calls at nearly the same time share one context.
 func TestSharedTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		parent, cancel := context.WithCancel(t.Context())
@@ -266,7 +266,7 @@ func TestSharedTimeout(t *testing.T) {
 		}
 		second := s.contextAt(start.Add(time.Second + 1))
 		if second == first {
-			t.Error("a context is given out too late")
+			t.Error("a context was reused with less than its length left")
 		}
 		synctest.Wait()
 		<-first.Done()

@@ -1,8 +1,7 @@
 package coordinator
 
-// What the coordinator does with votes, time, a log that answers late or not at
-// all, and participants that misbehave. Each test tells one story in virtual
-// time; the names of the rules are those of the design.
+// These tests cover the basic protocol: votes, timeouts, a slow or failing log, and participants that
+// misbehave. R1, R2 and so on are the rules in DESIGN.md.
 
 import (
 	"context"
@@ -37,7 +36,7 @@ func TestUnanimousYesVotesCommit(t *testing.T) {
 		r.wantCalls("b", id, prepareOp, commitOp)
 		r.wantCalls("c", id)
 
-		time.Sleep(time.Second) // virtual: the receipts are logged in their own time
+		time.Sleep(time.Second) // the receipts are logged after ReceiptDelay
 		if tx := r.stored(id); tx.State != txn.Committed {
 			t.Errorf("the log says %s", tx.State)
 		}
@@ -47,28 +46,28 @@ func TestUnanimousYesVotesCommit(t *testing.T) {
 	})
 }
 
-// R2: what a participant hears in phase two has been applied before.
+// A commit is applied before any participant receives it (R2).
 func TestNoCommitBeforeItsEntryIsApplied(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.log.latency = time.Second
 		r.fakes["a"].OnCommit(func(participants.Branch) {
 			if tx, ok := r.log.Transaction(id); !ok || tx.Decision() != txn.Commit {
-				t.Error("a was told to commit before the decision was applied")
+				t.Error("a received the commit before the decision was applied")
 			}
 		})
 		r.mustRun(transfer(id, "a", "b"), txn.Commit)
 	})
 }
 
-// R2: where every branch only reads there is no phase two, and the client still waits
-// for the decision's entry.
+// If every branch is read-only there is no phase two, but the client still waits until the decision is
+// applied (R2).
 func TestReadOnlyIsAnsweredOnceItIsApplied(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.log.latency = time.Second
 		for _, name := range []string{"a", "b"} {
-			// The votes come while staging is on its way, so that the decision has an entry of its own.
+			// The votes arrive while the staging is being replicated, so the decision gets its own entry.
 			r.fakes[name].Script(prepareOp, id, participanttest.Answer{Vote: participants.ReadOnly(), Delay: r.log.latency / 2})
 		}
 		began := time.Now()
@@ -81,7 +80,7 @@ func TestReadOnlyIsAnsweredOnceItIsApplied(t *testing.T) {
 	})
 }
 
-// R4 and R8: one no is enough, and the abort reaches whoever voted it too.
+// One no vote aborts the transaction, and the branch that voted no also receives the abort (R4, R8).
 func TestOneNoVoteAbortsAllBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -96,11 +95,11 @@ func TestOneNoVoteAbortsAllBranches(t *testing.T) {
 	})
 }
 
-// R8: an ambiguous answer counts as a no, and is fenced by the abort.
+// A prepare with an ambiguous result counts as a no vote, and the abort fences the branch (R8).
 func TestAmbiguousPrepareAborts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
-		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Err: errors.New("connection reset")}) // carried out, answer lost
+		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Err: errors.New("connection reset")}) // it takes effect, but the response is lost
 		res := r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		if res.Transaction.Reason.Code != txn.ReasonUnavailable {
 			t.Errorf("reason %s", res.Transaction.Reason)
@@ -111,8 +110,7 @@ func TestAmbiguousPrepareAborts(t *testing.T) {
 	})
 }
 
-// R1 and R2: the timeout races the last vote: it only proposes an abort, and loses against a
-// vote that came a nanosecond earlier.
+// The timeout only proposes an abort, so it loses to a last vote that arrives a nanosecond earlier (R1, R2).
 func TestTimeoutRacesLastVote(t *testing.T) {
 	const timeout = 10 * time.Second
 	for _, c := range []struct {
@@ -130,8 +128,8 @@ func TestTimeoutRacesLastVote(t *testing.T) {
 	}
 }
 
-// R4: prepares leave before staging is applied only where every participant can
-// list what it holds prepared.
+// Prepares are sent before the staging is applied only if every participant can list its prepared branches
+// (R4).
 func TestStagingPrecedesPreparesIfAParticipantCannotRecover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
@@ -154,7 +152,7 @@ func TestStagingPrecedesPreparesIfAParticipantCannotRecover(t *testing.T) {
 	})
 }
 
-// R4: no commit is proposed before staging is applied, however early the votes.
+// The staging precedes the commit in the log, however early the votes arrive (R4).
 func TestDecisionFollowsStaging(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -171,7 +169,7 @@ func TestDecisionFollowsStaging(t *testing.T) {
 	})
 }
 
-// R4: staging refused after prepares had left: an abort is logged and delivered.
+// If the staging is rejected after prepares were sent, an abort is logged and delivered (R4).
 func TestRefusedStagingIsAbortedEverywhere(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -193,8 +191,8 @@ func TestRefusedStagingIsAbortedEverywhere(t *testing.T) {
 	})
 }
 
-// R11: the same txid with the same content joins, with other content is refused,
-// live or finished; and there is one run.
+// A repeated txid with the same content gets the result of the first run, and one with other content is
+// rejected. This holds both during and after that run (R11).
 func TestRepeatedTxidRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -222,8 +220,8 @@ func TestRepeatedTxidRunsOnce(t *testing.T) {
 	})
 }
 
-// R8 and R6: an orphan is found, aborted through the log and then at its
-// participant; a live branch and one that came between the lists are left alone.
+// The scan logs an abort for an orphan and then rolls it back (R6, R8). It does not touch live branches,
+// branches of other clusters, or branches from before the horizon.
 func TestScanAbortsOnlyOrphans(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		orphan, foreign, expired := r.id(), r.id(), idAt(time.Now().Add(-48*time.Hour), 9)
@@ -258,15 +256,15 @@ func TestScanAbortsOnlyOrphans(t *testing.T) {
 	})
 }
 
-// R8: a prepare that arrives after its transaction is over and done is an orphan too,
-// and hears the decision that stands.
+// A prepare that arrives after its transaction has finished leaves an orphan, which receives the recorded
+// decision (R8).
 func TestLatePrepareIsFoundByTheScan(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(id, "a", "b"), txn.Abort)
 		time.Sleep(time.Second)
-		r.fakes["a"].Lose(r.branch(id, 1)) // it forgot its tombstone, and the prepare came once more
+		r.fakes["a"].Lose(r.branch(id, 1)) // a forgets the abort, and then receives a duplicate prepare
 		late := r.branch(id, 1)
 		late.Epoch = r.epoch
 		r.fakes["a"].Stage(late)
@@ -277,7 +275,7 @@ func TestLatePrepareIsFoundByTheScan(t *testing.T) {
 	})
 }
 
-// R9: damage is recorded as damage, told to whoever listens, and ends the delivery.
+// A heuristic outcome is recorded as damage, is reported to OnDamage, and ends the delivery (R9).
 func TestHeuristicIsRecorded(t *testing.T) {
 	var reported []Damage
 	run(t, Config{OnDamage: func(d Damage) { reported = append(reported, d) }}, func(r *rig) {
@@ -289,20 +287,19 @@ func TestHeuristicIsRecorded(t *testing.T) {
 		})
 		res := r.mustRun(transfer(id, "a", "b"), txn.Commit)
 		if res.Delivered && res.Transaction.Damage() != txn.HeuristicAbort {
-			t.Error("the client was told of delivery and not of the damage")
+			t.Error("the result reports the delivery but not the damage")
 		}
 		time.Sleep(time.Second)
 		if tx := r.stored(id); tx.Damage() != txn.HeuristicAbort || tx.State != txn.Committed {
 			t.Errorf("the log has %s, damage %s", tx.State, tx.Damage())
 		}
 		if want := (Damage{id, "b", 2, txn.HeuristicAbort, "rolled back by hand"}); !slices.Equal(reported, []Damage{want}) {
-			t.Errorf("heard of %+v, want %+v once", reported, want)
+			t.Errorf("OnDamage received %+v, want %+v once", reported, want)
 		}
 		r.wantCalls("b", id, prepareOp, commitOp)
 	})
 }
 
-// A read-only branch is left out of phase two.
 func TestReadOnlyBranchSkipsPhaseTwo(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -313,7 +310,7 @@ func TestReadOnlyBranchSkipsPhaseTwo(t *testing.T) {
 	})
 }
 
-// Receipts share the entry of the next decision, long before they would be logged without one.
+// Receipts share the log entry of the next decision instead of waiting for ReceiptDelay.
 func TestReceiptsAreLoggedWithTheNextDecision(t *testing.T) {
 	run(t, Config{ReceiptDelay: time.Hour}, func(r *rig) {
 		first, second := r.id(), r.id()

@@ -15,11 +15,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// mailbox is a participant that is asked nothing before the commit, with its driver.
+// mailbox is a deferred participant, which is not called before the commit. It is also its own driver.
 type mailbox struct {
 	mu       sync.Mutex
 	down     bool
-	payloads []string // by payload
+	payloads []string
 	aborts   int
 }
 
@@ -36,7 +36,7 @@ func (m *mailbox) messages() (all []string) {
 
 func (*mailbox) CheckPayload(_, payload []byte) error {
 	if len(payload) == 0 {
-		return errors.New("an empty letter")
+		return errors.New("an empty message")
 	}
 	return nil
 }
@@ -73,14 +73,14 @@ func (*mailbox) Recover(context.Context, string) ([]participants.Branch, error) 
 	return nil, nil
 }
 
-// A deferred branch hears nothing of an abort, and of a commit only once that is certain. Its
-// payload stays until it has answered, through a change of the leader.
+// A deferred branch never receives an abort, and receives a commit only after the decision. The log keeps its
+// payload until it has acknowledged, even across a failover.
 func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty")})
 		r.mustRun(transfer(r.id(), "a", "mail"), txn.Abort)
 		if r.mail.aborts != 0 || len(r.mail.messages()) != 0 {
-			t.Errorf("an abort was told: %d, %q", r.mail.aborts, r.mail.messages())
+			t.Errorf("the mailbox received %d aborts and the messages %q", r.mail.aborts, r.mail.messages())
 		}
 
 		r.mail.setDown(true)
@@ -100,17 +100,16 @@ func TestDeferredBranchWaitsForTheCommit(t *testing.T) {
 			t.Errorf("at the end: %s with %q", tx.State, tx.Branches[1].Payload)
 		}
 		if got := r.mail.messages(); len(got) != 1 || got[0] != "work for mail" {
-			t.Errorf("letters %q", got)
+			t.Errorf("the mailbox received %q", got)
 		}
 	})
 }
 
-// A payload that can never be delivered is refused before anything has happened. The answer of
-// what ran before stays to be had.
+// A payload that can never be delivered is rejected before any branch is prepared.
 func TestInvalidPayloadIsRejected(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		empty := Submission{ID: r.id(), Branches: []txn.Branch{txn.NewBranch("a", nil), txn.NewBranch("mail", nil)}}
-		if _, err := r.run(background, empty); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), `"mail": an empty letter`) {
+		if _, err := r.run(background, empty); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), `"mail": an empty message`) {
 			t.Errorf("got %v", err)
 		}
 		if n := r.fakes["a"].Count(participanttest.Prepare, participanttest.AnyTx); n != 0 {
@@ -126,7 +125,8 @@ func TestInvalidPayloadIsRejected(t *testing.T) {
 	})
 }
 
-// What waits for one participant alone is refused past a bound, and others are not.
+// Once too many bytes are waiting for one participant, new transactions with it are rejected. Other
+// participants are not affected.
 func TestUndeliveredBytesAreBounded(t *testing.T) {
 	run(t, Config{MaxPayload: maxOwedBytes, MaxTransactionBytes: maxOwedBytes, MaxUndecidedBytes: 2 * maxOwedBytes}, func(r *rig) {
 		r.mail.setDown(true)
@@ -143,8 +143,8 @@ func TestUndeliveredBytesAreBounded(t *testing.T) {
 	})
 }
 
-// A letter that nobody takes fails so often that its participant counts as down. Others leave
-// at once all the same.
+// An undeliverable message fails so often that its participant counts as down. Other messages are still sent
+// immediately.
 func TestUndeliverableMessageDoesNotDelayOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mustRun(Submission{ID: r.id(), Wait: WaitDecision, Branches: []txn.Branch{txn.NewBranch("mail", []byte("to nobody"))}}, txn.Commit)
@@ -155,13 +155,14 @@ func TestUndeliverableMessageDoesNotDelayOthers(t *testing.T) {
 			r.mustRun(s, txn.Commit)
 			time.Sleep(100 * time.Millisecond)
 			if n := len(r.mail.messages()); n != sent {
-				t.Errorf("%d of %d letters have come", n, sent)
+				t.Errorf("%d of %d messages have arrived", n, sent)
 			}
 		}
 	})
 }
 
-// Nobody reads at a mailbox what was just committed: one that is down is not waited for.
+// Clients do not read their own writes from a deferred participant, so they need not wait for one that is
+// down.
 func TestClientDoesNotWaitForADeferredParticipantThatIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mail.setDown(true)

@@ -12,7 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// begun opens an interactive transaction that has time to spare.
+// beginInteractive opens an interactive transaction with a long timeout.
 func (r *rig) beginInteractive() txn.TxID {
 	r.t.Helper()
 	id := r.id()
@@ -89,7 +89,7 @@ func TestEarlyPrepareIsRepeatedWhenItsVoteIsLost(t *testing.T) {
 	})
 }
 
-// The vote arrives after the seal, or before it but behind it in the log.
+// The vote arrives after the seal is applied, or arrives earlier but follows the seal in the log.
 func TestCommitOvertakesAnEarlyPrepare(t *testing.T) {
 	for _, voteAfter := range []time.Duration{5 * time.Millisecond, time.Second} {
 		run(t, Config{}, func(r *rig) {

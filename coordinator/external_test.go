@@ -21,7 +21,7 @@ func external(participant string) txn.Branch {
 	return b
 }
 
-// databases makes fakes confirm votes, as SQL databases do. The one named c cannot be asked.
+// databases makes fakes confirm votes, as SQL databases do. Confirmations at c hang.
 type databases struct{ participants.Driver }
 
 func (databases) BranchSQL(participants.Registration, participants.Branch) (participants.BranchSQL, error) {

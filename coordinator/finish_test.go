@@ -1,8 +1,7 @@
 package coordinator
 
-// What is proven: a node that ends with its whole cluster leaves nothing prepared where
-// it can reach it, takes nothing new, and says whom it could not reach, each within a
-// stated time (R7, R14).
+// When the whole cluster shuts down, Finish admits nothing new, leaves nothing prepared at reachable
+// participants, and names the unreachable ones, all within a bounded time (R7, R14).
 
 import (
 	"context"
@@ -34,7 +33,7 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 		staged := r.branch(open, 1)
 		staged.Epoch = r.epoch
 		r.fakes["c"].Stage(staged)
-		orphan := r.branch(r.id(), 1) // its leader fell before it was staged
+		orphan := r.branch(r.id(), 1) // its leader failed before staging it
 		orphan.Epoch = r.epoch
 		r.fakes["c"].Stage(orphan)
 
@@ -73,7 +72,7 @@ func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 		r.mustDecide(result, err, txn.Commit)
 		began := time.Now()
 		if err := r.c.Finish(background); !errors.Is(err, errOutOfReach) || !strings.HasSuffix(err.Error(), ": b") {
-			t.Errorf("it says %v", err)
+			t.Errorf("Finish returned %v", err)
 		}
 		if took := time.Since(began); took > finishVotes {
 			t.Errorf("it took %s", took)
@@ -87,7 +86,7 @@ func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 		bound, cancel := context.WithTimeout(background, 3*time.Second)
 		defer cancel()
 		if err := r.c.Finish(bound); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("with a participant that hangs it says %v", err)
+			t.Errorf("with a participant that hangs Finish returned %v", err)
 		}
 		r.fakes["b"].Unscript(commitOp, id)
 	})

@@ -1,7 +1,7 @@
 package coordinator
 
-// R1, R6: what is another group's is refused at every way in, before anything is written
-// or sent, and what is prepared of it is left alone.
+// Every call rejects a transaction of another group before anything is written or sent, and the scan does not
+// touch its prepared branches (R1, R6).
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// idOf makes a txid of a group.
+// idOf returns a txid that belongs to a group.
 func (r *rig) idOf(g group.Group) txn.TxID {
 	for {
 		if id := r.id(); g.Takes(id) {
@@ -23,7 +23,7 @@ func (r *rig) idOf(g group.Group) txn.TxID {
 	}
 }
 
-// join makes the cluster one of several.
+// join assigns the cluster to a group.
 func (r *rig) join(g group.Group) {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
@@ -64,9 +64,8 @@ func TestAnotherGroupsTransactionIsRefusedByEveryCall(t *testing.T) {
 	})
 }
 
-// A branch that is prepared under this cluster's id for another group's transaction can
-// only be a participant's fault. The scan writes no tombstone for it, sends it nothing, and
-// ends the others.
+// Only a faulty participant can have another group's branch prepared under this cluster's id. The scan
+// neither writes a tombstone for that branch nor ends it, but still ends other orphans.
 func TestScanIgnoresAnotherGroupsBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.join(group.Group{Number: 1, Of: 2})
@@ -82,13 +81,13 @@ func TestScanIgnoresAnotherGroupsBranches(t *testing.T) {
 		if s := r.fakes["a"].State(orphan); s != participants.StatusAborted {
 			t.Errorf("the orphan is %s", s)
 		}
-		r.fakes["a"].Abort(background, foreign) //nolint:errcheck // as an operator would, at the participant
+		r.fakes["a"].Abort(background, foreign) // as an operator would, at the participant
 	})
 }
 
-// R4: a cluster that is told its group while a submission is being admitted refuses it
-// before a prepare leaves. The group and the participant appear between the look at the
-// txid and the look at the participants, which no client can arrange; the test's view can.
+// If the cluster is assigned its group while a submission is being admitted, it rejects the submission before
+// sending a prepare (R4). The test assigns the group between the check of the txid and the lookup of the
+// participants, which a real client could not time.
 func TestGroupIsCheckedAfterTheParticipants(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		g := group.Group{Number: 1, Of: 2}
@@ -102,7 +101,7 @@ func TestGroupIsCheckedAfterTheParticipants(t *testing.T) {
 		_, err := r.run(background, transfer(foreign, "a", "b"))
 		onLookup(nil)
 		if !errors.Is(err, txn.ErrOtherGroup) {
-			t.Errorf("it was let in: %v", err)
+			t.Errorf("got %v, want ErrOtherGroup", err)
 		}
 		r.wantCalls("a", foreign)
 		r.wantCalls("b", foreign)

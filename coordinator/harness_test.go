@@ -17,8 +17,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// rig is a coordinator over a log in memory and fakes, in a bubble of virtual
-// time. Its log runs the very txn.Step that a node runs.
+// rig runs a coordinator with an in-memory log and fake participants, in the virtual time of a synctest
+// bubble. Its log applies commands with the same txn.Step as a real node.
 type rig struct {
 	t     testing.TB
 	log   *memLog
@@ -26,16 +26,16 @@ type rig struct {
 	mail  *mailbox // the participant "mail", of mode txn.Deferred
 	c     *Coordinator
 
-	async  bool // clients have no goroutines that wait
+	async  bool // submit with SubmitAsync instead of Submit
 	epoch  uint64
 	cancel context.CancelFunc
 	ended  chan struct{}
 	nextID byte
 }
 
-// run plays a story with participants a, b and c in a bubble, and checks at its
-// end that every call kept the contract. It plays it three times: calls to the
-// participants have a goroutine each, or they and the clients have none, or either.
+// run runs a scenario with the participants a, b and c, and then checks that every call followed the
+// participant contract. It runs the scenario three times: with blocking calls, with asynchronous calls and
+// clients, and with a mix of both kinds of call.
 func run(t *testing.T, cfg Config, scenario func(r *rig)) {
 	t.Helper()
 	variants := map[string]func(participants.Driver) participants.Driver{
@@ -85,7 +85,7 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// lead begins a new term and returns when the coordinator drives it.
+// lead starts a new term and returns once the coordinator has taken over.
 func (r *rig) lead() {
 	r.epoch++
 	r.log.lead(r.epoch)
@@ -104,7 +104,7 @@ func (r *rig) depose() {
 	<-r.ended
 }
 
-// id makes a txid of this moment.
+// id returns a new txid with the current time.
 func (r *rig) id() txn.TxID {
 	r.nextID++
 	return idAt(time.Now(), r.nextID)
@@ -125,7 +125,7 @@ func transfer(id txn.TxID, names ...string) Submission {
 	return s
 }
 
-// submission is a Submit under way.
+// submission is a Submit call in progress.
 type submission struct {
 	result Result
 	err    error
@@ -141,7 +141,7 @@ func (r *rig) submit(ctx context.Context, s Submission) *submission {
 	return w
 }
 
-// run is Submit, in one way or the other.
+// run calls Submit or SubmitAsync, depending on r.async, and waits for the result.
 func (r *rig) run(ctx context.Context, s Submission) (Result, error) {
 	if r.async {
 		return r.submitAsync(ctx, s)
@@ -149,7 +149,7 @@ func (r *rig) run(ctx context.Context, s Submission) (Result, error) {
 	return r.c.Submit(ctx, s)
 }
 
-// submitAsync is Submit by way of Start.
+// submitAsync implements Submit with SubmitAsync.
 func (r *rig) submitAsync(ctx context.Context, s Submission) (Result, error) {
 	var w Waiter
 	results := make(resultChan, 1)
@@ -166,8 +166,7 @@ func (w *submission) answered() bool {
 	return isClosed(w.done)
 }
 
-// stored is what the log holds of a transaction once all is quiet; nil when it
-// does not know it.
+// stored waits until all goroutines are idle, and returns a transaction's state in the log, or nil.
 func (r *rig) stored(id txn.TxID) *txn.Transaction {
 	synctest.Wait()
 	tx, _ := r.log.Transaction(id)
@@ -207,7 +206,7 @@ func (r *rig) revision(name string) uint64 {
 	return handle.revision
 }
 
-// mustRun is run with the decision that must come of it.
+// mustRun submits a transaction and checks its decision.
 func (r *rig) mustRun(s Submission, want txn.Decision) Result {
 	r.t.Helper()
 	res, err := r.run(background, s)
@@ -215,7 +214,7 @@ func (r *rig) mustRun(s Submission, want txn.Decision) Result {
 	return res
 }
 
-// mustEnd waits for a submission and the decision that must come of it.
+// mustEnd waits for a submission and checks its decision.
 func (r *rig) mustEnd(w *submission, want txn.Decision) {
 	r.t.Helper()
 	<-w.done
@@ -251,8 +250,8 @@ func (r *rig) wantCalls(name string, id txn.TxID, want ...participanttest.Op) {
 	}
 }
 
-// memLog is a Log and a View: one replica of the state, one entry on its way at a
-// time, which takes latency.
+// memLog implements Log and View with a single in-memory replica. It replicates one entry at a time, and each
+// entry takes latency.
 type memLog struct {
 	latency time.Duration
 	batches bool // commands that wait together share an index, and are all applied before any is answered
@@ -266,12 +265,12 @@ type memLog struct {
 	participants        map[string]participants.Registration
 	cluster             txn.Cluster
 	index               uint64
-	entries             map[string]int // written, by type of command
-	onParticipantLookup func()         // where set, called by a look at a participant
-	// fate tells what becomes of a command; nil means that all is well.
+	entries             map[string]int // the number of commands written, by type
+	onParticipantLookup func()         // if set, called by Participant
+	// fault injects a failure into a command. If it is nil, all commands succeed.
 	fault      func(txn.Command) fault
 	barrier    func() error // nil means that barriers pass
-	hasOldNode bool         // a node of the cluster knows no results
+	hasOldNode bool         // one node is too old to read results, records or traces
 
 	noAbortedKeys bool // a node of the cluster cannot read a run that aborts its key
 }
@@ -282,7 +281,7 @@ type queued struct {
 	done  func(*txn.Transaction, error)
 }
 
-// fate of a command: whether it is applied, and the error that its proposer gets.
+// fault says whether a command is dropped instead of applied, and which error its proposer gets.
 type fault struct {
 	lost bool
 	err  error
@@ -336,7 +335,7 @@ func (l *memLog) run() {
 			return
 		}
 		const instant = time.Nanosecond
-		time.Sleep(instant) // virtual: what is proposed in one moment shares an entry
+		time.Sleep(instant) // commands proposed at the same virtual time share an entry
 		l.mu.Lock()
 		batch := l.queue
 		l.queue = nil
@@ -511,7 +510,7 @@ func (l *memLog) AppliedIndex() uint64 {
 
 func (l *memLog) ClusterID() string { return "test-cluster" }
 
-// withFate scripts the log.
+// injectFaults sets the function that chooses each command's fault.
 func (l *memLog) injectFaults(f func(txn.Command) fault) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,7 +1,6 @@
 package coordinator
 
-// Transactions that a client builds up step by step, asks about, or takes back
-// (R6).
+// These tests cover interactive transactions, inquiries and aborts by clients (R6).
 
 import (
 	"errors"
@@ -15,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R1 and R11: each step repeated gives the same answer, and the decision stands.
+// Repeating a step returns the same result, and the decision is final (R1, R11).
 func TestInteractiveCallsAreIdempotent(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -61,7 +60,7 @@ func TestInteractiveCallsAreIdempotent(t *testing.T) {
 	})
 }
 
-// R1: an abort, the client's or that of time, stands against a later commit.
+// Commit fails after an abort, whether the client or the timeout caused the abort (R1).
 func TestInteractiveAbortIsFinal(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		empty := r.id()
@@ -69,7 +68,7 @@ func TestInteractiveAbortIsFinal(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.c.Commit(background, empty, nil, WaitDelivery); !errors.Is(err, txn.ErrEmpty) {
-			t.Errorf("commit of nothing: %v", err)
+			t.Errorf("commit without branches: %v", err)
 		}
 		res, err := r.c.Abort(background, empty, "changed my mind", WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
@@ -93,13 +92,13 @@ func TestInteractiveAbortIsFinal(t *testing.T) {
 		}
 		r.wantCalls("a", idle, abortOp)
 		if _, err := r.c.Commit(background, r.id(), nil, WaitDelivery); !errors.Is(err, txn.ErrUnknown) {
-			t.Errorf("commit of what never began: %v", err)
+			t.Errorf("commit of an unknown transaction: %v", err)
 		}
 	})
 }
 
-// R6: an inquiry about an unknown txid writes its abort first; a submission that
-// comes later is answered with it. An inquiry about a live one changes nothing.
+// An inquiry about an unknown txid first logs an abort, which a later submission receives (R6). An inquiry
+// about a live transaction changes nothing.
 func TestInquiryAbortsOnlyUnknownTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -123,8 +122,8 @@ func TestInquiryAbortsOnlyUnknownTransactions(t *testing.T) {
 	})
 }
 
-// R1 and R6: a client's abort that overtakes everything leaves a tombstone; one that comes
-// while votes are out aborts what is live.
+// A client's abort that arrives before the submission leaves a tombstone. One that arrives while votes are
+// outstanding aborts the live transaction (R1, R6).
 func TestClientAbortsUnknownAndPreparingTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		first := r.id()
@@ -142,8 +141,8 @@ func TestClientAbortsUnknownAndPreparingTransactions(t *testing.T) {
 	})
 }
 
-// R4: an abort that was proposed for an unknown txid while its staging was on the way
-// must still reach the branches.
+// An abort of an unknown txid that reaches the log just before the staging must still be delivered to the
+// branches that have prepared (R4).
 func TestAbortThatOvertakesStagingReachesTheBranches(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -167,8 +166,8 @@ func TestAbortThatOvertakesStagingReachesTheBranches(t *testing.T) {
 	})
 }
 
-// The reason of an application's own no is the abort's, to whoever asks. Whether it may be tried
-// again is left out while an old node could not read it.
+// The reason that an application gives with its no vote becomes the reason of the abort. The retry flag is
+// omitted while an old node could not read it.
 func TestAbortReportsTheApplicationsReason(t *testing.T) {
 	for _, old := range []bool{false, true} {
 		t.Run(fmt.Sprint("old=", old), func(t *testing.T) { testAbortReportsTheApplicationsReason(t, old) })
@@ -193,14 +192,14 @@ func testAbortReportsTheApplicationsReason(t *testing.T, old bool) {
 		res, err := r.c.Commit(background, id, votes, WaitDelivery)
 		r.mustDecide(res, err, txn.Abort)
 		if !votes[0].Retry {
-			t.Error("the caller's votes are changed")
+			t.Error("the caller's votes were modified")
 		}
 		want := txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "sold out", Retry: !old}
 		if res.Transaction.Reason != want || r.stored(id).Reason != want {
-			t.Errorf("told %s, stored %s", res.Transaction.Reason, r.stored(id).Reason)
+			t.Errorf("returned %s, stored %s", res.Transaction.Reason, r.stored(id).Reason)
 		}
 		if _, err := r.c.Commit(background, id, nil, WaitDelivery); err == nil || err.Error() != `the transaction is aborted: vote by "b": sold out` {
-			t.Errorf("asked again: %v", err)
+			t.Errorf("second Commit: %v", err)
 		}
 	})
 }

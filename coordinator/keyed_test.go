@@ -1,8 +1,7 @@
 package coordinator
 
-// What a key promises (rule R11), with the real terms around the protocol: of all that is run
-// for it at most one commits, and whoever repeats a request hears of that one. Levels 2 and 3
-// of the ladder try the same at random.
+// Of all runs with one key, at most one commits, and a repeated request returns that run (R11). The
+// simulators check the same with random schedules.
 
 import (
 	"context"
@@ -17,15 +16,15 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// order is a submission with a key.
+// keyedTransfer is a submission with a key.
 func keyedTransfer(key string, names ...string) Submission {
 	s := transfer(txn.TxID{}, names...)
 	s.Key = key
 	return s
 }
 
-// A lock is no answer: the request goes on with another run, and is told the one that
-// committed, as is every repetition.
+// A lock conflict is not a final outcome, so the request starts another run. It returns the run that
+// committed, and so does every retry.
 func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx,
@@ -35,7 +34,7 @@ func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 			t.Errorf("%d runs, want 3", n)
 		}
 		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
-			t.Errorf("told of %s, and of %s before", again.Transaction.ID, first.Transaction.ID)
+			t.Errorf("the retry returned %s, want %s", again.Transaction.ID, first.Transaction.ID)
 		}
 		if _, err := r.run(background, keyedTransfer("o1", "a")); !errors.Is(err, txn.ErrKeyReused) {
 			t.Errorf("other content: %v", err)
@@ -43,8 +42,8 @@ func TestKeyIsRerunAfterRetryableAborts(t *testing.T) {
 	})
 }
 
-// An aborted run whose participant does not answer is driven for long, by the next leader too.
-// It does not hide the commit that came after it.
+// An aborted run stays unfinished while its participant is down, even across a failover. A retry must still
+// find the later run that committed.
 func TestUnfinishedAbortedRunDoesNotHideALaterCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("a row is locked")})
@@ -58,17 +57,16 @@ func TestUnfinishedAbortedRunDoesNotHideALaterCommit(t *testing.T) {
 		}
 		prepared := r.fakes["a"].Count(prepareOp, participanttest.AnyTx)
 		if again := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Commit); again.Transaction.ID != first.Transaction.ID {
-			t.Errorf("told of %s, and of %s before", again.Transaction.ID, first.Transaction.ID)
+			t.Errorf("the retry returned %s, want %s", again.Transaction.ID, first.Transaction.ID)
 		}
 		if n := r.fakes["a"].Count(prepareOp, participanttest.AnyTx); n != prepared {
-			t.Errorf("%d prepares left for a key that has its answer", n-prepared)
+			t.Errorf("%d prepares were sent for a key that has committed", n-prepared)
 		}
 		r.fakes["a"].Unscript(abortOp, participanttest.AnyTx)
 	})
 }
 
-// What was submitted with a key runs once, however often and by however many it is asked for,
-// and is answered alike: with the same transaction and the same results.
+// Concurrent and repeated requests with one key run once, and all return the same transaction and results.
 func TestKeyRunsOnce(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: yesWith(`{"id":17}`), Delay: time.Second})
@@ -91,7 +89,7 @@ func yesWith(result string) participants.Vote {
 	return participants.Vote{Kind: txn.VoteCommit, Result: result}
 }
 
-// A definite no stands: it is told again, and nothing runs.
+// A no vote is final: a retry returns the same abort and runs nothing.
 func TestKeyReplaysANoVote(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("account is empty")})
@@ -103,13 +101,13 @@ func TestKeyReplaysANoVote(t *testing.T) {
 	})
 }
 
-// The time of a request covers all of its runs. The next request goes on.
+// A request's timeout covers all of its runs. The next request with the key starts another run.
 func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
 		began := time.Now()
 		if res := r.mustRun(keyedTransfer("o1", "a"), txn.Abort); !res.Transaction.Reason.MayRetry() {
-			t.Errorf("aborted for good: %s", res.Transaction.Reason)
+			t.Errorf("the abort is not retryable: %s", res.Transaction.Reason)
 		}
 		if took := time.Since(began); took > keyedTransfer("", "a").Timeout {
 			t.Errorf("answered after %s", took)
@@ -119,8 +117,8 @@ func TestRerunsStopAtTheRequestTimeout(t *testing.T) {
 	})
 }
 
-// A client that goes away has its answer at once, in a run or in the pause after it, and no
-// run follows.
+// A canceled request returns immediately, whether it is in a run or in the backoff after one, and no further
+// run starts.
 func TestRerunsStopWhenTheClientCancels(t *testing.T) {
 	run(t, Config{BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.Conflict("row locked"), Stay: true})
@@ -131,7 +129,7 @@ func TestRerunsStopWhenTheClientCancels(t *testing.T) {
 		if !w.answered() || w.err == nil && w.result.Decision() != txn.Abort || w.err != nil && !errors.Is(w.err, ErrOutcomeUnknown) {
 			t.Errorf("answered %t, with %v and %v", w.answered(), w.result.Transaction, w.err)
 		}
-		time.Sleep(100 * time.Millisecond) // a run that had begun may be on its way into the log
+		time.Sleep(100 * time.Millisecond) // the staging of the last run may still be replicating
 		runs := r.written("txn.Stage")
 		time.Sleep(time.Minute)
 		if n := r.written("txn.Stage"); n != runs {
@@ -140,13 +138,13 @@ func TestRerunsStopWhenTheClientCancels(t *testing.T) {
 	})
 }
 
-// An abort that reaches the log before its run leaves the key free. A client that was told
-// "aborted for good" would see a repetition commit.
+// An abort that reaches the log before its run leaves the key unused. It must not be reported as final,
+// because a retry could still commit.
 func TestAbortThatOvertakesItsRunIsNotFinal(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
 		overtaken := func(s Submission) (Result, error) {
-			go r.c.Abort(background, txn.KeyedID(s.Owner, s.Key, r.log.Now()), "", WaitDelivery) //nolint:errcheck // the run tells
+			go r.c.Abort(background, txn.KeyedID(s.Owner, s.Key, r.log.Now()), "", WaitDelivery) // the run's result shows the effect
 			synctest.Wait()
 			return r.run(background, s)
 		}
@@ -162,7 +160,7 @@ func TestAbortThatOvertakesItsRunIsNotFinal(t *testing.T) {
 	})
 }
 
-// The next leader finds the run that the last one had staged, and its client joins it.
+// The new leader finds the run that the old leader staged, and the client's retry joins it.
 func TestKeyedRetryJoinsItsRunAfterAFailover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		held := make(chan struct{})
@@ -182,8 +180,8 @@ func TestKeyedRetryJoinsItsRunAfterAFailover(t *testing.T) {
 	})
 }
 
-// After a restore a key that is not known may have been used, until an operator says that none
-// is repeated any more.
+// After a restore, an unknown key may have been used since the backup. Keyed requests fail until an operator
+// confirms that clients no longer retry old keys.
 func TestKeysAreLostWithARestore(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.mu.Lock()
@@ -201,8 +199,8 @@ func TestKeysAreLostWithARestore(t *testing.T) {
 	})
 }
 
-// Of two owners in some thousands the txids of one key differ in nothing. Each has runs of its
-// own all the same, in the same millisecond too.
+// About one pair of owners in a few thousand get identical txids for the same key. Each owner still gets its
+// own run, even within the same millisecond.
 func TestOwnersWithCollidingTxidsGetSeparateRuns(t *testing.T) {
 	other := bob
 	for n := 0; txn.KeyedID(ann, "o1", 0) != txn.KeyedID(other, "o1", 0); n++ {
@@ -223,9 +221,9 @@ func TestOwnersWithCollidingTxidsGetSeparateRuns(t *testing.T) {
 	})
 }
 
-// A service that knows nothing of decree may name what it undoes by the payload, which all runs
-// share. A late undo would take back the run that has committed: so none begins before the last
-// one is undone, under the next leader neither.
+// A service that is unaware of decree may identify the work to undo by its payload, which all runs share. A
+// late undo would then reverse the run that committed. So no run starts until the previous one is undone,
+// even after a failover.
 func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.mu.Lock()
@@ -235,7 +233,7 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 		r.fakes["a"].Script(abortOp, participanttest.AnyTx, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("cut"), Stay: true})
 		for range 2 {
 			if res := r.mustRun(keyedTransfer("o1", "a", "b"), txn.Abort); !res.Transaction.Reason.MayRetry() {
-				t.Errorf("aborted for good: %s", res.Transaction.Reason)
+				t.Errorf("the abort is not retryable: %s", res.Transaction.Reason)
 			}
 			r.depose()
 			r.lead()
@@ -250,7 +248,7 @@ func TestNoRunBeginsBeforeTheLastIsUndone(t *testing.T) {
 	})
 }
 
-// A Waiter that has served a key can be stopped when it serves a txid.
+// StopWaiting works on a Waiter that was used for a keyed request and is then reused for one with a txid.
 func TestWaiterCanBeReusedAfterAKeyedRequest(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		w, answers := &Waiter{}, make(resultChan, 1)

@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// leaveOrphan prepares a branch at participant a, as a leader does that fails before staging.
+// leaveOrphan prepares a branch at participant a, as if a leader had failed before staging it.
 func (r *rig) leaveOrphan(id txn.TxID) participants.Branch {
 	b := r.branch(id, 1)
 	b.Digest = transfer(id, "a").Branches[0].Digest

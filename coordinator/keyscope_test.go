@@ -21,7 +21,7 @@ func keyedTransferBy(owner txn.Owner, key string, names ...string) Submission {
 	return s
 }
 
-// inBothDirections plays a story in which authentication is turned on, and one in which it is
+// inBothDirections runs a scenario twice: once with authentication being turned on, and once with it being
 // turned off.
 func inBothDirections(t *testing.T, scenario func(r *rig, before, after txn.Owner)) {
 	t.Run("on", func(t *testing.T) { run(t, Config{}, func(r *rig) { scenario(r, anonymous, ann) }) })

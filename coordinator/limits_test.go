@@ -1,7 +1,7 @@
 package coordinator
 
-// The bounds of admission and of the queues, each at its edge (R14): one more is
-// refused or waits, and what ends makes room again.
+// These tests take each admission and queue limit to its edge (R14). One more request is rejected or waits,
+// and finished work frees capacity again.
 
 import (
 	"context"
@@ -23,14 +23,15 @@ func wantBusy(t testing.TB, what string, err error) {
 	}
 }
 
-// briefly bounds calls that must be refused: one that is not would wait for ever.
+// shortContext is for calls that must be rejected, and that could block forever if they were not.
 func (r *rig) shortContext() context.Context {
 	ctx, cancel := context.WithTimeout(background, time.Second)
 	r.t.Cleanup(cancel)
 	return ctx
 }
 
-// R14: transactions of both kinds count; to join one that is there costs nothing.
+// One-shot and interactive transactions both count against the limit. A retry of an existing one does not
+// (R14).
 func TestUnfinishedTransactionsAreBounded(t *testing.T) {
 	run(t, Config{MaxUnfinished: 2}, func(r *rig) {
 		vote := make(chan struct{})
@@ -56,8 +57,7 @@ func TestUnfinishedTransactionsAreBounded(t *testing.T) {
 	})
 }
 
-// R14: payloads of undecided transactions, those of staged branches as well as of
-// enlisted ones, are given back at the decision.
+// The payloads of a transaction count against the limit only until its decision (R14).
 func TestUndecidedPayloadsAreBounded(t *testing.T) {
 	run(t, Config{MaxUndecidedBytes: 100}, func(r *rig) {
 		big := func(id txn.TxID, name string) Submission {
@@ -71,7 +71,7 @@ func TestUndecidedPayloadsAreBounded(t *testing.T) {
 		w := r.submit(background, big(held, "a"))
 		time.Sleep(time.Second)
 		_, err := r.run(r.shortContext(), big(r.id(), "b"))
-		wantBusy(t, "too many bytes in all", err)
+		wantBusy(t, "too many bytes in total", err)
 		close(vote)
 		<-w.done
 		for range 5 {
@@ -81,8 +81,8 @@ func TestUndecidedPayloadsAreBounded(t *testing.T) {
 	})
 }
 
-// The hazard "disk full": while Config.Admit refuses, no transaction or branch begins. What
-// is under way is decided and delivered, and can be asked about.
+// While Config.Admit fails, as it does when the disk is nearly full, no transaction or branch is admitted.
+// Transactions in progress are still decided and delivered, and inquiries still work.
 func TestAdmittedTransactionsFinishWhileAdmissionIsClosed(t *testing.T) {
 	var full atomic.Bool
 	admit := func() error {
@@ -129,7 +129,7 @@ func TestAdmittedTransactionsFinishWhileAdmissionIsClosed(t *testing.T) {
 	})
 }
 
-// R14: what is enlisted is held to the same bounds as what is submitted.
+// Enlist is subject to the same limits as Submit (R14).
 func TestEnlistingIsBounded(t *testing.T) {
 	run(t, Config{MaxUnfinishedPerParticipant: 1, MaxTransactionBytes: 100}, func(r *rig) {
 		first, second := r.id(), r.id()
@@ -151,14 +151,14 @@ func TestEnlistingIsBounded(t *testing.T) {
 		}
 		res, err := r.c.Commit(background, first, nil, WaitDelivery)
 		r.mustDecide(res, err, txn.Commit)
-		time.Sleep(time.Second) // its receipt is logged in its own time
+		time.Sleep(time.Second) // its receipt is logged after ReceiptDelay
 		if _, err := r.c.Enlist(background, second, txn.NewBranch("a", nil)); err != nil {
 			t.Errorf("after the first has ended: %v", err)
 		}
 	})
 }
 
-// underWay counts the calls of op that a participant has not answered.
+// callsInFlight counts the calls of op that a participant has not answered.
 func callsInFlight(f *participanttest.Fake, op participanttest.Op) (n int) {
 	for _, c := range f.Calls() {
 		if c.Op == op && !c.Ended {
@@ -168,8 +168,8 @@ func callsInFlight(f *participanttest.Fake, op participanttest.Op) (n int) {
 	return n
 }
 
-// R14: prepares under way at one participant are bounded; the others wait their
-// turn without a goroutine, and all are asked in the end.
+// The prepares in flight to one participant are bounded. The others wait in a queue, and all are eventually
+// sent (R14).
 func TestPreparesInFlightAreBounded(t *testing.T) {
 	cfg := Config{PreparesInFlight: 3}
 	run(t, cfg, func(r *rig) {
@@ -177,9 +177,9 @@ func TestPreparesInFlightAreBounded(t *testing.T) {
 		var all []*submission
 		for range 20 {
 			all = append(all, r.submit(background, transfer(r.id(), "a")))
-			all[len(all)-1].answered() // they share r.id
+			all[len(all)-1].answered() // waits until the submission has been admitted
 			if n := callsInFlight(r.fakes["a"], prepareOp); n > cfg.PreparesInFlight {
-				t.Fatalf("%d prepares under way, at most %d", n, cfg.PreparesInFlight)
+				t.Fatalf("%d prepares in flight, want at most %d", n, cfg.PreparesInFlight)
 			}
 		}
 		for _, w := range all {
@@ -188,8 +188,7 @@ func TestPreparesInFlightAreBounded(t *testing.T) {
 	})
 }
 
-// R8 and R14: a prepare that still waits for its turn when its transaction is decided
-// never leaves.
+// A prepare that is still queued when its transaction is decided is never sent (R8, R14).
 func TestQueuedPrepareEndsWithTheDecision(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1}, func(r *rig) {
 		first, second := r.id(), r.id()
@@ -208,8 +207,7 @@ func TestQueuedPrepareEndsWithTheDecision(t *testing.T) {
 	})
 }
 
-// R14: a participant that is down is tried with one call at a time, though a crowd
-// waits for it.
+// A participant that is down gets one call at a time, however many deliveries are waiting for it (R14).
 func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		down := participanttest.Answer{Fate: participanttest.Dropped, Delay: time.Second, Stay: true}
@@ -223,7 +221,7 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 		for range 100 {
 			time.Sleep(time.Second / 2)
 			if n := callsInFlight(r.fakes["a"], commitOp); n > 1 {
-				t.Fatalf("%d deliveries under way to a participant that is down", n)
+				t.Fatalf("%d deliveries in flight to a participant that is down", n)
 			}
 		}
 		r.fakes["a"].Unscript(commitOp, participanttest.AnyTx)
@@ -234,8 +232,8 @@ func TestDownParticipantIsTriedOneAtATime(t *testing.T) {
 	})
 }
 
-// R14: a branch that always fails keeps its pauses, though its neighbours' success
-// tells its queue, again and again, that the participant is well.
+// A branch that always fails keeps its backoff, although other deliveries keep showing that the participant
+// is up (R14).
 func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		poisoned := r.id()
@@ -252,7 +250,7 @@ func TestPoisonedBranchKeepsItsBackoff(t *testing.T) {
 		tries := r.fakes["a"].Count(commitOp, poisoned)
 		perMinute := 2 * time.Minute / r.c.cfg.BackoffCap // full jitter: half the cap on average
 		if limit := 2*minutes*int(perMinute) + 20; tries > limit {
-			t.Errorf("%d tries in %d minutes, at most some %d", tries, minutes, limit)
+			t.Errorf("%d tries in %d minutes, want at most %d", tries, minutes, limit)
 		}
 	})
 }

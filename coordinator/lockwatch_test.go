@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// withHotRow plays a story in which every prepare at a, b and c locks the same row.
+// withHotRow runs a scenario in which every prepare at a, b and c locks the same row.
 func withHotRow(t *testing.T, cfg Config, report bool, scenario func(r *rig)) {
 	t.Helper()
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver {
@@ -21,7 +21,7 @@ func withHotRow(t *testing.T, cfg Config, report bool, scenario func(r *rig)) {
 	}, scenario)
 }
 
-// cross submits two transactions that each get one of the rows at a and b, and wait for the other.
+// submitDeadlock submits two transactions that each get one of the rows at a and b, and wait for the other.
 func (r *rig) submitDeadlock() (holdsA, holdsB *submission) {
 	first, second := r.id(), r.id()
 	r.fakes["b"].Script(prepareOp, first, participanttest.Answer{Delay: time.Millisecond})
@@ -29,7 +29,7 @@ func (r *rig) submitDeadlock() (holdsA, holdsB *submission) {
 	return r.submit(background, transfer(first, "a", "b")), r.submit(background, transfer(second, "b", "a"))
 }
 
-// preparedInOrder runs a transaction alone, and reports whether its timeline has a prepare held back.
+// preparedSequentially runs a transaction alone, and reports whether its timeline has a prepare held back.
 func (r *rig) preparedSequentially(names ...string) bool {
 	id := r.id()
 	r.mustRun(transfer(id, names...), txn.Commit)
@@ -57,11 +57,11 @@ func TestADeadlockEndsBeforeALockTimeout(t *testing.T) {
 		}
 
 		if !r.preparedSequentially("b", "a") || r.preparedSequentially("a", "c") {
-			t.Error("want a and b in order, and c in parallel with them")
+			t.Error("want a and b prepared sequentially, and c in parallel with them")
 		}
 		time.Sleep(5 * time.Second)
 		if r.preparedSequentially("b", "a") {
-			t.Error("prepares are still in order after the contention has ended")
+			t.Error("prepares are still sequential after the contention has ended")
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestSlowParticipantsCauseNoAbortOrSequentialPrepares(t *testing.T) {
 			r.mustEnd(s, txn.Commit)
 		}
 		if r.preparedSequentially("a", "b") {
-			t.Error("slow participants are prepared in order")
+			t.Error("slow participants are prepared sequentially")
 		}
 	})
 }
@@ -142,7 +142,7 @@ func TestLockTimeoutStartsSequentialPreparesWithoutLockReports(t *testing.T) {
 		for _, name := range []string{"a", "b"} {
 			r.fakes[name].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Delay: 20 * time.Millisecond, Stay: true})
 		}
-		for round := range 60 { // ten seconds, far longer than one lock timeout keeps the order
+		for round := range 60 { // ten seconds, far longer than one lock timeout keeps prepares sequential
 			var clients []*submission
 			for n := range 8 {
 				clients = append(clients, r.submit(background, keyedTransfer(fmt.Sprint(round, "-", n), "b", "a")))
@@ -152,7 +152,7 @@ func TestLockTimeoutStartsSequentialPreparesWithoutLockReports(t *testing.T) {
 			}
 		}
 		if sequential := r.preparedSequentially("a", "b"); timeouts == 0 || r.lockTimeouts() != timeouts || !sequential {
-			t.Errorf("%d lock timeouts at first and %d in the end, in order: %t", timeouts, r.lockTimeouts(), sequential)
+			t.Errorf("%d lock timeouts at first and %d in the end, sequential: %t", timeouts, r.lockTimeouts(), sequential)
 		}
 	})
 }
@@ -161,7 +161,7 @@ func TestNewLeaderStartsWithParallelPrepares(t *testing.T) {
 	withHotRow(t, Config{}, true, func(r *rig) {
 		for range 2 {
 			if r.preparedSequentially("a", "b") {
-				t.Error("a new leader begins with ordered prepares")
+				t.Error("a new leader begins with sequential prepares")
 			}
 			holdsA, holdsB := r.submitDeadlock()
 			r.mustEnd(holdsA, txn.Commit)

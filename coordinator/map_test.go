@@ -12,10 +12,10 @@ import (
 	"testing"
 )
 
-// The tables in DESIGN.md that lead through the code are true, and short enough to be read at
-// one sitting. Each function is in its file, and is called by the function before it. Where a row
-// begins with "by", that one says what calls its first function: a function further up, or
-// something else.
+// The tables in DESIGN.md that follow a call through the code must be accurate and short. Each function must
+// be in its file, and be called by the function before it. A description that starts with "by" names another
+// caller for the row's first function: an earlier function if the name is in backticks, and otherwise
+// something that is not checked.
 func TestDesignTablesMatchTheCode(t *testing.T) {
 	design, err := os.ReadFile("DESIGN.md")
 	if err != nil {
@@ -39,8 +39,8 @@ func checkSteps(t *testing.T, rows [][]string) {
 	code := regexp.MustCompile("`(\\w+)`")
 	by := regexp.MustCompile("^by (?:`(\\w+)`)?")
 	files := map[string]map[string][]string{} // what each function calls, by file
-	calls := map[string][]string{}            // what the functions further up call
-	caller := ""                              // of the next function; empty where it is none
+	calls := map[string][]string{}            // what the earlier functions call
+	caller := ""                              // the expected caller of the next function, if any
 	for _, row := range rows {
 		file := row[1]
 		if files[file] == nil {

@@ -19,10 +19,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// What is proven here: monitoring hears of each decision, delivery, refusal and call
-// once, with the time that it took.
+// The meter receives each decision, delivery, rejection and call exactly once, with its duration.
 
-// tally is a Meter that keeps what it hears.
+// fakeMeter is a Meter that records its calls.
 type fakeMeter struct {
 	mu           sync.Mutex
 	decided      []Decided
@@ -30,10 +29,10 @@ type fakeMeter struct {
 	refused      []error
 	unregistered []string
 	calls        map[string]int           // by participant, kind and result
-	took         map[string]time.Duration // of the last of them
+	took         map[string]time.Duration // the duration of the last such call
 }
 
-// again begins a story: run plays it several times.
+// reset clears the meter, because run repeats each scenario.
 func (m *fakeMeter) reset() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -117,8 +116,7 @@ func (m *fakeMeter) wantDecided(t *testing.T, want ...Decided) {
 	}
 }
 
-// The phases of one transaction, of which a takes 30ms to prepare and b fails to commit
-// once.
+// Participant a takes 30ms to prepare, and the first commit at b fails.
 func TestMeterTimesPhases(t *testing.T) {
 	meter := &fakeMeter{}
 	run(t, Config{Meter: meter, BackoffBase: time.Second, BackoffCap: time.Second}, func(r *rig) {
@@ -143,9 +141,8 @@ func TestMeterTimesPhases(t *testing.T) {
 	})
 }
 
-// An interactive transaction's time begins where its application is through with it; a
-// refusal and a tombstone are counted, and take none; and what an earlier leader
-// decided is not counted again.
+// An interactive transaction is timed from its Commit call. Rejections and tombstones are counted but not
+// timed, and a new leader does not count the decisions of the old one again.
 func TestMeterCountsEachDecisionOnce(t *testing.T) {
 	meter := &fakeMeter{}
 	run(t, Config{Meter: meter}, func(r *rig) {
@@ -166,7 +163,7 @@ func TestMeterCountsEachDecisionOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := r.run(ctx, transfer(r.id(), "nobody")); !errors.Is(err, ErrUnknownParticipant) {
-			t.Fatalf("to nobody: %v", err)
+			t.Fatalf("an unknown participant: %v", err)
 		}
 		r.fakes["b"].Script(participanttest.Prepare, stuck, participanttest.Answer{Vote: participants.No("no")})
 		r.fakes["b"].Script(participanttest.Abort, stuck, participanttest.Answer{Err: errors.New("later")})
@@ -197,7 +194,7 @@ func TestMeterCountsEachDecisionOnce(t *testing.T) {
 	})
 }
 
-// What one participant has before it, while it answers neither prepare nor commit.
+// Participant a has a prepare in flight, and b has a commit in flight.
 func TestLoadsCountCallsInFlight(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		hold := make(chan struct{})
@@ -223,13 +220,13 @@ func TestLoadsCountCallsInFlight(t *testing.T) {
 		synctest.Wait()
 		r.depose()
 		if loads := r.c.Loads(); loads != nil {
-			t.Errorf("a follower tells %+v", loads)
+			t.Errorf("a follower reports %+v", loads)
 		}
 		r.lead()
 	})
 }
 
-// Of a participant whose deliveries fail its load has the last error, and since when.
+// While a participant's deliveries fail, its load shows the last error and when the failures began.
 func TestLoadsReportDeliveryFailures(t *testing.T) {
 	run(t, Config{BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
 		id := r.id()
@@ -248,18 +245,18 @@ func TestLoadsReportDeliveryFailures(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		if again := load(); again.Failures <= first.Failures || again.FailingSince != first.FailingSince {
-			t.Errorf("after others: %+v, first %+v", again, first)
+			t.Errorf("after more failures: %+v, first %+v", again, first)
 		}
 		r.fakes["b"].Unscript(participanttest.Commit, id)
 		time.Sleep(10 * time.Second)
 		if recovered := load(); recovered.Failures != 0 || recovered.LastError != "" || recovered.FailingSince != 0 {
-			t.Errorf("when it answers: %+v", recovered)
+			t.Errorf("after it has recovered: %+v", recovered)
 		}
 	})
 }
 
-// A transaction that takes its time is told of once, with its phases and branches; a
-// crowd of them is not told one by one, and neither is a crowd of failed prepares.
+// A slow transaction is logged once, with its phases and branches. The warnings about slow transactions and
+// failed prepares are rate-limited.
 func TestSlowTransactionsAreLogged(t *testing.T) {
 	var out bytes.Buffer
 	run(t, Config{SlowTransaction: time.Second, BackoffBase: 2 * time.Second, BackoffCap: 2 * time.Second}, func(r *rig) {
@@ -306,10 +303,10 @@ func TestSlowTransactionsAreLogged(t *testing.T) {
 		}
 		clients.Wait()
 		if n := len(logged()); n == 0 || n > 5 {
-			t.Errorf("a crowd of 50 is told in %d lines:\n%s", n, out.String())
+			t.Errorf("50 slow transactions were logged in %d lines:\n%s", n, out.String())
 		}
 		if n := strings.Count(out.String(), "prepare failed"); n != 1 {
-			t.Errorf("50 failed prepares of one moment are told in %d lines", n)
+			t.Errorf("50 simultaneous failed prepares were logged in %d lines", n)
 		}
 	})
 }

@@ -17,13 +17,13 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// broker takes the place of the mailbox. Its payloads are "KEY,KEY:BODY", and it rejects the body bad.
+// broker extends mailbox with ordered keys. Its payloads are "KEY,KEY:BODY", and it rejects the body "bad".
 type broker struct {
 	*mailbox
 	maxRun int
 	fails  func() bool // whether an attempt fails; called with mu held
 
-	stored []participants.Branch // with repeats
+	stored []participants.Branch // including duplicates
 	calls  int
 }
 
@@ -62,7 +62,7 @@ func (b *broker) CommitRun(_ context.Context, run []participants.Branch) (int, e
 	return len(run), nil
 }
 
-// received returns the payloads that a consumer of a key keeps if it drops repeats by their sequence.
+// received returns the payloads that a consumer of a key keeps if it drops duplicates by their sequence.
 func (b *broker) received(key string) (payloads []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -1,7 +1,6 @@
 package coordinator
 
-// What the orphan scan may touch, what it may not be kept from, and that a look into
-// a participant ends with the term.
+// These tests cover which branches the orphan scan may end, and that a failure does not stall it.
 
 import (
 	"errors"
@@ -14,9 +13,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R1 and R7: a resource that is registered under two names lists, under each, what
-// it holds prepared for the other. The scan under one name must not abort what is
-// committed, and not yet delivered, under the other.
+// A resource that is registered under two names lists all of its prepared branches under both. The scan under
+// one name must not abort a branch whose commit has yet to be delivered under the other (R1, R7).
 func TestScanUnderASecondNameKeepsAnUndeliveredCommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["twin-of-a"] = r.fakes["a"]
@@ -42,7 +40,7 @@ func TestScanUnderASecondNameKeepsAnUndeliveredCommit(t *testing.T) {
 	})
 }
 
-// R10: an orphan that cannot be ended does not keep the others waiting.
+// An orphan that cannot be ended does not block the others (R10).
 func TestStuckOrphanDoesNotBlockOthers(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const orphans = 4
@@ -71,8 +69,8 @@ func TestStuckOrphanDoesNotBlockOthers(t *testing.T) {
 	})
 }
 
-// R3: a check that a client asked for is a part of the term's work. It ends with
-// the term, and none begins after it, which would hold the resource open for ever.
+// A client's Check call belongs to the term. It is canceled when the term ends, and none may start
+// afterwards, because it would keep the resource open forever (R3).
 func TestCheckEndsWithItsTerm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		time.Sleep(time.Second) // the first scan is over
@@ -90,22 +88,19 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 			t.Errorf("the term's end waited %s for a check", took)
 		}
 		if err := <-errs; !errors.Is(err, ErrNotLeader) {
-			t.Errorf("the check under way: %v", err)
+			t.Errorf("the check in progress: %v", err)
 		}
 		if _, _, err := old.join(background); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("a check after the term: %v", err)
 		}
 		if err := old.queues["a"].driver.call(background, func(participants.Participant) error { return nil }); !errors.Is(err, errHandleClosed) {
-			t.Errorf("by the handle of an ended term: %v", err)
+			t.Errorf("a call through the handle of an ended term: %v", err)
 		}
 		r.lead()
 	})
 }
 
-// A prepare that left before its leader fell is prepared anew when the client comes
-// back: the scan leaves it the time for that, and what nobody claims is ended after.
-// R10, R13: a participant that was away when it was scanned is scanned again soon, and
-// not only with the next round.
+// A participant that was unreachable during a scan is scanned again before the next regular round (R10, R13).
 func TestFailedScanIsRetriedEarly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		orphan := r.branch(r.id(), 1)
@@ -125,6 +120,8 @@ func TestFailedScanIsRetriedEarly(t *testing.T) {
 	})
 }
 
+// A client's retry can take over a branch that the old leader prepared but did not stage. The first scan
+// leaves time for that, and then aborts the remaining branches.
 func TestScanLeavesTimeForRetries(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		retried, abandoned := r.id(), r.id()
@@ -140,7 +137,7 @@ func TestScanLeavesTimeForRetries(t *testing.T) {
 		r.mustRun(transfer(retried, "a"), txn.Commit)
 		time.Sleep(2 * time.Second)
 		if s := r.fakes["a"].State(r.branch(abandoned, 1)); s != participants.StatusAborted {
-			t.Errorf("the branch that nobody claimed is %s", s)
+			t.Errorf("the abandoned branch is %s", s)
 		}
 	})
 }

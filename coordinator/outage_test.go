@@ -1,10 +1,8 @@
 package coordinator
 
-// What is proven: a participant that is down for ten minutes, with a thousand
-// commits pending, costs a bounded piece of memory for each of them and no more as
-// its retries go round; no goroutine waits for each; transactions elsewhere take
-// the time that they took before; and when it is back, all thousand are delivered,
-// each once (R10, R14).
+// A participant is down for ten minutes with a thousand commits pending. Each commit uses a bounded amount of
+// memory, which does not grow with retries, and no goroutine. Transactions at other participants are not
+// slowed down. When the participant returns, each commit is delivered exactly once (R10, R14).
 
 import (
 	"context"
@@ -27,21 +25,20 @@ import (
 const (
 	outageBranches = 1000
 	outageLasts    = 10 * time.Minute
-	// heapEach bounds what a pending delivery may cost, in bytes: the transaction,
-	// its drive and its place in the queue's heap, and here also the log's and the
-	// fake's memory of it.
+	// maxHeapPerDelivery is the most bytes that a pending delivery may use. It covers the transaction, its
+	// drive and its queue entry, and here also the memory that the log and the fake use for it.
 	maxHeapPerDelivery = 8 << 10
-	// heapDrift bounds by how much the heap may differ between two rounds of
-	// retries, for each pending delivery: the noise of the runtime, spread over them.
+	// heapDrift is how many bytes the heap may grow for each pending delivery between two rounds of retries.
+	// It allows for the runtime's noise.
 	heapDrift = 128
 )
 
-// outage is a driver of one participant that can be down, in three ways. What
-// passes through it goes to a fake.
+// outage is a driver for one participant that can be down in three ways. While it is up, it passes calls to a
+// fake.
 type outage struct {
 	participanttest.Fakes
 	mode  atomic.Pointer[string] // nil while it is up
-	tries atomic.Int64           // calls of phase two that met it down
+	tries atomic.Int64           // phase-two calls made while it was down
 }
 
 const (
@@ -52,7 +49,7 @@ const (
 
 var errDown = errors.New("connection refused")
 
-// fails is how a call fares while the participant is down; nil while it is up.
+// fails returns the error of a call while the participant is down, and nil while it is up.
 func (o *outage) fails(ctx context.Context) error {
 	switch mode := o.mode.Load(); {
 	case mode == nil:
@@ -74,7 +71,7 @@ func (o *outage) Open(ctx context.Context, r participants.Registration, log hclo
 	return &downable{p, o}, err
 }
 
-// downable is a participant behind an outage.
+// downable is a participant opened by an outage driver.
 type downable struct {
 	participants.Participant
 	o *outage
@@ -97,7 +94,7 @@ func (p *downable) Recover(ctx context.Context, cluster string) ([]participants.
 
 func TestLongOutageHasBoundedCost(t *testing.T) {
 	for mode, cfg := range map[string]Config{
-		// Retries at this rate go many times round the thousand in ten minutes.
+		// With this backoff, each delivery is retried many times in ten minutes.
 		refusing:    {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
 		failingOpen: {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond},
 		hanging:     {BackoffBase: time.Millisecond, BackoffCap: 50 * time.Millisecond, DeliveryTimeout: 100 * time.Millisecond},
@@ -117,13 +114,13 @@ func runOutage(r *rig, mode string) {
 	r.c.drivers["outage"] = down
 	r.registerOutage(1)
 
-	// The first of everything is paid for before anything is measured.
+	// Warm up, so that one-time costs are not measured.
 	r.commitWithoutWaiting(0, "a", "d")
 	r.slowest("a", "c")
 	usual := r.slowest("a", "c")
 	heapBefore, callsBefore := liveHeap(), r.fakes["d"].Count(commitOp, participanttest.AnyTx)
 
-	first := refusing // it falls between its votes and the commits
+	first := refusing // it goes down between its votes and the commits
 	down.mode.Store(&first)
 	var waiting []txn.TxID
 	for i := range outageBranches {
@@ -139,14 +136,14 @@ func runOutage(r *rig, mode string) {
 	if each := (heap - heapBefore) / outageBranches; each > maxHeapPerDelivery {
 		r.t.Errorf("a pending delivery costs %d bytes, want at most %d", each, maxHeapPerDelivery)
 	}
-	r.t.Logf("%d pending deliveries at %d bytes each, %d goroutines in all", outageBranches, (heap-heapBefore)/outageBranches, goroutines)
+	r.t.Logf("%d pending deliveries at %d bytes each, %d goroutines in total", outageBranches, (heap-heapBefore)/outageBranches, goroutines)
 	for time.Since(began) < outageLasts/2 {
 		time.Sleep(outageLasts / 10)
 		if drift := (liveHeap() - heap) / outageBranches; drift > heapDrift {
 			r.t.Errorf("after %s and %d tries, a pending delivery costs %d bytes more", time.Since(began), down.tries.Load(), drift)
 		}
 	}
-	for time.Since(began) < outageLasts { // with others at work, whose traces the log keeps
+	for time.Since(began) < outageLasts { // the log grows with these transactions, so the heap is not checked
 		if took := r.slowest("a", "c"); took > tolerance*usual {
 			r.t.Errorf("a transaction elsewhere took %s, and %s before the outage", took, usual)
 		}
@@ -164,7 +161,7 @@ func runOutage(r *rig, mode string) {
 	r.t.Logf("%d tries in %s", down.tries.Load(), outageLasts)
 
 	down.mode.Store(nil)
-	time.Sleep(2 * (r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout)) // the last failure's pause, then all at once
+	time.Sleep(2 * (r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout)) // the last backoff ends, and then all deliveries are due
 	for _, id := range waiting {
 		tx := r.stored(id)
 		if n := r.fakes["d"].Effects(r.branch(id, 2)); n != 1 || tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
@@ -179,11 +176,11 @@ func runOutage(r *rig, mode string) {
 	}
 }
 
-// tolerance is by how much a transaction may be slower than it was: it may meet an
-// entry of receipts that is on its way, in either of its rounds through the log.
+// tolerance is the factor by which a transaction may slow down. Each of its two log writes may have to wait
+// for an entry of receipts.
 const tolerance = 2
 
-// smallChange is how many goroutines of the moment there may be: a scan, a call.
+// transientGoroutines allows for short-lived goroutines, such as a scan or a call.
 const transientGoroutines = 4
 
 func (r *rig) registerOutage(revision uint64) {
@@ -192,7 +189,7 @@ func (r *rig) registerOutage(revision uint64) {
 	r.log.participants["d"] = participants.Registration{Name: "d", Driver: "outage", Revision: revision}
 }
 
-// pending commits a transaction whose deliveries go on after the answer.
+// commitWithoutWaiting commits a transaction and does not wait for its delivery.
 func (r *rig) commitWithoutWaiting(n int, names ...string) txn.TxID {
 	r.t.Helper()
 	s := transfer(idAt(time.Now(), 0), names...)
@@ -202,7 +199,7 @@ func (r *rig) commitWithoutWaiting(n int, names ...string) txn.TxID {
 	return s.ID
 }
 
-// slowest is the longest that one of a few transactions takes to be delivered.
+// slowest runs a few transactions and returns the longest time until delivery.
 func (r *rig) slowest(names ...string) (longest time.Duration) {
 	r.t.Helper()
 	for range 20 {
@@ -216,11 +213,11 @@ func (r *rig) slowest(names ...string) (longest time.Duration) {
 	return longest
 }
 
-// liveHeap is what the heap holds of live objects, in bytes.
+// liveHeap returns the size of all live objects, in bytes.
 func liveHeap() int64 {
 	synctest.Wait()
 	runtime.GC()
-	runtime.GC() // what the first one only moved out of the pools
+	runtime.GC() // frees what the first collection only evicted from sync.Pools
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)

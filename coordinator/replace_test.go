@@ -1,8 +1,8 @@
 package coordinator
 
-// What is proven: a resource that is gone for good is replaced under load, and nothing that
-// it was owed is dropped. An abort is moot, a commit is proven by what was restored or is
-// told as damage, and nothing is prepared in the one and committed in the other (R7, R9, R10).
+// A permanently lost resource is replaced under load, and none of its pending deliveries is dropped. An abort
+// needs no action. A commit is either proven by the restored copy or reported as damage. No branch is
+// prepared in the old resource and committed in the new one (R7, R9, R10).
 
 import (
 	"context"
@@ -33,11 +33,11 @@ func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 		old.Script(prepareOp, slow, participanttest.Answer{Delay: 9 * time.Second})
 		undecided := r.submit(background, transfer(slow, "a", "b"))
 		if undecided.answered() {
-			t.Fatal("it does not wait for b")
+			t.Fatal("the transaction did not wait for b")
 		}
 
-		// The copy was taken before the one branch was prepared, and after the other had
-		// committed, of which nobody has heard.
+		// The copy was taken before one branch was prepared, and after the other had committed without its
+		// acknowledgement reaching the coordinator.
 		missed, copied := r.branch(lost, 2), r.branch(proven, 2)
 		missed.Epoch, copied.Epoch = r.epoch, r.epoch
 		restored.Stage(missed)
@@ -50,20 +50,20 @@ func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 		damaged, err := r.c.Replace(background, "b", func(ctx context.Context) error {
 			var busy *BusyError
 			if _, err := r.run(ctx, transfer(r.id(), "a", "b")); !errors.As(err, &busy) {
-				t.Errorf("a new transaction meets the resource that is being replaced: %v", err)
+				t.Errorf("a new transaction during the replacement: got %v, want a BusyError", err)
 			}
 			if tx := r.stored(slow); tx.Decision() != txn.Abort {
 				t.Errorf("the resource is replaced under a transaction that is %s", tx.State)
 			}
 			if _, err := r.c.Replace(ctx, "b", nil); !errors.As(err, &busy) {
-				t.Errorf("it is replaced twice: %v", err)
+				t.Errorf("a concurrent Replace: got %v, want a BusyError", err)
 			}
 			r.fakes["b"] = restored
 			r.register("b", 2)
 			return nil
 		})
 		if err != nil || !slices.Equal(damaged, []txn.TxID{lost}) {
-			t.Errorf("damaged are %v, %v; want %s", damaged, err, lost)
+			t.Errorf("the damaged transactions are %v, %v; want %s", damaged, err, lost)
 		}
 		for id, want := range map[txn.TxID]txn.Receipt{lost: txn.HeuristicAbort, proven: txn.ReceiptNone, refused: txn.ReceiptNone, slow: txn.ReceiptNone} {
 			if tx := r.stored(id); !tx.State.Finished() || tx.Damage() != want {
@@ -81,11 +81,11 @@ func TestReplaceSettlesEveryPendingDelivery(t *testing.T) {
 	})
 }
 
-// A registration that is refused changes nothing, and lets new transactions in again.
+// If the new registration is rejected, nothing changes and new transactions are admitted again.
 func TestFailedReplaceReopensAdmission(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		if _, err := r.c.Replace(background, "b", func(context.Context) error { return errDown }); !errors.Is(err, errDown) {
-			t.Errorf("it says %v", err)
+			t.Errorf("Replace returned %v", err)
 		}
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 	})

@@ -1,8 +1,8 @@
 package coordinator
 
-// What an operator's word does: nothing is delivered to a resolved branch any more, by this
-// leader or the next; those who wait for delivery are told; and a participant that comes
-// back holding the branch is told the decision, unless the word was against it.
+// Once an operator has resolved a branch, no leader retries its delivery, and waiting clients are answered.
+// If its participant returns with the branch still prepared, the scan sends it the decision, unless the
+// operator resolved the branch against the decision.
 
 import (
 	"errors"
@@ -19,17 +19,17 @@ func stuckAtB(r *rig) (id txn.TxID, waiting *submission) {
 	id = r.id()
 	r.fakes["b"].Script(commitOp, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("connection refused"), Stay: true})
 	waiting = r.submit(background, transfer(id, "a", "b"))
-	time.Sleep(3 * time.Second) // some attempts, and the receipt of a
+	time.Sleep(3 * time.Second) // time for a few attempts and for a's receipt
 	return id, waiting
 }
 
-// R10: only the word ends the delivery.
+// Only an operator's resolution ends the delivery (R10).
 func TestResolvedBranchGetsNoMoreDeliveries(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
-		r.fakes["b"].Mute(true) // or the orphan scan would tell it the decision
+		r.fakes["b"].Mute(true) // otherwise the orphan scan would send it the decision
 		id, waiting := stuckAtB(r)
 		if waiting.answered() {
-			t.Fatal("delivered, and b never answered")
+			t.Fatal("the client was answered although b has not acknowledged")
 		}
 		if _, err := r.c.Resolve(background, txn.Resolve{ID: r.id(), Branch: 1, As: txn.Commit}); !errors.Is(err, txn.ErrUnknown) {
 			t.Error(err)
@@ -43,17 +43,17 @@ func TestResolvedBranchGetsNoMoreDeliveries(t *testing.T) {
 			t.Error("the client still waits for b")
 		}
 		if n := r.driven(); n != 0 {
-			t.Errorf("%d transactions are driven on", n)
+			t.Errorf("%d transactions are still driven", n)
 		}
 		tries := r.fakes["b"].Count(commitOp, id)
 		r.depose()
 		r.lead()
 		time.Sleep(10 * time.Minute)
-		if n := r.fakes["b"].Count(commitOp, id); tries == 0 || n > tries+1 { // one may have been under way
-			t.Errorf("%d commits sent after the word, %d before", n-tries, tries)
+		if n := r.fakes["b"].Count(commitOp, id); tries == 0 || n > tries+1 { // one may have been in flight
+			t.Errorf("%d commits sent after the resolution, %d before", n-tries, tries)
 		}
 		if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: 2, As: txn.Abort}); !errors.Is(err, txn.ErrResolved) {
-			t.Errorf("another word: %v", err)
+			t.Errorf("a conflicting resolution: %v", err)
 		}
 		if _, err := r.c.Resolve(background, txn.Resolve{ID: id, Branch: 1, As: txn.Commit}); !errors.Is(err, txn.ErrSettled) {
 			t.Errorf("a branch that is done: %v", err)
@@ -61,8 +61,6 @@ func TestResolvedBranchGetsNoMoreDeliveries(t *testing.T) {
 	})
 }
 
-// A branch of a transaction that goes on elsewhere: the rest is delivered, and the resolved
-// one is not told again meanwhile.
 func TestResolvingOneBranchKeepsRetryingTheOther(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -79,7 +77,7 @@ func TestResolvingOneBranchKeepsRetryingTheOther(t *testing.T) {
 		commitsAtB, commitsAtA := r.fakes["b"].Count(commitOp, id), r.fakes["a"].Count(commitOp, id)
 		time.Sleep(10 * time.Minute)
 		if n := r.fakes["b"].Count(commitOp, id); n != commitsAtB {
-			t.Errorf("b was told %d times more", n-commitsAtB)
+			t.Errorf("b received %d more commits", n-commitsAtB)
 		}
 		if r.fakes["a"].Count(commitOp, id) == commitsAtA {
 			t.Error("a is not tried any more")
@@ -92,13 +90,13 @@ func TestResolvingOneBranchKeepsRetryingTheOther(t *testing.T) {
 		r.fakes["b"].Unscript(commitOp, id)
 		time.Sleep(10 * time.Minute) // it is back, and holds the branch prepared
 		if s := r.fakes["b"].State(r.branch(id, 2)); s != participants.StatusPrepared {
-			t.Errorf("b was told something, against an operator's word: it is %s", s)
+			t.Errorf("the branch at b is %s; the scan must not end a branch that was resolved against the decision", s)
 		}
-		r.fakes["b"].Abort(background, r.branch(id, 2)) // what is left to a person
+		r.fakes["b"].Abort(background, r.branch(id, 2)) // as the operator would
 	})
 }
 
-// One that comes back after all hears the decision, where the operator said the same.
+// The operator's resolution agrees with the decision, so the scan may commit the branch.
 func TestResolvedBranchGetsTheDecisionWhenItsParticipantReturns(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id, _ := stuckAtB(r)
@@ -113,7 +111,6 @@ func TestResolvedBranchGetsTheDecisionWhenItsParticipantReturns(t *testing.T) {
 	})
 }
 
-// The evidence is what the participant says now.
 func TestExamineReportsTheCurrentBranchStatus(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id, _ := stuckAtB(r)

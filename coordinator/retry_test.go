@@ -15,7 +15,7 @@ import (
 
 var errRejected = errors.New("no such account")
 
-// failing commits n transactions whose delivery to a always fails in the given way.
+// commitUndeliverable commits n transactions whose delivery to a always fails in the given way.
 func (r *rig) commitUndeliverable(n int, a participanttest.Answer) (ids []BranchID) {
 	a.Fate, a.Stay = participanttest.Dropped, true
 	for i := range n {

@@ -1,8 +1,7 @@
 package coordinator
 
-// One story for each way in which a small slip in this package would break a rule
-// of the design and nothing else would notice: the other defences hide it. Each of
-// these was seen to fail with that slip made.
+// Each test here covers a small mistake that would break a rule in DESIGN.md, and that other safeguards would
+// hide from the remaining tests. Each was seen to fail with its mistake made.
 
 import (
 	"context"
@@ -28,7 +27,7 @@ func (r *rig) failBarriers(failing bool) {
 	}
 }
 
-// failFirst gives the first command of a type a fate.
+// failFirst injects a fault into the first command that matches.
 func (r *rig) failFirst(is func(txn.Command) bool, f fault) {
 	injected := false
 	r.log.injectFaults(func(c txn.Command) fault {
@@ -45,8 +44,8 @@ func isA[C txn.Command](c txn.Command) bool {
 	return ok
 }
 
-// R1: another decision stands in the log already when the driver's own is
-// applied. The client and the participants hear the first, and that only.
+// The log already has another decision when the drive's own is applied. The client and the participants
+// receive only the first one (R1).
 func TestFirstDecisionInTheLogWins(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -68,8 +67,8 @@ func TestFirstDecisionInTheLogWins(t *testing.T) {
 	})
 }
 
-// R2: an abort, whoever wants it, is told to nobody before its entry is applied: a
-// leader that comes back could otherwise commit what a participant has given up.
+// Whatever causes an abort, no client or participant receives it before its entry is applied. Otherwise
+// another leader could commit a branch that a participant has rolled back (R2).
 func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 	slow := func(r *rig) { // decisions take an hour of virtual time from now on
 		r.log.mu.Lock()
@@ -77,9 +76,9 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 		r.log.latency = time.Hour
 	}
 	for name, want := range map[string]func(r *rig, id txn.TxID){
-		"a no": func(r *rig, id txn.TxID) {},
+		"a no vote": func(r *rig, id txn.TxID) {},
 		"a timeout": func(r *rig, id txn.TxID) {
-			time.Sleep(11 * time.Second) // past the transaction's ten
+			time.Sleep(11 * time.Second) // the transaction's timeout is 10s
 		},
 		"the client": func(r *rig, id txn.TxID) {
 			ctx, cancel := context.WithTimeout(background, time.Second)
@@ -97,7 +96,7 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 				w := r.submit(background, transfer(id, "a", "b"))
 				time.Sleep(time.Second)
 				slow(r)
-				if name == "a no" {
+				if name == "a no vote" {
 					close(vote)
 				}
 				want(r, id)
@@ -114,8 +113,7 @@ func TestNoAbortBeforeItsEntryIsApplied(t *testing.T) {
 	}
 }
 
-// R2 and R6: the abort of a txid that the log does not know is answered once its
-// tombstone is applied.
+// The abort of an unknown txid returns only once its tombstone is applied (R2, R6).
 func TestAbortOfAnUnknownTxidWaitsForItsTombstone(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Hour
@@ -133,9 +131,8 @@ func TestAbortOfAnUnknownTxidWaitsForItsTombstone(t *testing.T) {
 	})
 }
 
-// R3: a leader that has been replaced and has not noticed. Whatever it still
-// proposes and sends carries its own epoch, though it has applied the entry of its
-// successor's: the log refuses the one, the participants the other.
+// A leader has been replaced without noticing. Its proposals and calls still carry its own epoch, even after
+// it has applied its successor's epoch entry, so the log and the participants can reject them (R3).
 func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		preparing, committing := r.id(), r.id()
@@ -147,14 +144,14 @@ func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 		s.Wait = WaitDecision
 		r.mustRun(s, txn.Commit)
 
-		time.Sleep(10 * r.log.latency) // the other one is staged by now too
+		time.Sleep(10 * r.log.latency) // until both transactions are staged
 		before := len(r.fakes["b"].Calls())
 		r.failBarriers(true)
 		r.log.lead(r.epoch + 1)
 		close(vote)
 		<-undecided.done
 		if !errors.Is(undecided.err, ErrOutcomeUnknown) {
-			t.Errorf("the client was told %v", undecided.err)
+			t.Errorf("the client got %v", undecided.err)
 		}
 		time.Sleep(time.Minute)
 		if tx := r.stored(preparing); tx.State != txn.Preparing {
@@ -170,12 +167,11 @@ func TestDeposedLeaderKeepsItsOwnEpoch(t *testing.T) {
 				t.Errorf("%s carries the successor's epoch", c)
 			}
 		}
-		r.epoch++ // the rig's next term is the one after it
+		r.epoch++ // the rig's next term follows the successor's
 	})
 }
 
-// R3: a term has ended only when its last goroutine has, even one that is inside a
-// call which is deaf to its context.
+// A term ends only after its last goroutine, even if that one is in a call that ignores its context (R3).
 func TestTermWaitsForCallsThatIgnoreCancellation(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		entered, release := make(chan struct{}), make(chan struct{})
@@ -190,14 +186,14 @@ func TestTermWaitsForCallsThatIgnoreCancellation(t *testing.T) {
 		orphan.Epoch = r.epoch
 		r.fakes["a"].Stage(orphan)
 		select {
-		case <-entered: // by the scan
+		case <-entered: // the scan is in its barrier
 		case <-time.After(time.Hour):
 			r.t.Fatal("no scan passed a barrier: this test proves nothing")
 		}
 		r.cancel()
 		synctest.Wait()
 		if isClosed(r.ended) {
-			t.Error("the term ended while its scan was under way")
+			t.Error("the term ended while its scan was in progress")
 		}
 		close(release)
 		<-r.ended
@@ -206,9 +202,9 @@ func TestTermWaitsForCallsThatIgnoreCancellation(t *testing.T) {
 	})
 }
 
-// R5, of staging that was applied although its answer was lost: until a barrier
-// has told what became of it, nothing more is proposed and nobody is called, not
-// even for the prepare that was still waiting in its queue. Then it goes on.
+// The staging is applied, but the drive does not learn that. Until a barrier shows the outcome, the drive
+// proposes nothing and calls no participant, not even for a prepare that was already queued. Then it resumes
+// (R5).
 func TestUnknownStagingStopsTheDrive(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, ScanInterval: 24 * time.Hour}, func(r *rig) {
 		first, id := r.id(), r.id()
@@ -236,13 +232,13 @@ func TestUnknownStagingStopsTheDrive(t *testing.T) {
 		r.failBarriers(false)
 		time.Sleep(time.Minute)
 		if tx := r.stored(id); tx.State != txn.Committed {
-			t.Errorf("ended %s behind the barrier", tx.State)
+			t.Errorf("ended %s after the barrier", tx.State)
 		}
 	})
 }
 
-// R5, of the seal of an interactive transaction: a leader that still leads goes on
-// behind a barrier from what is applied, and needs nobody to ask again.
+// The outcome of sealing an interactive transaction is unknown. A node that is still the leader passes a
+// barrier and resumes from the applied state, without a retry by the client (R5).
 func TestUnknownSealResumesAfterABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -263,8 +259,8 @@ func TestUnknownSealResumesAfterABarrier(t *testing.T) {
 	})
 }
 
-// R5 and R10, of receipts: an entry whose fate is not known, or that is lost, is
-// not what ends a transaction.
+// If the entry with the receipts is lost or has an unknown outcome, the transaction is driven until its
+// receipts are in the log (R5, R10).
 func TestUnknownReceiptsAreEventuallyLogged(t *testing.T) {
 	for name, lost := range map[string]bool{"applied": false, "lost": true} {
 		t.Run(name, func(t *testing.T) {
@@ -284,22 +280,22 @@ func TestUnknownReceiptsAreEventuallyLogged(t *testing.T) {
 	}
 }
 
-// R5: the leadership ends while a call's entry is on its way, which may yet be
-// applied. None of the calls is told that nothing happened.
+// Leadership ends while the calls' entries are being replicated, so they may still be applied. No call may
+// report that nothing happened (R5).
 func TestPendingCallsGetAnUnknownOutcomeWhenTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		open, fresh, unknown, undecided := r.id(), r.id(), r.id(), r.id()
 		if _, err := r.c.Begin(background, open, time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		r.fakes["a"].Script(prepareOp, undecided, participanttest.Answer{Hold: make(chan struct{})}) // else the decision could share the first entry
+		r.fakes["a"].Script(prepareOp, undecided, participanttest.Answer{Hold: make(chan struct{})}) // otherwise the decision could share the first entry
 		r.log.latency = time.Hour
 		type call struct {
 			name   string
 			make   func() error
 			answer chan error
 		}
-		calls := []*call{ // the first has the log to itself, the others wait for their turn
+		calls := []*call{ // the first gets its own entry, and the others queue behind it
 			{name: "submit", make: func() error { _, err := r.run(background, transfer(undecided, "a")); return err }},
 			{name: "begin", make: func() error { _, err := r.c.Begin(background, fresh, 0); return err }},
 			{name: "enlist", make: func() error { _, err := r.c.Enlist(background, open, txn.NewBranch("a", nil)); return err }},
@@ -309,22 +305,22 @@ func TestPendingCallsGetAnUnknownOutcomeWhenTheTermEnds(t *testing.T) {
 		for _, c := range calls {
 			c.answer = make(chan error, 1)
 			go func() { c.answer <- c.make() }()
-			time.Sleep(2 * stagingHold) // an entry has left
+			time.Sleep(2 * stagingHold) // until the call's command is proposed
 			synctest.Wait()
 		}
 		time.Sleep(time.Hour + time.Minute) // past the barrier of the inquiry
 		r.depose()
 		for _, c := range calls {
 			if err := <-c.answer; !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
-				t.Errorf("%s was told %v, want that the outcome is unknown", c.name, err)
+				t.Errorf("%s returned %v, want ErrOutcomeUnknown", c.name, err)
 			}
 		}
 		r.lead()
 	})
 }
 
-// R6: an inquiry is answered behind a barrier: what a replaced leader has applied
-// says nothing of what was decided since.
+// An inquiry is answered only after a barrier, because a deposed leader does not know what its successor has
+// decided (R6).
 func TestInquiryNeedsABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		live, unknown := r.id(), r.id()
@@ -347,8 +343,7 @@ func TestInquiryNeedsABarrier(t *testing.T) {
 	})
 }
 
-// R6: the scan acts behind a barrier, and only on what the participant still lists
-// after it.
+// The scan passes a barrier, and then ends only the branches that the participant still lists (R6).
 func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		ended, orphan := r.id(), r.id()
@@ -368,7 +363,7 @@ func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 		}
 
 		r.log.mu.Lock()
-		r.log.barrier = func() error { // between the two lists
+		r.log.barrier = func() error { // runs between the two listings
 			r.fakes["a"].Lose(gone)
 			return nil
 		}
@@ -382,14 +377,14 @@ func TestScanEndsOnlyBranchesListedBeforeAndAfterABarrier(t *testing.T) {
 	})
 }
 
-// R6: what this term drives is no orphan, however long its vote takes and whether
-// or not its staging is applied yet.
+// A transaction that this term drives is not an orphan, however long its vote takes and whether or not its
+// staging is applied yet (R6).
 func TestScanLeavesLiveTransactionsAlone(t *testing.T) {
 	run(t, Config{PrepareTimeout: time.Hour}, func(r *rig) {
 		id := r.id()
 		vote := make(chan struct{})
 		r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: vote})
-		r.log.latency = 2 * r.c.cfg.ScanInterval // of staging
+		r.log.latency = 2 * r.c.cfg.ScanInterval // delays the staging
 		s := transfer(id, "a", "b")
 		s.Timeout = time.Hour
 		w := r.submit(background, s)
@@ -406,9 +401,8 @@ func TestScanLeavesLiveTransactionsAlone(t *testing.T) {
 	})
 }
 
-// R1 and R6: an orphan of a transaction that is known hears its decision: the
-// branch that belongs to a committed one is committed. Another one, which a
-// refused content has left behind at the same participant, is aborted.
+// The scan commits a prepared branch that belongs to a committed transaction. It aborts a branch with the
+// same txid that a rejected submission with other content left behind (R1, R6).
 func TestScanCommitsOnlyTheBranchesOfACommittedTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -416,7 +410,7 @@ func TestScanCommitsOnlyTheBranchesOfACommittedTransaction(t *testing.T) {
 		time.Sleep(time.Second)
 		own, other := r.branch(id, 1), r.branch(id, 3)
 		own.Epoch, other.Epoch = r.epoch, r.epoch
-		r.fakes["a"].Lose(own) // by hand, and its prepare came once more
+		r.fakes["a"].Lose(own) // a forgets the commit, and then receives a duplicate prepare
 		r.fakes["a"].Stage(own)
 		r.fakes["a"].Stage(other)
 		time.Sleep(2 * r.c.cfg.ScanInterval)
@@ -429,9 +423,8 @@ func TestScanCommitsOnlyTheBranchesOfACommittedTransaction(t *testing.T) {
 	})
 }
 
-// R4 and R8: a first submission prepared and was never staged. The same txid then
-// comes with other content, which the log cannot know: the digest that travels with
-// each prepare lets the participant refuse it.
+// A first submission was prepared but never staged, so the log cannot detect that its txid is reused with
+// other content. The digest in each prepare lets the participant reject the second one (R4, R8).
 func TestBranchPreparedWithOtherContentIsRejected(t *testing.T) {
 	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) {
 		id := r.id()
@@ -448,7 +441,7 @@ func TestBranchPreparedWithOtherContentIsRejected(t *testing.T) {
 		other.Branches[0] = txn.NewBranch("a", []byte("other work"))
 		for _, c := range r.fakes["a"].Calls() {
 			if c.Op == prepareOp && c.Branch.Digest != txn.NewBranch("a", c.Branch.Payload).Digest {
-				t.Error("a prepare left without its digest")
+				t.Error("a prepare was sent without its digest")
 			}
 		}
 		r.mustRun(other, txn.Abort)

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R4: where votes come at once, staging and commit leave together, in this order, and
-// the decision is applied with the first entry.
+// If the votes arrive immediately, the staging and then the commit are proposed together, and the decision
+// takes one log entry (R4).
 func TestStagingAndCommitShareAnEntry(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = time.Second
@@ -40,12 +40,12 @@ func TestStagingAndCommitShareAnEntry(t *testing.T) {
 	})
 }
 
-// learnPrepareTime has one transaction pass, so that the term knows how long prepares take.
+// learnPrepareTime runs one transaction, so that the term knows how long prepares take.
 func (r *rig) learnPrepareTime(participants ...string) {
 	r.mustRun(transfer(r.id(), participants...), txn.Commit)
 }
 
-// A staging is held until the votes are in, within a bound, however fast or slow the log is.
+// A staging is held until the votes arrive, up to a limit, however fast or slow the log is.
 func TestStagingIsHeldForTheVotes(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct{ entry, vote, leaves time.Duration }{
@@ -65,8 +65,7 @@ func TestStagingIsHeldForTheVotes(t *testing.T) {
 	}
 }
 
-// A staging is held for its hold at most, and not at all for one that voted no, nor
-// where votes have been slow.
+// A staging is held for at most stagingHold. It is not held after a no vote, or if votes have been slow.
 func TestStagingIsHeldBriefly(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.learnPrepareTime("a", "b")
@@ -93,7 +92,7 @@ func TestStagingIsHeldBriefly(t *testing.T) {
 		}
 
 		time.Sleep(time.Second)
-		close(vote) // a's prepares take part of a second by now
+		close(vote) // this raises the estimate of a's prepare time far above stagingHold
 		<-waiting.done
 		r.fakes["a"].Script(prepareOp, slow, participanttest.Answer{Delay: stagingHold})
 		late := r.submit(background, transfer(slow, "a", "b"))
@@ -105,8 +104,8 @@ func TestStagingIsHeldBriefly(t *testing.T) {
 	})
 }
 
-// R14: a prepare that is under way when its transaction is decided gives its place in
-// the queue to the next one, whether its participant ever answers or not.
+// A prepare that is in flight when its transaction is decided frees its slot for the next one, even if its
+// participant never responds (R14).
 func TestDecisionFreesPrepareSlots(t *testing.T) {
 	run(t, Config{PreparesInFlight: 1, PrepareTimeout: time.Hour}, func(r *rig) {
 		stuck, next := r.id(), r.id()

@@ -1,9 +1,7 @@
 package coordinator
 
-// What is proven here: a leader's timeline of a transaction has each event at the moment
-// at which it happened, in cluster time; it says what happened before the leader and was
-// not seen; and it is kept, for the latest transactions, after their end and after the
-// leader's.
+// A leader's timeline of a transaction has the cluster time of each event, and shows whether the leader took
+// the transaction over. Recent timelines are kept after the transaction and the term have ended.
 
 import (
 	"errors"
@@ -17,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// timeline is the only one that there is.
+// timeline returns a transaction's only timeline.
 func (r *rig) timeline(id txn.TxID) Timeline {
 	r.t.Helper()
 	synctest.Wait()
@@ -28,8 +26,8 @@ func (r *rig) timeline(id txn.TxID) Timeline {
 	return all[0]
 }
 
-// wantAt checks how long after the beginning something happened; a negative duration
-// says that it did not.
+// wantAt checks how long after begun an event happened. A negative duration means that it must not have
+// happened.
 func wantAt(t testing.TB, what string, begun, got txn.Time, after time.Duration) {
 	t.Helper()
 	switch {
@@ -44,7 +42,7 @@ func wantAt(t testing.TB, what string, begun, got txn.Time, after time.Duration)
 
 const never = time.Duration(-1)
 
-// The log of the tests takes a millisecond for an entry.
+// Each log entry takes one millisecond.
 func TestTimelineOfACommit(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		const ms = time.Millisecond
@@ -117,11 +115,11 @@ func TestTimelineOfRetries(t *testing.T) {
 		}
 		last := b.Failed[maxTries-1]
 		if last.Sent != b.LastSent || last.Failed <= last.Sent && last.Failed.Sub(last.Sent) != 0 {
-			t.Errorf("the last try left at %s and failed %s later; the last sent %s", last.Sent.Sub(begun), last.Failed.Sub(last.Sent), b.LastSent.Sub(begun))
+			t.Errorf("the last try was sent at %s and failed %s later; the last sent %s", last.Sent.Sub(begun), last.Failed.Sub(last.Sent), b.LastSent.Sub(begun))
 		}
 		for i := 1; i < maxTries; i++ {
 			if b.Failed[i].Sent <= b.Failed[i-1].Failed {
-				t.Errorf("try %d left before the one before had failed: %+v", i, b.Failed)
+				t.Errorf("try %d was sent before the previous one had failed: %+v", i, b.Failed)
 			}
 		}
 
@@ -158,8 +156,8 @@ func TestTimelineOfAnAbort(t *testing.T) {
 	})
 }
 
-// The next leader tells what it has seen, and that there was more before it; the one
-// before still tells what it had seen.
+// The new leader's timeline has the events that it saw, and is marked as taken over. The old leader's
+// timeline is still available.
 func TestTimelineAfterFailover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -179,12 +177,12 @@ func TestTimelineAfterFailover(t *testing.T) {
 		}
 		first, second := all[0], all[1]
 		if first.Epoch != 1 || first.TakenOver || first.Decided == 0 || first.Branches[1].Attempts < 2 || first.AsOf != 0 {
-			t.Errorf("the first leader tells %+v", first)
+			t.Errorf("the first leader reports %+v", first)
 		}
 		wantAt(t, "taken over", taken, second.Begun, 0)
 		wantAt(t, "since", taken, second.Since, 0)
 		if second.Epoch != 2 || !second.TakenOver {
-			t.Errorf("the second leader tells %+v", second)
+			t.Errorf("the second leader reports %+v", second)
 		}
 		for what, at := range map[string]txn.Time{
 			"staging": second.Staging, "staged": second.Staged, "deciding": second.Deciding, "decided": second.Decided,
@@ -197,7 +195,7 @@ func TestTimelineAfterFailover(t *testing.T) {
 	})
 }
 
-// The drive that goes on after an unknown outcome goes on with the timeline.
+// The drive that resumes after an unknown outcome continues the same timeline.
 func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -224,7 +222,7 @@ func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// R14: what is kept is bounded, and trouble outlives the ordinary.
+// The number of stored timelines is bounded, and ordinary ones do not evict those with failures (R14).
 func TestRecordingsAreBounded(t *testing.T) {
 	var rs recordings
 	id := func(n int) txn.TxID { return txn.TxID{byte(n >> 16), byte(n >> 8), byte(n)} }

@@ -1,7 +1,6 @@
 package coordinator
 
-// A log that answers late, not at all, or after the leader has gone: what stops,
-// what is asked again, and what the next term does (R3, R5, R13).
+// These tests cover proposals with an unknown outcome and changes of leader (R3, R5, R13).
 
 import (
 	"context"
@@ -15,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R5: when the fate of a decision is unknown, the driver stops: the client learns
-// Unknown, nobody is told anything, and after a barrier the applied state decides.
+// If it is unknown whether a decision was logged, the drive stops. The client gets ErrOutcomeUnknown, no
+// participant is called, and after a barrier the drive resumes from the applied state (R5).
 func TestUnknownDecisionIsSettledAfterABarrier(t *testing.T) {
 	for _, applied := range []bool{true, false} {
 		t.Run(fmt.Sprintf("applied=%t", applied), func(t *testing.T) {
@@ -48,7 +47,7 @@ func TestUnknownDecisionIsSettledAfterABarrier(t *testing.T) {
 				tx := r.stored(id)
 				want := txn.Committed
 				if !applied {
-					want = txn.Aborted // its time ran out behind the barrier
+					want = txn.Aborted // it timed out while the barrier was failing
 				}
 				if tx.State != want {
 					t.Errorf("ended %s, want %s", tx.State, want)
@@ -58,10 +57,10 @@ func TestUnknownDecisionIsSettledAfterABarrier(t *testing.T) {
 	}
 }
 
-// R5, of staging: after the barrier shows that nothing was staged, the branches
-// that prepared are aborted through the log.
+// Once the barrier shows that nothing was staged, an abort is logged and delivered to the branches that have
+// prepared (R5).
 func TestUnknownStagingIsCleanedUp(t *testing.T) {
-	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) { // not by the scan
+	run(t, Config{ScanInterval: 24 * time.Hour}, func(r *rig) { // keeps the scan from doing it
 		id := r.id()
 		r.log.injectFaults(func(c txn.Command) fault {
 			if _, stage := c.(txn.Stage); stage {
@@ -83,8 +82,7 @@ func TestUnknownStagingIsCleanedUp(t *testing.T) {
 	})
 }
 
-// R13: a new term prepares again what was preparing, and delivers what was
-// decided.
+// A new term prepares undecided transactions again, and delivers the decisions of the others (R13).
 func TestNewTermResumesUnfinishedTransactions(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		preparing, committing := r.id(), r.id()
@@ -114,8 +112,7 @@ func TestNewTermResumesUnfinishedTransactions(t *testing.T) {
 	})
 }
 
-// R13: a new term goes on although no client comes back, and with what is left of the
-// transaction's time.
+// A new term resumes a transaction with the rest of its timeout, even if no client retries (R13).
 func TestNewTermResumesWithoutAClient(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		prompt, late := r.id(), r.id()
@@ -123,7 +120,7 @@ func TestNewTermResumesWithoutAClient(t *testing.T) {
 			r.fakes["b"].Script(prepareOp, id, participanttest.Answer{Hold: make(chan struct{})})
 			r.submit(background, transfer(id, "a", "b"))
 		}
-		time.Sleep(6 * time.Second) // of 10
+		time.Sleep(6 * time.Second) // the timeout is 10s
 		r.depose()
 		r.fakes["b"].Script(prepareOp, late, participanttest.Answer{Hold: make(chan struct{})})
 		r.lead()
@@ -132,22 +129,22 @@ func TestNewTermResumesWithoutAClient(t *testing.T) {
 			t.Errorf("the new term left it %s", tx.State)
 		}
 		if tx := r.stored(late); tx.State != txn.Preparing {
-			t.Errorf("within its time it is %s", tx.State)
+			t.Errorf("before its timeout it is %s", tx.State)
 		}
 		time.Sleep(2 * time.Second)
 		if tx := r.stored(late); tx.State != txn.Aborted || tx.Reason.Code != txn.ReasonTimeout {
-			t.Errorf("past its time it is %s: %s", tx.State, tx.Reason)
+			t.Errorf("after its timeout it is %s: %s", tx.State, tx.Reason)
 		}
 	})
 }
 
-// R3, R8: whatever a participant is told carries the epoch of the term that tells it,
-// orphans' end included, so that its fence can refuse the terms before.
+// Every call to a participant, including the scan's, carries the epoch of its term, so that the participant
+// can fence off earlier terms (R3, R8).
 func TestMessagesCarryTheirEpoch(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.depose()
 		r.lead()
-		r.fakes["a"].Stage(r.branch(r.id(), 1)) // nobody drives it
+		r.fakes["a"].Stage(r.branch(r.id(), 1)) // an orphan
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		time.Sleep(2 * time.Minute) // past a scan
 		calls := map[participanttest.Op]int{}
@@ -158,17 +155,16 @@ func TestMessagesCarryTheirEpoch(t *testing.T) {
 				}
 				calls[c.Op]++
 				if c.Branch.Epoch != 2 {
-					t.Errorf("in epoch 2 a branch was told to %s in epoch %d", c.Op, c.Branch.Epoch)
+					t.Errorf("a call to %s carries epoch %d, want 2", c.Op, c.Branch.Epoch)
 				}
 			}
 		}
 		if calls[prepareOp] != 2 || calls[commitOp] != 2 || calls[abortOp] != 1 {
-			t.Errorf("told %v", calls)
+			t.Errorf("the calls were %v", calls)
 		}
 	})
 }
 
-// R3: after its term a coordinator refuses, and nothing of the term is left.
 func TestCallsFailAfterTheTermEnds(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.depose()
@@ -180,14 +176,13 @@ func TestCallsFailAfterTheTermEnds(t *testing.T) {
 			t.Errorf("inquire: %v", err)
 		}
 		if r.c.Leads() {
-			t.Error("leads")
+			t.Error("Leads is true after the term has ended")
 		}
 		r.lead()
 	})
 }
 
-// R5: a definite refusal of staging is told as such: nothing was written, ask the
-// leader.
+// A staging that was definitely not written returns ErrNotLeader, not an unknown outcome (R5).
 func TestRejectedStagingReturnsNotLeader(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -205,7 +200,7 @@ func TestRejectedStagingReturnsNotLeader(t *testing.T) {
 	})
 }
 
-// R5: a client that goes away is told nothing definite, and leaves its transaction to run on.
+// A client that cancels gets an unknown outcome, and its transaction continues (R5).
 func TestTransactionContinuesAfterItsClientCancels(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -226,8 +221,7 @@ func TestTransactionContinuesAfterItsClientCancels(t *testing.T) {
 	})
 }
 
-// R13: an interactive transaction survives its leader while it is Active, with
-// what is left of its time.
+// An open interactive transaction survives a failover, with the rest of its timeout (R13).
 func TestInteractiveSurvivesItsLeader(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		kept, idle := r.id(), r.id()
@@ -249,7 +243,7 @@ func TestInteractiveSurvivesItsLeader(t *testing.T) {
 		r.mustDecide(res, err, txn.Commit)
 		time.Sleep(15 * time.Second)
 		if tx := r.stored(idle); tx.State != txn.Aborted {
-			t.Errorf("the idle one is %s past its time", tx.State)
+			t.Errorf("the idle one is %s after its timeout", tx.State)
 		}
 	})
 }

@@ -1,9 +1,9 @@
 package coordinator
 
-// R15: after a restore nothing that may have been decided is presumed. Prepared branches
-// wait, whoever asks or retries is told that nobody knows, what the backup holds
-// undecided is left alone, and all of it is listed with what the participants can prove.
-// An operator's decision then reaches every branch.
+// After a restore, nothing that may have been decided since the backup is presumed aborted (R15). Prepared
+// branches stay prepared, retries and inquiries report that the outcome is lost, and undecided transactions
+// in the backup are not resumed. All of them are listed with the participants' evidence, and an operator's
+// decision then reaches every branch.
 
 import (
 	"context"
@@ -19,20 +19,20 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// backup is what the log holds at some moment.
+// backup is a copy of the replicated state.
 type backup struct {
 	cluster txn.Cluster
 	state   map[txn.TxID]*txn.Transaction
 }
 
 func (r *rig) save() backup {
-	r.stored(txn.TxID{}) // all is quiet
+	r.stored(txn.TxID{}) // waits until all goroutines are idle
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	return backup{r.log.cluster, maps.Clone(r.log.state)}
 }
 
-// restore has the cluster begin again from a backup.
+// restore restarts the cluster from a backup.
 func (r *rig) restore(b backup) {
 	r.t.Helper()
 	r.depose()
@@ -75,7 +75,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		r.mustRun(s, txn.Commit)
 		time.Sleep(time.Second)
 
-		// Of this one nobody knows anything but that it is prepared.
+		// The only trace of this one is a prepared branch.
 		orphan := r.branch(r.id(), 1)
 		orphan.Epoch = r.epoch
 		r.fakes["c"].Stage(orphan)
@@ -87,7 +87,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		for _, id := range ids {
 			for _, name := range []string{"a", "b", "c"} {
 				if n := r.fakes[name].Count(abortOp, id); n != 0 {
-					t.Errorf("%s: %s was told %d times to abort", id, name, n)
+					t.Errorf("%s: %s received %d aborts", id, name, n)
 				}
 			}
 			r.wantOutcomeLost(id)
@@ -98,7 +98,7 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 			}
 		}
 		if res, err := r.run(background, transfer(before, "a", "b")); err != nil || res.Decision() != txn.Commit {
-			t.Errorf("a retry of what the backup knows: %v", err)
+			t.Errorf("a retry of a transaction in the backup: %v", err)
 		}
 
 		list, unreachable, more, err := r.c.Unresolved(background)
@@ -118,13 +118,13 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		r.arbitrate(txn.Abort, orphan.TxID)
 		time.Sleep(time.Second)
 		if got := r.status("b", lost, 2); got != participants.StatusCommitted {
-			t.Errorf("what an operator committed is %s", got)
+			t.Errorf("the branch that an operator committed is %s", got)
 		}
 		if got := r.status("c", orphan.TxID, 1); got != participants.StatusAborted {
-			t.Errorf("what an operator aborted is %s", got)
+			t.Errorf("the branch that an operator aborted is %s", got)
 		}
 		if tx := r.stored(held); tx.State != txn.Committed || tx.Damage() != txn.ReceiptNone {
-			t.Errorf("what was undecided in the backup ended %s, damage %s", tx.State, tx.Damage())
+			t.Errorf("the transaction that was undecided in the backup ended %s, damage %s", tx.State, tx.Damage())
 		}
 		if list, _, _, err := r.c.Unresolved(background); err != nil || len(list) != 0 {
 			t.Errorf("still listed: %v %v", list, err)
@@ -136,12 +136,12 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		time.Sleep(txn.MaxSkew)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}); !errors.Is(err, txn.ErrNotLost) {
-			t.Errorf("a decision of what the cluster decides: %v", err)
+			t.Errorf("arbitrating a transaction that is not lost: %v", err)
 		}
 	})
 }
 
-// isLost holds that nobody is told an outcome, and that nothing is run.
+// wantOutcomeLost checks that every call about a transaction fails with txn.ErrLost.
 func (r *rig) wantOutcomeLost(id txn.TxID) {
 	r.t.Helper()
 	calls := map[string]func() error{
@@ -193,8 +193,8 @@ func (r *rig) arbitrate(d txn.Decision, ids ...txn.TxID) {
 	}
 }
 
-// What is held for an operator is not forgotten by its participants: the horizon that
-// they are told does not pass it.
+// Participants must not forget a transaction that is waiting for an operator, so the horizon that they
+// receive does not pass it.
 func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
@@ -213,13 +213,12 @@ func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
 		told := term.queue("a").branch(r.id(), 1, txn.Branch{}).Horizon
 		term.mu.Unlock()
 		if told > id.Time() {
-			t.Errorf("a participant is told the horizon %s, and holds a branch of %s", told.Std(), id.Time().Std())
+			t.Errorf("a participant receives the horizon %s, and holds a branch of %s", told.Std(), id.Time().Std())
 		}
 	})
 }
 
-// R3: an operator's question ends with the term that it was put to, and so does one
-// whose participant does not answer.
+// An operator's Unresolved call ends with its term, even if a participant does not respond (R3).
 func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		time.Sleep(time.Second) // the first scan is over
@@ -241,7 +240,7 @@ func TestUnresolvedEndsWithItsTerm(t *testing.T) {
 	})
 }
 
-// A participant that keeps no record of ends still shows what it holds prepared.
+// A participant that keeps no record of finished branches still shows which ones are prepared.
 func TestEvidenceFallsBackToListingPreparedBranches(t *testing.T) {
 	hidden := func(d participants.Driver) participants.Driver { return withoutStatus{d} }
 	runWithDriver(t, Config{}, false, hidden, func(r *rig) {
@@ -261,7 +260,7 @@ func TestEvidenceFallsBackToListingPreparedBranches(t *testing.T) {
 	})
 }
 
-// unrecorded hides the participants' record of ends.
+// withoutStatus hides the participants' records of finished branches.
 type withoutStatus struct{ participants.Driver }
 
 func (d withoutStatus) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
@@ -269,8 +268,8 @@ func (d withoutStatus) Open(ctx context.Context, r participants.Registration, lo
 	return struct{ participants.Participant }{p}, err
 }
 
-// What a participant holds that cannot list it no scan finds: an operator's decision
-// reaches it all the same, and once more when it is said once more (R10, R15).
+// The scan cannot find branches at a participant that cannot list them. An operator's decision still reaches
+// them, and is delivered again if the operator repeats it (R10, R15).
 func TestOperatorDecisionReachesParticipantsThatCannotRecover(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.fakes["c"].Mute(true)
@@ -296,7 +295,7 @@ func TestOperatorDecisionReachesParticipantsThatCannotRecover(t *testing.T) {
 		r.wantEvidence(lost[2].TxID, txn.Undecided, Evidence{"c", 3, participants.StatusPrepared, nil})
 		r.arbitrate(txn.Commit, lost[2].TxID)
 		if got := r.status("c", lost[2].TxID, 3); got != participants.StatusCommitted {
-			t.Errorf("a decision that is said once more leaves the branch %s", got)
+			t.Errorf("a repeated decision leaves the branch %s", got)
 		}
 	})
 }

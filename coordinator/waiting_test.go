@@ -1,8 +1,8 @@
 package coordinator
 
-// What is proven, of callers who wait for delivery: they hear as soon as everybody who
-// can be reached has acknowledged, and who has not; a commit waits for a participant that
-// restarts; and nobody hears anything before the decision is applied (R2).
+// A caller that waits for delivery is answered once every reachable participant has acknowledged, and learns
+// which ones have not. A commit waits for a participant that is restarting. No caller is answered before the
+// decision is applied (R2).
 
 import (
 	"slices"
@@ -15,14 +15,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// refuses has a participant refuse calls, until Unscript.
+// failCalls makes a participant's calls fail until Unscript.
 func (r *rig) failCalls(name string, id txn.TxID, ops ...participanttest.Op) {
 	for _, op := range ops {
 		r.fakes[name].Script(op, id, participanttest.Answer{Fate: participanttest.Dropped, Err: errDown, Stay: true})
 	}
 }
 
-// mustOwe checks an answer, who owes it an acknowledgement, and that it came after a time.
+// wantResponse checks a response's decision, its unacknowledged participants, and how long it took.
 func (r *rig) wantResponse(began time.Time, after time.Duration, res Result, err error, want txn.Decision, owed ...string) {
 	r.t.Helper()
 	r.mustDecide(res, err, want)
@@ -30,7 +30,7 @@ func (r *rig) wantResponse(began time.Time, after time.Duration, res Result, err
 		r.t.Errorf("delivered %t, owed by %q, want %q", res.Delivered, res.Owed, owed)
 	}
 	if took := time.Since(began); took < after || took > after+100*time.Millisecond {
-		r.t.Errorf("told after %s, want %s", took, after)
+		r.t.Errorf("answered after %s, want %s", took, after)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestAbortReturnsWhileParticipantIsDown(t *testing.T) {
 		res, err := r.run(background, transfer(slow, "a", "b"))
 		r.wantResponse(began, 2*time.Second+2*r.log.latency, res, err, txn.Abort, "b")
 		if again, err := r.c.Inquire(background, slow); err != nil || !slices.Equal(again.Owed, []string{"b"}) {
-			t.Errorf("asked again, %q owe an answer (%v)", again.Owed, err)
+			t.Errorf("an inquiry reports %q as unacknowledged (%v)", again.Owed, err)
 		}
 
 		r.fakes["b"].Unscript(prepareOp, participanttest.AnyTx)
@@ -59,7 +59,7 @@ func TestAbortReturnsWhileParticipantIsDown(t *testing.T) {
 		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("empty"), Delay: time.Millisecond})
 		began = time.Now()
 		res, err = r.run(background, transfer(r.id(), "a", "b"))
-		r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort) // b is back, as its vote says
+		r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort) // b's vote shows that it is up again
 	})
 }
 
@@ -82,7 +82,7 @@ func TestCommitReturnsAfterAGracePeriodWhileParticipantIsDown(t *testing.T) {
 		grace := r.c.cfg.BackoffCap + r.c.cfg.DeliveryTimeout
 		id := r.id()
 		r.failCalls("b", id, commitOp)
-		for range 2 { // whoever asks again waits again, for b may be back
+		for range 2 { // a retry waits again, because b may have recovered
 			began := time.Now()
 			res, err := r.run(background, transfer(id, "a", "b"))
 			r.wantResponse(began, grace, res, err, txn.Commit, "b")
@@ -95,7 +95,8 @@ func TestCommitReturnsAfterAGracePeriodWhileParticipantIsDown(t *testing.T) {
 	})
 }
 
-// A statement has its transaction's time, and whoever meets a bound is told which.
+// A prepare may take as long as its transaction's timeout. An abort's reason names the timeout that was
+// exceeded.
 func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
 	for name, scenario := range map[string]struct {
 		cfg     Config
@@ -104,9 +105,9 @@ func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
 		want    txn.ReasonCode // of the abort; ReasonNone for a commit
 		named   []string
 	}{
-		"within its time":     {Config{}, time.Minute, 50 * time.Second, txn.ReasonNone, nil},
-		"past its time":       {Config{}, 3 * time.Second, time.Minute, txn.ReasonTimeout, []string{"timeout of 3s", "from b"}},
-		"past the operator's": {Config{PrepareTimeout: 2 * time.Second}, time.Minute, time.Hour, txn.ReasonUnavailable, []string{"2s", "--prepare-timeout"}},
+		"within the timeout":  {Config{}, time.Minute, 50 * time.Second, txn.ReasonNone, nil},
+		"transaction timeout": {Config{}, 3 * time.Second, time.Minute, txn.ReasonTimeout, []string{"timeout of 3s", "from b"}},
+		"prepare timeout":     {Config{PrepareTimeout: 2 * time.Second}, time.Minute, time.Hour, txn.ReasonUnavailable, []string{"2s", "--prepare-timeout"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, scenario.cfg, func(r *rig) {
@@ -131,7 +132,7 @@ func TestAbortReasonNamesTheExceededTimeout(t *testing.T) {
 	}
 }
 
-// An application's no is the reason that is told, whichever branch had no answer first.
+// The reason of the abort is the no vote, even if another branch's prepare failed first.
 func TestNoVoteTakesPrecedenceOverAFailedPrepare(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 100 * time.Millisecond
@@ -139,7 +140,7 @@ func TestNoVoteTakesPrecedenceOverAFailedPrepare(t *testing.T) {
 		r.fakes["b"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("no money"), Delay: time.Millisecond})
 		res := r.mustRun(transfer(r.id(), "a", "b"), txn.Abort)
 		if want := (txn.Reason{Code: txn.ReasonVote, Branch: 2, Detail: "no money"}); res.Transaction.Reason != want {
-			t.Errorf("told %s, want %s", res.Transaction.Reason, want)
+			t.Errorf("got %s, want %s", res.Transaction.Reason, want)
 		}
 	})
 }
