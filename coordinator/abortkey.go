@@ -34,7 +34,7 @@ func (c *Coordinator) AbortKey(ctx context.Context, owner txn.Owner, key, reason
 	case run.Decision() == txn.Commit:
 		return Result{}, fmt.Errorf("%w: the key belongs to transaction %s", ErrCommitted, run.ID)
 	}
-	return t.abortedKey(ctx, run, until)
+	return t.abortedKeyResult(ctx, run, until)
 }
 
 // InquireKey is like AbortKey, but returns a commit as a result, and leaves a request that is in
@@ -56,7 +56,7 @@ func (c *Coordinator) InquireKey(ctx context.Context, owner txn.Owner, key strin
 	case run.Decision() == txn.Commit:
 		return t.awaitRun(ctx, run, WaitDecision)
 	}
-	return t.abortedKey(ctx, run, WaitDecision)
+	return t.abortedKeyResult(ctx, run, WaitDecision)
 }
 
 // stopReruns is called when a client has aborted a run. If the run had already failed for a
@@ -171,7 +171,7 @@ func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
 
 // abortedKey returns the result for a key whose last run is final and aborted. An earlier run may
 // still be rolling back, or may have damage, and the result reports that too.
-func (t *term) abortedKey(ctx context.Context, final *txn.Transaction, until Wait) (Result, error) {
+func (t *term) abortedKeyResult(ctx context.Context, final *txn.Transaction, until Wait) (Result, error) {
 	all := Result{Transaction: final, Delivered: true}
 	for _, run := range t.view.Runs(final.Key()) {
 		if run.Owner != final.Owner {

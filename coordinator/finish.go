@@ -14,12 +14,12 @@ import (
 const (
 	// finishVotes is how long Finish waits for transactions to be decided by their votes.
 	// What takes longer is aborted: nobody who ends a cluster wants to wait for it.
-	finishVotes = time.Second
+	finishVoteTimeout = time.Second
 	// finishTries is how many deliveries in a row must fail before a participant counts as
 	// out of reach. One may only have met a connection that was lost.
 	finishTries = 3
 	// finishScan bounds the last orphan scan.
-	finishScan = time.Second
+	finishScanTimeout = time.Second
 	// finishPoll is how often Finish and Replace look at what is left.
 	finishPoll = 5 * time.Millisecond
 )
@@ -41,9 +41,9 @@ func (c *Coordinator) Finish(ctx context.Context) error {
 	defer done()
 	t.expediteAll()
 	err = t.finish(ctx)
-	bound, cancel := context.WithTimeout(ctx, finishScan)
+	scanCtx, cancel := context.WithTimeout(ctx, finishScanTimeout)
 	defer cancel()
-	t.orphans.scanNow(bound)
+	t.orphans.scanNow(scanCtx)
 	return err
 }
 
@@ -53,10 +53,10 @@ func (t *term) finish(ctx context.Context) error {
 		switch {
 		case left.all == 0:
 			return nil
-		case left.undecided > 0 && time.Since(began) >= finishVotes:
-			t.withdrawAll(txn.Reason{Code: txn.ReasonClient, Detail: "the cluster is being shut down permanently"})
+		case left.undecided > 0 && time.Since(began) >= finishVoteTimeout:
+			t.abortUndecided(txn.Reason{Code: txn.ReasonClient, Detail: "the cluster is being shut down permanently"})
 		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
-			return fmt.Errorf("%w: %s", errOutOfReach, strings.Join(left.unreached, ", "))
+			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
 		}
 		if !sleep(ctx, finishPoll) {
 			return context.Cause(ctx)
@@ -65,7 +65,7 @@ func (t *term) finish(ctx context.Context) error {
 }
 
 // errOutOfReach is wrapped with the names of the participants.
-var errOutOfReach = errors.New("branches may remain prepared at unreachable participants")
+var errParticipantsUnreachable = errors.New("branches may remain prepared at unreachable participants")
 
 // expediteAll makes all deliveries due.
 func (t *term) expediteAll() {
@@ -107,7 +107,7 @@ func (t *term) unfinished() remaining {
 }
 
 // withdrawAll aborts what is undecided.
-func (t *term) withdrawAll(why txn.Reason) {
+func (t *term) abortUndecided(why txn.Reason) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, d := range t.live {

@@ -18,7 +18,7 @@ import (
 func TestFinishLeavesNothingPrepared(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		quick, slow, open := r.id(), r.id(), r.id()
-		r.fakes["b"].Script(prepareOp, quick, participanttest.Answer{Delay: finishVotes / 2})
+		r.fakes["b"].Script(prepareOp, quick, participanttest.Answer{Delay: finishVoteTimeout / 2})
 		r.fakes["b"].Script(prepareOp, slow, participanttest.Answer{Delay: 9 * time.Second})
 		committed := r.submit(background, transfer(quick, "a", "b"))
 		aborted := r.submit(background, transfer(slow, "a", "b"))
@@ -41,7 +41,7 @@ func TestFinishLeavesNothingPrepared(t *testing.T) {
 		if err := r.c.Finish(background); err != nil {
 			t.Error(err)
 		}
-		if took := time.Since(began); took < finishVotes || took > finishVotes+time.Second {
+		if took := time.Since(began); took < finishVoteTimeout || took > finishVoteTimeout+time.Second {
 			t.Errorf("it took %s", took)
 		}
 		r.mustEnd(committed, txn.Commit)
@@ -71,10 +71,10 @@ func TestFinishGivesUpOnUnreachableParticipants(t *testing.T) {
 		result, err := r.run(background, Submission{ID: id, Wait: WaitDecision, Branches: transfer(id, "a", "b").Branches})
 		r.mustDecide(result, err, txn.Commit)
 		began := time.Now()
-		if err := r.c.Finish(background); !errors.Is(err, errOutOfReach) || !strings.HasSuffix(err.Error(), ": b") {
+		if err := r.c.Finish(background); !errors.Is(err, errParticipantsUnreachable) || !strings.HasSuffix(err.Error(), ": b") {
 			t.Errorf("Finish returned %v", err)
 		}
-		if took := time.Since(began); took > finishVotes {
+		if took := time.Since(began); took > finishVoteTimeout {
 			t.Errorf("it took %s", took)
 		}
 		if at := r.fakes["a"].State(r.branch(id, 1)); at != participants.StatusCommitted {

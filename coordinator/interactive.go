@@ -42,11 +42,11 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		}
 		return a.drive.await(ctx, WaitDelivery, true)
 	case tx.AbortsKey():
-		return Result{}, fmt.Errorf("its key was aborted and cannot be used again: %w", abortedFor(tx))
+		return Result{}, fmt.Errorf("its key was aborted and cannot be used again: %w", abortedError(tx))
 	case repeatsKey && (tx.State != txn.Active || !tx.HasSecret(o.Secret)):
 		return Result{}, ErrKeyInProgress
 	case tx.Decision() == txn.Abort:
-		return Result{}, abortedFor(tx)
+		return Result{}, abortedError(tx)
 	case tx.Decision() == txn.Commit:
 		return Result{}, ErrCommitted
 	}
@@ -83,7 +83,7 @@ func (c *Coordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*t
 	case err != nil:
 		return nil, err
 	case finished != nil:
-		return nil, sealed(finished)
+		return nil, sealedError(finished)
 	}
 	return d.enlist(ctx, b)
 }
@@ -98,9 +98,9 @@ func (c *Coordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Bra
 	case b.External || r.Mode == txn.Deferred:
 		return nil, fmt.Errorf("%w: decree does not prepare this branch at %q, so it has no result before the commit; enlist it without prepare", ErrInvalid, b.Participant)
 	case finished != nil && finished.Decision() == txn.Abort:
-		return nil, abortedFor(finished)
+		return nil, abortedError(finished)
 	case finished != nil:
-		return nil, sealed(finished)
+		return nil, sealedError(finished)
 	}
 	tx, err := d.enlist(ctx, b)
 	if err != nil {
@@ -124,7 +124,7 @@ func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branc
 		tx, err = d.awaitStaged(ctx)
 	}
 	if err == nil && CallerOf(ctx).Secret != "" && tx.Decision() == txn.Abort {
-		err = abortedFor(tx) // a service that joins has no other way to learn it
+		err = abortedError(tx) // a service that joins has no other way to learn it
 	}
 	return d, finished, err
 }
@@ -142,7 +142,7 @@ func (t *term) findBegun(ctx context.Context, id txn.TxID) (*drive, *txn.Transac
 	return t.findFor(ctx, id)
 }
 
-func sealed(tx *txn.Transaction) error {
+func sealedError(tx *txn.Transaction) error {
 	return fmt.Errorf("%w: its state is %s", txn.ErrSealed, tx.State)
 }
 
@@ -159,19 +159,19 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 	case !d.waitUntil(ctx, answered):
 		return nil, d.whyUndecided(ctx)
 	case d.Transaction().Decision() == txn.Abort:
-		return nil, abortedFor(d.Transaction())
+		return nil, abortedError(d.Transaction())
 	}
 	return d.Transaction(), nil
 }
 
 // enlist proposes one more branch.
 func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
-	unfit := d.t.checkPayloads([]txn.Branch{b})
+	payloadErr := d.t.checkPayloads([]txn.Branch{b})
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {
-		unfit = cmp.Or(unfit, d.t.checkJoinable(b.Participant))
+		payloadErr = cmp.Or(payloadErr, d.t.checkJoinable(b.Participant))
 	}
 	d.t.mu.Lock()
-	err := d.enlistable(&b, unfit)
+	err := d.checkEnlist(&b, payloadErr)
 	if err == nil {
 		d.traceEnlisted(&b)
 	}
@@ -184,7 +184,7 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 
 // enlistable applies the bounds that admission applies to a one-shot transaction. unfit is what
 // is wrong with the payload.
-func (d *drive) enlistable(b *txn.Branch, unfit error) error {
+func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if d.t.ended {
 		return ErrNotLeader
 	}
@@ -198,7 +198,7 @@ func (d *drive) enlistable(b *txn.Branch, unfit error) error {
 	if n := payloadBytes(d.Branches()) + len(b.Payload); n > d.t.cfg.MaxTransactionBytes {
 		return fmt.Errorf("%w: the payloads total %d bytes; the limit is %d", ErrTooLarge, n, d.t.cfg.MaxTransactionBytes)
 	}
-	return cmp.Or(d.t.admissibleAt(b), unfit)
+	return cmp.Or(d.t.admissibleAt(b), payloadErr)
 }
 
 // Commit seals an interactive transaction with the votes of its external branches
@@ -219,7 +219,7 @@ func (c *Coordinator) Seal(ctx context.Context, p txn.Prepare, until Wait) (Resu
 	case err != nil:
 		return Result{}, err
 	case finished != nil && finished.Decision() == txn.Abort:
-		return Result{}, abortedFor(finished)
+		return Result{}, abortedError(finished)
 	case finished != nil:
 		return ResultOf(finished), nil
 	}
@@ -228,7 +228,7 @@ func (c *Coordinator) Seal(ctx context.Context, p txn.Prepare, until Wait) (Resu
 	case err != nil:
 		return Result{}, err
 	case tx.Decision() == txn.Abort:
-		return Result{}, abortedFor(tx)
+		return Result{}, abortedError(tx)
 	case tx.State == txn.Active:
 		if err := d.seal(ctx, tx, p); err != nil {
 			return Result{}, err
@@ -376,7 +376,7 @@ func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, erro
 }
 
 // abortedFor is ErrAborted with the transaction's reason.
-func abortedFor(tx *txn.Transaction) error {
+func abortedError(tx *txn.Transaction) error {
 	why := tx.Reason.Code.String()
 	if n := tx.Reason.Branch; n >= 1 && n <= len(tx.Branches) {
 		why += fmt.Sprintf(" by %q", tx.Branches[n-1].Participant)

@@ -18,8 +18,8 @@ import (
 // not there.
 
 // admitKeyed is admit for a submission with a key, whose txid is yet to be made.
-func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, unfit error) (admission, error) {
-	print := txn.ContentFingerprint(s.Interactive, s.Branches)
+func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error) (admission, error) {
+	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
@@ -27,23 +27,23 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, unfit error) (ad
 	}
 	runs := t.latestRuns(s.Owner, s.Key)
 	s.ID = t.nextRunID(s.Owner, s.Key, runs)
-	switch run, err := t.view.Cluster().ResolveKey(s.Owner, print, runs); {
+	switch run, err := t.view.Cluster().ResolveKey(s.Owner, fingerprint, runs); {
 	case errors.Is(err, txn.ErrKeyHeld):
 		d, finished, err := t.lookup(run.ID)
 		return admission{drive: d, finished: finished}, err
 	case errors.Is(err, txn.ErrKeyReused):
-		return admission{}, keyReused(s.Owner, run)
+		return admission{}, keyReusedError(s.Owner, run)
 	case err != nil:
 		return admission{}, err
 	}
 	for _, d := range t.keyed[s.ID.KeyHash()] {
 		// A service may name what it undoes by the payload, which all runs share: a late undo
 		// would take back the next run's work.
-		if !d.Owner().Foreign(s.Owner) && d.Same(print) && d.owesAny(txn.WithPayload) {
+		if !d.Owner().Foreign(s.Owner) && d.Same(fingerprint) && d.owesAny(txn.WithPayload) {
 			return admission{drive: d}, nil
 		}
 	}
-	if err := cmp.Or(t.admissible(s), unfit); err != nil {
+	if err := cmp.Or(t.admissible(s), payloadErr); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
@@ -71,7 +71,7 @@ func (t *term) nextRunID(owner txn.Owner, key string, runs []*txn.Transaction) t
 		}
 	}
 	for ; ; begin = begin.Add(time.Millisecond) {
-		if id := txn.KeyedID(owner, key, begin); !t.taken(id) {
+		if id := txn.KeyedID(owner, key, begin); !t.txidInUse(id) {
 			return id
 		}
 	}
@@ -94,7 +94,7 @@ func (t *term) appliedRuns(owner txn.Owner, key string) (runs []*txn.Transaction
 // keyReused is the error for a request that reuses the key of a run with other content. A run
 // from before authentication may be another application's, so an authenticated caller is not
 // told its txid or outcome.
-func keyReused(by txn.Owner, run *txn.Transaction) error {
+func keyReusedError(by txn.Owner, run *txn.Transaction) error {
 	if by.Known() && run.Owner != by {
 		return txn.ErrKeyReused
 	}
@@ -129,7 +129,7 @@ func (d *drive) unregisterKey() {
 
 // taken reports whether a txid has a transaction: a run of another owner whose txids look the
 // same, or one that an abort met before it was staged. mu is held.
-func (t *term) taken(id txn.TxID) bool {
+func (t *term) txidInUse(id txn.TxID) bool {
 	_, known := t.view.Transaction(id)
 	return known || t.live[id] != nil
 }
@@ -239,28 +239,28 @@ func (k *keyedWait) begin() error {
 func (k *keyedWait) Answered(r Result, err error) {
 	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
 		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
-			err = keyReused(k.s.Owner, last)
+			err = keyReusedError(k.s.Owner, last)
 		}
 	}
-	again := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry() &&
+	retry := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry() &&
 		r.Transaction.Damage() == txn.ReceiptNone
 	if err == nil && r.Transaction != nil && r.Transaction.Overtaken() {
-		r, err, again = Result{}, ErrOutcomeUnknown, true
+		r, err, retry = Result{}, ErrOutcomeUnknown, true
 	}
 	k.mu.Lock()
 	pause := k.c.backoff(k.runs)
-	if again = again && k.stopped == nil && !k.final && time.Until(k.until) > pause; again {
+	if retry = retry && k.stopped == nil && !k.final && time.Until(k.until) > pause; retry {
 		k.runs++
 		k.last = r
-		k.pause = time.AfterFunc(pause, k.beginAgain)
+		k.pause = time.AfterFunc(pause, k.rerun)
 	}
 	k.mu.Unlock()
-	if !again {
+	if !retry {
 		k.finish(r, err)
 	}
 }
 
-func (k *keyedWait) beginAgain() {
+func (k *keyedWait) rerun() {
 	k.mu.Lock()
 	if k.pause == nil { // stop was faster
 		k.mu.Unlock()

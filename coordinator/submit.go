@@ -75,20 +75,20 @@ func (c *Coordinator) accept(s *Submission) (admission, error) {
 	if err := c.checkSubmission(s); err != nil {
 		return admission{}, err
 	}
-	branches, unfit := c.asWritten(t, *s)
-	unfit = cmp.Or(unfit, t.checkPayloads(branches))
+	branches, payloadErr := c.verbatimBranches(t, *s)
+	payloadErr = cmp.Or(payloadErr, t.checkPayloads(branches))
 	stage := txn.Stage{ID: s.ID, Branches: branches, Timeout: s.Timeout, Owner: s.Owner, Key: s.Key}
 	client := txn.NewTraceContext(s.Traceparent, s.Tracestate)
 	if s.Key != "" {
-		return t.admitKeyed(stage, client, unfit)
+		return t.admitKeyed(stage, client, payloadErr)
 	}
-	return t.admit(stage, client, unfit)
+	return t.admit(stage, client, payloadErr)
 }
 
 // asWritten returns the branches of s with the payloads that their drivers get. It leaves the
 // caller's branches unchanged, because they may yet be forwarded to another leader. The digests
 // stay the same even on an error, which therefore only keeps a new transaction from beginning.
-func (c *Coordinator) asWritten(t *term, s Submission) ([]txn.Branch, error) {
+func (c *Coordinator) verbatimBranches(t *term, s Submission) ([]txn.Branch, error) {
 	if s.Written == nil {
 		return s.Branches, nil
 	}
@@ -122,8 +122,8 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 // admit begins to drive a transaction, or finds the drive or the finished transaction
 // that has its txid. unfit is what is wrong with the payloads. Nothing has left this node when
 // err is not nil.
-func (t *term) admit(s txn.Stage, client txn.TraceContext, unfit error) (admission, error) {
-	print := txn.ContentFingerprint(s.Interactive, s.Branches)
+func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (admission, error) {
+	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d, finished, err := t.lookup(s.ID)
@@ -134,7 +134,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, unfit error) (admissi
 			t.cfg.Meter.Refused(err)
 		}
 		return admission{}, err
-	case !sameContent(d, finished, s.Owner, print):
+	case !sameContent(d, finished, s.Owner, fingerprint):
 		return admission{}, txn.ErrContentMismatch
 	default:
 		if d != nil && client != "" {
@@ -142,7 +142,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, unfit error) (admissi
 		}
 		return admission{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.admissible(s), unfit); err != nil {
+	if err := cmp.Or(t.admissible(s), payloadErr); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
@@ -153,11 +153,11 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, unfit error) (admissi
 // sameContent reports whether a submission repeats what is driven or finished under its
 // txid: the content is the same, and so is the owner. A tombstone has neither: it answers
 // every submission with its abort.
-func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, print txn.Fingerprint) bool {
+func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint txn.Fingerprint) bool {
 	if d != nil {
-		return d.Tombstone() || d.Same(print) && !d.Owner().Foreign(by)
+		return d.Tombstone() || d.Same(fingerprint) && !d.Owner().Foreign(by)
 	}
-	return finished.Tombstone() || finished.Fingerprint == print && !finished.Owner.Foreign(by)
+	return finished.Tombstone() || finished.Fingerprint == fingerprint && !finished.Owner.Foreign(by)
 }
 
 // admissible applies every bound and every check that needs no log entry, before
@@ -272,14 +272,14 @@ func (c *Coordinator) checkBranch(b txn.Branch) error {
 }
 
 // checkTimeout fills in the default.
-func (c *Coordinator) checkTimeout(d *time.Duration, most time.Duration) error {
+func (c *Coordinator) checkTimeout(d *time.Duration, limit time.Duration) error {
 	switch {
 	case *d == 0:
 		*d = c.cfg.DefaultTimeout
 	case *d < 0:
 		return fmt.Errorf("%w: negative timeout %s", ErrInvalid, *d)
-	case *d > most:
-		return fmt.Errorf("%w: timeout %s exceeds the limit of %s", ErrInvalid, *d, most)
+	case *d > limit:
+		return fmt.Errorf("%w: timeout %s exceeds the limit of %s", ErrInvalid, *d, limit)
 	}
 	return nil
 }
