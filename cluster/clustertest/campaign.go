@@ -20,7 +20,7 @@ func (c *Cluster) Campaign(id string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	sender := raft.NewNetworkTransport(raftStreams{listener, host}, 1, patience, io.Discard)
+	sender := raft.NewNetworkTransport(raftStreams{listener, host}, 1, waitTimeout, io.Discard)
 	request := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
 	err = sender.TimeoutNow(raft.ServerID(id), raft.ServerAddress(Address(id)), &request, new(raft.TimeoutNowResponse))
 	if err := errors.Join(err, sender.Close()); err != nil {

@@ -23,9 +23,9 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-// patience bounds every wait of a test for something that must happen: many times
+// waitTimeout bounds every wait of a test for something that must happen: many times
 // what it takes on a loaded machine.
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // Options describes a cluster. FSM is required.
 type Options struct {
@@ -56,16 +56,16 @@ type Cluster struct {
 	dir     string
 
 	mu      sync.Mutex
-	running map[string]*running // guarded by mu
-	hosts   map[string]*Host    // guarded by mu: of each node's last start
+	running map[string]*runningNode // guarded by mu
+	hosts   map[string]*Host        // guarded by mu: of each node's last start
 	exits   map[string]chan error
-	lives   map[string]int   // guarded by mu: disks that a node has had
+	wipes   map[string]int   // guarded by mu: disks that a node has had
 	disks   map[string]*Disk // guarded by mu: those in memory, by path
 	changed chan struct{}    // guarded by mu: closed and replaced when a node starts or stops
 }
 
-// running is one life of a node.
-type running struct {
+// runningNode is one life of a node.
+type runningNode struct {
 	node   *cluster.Node
 	cancel func() // of the subscription to leader changes
 	wg     sync.WaitGroup
@@ -93,7 +93,7 @@ func Prepare(t testing.TB, o Options) *Cluster {
 	}
 	c := &Cluster{
 		Network: NewNetwork(), t: t, options: o, dir: o.Dir,
-		running: make(map[string]*running), hosts: make(map[string]*Host), exits: make(map[string]chan error), lives: make(map[string]int), disks: make(map[string]*Disk),
+		running: make(map[string]*runningNode), hosts: make(map[string]*Host), exits: make(map[string]chan error), wipes: make(map[string]int), disks: make(map[string]*Disk),
 		changed: make(chan struct{}),
 	}
 	for i := range o.Nodes {
@@ -123,15 +123,15 @@ func (c *Cluster) Config(id string) cluster.Config {
 	defer c.mu.Unlock()
 	c.hosts[id] = c.Network.Host(id)
 	cfg := cluster.Config{
-		ID: id, Bind: Address(id), APIAddress: "api." + id, Dir: c.diskOf(id), LogStore: c.options.LogStore,
+		ID: id, Bind: Address(id), APIAddress: "api." + id, Dir: c.dataDir(id), LogStore: c.options.LogStore,
 		FSM: c.options.FSM(id), Network: c.hosts[id],
-		Exit: c.exitOf(id),
+		Exit: c.newExitFunc(id),
 	}
 	if slices.Contains(c.IDs(), id) {
 		cfg.Peers = slices.Clone(c.peers)
 	}
 	if c.options.Memory {
-		cfg.Storage = c.inMemory(cfg.Dir)
+		cfg.Storage = c.memoryDisk(cfg.Dir)
 	}
 	if c.options.Configure != nil {
 		c.options.Configure(&cfg)
@@ -139,13 +139,13 @@ func (c *Cluster) Config(id string) cluster.Config {
 	return cfg
 }
 
-// diskOf is a node's data directory: a new one after each Wipe. c.mu must be held.
-func (c *Cluster) diskOf(id string) string {
-	return filepath.Join(c.dir, fmt.Sprintf("%s.%d", id, c.lives[id]))
+// dataDir is a node's data directory: a new one after each Wipe. c.mu must be held.
+func (c *Cluster) dataDir(id string) string {
+	return filepath.Join(c.dir, fmt.Sprintf("%s.%d", id, c.wipes[id]))
 }
 
-// inMemory is the disk that stands for a directory. c.mu must be held.
-func (c *Cluster) inMemory(path string) *Disk {
+// memoryDisk is the disk that stands for a directory. c.mu must be held.
+func (c *Cluster) memoryDisk(path string) *Disk {
 	if c.disks[path] == nil {
 		c.disks[path] = NewDisk(path, c.options.Seed+uint64(len(c.disks)))
 	}
@@ -156,10 +156,10 @@ func (c *Cluster) inMemory(path string) *Disk {
 func (c *Cluster) Disk(id string) *Disk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.inMemory(c.diskOf(id))
+	return c.memoryDisk(c.dataDir(id))
 }
 
-func (c *Cluster) exitOf(id string) func(error) {
+func (c *Cluster) newExitFunc(id string) func(error) {
 	exits := make(chan error, 1)
 	c.exits[id] = exits
 	return func(err error) { exits <- err }
@@ -194,7 +194,7 @@ func (c *Cluster) Start(id string) *cluster.Node {
 
 // Open is Start with an error.
 func (c *Cluster) Open(id string) (*cluster.Node, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	return c.OpenContext(ctx, id)
 }
@@ -209,13 +209,13 @@ func (c *Cluster) OpenContext(ctx context.Context, id string) (*cluster.Node, er
 		n.Lead(c.options.Lead(n, id))
 	}
 	changes, cancel := n.LeaderChanges()
-	r := &running{node: n, cancel: cancel, quit: make(chan struct{})}
+	r := &runningNode{node: n, cancel: cancel, quit: make(chan struct{})}
 	r.wg.Go(func() {
 		for {
 			select {
 			case <-changes:
 				c.mu.Lock()
-				c.tell()
+				c.broadcast()
 				c.mu.Unlock()
 			case <-r.quit:
 				return
@@ -225,12 +225,12 @@ func (c *Cluster) OpenContext(ctx context.Context, id string) (*cluster.Node, er
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running[id] = r
-	c.tell()
+	c.broadcast()
 	return n, nil
 }
 
-// tell wakes those who wait for a leader. c.mu must be held.
-func (c *Cluster) tell() {
+// broadcast wakes those who wait for a leader. c.mu must be held.
+func (c *Cluster) broadcast() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
@@ -248,7 +248,7 @@ func (c *Cluster) Node(id string) *cluster.Node {
 // Stop closes a node as an operator would: it hands over leadership first.
 func (c *Cluster) Stop(id string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := c.stop(ctx, id); err != nil {
 		c.t.Errorf("stop %s: %v", id, err)
@@ -262,21 +262,21 @@ func (c *Cluster) Crash(id string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	c.mu.Lock()
-	host, disk, exits := c.hosts[id], c.disks[c.diskOf(id)], c.exits[id]
+	host, disk, exits := c.hosts[id], c.disks[c.dataDir(id)], c.exits[id]
 	c.mu.Unlock()
 	if host != nil {
 		host.Kill()
 	}
 	if disk != nil {
 		disk.Kill()
-		defer forget(exits) // a process that was killed says nothing of its disk
+		defer drain(exits) // a process that was killed says nothing of its disk
 	}
 	if err := c.stop(ctx, id); err != nil {
 		c.t.Errorf("crash %s: %v", id, err)
 	}
 }
 
-func forget(exits <-chan error) {
+func drain(exits <-chan error) {
 	select {
 	case <-exits:
 	default:
@@ -302,20 +302,20 @@ func (c *Cluster) stop(ctx context.Context, id string) error {
 func (c *Cluster) Wipe(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lives[id]++
+	c.wipes[id]++
 }
 
 // Isolate cuts every link of a node, in both directions.
 func (c *Cluster) Isolate(id string) {
-	for _, other := range c.names() {
+	for _, other := range c.knownIDs() {
 		if other != id {
 			c.Network.CutBoth(id, other)
 		}
 	}
 }
 
-// names are the first members and whoever runs.
-func (c *Cluster) names() []string {
+// knownIDs are the first members and whoever runs.
+func (c *Cluster) knownIDs() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ids := c.IDs()
@@ -358,7 +358,7 @@ func (c *Cluster) WaitLeader() *cluster.Node {
 // WaitLeaderExcept returns the leader once it is another node than id.
 func (c *Cluster) WaitLeaderExcept(id string) *cluster.Node {
 	c.t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
 		c.mu.Lock()
@@ -370,7 +370,7 @@ func (c *Cluster) WaitLeaderExcept(id string) *cluster.Node {
 		select {
 		case <-changed:
 		case <-deadline.C:
-			c.t.Fatalf("no leader besides %q after %s", id, patience)
+			c.t.Fatalf("no leader besides %q after %s", id, waitTimeout)
 		}
 	}
 }
@@ -389,8 +389,8 @@ func (c *Cluster) WaitExit(id string) error {
 	select {
 	case err := <-c.Exit(id):
 		return err
-	case <-time.After(patience):
-		c.t.Fatalf("%s did not exit within %s", id, patience)
+	case <-time.After(waitTimeout):
+		c.t.Fatalf("%s did not exit within %s", id, waitTimeout)
 		return nil
 	}
 }
@@ -399,7 +399,7 @@ func (c *Cluster) WaitExit(id string) error {
 // The outcome of an attempt may stay unknown: then the entry may be applied twice.
 func (c *Cluster) Apply(data []byte) (index uint64, response any) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for {
 		index, response, err := c.WaitLeader().Apply(data).Wait(ctx)
@@ -415,7 +415,7 @@ func (c *Cluster) Apply(data []byte) (index uint64, response any) {
 // close ends the cluster with its test.
 func (c *Cluster) close() {
 	c.Network.Heal()
-	for _, id := range c.names() {
+	for _, id := range c.knownIDs() {
 		if c.Node(id) != nil {
 			c.Crash(id)
 		}

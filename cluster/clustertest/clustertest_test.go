@@ -27,8 +27,8 @@ func TestConnBehavesAsNetConn(t *testing.T) {
 	})
 }
 
-// pair is a connection from host a to host b, which has accepted it.
-func pair(t *testing.T, n *Network) (near, far net.Conn, a, b *Host) {
+// connectedPair is a connection from host a to host b, which has accepted it.
+func connectedPair(t *testing.T, n *Network) (near, far net.Conn, a, b *Host) {
 	t.Helper()
 	a, b = n.Host("a"), n.Host("b")
 	l, err := b.Listen("b:1")
@@ -50,7 +50,7 @@ func pair(t *testing.T, n *Network) (near, far net.Conn, a, b *Host) {
 func TestCutLinkKeepsBytesUntilItHeals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork()
-		near, far, _, _ := pair(t, n)
+		near, far, _, _ := connectedPair(t, n)
 		n.Cut("a", "b")
 		if _, err := near.Write([]byte("late")); err != nil {
 			t.Fatal(err)
@@ -77,7 +77,7 @@ func TestCutLinkKeepsBytesUntilItHeals(t *testing.T) {
 func TestDialOverACutLinkWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork()
-		_, _, a, _ := pair(t, n)
+		_, _, a, _ := connectedPair(t, n)
 		n.Cut("b", "a") // the answer would not arrive
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
@@ -93,12 +93,12 @@ func TestDialOverACutLinkWaits(t *testing.T) {
 
 // What is written arrives late, in order, and however the later of two writes was
 // drawn; a reader that waits for it can still give up or be closed.
-func TestSlowLinkKeepsTheOrder(t *testing.T) {
+func TestDelayedWritesArriveInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork()
 		delays := make(chan time.Duration, 4)
 		n.Delay(func(string, string) time.Duration { return <-delays })
-		near, far, _, _ := pair(t, n)
+		near, far, _, _ := connectedPair(t, n)
 		began := time.Now()
 		delays <- 30 * time.Millisecond
 		delays <- 10 * time.Millisecond
@@ -126,9 +126,9 @@ func TestSlowLinkKeepsTheOrder(t *testing.T) {
 }
 
 // A reset loses what is on its way, and both ends notice; other connections do not.
-func TestReset(t *testing.T) {
+func TestResetFailsBothEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, far, a, _ := pair(t, NewNetwork())
+		near, far, a, _ := connectedPair(t, NewNetwork())
 		near.Write([]byte("lost"))
 		a.Reset("c")
 		if _, err := far.Read(make([]byte, 1)); err != nil {
@@ -146,9 +146,9 @@ func TestReset(t *testing.T) {
 	})
 }
 
-func TestKilledProcessIsGone(t *testing.T) {
+func TestKilledHostClosesConnectionsAndListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, _, a, b := pair(t, NewNetwork())
+		near, _, a, b := connectedPair(t, NewNetwork())
 		b.Kill()
 		if _, err := near.Read(make([]byte, 1)); err != io.EOF {
 			t.Errorf("read: %v", err)

@@ -35,19 +35,19 @@ import (
 type Disk struct {
 	name string
 
-	mu       sync.Mutex
-	chance   *rand.Rand    // guarded by mu
-	kept     contents      // guarded by mu: what is durable
-	cached   contents      // guarded by mu: what a process reads, which is kept plus unsynced
-	unsynced []*write      // guarded by mu: oldest first
-	files    *vfs.MemFS    // guarded by mu: see Files; nil until it is used
-	owner    *openDisk     // guarded by mu: nil while no process has it open
-	least    time.Duration // guarded by mu: of a write
-	most     time.Duration // guarded by mu
-	broken   error         // guarded by mu: what every write fails with
-	hanging  chan struct{} // guarded by mu: closed when writes go on; nil while they do
-	snapshot int           // guarded by mu: numbers snapshots
-	writing  int           // guarded by mu: snapshots that are neither whole nor given up
+	mu          sync.Mutex
+	rng         *rand.Rand    // guarded by mu
+	durable     contents      // guarded by mu: what is durable
+	cached      contents      // guarded by mu: what a process reads, which is kept plus unsynced
+	unsynced    []*write      // guarded by mu: oldest first
+	files       *vfs.MemFS    // guarded by mu: see Files; nil until it is used
+	owner       *openDisk     // guarded by mu: nil while no process has it open
+	minLatency  time.Duration // guarded by mu: of a write
+	maxLatency  time.Duration // guarded by mu
+	writeErr    error         // guarded by mu: what every write fails with
+	hanging     chan struct{} // guarded by mu: closed when writes go on; nil while they do
+	snapshotSeq int           // guarded by mu: numbers snapshots
+	writing     int           // guarded by mu: snapshots that are neither whole nor given up
 }
 
 // contents is what a disk holds. Nothing that it points to is ever changed.
@@ -83,8 +83,8 @@ const keptSnapshots = 1
 // NewDisk makes an empty disk. What is left to chance it draws from the seed.
 func NewDisk(name string, seed uint64) *Disk {
 	return &Disk{
-		name: name, chance: rand.New(rand.NewPCG(seed, 0)),
-		kept: contents{values: map[string][]byte{}}, cached: contents{values: map[string][]byte{}},
+		name: name, rng: rand.New(rand.NewPCG(seed, 0)),
+		durable: contents{values: map[string][]byte{}}, cached: contents{values: map[string][]byte{}},
 	}
 }
 
@@ -92,10 +92,10 @@ func NewDisk(name string, seed uint64) *Disk {
 func (d *Disk) String() string { return d.name }
 
 // Slow makes each write take between least and most; 0 is at once.
-func (d *Disk) Slow(least, most time.Duration) {
+func (d *Disk) Slow(minLatency, maxLatency time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.least, d.most = least, most
+	d.minLatency, d.maxLatency = minLatency, maxLatency
 }
 
 // Break has every write fail with EIO from now on. Chance decides whether a failed
@@ -103,7 +103,7 @@ func (d *Disk) Slow(least, most time.Duration) {
 func (d *Disk) Break() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.broken = syscall.EIO
+	d.writeErr = syscall.EIO
 }
 
 // Hang has every write wait from now on.
@@ -119,7 +119,7 @@ func (d *Disk) Hang() {
 func (d *Disk) Repair() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.broken = nil
+	d.writeErr = nil
 	if d.hanging != nil {
 		close(d.hanging)
 		d.hanging = nil
@@ -133,7 +133,7 @@ func (d *Disk) Kill() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner != nil {
-		d.take()
+		d.dropOwner()
 	}
 }
 
@@ -143,24 +143,24 @@ func (d *Disk) PowerCut() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner != nil {
-		d.take()
+		d.dropOwner()
 	}
-	d.cached, d.unsynced = d.kept.clone(), nil
+	d.cached, d.unsynced = d.durable.clone(), nil
 }
 
-// take ends the owner. d.mu is held.
-func (d *Disk) take() {
-	for _, w := range d.owner.underway {
+// dropOwner ends the owner. d.mu is held.
+func (d *Disk) dropOwner() {
+	for _, w := range d.owner.inFlight {
 		d.interrupt(w)
 	}
 	d.crashFiles()
-	close(d.owner.gone)
+	close(d.owner.closed)
 	d.owner, d.writing = nil, 0
 }
 
 // interrupt decides what remains of a write that was not acknowledged. d.mu is held.
 func (d *Disk) interrupt(w *write) {
-	switch d.chance.IntN(3) {
+	switch d.rng.IntN(3) {
 	case 0: // The write is lost.
 	case 1:
 		d.cache(w)
@@ -181,7 +181,7 @@ func (d *Disk) syncFile(f file) {
 	var others []*write
 	for _, w := range d.unsynced {
 		if w.file == f {
-			w.change(&d.kept)
+			w.change(&d.durable)
 		} else {
 			others = append(others, w)
 		}
@@ -200,7 +200,7 @@ func (d *Disk) Unsynced() int {
 func (d *Disk) Busy() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.owner != nil && len(d.owner.underway) > 0
+	return d.owner != nil && len(d.owner.inFlight) > 0
 }
 
 // Writing is how many snapshots are being written.
@@ -214,11 +214,11 @@ func (d *Disk) Writing() int {
 func (d *Disk) Last() (index uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if n := len(d.kept.log); n > 0 {
-		index = d.kept.log[n-1].Index
+	if n := len(d.durable.log); n > 0 {
+		index = d.durable.log[n-1].Index
 	}
-	if len(d.kept.snapshots) > 0 {
-		index = max(index, d.kept.snapshots[0].meta.Index)
+	if len(d.durable.snapshots) > 0 {
+		index = max(index, d.durable.snapshots[0].meta.Index)
 	}
 	return index
 }
@@ -229,15 +229,15 @@ func (d *Disk) Contents() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var b strings.Builder
-	for i, l := range d.kept.log {
-		if i == 0 || l.Index != d.kept.log[i-1].Index+1 || l.Term != d.kept.log[i-1].Term {
+	for i, l := range d.durable.log {
+		if i == 0 || l.Index != d.durable.log[i-1].Index+1 || l.Term != d.durable.log[i-1].Term {
 			fmt.Fprintf(&b, "from %d/%d ", l.Index, l.Term)
 		}
-		if i == len(d.kept.log)-1 {
+		if i == len(d.durable.log)-1 {
 			fmt.Fprintf(&b, "to %d ", l.Index)
 		}
 	}
-	for _, s := range d.kept.snapshots {
+	for _, s := range d.durable.snapshots {
 		fmt.Fprintf(&b, "snapshot %d/%d ", s.meta.Index, s.meta.Term)
 	}
 	return b.String()
@@ -250,10 +250,10 @@ func (d *Disk) Sync() error {
 	switch {
 	case d.owner != nil:
 		return fmt.Errorf("%w: %s", cluster.ErrDirInUse, d.name)
-	case d.broken != nil:
-		return d.broken
+	case d.writeErr != nil:
+		return d.writeErr
 	}
-	d.kept, d.unsynced = d.cached.clone(), nil
+	d.durable, d.unsynced = d.cached.clone(), nil
 	return nil
 }
 
@@ -278,15 +278,15 @@ func (d *Disk) Open(hclog.Logger) (cluster.Store, error) {
 	if d.owner != nil {
 		return nil, fmt.Errorf("%w: %s", cluster.ErrDirInUse, d.name)
 	}
-	d.owner = &openDisk{disk: d, gone: make(chan struct{})}
+	d.owner = &openDisk{disk: d, closed: make(chan struct{})}
 	return d.owner, nil
 }
 
 // openDisk is a disk as the process sees it that has it open.
 type openDisk struct {
 	disk     *Disk
-	gone     chan struct{} // closed when the process has lost or closed it
-	underway []*write      // guarded by disk.mu
+	closed   chan struct{} // closed when the process has lost or closed it
+	inFlight []*write      // guarded by disk.mu
 
 	// Guarded by disk.mu; see KillAtFileWrite.
 	fileWritesLeft int
@@ -300,8 +300,8 @@ type write struct {
 	change func(*contents)
 }
 
-// errGone answers a process that should be dead.
-var errGone = errors.New("the disk is gone with its process")
+// errProcessDead answers a process that should be dead.
+var errProcessDead = errors.New("the disk is gone with its process")
 
 // write makes one change durable, and returns nil only then.
 func (o *openDisk) write(f file, change func(*contents)) error {
@@ -309,57 +309,57 @@ func (o *openDisk) write(f file, change func(*contents)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner != o {
-		return errGone
+		return errProcessDead
 	}
 	w := &write{f, change}
-	o.underway = append(o.underway, w)
-	if !o.linger() {
-		return errGone // and Kill has dealt with it
+	o.inFlight = append(o.inFlight, w)
+	if !o.simulateLatency() {
+		return errProcessDead // and Kill has dealt with it
 	}
-	o.underway = slices.DeleteFunc(o.underway, func(other *write) bool { return other == w })
-	if d.broken != nil {
+	o.inFlight = slices.DeleteFunc(o.inFlight, func(other *write) bool { return other == w })
+	if d.writeErr != nil {
 		d.interrupt(w)
-		return d.broken
+		return d.writeErr
 	}
 	d.cache(w)
 	d.syncFile(f)
 	return nil
 }
 
-// linger is the time that a write takes; false once the process is gone. d.mu is
+// simulateLatency is the time that a write takes; false once the process is gone. d.mu is
 // held, and free meanwhile.
-func (o *openDisk) linger() bool {
+func (o *openDisk) simulateLatency() bool {
 	d := o.disk
-	if d.most > 0 && !await(o, time.After(d.least+time.Duration(d.chance.Int64N(int64(d.most-d.least)+1)))) {
+	if d.maxLatency > 0 && !awaitUnlocked(o, time.After(d.minLatency+time.Duration(d.rng.Int64N(int64(d.maxLatency-d.minLatency)+1)))) {
 		return false
 	}
 	for d.hanging != nil {
-		if !await(o, d.hanging) {
+		if !awaitUnlocked(o, d.hanging) {
 			return false
 		}
 	}
 	return true
 }
 
-func await[T any](o *openDisk, until <-chan T) bool {
+func awaitUnlocked[T any](o *openDisk, until <-chan T) bool {
 	o.disk.mu.Unlock()
 	select {
 	case <-until:
-	case <-o.gone:
+	case <-o.closed:
 	}
 	o.disk.mu.Lock()
 	return o.disk.owner == o
 }
 
 // read looks at the contents, including unsynced writes.
-func (o *openDisk) read(look func(*contents)) error {
+func (o *openDisk) read(view func(*contents)) error {
 	d := o.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner != o {
-		return errGone
+		return errProcessDead
 	}
-	look(&d.cached)
+	view(&d.cached)
 	return nil
 }
 
@@ -372,12 +372,12 @@ func (o *openDisk) PutIdentity(raw []byte) error {
 	defer d.mu.Unlock()
 	switch {
 	case d.owner != o:
-		return errGone
-	case d.broken != nil:
-		return d.broken
+		return errProcessDead
+	case d.writeErr != nil:
+		return d.writeErr
 	}
-	d.kept.identity = bytes.Clone(raw)
-	d.cached.identity = d.kept.identity
+	d.durable.identity = bytes.Clone(raw)
+	d.cached.identity = d.durable.identity
 	return nil
 }
 
@@ -387,7 +387,7 @@ func (o *openDisk) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner == o {
-		d.take()
+		d.dropOwner()
 	}
 	return nil
 }
@@ -458,7 +458,7 @@ func (o *openDisk) GetLog(index uint64, l *raft.Log) error {
 		}
 	})
 	switch {
-	case errors.Is(err, errGone):
+	case errors.Is(err, errProcessDead):
 		runtime.Goexit() // Raft would panic, in a process that should be dead
 	case err == nil && !found:
 		err = raft.ErrLogNotFound
@@ -517,14 +517,14 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, c ra
 	defer d.mu.Unlock()
 	switch {
 	case d.owner != s.disk:
-		return nil, errGone
-	case d.broken != nil:
-		return nil, d.broken
+		return nil, errProcessDead
+	case d.writeErr != nil:
+		return nil, d.writeErr
 	}
-	d.snapshot++
+	d.snapshotSeq++
 	d.writing++
 	return &sink{disk: s.disk, meta: raft.SnapshotMeta{
-		Version: version, ID: fmt.Sprintf("%d-%d-%d", term, index, d.snapshot),
+		Version: version, ID: fmt.Sprintf("%d-%d-%d", term, index, d.snapshotSeq),
 		Index: index, Term: term, Configuration: c.Clone(), ConfigurationIndex: at,
 	}}, nil
 }

@@ -27,7 +27,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-func opened(t interface{ Fatal(...any) }, d *Disk) cluster.Store {
+func mustOpen(t interface{ Fatal(...any) }, d *Disk) cluster.Store {
 	s, err := d.Open(hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
@@ -35,21 +35,21 @@ func opened(t interface{ Fatal(...any) }, d *Disk) cluster.Store {
 	return s
 }
 
-// stores is what both can do.
-type stores interface {
+// raftStore is what both can do.
+type raftStore interface {
 	raft.LogStore
 	raft.StableStore
 }
 
-// same reports whether both say the same, errors that Raft tells apart included.
-func same(t *rapid.T, what string, a, b any, errA, errB error) {
+// requireSame reports whether both say the same, errors that Raft tells apart included.
+func requireSame(t *rapid.T, what string, a, b any, errA, errB error) {
 	t.Helper()
 	if !reflect.DeepEqual(a, b) || (errA == nil) != (errB == nil) || errA != nil && errA.Error() != errB.Error() {
 		t.Fatalf("%s: %v, %v here, and %v, %v in bbolt", what, a, errA, b, errB)
 	}
 }
 
-func TestDiskAnswersAsBboltDoes(t *testing.T) {
+func TestDiskBehavesLikeBbolt(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		path := filepath.Join(tempDir(t), "raft.db")
 		bolt, err := raftboltdb.New(raftboltdb.Options{Path: path, NoSync: true})
@@ -57,7 +57,7 @@ func TestDiskAnswersAsBboltDoes(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer bolt.Close()
-		var mem, file stores = opened(t, NewDisk("d", 1)), bolt
+		var mem, file raftStore = mustOpen(t, NewDisk("d", 1)), bolt
 		index := rapid.Uint64Range(1, 12)
 		for range rapid.IntRange(1, 20).Draw(t, "steps") {
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
@@ -67,36 +67,36 @@ func TestDiskAnswersAsBboltDoes(t *testing.T) {
 				for i := range rapid.Uint64Range(1, 4).Draw(t, "entries") {
 					ls = append(ls, &raft.Log{Index: first + i, Term: index.Draw(t, "term"), Data: []byte{byte(i)}})
 				}
-				same(t, "StoreLogs", nil, nil, mem.StoreLogs(ls), file.StoreLogs(ls))
+				requireSame(t, "StoreLogs", nil, nil, mem.StoreLogs(ls), file.StoreLogs(ls))
 				ls[0].Data[0] = 0xff // the caller's, and no longer the disk's
 			case 1:
 				from := index.Draw(t, "from")
 				to := from + index.Draw(t, "more") - 1
-				same(t, "DeleteRange", nil, nil, mem.DeleteRange(from, to), file.DeleteRange(from, to))
+				requireSame(t, "DeleteRange", nil, nil, mem.DeleteRange(from, to), file.DeleteRange(from, to))
 			case 2:
 				v := index.Draw(t, "value")
-				same(t, "SetUint64", nil, nil, mem.SetUint64([]byte("n"), v), file.SetUint64([]byte("n"), v))
+				requireSame(t, "SetUint64", nil, nil, mem.SetUint64([]byte("n"), v), file.SetUint64([]byte("n"), v))
 			case 3:
 				v := []byte(rapid.StringN(1, 3, 9).Draw(t, "value"))
-				same(t, "Set", nil, nil, mem.Set([]byte("k"), v), file.Set([]byte("k"), v))
+				requireSame(t, "Set", nil, nil, mem.Set([]byte("k"), v), file.Set([]byte("k"), v))
 			case 4:
 				i := index.Draw(t, "index")
 				var a, b raft.Log
 				errA, errB := mem.GetLog(i, &a), file.GetLog(i, &b)
-				same(t, "GetLog", [3]any{a.Index, a.Term, string(a.Data)}, [3]any{b.Index, b.Term, string(b.Data)}, errA, errB)
+				requireSame(t, "GetLog", [3]any{a.Index, a.Term, string(a.Data)}, [3]any{b.Index, b.Term, string(b.Data)}, errA, errB)
 			}
 			first, errA := mem.FirstIndex()
 			firstB, errB := file.FirstIndex()
-			same(t, "FirstIndex", first, firstB, errA, errB)
+			requireSame(t, "FirstIndex", first, firstB, errA, errB)
 			last, errA := mem.LastIndex()
 			lastB, errB := file.LastIndex()
-			same(t, "LastIndex", last, lastB, errA, errB)
+			requireSame(t, "LastIndex", last, lastB, errA, errB)
 			v, errA := mem.Get([]byte("k"))
 			vB, errB := file.Get([]byte("k"))
-			same(t, "Get", string(v), string(vB), errA, errB)
+			requireSame(t, "Get", string(v), string(vB), errA, errB)
 			n, errA := mem.GetUint64([]byte("n"))
 			nB, errB := file.GetUint64([]byte("n"))
-			same(t, "GetUint64", n, nB, errA, errB)
+			requireSame(t, "GetUint64", n, nB, errA, errB)
 		}
 	})
 }
@@ -113,9 +113,9 @@ func tempDir(t *rapid.T) string {
 
 // The newest snapshot is kept, and reads back whole; one that
 // was cancelled, or whose process died before it closed it, was never there.
-func TestDiskKeepsSnapshots(t *testing.T) {
+func TestDiskKeepsNewestCompleteSnapshot(t *testing.T) {
 	d := NewDisk("d", 1)
-	s := opened(t, d).Snapshots()
+	s := mustOpen(t, d).Snapshots()
 	write := func(index uint64) raft.SnapshotSink {
 		sink, err := s.Create(1, index, 3, raft.Configuration{Servers: []raft.Server{{ID: "n1"}}}, 1, nil)
 		if err != nil {
@@ -136,7 +136,7 @@ func TestDiskKeepsSnapshots(t *testing.T) {
 	if err := late.Close(); err == nil {
 		t.Error("a dead process completed a snapshot")
 	}
-	s = opened(t, d).Snapshots()
+	s = mustOpen(t, d).Snapshots()
 	list, err := s.List()
 	if err != nil || len(list) != 1 || list[0].Index != 3 {
 		t.Fatalf("%v, %v", list, err)
@@ -155,14 +155,14 @@ func TestDiskKeepsSnapshots(t *testing.T) {
 
 // A crash keeps every write that was acknowledged, and of the one under way either
 // all or nothing; over many disks, both.
-func TestDiskOverACrash(t *testing.T) {
+func TestDiskKeepsAcknowledgedWritesAfterKill(t *testing.T) {
 	kept := 0
 	const tries = 64
 	for seed := range uint64(tries) {
 		synctest.Test(t, func(t *testing.T) {
 			d := NewDisk("d", seed)
 			d.Slow(time.Millisecond, 2*time.Millisecond)
-			s := opened(t, d)
+			s := mustOpen(t, d)
 			if err := errors.Join(s.PutIdentity([]byte("me")), s.SetUint64([]byte("term"), 7), s.StoreLog(&raft.Log{Index: 1})); err != nil {
 				t.Fatal(err)
 			}
@@ -173,7 +173,7 @@ func TestDiskOverACrash(t *testing.T) {
 			go func() { failed <- s.StoreLogs([]*raft.Log{{Index: 2}, {Index: 3}}) }()
 			time.Sleep(time.Millisecond / 2)
 			d.Kill()
-			again := opened(t, d)
+			again := mustOpen(t, d)
 			before, _ := again.LastIndex()
 			if err := <-failed; err == nil {
 				t.Error("a dead process was told of a write")
@@ -212,8 +212,8 @@ func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
 	}{
 		"nothing":  {func(*testing.T, *Disk) error { return nil }, 0},
 		"a sync":   {func(_ *testing.T, d *Disk) error { return d.Sync() }, 1},
-		"a vote":   {func(t *testing.T, d *Disk) error { return opened(t, d).SetUint64([]byte("term"), 2) }, 0},
-		"an entry": {func(t *testing.T, d *Disk) error { return opened(t, d).StoreLog(&raft.Log{Index: 2}) }, 1},
+		"a vote":   {func(t *testing.T, d *Disk) error { return mustOpen(t, d).SetUint64([]byte("term"), 2) }, 0},
+		"an entry": {func(t *testing.T, d *Disk) error { return mustOpen(t, d).StoreLog(&raft.Log{Index: 2}) }, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -221,12 +221,12 @@ func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
 				for seed := uint64(0); d == nil || d.Unsynced() == 0; seed++ {
 					d = NewDisk("d", seed)
 					d.Hang()
-					go opened(t, d).StoreLog(&raft.Log{Index: 1})
+					go mustOpen(t, d).StoreLog(&raft.Log{Index: 1})
 					synctest.Wait()
 					d.Kill()
 					d.Repair()
 				}
-				if first, err := opened(t, d).FirstIndex(); first != 1 || err != nil {
+				if first, err := mustOpen(t, d).FirstIndex(); first != 1 || err != nil {
 					t.Fatalf("after the kill the log starts at %d (%v), want 1", first, err)
 				}
 				d.Kill()
@@ -234,7 +234,7 @@ func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
 					t.Fatal(err)
 				}
 				d.PowerCut()
-				if first, err := opened(t, d).FirstIndex(); first != tt.want || err != nil {
+				if first, err := mustOpen(t, d).FirstIndex(); first != tt.want || err != nil {
 					t.Errorf("after the power cut the log starts at %d (%v), want %d", first, err, tt.want)
 				}
 			})
@@ -244,15 +244,15 @@ func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
 
 // R10: a node whose disk fails, or hangs, exits; the others go on; and it comes
 // back on the disk that it had.
-func TestNodeOnADiskThatFailsOrHangs(t *testing.T) {
-	for name, harm := range map[string]func(*Disk){"fails": (*Disk).Break, "hangs": (*Disk).Hang} {
+func TestNodeExitsWhenDiskFailsOrHangs(t *testing.T) {
+	for name, inject := range map[string]func(*Disk){"fails": (*Disk).Break, "hangs": (*Disk).Hang} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := New(t, Options{FSM: func(string) raft.FSM { return &counter{} }, Memory: true, Seed: 1})
 				c.Apply([]byte("a"))
 				node := c.WaitLeader()
 				leader := node.Status().ID
-				harm(c.Disk(leader))
+				inject(c.Disk(leader))
 				node.Apply([]byte("b")) // nobody waits: a hung node answers nothing
 				err := c.WaitExit(leader)
 				if want := map[string]string{"fails": "the disk failed", "hangs": "the disk is not responding"}[name]; !strings.Contains(err.Error(), want) || name == "fails" && !errors.Is(err, syscall.EIO) {
@@ -272,7 +272,7 @@ func TestNodeOnADiskThatFailsOrHangs(t *testing.T) {
 }
 
 // R15: a disk in memory that was wiped is no way round the rule.
-func TestWipedDiskInMemory(t *testing.T) {
+func TestNodeWithWipedDiskCannotRejoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{FSM: func(string) raft.FSM { return &counter{} }, Memory: true})
 		c.Apply([]byte("a"))

@@ -42,7 +42,7 @@ func (o *openDisk) beforeFileWrite() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if o.fileWritesLeft--; o.fileWritesLeft == 0 && d.owner == o {
-		d.take()
+		d.dropOwner()
 		close(o.killedAtWrite)
 	}
 }
@@ -51,6 +51,6 @@ func (o *openDisk) beforeFileWrite() {
 // to the old one. d.mu is held.
 func (d *Disk) crashFiles() {
 	if d.files != nil {
-		d.files = d.files.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * d.chance.IntN(3), RNG: d.chance})
+		d.files = d.files.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * d.rng.IntN(3), RNG: d.rng})
 	}
 }

@@ -20,7 +20,7 @@ type Network struct {
 	mu        sync.Mutex
 	listeners map[string]*listener // guarded by mu: by address
 	cut       map[[2]string]bool   // guarded by mu: from, to
-	width     map[[2]string]int    // guarded by mu: bytes a second, from, to; 0 for any number
+	bandwidth map[[2]string]int    // guarded by mu: bytes a second, from, to; 0 for any number
 	changed   chan struct{}        // guarded by mu: closed and replaced by each change of cut
 
 	delay func(from, to string) time.Duration // set once by Delay; nil for none
@@ -31,7 +31,7 @@ func NewNetwork() *Network {
 	return &Network{
 		listeners: make(map[string]*listener),
 		cut:       make(map[[2]string]bool),
-		width:     make(map[[2]string]int),
+		bandwidth: make(map[[2]string]int),
 		changed:   make(chan struct{}),
 	}
 }
@@ -53,13 +53,13 @@ func (n *Network) Delay(delay func(from, to string) time.Duration) { n.delay = d
 func (n *Network) Narrow(from, to string, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.width[[2]string{from, to}] = bytesPerSecond
+	n.bandwidth[[2]string{from, to}] = bytesPerSecond
 }
 
-func (n *Network) widthOf(from, to string) int {
+func (n *Network) bandwidthOf(from, to string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.width[[2]string{from, to}]
+	return n.bandwidth[[2]string{from, to}]
 }
 
 // Cut loses everything from one host to another from now on; the other direction
@@ -74,8 +74,8 @@ func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.cut)
-	clear(n.width)
-	n.tell()
+	clear(n.bandwidth)
+	n.broadcast()
 }
 
 func (n *Network) set(cut bool, links ...[2]string) {
@@ -84,11 +84,11 @@ func (n *Network) set(cut bool, links ...[2]string) {
 	for _, l := range links {
 		n.cut[l] = cut
 	}
-	n.tell()
+	n.broadcast()
 }
 
-// tell wakes everyone who waits for a link. n.mu must be held.
-func (n *Network) tell() {
+// broadcast wakes everyone who waits for a link. n.mu must be held.
+func (n *Network) broadcast() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 }
@@ -141,8 +141,8 @@ func (h *Host) Reset(other string) {
 	}
 }
 
-// own makes a connection the process's, or closes it if that is dead.
-func (h *Host) own(c *conn) error {
+// track makes a connection the process's, or closes it if that is dead.
+func (h *Host) track(c *conn) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.dead {
@@ -150,7 +150,7 @@ func (h *Host) own(c *conn) error {
 		return net.ErrClosed
 	}
 	h.conns[c] = struct{}{}
-	c.disown = func() {
+	c.untrack = func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		delete(h.conns, c)
@@ -188,7 +188,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.await(ctx, host); err != nil {
+	if err := h.awaitLink(ctx, host); err != nil {
 		return nil, fmt.Errorf("dial %s: %w", address, err)
 	}
 	n := h.network
@@ -199,7 +199,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 		return nil, fmt.Errorf("dial %s: connection refused", address)
 	}
 	near, far := connect(n, h.name, host)
-	if err := h.own(near); err != nil {
+	if err := h.track(near); err != nil {
 		return nil, fmt.Errorf("dial %s: %w", address, err)
 	}
 	select {
@@ -214,12 +214,12 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 }
 
-// await returns once both directions work.
-func (h *Host) await(ctx context.Context, host string) error {
+// awaitLink returns once both directions work.
+func (h *Host) awaitLink(ctx context.Context, host string) error {
 	for {
-		there, changed := h.network.link(h.name, host)
+		forward, changed := h.network.link(h.name, host)
 		back, _ := h.network.link(host, h.name)
-		if there && back {
+		if forward && back {
 			return nil
 		}
 		select {
@@ -241,7 +241,7 @@ type listener struct {
 func (l *listener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.queue:
-		if err := l.host.own(c); err != nil {
+		if err := l.host.track(c); err != nil {
 			return nil, err
 		}
 		return c, nil

@@ -20,14 +20,14 @@ type conn struct {
 
 	readDeadline, writeDeadline deadline
 
-	disown func() // set once by the host that has it; nil before
-	once   sync.Once
+	untrack func() // set once by the host that has it; nil before
+	once    sync.Once
 }
 
 // connect makes a connection between two hosts and returns its ends.
 func connect(n *Network, from, to string) (near, far *conn) {
-	there, back := newPipe(n, from, to), newPipe(n, to, from)
-	return newConn(back, there, from, to), newConn(there, back, to, from)
+	forward, back := newPipe(n, from, to), newPipe(n, to, from)
+	return newConn(back, forward, from, to), newConn(forward, back, to, from)
 }
 
 func newConn(in, out *pipe, from, to string) *conn {
@@ -47,8 +47,8 @@ func (c *conn) Close() error {
 		c.out.closeWrite()
 		c.in.closeRead()
 		c.SetDeadline(time.Time{}) // stops the timers
-		if c.disown != nil {
-			c.disown()
+		if c.untrack != nil {
+			c.untrack()
 		}
 	})
 	return nil
@@ -78,13 +78,13 @@ type pipe struct {
 	network  *Network
 	from, to string
 
-	mu       sync.Mutex
-	changed  chan struct{} // guarded by mu: closed and replaced by each change
-	buf      []byte        // guarded by mu
-	arrivals []arrival     // guarded by mu: of what is in buf and still on its way
-	ended    bool          // guarded by mu: the writer has closed
-	broken   bool          // guarded by mu: the reader has closed
-	lost     bool          // guarded by mu: the connection was reset
+	mu           sync.Mutex
+	changed      chan struct{} // guarded by mu: closed and replaced by each change
+	buf          []byte        // guarded by mu
+	arrivals     []arrival     // guarded by mu: of what is in buf and still on its way
+	writerClosed bool          // guarded by mu: the writer has closed
+	readerClosed bool          // guarded by mu: the reader has closed
+	wasReset     bool          // guarded by mu: the connection was reset
 }
 
 // arrival says that bytes get there at a moment.
@@ -97,19 +97,19 @@ func newPipe(n *Network, from, to string) *pipe {
 	return &pipe{network: n, from: from, to: to, changed: make(chan struct{})}
 }
 
-// tell wakes everyone who waits for the pipe. p.mu must be held.
-func (p *pipe) tell() {
+// broadcast wakes everyone who waits for the pipe. p.mu must be held.
+func (p *pipe) broadcast() {
 	close(p.changed)
 	p.changed = make(chan struct{})
 }
 
 func (p *pipe) read(b []byte, d *deadline) (int, error) {
 	for {
-		if d.isOver() {
+		if d.isExpired() {
 			return 0, os.ErrDeadlineExceeded
 		}
 		works, healed := p.network.link(p.from, p.to)
-		n, next, changed, err := p.take(b, works)
+		n, next, changed, err := p.tryRead(b, works)
 		if n > 0 || err != nil {
 			return n, err
 		}
@@ -138,44 +138,44 @@ func (p *pipe) await(next time.Time, healed, changed <-chan struct{}, d *deadlin
 	return true
 }
 
-// take moves bytes out of the pipe, if its link works. next is when the first of
+// tryRead moves bytes out of the pipe, if its link works. next is when the first of
 // those that are on their way arrive, if none has.
-func (p *pipe) take(b []byte, works bool) (n int, next time.Time, changed <-chan struct{}, err error) {
+func (p *pipe) tryRead(b []byte, works bool) (n int, next time.Time, changed <-chan struct{}, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.lost:
+	case p.wasReset:
 		return 0, next, nil, syscall.ECONNRESET
-	case p.broken:
+	case p.readerClosed:
 		return 0, next, nil, net.ErrClosed
 	case works && len(p.buf) > 0:
-		there, next := p.arrived()
-		if there == 0 {
+		ready, next := p.arrived()
+		if ready == 0 {
 			return 0, next, p.changed, nil
 		}
-		n = copy(b, p.buf[:there])
+		n = copy(b, p.buf[:ready])
 		p.remove(n)
-		p.tell()
+		p.broadcast()
 		return n, next, nil, nil
-	case works && p.ended:
+	case works && p.writerClosed:
 		return 0, next, nil, io.EOF
 	}
 	return 0, next, p.changed, nil
 }
 
 // arrived is how many bytes have, and when the next ones will. p.mu must be held.
-func (p *pipe) arrived() (there int, next time.Time) {
+func (p *pipe) arrived() (ready int, next time.Time) {
 	if len(p.arrivals) == 0 {
 		return len(p.buf), time.Time{}
 	}
 	now := time.Now()
 	for _, a := range p.arrivals {
 		if a.at.After(now) {
-			return there, a.at
+			return ready, a.at
 		}
-		there += a.bytes
+		ready += a.bytes
 	}
-	return there, time.Time{}
+	return ready, time.Time{}
 }
 
 // remove takes the first n bytes out. p.mu must be held.
@@ -195,10 +195,10 @@ func (p *pipe) remove(n int) {
 
 func (p *pipe) write(b []byte, d *deadline) (written int, err error) {
 	for {
-		if d.isOver() {
+		if d.isExpired() {
 			return written, os.ErrDeadlineExceeded
 		}
-		n, changed, err := p.put(b[written:])
+		n, changed, err := p.tryWrite(b[written:])
 		written += n
 		if err != nil || written == len(b) {
 			return written, err
@@ -211,38 +211,38 @@ func (p *pipe) write(b []byte, d *deadline) (written int, err error) {
 	}
 }
 
-// put moves bytes into the pipe, as far as there is room.
-func (p *pipe) put(b []byte) (n int, changed <-chan struct{}, err error) {
+// tryWrite moves bytes into the pipe, as far as there is room.
+func (p *pipe) tryWrite(b []byte) (n int, changed <-chan struct{}, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.lost:
+	case p.wasReset:
 		return 0, nil, syscall.ECONNRESET
-	case p.ended:
+	case p.writerClosed:
 		return 0, nil, net.ErrClosed
-	case p.broken:
+	case p.readerClosed:
 		return 0, nil, io.ErrClosedPipe
 	}
 	if n = min(len(b), pipeCapacity-len(p.buf)); n > 0 {
 		p.buf = append(p.buf, b[:n]...)
-		p.send(n)
-		p.tell()
+		p.scheduleArrival(n)
+		p.broadcast()
 	}
 	return n, p.changed, nil
 }
 
-// packet is how much arrives at once over a narrow link.
-const packet = 4 << 10
+// packetSize is how much arrives at once over a narrow link.
+const packetSize = 4 << 10
 
-// send notes when the last n bytes arrive: not before those in front of them. p.mu
+// scheduleArrival notes when the last n bytes arrive: not before those in front of them. p.mu
 // must be held.
-func (p *pipe) send(n int) {
+func (p *pipe) scheduleArrival(n int) {
 	var last time.Time
 	if len(p.arrivals) > 0 {
 		last = p.arrivals[len(p.arrivals)-1].at
 	}
-	width := p.network.widthOf(p.from, p.to)
-	if p.network.delay == nil && width == 0 && last.IsZero() {
+	bandwidth := p.network.bandwidthOf(p.from, p.to)
+	if p.network.delay == nil && bandwidth == 0 && last.IsZero() {
 		return
 	}
 	at := time.Now()
@@ -252,13 +252,13 @@ func (p *pipe) send(n int) {
 	if at.Before(last) {
 		at = last
 	}
-	for width > 0 && n > packet {
-		at = at.Add(packet * time.Second / time.Duration(width))
-		p.arrivals = append(p.arrivals, arrival{at, packet})
-		n -= packet
+	for bandwidth > 0 && n > packetSize {
+		at = at.Add(packetSize * time.Second / time.Duration(bandwidth))
+		p.arrivals = append(p.arrivals, arrival{at, packetSize})
+		n -= packetSize
 	}
-	if width > 0 {
-		at = at.Add(time.Duration(n) * time.Second / time.Duration(width))
+	if bandwidth > 0 {
+		at = at.Add(time.Duration(n) * time.Second / time.Duration(bandwidth))
 	}
 	p.arrivals = append(p.arrivals, arrival{at, n})
 }
@@ -267,59 +267,59 @@ func (p *pipe) send(n int) {
 func (p *pipe) reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lost, p.buf, p.arrivals = true, nil, nil
-	p.tell()
+	p.wasReset, p.buf, p.arrivals = true, nil, nil
+	p.broadcast()
 }
 
 func (p *pipe) closeWrite() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.ended = true
-	p.tell()
+	p.writerClosed = true
+	p.broadcast()
 }
 
 func (p *pipe) closeRead() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.broken, p.buf, p.arrivals = true, nil, nil
-	p.tell()
+	p.readerClosed, p.buf, p.arrivals = true, nil, nil
+	p.broadcast()
 }
 
 // deadline is a moment that can be moved.
 type deadline struct {
-	mu    sync.Mutex
-	timer *time.Timer   // guarded by mu; nil without a deadline
-	over  chan struct{} // guarded by mu: closed when the deadline has passed
+	mu      sync.Mutex
+	timer   *time.Timer   // guarded by mu; nil without a deadline
+	expired chan struct{} // guarded by mu: closed when the deadline has passed
 }
 
-func newDeadline() deadline { return deadline{over: make(chan struct{})} }
+func newDeadline() deadline { return deadline{expired: make(chan struct{})} }
 
 func (d *deadline) set(t time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.timer != nil && !d.timer.Stop() {
-		<-d.over // it is firing
+		<-d.expired // it is firing
 	}
 	d.timer = nil
 	select {
-	case <-d.over:
-		d.over = make(chan struct{})
+	case <-d.expired:
+		d.expired = make(chan struct{})
 	default:
 	}
 	if t.IsZero() {
 		return
 	}
-	over := d.over
+	expired := d.expired
 	if wait := time.Until(t); wait > 0 {
-		d.timer = time.AfterFunc(wait, func() { close(over) })
+		d.timer = time.AfterFunc(wait, func() { close(expired) })
 	} else {
-		close(over)
+		close(expired)
 	}
 }
 
-// isOver reports whether the deadline has passed: then not even what is there is
+// isExpired reports whether the deadline has passed: then not even what is there is
 // read, as net.Conn asks.
-func (d *deadline) isOver() bool {
+func (d *deadline) isExpired() bool {
 	select {
 	case <-d.passed():
 		return true
@@ -332,5 +332,5 @@ func (d *deadline) isOver() bool {
 func (d *deadline) passed() <-chan struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.over
+	return d.expired
 }

@@ -31,7 +31,7 @@ func openBolt(path string) (_ *boltStore, err error) {
 	defer ExplainPanic(path, &err)()
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions()})
 	if err != nil {
-		return nil, explainOpen(path, err)
+		return nil, classifyOpenError(path, err)
 	}
 	return &boltStore{bolt, path}, nil
 }
@@ -41,8 +41,8 @@ func (b *boltStore) GetLog(index uint64, l *raft.Log) error {
 	if err := b.BoltStore.GetLog(index, l); err != nil {
 		return err
 	}
-	if !takeChecksum(l, index) {
-		return fmt.Errorf("%w: %s: entry %d: %w", ErrCorruptDir, b.path, index, errEntry)
+	if !stripChecksum(l, index) {
+		return fmt.Errorf("%w: %s: entry %d: %w", ErrCorruptDir, b.path, index, errEntryChecksum)
 	}
 	return nil
 }
@@ -64,7 +64,7 @@ func (b *boltStore) Get(key []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	value, ok := takeValueChecksum(key, stored)
+	value, ok := stripValueChecksum(key, stored)
 	if !ok {
 		return nil, fmt.Errorf("%w: %s: checksum mismatch for %s", ErrCorruptDir, b.path, key)
 	}
@@ -108,7 +108,7 @@ func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 			return fmt.Errorf("%w: %s is missing a bucket", ErrCorruptDir, path)
 		}
 		if err := conf.ForEach(func(key, stored []byte) error {
-			value, ok := takeValueChecksum(key, stored)
+			value, ok := stripValueChecksum(key, stored)
 			if !ok || !slices.Contains(stableKeys, string(key)) {
 				return fmt.Errorf("%w: %s: checksum mismatch for %q", ErrCorruptDir, path, key)
 			}
@@ -124,7 +124,7 @@ func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 		return logs.ForEach(func(key, value []byte) error {
 			index, ok := checkEntry(key, value)
 			if !ok || index <= last {
-				return fmt.Errorf("%w: %s: after entry %d: %w", ErrCorruptDir, path, last, errEntry)
+				return fmt.Errorf("%w: %s: after entry %d: %w", ErrCorruptDir, path, last, errEntryChecksum)
 			}
 			if found.used = true; last > 0 && index > last+1 {
 				gap = index - 1
@@ -136,9 +136,9 @@ func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 	return found, gap, err
 }
 
-// strict refuses unknown fields, which the library passes over: before a bit changed, such
+// strictMsgpack refuses unknown fields, which the library passes over: before a bit changed, such
 // a field was a known one.
-var strict = func() *codec.MsgpackHandle {
+var strictMsgpack = func() *codec.MsgpackHandle {
 	h := new(codec.MsgpackHandle)
 	h.ErrorIfNoField = true
 	return h
@@ -152,6 +152,6 @@ func checkEntry(key, value []byte) (index uint64, ok bool) {
 	}
 	index = binary.BigEndian.Uint64(key)
 	var l raft.Log
-	in := codec.NewDecoderBytes(value, strict)
-	return index, in.Decode(&l) == nil && in.NumBytesRead() == len(value) && takeChecksum(&l, index)
+	in := codec.NewDecoderBytes(value, strictMsgpack)
+	return index, in.Decode(&l) == nil && in.NumBytesRead() == len(value) && stripChecksum(&l, index)
 }

@@ -27,13 +27,13 @@ const (
 	pageElement  = 16
 	pageBranch   = 1
 	pageLeaf     = 2
-	headBytes    = 56
+	metaBytes    = 56
 	bucketFlag   = 1
 	bucketHeader = 16
 )
 
-// errPages: the pages of a file contradict each other.
-var errPages = errors.New("corrupt database pages")
+// errCorruptPages: the pages of a file contradict each other.
+var errCorruptPages = errors.New("corrupt database pages")
 
 // checkPages checks what bbolt relies on.
 //
@@ -51,63 +51,63 @@ func checkPages(file *os.File, tx *bbolt.Tx) error {
 		return err
 	}
 	if tx.Size() > info.Size() { // perhaps pages are missing that nothing uses now
-		return fmt.Errorf("%w: the file has %d bytes, expected %d", errPages, info.Size(), tx.Size())
+		return fmt.Errorf("%w: the file has %d bytes, expected %d", errCorruptPages, info.Size(), tx.Size())
 	}
 	size := tx.DB().Info().PageSize
-	p := &pages{file: file, page: make([]byte, size), claimed: make([]bool, tx.Size()/int64(size))}
+	p := &pageChecker{file: file, page: make([]byte, size), visited: make([]bool, tx.Size()/int64(size))}
 	for n := range uint64(2) {
 		if err := p.read(n); err != nil {
 			return err
 		}
 		sum := fnv.New64a()
-		sum.Write(p.page[pageHeader : pageHeader+headBytes])
-		if sum.Sum64() != binary.NativeEndian.Uint64(p.page[pageHeader+headBytes:]) {
-			return fmt.Errorf("%w: one of the two meta pages is invalid, and it may be the newer one", errPages)
+		sum.Write(p.page[pageHeader : pageHeader+metaBytes])
+		if sum.Sum64() != binary.NativeEndian.Uint64(p.page[pageHeader+metaBytes:]) {
+			return fmt.Errorf("%w: one of the two meta pages is invalid, and it may be the newer one", errCorruptPages)
 		}
 	}
 	_, _, err = p.check(uint64(tx.Cursor().Bucket().Root()))
 	return err
 }
 
-type pages struct {
+type pageChecker struct {
 	file    *os.File
 	page    []byte // the last that was read
-	claimed []bool // by page
+	visited []bool // by page
 }
 
-func (p *pages) read(n uint64) error {
+func (p *pageChecker) read(n uint64) error {
 	_, err := p.file.ReadAt(p.page, int64(n)*int64(len(p.page))) //nolint:gosec // below the file's size
 	return err
 }
 
 // check marks a page and all below it as used. No page may be used twice. It returns the first
 // and the last key below, nil where there is none.
-func (p *pages) check(n uint64) (first, last []byte, err error) {
-	if n >= uint64(len(p.claimed)) {
-		return nil, nil, fmt.Errorf("%w: page %d is out of range", errPages, n)
+func (p *pageChecker) check(n uint64) (first, last []byte, err error) {
+	if n >= uint64(len(p.visited)) {
+		return nil, nil, fmt.Errorf("%w: page %d is out of range", errCorruptPages, n)
 	}
 	if err := p.read(n); err != nil {
 		return nil, nil, err
 	}
-	end, below, ok := checkNode(p.page)
-	more, size := uint64(binary.NativeEndian.Uint32(p.page[12:])), uint64(len(p.page))
-	if !ok || binary.NativeEndian.Uint64(p.page) != n || (end+size-1)/size != more+1 || n+more >= uint64(len(p.claimed)) {
-		return nil, nil, fmt.Errorf("%w: page %d has invalid contents", errPages, n)
+	end, children, ok := checkNode(p.page)
+	overflow, size := uint64(binary.NativeEndian.Uint32(p.page[12:])), uint64(len(p.page))
+	if !ok || binary.NativeEndian.Uint64(p.page) != n || (end+size-1)/size != overflow+1 || n+overflow >= uint64(len(p.visited)) {
+		return nil, nil, fmt.Errorf("%w: page %d has invalid contents", errCorruptPages, n)
 	}
-	for i := n; i <= n+more; i++ {
-		if p.claimed[i] {
-			return nil, nil, fmt.Errorf("%w: page %d is referenced twice", errPages, i)
+	for i := n; i <= n+overflow; i++ {
+		if p.visited[i] {
+			return nil, nil, fmt.Errorf("%w: page %d is referenced twice", errCorruptPages, i)
 		}
-		p.claimed[i] = true
+		p.visited[i] = true
 	}
 	keys, err := p.keys(n)
 	if err != nil || len(keys) == 0 {
 		return nil, nil, err
 	}
 	if binary.NativeEndian.Uint16(p.page[8:]) == pageBranch {
-		return p.checkBranch(n, keys, below)
+		return p.checkBranch(n, keys, children)
 	}
-	for _, root := range below {
+	for _, root := range children {
 		if _, _, err := p.check(root); err != nil {
 			return nil, nil, err
 		}
@@ -117,14 +117,14 @@ func (p *pages) check(n uint64) (first, last []byte, err error) {
 
 // checkBranch checks the pages below a branch. A search goes by the branch's keys: what is below
 // one is not before it, and is before the next.
-func (p *pages) checkBranch(n uint64, keys [][]byte, below []uint64) (first, last []byte, err error) {
-	for i, child := range below {
+func (p *pageChecker) checkBranch(n uint64, keys [][]byte, children []uint64) (first, last []byte, err error) {
+	for i, child := range children {
 		from, to, err := p.check(child)
 		if err != nil {
 			return nil, nil, err
 		}
 		if from != nil && (bytes.Compare(from, keys[i]) < 0 || i+1 < len(keys) && bytes.Compare(to, keys[i+1]) >= 0) {
-			return nil, nil, fmt.Errorf("%w: the keys of page %d do not match its child pages", errPages, n)
+			return nil, nil, fmt.Errorf("%w: the keys of page %d do not match its child pages", errCorruptPages, n)
 		}
 		if first == nil {
 			first = from
@@ -135,15 +135,15 @@ func (p *pages) checkBranch(n uint64, keys [][]byte, below []uint64) (first, las
 }
 
 // keys are those of the page that was read last, of a leaf the first and the last.
-func (p *pages) keys(n uint64) (keys [][]byte, err error) {
-	count, step, place := int(binary.NativeEndian.Uint16(p.page[10:])), 1, 0
+func (p *pageChecker) keys(n uint64) (keys [][]byte, err error) {
+	count, step, posField := int(binary.NativeEndian.Uint16(p.page[10:])), 1, 0
 	if binary.NativeEndian.Uint16(p.page[8:]) == pageLeaf {
-		step, place = max(1, count-1), 4
+		step, posField = max(1, count-1), 4
 	}
 	for i := 0; i < count; i += step {
 		at := pageHeader + i*pageElement
-		from := int64(n)*int64(len(p.page)) + int64(at) + int64(binary.NativeEndian.Uint32(p.page[at+place:])) //nolint:gosec // below the file's size
-		key := make([]byte, binary.NativeEndian.Uint32(p.page[at+place+4:]))
+		from := int64(n)*int64(len(p.page)) + int64(at) + int64(binary.NativeEndian.Uint32(p.page[at+posField:])) //nolint:gosec // below the file's size
+		key := make([]byte, binary.NativeEndian.Uint32(p.page[at+posField+4:]))
 		if _, err := p.file.ReadAt(key, from); err != nil { // perhaps behind the first page
 			return nil, err
 		}
@@ -154,7 +154,7 @@ func (p *pages) keys(n uint64) (keys [][]byte, err error) {
 
 // checkNode reports whether the elements of a node are as they were written. It returns
 // where the last one ends, perhaps behind the first page, and the pages below.
-func checkNode(page []byte) (end uint64, below []uint64, ok bool) {
+func checkNode(page []byte) (end uint64, children []uint64, ok bool) {
 	kind, count := binary.NativeEndian.Uint16(page[8:]), int(binary.NativeEndian.Uint16(page[10:]))
 	end = uint64(pageHeader + count*pageElement)
 	if kind != pageBranch && kind != pageLeaf || end > uint64(len(page)) {
@@ -171,7 +171,7 @@ func checkNode(page []byte) (end uint64, below []uint64, ok bool) {
 				return 0, nil, false
 			}
 			end += field(4)
-			below = append(below, binary.NativeEndian.Uint64(page[at+8:]))
+			children = append(children, binary.NativeEndian.Uint64(page[at+8:]))
 			continue
 		}
 		if at+field(4) != end || field(0) > bucketFlag {
@@ -186,16 +186,16 @@ func checkNode(page []byte) (end uint64, below []uint64, ok bool) {
 		}
 		bucket := page[value:end]
 		if root := binary.NativeEndian.Uint64(bucket); root != 0 {
-			below = append(below, root)
+			children = append(children, root)
 			continue
 		}
-		inside := bucket[bucketHeader:]
-		if len(inside) < pageHeader {
+		inline := bucket[bucketHeader:]
+		if len(inline) < pageHeader {
 			return 0, nil, false
 		}
-		if last, _, ok := checkNode(inside); !ok || last != uint64(len(inside)) {
+		if last, _, ok := checkNode(inline); !ok || last != uint64(len(inline)) {
 			return 0, nil, false
 		}
 	}
-	return end, below, true
+	return end, children, true
 }

@@ -12,8 +12,8 @@ import (
 // Entries, terms and votes have a checksum of their own in either log store. A release
 // without checksums reads past it, so that a node may go back while it is upgraded.
 
-// errEntry: an entry is not what was written.
-var errEntry = errors.New("log entry checksum mismatch")
+// errEntryChecksum: an entry is not what was written.
+var errEntryChecksum = errors.New("log entry checksum mismatch")
 
 // withChecksums are entries as they are stored, with a checksum at the end of Extensions.
 // Neither Raft nor other nodes ever see it there.
@@ -27,9 +27,9 @@ func withChecksums(ls []*raft.Log) []*raft.Log {
 	return all
 }
 
-// takeChecksum removes the checksum of an entry that was read, and reports whether it is
+// stripChecksum removes the checksum of an entry that was read, and reports whether it is
 // the entry that was written at this index. One without Extensions is an older release's.
-func takeChecksum(l *raft.Log, index uint64) bool {
+func stripChecksum(l *raft.Log, index uint64) bool {
 	if l.Index != index {
 		return false
 	}
@@ -48,31 +48,31 @@ func takeChecksum(l *raft.Log, index uint64) bool {
 }
 
 func checksumLog(l *raft.Log) uint32 {
-	var head [33]byte
-	binary.BigEndian.PutUint64(head[:], l.Index)
-	binary.BigEndian.PutUint64(head[8:], l.Term)
-	binary.BigEndian.PutUint64(head[16:], uint64(l.AppendedAt.UnixNano())) //nolint:gosec // only its bits
-	binary.BigEndian.PutUint64(head[24:], uint64(len(l.Data)))
-	head[32] = byte(l.Type)
-	sum := crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, l.Data)
+	var header [33]byte
+	binary.BigEndian.PutUint64(header[:], l.Index)
+	binary.BigEndian.PutUint64(header[8:], l.Term)
+	binary.BigEndian.PutUint64(header[16:], uint64(l.AppendedAt.UnixNano())) //nolint:gosec // only its bits
+	binary.BigEndian.PutUint64(header[24:], uint64(len(l.Data)))
+	header[32] = byte(l.Type)
+	sum := crc32.Update(crc32.Checksum(header[:], castagnoli), castagnoli, l.Data)
 	return crc32.Update(sum, castagnoli, l.Extensions)
 }
 
-// checksumMark stands between a value and its checksum. No value contains it: terms are
+// checksumSeparator stands between a value and its checksum. No value contains it: terms are
 // small numbers, and addresses are text.
-const checksumMark = 0xFF
+const checksumSeparator = 0xFF
 
 // withValueChecksum adds a checksum to a term or a vote. An older release still reads the
 // term, and takes the vote for one for another node, which is safe.
 func withValueChecksum(key, value []byte) []byte {
-	return binary.BigEndian.AppendUint32(append(slices.Clip(value), checksumMark), checksumValue(key, value))
+	return binary.BigEndian.AppendUint32(append(slices.Clip(value), checksumSeparator), checksumValue(key, value))
 }
 
-// takeValueChecksum removes the checksum, and reports whether the value is what was
+// stripValueChecksum removes the checksum, and reports whether the value is what was
 // written. An older release wrote none: its numbers have eight bytes, and all else is text.
-func takeValueChecksum(key, stored []byte) (value []byte, ok bool) {
+func stripValueChecksum(key, stored []byte) (value []byte, ok bool) {
 	end := len(stored) - crc32.Size - 1
-	if end >= 0 && stored[end] == checksumMark {
+	if end >= 0 && stored[end] == checksumSeparator {
 		return stored[:end], binary.BigEndian.Uint32(stored[end+1:]) == checksumValue(key, stored[:end])
 	}
 	if string(key) != string(KeyLastVoteCand) {

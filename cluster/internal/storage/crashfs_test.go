@@ -92,13 +92,13 @@ func (d *crashFS) system() *fileSystem {
 	return &fileSystem{
 		mkdir: func(path string) error {
 			return d.call(func() error {
-				d.named(path, func() error { return os.RemoveAll(path) })
+				d.recordDirChange(path, func() error { return os.RemoveAll(path) })
 				return os.Mkdir(path, 0o700)
 			})
 		},
 		rename: func(from, to string) error {
 			return d.call(func() error {
-				d.named(from, func() error { return os.Rename(to, from) })
+				d.recordDirChange(from, func() error { return os.Rename(to, from) })
 				return os.Rename(from, to)
 			})
 		},
@@ -111,7 +111,7 @@ func (d *crashFS) system() *fileSystem {
 				if err := os.MkdirAll(d.trash, 0o700); err != nil {
 					return err
 				}
-				d.named(path, func() error { return os.Rename(to, path) })
+				d.recordDirChange(path, func() error { return os.Rename(to, path) })
 				return os.Rename(path, to)
 			})
 		},
@@ -120,16 +120,16 @@ func (d *crashFS) system() *fileSystem {
 		dropCache: func(string) error { return nil },
 		create: func(path string, size int64) error {
 			return d.call(func() error {
-				d.named(path, func() error { return os.Remove(path) })
+				d.recordDirChange(path, func() error { return os.Remove(path) })
 				return os.WriteFile(path, make([]byte, size/256), 0o600) // zeros are zeros
 			})
 		},
-		file: func(f *os.File) types.WritableFile { return &crashFile{File: f, on: d} },
+		file: func(f *os.File) types.WritableFile { return &crashFile{File: f, fsys: d} },
 	}
 }
 
-// named notes a change of a name. mu is held.
-func (d *crashFS) named(path string, undo func() error) {
+// recordDirChange notes a change of a name. mu is held.
+func (d *crashFS) recordDirChange(path string, undo func() error) {
 	d.pending = append(d.pending, change{in: filepath.Dir(path), undo: undo})
 }
 
@@ -168,19 +168,19 @@ func (d *crashFS) unsynced() []change {
 
 // crash undoes what was not synced. Names come back in the order of a journal: each
 // of them with all that were changed before it.
-func (d *crashFS) crash(l loss, chance *rand.Rand) {
+func (d *crashFS) crash(l loss, rng *rand.Rand) {
 	d.t.Helper()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	from := map[loss]int{loseNothing: len(d.pending)}[l]
 	if l == loseSome {
-		from = chance.IntN(len(d.pending) + 1)
+		from = rng.IntN(len(d.pending) + 1)
 	}
 	for i := len(d.pending) - 1; i >= 0; i-- {
 		c := d.pending[i]
 		lost := i >= from
 		if c.sector && l == loseSome {
-			lost = chance.IntN(2) == 0
+			lost = rng.IntN(2) == 0
 		}
 		if !lost {
 			continue
@@ -192,23 +192,20 @@ func (d *crashFS) crash(l loss, chance *rand.Rand) {
 	d.pending = nil
 }
 
-// sectorSize is what a disk writes as a whole.
-const sectorSize = 512
-
 // crashFile is a file of the wal on it.
 type crashFile struct {
 	*os.File
-	on *crashFS
+	fsys *crashFS
 }
 
 func (f *crashFile) WriteAt(p []byte, at int64) (int, error) {
-	err := f.on.call(func() error {
+	err := f.fsys.call(func() error {
 		for from := at; from < at+int64(len(p)); from = (from/sectorSize + 1) * sectorSize {
 			to := min(at+int64(len(p)), (from/sectorSize+1)*sectorSize)
 			old := make([]byte, to-from)
 			f.ReadAt(old, from) //nolint:errcheck // zeros behind the end
 			path := f.Name()
-			f.on.pending = append(f.on.pending, change{in: path, sector: true, undo: func() error {
+			f.fsys.pending = append(f.fsys.pending, change{in: path, sector: true, undo: func() error {
 				again, err := os.OpenFile(path, os.O_RDWR, 0)
 				if err != nil {
 					return err
@@ -226,7 +223,7 @@ func (f *crashFile) WriteAt(p []byte, at int64) (int, error) {
 	return len(p), nil
 }
 
-func (f *crashFile) Sync() error { return f.on.sync(f.Name()) }
+func (f *crashFile) Sync() error { return f.fsys.sync(f.Name()) }
 
 // memoryRoot is where memoryDir makes directories; empty is the usual place.
 func memoryRoot() string {

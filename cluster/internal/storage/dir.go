@@ -60,70 +60,70 @@ const (
 
 // Dir is a data directory. It holds no resources, and one process at a time can open it.
 type Dir struct {
-	dir string
-	log LogStore    // may be zero
-	fs  *fileSystem // nil: the machine's
+	dir  string
+	kind LogStore    // may be zero
+	fs   *fileSystem // nil: the machine's
 	// segment is the size at which a file of the wal ends; zero is segmentSize.
 	segment int
 }
 
-// NewDir returns the data directory at path, which need not exist yet. log may be zero.
-func NewDir(path string, log LogStore) Dir { return Dir{dir: path, log: log} }
+// NewDir returns the data directory at path, which need not exist yet. kind may be zero.
+func NewDir(path string, kind LogStore) Dir { return Dir{dir: path, kind: kind} }
 
 // LogStore returns the log store that Open would use.
-func (f Dir) LogStore() (LogStore, error) {
-	is, err := f.currentLog()
-	return f.store(is), err
+func (d Dir) LogStore() (LogStore, error) {
+	state, err := d.readLogState()
+	return d.effectiveLogStore(state), err
 }
 
 // String returns the directory's path.
-func (f Dir) String() string { return f.dir }
+func (d Dir) String() string { return d.dir }
 
 // Inspect reads and verifies what an earlier process left, and changes nothing. Its errors wrap
 // [ErrCorruptDir], [ErrDirInUse], [ErrLogStore] or [ErrUnfinishedRebuild] where they apply.
-func (f Dir) Inspect() (Contents, error) {
-	if err := errors.Join(checkNotLocked(f.dir), checkNoRebuild(f.dir)); err != nil {
+func (d Dir) Inspect() (Contents, error) {
+	if err := errors.Join(checkNotLocked(d.dir), checkNoRebuild(d.dir)); err != nil {
 		return Contents{}, err
 	}
-	raw, err := os.ReadFile(filepath.Join(f.dir, IdentityFile))
+	raw, err := os.ReadFile(filepath.Join(d.dir, IdentityFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return Contents{}, err
 	}
-	if err := inspectSnapshots(f.dir); err != nil {
+	if err := inspectSnapshots(d.dir); err != nil {
 		return Contents{}, err
 	}
-	if raw == nil && exists(f.path(HistoryDir)) {
+	if raw == nil && exists(d.path(HistoryDir)) {
 		// Another cluster's records must not become this node's.
-		return Contents{}, fmt.Errorf("%w: %s has a transaction history but no %s; use an empty directory for a new node", ErrCorruptDir, f.dir, IdentityFile)
+		return Contents{}, fmt.Errorf("%w: %s has a transaction history but no %s; use an empty directory for a new node", ErrCorruptDir, d.dir, IdentityFile)
 	}
-	log, err := f.inspectLog()
+	log, err := d.inspectLog()
 	found := Contents{Identity: raw, Used: log.used}
 	if err == nil && raw != nil {
-		found.RolledBack = f.checkWatermark(log.progress)
+		found.RolledBack = d.checkWatermark(log.progress)
 	}
 	return found, err
 }
 
 // inspectLog reads the log that is in force, whichever it is.
-func (f Dir) inspectLog() (found logSummary, err error) {
-	is, err := f.currentLog()
+func (d Dir) inspectLog() (found logSummary, err error) {
+	state, err := d.readLogState()
 	if err == nil {
-		err = f.mayRead(is)
+		err = d.checkLogStore(state)
 	}
 	if err != nil {
 		return found, err
 	}
-	switch is {
-	case holdsBolt:
-		found, missing, err := inspectBolt(f.path(boltFile))
-		if err != nil || missing <= f.newestSnapshot() {
+	switch state {
+	case stateBolt:
+		found, missing, err := inspectBolt(d.path(boltFile))
+		if err != nil || missing <= d.newestSnapshot() {
 			return found, err
 		}
-		return found, fmt.Errorf("%w: %s is missing entry %d, and no snapshot covers it", ErrCorruptDir, f.path(boltFile), missing)
-	case holdsMoved:
-		return inspectWAL(f.path(walNew))
-	case holdsWAL:
-		return inspectWAL(f.path(walDir))
+		return found, fmt.Errorf("%w: %s is missing entry %d, and no snapshot covers it", ErrCorruptDir, d.path(boltFile), missing)
+	case stateMigrating:
+		return inspectWAL(d.path(walNew))
+	case stateWAL:
+		return inspectWAL(d.path(walDir))
 	default:
 		return found, nil
 	}
@@ -131,28 +131,28 @@ func (f Dir) inspectLog() (found logSummary, err error) {
 
 // Open locks the directory and opens it for writing. It creates a missing directory and migrates
 // the log if needed. Call it only after Inspect has succeeded.
-func (f Dir) Open(log hclog.Logger) (_ Store, err error) {
-	if err := f.makeDir(); err != nil {
+func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
+	if err := d.makeDir(); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	lock, err := lockDir(f.dir)
+	lock, err := lockDir(d.dir)
 	if err != nil {
 		return nil, err
 	}
-	o := &openFiles{dir: f.dir, lock: lock}
+	o := &dirStore{dir: d.dir, lock: lock}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, o.Close())
 		}
 	}()
-	if o.snapshots, err = openSnapshots(f.dir, log); err != nil {
+	if o.snapshots, err = openSnapshots(d.dir, log); err != nil {
 		return nil, fmt.Errorf("snapshots: %w", err)
 	}
-	o.logAndVote, err = f.openLog(o.snapshots, log)
+	o.raftStore, err = d.openLog(o.snapshots, log)
 	if err != nil {
 		return nil, err
 	}
-	if o.mark, err = f.openWatermark(o.logAndVote); err != nil {
+	if o.mark, err = d.openWatermark(o.raftStore); err != nil {
 		return nil, fmt.Errorf("watermark: %w", err)
 	}
 	o.snapshots.mark = o.mark
@@ -161,23 +161,23 @@ func (f Dir) Open(log hclog.Logger) (_ Store, err error) {
 
 // IsWAL reports whether a store's log is a wal, which is cut by noting where it begins.
 func IsWAL(s Store) bool {
-	o, ok := s.(*openFiles)
+	o, ok := s.(*dirStore)
 	if ok {
-		_, ok = o.logAndVote.(*walStore)
+		_, ok = o.raftStore.(*walStore)
 	}
 	return ok
 }
 
-// logAndVote is what a log store is to a node.
-type logAndVote interface {
+// raftStore is what a log store is to a node.
+type raftStore interface {
 	raft.LogStore
 	raft.StableStore
 	Close() error
 }
 
-// openFiles is the directory while this process holds it.
-type openFiles struct {
-	logAndVote
+// dirStore is the directory while this process holds it.
+type dirStore struct {
+	raftStore
 	dir       string
 	lock      *os.File
 	snapshots snapshotFiles
@@ -185,19 +185,19 @@ type openFiles struct {
 }
 
 // Snapshots implements [Store].
-func (o *openFiles) Snapshots() raft.SnapshotStore { return o.snapshots }
+func (o *dirStore) Snapshots() raft.SnapshotStore { return o.snapshots }
 
 // Close implements [Store].
-func (o *openFiles) Close() error {
+func (o *dirStore) Close() error {
 	var err error
-	if o.logAndVote != nil {
-		err = o.logAndVote.Close()
+	if o.raftStore != nil {
+		err = o.raftStore.Close()
 	}
 	return errors.Join(err, o.mark.close(), o.lock.Close())
 }
 
 // PutIdentity implements [Store].
-func (o *openFiles) PutIdentity(raw []byte) error {
+func (o *dirStore) PutIdentity(raw []byte) error {
 	return replaceFile(filepath.Join(o.dir, IdentityFile), raw)
 }
 

@@ -29,8 +29,8 @@ func ExplainPanic(path string, err *error) func() {
 	return func() {
 		debug.SetPanicOnFault(faults)
 		r := recover()
-		if told, ok := r.(error); ok && errors.Is(told, ErrCorruptDir) {
-			*err = told
+		if panicErr, ok := r.(error); ok && errors.Is(panicErr, ErrCorruptDir) {
+			*err = panicErr
 		} else if r != nil {
 			*err = fmt.Errorf("%w: %s: %v", ErrCorruptDir, path, r)
 		}

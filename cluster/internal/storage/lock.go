@@ -14,8 +14,8 @@ const (
 	lockFile = "lock"
 	// lockTimeout is how long to wait for another process that is just ending.
 	lockTimeout = time.Second
-	// lockPause is the time between attempts.
-	lockPause = 20 * time.Millisecond
+	// lockRetryInterval is the time between attempts.
+	lockRetryInterval = 20 * time.Millisecond
 )
 
 // lockDir takes a directory for this process. Closing the file gives it back.
@@ -44,7 +44,7 @@ func checkNotLocked(dir string) error {
 
 // awaitLock tries until lockTimeout.
 func awaitLock(f *os.File, shared bool) error {
-	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(lockPause) {
+	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(lockRetryInterval) {
 		ok, err := tryLock(f, shared)
 		switch {
 		case err != nil:

@@ -28,60 +28,60 @@ const (
 	walNew    = "wal.new"
 )
 
-// logKind is which log is in force in a directory.
-type logKind int
+// logState is which log is in force in a directory.
+type logState int
 
 const (
-	holdsNothing logKind = iota
-	holdsBolt
-	holdsMoved // the move is decided, and not finished
-	holdsWAL
+	stateEmpty logState = iota
+	stateBolt
+	stateMigrating // the move is decided, and not finished
+	stateWAL
 )
 
-func (f Dir) path(name string) string { return filepath.Join(f.dir, name) }
+func (d Dir) path(name string) string { return filepath.Join(d.dir, name) }
 
-// currentLog tells which log is in force.
-func (f Dir) currentLog() (logKind, error) {
-	there := make(map[string]bool)
+// readLogState tells which log is in force.
+func (d Dir) readLogState() (logState, error) {
+	present := make(map[string]bool)
 	for _, name := range []string{boltFile, boltMoved, walDir, walNew} {
-		_, err := os.Lstat(f.path(name))
+		_, err := os.Lstat(d.path(name))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return holdsNothing, err
+			return stateEmpty, err
 		}
-		there[name] = err == nil
+		present[name] = err == nil
 	}
 	switch {
-	case there[boltFile] && (there[walDir] || there[boltMoved]):
-		return holdsNothing, fmt.Errorf("%w: %s contains two logs: %s and one in %s or %s", ErrCorruptDir, f.dir, boltFile, walDir, boltMoved)
-	case there[boltFile]:
-		return holdsBolt, nil
-	case there[walDir]:
-		return holdsWAL, nil
-	case there[boltMoved] && there[walNew]:
-		return holdsMoved, nil
-	case there[boltMoved]:
-		return holdsNothing, fmt.Errorf("%w: the log in %s was migrated from %s, but %s is missing", ErrCorruptDir, f.dir, boltFile, walNew)
+	case present[boltFile] && (present[walDir] || present[boltMoved]):
+		return stateEmpty, fmt.Errorf("%w: %s contains two logs: %s and one in %s or %s", ErrCorruptDir, d.dir, boltFile, walDir, boltMoved)
+	case present[boltFile]:
+		return stateBolt, nil
+	case present[walDir]:
+		return stateWAL, nil
+	case present[boltMoved] && present[walNew]:
+		return stateMigrating, nil
+	case present[boltMoved]:
+		return stateEmpty, fmt.Errorf("%w: the log in %s was migrated from %s, but %s is missing", ErrCorruptDir, d.dir, boltFile, walNew)
 	default:
-		return holdsNothing, nil
+		return stateEmpty, nil
 	}
 }
 
-// mayRead refuses to go back from a wal to bbolt.
-func (f Dir) mayRead(is logKind) error {
-	if f.log != BoltDB || is == holdsNothing || is == holdsBolt {
+// checkLogStore refuses to go back from a wal to bbolt.
+func (d Dir) checkLogStore(state logState) error {
+	if d.kind != BoltDB || state == stateEmpty || state == stateBolt {
 		return nil
 	}
 	return fmt.Errorf("%w: the log in %s is in wal format, which log store %s cannot read, and the migration cannot be reversed; "+
-		"choose log store %s, or %s", ErrLogStore, f.dir, BoltDB, WAL, ReplaceNodeAdvice)
+		"choose log store %s, or %s", ErrLogStore, d.dir, BoltDB, WAL, ReplaceNodeAdvice)
 }
 
-// store is what holds the log once the directory is open. Where nobody has chosen, a log that
+// effectiveLogStore is what holds the log once the directory is open. Where nobody has chosen, a log that
 // is there stays what it is.
-func (f Dir) store(is logKind) LogStore {
+func (d Dir) effectiveLogStore(state logState) LogStore {
 	switch {
-	case f.log != "":
-		return f.log
-	case is == holdsBolt:
+	case d.kind != "":
+		return d.kind
+	case state == stateBolt:
 		return BoltDB
 	default:
 		return WAL
@@ -91,40 +91,40 @@ func (f Dir) store(is logKind) LogStore {
 // openLog opens the log that is in force, makes one where there is none, and moves bbolt's
 // where it is to be a wal. First it completes or removes what a crash has interrupted. The
 // directory is locked.
-func (f Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (logAndVote, error) {
-	is, err := f.currentLog()
+func (d Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (raftStore, error) {
+	state, err := d.readLogState()
 	if err == nil {
-		err = f.mayRead(is)
+		err = d.checkLogStore(state)
 	}
 	if err != nil {
 		return nil, err
 	}
-	on := f.fileSystem()
-	if is == holdsNothing || is == holdsBolt {
-		if err := on.remove(f.path(walNew)); err != nil {
+	fsys := d.fileSystem()
+	if state == stateEmpty || state == stateBolt {
+		if err := fsys.remove(d.path(walNew)); err != nil {
 			return nil, err
 		}
 	}
-	if f.store(is) == BoltDB {
-		bolt, err := openBolt(f.path(boltFile))
+	if d.effectiveLogStore(state) == BoltDB {
+		bolt, err := openBolt(d.path(boltFile))
 		if err != nil {
 			return nil, err // and no store that is nil
 		}
 		return bolt, nil
 	}
-	switch is {
-	case holdsNothing:
-		err = f.makeWAL(func(*walStore) error { return nil }, log)
-	case holdsBolt:
-		err = f.moveToWAL(snapshots, log)
+	switch state {
+	case stateEmpty:
+		err = d.createWAL(func(*walStore) error { return nil }, log)
+	case stateBolt:
+		err = d.migrateToWAL(snapshots, log)
 	}
 	if err == nil {
-		err = f.finishMove()
+		err = d.finishMigration()
 	}
 	if err != nil {
 		return nil, err
 	}
-	w, err := f.openWAL(f.path(walDir), log)
+	w, err := d.openWAL(d.path(walDir), log)
 	if err != nil {
 		return nil, err
 	}
@@ -132,32 +132,32 @@ func (f Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (logAndVote
 	return w, nil
 }
 
-// makeWAL makes a wal under a name that is not in force, lets fill write to it, and makes
+// createWAL makes a wal under a name that is not in force, lets fill write to it, and makes
 // it durable there.
-func (f Dir) makeWAL(fill func(*walStore) error, log hclog.Logger) error {
-	on, dir := f.fileSystem(), f.path(walNew)
-	if err := on.mkdir(dir); err != nil {
+func (d Dir) createWAL(fill func(*walStore) error, log hclog.Logger) error {
+	fsys, dir := d.fileSystem(), d.path(walNew)
+	if err := fsys.mkdir(dir); err != nil {
 		return err
 	}
-	w, err := f.openWAL(dir, log)
+	w, err := d.openWAL(dir, log)
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(fill(w), w.Close()); err != nil {
 		return err
 	}
-	return errors.Join(on.syncDir(dir), on.syncDir(f.dir))
+	return errors.Join(fsys.syncDir(dir), fsys.syncDir(d.dir))
 }
 
-// moveToWAL copies bbolt's log and vote into a wal. The rename at its end decides: before
-// it nothing has happened, and after it the wal is in force, and finishMove does the rest.
-func (f Dir) moveToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err error) {
+// migrateToWAL copies bbolt's log and vote into a wal. The rename at its end decides: before
+// it nothing has happened, and after it the wal is in force, and finishMigration does the rest.
+func (d Dir) migrateToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("migrate the log in %s to wal format: %w", f.dir, err)
+			err = fmt.Errorf("migrate the log in %s to wal format: %w", d.dir, err)
 		}
 	}()
-	path := f.path(boltFile)
+	path := d.path(boltFile)
 	defer ExplainPanic(path, &err)()
 	bolt, err := openBolt(path)
 	if err != nil {
@@ -168,49 +168,49 @@ func (f Dir) moveToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err erro
 	if err != nil {
 		return err
 	}
-	log.Info("migrating the log to wal format; this cannot be reversed", "dir", f.dir, "first", from, "last", to)
-	on := f.fileSystem()
-	err = f.makeWAL(func(w *walStore) error { return copyLog(w, bolt, from, to) }, log)
+	log.Info("migrating the log to wal format; this cannot be reversed", "dir", d.dir, "first", from, "last", to)
+	fsys := d.fileSystem()
+	err = d.createWAL(func(w *walStore) error { return copyLog(w, bolt, from, to) }, log)
 	if err == nil {
-		err = f.compareCopy(bolt, from, to, log)
+		err = d.verifyCopy(bolt, from, to, log)
 	}
 	if err != nil {
-		return errors.Join(err, on.remove(f.path(walNew)))
+		return errors.Join(err, fsys.remove(d.path(walNew)))
 	}
 	// The commit point. After a crash before it is durable bbolt's log is in force, and the
 	// next start repeats the move; after a later one the wal is in force.
-	return errors.Join(on.rename(path, f.path(boltMoved)), on.syncDir(f.dir))
+	return errors.Join(fsys.rename(path, d.path(boltMoved)), fsys.syncDir(d.dir))
 }
 
-// finishMove gives a complete wal its name, and takes away what it replaces.
-func (f Dir) finishMove() error {
-	on := f.fileSystem()
-	if _, err := os.Lstat(f.path(walDir)); errors.Is(err, os.ErrNotExist) {
-		if err := on.rename(f.path(walNew), f.path(walDir)); err != nil {
+// finishMigration gives a complete wal its name, and takes away what it replaces.
+func (d Dir) finishMigration() error {
+	fsys := d.fileSystem()
+	if _, err := os.Lstat(d.path(walDir)); errors.Is(err, os.ErrNotExist) {
+		if err := fsys.rename(d.path(walNew), d.path(walDir)); err != nil {
 			return err
 		}
-		if err := on.syncDir(f.dir); err != nil {
+		if err := fsys.syncDir(d.dir); err != nil {
 			return err
 		}
 	}
 	for _, name := range []string{walNew, boltMoved} {
-		if err := on.remove(f.path(name)); err != nil {
+		if err := fsys.remove(d.path(name)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// compareCopy opens the copy as a later start would, and compares it with the original.
-func (f Dir) compareCopy(bolt *boltStore, from, to uint64, log hclog.Logger) error {
-	if _, err := inspectWAL(f.path(walNew)); err != nil {
+// verifyCopy opens the copy as a later start would, and compares it with the original.
+func (d Dir) verifyCopy(bolt *boltStore, from, to uint64, log hclog.Logger) error {
+	if _, err := inspectWAL(d.path(walNew)); err != nil {
 		return err
 	}
-	w, err := f.openWAL(f.path(walNew), log)
+	w, err := d.openWAL(d.path(walNew), log)
 	if err != nil {
 		return err
 	}
-	return errors.Join(sameLog(bolt, w, from, to), w.Close())
+	return errors.Join(compareLogs(bolt, w, from, to), w.Close())
 }
 
 // The keys under which Raft keeps its term and vote in a [Store]. Callers must not modify them.
@@ -256,11 +256,11 @@ func contiguousTail(bolt *boltStore, snapshots raft.SnapshotStore) (from, to uin
 	return from, to, nil
 }
 
-// copyBytes bounds what is copied at once.
-const copyBytes = 1 << 20
+// copyBatchBytes bounds what is copied at once.
+const copyBatchBytes = 1 << 20
 
 // copyLog copies term, vote and entries.
-func copyLog(w logAndVote, bolt *boltStore, from, to uint64) error {
+func copyLog(w raftStore, bolt *boltStore, from, to uint64) error {
 	if err := copyVote(w, bolt); err != nil || to == 0 {
 		return err
 	}
@@ -272,7 +272,7 @@ func copyLog(w logAndVote, bolt *boltStore, from, to uint64) error {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
 		batch, size = append(batch, entry), size+len(entry.Data)+len(entry.Extensions)
-		if size < copyBytes && i < to {
+		if size < copyBatchBytes && i < to {
 			continue
 		}
 		if err := w.StoreLogs(batch); err != nil {
@@ -309,8 +309,8 @@ func copyVote(w raft.StableStore, bolt *boltStore) error {
 // errCopyDiffers is a fault of this program or of the disk. The log stays where it was.
 var errCopyDiffers = errors.New("the copy differs from the log")
 
-// sameLog compares term, vote and every entry.
-func sameLog(bolt *boltStore, w logAndVote, from, to uint64) error {
+// compareLogs compares term, vote and every entry.
+func compareLogs(bolt *boltStore, w raftStore, from, to uint64) error {
 	for _, key := range [][]byte{KeyCurrentTerm, KeyLastVoteTerm} {
 		want, err := bolt.GetUint64(key)
 		if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -338,10 +338,10 @@ func sameLog(bolt *boltStore, w logAndVote, from, to uint64) error {
 	if first != from || last != to {
 		return fmt.Errorf("%w: it has entries %d to %d, expected %d to %d", errCopyDiffers, first, last, from, to)
 	}
-	return sameEntries(bolt, w, from, to)
+	return compareEntries(bolt, w, from, to)
 }
 
-func sameEntries(a, b raft.LogStore, from, to uint64) error {
+func compareEntries(a, b raft.LogStore, from, to uint64) error {
 	for i := from; i <= to && i > 0; i++ {
 		var x, y raft.Log
 		if err := errors.Join(a.GetLog(i, &x), b.GetLog(i, &y)); err != nil {

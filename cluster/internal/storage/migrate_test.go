@@ -21,25 +21,25 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-func TestLogMovesToAWAL(t *testing.T) {
+func TestMigrationKeepsLogAndVote(t *testing.T) {
 	dir := boltLog(t, 3, 100)
-	s, closeIt := mustOpen(t, inWAL(dir))
-	holdsLog(t, s, 3, 100)
-	must(t, s.StoreLog(written(101, 20)))
-	closeIt()
+	s, closeStore := mustOpen(t, inWAL(dir))
+	requireLog(t, s, 3, 100)
+	must(t, s.StoreLog(testEntry(101, 20)))
+	closeStore()
 	if got, want := names(t, dir), []string{lockFile, "snapshots", walDir, watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
-	s, closeIt = mustOpen(t, inWAL(dir))
-	holdsLog(t, s, 3, 101)
-	closeIt()
+	s, closeStore = mustOpen(t, inWAL(dir))
+	requireLog(t, s, 3, 101)
+	closeStore()
 }
 
 // The way back is refused in words, and changes nothing.
-func TestNoWayBackFromAWAL(t *testing.T) {
+func TestMigrationCannotBeReversed(t *testing.T) {
 	dir := boltLog(t, 1, 10)
-	_, closeIt := mustOpen(t, inWAL(dir))
-	closeIt()
+	_, closeStore := mustOpen(t, inWAL(dir))
+	closeStore()
 	before := names(t, dir)
 	_, inspected := inBolt(dir).Inspect()
 	_, opened := inBolt(dir).Open(hclog.NewNullLogger())
@@ -51,42 +51,42 @@ func TestNoWayBackFromAWAL(t *testing.T) {
 	if got := names(t, dir); !slices.Equal(got, before) {
 		t.Errorf("the directory holds %v, and held %v", got, before)
 	}
-	s, closeIt := mustOpen(t, inWAL(dir))
-	holdsLog(t, s, 1, 10)
-	closeIt()
+	s, closeStore := mustOpen(t, inWAL(dir))
+	requireLog(t, s, 1, 10)
+	closeStore()
 }
 
 // A crash in each of the calls that a move is made of, and in those by which the next
 // start goes on with it: all that complete a move which is decided, and the first where
 // it begins anew.
-func TestCrashWhileMoving(t *testing.T) {
-	const anew = 3 // what is left is taken away, and a directory made
-	made := boltLog(t, 3, 40)
+func TestMigrationSurvivesCrash(t *testing.T) {
+	const restartCalls = 3 // what is left is taken away, and a directory made
+	original := boltLog(t, 3, 40)
 	first, step := crashPoints()
 	for _, l := range []loss{loseNothing, loseAll, loseSome} {
 		for at := first; ; at += step {
-			dir := copyDir(t, made)
-			if d := newCrashFS(t, at); !crashIn(t, d, dir, l, uint64(at)) {
+			dir := copyDir(t, original)
+			if d := newCrashFS(t, at); !migrateWithCrash(t, d, dir, l, uint64(at)) {
 				if d.calls < 20 {
 					t.Fatalf("the move took %d calls: this has shown nothing", d.calls)
 				}
 				break
 			}
-			is := oneLogIsInForce(t, dir)
-			for again := 1; is != holdsBolt || again <= anew; again++ {
+			state := requireOneActiveLog(t, dir)
+			for again := 1; state != stateBolt || again <= restartCalls; again++ {
 				next := copyDir(t, dir)
-				if !crashIn(t, newCrashFS(t, again), next, l, uint64(again)) {
+				if !migrateWithCrash(t, newCrashFS(t, again), next, l, uint64(again)) {
 					break
 				}
-				oneLogIsInForce(t, next)
+				requireOneActiveLog(t, next)
 			}
 		}
 	}
 }
 
-// crashIn opens a directory as a wal on a crashFS, and reports whether that
+// migrateWithCrash opens a directory as a wal on a crashFS, and reports whether that
 // crashed.
-func crashIn(t *testing.T, d *crashFS, dir string, l loss, seed uint64) bool {
+func migrateWithCrash(t *testing.T, d *crashFS, dir string, l loss, seed uint64) bool {
 	t.Helper()
 	f := inWAL(dir)
 	f.fs = d.system()
@@ -105,54 +105,54 @@ func crashIn(t *testing.T, d *crashFS, dir string, l loss, seed uint64) bool {
 	return true
 }
 
-// oneLogIsInForce holds that bbolt's log opens as it was, or is refused for good, and
+// requireOneActiveLog holds that bbolt's log opens as it was, or is refused for good, and
 // that the move then comes to its end.
-func oneLogIsInForce(t *testing.T, dir string) logKind {
+func requireOneActiveLog(t *testing.T, dir string) logState {
 	t.Helper()
-	back := copyDir(t, dir)
-	is, err := inBolt(back).currentLog()
+	asBolt := copyDir(t, dir)
+	state, err := inBolt(asBolt).readLogState()
 	must(t, err)
-	switch is {
-	case holdsBolt:
-		s, closeIt := mustOpen(t, inBolt(back))
-		holdsLog(t, s, 3, 40)
-		closeIt()
-		if got := names(t, back); slices.Contains(got, walNew) {
+	switch state {
+	case stateBolt:
+		s, closeStore := mustOpen(t, inBolt(asBolt))
+		requireLog(t, s, 3, 40)
+		closeStore()
+		if got := names(t, asBolt); slices.Contains(got, walNew) {
 			t.Errorf("half a wal stays behind: %v", got)
 		}
-	case holdsMoved, holdsWAL:
-		if _, err := inBolt(back).Inspect(); !errors.Is(err, ErrLogStore) {
+	case stateMigrating, stateWAL:
+		if _, err := inBolt(asBolt).Inspect(); !errors.Is(err, ErrLogStore) {
 			t.Errorf("got %v, want ErrLogStore", err)
 		}
 	default:
 		t.Fatal("no log is in force")
 	}
-	there := copyDir(t, dir)
-	s, closeIt := mustOpen(t, inWAL(there))
-	holdsLog(t, s, 3, 40)
-	closeIt()
-	if got, want := names(t, there), []string{lockFile, "snapshots", walDir, watermarkFile}; !slices.Equal(got, want) {
+	asWAL := copyDir(t, dir)
+	s, closeStore := mustOpen(t, inWAL(asWAL))
+	requireLog(t, s, 3, 40)
+	closeStore()
+	if got, want := names(t, asWAL), []string{lockFile, "snapshots", walDir, watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
-	return is
+	return state
 }
 
 // A disk that is full in the midst of it leaves bbolt's log as it was, and nothing
 // else.
-func TestMoveThatFailsChangesNothing(t *testing.T) {
+func TestFailedMigrationChangesNothing(t *testing.T) {
 	dir := boltLog(t, 3, 40)
 	full := errors.New("no space left")
 	f := inWAL(dir)
-	on := *osFileSystem
-	on.create = func(string, int64) error { return full }
-	f.fs = &on
+	fsys := *osFileSystem
+	fsys.create = func(string, int64) error { return full }
+	f.fs = &fsys
 	if _, err := f.Open(hclog.NewNullLogger()); !errors.Is(err, full) {
 		t.Fatalf("got %v", err)
 	}
 	if got, want := names(t, dir), []string{lockFile, boltFile, "snapshots", watermarkFile}; !slices.Equal(got, want) {
 		t.Errorf("the directory holds %v, want %v", got, want)
 	}
-	oneLogIsInForce(t, dir)
+	requireOneActiveLog(t, dir)
 }
 
 // snapshotAt makes a snapshot in a directory.
@@ -168,11 +168,11 @@ func snapshotAt(t *testing.T, dir string, index uint64) {
 
 // bbolt's log has a gap where a snapshot was installed; a wal holds none. What is
 // before the gap goes, if the snapshot stands for it, and else the log is not moved.
-func TestMoveOfALogWithAGap(t *testing.T) {
+func TestMigrationRequiresSnapshotToCoverGap(t *testing.T) {
 	dir := boltLog(t, 3, 10)
-	s, closeIt := mustOpen(t, inBolt(dir))
+	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, s.StoreLogs(entries(21, 30, 20)))
-	closeIt()
+	closeStore()
 	if _, err := inWAL(dir).Open(hclog.NewNullLogger()); !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), "20") {
 		t.Fatalf("without a snapshot: %v", err)
 	}
@@ -181,59 +181,59 @@ func TestMoveOfALogWithAGap(t *testing.T) {
 		t.Fatalf("with one that ends too early: %v", err)
 	}
 	snapshotAt(t, dir, 20)
-	s, closeIt = mustOpen(t, inWAL(dir))
-	holdsLog(t, s, 21, 30)
-	closeIt()
+	s, closeStore = mustOpen(t, inWAL(dir))
+	requireLog(t, s, 21, 30)
+	closeStore()
 }
 
 // A value whose type is not known can't be moved, and is perhaps a vote whose name has changed.
-func TestValueThatNobodyKnows(t *testing.T) {
+func TestUnknownStableKeyIsRejected(t *testing.T) {
 	dir := boltLog(t, 1, 2)
-	s, closeIt := mustOpen(t, inBolt(dir))
+	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, s.Set([]byte("LastSnapshot"), []byte("x")))
-	closeIt()
+	closeStore()
 	if _, err := inWAL(dir).Inspect(); !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), `"LastSnapshot"`) {
 		t.Fatalf("got %v", err)
 	}
-	if is, err := inWAL(dir).currentLog(); is != holdsBolt || err != nil {
-		t.Errorf("state %v, %v", is, err)
+	if state, err := inWAL(dir).readLogState(); state != stateBolt || err != nil {
+		t.Errorf("state %v, %v", state, err)
 	}
 }
 
 // Where nobody has chosen a log store, an empty directory gets a wal, and a log that is there stays
 // what it is. A move that was decided goes on.
-func TestNobodyChoosesTheLogStore(t *testing.T) {
+func TestDefaultLogStoreFollowsDirectory(t *testing.T) {
 	for name, tt := range map[string]struct {
 		make func(dir string) error
-		want logKind
+		want logState
 	}{
-		"an empty directory": {os.RemoveAll, holdsWAL},
-		"bbolt's":            {func(string) error { return nil }, holdsBolt},
+		"an empty directory": {os.RemoveAll, stateWAL},
+		"bbolt's":            {func(string) error { return nil }, stateBolt},
 		"a wal": {func(dir string) error {
-			_, closeIt := mustOpen(t, inWAL(dir))
-			closeIt()
+			_, closeStore := mustOpen(t, inWAL(dir))
+			closeStore()
 			return nil
-		}, holdsWAL},
+		}, stateWAL},
 		"half moved": {func(dir string) error {
-			_, closeIt := mustOpen(t, inWAL(dir))
-			closeIt()
+			_, closeStore := mustOpen(t, inWAL(dir))
+			closeStore()
 			return errors.Join(os.Rename(filepath.Join(dir, walDir), filepath.Join(dir, walNew)),
 				os.WriteFile(filepath.Join(dir, boltMoved), nil, 0o600))
-		}, holdsWAL},
+		}, stateWAL},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := boltLog(t, 3, 20)
 			must(t, tt.make(dir))
 			f := Dir{dir: dir, segment: smallSegment}
 			for range 2 {
-				s, closeIt := mustOpen(t, f)
-				if is, err := f.currentLog(); is != tt.want || err != nil {
-					t.Fatalf("it holds %v, %v", is, err)
+				s, closeStore := mustOpen(t, f)
+				if state, err := f.readLogState(); state != tt.want || err != nil {
+					t.Fatalf("it holds %v, %v", state, err)
 				}
 				if name != "an empty directory" {
-					holdsLog(t, s, 3, 20)
+					requireLog(t, s, 3, 20)
 				}
-				closeIt()
+				closeStore()
 			}
 		})
 	}
@@ -241,8 +241,8 @@ func TestNobodyChoosesTheLogStore(t *testing.T) {
 
 // Two logs in one directory are nobody's to choose from, and a copy that is gone is
 // not an empty log.
-func TestTwoLogsAreRefused(t *testing.T) {
-	for name, meddle := range map[string]func(dir string) error{
+func TestDuplicateOrMissingLogIsRejected(t *testing.T) {
+	for name, corrupt := range map[string]func(dir string) error{
 		"an old one comes back": func(dir string) error {
 			db, err := bbolt.Open(filepath.Join(dir, boltFile), 0o600, nil)
 			return errors.Join(err, db.Close())
@@ -253,15 +253,15 @@ func TestTwoLogsAreRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := boltLog(t, 1, 2)
-			_, closeIt := mustOpen(t, inWAL(dir))
-			closeIt()
-			must(t, meddle(dir))
+			_, closeStore := mustOpen(t, inWAL(dir))
+			closeStore()
+			must(t, corrupt(dir))
 			for _, f := range []Dir{inWAL(dir), inBolt(dir)} {
 				if _, err := f.Inspect(); !errors.Is(err, ErrCorruptDir) {
-					t.Errorf("inspect for %s: %v", f.log, err)
+					t.Errorf("inspect for %s: %v", f.kind, err)
 				}
 				if _, err := f.Open(hclog.NewNullLogger()); !errors.Is(err, ErrCorruptDir) {
-					t.Errorf("open for %s: %v", f.log, err)
+					t.Errorf("open for %s: %v", f.kind, err)
 				}
 			}
 		})
@@ -269,19 +269,19 @@ func TestTwoLogsAreRefused(t *testing.T) {
 }
 
 // One process at a time, whichever its log store is, also while there is no log yet.
-func TestOneProcessAtATime(t *testing.T) {
+func TestOpenDirectoryIsLocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, first := range []LogStore{BoltDB, WAL} {
 			for _, second := range []LogStore{BoltDB, WAL} {
 				dir := filepath.Join(t.TempDir(), "n1")
-				_, closeIt := mustOpen(t, Dir{dir: dir, log: first, segment: smallSegment})
-				f := Dir{dir: dir, log: second, segment: smallSegment}
+				_, closeStore := mustOpen(t, Dir{dir: dir, kind: first, segment: smallSegment})
+				f := Dir{dir: dir, kind: second, segment: smallSegment}
 				_, inspected := f.Inspect()
 				_, opened := f.Open(hclog.NewNullLogger())
 				if !errors.Is(inspected, ErrDirInUse) || !errors.Is(opened, ErrDirInUse) {
 					t.Errorf("%s beside %s: inspect says %v, open %v", second, first, inspected, opened)
 				}
-				closeIt()
+				closeStore()
 			}
 		}
 	})

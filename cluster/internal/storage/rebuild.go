@@ -47,7 +47,7 @@ func Create(dir string, build Builder, log hclog.Logger) (err error) {
 		return err
 	}
 	defer lock.Close() //nolint:errcheck // nothing is written
-	names, err := content(dir)
+	names, err := existingFiles(dir)
 	switch {
 	case err != nil:
 		return err
@@ -96,11 +96,11 @@ func ResumeRebuild(dir string, log hclog.Logger) (done bool, err error) {
 		return false, err
 	}
 	defer lock.Close() //nolint:errcheck // nothing is written
-	return rebuild{dir: dir, log: log, fs: osFileSystem}.finishOrForget()
+	return rebuild{dir: dir, log: log, fs: osFileSystem}.resume()
 }
 
-// finishOrForget is ResumeRebuild, with the directory locked.
-func (r rebuild) finishOrForget() (done bool, err error) {
+// resume is ResumeRebuild, with the directory locked.
+func (r rebuild) resume() (done bool, err error) {
 	switch {
 	case exists(r.rebuilt()):
 		return true, r.finish()
@@ -114,9 +114,9 @@ func (r rebuild) finishOrForget() (done bool, err error) {
 	}
 }
 
-// content lists what any release of a node has left in a directory.
-func content(dir string) (names []string, err error) {
-	for _, name := range kept {
+// existingFiles lists what any release of a node has left in a directory.
+func existingFiles(dir string) (names []string, err error) {
+	for _, name := range nodeFiles {
 		_, err := os.Lstat(filepath.Join(dir, name))
 		switch {
 		case err == nil:
@@ -128,9 +128,9 @@ func content(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// kept are the names of what a node keeps, its identity first: no node starts with the
+// nodeFiles are the names of what a node keeps, its identity first: no node starts with the
 // rest alone.
-var kept = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
+var nodeFiles = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
 type rebuild struct {
@@ -168,7 +168,7 @@ func (r rebuild) buildWith(build Builder) error {
 }
 
 func (r rebuild) write(kind LogStore, fill func(Store) error) error {
-	store, err := Dir{dir: r.stage(), log: kind, fs: r.fs, segment: r.segment}.Open(r.log)
+	store, err := Dir{dir: r.stage(), kind: kind, fs: r.fs, segment: r.segment}.Open(r.log)
 	if err != nil {
 		return err
 	}
@@ -190,11 +190,11 @@ func exists(path string) bool {
 
 // setAside moves the old content away, and returns where it is.
 func (r rebuild) setAside() (string, error) {
-	place := filepath.Join(r.dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z"))
-	if err := r.fs.mkdir(place); err != nil && !errors.Is(err, os.ErrExist) {
+	backup := filepath.Join(r.dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z"))
+	if err := r.fs.mkdir(backup); err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
 	}
-	return place, r.move(r.dir, place)
+	return backup, r.move(r.dir, backup)
 }
 
 // install moves complete new content into a directory that holds no other.
@@ -216,7 +216,7 @@ func (r rebuild) finish() error {
 // move moves what a node keeps from one directory to another. The node's own directory gets
 // the identity last, and loses it first.
 func (r rebuild) move(from, to string) error {
-	names := slices.Clone(kept)
+	names := slices.Clone(nodeFiles)
 	if to == r.dir {
 		slices.Reverse(names)
 	}

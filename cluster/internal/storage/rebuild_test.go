@@ -20,9 +20,9 @@ import (
 )
 
 // buildNew writes a term, a snapshot and an identity, as a restore does.
-func buildNew(log LogStore) Builder {
+func buildNew(kind LogStore) Builder {
 	return func(_ string, write WriteFunc) error {
-		return write(log, func(s Store) error {
+		return write(kind, func(s Store) error {
 			_, transport := raft.NewInmemTransport("")
 			sink, err := s.Snapshots().Create(1, 40, 5000, raft.Configuration{}, 1, transport)
 			if err != nil {
@@ -37,17 +37,17 @@ func buildNew(log LogStore) Builder {
 	}
 }
 
-// holdsNew fails the test unless the directory holds exactly what buildNew wrote.
-func holdsNew(t *testing.T, dir string, log LogStore) {
+// requireNewContent fails the test unless the directory holds exactly what buildNew wrote.
+func requireNewContent(t *testing.T, dir string, kind LogStore) {
 	t.Helper()
-	f := Dir{dir: dir, log: log, segment: smallSegment}
+	f := Dir{dir: dir, kind: kind, segment: smallSegment}
 	found, err := f.Inspect()
 	must(t, err)
 	if string(found.Identity) != "new" || !found.Used {
 		t.Fatalf("identity %q, used %t", found.Identity, found.Used)
 	}
-	s, closeIt := mustOpen(t, f)
-	defer closeIt()
+	s, closeStore := mustOpen(t, f)
+	defer closeStore()
 	term, err1 := s.GetUint64(KeyCurrentTerm)
 	last, err2 := s.LastIndex()
 	list, err3 := s.Snapshots().List()
@@ -65,16 +65,16 @@ func holdsNew(t *testing.T, dir string, log LogStore) {
 }
 
 // isOld reports whether a directory still holds the content from before the rebuild.
-func isOld(t *testing.T, dir string, log LogStore) bool {
+func isOld(t *testing.T, dir string, kind LogStore) bool {
 	t.Helper()
-	f := Dir{dir: dir, log: log, segment: smallSegment}
-	remains, err := f.Inspect()
-	if err != nil || string(remains.Identity) != "old" {
+	f := Dir{dir: dir, kind: kind, segment: smallSegment}
+	found, err := f.Inspect()
+	if err != nil || string(found.Identity) != "old" {
 		return false
 	}
-	s, closeIt := mustOpen(t, f)
-	defer closeIt()
-	holdsLog(t, s, 1, 40)
+	s, closeStore := mustOpen(t, f)
+	defer closeStore()
+	requireLog(t, s, 1, 40)
 	return true
 }
 
@@ -85,41 +85,41 @@ func replaced(t *testing.T, dir string) []string {
 }
 
 // A crash in each of the calls, and then in each of those by which the next try goes on.
-func TestCrashWhileRebuilding(t *testing.T) {
-	made := boltLog(t, 1, 40) // a wal is one more name, and its files take long to copy
-	must(t, os.WriteFile(filepath.Join(made, IdentityFile), []byte("old"), 0o600))
+func TestRebuildSurvivesCrash(t *testing.T) {
+	original := boltLog(t, 1, 40) // a wal is one more name, and its files take long to copy
+	must(t, os.WriteFile(filepath.Join(original, IdentityFile), []byte("old"), 0o600))
 	first, step := crashPoints()
 	for _, l := range []loss{loseNothing, loseAll, loseSome} {
 		for at, crashed := first, true; crashed; at += step {
-			crashed = crashAt(t, made, BoltDB, l, at)
+			crashed = crashRebuildAt(t, original, BoltDB, l, at)
 		}
 	}
 }
 
-// crashAt crashes in one call, and reports whether there was one.
-func crashAt(t *testing.T, made string, log LogStore, l loss, at int) (crashed bool) {
+// crashRebuildAt crashes in one call, and reports whether there was one.
+func crashRebuildAt(t *testing.T, original string, kind LogStore, l loss, at int) (crashed bool) {
 	t.Helper()
 	d := newCrashFS(t, at)
-	onCopy(t, made, func(dir string) {
+	onCopy(t, original, func(dir string) {
 		crashed = crashRebuild(t, d, dir, l, uint64(at), func(r rebuild) error {
-			_, err := r.replace(buildNew(log))
+			_, err := r.replace(buildNew(kind))
 			return err
 		})
 		if !crashed {
 			if d.calls < 15 {
 				t.Fatalf("the rebuild took %d calls: this has shown nothing", d.calls)
 			}
-			holdsNew(t, dir, log)
+			requireNewContent(t, dir, kind)
 			return
 		}
-		goesOn(t, dir, log)
+		requireRebuildResumes(t, dir, kind)
 		for again, more := 1, true; more; again++ {
 			onCopy(t, dir, func(next string) {
 				more = crashRebuild(t, newCrashFS(t, again), next, l, uint64(again), func(r rebuild) error {
-					_, err := r.finishOrForget()
+					_, err := r.resume()
 					return err
 				})
-				goesOn(t, next, log)
+				requireRebuildResumes(t, next, kind)
 			})
 		}
 	})
@@ -151,20 +151,20 @@ func crashRebuild(t *testing.T, d *crashFS, dir string, l loss, seed uint64, do 
 	return true
 }
 
-// goesOn holds that a directory is as it was, or is one in which no node starts, and that
+// requireRebuildResumes holds that a directory is as it was, or is one in which no node starts, and that
 // the next try leaves the old content there, or the new one with the old one kept.
-func goesOn(t *testing.T, dir string, log LogStore) {
+func requireRebuildResumes(t *testing.T, dir string, kind LogStore) {
 	t.Helper()
 	onCopy(t, dir, func(dir string) {
-		remains, err := Dir{dir: dir, log: log}.Inspect()
-		if err == nil && remains.Identity == nil {
+		found, err := Dir{dir: dir, kind: kind}.Inspect()
+		if err == nil && found.Identity == nil {
 			t.Fatalf("a node would start with nothing in %v", names(t, dir))
 		}
-		done, err := rebuild{dir: dir, log: hclog.NewNullLogger(), fs: osFileSystem}.finishOrForget()
+		done, err := rebuild{dir: dir, log: hclog.NewNullLogger(), fs: osFileSystem}.resume()
 		must(t, err)
-		old := isOld(t, dir, log)
+		old := isOld(t, dir, kind)
 		if !old {
-			holdsNew(t, dir, log)
+			requireNewContent(t, dir, kind)
 		}
 		if done && old {
 			t.Error("it is done, and the old node is there")

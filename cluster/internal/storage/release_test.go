@@ -18,21 +18,21 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 )
 
-// released is a directory as commit e6cbbd0 left it: a snapshot of entry 123, and the log
+// releasedDir is a directory as commit e6cbbd0 left it: a snapshot of entry 123, and the log
 // from 60 to 152.
-func released(t *testing.T, log LogStore) Dir {
+func releasedDir(t *testing.T, kind LogStore) Dir {
 	t.Helper()
 	archive, err := zip.OpenReader(filepath.Join("testdata", "e6cbbd0.zip"))
 	must(t, err)
 	defer archive.Close() //nolint:errcheck // it was only read
-	from, err := fs.Sub(archive, string(log))
+	from, err := fs.Sub(archive, string(kind))
 	dir := filepath.Join(memoryDir(t), "n1")
 	must(t, err, os.CopyFS(dir, from))
-	return Dir{dir: dir, log: log, segment: 16 << 10, fs: newQuick()}
+	return Dir{dir: dir, kind: kind, segment: 16 << 10, fs: smallFileSystem()}
 }
 
-// plain are entries as the release stored them: it had nothing in Extensions.
-func plain(from, to uint64, size int) []*raft.Log {
+// oldReleaseEntries are entries as the release stored them: it had nothing in Extensions.
+func oldReleaseEntries(from, to uint64, size int) []*raft.Log {
 	ls := entries(from, to, size)
 	for _, l := range ls {
 		l.Extensions = nil
@@ -40,10 +40,10 @@ func plain(from, to uint64, size int) []*raft.Log {
 	return ls
 }
 
-// older opens a log with what the release had for it.
-func older(t *testing.T, f Dir) logAndVote {
+// openAsOldRelease opens a log with what the release had for it.
+func openAsOldRelease(t *testing.T, f Dir) raftStore {
 	t.Helper()
-	if f.log == BoltDB {
+	if f.kind == BoltDB {
 		s, err := raftboltdb.NewBoltStore(f.path(boltFile))
 		must(t, err)
 		return s
@@ -53,9 +53,9 @@ func older(t *testing.T, f Dir) logAndVote {
 	return s
 }
 
-// holdsReleased fails where a log is not what the release wrote, with so many entries
+// requireReleasedLog fails where a log is not what the release wrote, with so many entries
 // behind it.
-func holdsReleased(t *testing.T, s logAndVote, more uint64) {
+func requireReleasedLog(t *testing.T, s raftStore, more uint64) {
 	t.Helper()
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -71,7 +71,7 @@ func holdsReleased(t *testing.T, s logAndVote, more uint64) {
 		n := int(i) - 3 // behind the members, the leader's first entry, and a barrier
 		want := strings.Repeat(fmt.Sprintf("entry %d ", n), 1+n%7)
 		if i > 152 {
-			want = string(written(i, 20).Data)
+			want = string(testEntry(i, 20).Data)
 		}
 		if l.Index != i || string(l.Data) != want {
 			t.Fatalf("entry %d is %d, %s", i, l.Index, l.Data)
@@ -79,19 +79,19 @@ func holdsReleased(t *testing.T, s logAndVote, more uint64) {
 	}
 }
 
-func TestReleasesTakeTurns(t *testing.T) {
-	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		f := released(t, log)
+func TestLogSurvivesUpgradeAndDowngrade(t *testing.T) {
+	onBothLogStores(t, func(t *testing.T, kind LogStore) {
+		f := releasedDir(t, kind)
 		more := uint64(0)
 		for range 3 {
-			s, closeIt := mustOpen(t, f)
-			holdsReleased(t, s, more)
+			s, closeStore := mustOpen(t, f)
+			requireReleasedLog(t, s, more)
 			must(t, s.StoreLogs(entries(153+more, 160+more, 20)), s.SetUint64(KeyCurrentTerm, 2))
 			more += 8
-			closeIt()
-			o := older(t, f)
-			holdsReleased(t, o, more)
-			must(t, o.StoreLogs(plain(153+more, 160+more, 20)), o.SetUint64(KeyCurrentTerm, 2))
+			closeStore()
+			o := openAsOldRelease(t, f)
+			requireReleasedLog(t, o, more)
+			must(t, o.StoreLogs(oldReleaseEntries(153+more, 160+more, 20)), o.SetUint64(KeyCurrentTerm, 2))
 			more += 8
 			must(t, o.Close())
 		}
@@ -99,10 +99,10 @@ func TestReleasesTakeTurns(t *testing.T) {
 }
 
 // A log that an older release wrote moves to a wal, too.
-func TestReleasedLogMoves(t *testing.T) {
-	f := released(t, BoltDB)
-	f.log = WAL
-	s, closeIt := mustOpen(t, f)
-	holdsReleased(t, s, 0)
-	closeIt()
+func TestOldReleaseLogMigratesToWAL(t *testing.T) {
+	f := releasedDir(t, BoltDB)
+	f.kind = WAL
+	s, closeStore := mustOpen(t, f)
+	requireReleasedLog(t, s, 0)
+	closeStore()
 }

@@ -22,14 +22,14 @@ const (
 	// its metadata, its state, and a checksum of the state.
 	snapshotDir  = "snapshots"
 	snapshotMeta = "meta.json"
-	// snapshotSum is decree's own checksum of the metadata. Snapshots of older releases
+	// snapshotMetaCRC is decree's own checksum of the metadata. Snapshots of older releases
 	// have none.
-	snapshotSum = "meta.crc"
+	snapshotMetaCRC = "meta.crc"
 	// The library writes a snapshot, and its state, under these names.
 	unfinishedSuffix = ".tmp"
 	snapshotState    = "state.bin"
-	// syncedAtOnce is how much of a snapshot is written between two syncs.
-	syncedAtOnce = 1 << 20
+	// snapshotSyncBytes is how much of a snapshot is written between two syncs.
+	snapshotSyncBytes = 1 << 20
 )
 
 // snapshotFiles are the snapshots in a node's directory. The library skips a snapshot whose
@@ -56,7 +56,7 @@ func openSnapshots(dir string, log hclog.Logger) (snapshotFiles, error) {
 }
 
 func removeUnfinished(dir string) error {
-	whole, err := readSnapshots(dir)
+	complete, err := readSnapshots(dir)
 	if err != nil {
 		return err
 	}
@@ -64,9 +64,9 @@ func removeUnfinished(dir string) error {
 	for _, name := range names {
 		path := filepath.Join(dir, snapshotDir, name.Name())
 		unfinished := strings.HasSuffix(path, unfinishedSuffix)
-		if !unfinished && len(whole) > 0 { // one is removed only once there is a newer one
-			_, missing := os.Lstat(filepath.Join(path, snapshotMeta))
-			unfinished = errors.Is(missing, os.ErrNotExist)
+		if !unfinished && len(complete) > 0 { // one is removed only once there is a newer one
+			_, statErr := os.Lstat(filepath.Join(path, snapshotMeta))
+			unfinished = errors.Is(statErr, os.ErrNotExist)
 		}
 		if name.IsDir() && unfinished {
 			err = errors.Join(err, os.RemoveAll(path))
@@ -91,12 +91,12 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err != nil {
 		return nil, err
 	}
-	own := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark}
-	unfinished := own.dir + unfinishedSuffix
+	wrapped := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark}
+	unfinished := wrapped.dir + unfinishedSuffix
 	_ = os.Chmod(unfinished, 0o700) // openSnapshots has told where this fails
 	_ = os.Chmod(filepath.Join(unfinished, snapshotMeta), 0o600)
 	_ = os.Chmod(filepath.Join(unfinished, snapshotState), 0o600)
-	return own, nil
+	return wrapped, nil
 }
 
 type snapshotSink struct {
@@ -112,7 +112,7 @@ type snapshotSink struct {
 // disk from the log for as long as that takes.
 func (s *snapshotSink) Write(p []byte) (int, error) {
 	n, err := s.SnapshotSink.Write(p)
-	if s.unsynced += n; err != nil || s.unsynced < syncedAtOnce {
+	if s.unsynced += n; err != nil || s.unsynced < snapshotSyncBytes {
 		return n, err
 	}
 	s.unsynced = 0
@@ -139,14 +139,14 @@ func (s *snapshotSink) Close() error {
 	if err != nil {
 		return errors.Join(err, s.discard())
 	}
-	if err := s.mark.noteSnapshot(s.index); err != nil {
+	if err := s.mark.recordSnapshot(s.index); err != nil {
 		return err
 	}
 	meta, err := os.ReadFile(filepath.Join(s.dir, snapshotMeta))
 	if err != nil {
 		return err
 	}
-	return replaceFile(filepath.Join(s.dir, snapshotSum), binary.BigEndian.AppendUint32(nil, crc32.Checksum(meta, castagnoli)))
+	return replaceFile(filepath.Join(s.dir, snapshotMetaCRC), binary.BigEndian.AppendUint32(nil, crc32.Checksum(meta, castagnoli)))
 }
 
 // Cancel implements [raft.SnapshotSink].
@@ -178,8 +178,8 @@ func inspectSnapshots(dir string) error {
 }
 
 // newestSnapshot is the last entry that a snapshot stands for, 0 where none can be read.
-func (f Dir) newestSnapshot() (index uint64) {
-	list, _ := readSnapshots(f.dir) // Inspect has told
+func (d Dir) newestSnapshot() (index uint64) {
+	list, _ := readSnapshots(d.dir) // Inspect has told
 	for _, s := range list {
 		index = max(index, s.Index)
 	}
@@ -215,7 +215,7 @@ func readSnapshot(dir string) (s raft.SnapshotMeta, err error) {
 	if err != nil {
 		return s, err
 	}
-	sum, err := os.ReadFile(filepath.Join(dir, snapshotSum))
+	sum, err := os.ReadFile(filepath.Join(dir, snapshotMetaCRC))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return s, err
 	}

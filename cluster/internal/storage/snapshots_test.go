@@ -32,36 +32,36 @@ func snapshotNames(t *testing.T, dir string) []string {
 	return names
 }
 
-func TestSnapshotsCutShortAreRemoved(t *testing.T) {
+func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
 	dir := t.TempDir()
-	s, closeIt := mustOpen(t, inBolt(dir))
+	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, beginSnapshot(t, s, 10).Close())
-	whole := snapshotNames(t, dir)
+	complete := snapshotNames(t, dir)
 	beginSnapshot(t, s, 20) // the process dies
-	closeIt()
+	closeStore()
 	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir, "1-5-0"), 0o700), // while this was being removed
 		os.WriteFile(filepath.Join(dir, snapshotDir, "1-5-0", snapshotState), []byte("the rest"), 0o600))
 	if n := len(snapshotNames(t, dir)); n != 3 {
 		t.Fatalf("%d directories: this shows nothing", n)
 	}
-	_, closeIt = mustOpen(t, inBolt(dir))
-	defer closeIt()
-	if left := snapshotNames(t, dir); len(left) != 1 || left[0] != whole[0] {
-		t.Errorf("left are %v, want %v", left, whole)
+	_, closeStore = mustOpen(t, inBolt(dir))
+	defer closeStore()
+	if left := snapshotNames(t, dir); len(left) != 1 || left[0] != complete[0] {
+		t.Errorf("left are %v, want %v", left, complete)
 	}
 }
 
 // A snapshot that has lost its metadata is damaged, unless there is another: it may be all that
 // is left of the state.
-func TestNoDamagedSnapshotIsRemoved(t *testing.T) {
+func TestOnlySnapshotIsKeptWithoutItsMetadata(t *testing.T) {
 	dir := t.TempDir()
-	s, closeIt := mustOpen(t, inBolt(dir))
+	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, beginSnapshot(t, s, 10).Close())
-	closeIt()
+	closeStore()
 	only := snapshotNames(t, dir)[0]
 	must(t, os.Remove(filepath.Join(only, snapshotMeta)))
-	_, closeIt = mustOpen(t, inBolt(dir))
-	defer closeIt()
+	_, closeStore = mustOpen(t, inBolt(dir))
+	defer closeStore()
 	if !exists(filepath.Join(only, snapshotState)) {
 		t.Error("the state is gone")
 	}
@@ -75,7 +75,7 @@ var errFull = errors.New("no space left on device")
 func (fullDisk) Cancel() error { return errFull }
 func (fullDisk) Close() error  { return errFull }
 
-func TestAFullDiskIsGivenItsRoomBack(t *testing.T) {
+func TestFailedSnapshotFreesItsSpace(t *testing.T) {
 	for name, end := range map[string]func(raft.SnapshotSink) error{
 		"cancelled": func(s raft.SnapshotSink) error { return s.Cancel() },
 		"completed": func(s raft.SnapshotSink) error {
@@ -87,8 +87,8 @@ func TestAFullDiskIsGivenItsRoomBack(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			s, closeIt := mustOpen(t, inBolt(dir))
-			defer closeIt()
+			s, closeStore := mustOpen(t, inBolt(dir))
+			defer closeStore()
 			sink := beginSnapshot(t, s, 10).(*snapshotSink)
 			state, err := os.Open(filepath.Join(sink.dir+unfinishedSuffix, snapshotState)) // as the library has
 			must(t, err)
@@ -102,11 +102,11 @@ func TestAFullDiskIsGivenItsRoomBack(t *testing.T) {
 	}
 }
 
-func TestNobodyElseReadsSnapshots(t *testing.T) {
+func TestSnapshotsAreReadableOnlyByOwner(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir), 0o755), os.Chmod(dir, 0o755)) //nolint:gosec // as an operator, or an older release, makes them
-	s, closeIt := mustOpen(t, inBolt(dir))
-	defer closeIt()
+	s, closeStore := mustOpen(t, inBolt(dir))
+	defer closeStore()
 	must(t, beginSnapshot(t, s, 10).Close())
 	must(t, filepath.WalkDir(filepath.Join(dir, snapshotDir), func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -17,10 +17,10 @@ const keepSize = 1
 const blockUnit = 512
 
 // Free returns how many bytes any process can still write to the file system.
-func (f Dir) Free() (int64, error) {
+func (d Dir) Free() (int64, error) {
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(f.dir, &st); err != nil {
-		return 0, &os.PathError{Op: "statfs", Path: f.dir, Err: err}
+	if err := syscall.Statfs(d.dir, &st); err != nil {
+		return 0, &os.PathError{Op: "statfs", Path: d.dir, Err: err}
 	}
 	unit := st.Frsize // the unit of its counts, where it is not the block's
 	if unit == 0 {
@@ -31,13 +31,13 @@ func (f Dir) Free() (int64, error) {
 
 // Reserved returns how many bytes are set aside for the log: the blocks of bbolt's file beyond
 // its size, where a hole within it counts against them, or the spare files of the wal.
-func (f Dir) Reserved() (int64, error) {
-	if exists(f.path(walDir)) {
-		spares, err := f.segments().spares()
-		return int64(len(spares)) * int64(f.segmentSize()), err
+func (d Dir) Reserved() (int64, error) {
+	if exists(d.path(walDir)) {
+		spares, err := d.segments().spares()
+		return int64(len(spares)) * int64(d.segmentSize()), err
 	}
 	var st syscall.Stat_t
-	path := f.path(boltFile)
+	path := d.path(boltFile)
 	if err := syscall.Stat(path, &st); err != nil {
 		return 0, &os.PathError{Op: "stat", Path: path, Err: err}
 	}
@@ -49,31 +49,31 @@ func (f Dir) Reserved() (int64, error) {
 // blocks behind its end, and leaves its size and content alone; bbolt grows the file
 // into them, and nobody else can. Of a wal, it makes spare files, and gives the file
 // that holds the vote what it can need.
-func (f Dir) Reserve(bytes int64) error {
-	if !exists(f.path(walDir)) {
-		return reserveBehind(f.path(boltFile), bytes)
+func (d Dir) Reserve(bytes int64) error {
+	if !exists(d.path(walDir)) {
+		return preallocate(d.path(boltFile), bytes)
 	}
-	if err := reserveBehind(filepath.Join(f.path(walDir), metadb.FileName), metaReserve); err != nil {
+	if err := preallocate(filepath.Join(d.path(walDir), metadb.FileName), metaReserve); err != nil {
 		return err
 	}
-	return f.segments().reserve(bytes)
+	return d.segments().reserve(bytes)
 }
 
 // Cost returns how much free space it takes to reserve that many more bytes.
 // A wal reserves whole files.
-func (f Dir) Cost(bytes int64) int64 {
-	if !exists(f.path(walDir)) {
+func (d Dir) Cost(bytes int64) int64 {
+	if !exists(d.path(walDir)) {
 		return bytes
 	}
-	size := int64(f.segmentSize())
+	size := int64(d.segmentSize())
 	return metaReserve + min((bytes-1)/size+1, maxSpares)*(size+segmentSlack)
 }
 
 // metaReserve is more than votes and the list of files ever take.
 const metaReserve = 1 << 20
 
-// reserveBehind allocates the holes in a file and so many blocks behind its end.
-func reserveBehind(path string, bytes int64) error {
+// preallocate allocates the holes in a file and so many blocks behind its end.
+func preallocate(path string, bytes int64) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err

@@ -15,15 +15,15 @@ import (
 
 // The log writes on in its reserve while a stranger holds every other byte, and no
 // further: entry by entry, the disk is filled up behind it.
-func TestNobodyElseTakesTheReserve(t *testing.T) {
-	for log, disk := range map[LogStore]int{BoltDB: 24 << 20, WAL: 32 << 20} {
-		t.Run(string(log), func(t *testing.T) {
-			writeInTheReserve(t, Dir{dir: storagetest.Tmpfs(t, disk), log: log, segment: 1 << 20})
+func TestLogWritesIntoReserveOnFullDisk(t *testing.T) {
+	for kind, disk := range map[LogStore]int{BoltDB: 24 << 20, WAL: 32 << 20} {
+		t.Run(string(kind), func(t *testing.T) {
+			writeUntilReserveIsFull(t, Dir{dir: storagetest.Tmpfs(t, disk), kind: kind, segment: 1 << 20})
 		})
 	}
 }
 
-func writeInTheReserve(t *testing.T, f Dir) {
+func writeUntilReserveIsFull(t *testing.T, f Dir) {
 	const size = 4 << 20
 	store, err := f.Open(hclog.NewNullLogger())
 	if err != nil {
@@ -42,7 +42,7 @@ func writeInTheReserve(t *testing.T, f Dir) {
 		// A wal that has used up its spare files tries to make one more beside its writer,
 		// and gives back what it got of it.
 		for free := int64(1); free > 0; {
-			storagetest.FillUp(t, f.path("stranger"))
+			storagetest.FillUp(t, f.path("filler"))
 			free, err = f.Free()
 			must(t, err)
 		}
@@ -57,7 +57,7 @@ func writeInTheReserve(t *testing.T, f Dir) {
 		if err := store.SetUint64(KeyCurrentTerm, entry.Index); err != nil {
 			// Once the reserve is used up the vote may be the first to hear of it, for a wal
 			// prepares its next file beside its writer.
-			if f.log == WAL && written < size {
+			if f.kind == WAL && written < size {
 				t.Fatalf("a vote finds no room: %v", err)
 			}
 			break
@@ -81,7 +81,7 @@ func TestSpareFilesAreUsed(t *testing.T) {
 }
 
 func useSpareFiles(t *testing.T, f Dir) {
-	s, closeIt := mustOpen(t, f)
+	s, closeStore := mustOpen(t, f)
 	must(t, os.WriteFile(filepath.Join(f.path(walDir), spareNew), []byte("half"), 0o600))
 	for range 2 { // the second has nothing to do
 		if err := f.Reserve(3 * smallSegment); errors.Is(err, errors.ErrUnsupported) {
@@ -100,12 +100,12 @@ func useSpareFiles(t *testing.T, f Dir) {
 		t.Fatalf("%d spare files", got)
 	}
 	for i := uint64(1); spares() > 0; i++ {
-		must(t, s.StoreLog(written(i, 20)))
+		must(t, s.StoreLog(testEntry(i, 20)))
 	}
-	closeIt()
+	closeStore()
 	s, _ = mustOpen(t, f)
 	last, err := s.LastIndex()
-	must(t, err, sameEntriesAs(s, 1, last), f.Reserve(1))
+	must(t, err, checkEntries(s, 1, last), f.Reserve(1))
 	if got := spares(); got != 1 {
 		t.Errorf("%d spare files", got)
 	}

@@ -14,12 +14,12 @@ import (
 )
 
 // onBothLogStores runs a story with each of them.
-func onBothLogStores(t *testing.T, story func(t *testing.T, log LogStore)) {
+func onBothLogStores(t *testing.T, test func(t *testing.T, kind LogStore)) {
 	t.Helper()
-	for _, log := range []LogStore{BoltDB, WAL} {
-		t.Run(string(log), func(t *testing.T) {
+	for _, kind := range []LogStore{BoltDB, WAL} {
+		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel() // much of it is waiting
-			story(t, log)
+			test(t, kind)
 		})
 	}
 }
@@ -27,12 +27,12 @@ func onBothLogStores(t *testing.T, story func(t *testing.T, log LogStore)) {
 // smallSegment ends a file of the wal after a few entries.
 const smallSegment = 2 << 10
 
-func inWAL(dir string) Dir { return Dir{dir: dir, log: WAL, segment: smallSegment} }
+func inWAL(dir string) Dir { return Dir{dir: dir, kind: WAL, segment: smallSegment} }
 
-func inBolt(dir string) Dir { return Dir{dir: dir, log: BoltDB} }
+func inBolt(dir string) Dir { return Dir{dir: dir, kind: BoltDB} }
 
 // mustOpen opens a directory until the test ends, or close is called.
-func mustOpen(t *testing.T, f Dir) (_ *openFiles, closeIt func()) {
+func mustOpen(t *testing.T, f Dir) (_ *dirStore, closeStore func()) {
 	t.Helper()
 	if _, err := f.Inspect(); err != nil {
 		t.Fatal(err)
@@ -42,7 +42,7 @@ func mustOpen(t *testing.T, f Dir) (_ *openFiles, closeIt func()) {
 		t.Fatal(err)
 	}
 	closed := false
-	closeIt = func() {
+	closeStore = func() {
 		if closed {
 			return
 		}
@@ -51,12 +51,12 @@ func mustOpen(t *testing.T, f Dir) (_ *openFiles, closeIt func()) {
 			t.Error(err)
 		}
 	}
-	t.Cleanup(closeIt)
-	return s.(*openFiles), closeIt
+	t.Cleanup(closeStore)
+	return s.(*dirStore), closeStore
 }
 
-// written is an entry with everything that an entry can have.
-func written(i uint64, size int) *raft.Log {
+// testEntry is an entry with everything that an entry can have.
+func testEntry(i uint64, size int) *raft.Log {
 	return &raft.Log{
 		Index: i, Term: i/5 + 1, Type: []raft.LogType{raft.LogCommand, raft.LogNoop, raft.LogConfiguration}[i%3],
 		Data: []byte(strings.Repeat(fmt.Sprint(i), size)), Extensions: []byte(strings.Repeat("x", int(i%4))),
@@ -68,7 +68,7 @@ func written(i uint64, size int) *raft.Log {
 func entries(from, to uint64, size int) []*raft.Log {
 	var ls []*raft.Log
 	for i := from; i <= to; i++ {
-		ls = append(ls, written(i, size))
+		ls = append(ls, testEntry(i, size))
 	}
 	return ls
 }
@@ -85,15 +85,15 @@ func must(t *testing.T, errs ...error) {
 func boltLog(t *testing.T, from, to uint64) string {
 	t.Helper()
 	dir := filepath.Join(memoryDir(t), "n1")
-	s, closeIt := mustOpen(t, inBolt(dir))
+	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, s.StoreLogs(entries(from, to, 20)), s.SetUint64(KeyCurrentTerm, 77), s.SetUint64(KeyLastVoteTerm, 76),
 		s.Set(KeyLastVoteCand, []byte("n2:7000")))
-	closeIt()
+	closeStore()
 	return dir
 }
 
-// holdsLog fails where a log is not what boltLog made.
-func holdsLog(t *testing.T, s logAndVote, from, to uint64) {
+// requireLog fails where a log is not what boltLog made.
+func requireLog(t *testing.T, s raftStore, from, to uint64) {
 	t.Helper()
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -107,7 +107,7 @@ func holdsLog(t *testing.T, s logAndVote, from, to uint64) {
 	for i := from; i <= to; i++ {
 		var got raft.Log
 		must(t, s.GetLog(i, &got))
-		want := written(i, 20)
+		want := testEntry(i, 20)
 		if got.Index != i || got.Term != want.Term || got.Type != want.Type || string(got.Data) != string(want.Data) ||
 			string(got.Extensions) != string(want.Extensions) || !got.AppendedAt.Equal(want.AppendedAt) {
 			t.Fatalf("entry %d is %+v, want %+v", i, got, want)

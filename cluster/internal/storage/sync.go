@@ -13,28 +13,28 @@ import (
 // Sync makes durable everything that Inspect and Open will read, including the unsynced writes
 // of a killed process. It visits only the node's own files, because the directory may
 // hold others, such as lost+found, that the node cannot read.
-func (f Dir) Sync() error {
+func (d Dir) Sync() error {
 	// This also waits for a killed process that is still inside its last write.
-	if err := checkNotLocked(f.dir); err != nil {
+	if err := checkNotLocked(d.dir); err != nil {
 		return err
 	}
-	on := f.fileSystem()
-	for _, name := range slices.Concat(kept, []string{rebuildDir, rebuiltDir}) {
+	fsys := d.fileSystem()
+	for _, name := range slices.Concat(nodeFiles, []string{rebuildDir, rebuiltDir}) {
 		if name == HistoryDir {
 			continue // it may have many files, and its owner syncs what a snapshot relies on
 		}
-		syncFile := on.syncFile
+		syncFile := fsys.syncFile
 		if name == boltFile || name == walDir {
 			// After a failed sync Linux keeps the pages readable, marks them clean and
 			// reports success for the next sync. The log is the only place where such
 			// pages are used: every other file is renamed into place after its sync.
-			syncFile = func(path string) error { return errors.Join(on.syncFile(path), on.dropCache(path)) }
+			syncFile = func(path string) error { return errors.Join(fsys.syncFile(path), fsys.dropCache(path)) }
 		}
-		if err := syncTree(f.path(name), syncFile, on.syncDir); err != nil {
+		if err := syncTree(d.path(name), syncFile, fsys.syncDir); err != nil {
 			return fmt.Errorf("sync the data directory: %w", err)
 		}
 	}
-	if err := on.syncDir(f.dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsys.syncDir(d.dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("sync the data directory: %w", err)
 	}
 	return nil
@@ -81,20 +81,20 @@ func syncFile(path string) error {
 // makeDir creates the data directory if it is missing, and makes its path durable. It cannot
 // know which parents a killed process created, so it syncs all of them until the node has an
 // identity.
-func (f Dir) makeDir() error {
-	if exists(f.path(IdentityFile)) {
+func (d Dir) makeDir() error {
+	if exists(d.path(IdentityFile)) {
 		return nil
 	}
-	if err := os.MkdirAll(f.dir, 0o700); err != nil {
+	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		return err
 	}
-	dir, err := filepath.Abs(f.dir)
+	dir, err := filepath.Abs(d.dir)
 	if err != nil {
 		return err
 	}
 	for dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
-		err := f.fileSystem().syncDir(dir)
+		err := d.fileSystem().syncDir(dir)
 		// The node did not create a parent that it cannot open, or one on a read-only file system.
 		foreign := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) ||
 			errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported)

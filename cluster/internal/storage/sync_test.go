@@ -23,7 +23,7 @@ func TestLogSurvivesPowerCutAfterKill(t *testing.T) {
 	for at := first; ; at += step {
 		d := newCrashFS(t, at)
 		f := inWAL(filepath.Join(memoryDir(t), "n1"))
-		live(t, d, f.dir, 30)
+		runUntilCrash(t, d, f.dir, 30)
 		if !d.crashed {
 			break
 		}
@@ -33,20 +33,20 @@ func TestLogSurvivesPowerCutAfterKill(t *testing.T) {
 		d.restart()
 		f.fs = d.system()
 		must(t, f.Sync())
-		s, closeIt := mustOpen(t, f)
+		s, closeStore := mustOpen(t, f)
 		want, err := contentsOf(s)
 		must(t, err)
 		d.crashed = true // The power fails before the store is closed.
-		closeIt()
+		closeStore()
 		d.crash(loseAll, nil)
 
 		if _, err := inWAL(f.dir).Inspect(); err != nil {
 			t.Fatalf("killed in call %d: %v", at, err)
 		}
-		s, closeIt = mustOpen(t, inWAL(f.dir))
+		s, closeStore = mustOpen(t, inWAL(f.dir))
 		got, err := contentsOf(s)
 		must(t, err)
-		closeIt()
+		closeStore()
 		if got != want {
 			t.Fatalf("killed in call %d:\nafter the restart   %s\nafter the power cut %s", at, want, got)
 		}
@@ -64,19 +64,19 @@ func recordingFileSystem(synced, evicted *[]string) *fileSystem {
 			return do(path)
 		}
 	}
-	on := newQuick()
-	on.syncFile, on.syncDir, on.dropCache = record(synced, syncFile), record(synced, syncDir), record(evicted, dropCache)
-	return on
+	fsys := smallFileSystem()
+	fsys.syncFile, fsys.syncDir, fsys.dropCache = record(synced, syncFile), record(synced, syncDir), record(evicted, dropCache)
+	return fsys
 }
 
 func TestSyncCoversLogVoteIdentityAndSnapshots(t *testing.T) {
 	for _, store := range []LogStore{BoltDB, WAL} {
 		t.Run(string(store), func(t *testing.T) {
 			var synced, evicted []string
-			f := Dir{dir: t.TempDir(), log: store, fs: recordingFileSystem(&synced, &evicted)}
-			s, closeIt := mustOpen(t, f)
+			f := Dir{dir: t.TempDir(), kind: store, fs: recordingFileSystem(&synced, &evicted)}
+			s, closeStore := mustOpen(t, f)
 			must(t, s.PutIdentity([]byte("{}")), s.SetUint64(KeyCurrentTerm, 1), s.StoreLogs(entries(1, 3, 1)), beginSnapshot(t, s, 2).Close())
-			closeIt()
+			closeStore()
 
 			synced = nil
 			must(t, f.Sync())
@@ -99,12 +99,12 @@ func TestSyncCoversLogVoteIdentityAndSnapshots(t *testing.T) {
 
 func TestSyncReportsFailureAndLockedDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := Dir{dir: t.TempDir(), log: BoltDB, fs: newQuick()}
-		_, closeIt := mustOpen(t, f)
+		f := Dir{dir: t.TempDir(), kind: BoltDB, fs: smallFileSystem()}
+		_, closeStore := mustOpen(t, f)
 		if err := f.Sync(); !errors.Is(err, ErrDirInUse) {
 			t.Errorf("while the directory is open: got %v, want ErrDirInUse", err)
 		}
-		closeIt()
+		closeStore()
 		f.fs.syncFile = func(string) error { return syscall.EIO }
 		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("on a failing disk: got %v, want EIO", err)
@@ -134,7 +134,7 @@ func TestNewDataDirectoryHasDurablePath(t *testing.T) {
 // Nothing less than a power cut shows the difference, so this reads the setting.
 func TestEveryWriteOfTheLogIsSynced(t *testing.T) {
 	s, _ := mustOpen(t, inBolt(t.TempDir()))
-	file := reflect.ValueOf(s.logAndVote.(*boltStore).BoltStore).Elem().FieldByName("conn").Elem()
+	file := reflect.ValueOf(s.raftStore.(*boltStore).BoltStore).Elem().FieldByName("conn").Elem()
 	for _, setting := range []string{"NoSync", "NoGrowSync"} {
 		if file.FieldByName(setting).Bool() {
 			t.Errorf("%s is set", setting)

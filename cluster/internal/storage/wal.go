@@ -40,11 +40,11 @@ type walStore struct {
 }
 
 // openWAL repairs what a crash has left in a wal, and opens it.
-func (f Dir) openWAL(dir string, log hclog.Logger) (_ *walStore, err error) {
+func (d Dir) openWAL(dir string, log hclog.Logger) (_ *walStore, err error) {
 	defer ExplainPanic(dir, &err)()
-	on := f.segments()
-	on.dir = dir
-	meta, err := openMeta(on)
+	segs := d.segments()
+	segs.dir = dir
+	meta, err := openMeta(segs)
 	if err != nil {
 		return nil, err
 	}
@@ -52,23 +52,23 @@ func (f Dir) openWAL(dir string, log hclog.Logger) (_ *walStore, err error) {
 		return nil, errors.Join(err, meta.Close())
 	}
 	w, err := wal.Open(dir,
-		wal.WithMetaStore(meta), wal.WithSegmentFiler(segment.NewFiler(dir, on)),
-		wal.WithSegmentSize(on.size), wal.WithLogger(log.Named("wal")))
+		wal.WithMetaStore(meta), wal.WithSegmentFiler(segment.NewFiler(dir, segs)),
+		wal.WithSegmentSize(segs.size), wal.WithLogger(log.Named("wal")))
 	if err != nil {
-		return nil, errors.Join(explainWAL(dir, err), meta.Close())
+		return nil, errors.Join(classifyWALError(dir, err), meta.Close())
 	}
 	return &walStore{WAL: w, meta: meta}, nil
 }
 
-func (f Dir) segmentSize() int {
-	if f.segment == 0 {
+func (d Dir) segmentSize() int {
+	if d.segment == 0 {
 		return segmentSize
 	}
-	return f.segment
+	return d.segment
 }
 
-// explainWAL says what an error of the library means here.
-func explainWAL(dir string, err error) error {
+// classifyWALError says what an error of the library means here.
+func classifyWALError(dir string, err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
 		return fmt.Errorf("%w: %s: %w", ErrCorruptDir, dir, err)
 	}
@@ -91,14 +91,14 @@ func (w *walStore) GetLog(index uint64, l *raft.Log) error {
 		return raft.ErrLogNotFound
 	}
 	err = w.WAL.GetLog(index, l)
-	var system *fs.PathError
+	var pathErr *fs.PathError
 	switch {
-	case err == nil && takeChecksum(l, index):
+	case err == nil && stripChecksum(l, index):
 		return nil
-	case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, wal.ErrClosed), errors.As(err, &system):
+	case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, wal.ErrClosed), errors.As(err, &pathErr):
 		return err
 	default:
-		return fmt.Errorf("%w: %s: entry %d: %w", ErrCorruptDir, w.meta.segments.dir, index, errors.Join(errEntry, err))
+		return fmt.Errorf("%w: %s: entry %d: %w", ErrCorruptDir, w.meta.segments.dir, index, errors.Join(errEntryChecksum, err))
 	}
 }
 
@@ -111,7 +111,7 @@ func (w *walStore) StoreLogs(ls []*raft.Log) error {
 	if len(ls) == 0 {
 		return nil
 	}
-	if err := w.closeGap(ls[0].Index); err != nil {
+	if err := w.deleteBeforeGap(ls[0].Index); err != nil {
 		return err
 	}
 	ls = withChecksums(ls)
@@ -122,7 +122,7 @@ func (w *walStore) StoreLogs(ls []*raft.Log) error {
 			n++
 		}
 		if err := w.WAL.StoreLogs(ls[:n]); err != nil {
-			return w.meta.explain(err)
+			return w.meta.withCause(err)
 		}
 		ls = ls[n:]
 	}
@@ -132,15 +132,15 @@ func (w *walStore) StoreLogs(ls []*raft.Log) error {
 // entrySize is an entry in a file of either log store, or a little more.
 func entrySize(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 96 }
 
-// closeGap deletes the log where the next entry does not directly follow it. Raft appends
+// deleteBeforeGap deletes the log where the next entry does not directly follow it. Raft appends
 // with a gap after it has installed a snapshot, which stands for all before the gap; a wal
 // can't hold one.
-func (w *walStore) closeGap(next uint64) error {
+func (w *walStore) deleteBeforeGap(next uint64) error {
 	last, err := w.LastIndex()
 	if err != nil || last == 0 || next <= last+1 {
 		return err
 	}
-	if err := w.covered(next - 1); err != nil {
+	if err := w.checkSnapshotCovers(next - 1); err != nil {
 		return err
 	}
 	first, err := w.FirstIndex()
@@ -150,8 +150,8 @@ func (w *walStore) closeGap(next uint64) error {
 	return w.DeleteRange(first, last)
 }
 
-// covered fails where no snapshot stands for the log up to an index.
-func (w *walStore) covered(index uint64) error {
+// checkSnapshotCovers fails where no snapshot stands for the log up to an index.
+func (w *walStore) checkSnapshotCovers(index uint64) error {
 	if w.snapshots == nil {
 		return nil
 	}
@@ -167,7 +167,7 @@ func (w *walStore) covered(index uint64) error {
 
 // DeleteRange implements [raft.LogStore].
 func (w *walStore) DeleteRange(from, to uint64) error {
-	return w.meta.explain(w.WAL.DeleteRange(from, to))
+	return w.meta.withCause(w.WAL.DeleteRange(from, to))
 }
 
 // Close implements [Store]. It notes where the log ends: what is missing there at the next
@@ -175,7 +175,9 @@ func (w *walStore) DeleteRange(from, to uint64) error {
 func (w *walStore) Close() error {
 	if last, err := w.LastIndex(); err == nil && last > 0 {
 		// Where this fails, the next start knows less, and nothing is lost.
-		_ = w.meta.write(func() error { return w.meta.put(metadb.MetaBucket, metaEnd, binary.BigEndian.AppendUint64(nil, last)) })
+		_ = w.meta.write(func() error {
+			return w.meta.put(metadb.MetaBucket, lastIndexKey, binary.BigEndian.AppendUint64(nil, last))
+		})
 	}
 	return w.WAL.Close()
 }
@@ -190,23 +192,23 @@ type walMeta struct {
 	failed error // guarded by mu: of the first write that failed; there is no other after it
 }
 
-// metaEnd is the key under which a process that is stopped notes its last entry. It is
+// lastIndexKey is the key under which a process that is stopped notes its last entry. It is
 // deleted when the list of files changes, as it does whenever the log is cut.
-var metaEnd = []byte("end")
+var lastIndexKey = []byte("end")
 
-func openMeta(on segments) (*walMeta, error) {
-	db, err := openChecked(filepath.Join(on.dir, metadb.FileName), metadb.StableBucket, metadb.MetaBucket)
+func openMeta(segs segments) (*walMeta, error) {
+	db, err := openChecked(filepath.Join(segs.dir, metadb.FileName), metadb.StableBucket, metadb.MetaBucket)
 	if err != nil {
 		return nil, err
 	}
-	m := &walMeta{checkedDB: db, segments: on}
-	noted := false
+	m := &walMeta{checkedDB: db, segments: segs}
+	current := false
 	err = db.View(func(tx *bbolt.Tx) error {
-		noted = isNoted(tx, tx.Bucket([]byte(metadb.StableBucket)))
+		current = hasCurrentChecksum(tx, tx.Bucket([]byte(metadb.StableBucket)))
 		return nil
 	})
-	if err == nil && !noted { // an older release may have cut the log
-		err = m.put(metadb.MetaBucket, metaEnd, nil)
+	if err == nil && !current { // an older release may have cut the log
+		err = m.put(metadb.MetaBucket, lastIndexKey, nil)
 	}
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
@@ -228,7 +230,7 @@ func (m *walMeta) Load(string) (state types.PersistentState, err error) {
 func (m *walMeta) CommitState(s types.PersistentState) error {
 	return m.write(func() error {
 		if n := len(s.Segments); n > 0 && s.Segments[n-1].SealTime.IsZero() {
-			if err := m.segments.make(segment.FileName(s.Segments[n-1])); err != nil {
+			if err := m.segments.ensure(segment.FileName(s.Segments[n-1])); err != nil {
 				return err
 			}
 		}
@@ -238,7 +240,7 @@ func (m *walMeta) CommitState(s types.PersistentState) error {
 		}
 		err = m.update(func(tx *bbolt.Tx) error {
 			meta := tx.Bucket([]byte(metadb.MetaBucket))
-			return errors.Join(meta.Put([]byte(metadb.MetaKey), raw), meta.Delete(metaEnd))
+			return errors.Join(meta.Put([]byte(metadb.MetaKey), raw), meta.Delete(lastIndexKey))
 		})
 		if err != nil {
 			return err
@@ -273,8 +275,8 @@ func (m *walMeta) write(do func() error) error {
 	return m.failed
 }
 
-// explain adds the first write that failed to an error of the wal.
-func (m *walMeta) explain(err error) error {
+// withCause adds the first write that failed to an error of the wal.
+func (m *walMeta) withCause(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -26,7 +26,7 @@ import (
 )
 
 // contentsOf are a store's entries, term and vote, as text.
-func contentsOf(s logAndVote) (string, error) {
+func contentsOf(s raftStore) (string, error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	var b strings.Builder
@@ -56,11 +56,11 @@ func contentsOf(s logAndVote) (string, error) {
 // step is one thing that Raft does to its stores.
 type step struct {
 	what string
-	do   func(logAndVote) error
+	do   func(raftStore) error
 }
 
 // nextStep draws a step that Raft could take after what a store holds.
-func nextStep(draw func(what string, from, to uint64) uint64, s logAndVote) (step, error) {
+func nextStep(draw func(what string, from, to uint64) uint64, s raftStore) (step, error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	if err := errors.Join(err1, err2); err != nil {
@@ -70,28 +70,28 @@ func nextStep(draw func(what string, from, to uint64) uint64, s logAndVote) (ste
 		// Now and then an entry is as large as half a file, or larger than one.
 		size := int([]uint64{0, 1, 3, 20, 20, 20, 500, 1500}[draw("size", 0, 7)])
 		ls := entries(from, from+draw("more", 0, 5), size)
-		return step{fmt.Sprintf("append %d to %d", ls[0].Index, ls[len(ls)-1].Index), func(s logAndVote) error { return s.StoreLogs(ls) }}
+		return step{fmt.Sprintf("append %d to %d", ls[0].Index, ls[len(ls)-1].Index), func(s raftStore) error { return s.StoreLogs(ls) }}
 	}
 	switch draw("step", 0, 9) {
 	case 0:
 		term := draw("term", 0, 9)
-		return step{"term", func(s logAndVote) error { return s.SetUint64(KeyCurrentTerm, term) }}, nil
+		return step{"term", func(s raftStore) error { return s.SetUint64(KeyCurrentTerm, term) }}, nil
 	case 1:
 		vote := fmt.Sprint("n", draw("vote", 1, 9))
-		return step{"vote", func(s logAndVote) error { return s.Set(KeyLastVoteCand, []byte(vote)) }}, nil
+		return step{"vote", func(s raftStore) error { return s.Set(KeyLastVoteCand, []byte(vote)) }}, nil
 	case 2: // compaction
 		to := draw("to", first, last)
-		return step{fmt.Sprintf("delete up to %d", to), func(s logAndVote) error { return s.DeleteRange(first, to) }}, nil
+		return step{fmt.Sprintf("delete up to %d", to), func(s raftStore) error { return s.DeleteRange(first, to) }}, nil
 	case 3: // a conflict
 		from := draw("from", first, last)
-		return step{fmt.Sprintf("delete from %d", from), func(s logAndVote) error { return s.DeleteRange(from, last) }}, nil
+		return step{fmt.Sprintf("delete from %d", from), func(s raftStore) error { return s.DeleteRange(from, last) }}, nil
 	case 4: // after a snapshot was installed
 		if last == 0 {
 			return appended(draw("first", 1, 50)), nil
 		}
 		gap := appended(last + 1 + draw("gap", 1, 20))
-		return step{gap.what + " after a gap", func(s logAndVote) error {
-			if _, here := s.(*raftboltdb.BoltStore); here { // which would keep both sides of it
+		return step{gap.what + " after a gap", func(s raftStore) error {
+			if _, isBolt := s.(*raftboltdb.BoltStore); isBolt { // which would keep both sides of it
 				if err := s.DeleteRange(first, last); err != nil {
 					return err
 				}
@@ -103,11 +103,11 @@ func nextStep(draw func(what string, from, to uint64) uint64, s logAndVote) (ste
 	}
 }
 
-func drawing(t *rapid.T) func(string, uint64, uint64) uint64 {
+func rapidDraw(t *rapid.T) func(string, uint64, uint64) uint64 {
 	return func(what string, from, to uint64) uint64 { return rapid.Uint64Range(from, max(from, to)).Draw(t, what) }
 }
 
-func TestWALAnswersAsBboltDoes(t *testing.T) {
+func TestWALBehavesLikeBbolt(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(memoryRoot(), "wal")
 		if err != nil {
@@ -120,7 +120,7 @@ func TestWALAnswersAsBboltDoes(t *testing.T) {
 		}
 		defer bolt.Close()
 		f := inWAL(filepath.Join(dir, "n1"))
-		f.fs = newQuick()
+		f.fs = smallFileSystem()
 		s, err := f.Open(hclog.NewNullLogger())
 		if err != nil {
 			t.Fatal(err)
@@ -138,15 +138,15 @@ func TestWALAnswersAsBboltDoes(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			next, err := nextStep(drawing(t), bolt)
+			next, err := nextStep(rapidDraw(t), bolt)
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.(*openFiles).logAndVote.(*walStore).snapshots = nil // whatever gap there is, a snapshot covers it
+			s.(*dirStore).raftStore.(*walStore).snapshots = nil // whatever gap there is, a snapshot covers it
 			if errA, errB := next.do(s), next.do(bolt); errA != nil || errB != nil {
 				t.Fatalf("%s: %v in the wal, %v in bbolt", next.what, errA, errB)
 			}
-			got, errA := contentsOf(s.(*openFiles))
+			got, errA := contentsOf(s.(*dirStore))
 			want, errB := contentsOf(bolt)
 			if got != want || errA != nil || errB != nil {
 				t.Fatalf("%s:\n got %s (%v)\nwant %s (%v)", next.what, got, errA, want, errB)
@@ -155,11 +155,11 @@ func TestWALAnswersAsBboltDoes(t *testing.T) {
 	})
 }
 
-// newQuick is the machine's file system with small files.
-func newQuick() *fileSystem {
-	on := *osFileSystem
-	on.create = func(path string, size int64) error { return createSegment(path, size/256) }
-	return &on
+// smallFileSystem is the machine's file system with small files.
+func smallFileSystem() *fileSystem {
+	fsys := *osFileSystem
+	fsys.create = func(path string, size int64) error { return createSegment(path, size/256) }
+	return &fsys
 }
 
 // A crash in each call of a life that appends, fills files, compacts, resolves
@@ -172,7 +172,7 @@ func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 		for at := first; ; at += step {
 			d := newCrashFS(t, at)
 			dir := filepath.Join(memoryDir(t), "n1")
-			before, after := live(t, d, dir, steps)
+			before, after := runUntilCrash(t, d, dir, steps)
 			if !d.crashed {
 				break
 			}
@@ -181,7 +181,7 @@ func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 			if _, err := inWAL(dir).Inspect(); err != nil {
 				t.Fatalf("crash in call %d (loss %d): %v", at, l, err)
 			}
-			s, closeIt := mustOpen(t, inWAL(dir))
+			s, closeStore := mustOpen(t, inWAL(dir))
 			got, err := contentsOf(s)
 			must(t, err)
 			if !slices.Contains(append(after, before), got) {
@@ -189,7 +189,7 @@ func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 			}
 			last, err := s.LastIndex()
 			must(t, err, s.StoreLogs(entries(last+1, last+40, 20))) // beyond a file's end
-			closeIt()
+			closeStore()
 		}
 	}
 	if crashes < 3*steps/step {
@@ -197,12 +197,12 @@ func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 	}
 }
 
-// live takes steps until the crash, and returns what the log was before the step that
+// runUntilCrash takes steps until the crash, and returns what the log was before the step that
 // met it, and what it may be after it. The steps are the same each time.
-func live(t *testing.T, d *crashFS, dir string, steps int) (before string, after []string) {
+func runUntilCrash(t *testing.T, d *crashFS, dir string, steps int) (before string, after []string) {
 	t.Helper()
-	chance := rand.New(rand.NewPCG(1, 2))
-	draw := func(_ string, from, to uint64) uint64 { return from + chance.Uint64N(max(to, from)-from+1) }
+	rng := rand.New(rand.NewPCG(1, 2))
+	draw := func(_ string, from, to uint64) uint64 { return from + rng.Uint64N(max(to, from)-from+1) }
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(memoryDir(t), "bbolt"), NoSync: true})
 	must(t, err)
 	defer bolt.Close()
@@ -218,19 +218,19 @@ func live(t *testing.T, d *crashFS, dir string, steps int) (before string, after
 		return before, nil
 	}
 	must(t, err)
-	w := s.(*openFiles).logAndVote.(*walStore)
+	w := s.(*dirStore).raftStore.(*walStore)
 	w.snapshots = nil
 	defer s.Close()
 	for range steps {
 		next, err := nextStep(draw, bolt)
 		must(t, err)
-		lost := next.do(s)
+		stepErr := next.do(s)
 		must(t, next.do(bolt))
 		done, err := contentsOf(bolt)
 		must(t, err)
-		if lost != nil {
+		if stepErr != nil {
 			if !d.crashed {
-				t.Fatalf("%s: %v", next.what, lost)
+				t.Fatalf("%s: %v", next.what, stepErr)
 			}
 			// Before a gap everything goes first.
 			term := before[strings.LastIndex(before, "term"):]
@@ -241,32 +241,32 @@ func live(t *testing.T, d *crashFS, dir string, steps int) (before string, after
 	return before, nil
 }
 
-// stubborn is a list of files that takes no change.
-type stubborn struct {
+// failingMetaStore is a list of files that takes no change.
+type failingMetaStore struct {
 	metadb.BoltMetaDB
-	closed bool
+	failing bool
 }
 
-func (m *stubborn) CommitState(s types.PersistentState) error {
-	if m.closed {
+func (m *failingMetaStore) CommitState(s types.PersistentState) error {
+	if m.failing {
 		return errCrashed
 	}
 	return m.BoltMetaDB.CommitState(s)
 }
 
-// filled makes a wal whose process died when a file was full, before the next one was
+// crashWithFullSegment makes a wal whose process died when a file was full, before the next one was
 // listed, or inside the append that filled it.
-func filled(t *testing.T, inside bool) (dir string, last uint64) {
+func crashWithFullSegment(t *testing.T, inside bool) (dir string, last uint64) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "n1")
 	must(t, os.MkdirAll(filepath.Join(dir, walDir), 0o700))
-	m := &stubborn{}
+	m := &failingMetaStore{}
 	w, err := wal.Open(filepath.Join(dir, walDir), wal.WithMetaStore(m), wal.WithSegmentSize(smallSegment), wal.WithLogger(hclog.NewNullLogger()))
 	must(t, err)
-	m.closed = true
+	m.failing = true
 	for err == nil {
 		last++
-		err = w.StoreLog(plain(last, last, 20)[0])
+		err = w.StoreLog(oldReleaseEntries(last, last, 20)[0])
 	}
 	last--
 	must(t, w.Close())
@@ -281,12 +281,12 @@ func filled(t *testing.T, inside bool) (dir string, last uint64) {
 	for raw[end-1] == 0 {
 		end--
 	}
-	must(t, overwrite0(path, int64(end-8), int64(end)))
+	must(t, zeroRange(path, int64(end-8), int64(end)))
 	return dir, last - 1
 }
 
-// overwrite0 writes zeros into a part of a file.
-func overwrite0(path string, from, to int64) error {
+// zeroRange writes zeros into a part of a file.
+func zeroRange(path string, from, to int64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -297,41 +297,41 @@ func overwrite0(path string, from, to int64) error {
 
 // The library takes no append any more after a crash when a file was full, or inside
 // the append that fills it: R10, for a node in that state never comes back.
-func TestAppendsGoOnBehindAFullFile(t *testing.T) {
+func TestAppendWorksAfterCrashAtSegmentEnd(t *testing.T) {
 	for name, inside := range map[string]bool{"after the append": false, "inside the append": true} {
 		t.Run(name, func(t *testing.T) {
-			dir, last := filled(t, inside)
-			s, closeIt := mustOpen(t, inWAL(dir))
+			dir, last := crashWithFullSegment(t, inside)
+			s, closeStore := mustOpen(t, inWAL(dir))
 			if got, err := s.LastIndex(); got != last || err != nil {
 				t.Fatalf("the log ends at %d, not %d (%v)", got, last, err)
 			}
 			must(t, s.StoreLogs(entries(last+1, last+50, 20)))
-			closeIt()
-			s, closeIt = mustOpen(t, inWAL(dir))
-			must(t, sameEntriesAs(s, 1, last+50))
-			closeIt()
+			closeStore()
+			s, closeStore = mustOpen(t, inWAL(dir))
+			must(t, checkEntries(s, 1, last+50))
+			closeStore()
 		})
 		t.Run(name+", control", func(t *testing.T) {
-			dir, _ := filled(t, inside)
+			dir, _ := crashWithFullSegment(t, inside)
 			w, err := wal.Open(filepath.Join(dir, walDir), wal.WithSegmentSize(smallSegment), wal.WithLogger(hclog.NewNullLogger()))
 			must(t, err)
 			defer w.Close()
 			last, err := w.LastIndex()
 			must(t, err)
-			if err := w.StoreLog(written(last+1, 20)); !errors.Is(err, wal.ErrSealed) {
+			if err := w.StoreLog(testEntry(last+1, 20)); !errors.Is(err, wal.ErrSealed) {
 				t.Errorf("the library appends (%v): it shows no defect any more", err)
 			}
 		})
 	}
 }
 
-func sameEntriesAs(s raft.LogStore, from, to uint64) error {
+func checkEntries(s raft.LogStore, from, to uint64) error {
 	for i := from; i <= to; i++ {
 		var got raft.Log
 		if err := s.GetLog(i, &got); err != nil {
 			return err
 		}
-		if string(got.Data) != string(written(i, 20).Data) {
+		if string(got.Data) != string(testEntry(i, 20).Data) {
 			return fmt.Errorf("entry %d is %.20q", i, got.Data)
 		}
 	}
@@ -342,7 +342,7 @@ func sameEntriesAs(s raft.LogStore, from, to uint64) error {
 // after the first: Raft deletes the whole log of a store that calls itself monotonic.
 func TestWALIsNotMonotonic(t *testing.T) {
 	s, _ := mustOpen(t, inWAL(filepath.Join(t.TempDir(), "n1")))
-	for _, l := range []any{s.logAndVote, s} {
+	for _, l := range []any{s.raftStore, s} {
 		if m, ok := l.(raft.MonotonicLogStore); ok && m.IsMonotonic() {
 			t.Errorf("%T is monotonic", l)
 		}
@@ -354,22 +354,22 @@ func TestWALIsNotMonotonic(t *testing.T) {
 // what it replaces; and refused where none does.
 func TestGapNeedsASnapshot(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "n1")
-	s, closeIt := mustOpen(t, inWAL(dir))
+	s, closeStore := mustOpen(t, inWAL(dir))
 	must(t, s.StoreLogs(entries(1, 10, 20)))
 	if err := s.StoreLogs(entries(21, 30, 20)); err == nil {
 		t.Fatal("a gap that nothing covers was taken")
 	}
-	must(t, sameEntriesAs(s, 1, 10))
+	must(t, checkEntries(s, 1, 10))
 	snapshotAt(t, dir, 20)
-	must(t, s.StoreLogs(entries(21, 30, 20)), sameEntriesAs(s, 21, 30))
+	must(t, s.StoreLogs(entries(21, 30, 20)), checkEntries(s, 21, 30))
 	if first, err := s.FirstIndex(); first != 21 || err != nil {
 		t.Errorf("the log begins at %d, %v", first, err)
 	}
-	closeIt()
+	closeStore()
 }
 
 // What is damaged or gone is told by name; what a crash can have left is not.
-func TestDamageOfAWAL(t *testing.T) {
+func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
 	file := func(dir string, n int) string {
 		all, _ := filepath.Glob(filepath.Join(dir, walDir, "*.wal"))
 		return all[n]
@@ -383,12 +383,12 @@ func TestDamageOfAWAL(t *testing.T) {
 		raw[at] ^= 0x40
 		return errors.Join(err, os.WriteFile(path, raw, 0o600))
 	}
-	for name, meddle := range map[string]func(dir string) error{
+	for name, corrupt := range map[string]func(dir string) error{
 		"a bit in the first file":   func(dir string) error { return flip(file(dir, 0), 300) },
 		"a bit in the last file":    func(dir string) error { return flip(last(dir), 60) },
 		"a bit in a frame's length": func(dir string) error { return flip(last(dir), 32+4) },
 		"a bit in a frame's kind":   func(dir string) error { return flip(last(dir), 32) },
-		"zeros in the last file":    func(dir string) error { return overwrite0(last(dir), 40, 100) },
+		"zeros in the last file":    func(dir string) error { return zeroRange(last(dir), 40, 100) },
 		"the last file is gone":     func(dir string) error { return os.Remove(last(dir)) },
 		"the first file is gone":    func(dir string) error { return os.Remove(file(dir, 0)) },
 		"the first file is cut":     func(dir string) error { return os.Truncate(file(dir, 0), 500) },
@@ -405,12 +405,12 @@ func TestDamageOfAWAL(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "n1")
-			s, closeIt := mustOpen(t, inWAL(dir))
+			s, closeStore := mustOpen(t, inWAL(dir))
 			for i := uint64(1); i <= 110; i++ { // ten of them in the last file, which begins with 101
-				must(t, s.StoreLog(written(i, 20)))
+				must(t, s.StoreLog(testEntry(i, 20)))
 			}
-			closeIt()
-			must(t, meddle(dir))
+			closeStore()
+			must(t, corrupt(dir))
 			if _, err := inWAL(dir).Inspect(); !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), walDir+"/") {
 				t.Errorf("got %v, want ErrCorruptDir with the file", err)
 			}
@@ -419,17 +419,17 @@ func TestDamageOfAWAL(t *testing.T) {
 }
 
 // Blocks of zeros are passed over at once, and belong to the batch that they lie in.
-func TestDamageBeforeABatchOfZeros(t *testing.T) {
+func TestCorruptionBeforeZeroFilledEntryIsDetected(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "n1")
-	f := Dir{dir: dir, log: WAL, segment: 128 << 10}
-	s, closeIt := mustOpen(t, f)
+	f := Dir{dir: dir, kind: WAL, segment: 128 << 10}
+	s, closeStore := mustOpen(t, f)
 	zeros := &raft.Log{Index: 2, Term: 1, Data: make([]byte, 10*len(zeroBlock)+3)}
-	must(t, s.StoreLog(written(1, 20)), s.StoreLog(zeros))
-	closeIt()
+	must(t, s.StoreLog(testEntry(1, 20)), s.StoreLog(zeros))
+	closeStore()
 	_, err := f.Inspect()
 	must(t, err)
 	path := filepath.Join(dir, walDir, "00000000000000000001-0000000000000000.wal")
-	must(t, overwrite0(path, segmentHeader, segmentHeader+1)) // the kind of the first frame
+	must(t, zeroRange(path, segmentHeader, segmentHeader+1)) // the kind of the first frame
 	if _, err := f.Inspect(); !errors.Is(err, ErrCorruptDir) {
 		t.Errorf("got %v, want ErrCorruptDir", err)
 	}
@@ -445,7 +445,7 @@ func TestEveryAppendOfAWALIsSynced(t *testing.T) {
 	must(t, err)
 	defer s.Close()
 	for i := uint64(1); i <= 100; i++ {
-		must(t, s.StoreLog(written(i, 20)))
+		must(t, s.StoreLog(testEntry(i, 20)))
 		for _, c := range d.unsynced() {
 			if c.sector {
 				t.Fatalf("entry %d was acknowledged with %s not synced", i, c.in)
@@ -456,10 +456,10 @@ func TestEveryAppendOfAWALIsSynced(t *testing.T) {
 
 // A conflict ends a file of the wal however little it holds, and a disk would soon be
 // full of what was allocated for more.
-func TestConflictsCostNoRoom(t *testing.T) {
-	f := Dir{dir: filepath.Join(t.TempDir(), "n1"), log: WAL}
-	s, closeIt := mustOpen(t, f)
-	free := func() int64 {
+func TestLogConflictsDoNotWasteSpace(t *testing.T) {
+	f := Dir{dir: filepath.Join(t.TempDir(), "n1"), kind: WAL}
+	s, closeStore := mustOpen(t, f)
+	totalSize := func() int64 {
 		t.Helper()
 		sum := int64(0)
 		all, err := filepath.Glob(filepath.Join(f.path(walDir), "*.wal"))
@@ -472,15 +472,15 @@ func TestConflictsCostNoRoom(t *testing.T) {
 		return sum
 	}
 	must(t, s.StoreLogs(entries(1, 10, 20)))
-	before := free()
+	before := totalSize()
 	for i := uint64(10); i < 20; i++ {
-		must(t, s.StoreLog(written(i+1, 20)), s.DeleteRange(i+1, i+1), s.StoreLog(written(i+1, 20)))
+		must(t, s.StoreLog(testEntry(i+1, 20)), s.DeleteRange(i+1, i+1), s.StoreLog(testEntry(i+1, 20)))
 	}
-	if grown := free() - before; grown > 64<<10 {
+	if grown := totalSize() - before; grown > 64<<10 {
 		t.Errorf("ten conflicts took %d bytes", grown)
 	}
-	must(t, sameEntriesAs(s, 1, 20))
-	closeIt()
+	must(t, checkEntries(s, 1, 20))
+	closeStore()
 	s, _ = mustOpen(t, f)
-	must(t, sameEntriesAs(s, 1, 20))
+	must(t, checkEntries(s, 1, 20))
 }

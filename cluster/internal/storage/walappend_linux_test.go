@@ -9,7 +9,7 @@ import (
 
 // The zeros that are written ahead change neither a byte of a file nor its size: in one that is
 // allocated, at its end, and in one that grows; also where it is opened again.
-func TestZerosAheadChangeNothing(t *testing.T) {
+func TestZeroFillKeepsContentAndSize(t *testing.T) {
 	for _, allocated := range []int{0, zerosAhead + 1000, 8 * zerosAhead} {
 		path := filepath.Join(t.TempDir(), "file")
 		if err := os.WriteFile(path, make([]byte, allocated), 0o600); err != nil {
@@ -42,7 +42,7 @@ func TestZerosAheadChangeNothing(t *testing.T) {
 }
 
 // The system is asked for each sync, and what it refuses is told.
-func TestFailedSyncOfAnAppendIsTold(t *testing.T) {
+func TestAppendFileReportsSyncError(t *testing.T) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)

@@ -39,11 +39,11 @@ var osFileSystem = &fileSystem{
 	file:      newAppendFile,
 }
 
-func (f Dir) fileSystem() *fileSystem {
-	if f.fs == nil {
+func (d Dir) fileSystem() *fileSystem {
+	if d.fs == nil {
 		return osFileSystem
 	}
-	return f.fs
+	return d.fs
 }
 
 // createZeros makes a file of zeros. The file is durable, but not yet its name. Where the
@@ -78,25 +78,25 @@ type segments struct {
 	dir  string
 	size int // of a file
 	fs   *fileSystem
-	last *lastFile
+	tail *tailPosition
 }
 
-func (f Dir) segments() segments {
-	return segments{dir: f.path(walDir), size: f.segmentSize(), fs: f.fileSystem(), last: new(lastFile)}
+func (d Dir) segments() segments {
+	return segments{dir: d.path(walDir), size: d.segmentSize(), fs: d.fileSystem(), tail: new(tailPosition)}
 }
 
 // Files that begin with spare are ready to become part of the wal. They are what the log
 // can grow by when the disk is full.
 const (
-	spare    = "spare-"
-	spareNew = "spare.new"
+	sparePrefix = "spare-"
+	spareNew    = "spare.new"
 	// maxSpares bounds how many there are.
 	maxSpares = 1 << 10
 )
 
-// make makes a file for entries, out of a spare one if there is any. It does nothing if the
+// ensure makes a file for entries, out of a spare one if there is any. It does nothing if the
 // file exists.
-func (s segments) make(name string) error {
+func (s segments) ensure(name string) error {
 	path := filepath.Join(s.dir, name)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -121,7 +121,7 @@ func (s segments) make(name string) error {
 func (s segments) spares() (paths []string, err error) {
 	names, err := s.ListDir(s.dir)
 	for _, name := range names {
-		if strings.HasPrefix(name, spare) {
+		if strings.HasPrefix(name, sparePrefix) {
 			paths = append(paths, filepath.Join(s.dir, name))
 		}
 	}
@@ -138,19 +138,19 @@ func (s segments) reserve(bytes int64) error {
 	for _, path := range spares {
 		have[path] = true
 	}
-	unready := filepath.Join(s.dir, spareNew)
+	tmp := filepath.Join(s.dir, spareNew)
 	for n := 0; int64(len(have))*int64(s.size) < bytes && n < maxSpares; n++ {
-		path := filepath.Join(s.dir, fmt.Sprintf("%s%d", spare, n))
+		path := filepath.Join(s.dir, fmt.Sprintf("%s%d", sparePrefix, n))
 		if have[path] {
 			continue
 		}
-		if err := s.fs.remove(unready); err != nil {
+		if err := s.fs.remove(tmp); err != nil {
 			return err
 		}
-		if err := createZeros(unready, int64(s.size+segmentSlack)); err != nil {
+		if err := createZeros(tmp, int64(s.size+segmentSlack)); err != nil {
 			return err
 		}
-		if err := s.fs.rename(unready, path); err != nil {
+		if err := s.fs.rename(tmp, path); err != nil {
 			return err
 		}
 		have[path] = true
@@ -182,11 +182,11 @@ func (s segments) OpenWriter(dir, name string) (types.WritableFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &segmentFile{WritableFile: s.fs.file(f), name: name, last: s.last}, nil
+	return &segmentFile{WritableFile: s.fs.file(f), name: name, tail: s.tail}, nil
 }
 
-// lastFile is how far the file is written that is appended to.
-type lastFile struct {
+// tailPosition is how far the file is written that is appended to.
+type tailPosition struct {
 	mu   sync.Mutex
 	name string // guarded by mu
 	end  int64  // guarded by mu
@@ -196,26 +196,26 @@ type lastFile struct {
 type segmentFile struct {
 	types.WritableFile
 	name string
-	last *lastFile
+	tail *tailPosition
 }
 
 // WriteAt implements [io.WriterAt].
 func (f *segmentFile) WriteAt(p []byte, at int64) (int, error) {
 	n, err := f.WritableFile.WriteAt(p, at)
-	f.last.mu.Lock()
-	defer f.last.mu.Unlock()
-	f.last.name, f.last.end = f.name, at+int64(n)
+	f.tail.mu.Lock()
+	defer f.tail.mu.Unlock()
+	f.tail.name, f.tail.end = f.name, at+int64(n)
 	return n, err
 }
 
 // trim frees what was allocated for a complete file and not used. A conflict completes a
 // file however little it holds.
 func (s segments) trim(name string) {
-	s.last.mu.Lock()
-	defer s.last.mu.Unlock()
-	if s.last.name == name { // its index, which ends it, is what was written last
-		_ = os.Truncate(filepath.Join(s.dir, name), s.last.end) // else it goes when the log is compacted
-		s.last.name = ""
+	s.tail.mu.Lock()
+	defer s.tail.mu.Unlock()
+	if s.tail.name == name { // its index, which ends it, is what was written last
+		_ = os.Truncate(filepath.Join(s.dir, name), s.tail.end) // else it goes when the log is compacted
+		s.tail.name = ""
 	}
 }
 

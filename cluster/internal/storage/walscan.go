@@ -44,21 +44,21 @@ type segmentScan struct {
 	torn    bool   // something follows that is not a whole batch
 }
 
-// errDamaged: a batch is incomplete, and a complete one follows. No crash leaves that,
+// errCorruptSegment: a batch is incomplete, and a complete one follows. No crash leaves that,
 // since each batch is synced before the next is written.
-var errDamaged = errors.New("the file is corrupt")
+var errCorruptSegment = errors.New("the file is corrupt")
 
 // scanSegment reads and checks a whole file of the wal. The library checks the last batch
 // alone, and takes what it can't read for the end of the log.
 func scanSegment(file io.ReaderAt, size int64, info types.SegmentInfo) (segmentScan, error) {
 	var s segmentScan
-	in := &segmentReader{file: bufio.NewReaderSize(io.NewSectionReader(file, 0, size), 1<<18), left: size}
+	in := &segmentReader{file: bufio.NewReaderSize(io.NewSectionReader(file, 0, size), 1<<18), rest: size}
 	header := make([]byte, segmentHeader)
 	if err := in.read(header); err != nil {
-		return s, ignoreEnd(err)
+		return s, ignoreNoFrame(err)
 	}
-	broken := false
-	var now segmentScan // with the batch under way
+	sawBadBatch := false
+	var pending segmentScan // with the batch under way
 	for {
 		kind, payload, err := in.frame()
 		switch {
@@ -70,20 +70,20 @@ func scanSegment(file io.ReaderAt, size int64, info types.SegmentInfo) (segmentS
 		case err != nil:
 			return s, err
 		case kind == frameEntry:
-			now.entries++
+			pending.entries++
 		case kind == frameIndex:
-			now.index = uint64(in.at) - uint64(payload)
-		case in.whole:
-			if broken {
-				return s, fmt.Errorf("%w at byte %d", errDamaged, s.end)
+			pending.index = uint64(in.at) - uint64(payload)
+		case in.checksumOK:
+			if sawBadBatch {
+				return s, fmt.Errorf("%w at byte %d", errCorruptSegment, s.end)
 			}
 			if err := checkSegmentHeader(header, info); err != nil {
 				return s, err
 			}
-			now.end = in.at
-			s = now
+			pending.end = in.at
+			s = pending
 		default:
-			broken = true
+			sawBadBatch = true
 		}
 	}
 }
@@ -91,7 +91,7 @@ func scanSegment(file io.ReaderAt, size int64, info types.SegmentInfo) (segmentS
 func checkSegmentHeader(header []byte, info types.SegmentInfo) error {
 	if binary.LittleEndian.Uint64(header) != segmentMagic || binary.LittleEndian.Uint64(header[8:]) != info.BaseIndex ||
 		binary.LittleEndian.Uint64(header[16:]) != info.ID || binary.LittleEndian.Uint64(header[24:]) != info.Codec {
-		return fmt.Errorf("%w: its header does not match the expected segment", errDamaged)
+		return fmt.Errorf("%w: its header does not match the expected segment", errCorruptSegment)
 	}
 	return nil
 }
@@ -99,17 +99,17 @@ func checkSegmentHeader(header []byte, info types.SegmentInfo) error {
 // segmentReader reads frames, and keeps the checksum of the present batch.
 type segmentReader struct {
 	file *bufio.Reader
-	left int64 // bytes to the end of the file
+	rest int64 // bytes to the end of the file
 	at   int64
 	sum  uint32
-	// whole reports whether the batch that was committed last is what was written.
-	whole bool
+	// checksumOK reports whether the batch that was committed last is what was written.
+	checksumOK bool
 }
 
 // errNoFrame: what follows is no frame. All zeros are none.
 var errNoFrame = errors.New("no frame")
 
-func ignoreEnd(err error) error {
+func ignoreNoFrame(err error) error {
 	if errors.Is(err, errNoFrame) {
 		return nil
 	}
@@ -117,11 +117,11 @@ func ignoreEnd(err error) error {
 }
 
 func (b *segmentReader) read(p []byte) error {
-	if b.left < int64(len(p)) {
+	if b.rest < int64(len(p)) {
 		return errNoFrame
 	}
 	n, err := io.ReadFull(b.file, p)
-	b.at, b.left = b.at+int64(n), b.left-int64(n)
+	b.at, b.rest = b.at+int64(n), b.rest-int64(n)
 	b.sum = crc32.Update(b.sum, castagnoli, p[:n])
 	return err
 }
@@ -129,23 +129,23 @@ func (b *segmentReader) read(p []byte) error {
 // frame reads the next frame. It returns its kind, and the size of its payload with
 // padding.
 func (b *segmentReader) frame() (kind byte, payload uint32, err error) {
-	head, err := b.file.Peek(frameHeader)
-	if b.left < frameHeader || errors.Is(err, io.EOF) {
+	header, err := b.file.Peek(frameHeader)
+	if b.rest < frameHeader || errors.Is(err, io.EOF) {
 		return 0, 0, errNoFrame
 	}
 	if err != nil {
 		return 0, 0, err
 	}
-	kind, value := head[0], binary.LittleEndian.Uint32(head[4:])
+	kind, value := header[0], binary.LittleEndian.Uint32(header[4:])
 	switch kind {
 	case frameCommit:
-		b.whole = b.sum == value
+		b.checksumOK = b.sum == value
 		err := b.skip(frameHeader)
 		b.sum = 0
 		return kind, 0, err
 	case frameEntry, frameIndex:
 		padded := (int64(value) + frameHeader - 1) / frameHeader * frameHeader
-		if padded+frameHeader > b.left {
+		if padded+frameHeader > b.rest {
 			return 0, 0, errNoFrame
 		}
 		return kind, uint32(padded), b.skip(frameHeader + padded) //nolint:gosec // below the file's size
@@ -156,13 +156,13 @@ func (b *segmentReader) frame() (kind byte, payload uint32, err error) {
 
 // skip reads so many bytes for their checksum.
 func (b *segmentReader) skip(n int64) error {
-	piece := make([]byte, min(n, 1<<16))
+	buf := make([]byte, min(n, 1<<16))
 	for n > 0 {
-		piece = piece[:min(n, int64(len(piece)))]
-		if err := b.read(piece); err != nil {
+		buf = buf[:min(n, int64(len(buf)))]
+		if err := b.read(buf); err != nil {
 			return err
 		}
-		n -= int64(len(piece))
+		n -= int64(len(buf))
 	}
 	return nil
 }
@@ -191,40 +191,40 @@ func (b *segmentReader) readRest(end int64) (torn bool, err error) {
 			continue
 		}
 		if committed && sum == binary.LittleEndian.Uint32(word[4:]) && sum != 0 {
-			return true, fmt.Errorf("%w at byte %d", errDamaged, end)
+			return true, fmt.Errorf("%w at byte %d", errCorruptSegment, end)
 		}
 		committed, b.sum = true, 0
 	}
 }
 
-// sector is the least that a disk writes as a whole.
-const sector = 512
+// sectorSize is the least that a disk writes as a whole.
+const sectorSize = 512
 
 // checkTorn reads what follows the last complete batch, and fails if no crash can have left
 // it. A crash within an append leaves some of its sectors unwritten, and they are all zeros
 // then. If no sector is, and the last frame commits, the whole batch was written, and
 // perhaps acknowledged.
 func checkTorn(file io.Reader, from int64) error {
-	left, err := io.ReadAll(file)
+	rest, err := io.ReadAll(file)
 	if err != nil {
 		return err
 	}
-	end := len(bytes.TrimRight(left, "\x00"))
+	end := len(bytes.TrimRight(rest, "\x00"))
 	end = (end + frameHeader - 1) / frameHeader * frameHeader
-	if end <= frameHeader || end > len(left) {
+	if end <= frameHeader || end > len(rest) {
 		return nil
 	}
-	left = left[:end]
+	rest = rest[:end]
 	for at := 0; at < end; {
-		next := min(at+sector-int((from+int64(at))%sector), end)
-		if allZero(left[at:next]) {
+		next := min(at+sectorSize-int((from+int64(at))%sectorSize), end)
+		if allZero(rest[at:next]) {
 			return nil
 		}
 		at = next
 	}
-	batch, commit := left[:end-frameHeader], left[end-frameHeader:]
+	batch, commit := rest[:end-frameHeader], rest[end-frameHeader:]
 	if bytes.Equal(commit[:4], []byte{frameCommit, 0, 0, 0}) || crc32.Checksum(batch, castagnoli) == binary.LittleEndian.Uint32(commit[4:]) {
-		return fmt.Errorf("%w at byte %d", errDamaged, from)
+		return fmt.Errorf("%w at byte %d", errCorruptSegment, from)
 	}
 	return nil
 }
@@ -246,7 +246,7 @@ func (b *segmentReader) skipZeros() error {
 		if _, err := b.file.Discard(len(block)); err != nil {
 			return err
 		}
-		b.at, b.left = b.at+int64(len(block)), b.left-int64(len(block))
+		b.at, b.rest = b.at+int64(len(block)), b.rest-int64(len(block))
 		b.sum = crc32.Update(b.sum, castagnoli, zeroBlock[:])
 	}
 	return nil
@@ -266,7 +266,7 @@ func inspectWAL(dir string) (found logSummary, err error) {
 			return found, err
 		}
 		tail := i == len(state.Segments)-1
-		if !tail && info.SealTime.IsZero() || !info.SealTime.IsZero() && !s.holds(info) {
+		if !tail && info.SealTime.IsZero() || !info.SealTime.IsZero() && !s.isComplete(info) {
 			return found, fmt.Errorf("%w: %s is missing entries", ErrCorruptDir, filepath.Join(dir, segment.FileName(info)))
 		}
 		if i > 0 && info.BaseIndex != state.Segments[i-1].MaxIndex+1 {
@@ -282,8 +282,8 @@ func inspectWAL(dir string) (found logSummary, err error) {
 	return found, nil
 }
 
-// holds reports whether a complete file has all its entries and its index.
-func (s segmentScan) holds(info types.SegmentInfo) bool {
+// isComplete reports whether a complete file has all its entries and its index.
+func (s segmentScan) isComplete(info types.SegmentInfo) bool {
 	return info.BaseIndex+s.entries > info.MaxIndex && s.index == info.IndexStart && s.index > 0
 }
 
@@ -293,7 +293,7 @@ func inspectMeta(path string) (state types.PersistentState, end uint64, found lo
 		return state, 0, found, errors.Join(fmt.Errorf("%w: %s is missing", ErrCorruptDir, path), err)
 	}
 	err = inspectFile(path, func(tx *bbolt.Tx) error {
-		if err := checkNoted(tx, metadb.StableBucket); err != nil {
+		if err := verifyChecksum(tx, metadb.StableBucket); err != nil {
 			return err
 		}
 		meta, stable := tx.Bucket([]byte(metadb.MetaBucket)), tx.Bucket([]byte(metadb.StableBucket))
@@ -308,7 +308,7 @@ func inspectMeta(path string) (state types.PersistentState, end uint64, found lo
 				*found.field(key) = binary.LittleEndian.Uint64(value)
 			}
 		}
-		if last := meta.Get(metaEnd); len(last) == 8 && isNoted(tx, stable) {
+		if last := meta.Get(lastIndexKey); len(last) == 8 && hasCurrentChecksum(tx, stable) {
 			end = binary.BigEndian.Uint64(last)
 		}
 		raw := meta.Get([]byte(metadb.MetaKey))
@@ -339,7 +339,7 @@ func scanFile(dir string, info types.SegmentInfo) (s segmentScan, err error) {
 		return s, err
 	}
 	s, err = scanSegment(file, min(stat.Size(), math.MaxUint32), info)
-	if errors.Is(err, errDamaged) {
+	if errors.Is(err, errCorruptSegment) {
 		return s, fmt.Errorf("%w: %s: %w", ErrCorruptDir, path, err)
 	}
 	return s, err
@@ -364,7 +364,7 @@ func (m *walMeta) repair(dir string) error {
 		return err
 	}
 	if s.torn {
-		if err := m.segments.clear(segment.FileName(*tail), s.end); err != nil {
+		if err := m.segments.zeroFrom(segment.FileName(*tail), s.end); err != nil {
 			return err
 		}
 	}
@@ -381,17 +381,17 @@ func (m *walMeta) repair(dir string) error {
 	return m.CommitState(state)
 }
 
-// clear overwrites a file with zeros from an offset to its end.
-func (s segments) clear(name string, from int64) error {
+// zeroFrom overwrites a file with zeros from an offset to its end.
+func (s segments) zeroFrom(name string, from int64) error {
 	file, err := s.OpenWriter(s.dir, name)
 	if err != nil {
 		return err
 	}
 	defer file.Close() //nolint:errcheck // it is synced
-	piece := make([]byte, 1<<16)
+	buf := make([]byte, 1<<16)
 	for {
-		n, err := file.ReadAt(piece, from)
-		if n > 0 && !allZero(piece[:n]) {
+		n, err := file.ReadAt(buf, from)
+		if n > 0 && !allZero(buf[:n]) {
 			if _, err := file.WriteAt(make([]byte, n), from); err != nil {
 				return err
 			}

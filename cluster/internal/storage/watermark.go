@@ -57,8 +57,8 @@ func (p progress) behind(other progress) bool {
 func (p progress) rolledBack(mark progress) bool { return p.term <= mark.term && p.behind(mark) }
 
 // readWatermark returns the zero value if there is no valid watermark.
-func (f Dir) readWatermark() progress {
-	raw, err := os.ReadFile(f.path(watermarkFile))
+func (d Dir) readWatermark() progress {
+	raw, err := os.ReadFile(d.path(watermarkFile))
 	if err != nil || len(raw) != progressBytes+crc32.Size ||
 		binary.BigEndian.Uint32(raw[progressBytes:]) != crc32.Checksum(raw[:progressBytes], castagnoli) {
 		return progress{}
@@ -67,11 +67,11 @@ func (f Dir) readWatermark() progress {
 }
 
 // checkWatermark compares the progress of the log store and the snapshots with the watermark.
-func (f Dir) checkWatermark(found progress) error {
-	found.index = max(found.index, f.newestSnapshot())
-	if mark := f.readWatermark(); found.rolledBack(mark) {
+func (d Dir) checkWatermark(found progress) error {
+	found.index = max(found.index, d.newestSnapshot())
+	if mark := d.readWatermark(); found.rolledBack(mark) {
 		return fmt.Errorf("%w: %s ends with %s, but the node had reached %s, so a file was truncated, deleted or replaced by an older copy",
-			ErrCorruptDir, f.dir, found, mark)
+			ErrCorruptDir, d.dir, found, mark)
 	}
 	return nil
 }
@@ -86,9 +86,9 @@ type watermark struct {
 }
 
 // openWatermark returns nil if the disk has no space for the file, because the node must still start.
-func (f Dir) openWatermark(log logAndVote) (_ *watermark, err error) {
-	defer ExplainPanic(f.dir, &err)()
-	w := &watermark{at: f.readWatermark(), snapshot: f.newestSnapshot()}
+func (d Dir) openWatermark(log raftStore) (_ *watermark, err error) {
+	defer ExplainPanic(d.dir, &err)()
+	w := &watermark{at: d.readWatermark(), snapshot: d.newestSnapshot()}
 	var found progress
 	if found.index, err = log.LastIndex(); err != nil {
 		return nil, err
@@ -97,13 +97,13 @@ func (f Dir) openWatermark(log logAndVote) (_ *watermark, err error) {
 	// The only error here is that of a key that was never set: Inspect has read both.
 	found.term, _ = log.GetUint64(KeyCurrentTerm)
 	found.voteTerm, _ = log.GetUint64(KeyLastVoteTerm)
-	w.file, err = os.OpenFile(f.path(watermarkFile), os.O_CREATE|os.O_WRONLY, 0o600)
+	w.file, err = os.OpenFile(d.path(watermarkFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
-	if found.rolledBack(w.at) && exists(f.path(IdentityFile)) {
+	if found.rolledBack(w.at) && exists(d.path(IdentityFile)) {
 		return w, nil // a recovery is reading the directory, and no node may start in it if that is declined
 	}
 	_ = w.file.Truncate(progressBytes + crc32.Size) // a file of another size would stay unreadable
@@ -138,7 +138,7 @@ func (w *watermark) update(change func(*progress)) error {
 	return errors.Join(err, w.file.Sync())
 }
 
-func (w *watermark) noteSnapshot(index uint64) error {
+func (w *watermark) recordSnapshot(index uint64) error {
 	return w.update(func(p *progress) { w.snapshot, p.index = max(w.snapshot, index), max(p.index, index) })
 }
 
@@ -151,18 +151,18 @@ func (w *watermark) close() error {
 }
 
 // StoreLog implements [raft.LogStore].
-func (o *openFiles) StoreLog(l *raft.Log) error { return o.StoreLogs([]*raft.Log{l}) }
+func (o *dirStore) StoreLog(l *raft.Log) error { return o.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements [raft.LogStore].
-func (o *openFiles) StoreLogs(ls []*raft.Log) error {
-	if err := o.logAndVote.StoreLogs(ls); err != nil || len(ls) == 0 {
+func (o *dirStore) StoreLogs(ls []*raft.Log) error {
+	if err := o.raftStore.StoreLogs(ls); err != nil || len(ls) == 0 {
 		return err
 	}
 	return o.mark.update(func(p *progress) { p.index = max(p.index, ls[len(ls)-1].Index) })
 }
 
 // DeleteRange implements [raft.LogStore].
-func (o *openFiles) DeleteRange(from, to uint64) error {
+func (o *dirStore) DeleteRange(from, to uint64) error {
 	err := o.mark.update(func(p *progress) {
 		if from <= p.index && p.index <= to {
 			p.index = max(max(from, 1)-1, o.mark.snapshot)
@@ -171,11 +171,11 @@ func (o *openFiles) DeleteRange(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	return o.logAndVote.DeleteRange(from, to)
+	return o.raftStore.DeleteRange(from, to)
 }
 
 // SetUint64 implements [raft.StableStore]. A term falls when an interrupted bootstrap is repeated.
-func (o *openFiles) SetUint64(key []byte, value uint64) error {
+func (o *dirStore) SetUint64(key []byte, value uint64) error {
 	set := func(to func(old uint64) uint64) error {
 		return o.mark.update(func(p *progress) {
 			if field := p.field(key); field != nil {
@@ -186,7 +186,7 @@ func (o *openFiles) SetUint64(key []byte, value uint64) error {
 	if err := set(func(old uint64) uint64 { return min(old, value) }); err != nil {
 		return err
 	}
-	if err := o.logAndVote.SetUint64(key, value); err != nil {
+	if err := o.raftStore.SetUint64(key, value); err != nil {
 		return err
 	}
 	return set(func(uint64) uint64 { return value })

@@ -10,8 +10,8 @@ import (
 )
 
 // votedStore opens a store with an identity, entries 1 to 10, term 7 and a vote in term 6.
-func votedStore(t *testing.T, log LogStore) (Dir, *openFiles) {
-	f := Dir{dir: filepath.Join(memoryDir(t), "n1"), log: log, segment: 16 * smallSegment}
+func votedStore(t *testing.T, kind LogStore) (Dir, *dirStore) {
+	f := Dir{dir: filepath.Join(memoryDir(t), "n1"), kind: kind, segment: 16 * smallSegment}
 	s, _ := mustOpen(t, f)
 	must(t, s.PutIdentity([]byte("n1")), s.StoreLogs(entries(1, 10, 1)), s.SetUint64(KeyCurrentTerm, 7), s.SetUint64(KeyLastVoteTerm, 6))
 	return f, s
@@ -46,14 +46,14 @@ func takeSnapshot(s Store, index uint64) error {
 
 func TestWatermarkRevealsALostWrite(t *testing.T) {
 	writes := map[string]func(Store) error{
-		"an entry":   func(s Store) error { return s.StoreLog(written(11, 1)) },
+		"an entry":   func(s Store) error { return s.StoreLog(testEntry(11, 1)) },
 		"a term":     func(s Store) error { return s.SetUint64(KeyCurrentTerm, 8) },
 		"a vote":     func(s Store) error { return s.SetUint64(KeyLastVoteTerm, 7) },
 		"a snapshot": func(s Store) error { return takeSnapshot(s, 20) },
 	}
-	onBothLogStores(t, func(t *testing.T, log LogStore) {
+	onBothLogStores(t, func(t *testing.T, kind LogStore) {
 		for name, write := range writes {
-			f, s := votedStore(t, log)
+			f, s := votedStore(t, kind)
 			older := killedCopy(t, f)
 			must(t, write(s))
 			if isRolledBack(t, killedCopy(t, f)) {
@@ -62,8 +62,8 @@ func TestWatermarkRevealsALostWrite(t *testing.T) {
 			if copyWatermark(t, f, older); !isRolledBack(t, older) {
 				t.Errorf("%s was lost unnoticed", name)
 			}
-			_, closeIt := mustOpen(t, older) // as a recovery does before it asks for confirmation
-			if closeIt(); !isRolledBack(t, older) {
+			_, closeStore := mustOpen(t, older) // as a recovery does before it asks for confirmation
+			if closeStore(); !isRolledBack(t, older) {
 				t.Errorf("%s: opening the directory has hidden the loss", name)
 			}
 		}
@@ -77,9 +77,9 @@ func TestWatermarkFollowsWhatRaftRemoves(t *testing.T) {
 		"an overruled log":        func(s Store) error { return errors.Join(takeSnapshot(s, 20), s.DeleteRange(1, 10)) },
 		"an unfinished bootstrap": func(s Store) error { return s.SetUint64(KeyCurrentTerm, 0) },
 	}
-	onBothLogStores(t, func(t *testing.T, log LogStore) {
+	onBothLogStores(t, func(t *testing.T, kind LogStore) {
 		for name, remove := range removals {
-			f, s := votedStore(t, log)
+			f, s := votedStore(t, kind)
 			before := killedCopy(t, f)
 			must(t, remove(s))
 			if isRolledBack(t, killedCopy(t, f)) {
@@ -97,9 +97,9 @@ func TestWatermarkFollowsWhatRaftRemoves(t *testing.T) {
 
 // A release without a watermark may run in the directory between two starts of this one.
 func TestWatermarkOfAnEarlierTermIsIgnored(t *testing.T) {
-	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		f, s := votedStore(t, log)
-		must(t, s.logAndVote.SetUint64(KeyCurrentTerm, 8), s.logAndVote.DeleteRange(8, 10))
+	onBothLogStores(t, func(t *testing.T, kind LogStore) {
+		f, s := votedStore(t, kind)
+		must(t, s.raftStore.SetUint64(KeyCurrentTerm, 8), s.raftStore.DeleteRange(8, 10))
 		upgraded := killedCopy(t, f)
 		if isRolledBack(t, upgraded) {
 			t.Fatal("the directory is refused")
