@@ -51,8 +51,11 @@ var importRules = []importRule{
 	{"participants/statements", "participants/input fsm/txn"},
 	// What both SQL drivers do alike.
 	{"participants/sqldriver", "participants participants/marker fsm/txn"},
-	{"participants/postgres", "participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
-	{"participants/mysql", "participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
+	// Each driver shares its error table with the library for applications.
+	{"participants/postgres/pgerr", ""},
+	{"participants/mysql/mysqlerr", ""},
+	{"participants/postgres", "participants/postgres/pgerr participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
+	{"participants/mysql", "participants/mysql/mysqlerr participants participants/input participants/marker participants/sqldriver participants/statements fsm/txn"},
 	{"participants/loopback/...", ""},
 	{"participants/participanttest/poll", ""},
 	// Commands start throwaway servers too.
@@ -83,8 +86,8 @@ var importRules = []importRule{
 	{"transport/access", "transport/certs participants/input"},
 	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
-	{"transport/branch/decreepg", "transport/branch transport/api/... participants/marker"},
-	{"transport/branch/decreesql", "transport/branch transport/client transport/api/... participants/marker"},
+	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/api/... participants/marker"},
+	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreegorm", "transport/branch/decreesql transport/client"},
 	// The tests of what both promise.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // How a prepared branch is ended. Where this instance prepared it that takes one trip,
@@ -74,7 +75,7 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 	} else {
 		_, err = s.exec(ctx, s.server.guard+verb+d.name.XID().String())
 	}
-	switch number := numberOf(err); {
+	switch number := mysqlerr.Number(err); {
 	case !s.current():
 		// What the previous primary did no longer counts. The row on the new one decides.
 		s.close()
@@ -83,7 +84,7 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 	case attached && s.misdirected:
 		// The branch stays prepared without its session, and the next attempt reconnects.
 		s.close()
-	case !s.dead && number != errUnknownXID && number != errXAState && number != errRolledBack:
+	case !s.dead && number != errUnknownXID && number != errXAState && number != mysqlerr.XARolledBack:
 		return false, fmt.Errorf("%s: %w", verb, readOnlyOr(err)) // it is as it was: a read-only server, a lock
 	case attached:
 		// The session's end detaches what may be left of the branch.
@@ -108,7 +109,7 @@ func (p *participant) takeToEnd(ctx context.Context) (*session, *pool, error) {
 
 // readOnlyOr is the error of the end of a branch, in words where it is that of the guard.
 func readOnlyOr(err error) error {
-	if numberOf(err) == errWrongValue {
+	if mysqlerr.Number(err) == errWrongValue {
 		return errReadOnly
 	}
 	return err
@@ -127,8 +128,8 @@ func (d *delivery) endElsewhere(ctx context.Context, verb string, seen branchSta
 		_, err := s.exec(ctx, s.server.guard+verb+d.name.XID().String())
 		return err
 	})
-	switch numberOf(err) {
-	case errUnknownXID, errRolledBack:
+	switch mysqlerr.Number(err) {
+	case errUnknownXID, mysqlerr.XARolledBack:
 		return d.explainMissing(ctx, seen)
 	}
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // class is a group of column types that need the same treatment of arguments.
@@ -108,7 +110,7 @@ func (c *columnCache) get(ctx context.Context, s *session, r relation, since tim
 	}
 	entry.read = time.Now()
 	columns, err := readColumns(ctx, s, r)
-	if err != nil && (numberOf(err) == 0 || passes(err)) {
+	if err != nil && (mysqlerr.Number(err) == 0 || mysqlerr.Retryable(err)) {
 		return nil, err
 	}
 	c.mu.Lock()

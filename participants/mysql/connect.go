@@ -17,6 +17,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -154,7 +155,7 @@ func (s *session) setVariables(ctx context.Context, variables map[string]string)
 	}
 	set := "SET " + strings.Join(assignments, ", ")
 	results, err := s.exec(ctx, set)
-	if number := numberOf(err); number != 0 || err == nil && len(results) != 1 {
+	if number := mysqlerr.Number(err); number != 0 || err == nil && len(results) != 1 {
 		return nil, fmt.Errorf("the server refused (error %d) to set one of these DSN parameters as a session variable: %s", number, strings.Join(names, ", "))
 	}
 	return setup{set}, err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -68,7 +69,7 @@ func (p *participant) killOwner(ctx context.Context, s *session, o marker.MySQLO
 func (p *participant) kill(ctx context.Context, s *session, connection uint64, unless string, args ...any) error {
 	p.log.Warn("killing a session that holds a decided branch", "connection", connection)
 	_, err := s.exec(ctx, unless+fmt.Sprintf("KILL %d", connection), args...)
-	switch numberOf(err) {
+	switch mysqlerr.Number(err) {
 	case errKillDenied:
 		return fmt.Errorf("connection %d holds the branch and belongs to another user: run KILL %[1]d as an administrator, use the same user everywhere, or GRANT %s ON *.* TO %s: %w",
 			connection, s.server.killRight, s.user(ctx), err)

@@ -5,12 +5,13 @@ import (
 	"strings"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // Error numbers of the servers that mean something of their own here. DESIGN.md has
 // the table.
 const (
-	errChanged         = 1020 // ER_CHECKREAD, as a deadlock: of MariaDB's innodb_snapshot_isolation
 	errManyConnections = 1040 // ER_CON_COUNT_ERROR
 	errNull            = 1048 // ER_BAD_NULL_ERROR, of a marker row: the fence is closed
 	errDuplicateKey    = 1062 // ER_DUP_ENTRY
@@ -19,8 +20,6 @@ const (
 	errNoSuchTable     = 1146 // ER_NO_SUCH_TABLE
 	errNoSavepoint     = 1178 // ER_CHECK_NOT_IMPLEMENTED
 	errUserConnections = 1203 // ER_TOO_MANY_USER_CONNECTIONS
-	errLockWait        = 1205 // ER_LOCK_WAIT_TIMEOUT
-	errDeadlock        = 1213 // ER_LOCK_DEADLOCK
 	errUserLimit       = 1226 // ER_USER_LIMIT_REACHED
 	errDenied          = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR
 	errWrongValue      = 1231 // ER_WRONG_VALUE_FOR_VAR
@@ -29,43 +28,23 @@ const (
 	errUnknownXID      = 1397 // ER_XAER_NOTA
 	errXAState         = 1399 // ER_XAER_RMFAIL
 	errXARights        = 1401 // ER_XAER_RMERR, MySQL's answer to XA RECOVER without XA_RECOVER_ADMIN
-	errRolledBack      = 1402 // ER_XA_RBROLLBACK
 	errDuplicateXID    = 1440 // ER_XAER_DUPID
 	errSignal          = 1644 // ER_SIGNAL_EXCEPTION
 	errOutOfRange      = 1690 // ER_DATA_OUT_OF_RANGE
 	errReadOnlyTx      = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
-	errNoWait          = 3572 // ER_LOCK_NOWAIT
-
-	errLockTableFull    = 1206 // ER_LOCK_TABLE_FULL
-	errInterrupted      = 1317 // ER_QUERY_INTERRUPTED
-	errXATimeout        = 1613 // ER_XA_RBTIMEOUT
-	errXADeadlock       = 1614 // ER_XA_RBDEADLOCK
-	errManyTransactions = 1637 // ER_TOO_MANY_CONCURRENT_TRXS
-	errStatementTime    = 1969 // ER_STATEMENT_TIMEOUT of MariaDB
-	errQueryTime        = 3024 // ER_QUERY_TIMEOUT of MySQL
 
 	errTableChanged = 1412 // ER_TABLE_DEF_CHANGED, after the snapshot was taken
 	errReprepare    = 1615 // ER_NEED_REPREPARE
 	errKilled       = 1927 // ER_CONNECTION_KILLED of MariaDB
 
-	connectionFailure    = "08S01" // the SQLSTATE of a shutdown and of network errors
-	serializationFailure = "40001" // the SQLSTATE that a procedure may SIGNAL
+	connectionFailure = "08S01" // the SQLSTATE of a shutdown and of network errors
 
 	errNotUndone = "1196" // ER_WARNING_NOT_COMPLETE_ROLLBACK, a warning
 )
 
-// numberOf is the server's error number, and 0 where err is not the server's.
-func numberOf(err error) uint16 {
-	var refused *mysql.MySQLError
-	if errors.As(err, &refused) {
-		return refused.Number
-	}
-	return 0
-}
-
 // atConnectionLimit reports whether the server refused a connection because too many are open.
 func atConnectionLimit(err error) bool {
-	number := numberOf(err)
+	number := mysqlerr.Number(err)
 	return number == errManyConnections || number == errUserConnections ||
 		number == errUserLimit && strings.Contains(err.Error(), "max_user_connections")
 }
@@ -73,7 +52,7 @@ func atConnectionLimit(err error) bool {
 // isReadOnly reports whether a read-only server refused a write, or failed the guard before the
 // end of a branch.
 func isReadOnly(err error) bool {
-	number := numberOf(err)
+	number := mysqlerr.Number(err)
 	return number == errPrevented && strings.Contains(err.Error(), "read-only") ||
 		number == errWrongValue && strings.Contains(err.Error(), "'autocommit'")
 }
@@ -81,22 +60,10 @@ func isReadOnly(err error) bool {
 // kinds are the reasons of a no in words, where the server's own are for people
 // who know the server.
 var kinds = map[uint16]string{
-	errDuplicateKey: "duplicate key",
-	errLockWait:     "lock timeout",
-	errDeadlock:     "deadlock",
-	errXAState:      "not allowed in a branch",
-}
-
-// passes reports whether what an error stands for is over with time, so that the same
-// statement may succeed in another transaction.
-func passes(err error) bool {
-	switch numberOf(err) {
-	case errLockWait, errNoWait, errDeadlock, errChanged, errLockTableFull, errManyTransactions, errInterrupted, errStatementTime, errQueryTime,
-		errRolledBack, errXATimeout, errXADeadlock:
-		return true
-	}
-	var refused *mysql.MySQLError
-	return errors.As(err, &refused) && string(refused.SQLState[:]) == serializationFailure
+	errDuplicateKey:          "duplicate key",
+	mysqlerr.LockWaitTimeout: "lock timeout",
+	mysqlerr.Deadlock:        "deadlock",
+	errXAState:               "not allowed in a branch",
 }
 
 // readMayPass reports whether a consistent read that the server has refused may succeed later.
@@ -105,7 +72,7 @@ func readMayPass(err error) bool {
 	if !errors.As(err, &refused) {
 		return false
 	}
-	return passes(err) || refused.Number == errTableChanged || refused.Number == errReprepare || refused.Number == errKilled ||
+	return mysqlerr.Retryable(err) || refused.Number == errTableChanged || refused.Number == errReprepare || refused.Number == errKilled ||
 		string(refused.SQLState[:]) == connectionFailure
 }
 
@@ -121,7 +88,7 @@ func signalled(err error) string {
 
 // reasonOf is a server's refusal for people.
 func reasonOf(err error) string {
-	if class, ok := kinds[numberOf(err)]; ok {
+	if class, ok := kinds[mysqlerr.Number(err)]; ok {
 		return class + ": " + err.Error()
 	}
 	return err.Error()

@@ -8,6 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -76,7 +77,7 @@ func (p *participant) raiseFence(ctx context.Context, cluster string, heard part
 			_, err := s.exec(ctx, p.sql.RaiseFence, cluster, heard.Epoch, int64(heard.Horizon))
 			return err
 		})
-		if n := numberOf(err); n != errLockWait && n != errDeadlock && n != errChanged || !sqldriver.Sleep(ctx, raisePause) {
+		if n := mysqlerr.Number(err); n != mysqlerr.LockWaitTimeout && n != mysqlerr.Deadlock && n != mysqlerr.RecordChanged || !sqldriver.Sleep(ctx, raisePause) {
 			return heard, err
 		}
 	}

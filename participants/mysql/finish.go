@@ -9,6 +9,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -183,8 +184,8 @@ func (d *delivery) awaitApplication(ctx context.Context, seen branchState) (ende
 // error, that another row is in the way.
 func (d *delivery) writeTombstone(ctx context.Context, reason string) (closed bool, err error) {
 	err = d.insertTombstone(ctx, d.name, reason)
-	switch numberOf(err) {
-	case errDuplicateKey, errLockWait, errDeadlock, errChanged, errNoWait:
+	switch mysqlerr.Number(err) {
+	case errDuplicateKey, mysqlerr.LockWaitTimeout, mysqlerr.Deadlock, mysqlerr.RecordChanged, mysqlerr.LockNoWait:
 		return false, nil
 	}
 	if err != nil {

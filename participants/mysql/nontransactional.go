@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -120,7 +121,7 @@ func (b *batch) checkNontransactional() {
 // may be wrong: Aria refuses savepoints even where it was only read, and temporary tables
 // count as well. The branch's rollback has the truth.
 func suspectsNontransactional(err error) bool {
-	number := numberOf(err)
+	number := mysqlerr.Number(err)
 	return number == errNoSavepoint || number == errOutOfRange && strings.Contains(err.Error(), "@@warning_count")
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -166,7 +167,7 @@ func (p *participant) withSession(ctx context.Context, work func(*session) error
 		return err
 	}
 	defer p.pool.put(s)
-	if err = work(s); numberOf(err) == errNoSuchTable {
+	if err = work(s); mysqlerr.Number(err) == errNoSuchTable {
 		return cmp.Or(p.checkTables(ctx, s), err)
 	}
 	if !s.current() {

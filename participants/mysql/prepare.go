@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -240,7 +241,7 @@ var errFenced = errors.New("the branch is fenced")
 // session back, and says why. After most errors the transaction lives on and could
 // even be prepared (1062, 1205); after a deadlock it is over, and XA END fails.
 func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal error) (participants.Vote, error) {
-	number := numberOf(refusal)
+	number := mysqlerr.Number(refusal)
 	taken, stays := number == errDuplicateXID && !begun(ctx, s, w), false
 	if !taken {
 		stays = p.undo(ctx, s, w.name.XID().String())
@@ -258,7 +259,7 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 	case stays:
 		refusal = fmt.Errorf("%w; and %w", refusal, errLeftBehind)
 	}
-	if number == errNull || number == errDuplicateKey || number == errLockWait {
+	if number == errNull || number == errDuplicateKey || number == mysqlerr.LockWaitTimeout {
 		// It may be the fence, or another row of the branch, that stood in the way.
 		vote, known, err := p.knownVote(ctx, w)
 		if err != nil || known {
@@ -268,11 +269,11 @@ func (p *participant) refuse(ctx context.Context, s *session, w *work, refusal e
 	reason := w.failedStatement(refusal) + reasonOf(refusal)
 	if own := signalled(refusal); own != "" { // it comes first, to be kept whole
 		reason = fmt.Sprintf("%s (%serror %d)", own, w.failedStatement(refusal), number)
-	} else if number == errLockWait {
+	} else if number == mysqlerr.LockWaitTimeout {
 		reason = fmt.Sprintf("%s%s (lock_timeout %s)", p.suspectLeftovers(ctx, w.Cluster), reason, time.Duration(p.cfg.LockTimeout))
 	}
 	vote := participants.No("%s", reason)
-	vote.Retry = passes(refusal) && !stays
+	vote.Retry = mysqlerr.Retryable(refusal) && !stays
 	return p.voteNo(ctx, w, vote)
 }
 
@@ -287,7 +288,7 @@ func begun(ctx context.Context, s *session, w *work) bool {
 // failedStatement names the statement that the server has refused, where it can only be
 // one.
 func (w *work) failedStatement(refusal error) string {
-	if numberOf(refusal) == 0 || len(w.statements) != 1 {
+	if mysqlerr.Number(refusal) == 0 || len(w.statements) != 1 {
 		return ""
 	}
 	return w.statements[0].String() + ": "
@@ -299,11 +300,11 @@ func (w *work) failedStatement(refusal error) string {
 // Where the server has done so by itself the id is free, and a copy of the branch may
 // have been prepared under it by now: that is not this session's to end.
 func (p *participant) undo(ctx context.Context, s *session, xid string) (stays bool) {
-	if _, err := s.exec(ctx, "XA END "+xid); s.dead || numberOf(err) == errXAState && strings.Contains(err.Error(), "NON-EXISTING") {
+	if _, err := s.exec(ctx, "XA END "+xid); s.dead || mysqlerr.Number(err) == errXAState && strings.Contains(err.Error(), "NON-EXISTING") {
 		return false
 	}
 	warnings, err := s.query(ctx, "XA ROLLBACK "+xid+";\nSHOW WARNINGS")
-	if err != nil && numberOf(err) != errRolledBack {
+	if err != nil && mysqlerr.Number(err) != mysqlerr.XARolledBack {
 		s.close()
 	}
 	return err == nil && s.leftBehind(ctx, warnings)
@@ -314,8 +315,8 @@ func (p *participant) undo(ctx context.Context, s *session, xid string) (stays b
 func (p *participant) voteNo(ctx context.Context, w *work, no participants.Vote) (participants.Vote, error) {
 	no, reason := sqldriver.Refused(no)
 	err := p.insertTombstone(ctx, w.name, reason)
-	switch numberOf(err) {
-	case errDuplicateKey, errLockWait, errNoWait:
+	switch mysqlerr.Number(err) {
+	case errDuplicateKey, mysqlerr.LockWaitTimeout, mysqlerr.LockNoWait:
 		return participants.Vote{}, fmt.Errorf("the branch was refused (%s), but another session has written its marker row", no.Reason)
 	}
 	if err != nil {

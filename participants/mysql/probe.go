@@ -16,6 +16,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -65,7 +66,7 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	switch tables := i.tables(ctx, r.Identity != ""); {
 	case tables == nil:
 		problems = append(problems, i.rehearse(ctx))
-	case numberOf(tables) != errPrevented || problems[0] == nil:
+	case mysqlerr.Number(tables) != errPrevented || problems[0] == nil:
 		problems = append(problems, tables) // of a read-only server the settings tell better
 	}
 	warnings, err = i.warnings(ctx)
@@ -219,7 +220,7 @@ func (i inspection) catalogue(ctx context.Context, tables nontransactionalTables
 			continue
 		}
 		stmt, err := i.users.conn.(driver.ConnPrepareContext).PrepareContext(ctx, e.SQL)
-		if numberOf(err) == 0 && err != nil {
+		if mysqlerr.Number(err) == 0 && err != nil {
 			return i.users.failed(err)
 		}
 		if err != nil {
@@ -275,7 +276,7 @@ func (i inspection) tables(ctx context.Context, registered bool) error {
 	}
 	for _, table := range create {
 		_, err := i.session.exec(ctx, table)
-		for numberOf(err) == errDeadlock { // with another node, which goes on
+		for mysqlerr.Number(err) == mysqlerr.Deadlock { // with another node, which goes on
 			_, err = i.session.exec(ctx, table)
 		}
 		if err != nil {

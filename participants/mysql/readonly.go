@@ -6,6 +6,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -48,7 +49,7 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 		return participants.Vote{}, err
 	} else if refusal != nil {
 		vote := participants.No("%v", refusal)
-		vote.Retry = passes(refusal)
+		vote.Retry = mysqlerr.Retryable(refusal)
 		return vote, nil
 	}
 	s.used, w.results = true, statements.Results{}
@@ -69,14 +70,14 @@ func (p *participant) read(ctx context.Context, s *session, w *work) (participan
 		switch {
 		case err != nil:
 			return participants.Vote{}, err
-		case numberOf(refusal) == errReadOnlyTx:
+		case mysqlerr.Number(refusal) == errReadOnlyTx:
 			return participants.Vote{}, errWrites
 		case isUnfit(refusal):
 		case refusal == nil:
 			refusal = st.expect(rows)
 		default:
 			vote := participants.No("%s: %s", st, reasonOf(refusal))
-			vote.Retry = passes(refusal)
+			vote.Retry = mysqlerr.Retryable(refusal)
 			return vote, nil
 		}
 		if refusal != nil {

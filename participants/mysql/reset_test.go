@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -90,7 +91,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 			}
 			next, _ = p.branchPool.take(withinPatience(t))
 			for _, gone := range []string{"SELECT * FROM " + quoteName(b.database) + ".leftover", "EXECUTE leftover"} {
-				if _, err := next.query(withinPatience(t), gone); numberOf(err) == 0 {
+				if _, err := next.query(withinPatience(t), gone); mysqlerr.Number(err) == 0 {
 					t.Errorf("%s, after %s: %v", gone, sql, err)
 				}
 			}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -104,7 +105,7 @@ func TestLockThatIsNotGiven(t *testing.T) {
 	if n, err := other.number(withinPatience(t), "SELECT GET_LOCK(?, 0)", s.owner.Lock); n != 1 || err != nil {
 		t.Fatalf("somebody else takes the lock: %d, %v", n, err)
 	}
-	if _, err := s.exec(withinPatience(t), again[len(again)-1]); numberOf(err) != errWrongValue {
+	if _, err := s.exec(withinPatience(t), again[len(again)-1]); mysqlerr.Number(err) != errWrongValue {
 		t.Errorf("the settings are taken without the lock: %v", err)
 	}
 }

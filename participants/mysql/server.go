@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // server is what MariaDB and MySQL do each in a way of its own. mariadb.go and mysql.go
@@ -158,7 +160,7 @@ func (i inspection) rights(ctx context.Context) error {
 	var problems []error
 	for _, r := range i.session.server.rights {
 		_, err := i.session.query(ctx, r.question)
-		if numberOf(err) == r.denied {
+		if mysqlerr.Number(err) == r.denied {
 			err = fmt.Errorf("%s, which requires a privilege: GRANT %s ON *.* TO %s", r.why, r.name, i.session.user(ctx))
 		}
 		problems = append(problems, err)

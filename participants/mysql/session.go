@@ -13,6 +13,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -165,7 +166,7 @@ var errNoRow = errors.New("the server returned no rows")
 // failed marks the session as spent, unless the server itself has refused, or the
 // library has sent nothing.
 func (s *session) failed(err error) error {
-	if err != nil && numberOf(err) == 0 && !errors.Is(err, driver.ErrSkip) {
+	if err != nil && mysqlerr.Number(err) == 0 && !errors.Is(err, driver.ErrSkip) {
 		s.dead = true
 	}
 	s.misdirected = s.misdirected || isReadOnly(err)
@@ -290,7 +291,7 @@ const rowCheck = "EXP(710 * ("
 
 // miscounted reports whether an error may be that of a check of rows.
 func miscounted(err error) bool {
-	return numberOf(err) == errOutOfRange && strings.Contains(strings.ToLower(err.Error()), "row_count()")
+	return mysqlerr.Number(err) == errOutOfRange && strings.Contains(strings.ToLower(err.Error()), "row_count()")
 }
 
 // upsert runs a statement that inserts what a query gives it, or changes rows that
@@ -337,7 +338,7 @@ func classify(err error) (refusal, trouble error) {
 	switch {
 	case err == nil:
 		return nil, nil
-	case numberOf(err) != 0, isUnfit(err):
+	case mysqlerr.Number(err) != 0, isUnfit(err):
 		return err, nil
 	case errors.Is(err, driver.ErrSkip):
 		// The library counts other placeholders than we do, or the text does not fit a

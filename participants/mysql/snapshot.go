@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -82,7 +83,7 @@ func (r *reader) step(ctx context.Context, run func(context.Context) (refusal, e
 		return err
 	case refusal == nil:
 		return nil
-	case numberOf(refusal) == errReadOnlyTx:
+	case mysqlerr.Number(refusal) == errReadOnlyTx:
 		return rejected(fmt.Errorf("a consistent read cannot write or lock rows: %w", refusal))
 	case readMayPass(refusal):
 		return errors.New(reasonOf(refusal))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -38,7 +39,7 @@ func missingTables(ctx context.Context, s *session, sql marker.MySQL) (names []s
 		table, sql string
 		args       []any
 	}{{"decree_branch", sql.Look, []any{""}}, {"decree_fence", sql.Fence, []any{""}}, {"decree_resource", sql.Identity, nil}} {
-		if _, err := s.query(ctx, read.sql, read.args...); numberOf(err) == errNoSuchTable {
+		if _, err := s.query(ctx, read.sql, read.args...); mysqlerr.Number(err) == errNoSuchTable {
 			names = append(names, read.table)
 		} else if err != nil {
 			return nil, err

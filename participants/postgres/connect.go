@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -146,7 +147,7 @@ func (p *participant) withOwnSession(ctx context.Context, call func(*session) er
 		return err
 	}
 	conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
-	if codeOf(err) == tooManyConnections && p.open.Load() > 0 {
+	if pgerr.Code(err) == tooManyConnections && p.open.Load() > 0 {
 		return p.withSession(ctx, call)
 	}
 	if err != nil {

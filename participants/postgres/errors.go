@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
 // The SQLSTATEs that are told apart from others of their class.
@@ -26,30 +27,16 @@ const (
 	internalError       = "XX000"
 	undefinedSchema     = "3F000"
 	notReady            = "55000" // prepared transactions are disabled, or this one is busy
-	lockNotAvailable    = "55P03" // the lock timeout
-	queryCanceled       = "57014" // by request, or the statement timeout
 	readOnlyTransaction = "25006"
 	notInEncoding       = "22P05"
 	notPermitted        = "42501"
 	invalidText         = "22P02" // of a value, such as a number
-	outOfMemory         = "53200" // too many prepared transactions, among others
 	tooManyConnections  = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
 	featureNotSupported = "0A000"
 	invalidStatement    = "26000" // no statement of that name in this session
 	duplicateStatement  = "42P05"
 	adminShutdown       = "57P01" // by pg_terminate_backend, or with the server
-	objectInUse         = "55006"
-	deferredConstraint  = "40002"
 )
-
-// codeOf is the server's SQLSTATE, empty where err is not the server's.
-func codeOf(err error) string {
-	var refused *pgconn.PgError
-	if errors.As(err, &refused) {
-		return refused.Code
-	}
-	return ""
-}
 
 // endsSession reports whether the server has ended the session with this error.
 func endsSession(e *pgconn.PgError) bool {
@@ -75,23 +62,8 @@ func toASCII(s string) string {
 // parsed, as they do where a pooler hands one session's messages to another's. It
 // says nothing about the statement: the connection is of no use.
 func outOfStep(err error) bool {
-	code := codeOf(err)
+	code := pgerr.Code(err)
 	return code == invalidStatement || code == duplicateStatement
-}
-
-// provesRollback reports whether an error of PREPARE TRANSACTION proves that nothing was
-// prepared. What the server complains about comes before the transaction is
-// durable; what happens to the session, or to the server, may come after.
-func provesRollback(e *pgconn.PgError) bool {
-	if endsSession(e) || len(e.Code) != 5 {
-		return false
-	}
-	switch e.Code[:2] {
-	case "0A", "21", "22", "23", "25", "2D", "34", "38", "39", "40", "42", "44", "53", "54", "55", "P0":
-		// 40003 says itself that it does not know.
-		return e.Code != "40003"
-	}
-	return false
 }
 
 // refusal is the vote for a statement that failed: the kind of failure, the
@@ -105,22 +77,8 @@ func refusal(what string, e *pgconn.PgError) participants.Vote {
 		reason = fmt.Sprintf("%s (raised by %s, SQLSTATE %s)", e.Message, what, e.Code)
 	}
 	vote := participants.No("%s", reason)
-	vote.Retry = passes(e.Code)
+	vote.Retry = pgerr.Retryable(e)
 	return vote
-}
-
-// passes reports whether what an SQLSTATE stands for is over with time, so that the same
-// statement may succeed in another transaction.
-func passes(code string) bool {
-	switch code {
-	case lockNotAvailable, queryCanceled, objectInUse:
-		return true
-	case deferredConstraint:
-		return false
-	}
-	// Deadlocks and serialization failures; and resources that have run out, such as the room
-	// for prepared transactions.
-	return strings.HasPrefix(code, "40") || strings.HasPrefix(code, "53")
 }
 
 // metLimit names the limit of the registration that a statement has met, where it is one.
@@ -128,9 +86,9 @@ func (s *session) metLimit(e *pgconn.PgError) string {
 	switch {
 	case e.Routine != "ProcessInterrupts": // such as NOWAIT
 		return ""
-	case e.Code == lockNotAvailable:
+	case e.Code == pgerr.LockNotAvailable:
 		return fmt.Sprintf(" exceeded the lock_timeout of %s", time.Duration(s.lockTimeout))
-	case e.Code == queryCanceled:
+	case e.Code == pgerr.QueryCanceled:
 		return fmt.Sprintf(" exceeded the statement_timeout of %s", time.Duration(s.statementTimeout))
 	}
 	return ""
@@ -148,17 +106,17 @@ var alternatives = map[string]string{
 
 func kindOf(e *pgconn.PgError) string {
 	switch e.Code {
-	case lockNotAvailable:
+	case pgerr.LockNotAvailable:
 		return "lock timeout"
-	case "40P01":
+	case pgerr.DeadlockDetected:
 		return "deadlock"
-	case "40001":
+	case pgerr.SerializationFailure:
 		return "serialization failure"
-	case queryCanceled:
+	case pgerr.QueryCanceled:
 		return "statement timeout"
 	case notPermitted:
 		return "insufficient privilege"
-	case outOfMemory:
+	case pgerr.OutOfMemory:
 		return "out of memory"
 	case notReady:
 		return "object not in prerequisite state; if prepared transactions are disabled, set max_prepared_transactions in postgresql.conf and restart"
@@ -181,7 +139,7 @@ func kindOf(e *pgconn.PgError) string {
 // explainFinish puts a failed COMMIT PREPARED or ROLLBACK PREPARED in words, for whoever
 // has to change something before it can succeed.
 func explainFinish(gid string, err error) error {
-	switch codeOf(err) {
+	switch pgerr.Code(err) {
 	case notPermitted:
 		return fmt.Errorf("this role is not allowed to finish %s: if the role that prepared it was dropped, use a superuser in the DSN until it has finished: %w", gid, err)
 	case featureNotSupported:
@@ -202,7 +160,7 @@ func explainConnect(dsn participants.Reference, err error) error {
 		own    setUpError
 	)
 	switch {
-	case codeOf(err) == tooManyConnections: // another host's refusal is beside the point
+	case pgerr.Code(err) == tooManyConnections: // another host's refusal is beside the point
 	case errors.As(err, &former):
 		return former.error
 	case errors.As(err, &own):

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -46,7 +47,7 @@ func (s *session) readTimeline(ctx context.Context) error {
 			s.timeline, err = strconv.ParseUint(a.rows[0].text(0), 16, 32)
 			return err
 		}
-		if !slices.Contains([]string{notPermitted, featureNotSupported, notReady, undefinedFunction, internalError}, codeOf(err)) || s.conn.IsClosed() {
+		if !slices.Contains([]string{notPermitted, featureNotSupported, notReady, undefinedFunction, internalError}, pgerr.Code(err)) || s.conn.IsClosed() {
 			return fmt.Errorf("read the server's timeline: %w", err)
 		}
 	}

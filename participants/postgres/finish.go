@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -68,7 +69,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool, error) {
 	s.unreplicated = false
 	tag, err := s.command(ctx, "COMMIT PREPARED '"+b.name.GID()+"'")
-	if codeOf(err) == notPermitted {
+	if pgerr.Code(err) == notPermitted {
 		tag, err = s.finishAsOwner(ctx, "COMMIT PREPARED", b.name.GID())
 	}
 	switch {
@@ -122,7 +123,7 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	if err != nil {
 		return false, err
 	}
-	if codeOf(answers[0].err) == notPermitted {
+	if pgerr.Code(answers[0].err) == notPermitted {
 		if _, err := s.finishAsOwner(ctx, "ROLLBACK PREPARED", b.name.GID()); !notPrepared(err) {
 			return false, err
 		}
@@ -156,7 +157,7 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 // may signal the other sessions of its login only as that login.
 func (p *participant) endWorker(ctx context.Context, s *session, b branch, end string) error {
 	_, err := s.query(ctx, end, b.name.PostgresLock())
-	if codeOf(err) != notPermitted || s.role == "none" {
+	if pgerr.Code(err) != notPermitted || s.role == "none" {
 		return err
 	}
 	batch := s.batch(ctx)
@@ -182,7 +183,7 @@ func tombstoneArgs(b branch, reason any) []any {
 }
 
 func tombstoneWritten(a answer) (bool, error) {
-	if codeOf(a.err) == lockNotAvailable {
+	if pgerr.Code(a.err) == pgerr.LockNotAvailable {
 		return false, nil // somebody has a row of the branch, and no lock on its name
 	}
 	return a.err == nil && a.tag.RowsAffected() == 1, a.err
@@ -208,13 +209,13 @@ func (p *participant) readEnd(ctx context.Context, s *session, b branch) (branch
 // notPrepared reports whether nothing of that name is prepared, or somebody else is
 // about to end it.
 func notPrepared(err error) bool {
-	code := codeOf(err)
+	code := pgerr.Code(err)
 	return code == undefinedObject || code == notReady
 }
 
 // explainKill says who can end a session that this role may not.
 func explainKill(err error) error {
-	if codeOf(err) == notPermitted {
+	if pgerr.Code(err) == notPermitted {
 		return fmt.Errorf("a session of another role is working on the branch, and this role cannot terminate it: GRANT pg_signal_backend TO this role, or wait: %w", err)
 	}
 	return err

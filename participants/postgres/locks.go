@@ -8,11 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -97,10 +96,6 @@ func (p *participant) runBranch(ctx context.Context, s *session, w work, run fun
 // errNoSlot says that the server rolled a branch back because max_prepared_transactions is reached.
 var errNoSlot = errors.New("max_prepared_transactions limit reached")
 
-func lacksSlot(e *pgconn.PgError) bool {
-	return e.Code == outOfMemory && e.Routine == "MarkAsPreparing"
-}
-
 // slotPause is how long a branch waits before it tries again for a prepared-transaction slot that
 // another participant or client may have freed. The end of one of this participant's own branches
 // wakes it sooner.
@@ -128,7 +123,7 @@ func (p *participant) refuseWithoutSlot(ctx context.Context, s *session, w work)
 	const advice = "raise max_prepared_transactions in postgresql.conf and restart the server"
 	if timeout := time.Duration(p.cfg.LockTimeout); !w.slotWanted.IsZero() && time.Since(w.slotWanted) >= timeout {
 		return participants.Conflict("prepare: no prepared-transaction slot became free within the lock_timeout of %s (SQLSTATE %s): %s",
-			timeout, outOfMemory, advice), nil
+			timeout, pgerr.OutOfMemory, advice), nil
 	}
 	a, err := s.query(ctx, `SELECT gid FROM pg_prepared_xacts`)
 	if err != nil {

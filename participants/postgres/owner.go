@@ -3,6 +3,8 @@ package postgres
 import (
 	"context"
 	"fmt"
+
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
 // PostgreSQL lets only a superuser or the role that prepared a transaction finish it. Membership in
@@ -28,7 +30,7 @@ func (s *session) finishAsOwner(ctx context.Context, command, gid string) (strin
 		return s.command(ctx, finish)
 	}
 	owner := a.rows[0]
-	if _, err := s.query(ctx, setRole, owner.text(0)); codeOf(err) == notPermitted {
+	if _, err := s.query(ctx, setRole, owner.text(0)); pgerr.Code(err) == notPermitted {
 		return "", fmt.Errorf("role %s prepared the branch, and the login %s cannot SET ROLE to it: %s", owner.text(1), owner.text(2), ownerAdvice(owner))
 	} else if err != nil {
 		return "", err

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -69,7 +70,7 @@ func (p *participant) withSession(ctx context.Context, call func(*session) error
 		if !lost && !replaced || try == maxTries || ctx.Err() != nil {
 			return err
 		}
-		if !replaced && codeOf(err) != adminShutdown {
+		if !replaced && pgerr.Code(err) != adminShutdown {
 			p.pool.Reset() // it is likely that all connections are lost
 		}
 	}
@@ -106,7 +107,7 @@ func (p *participant) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 // noteLimit reports whether the server refused a connection because of a limit. If so, callers
 // share the open connections for a while, and consistent reads give up theirs.
 func (p *participant) noteLimit(err error) bool {
-	if codeOf(err) != tooManyConnections {
+	if pgerr.Code(err) != tooManyConnections {
 		return false
 	}
 	p.readers.yield()

@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -161,7 +162,7 @@ func (p *participant) try(ctx context.Context, w work, run func(context.Context,
 			return context.Cause(ctx) // the branch may be prepared all the same; its abort finds it
 		}
 		if err == nil && vote.Kind == txn.VoteAbort {
-			if strings.Contains(vote.Reason, "(SQLSTATE "+lockNotAvailable+")") {
+			if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
 				s.rollback(ctx)
 				vote.Reason = suspectLeftovers(ctx, s, w.Cluster) + vote.Reason
 			}
@@ -188,7 +189,7 @@ func (p *participant) voteNo(ctx context.Context, s *session, b branch, no parti
 		return participants.Vote{}, err
 	}
 	switch closed, err := tombstoneWritten(answers[len(answers)-1]); {
-	case codeOf(err) == notInEncoding && !isASCII(no.Reason):
+	case pgerr.Code(err) == notInEncoding && !isASCII(no.Reason):
 		no.Reason = toASCII(no.Reason)
 		return p.voteNo(ctx, s, b, no)
 	case err != nil:
@@ -312,7 +313,7 @@ func (s *session) checkAnswers(begin, worked []answer, work []statement) (partic
 		case a.err == nil:
 		case !errors.As(a.err, &refused) || i != 1:
 			return participants.Vote{}, a.err
-		case marker.PostgresRefused(refused.Code, refused.TableName), refused.Code == lockNotAvailable:
+		case marker.PostgresRefused(refused.Code, refused.TableName), refused.Code == pgerr.LockNotAvailable:
 			return participants.Vote{}, errKnown
 		default:
 			return refusal("the marker row", refused), nil
@@ -354,8 +355,8 @@ func (s *session) checkAnswers(begin, worked []answer, work []statement) (partic
 func (p *participant) voteOf(ctx context.Context, s *session, w work, tag string, err error) (participants.Vote, error) {
 	var refused *pgconn.PgError
 	switch {
-	case errors.As(err, &refused) && provesRollback(refused):
-		if lacksSlot(refused) {
+	case errors.As(err, &refused) && pgerr.ProvesRollback(refused):
+		if pgerr.NoSlot(refused) {
 			return p.refuseWithoutSlot(ctx, s, w)
 		}
 		return refusal("prepare", refused), nil

@@ -14,6 +14,7 @@ import (
 
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/statements"
 )
 
@@ -155,7 +156,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 // controlRights says what to change where the server does not tell the role what
 // it is.
 func (s *session) controlRights(ctx context.Context, err error) error {
-	if codeOf(err) != notPermitted {
+	if pgerr.Code(err) != notPermitted {
 		return err
 	}
 	a, unnamed := s.query(ctx, "SELECT quote_ident(current_user)")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -87,7 +88,7 @@ func (p *participant) readerSession(ctx context.Context) (*session, error) {
 		switch {
 		case err == nil:
 			return s, nil
-		case codeOf(err) == tooManyConnections, errors.Is(err, errWritersFirst):
+		case pgerr.Code(err) == tooManyConnections, errors.Is(err, errWritersFirst):
 		case !atLimit || ctx.Err() == nil:
 			return nil, p.connectError(err)
 		}
@@ -112,7 +113,7 @@ func (p *participant) tryReaderSession(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
-	if codeOf(err) == tooManyConnections {
+	if pgerr.Code(err) == tooManyConnections {
 		return p.takeFromWriters(ctx)
 	}
 	if err != nil {

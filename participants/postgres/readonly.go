@@ -8,6 +8,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
 // A branch reads only if it leaves no effect, whatever its SQL looks like. Most of
@@ -76,7 +77,7 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 // only read.
 func writes(answers []answer) bool {
 	for _, a := range answers {
-		if codeOf(a.err) == readOnlyTransaction {
+		if pgerr.Code(a.err) == readOnlyTransaction {
 			return true
 		}
 	}

@@ -184,14 +184,3 @@ func TestConflictsMayBeTriedAgain(t *testing.T) {
 		}
 	}
 }
-
-func TestSQLStates(t *testing.T) {
-	for code, want := range map[string]bool{
-		"40001": true, "40P01": true, "55P03": true, "57014": true, "53200": true, "53100": true, "55006": true,
-		"40002": false, "23505": false, "23514": false, "P0001": false, "22003": false, "42P01": false, "55000": false,
-	} {
-		if passes(code) != want {
-			t.Errorf("%s: passes %t, want %t", code, !want, want)
-		}
-	}
-}

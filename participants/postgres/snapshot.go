@@ -13,6 +13,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 	"github.com/decree-tx/decree/participants/statements"
 )
@@ -130,7 +131,7 @@ func (r *reader) Snapshot(ctx context.Context) error {
 		open = openExport
 	}
 	results, err := r.s.conn.Exec(ctx, open).ReadAll()
-	switch code := codeOf(err); {
+	switch code := pgerr.Code(err); {
 	case !r.p.servers.Current(r.s.generation):
 		return errFailedOver
 	case code == notPermitted, code == featureNotSupported:

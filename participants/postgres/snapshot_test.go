@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
 const sumCounters = "SELECT coalesce(sum(n), 0) AS n FROM counter"
@@ -196,7 +197,7 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 	_, err = b.connect().Exec(t.Context(), "BEGIN; LOCK TABLE counter")
 	must(t, err)
 	_, err = readOnce(withinPatience(t), p, readOf(nil, "SET LOCAL lock_timeout = 10", sumCounters))
-	wantRetryable(t, err, lockNotAvailable)
+	wantRetryable(t, err, pgerr.LockNotAvailable)
 }
 
 func TestCanceledReadStopsItsQuery(t *testing.T) {

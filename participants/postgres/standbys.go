@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -33,7 +34,7 @@ func (s *session) readReplication(ctx context.Context) (replication, error) {
 	b.query(`SELECT r.application_name, coalesce(r.state, 'streaming') IN ('streaming', 'stopping'), a.datid IS NULL` +
 		` FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE r.application_name <> 'pg_basebackup'`)
 	answers, err := sendAll(b)
-	if codeOf(err) == notPermitted {
+	if pgerr.Code(err) == notPermitted {
 		return replication{}, nil // an administrator has revoked access to the views
 	}
 	if err != nil {

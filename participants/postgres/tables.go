@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -43,7 +44,7 @@ func (p *participant) checkTables(ctx context.Context, s *session) error {
 // explainTables replaces an error about an unknown table with one that names all
 // missing marker tables and the fix.
 func (p *participant) explainTables(ctx context.Context, s *session, err error) error {
-	if code := codeOf(err); code != undefinedTable && code != undefinedSchema || s.conn.TxStatus() != idle {
+	if code := pgerr.Code(err); code != undefinedTable && code != undefinedSchema || s.conn.TxStatus() != idle {
 		return err
 	}
 	return cmp.Or(p.checkTables(ctx, s), err)

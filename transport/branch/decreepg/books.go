@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -101,10 +102,8 @@ var errForgotten = errors.New("the branch's record was deleted concurrently")
 // again reports whether an attempt that failed left nothing and may go better the
 // next time: it lost to a deadlock or a concurrent update, or its end is not known.
 func again(err error) bool {
-	const serializationFailure, deadlockDetected = "40001", "40P01"
-	var answer *pgconn.PgError
-	if errors.As(err, &answer) {
-		return answer.Code == serializationFailure || answer.Code == deadlockDetected
+	if code := pgerr.Code(err); code != "" {
+		return code == pgerr.SerializationFailure || code == pgerr.DeadlockDetected
 	}
 	return errors.Is(err, errLost) || errors.Is(err, errForgotten)
 }

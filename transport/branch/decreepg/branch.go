@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -71,8 +72,8 @@ func Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch, error) {
 //   - If f or one of its statements fails, or the database refuses to prepare, the
 //     branch is rolled back and the vote is No, with the reason. If f panics, the
 //     branch is rolled back and the panic continues.
-//   - After a deadlock or a lock timeout (see [Config]), the vote is a
-//     [branch.Conflict], so the transaction can be retried.
+//   - After a deadlock, a timeout (see [Config]), a serialization failure or a lack of
+//     server resources, the vote is a [branch.Conflict], so the transaction can be retried.
 //   - If Run returns an error, there is no vote. Abort the transaction, or commit it
 //     without this vote, which decree counts as a no.
 func Run(ctx context.Context, db DB, e branch.Enlistment, f func(context.Context, pgx.Tx) error) (branch.Vote, error) {
@@ -198,29 +199,28 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		return branch.Yes(), nil
 	case errors.Is(err, pgx.ErrTxCommitRollback):
 		return branch.No("the database rolled back instead of preparing"), nil
-	case errors.As(err, &answer) && certain(answer):
+	case errors.As(err, &answer) && pgerr.ProvesRollback(answer):
 		return no(fmt.Sprintf("the database refused to prepare: %s (%s)", answer.Message, answer.Code), err), nil
 	default:
 		return branch.Vote{}, fmt.Errorf("%w: %w", ErrAmbiguous, err)
 	}
 }
 
-// no is the vote of a branch that failed. It is retryable if other transactions were the cause.
+// no returns the vote of a branch that failed. The vote is retryable if the cause is transient.
 func no(reason string, cause error) branch.Vote {
-	var answer *pgconn.PgError
-	if errors.As(cause, &answer) {
-		switch {
-		case answer.Code == "55P03":
-			return branch.Conflict("lock timeout, possibly a deadlock across databases: %s", reason)
-		case answer.Code == "40P01":
-			return branch.Conflict("deadlock in the database: %s", reason)
-		case answer.Code == "40001":
-			return branch.Conflict("serialization failure: %s", reason)
-		case answer.Code == "53200" && answer.Routine == "MarkAsPreparing":
-			return branch.Conflict("max_prepared_transactions is reached: %s", reason)
-		}
+	switch code := pgerr.Code(cause); {
+	case !pgerr.Retryable(cause):
+		return branch.No("%s", reason)
+	case code == pgerr.LockNotAvailable:
+		reason = "lock timeout, possibly a deadlock across databases: " + reason
+	case code == pgerr.DeadlockDetected:
+		reason = "deadlock in the database: " + reason
+	case code == pgerr.SerializationFailure:
+		reason = "serialization failure: " + reason
+	case pgerr.NoSlot(cause):
+		reason = "max_prepared_transactions is reached: " + reason
 	}
-	return branch.No("%s", reason)
+	return branch.Conflict("%s", reason)
 }
 
 // What the server tells, with each answer, of the transaction that it is in.
@@ -233,21 +233,6 @@ const (
 var errEnded = errors.New("a statement in the function ended the transaction; earlier changes may have been committed")
 
 func (b *Branch) status() byte { return b.inner.Conn().PgConn().TxStatus() }
-
-// certain reports whether an error to PREPARE says that the transaction was rolled
-// back. A session that was ended, or told to stop, or whose server is in trouble
-// itself, has perhaps answered for a statement that was carried out.
-func certain(answer *pgconn.PgError) bool {
-	if answer.SeverityUnlocalized != "ERROR" || len(answer.Code) != len("00000") {
-		return false
-	}
-	switch answer.Code[:2] {
-	case "08", "57", "58", "F0", "XX": // the connection, an operator, the system, its files, a fault
-		return false
-	}
-	const completionUnknown = "40003"
-	return answer.Code != completionUnknown
-}
 
 // Rollback rolls back the branch. There is no need to notify decree, because a branch
 // without a vote counts as a no. After Prepare, Rollback does nothing.
@@ -306,8 +291,7 @@ type guarded struct {
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
 	const alreadyFailed = "25P02"
 	tag, err := g.Tx.Exec(ctx, sql, args...)
-	var answer *pgconn.PgError
-	if !errors.As(err, &answer) || answer.Code != alreadyFailed {
+	if pgerr.Code(err) != alreadyFailed {
 		g.failure = err
 	}
 	return tag, err

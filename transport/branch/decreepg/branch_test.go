@@ -23,6 +23,9 @@ func TestNoLeavesNothing(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
 	s.Exec("CREATE TABLE part (item text REFERENCES item DEFERRABLE INITIALLY DEFERRED)")
+	s.Exec("CREATE TABLE audited (item text)")
+	s.Exec("CREATE FUNCTION veto() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'vetoed' USING ERRCODE = 'U0001'; END $$")
+	s.Exec("CREATE CONSTRAINT TRIGGER veto AFTER INSERT ON audited INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION veto()")
 	for name, c := range map[string]struct {
 		work func(context.Context, pgx.Tx) error
 		says string
@@ -39,6 +42,10 @@ func TestNoLeavesNothing(t *testing.T) {
 			_, err := tx.Exec(ctx, "INSERT INTO part VALUES ('nothing')")
 			return err
 		}, "foreign key"},
+		"a deferred trigger raises its own SQLSTATE": {func(ctx context.Context, tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, "INSERT INTO audited VALUES ('a')")
+			return err
+		}, "vetoed (U0001)"},
 		"a temporary table": {func(ctx context.Context, tx pgx.Tx) error {
 			_, err := tx.Exec(ctx, "CREATE TEMP TABLE mine ON COMMIT DROP AS SELECT 1")
 			return err

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -83,7 +84,7 @@ var errLost = errors.New("the response to a commit was lost")
 // again reports whether an attempt that failed left nothing and may go better the
 // next time: it lost to a deadlock, or its end is not known.
 func again(err error) bool {
-	return rolledBack(err) || errors.Is(err, errLost)
+	return mysqlerr.EndsTransaction(err) || errors.Is(err, errLost)
 }
 
 // wait sleeps for about d, so that those who met do not meet again.
@@ -153,12 +154,12 @@ func (t *transaction) open(ctx context.Context, name branch.Branch) (page branch
 	if _, err := t.conn.ExecContext(ctx, "SAVEPOINT decree_tcc"); err != nil {
 		return page, err
 	}
-	if t.session, err = openSession(ctx, t.conn, rolledBack); err != nil {
+	if t.session, err = openSession(ctx, t.conn, mysqlerr.EndsTransaction); err != nil {
 		return page, err
 	}
 	page.Tx = t.session.tx
 	page.Undo = func(ctx context.Context) error {
-		if err := t.finishSession(); rolledBack(err) {
+		if err := t.finishSession(); mysqlerr.EndsTransaction(err) {
 			return err
 		}
 		t.lost = nil // what the function made of its work is over
@@ -242,7 +243,7 @@ func (t *transaction) commit(ctx context.Context) error {
 	case err == nil:
 		t.ended = true
 		return t.conn.Close()
-	case answered(err):
+	case mysqlerr.Number(err) != 0:
 		return err
 	default:
 		t.ended = true

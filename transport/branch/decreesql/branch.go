@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/decree-tx/decree/participants/marker"
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
 
@@ -78,8 +79,8 @@ func Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Branch, error
 //   - If f or one of its statements fails, or the database refuses to prepare, the
 //     branch is rolled back and the vote is No, with the reason. If f panics, the
 //     branch is rolled back and the panic continues.
-//   - After a deadlock or a lock timeout (see [Config]), the vote is a
-//     [branch.Conflict], so the transaction can be retried.
+//   - After a deadlock, a timeout (see [Config]), a serialization failure or a lack of
+//     server resources, the vote is a [branch.Conflict], so the transaction can be retried.
 //   - If Run returns an error, there is no vote. Abort the transaction, or commit it
 //     without this vote, which decree counts as a no.
 func Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func(context.Context, *sql.Tx) error) (branch.Vote, error) {
@@ -237,7 +238,7 @@ func (b *Branch) explainDuplicate(ctx context.Context, text marker.MySQL, name m
 // refusal gives the errors of a branch's first statements their meaning.
 func refusal(err error) error {
 	switch {
-	case is(err, xaDuplicate), is(err, lockWaitTimeout):
+	case is(err, xaDuplicate, mysqlerr.LockWaitTimeout):
 		return ErrTaken
 	case is(err, noSuchTable, unknownDatabase, accessDenied, tableAccessDenied):
 		return fmt.Errorf("%w: %w", ErrUnmarked, err)
@@ -292,13 +293,13 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA END "+b.xid); err != nil {
 		b.abandon(ctx)
-		return branch.No("the database refused to end the branch: %v", err), nil
+		return no("the database refused to end the branch: "+err.Error(), err), nil
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA PREPARE "+b.xid); err != nil {
 		// A session that keeps nothing may have nothing left to roll back, and would end
 		// what another has prepared under the same id.
 		if b.keeps && b.rollback(ctx) == nil {
-			return branch.No("the database refused to prepare: %v", err), nil
+			return no("the database refused to prepare: "+err.Error(), err), nil
 		}
 		b.discard()
 		return branch.Vote{}, fmt.Errorf("%w: %w", ErrAmbiguous, err)
@@ -312,17 +313,19 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	return branch.Yes(), nil
 }
 
-// no is the vote of a branch that failed. It is retryable if other transactions were the cause.
+// no returns the vote of a branch that failed. The vote is retryable if the cause is transient.
 func no(reason string, cause error) branch.Vote {
 	switch {
-	case is(cause, lockWaitTimeout, lockNotFree):
-		return branch.Conflict("lock timeout, possibly a deadlock across databases: %s", reason)
-	case is(cause, deadlock):
-		return branch.Conflict("deadlock in the database: %s", reason)
-	case is(cause, recordChanged):
-		return branch.Conflict("serialization failure: %s", reason)
+	case !mysqlerr.Retryable(cause):
+		return branch.No("%s", reason)
+	case is(cause, mysqlerr.LockWaitTimeout, mysqlerr.LockNoWait):
+		reason = "lock timeout, possibly a deadlock across databases: " + reason
+	case is(cause, mysqlerr.Deadlock):
+		reason = "deadlock in the database: " + reason
+	case is(cause, mysqlerr.RecordChanged):
+		reason = "serialization failure: " + reason
 	}
-	return branch.No("%s", reason)
+	return branch.Conflict("%s", reason)
 }
 
 // awaitDetached waits until the session that prepared the branch has ended, so that

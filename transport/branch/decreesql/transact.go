@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -184,7 +185,7 @@ func (b *blockBranch) begin(ctx context.Context) (err error) {
 	if err := b.exec(ctx, append([]string{"BEGIN"}, b.sql.GetBegin()...)); err != nil {
 		return err
 	}
-	if b.session, err = openSession(ctx, b.conn, rolledBack); err != nil {
+	if b.session, err = openSession(ctx, b.conn, mysqlerr.EndsTransaction); err != nil {
 		return err
 	}
 	b.session.savepoints = true
