@@ -35,10 +35,10 @@ func (n *Node) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	}
 }
 
-// audited is the command that carries out an action and puts it on the audit trail. Where there
+// withAudit is the command that carries out an action and puts it on the audit trail. Where there
 // is nobody to be named, or no trail yet because the cluster is being upgraded, it is the bare
 // command, which is nil for a Note.
-func (n *Node) audited(a fsm.Audited) fsm.Command {
+func (n *Node) withAudit(a fsm.Audited) fsm.Command {
 	if a.Who == "" {
 		return a.Command
 	}
@@ -54,7 +54,7 @@ func (n *Node) audited(a fsm.Audited) fsm.Command {
 // the membership, and blocks until that is applied here. Call it before the action, on the
 // leader. Errors are those of a coordinator.Log.
 func (n *Node) Note(ctx context.Context, by fsm.Operator, action, target, detail string) error {
-	c := n.audited(fsm.Audited{Who: by.Who, Why: by.Why, Action: action, Target: target, Detail: detail})
+	c := n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: action, Target: target, Detail: detail})
 	if c == nil {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (n *Node) PutParticipant(ctx context.Context, by fsm.Operator, r participan
 // DeleteParticipant removes one that no unfinished transaction touches; it
 // answers fsm.ErrUnknownParticipant and fsm.ErrParticipantInUse.
 func (n *Node) DeleteParticipant(ctx context.Context, by fsm.Operator, name string) error {
-	_, err := n.propose(ctx, n.audited(fsm.Audited{
+	_, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "delete participant", Target: name, Command: fsm.DeleteParticipant{Name: name},
 	}))
 	return err
@@ -135,30 +135,30 @@ func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.P
 
 // put writes a registration, on the audit trail. gone is the identity of a resource that it
 // replaces; the state machine needs to know of that only where something is owed.
-func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registration, gone string) (participants.Registration, error) {
+func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registration, replacedIdentity string) (participants.Registration, error) {
 	p := fsm.Participant{Name: r.Name, Driver: r.Driver, Config: r.Config, Identity: r.Identity, Mode: r.Mode}
 	action, detail := "put participant", "driver "+p.Driver
-	if gone != "" {
-		action, detail = "replace participant", detail+", replacing "+gone
+	if replacedIdentity != "" {
+		action, detail = "replace participant", detail+", replacing "+replacedIdentity
 	}
-	result, err := n.propose(ctx, n.audited(fsm.Audited{
+	result, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: action, Target: p.Name, Detail: detail,
-		Command: fsm.PutParticipant{Participant: p, Replaces: gone != "" && n.Machine.OpenAt(p.Name) > 0},
+		Command: fsm.PutParticipant{Participant: p, Replaces: replacedIdentity != "" && n.Machine.OpenAt(p.Name) > 0},
 	}))
 	if err != nil || result.Participant == nil {
 		return participants.Registration{}, err
 	}
 	put := registration(*result.Participant)
-	put.Warnings = append(r.Warnings, n.leftovers(ctx, put.Name)...)
+	put.Warnings = append(r.Warnings, n.leftoverWarnings(ctx, put.Name)...)
 	return put, nil
 }
 
 // leftoversTimeout bounds the search for leftovers, which only yields a warning.
 const leftoversTimeout = 3 * time.Second
 
-// leftovers warns of what other clusters have prepared in a resource. The operator who
+// leftoverWarnings warns of what other clusters have prepared in a resource. The operator who
 // registers it may know that such a cluster is gone.
-func (n *Node) leftovers(ctx context.Context, participant string) []string {
+func (n *Node) leftoverWarnings(ctx context.Context, participant string) []string {
 	ctx, cancel := context.WithTimeout(ctx, leftoversTimeout)
 	defer cancel()
 	found, err := n.Coordinator.Leftovers(ctx, participant)
@@ -172,13 +172,13 @@ func (n *Node) leftovers(ctx context.Context, participant string) []string {
 // state after it. Errors are those of coordinator.Coordinator.Resolve, and fsm.ErrLevel
 // where not all nodes are upgraded.
 func (n *Node) Resolve(ctx context.Context, by fsm.Operator, command txn.Resolve) (*txn.Transaction, error) {
-	fate := "committed"
+	outcome := "committed"
 	if command.As == txn.Abort {
-		fate = "aborted"
+		outcome = "aborted"
 	}
 	tx, err := n.Coordinator.Resolve(ctx, fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "resolve branch", Target: command.ID.String(),
-		Detail: fmt.Sprintf("branch %d as %s", command.Branch, fate), Command: command,
+		Detail: fmt.Sprintf("branch %d as %s", command.Branch, outcome), Command: command,
 	})
 	return tx, n.explainLevel(err)
 }
@@ -187,7 +187,7 @@ func (n *Node) Resolve(ctx context.Context, by fsm.Operator, command txn.Resolve
 // are fsm.ErrGroupStays, fsm.ErrTooLateForGroup, fsm.ErrLevel where not all nodes are
 // upgraded, and those of a coordinator.Log.
 func (n *Node) SetGroup(ctx context.Context, by fsm.Operator, g group.Group) error {
-	_, err := n.propose(ctx, n.audited(fsm.Audited{
+	_, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "set group", Target: g.String(), Command: fsm.SetGroup{Group: g},
 	}))
 	return err
@@ -197,6 +197,6 @@ func (n *Node) SetGroup(ctx context.Context, by fsm.Operator, g group.Group) err
 // see fsm.AcceptKeys. Errors are fsm.ErrLevel where not all nodes are upgraded, and those of a
 // coordinator.Log.
 func (n *Node) AcceptKeys(ctx context.Context, by fsm.Operator) error {
-	_, err := n.propose(ctx, n.audited(fsm.Audited{Who: by.Who, Why: by.Why, Action: "accept keys", Command: fsm.AcceptKeys{}}))
+	_, err := n.propose(ctx, n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: "accept keys", Command: fsm.AcceptKeys{}}))
 	return err
 }

@@ -89,7 +89,7 @@ func startBench(b testing.TB, nodes int, memory bool) *Node {
 		go func() {
 			n, err := Open(context.Background(), Config{
 				Cluster: net.Config(id),
-				Drivers: participants.Drivers{"instant": instant{}, "mute": mute{}},
+				Drivers: participants.Drivers{"instant": instant{}, "unresponsive": unresponsive{}},
 				Logger:  hclog.NewNullLogger(),
 			})
 			if err != nil {
@@ -151,7 +151,7 @@ func BenchmarkApply(b *testing.B) {
 		b.Run("disks="+disks, func(b *testing.B) {
 			net := clustertest.New(b, clustertest.Options{
 				Memory: disks == "memory",
-				FSM:    func(string) raft.FSM { return idle{} },
+				FSM:    func(string) raft.FSM { return noopFSM{} },
 			})
 			leader := net.WaitLeader()
 			var took []time.Duration
@@ -169,27 +169,27 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-// idle is a state machine that does nothing.
-type idle struct{ raft.FSM }
+// noopFSM is a state machine that does nothing.
+type noopFSM struct{ raft.FSM }
 
-func (idle) Apply(*raft.Log) any { return nil }
-func (idle) ApplyBatch(logs []*raft.Log) []any {
+func (noopFSM) Apply(*raft.Log) any { return nil }
+func (noopFSM) ApplyBatch(logs []*raft.Log) []any {
 	return make([]any, len(logs))
 }
 
-// mute is a participant that never answers a prepare, whichever way it is asked.
-type mute struct{ instant }
+// unresponsive is a participant that never answers a prepare, whichever way it is asked.
+type unresponsive struct{ instant }
 
-func (mute) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
-	return mute{}, nil
+func (unresponsive) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {
+	return unresponsive{}, nil
 }
 
-func (mute) Prepare(ctx context.Context, _ participants.Branch) (participants.Vote, error) {
+func (unresponsive) Prepare(ctx context.Context, _ participants.Branch) (participants.Vote, error) {
 	<-ctx.Done()
 	return participants.Vote{}, ctx.Err()
 }
 
-func (mute) Start(c participants.Call, _ participants.Listener) (participants.Started, bool) {
+func (unresponsive) Start(c participants.Call, _ participants.Listener) (participants.Started, bool) {
 	return canceled{}, c.Kind == txn.PrepareBranch
 }
 

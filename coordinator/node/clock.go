@@ -29,11 +29,11 @@ const (
 // reached. An error means that no majority responded.
 func (n *Node) epochTime(ctx context.Context) (txn.Time, error) {
 	state := n.Machine.Cluster()
-	observed, sure := n.clock.now()
+	observed, confirmed := n.clock.now()
 	// The cluster that a restore replaced may have been ahead of all wall clocks.
 	known := max(observed, state.Now, state.Restored.Until.Add(-txn.MaxSkew))
 	wall := txn.Time(n.cfg.Wall().UnixNano())
-	if ahead := wall.Sub(known); ahead <= clockTolerance && (sure || ahead >= -clockTolerance) {
+	if ahead := wall.Sub(known); ahead <= clockTolerance && (confirmed || ahead >= -clockTolerance) {
 		return max(wall, known), nil
 	}
 	majority, err := n.Cluster.MajorityClock(ctx, clockTolerance)
@@ -45,7 +45,7 @@ func (n *Node) epochTime(ctx context.Context) (txn.Time, error) {
 		n.logger.Warn("ignoring this node's wall clock because a majority of the nodes does not confirm it; compare the clocks with decree doctor", "offset", off)
 	}
 	switch ahead := agreed.Sub(known); {
-	case sure && ahead > n.cfg.Retention/2:
+	case confirmed && ahead > n.cfg.Retention/2:
 		// The cluster was not off, so the clocks may share a wrong time source.
 		n.logger.Warn("ignoring the wall clocks because they are too far ahead of cluster time; if they are correct, restart all nodes", "ahead", ahead)
 		return known, nil
@@ -71,19 +71,21 @@ type clock struct {
 	observed bool          // there is an offset
 }
 
-func newClock(asleep func() time.Duration) *clock { return &clock{watch: startWatch(asleep)} }
+func newClock(suspendedTime func() time.Duration) *clock {
+	return &clock{watch: startStopwatch(suspendedTime)}
+}
 
 // observe takes the cluster time of an entry that is applied now.
 func (c *clock) observe(t txn.Time) {
 	now := c.watch.elapsed()
-	lead := t.Sub(txn.Time(now))
+	offset := t.Sub(txn.Time(now))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case !c.observed, lead > c.offset+observationSlack:
-		c.observed, c.offset, c.since, c.last = true, lead, now, now
-	case lead >= c.offset-observationSlack:
-		c.offset, c.last = max(c.offset, lead), now
+	case !c.observed, offset > c.offset+observationSlack:
+		c.observed, c.offset, c.since, c.last = true, offset, now, now
+	case offset >= c.offset-observationSlack:
+		c.offset, c.last = max(c.offset, offset), now
 	}
 }
 
@@ -99,13 +101,15 @@ func (c *clock) now() (txn.Time, bool) {
 // clock stands still then, and a leader that woke up after a night would refuse every new txid
 // as one from the future.
 type stopwatch struct {
-	asleep func() time.Duration // in all, since the machine was started
-	began  time.Time
-	before time.Duration // asleep until then
+	suspendedTime    func() time.Duration // in all, since the machine was started
+	began            time.Time
+	suspendedAtStart time.Duration // asleep until then
 }
 
-func startWatch(asleep func() time.Duration) stopwatch {
-	return stopwatch{asleep: asleep, began: time.Now(), before: asleep()}
+func startStopwatch(suspendedTime func() time.Duration) stopwatch {
+	return stopwatch{suspendedTime: suspendedTime, began: time.Now(), suspendedAtStart: suspendedTime()}
 }
 
-func (s stopwatch) elapsed() time.Duration { return time.Since(s.began) + s.asleep() - s.before }
+func (s stopwatch) elapsed() time.Duration {
+	return time.Since(s.began) + s.suspendedTime() - s.suspendedAtStart
+}

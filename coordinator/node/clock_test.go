@@ -21,59 +21,58 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestClockHears(t *testing.T) {
+func TestClockIsConfirmedOnlyByALiveLeader(t *testing.T) {
 	const day = 24 * time.Hour
 	present := func() txn.Time { return txn.Time(time.Now().UnixNano()) }
 	for _, tt := range []struct {
-		name  string
-		play  func(c *clock)
-		want  bool
-		drift time.Duration // of what it tells, behind the present
+		name    string
+		observe func(c *clock)
+		want    bool
 	}{
-		{"nothing", func(*clock) {}, false, 0},
+		{"nothing", func(*clock) {}, false},
 		{"a replay", func(c *clock) {
 			for i := range 100 {
 				c.observe(present().Add(time.Duration(i)*time.Minute - day))
 			}
-		}, false, 0},
+		}, false},
 		{"a live leader", func(c *clock) {
 			for range 3 {
 				c.observe(present())
 				time.Sleep(retentionInterval)
 			}
-		}, true, 0},
+		}, true},
 		{"a replay, then a live leader for a moment", func(c *clock) {
 			c.observe(present().Add(-day))
 			time.Sleep(day)
 			c.observe(present())
 			time.Sleep(time.Second)
 			c.observe(present())
-		}, false, 0},
+		}, false},
 		{"a live leader with entries that come late", func(c *clock) {
 			for i := range 200 {
 				c.observe(present().Add(-time.Duration(i%5) * time.Second))
 				time.Sleep(time.Second)
 			}
-		}, true, 0},
+		}, true},
 		{"a live leader, and then nothing for a day", func(c *clock) {
 			for range 3 {
 				c.observe(present())
 				time.Sleep(retentionInterval)
 			}
 			time.Sleep(day)
-		}, true, 0},
+		}, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var nap time.Duration
-				c := newClock(func() time.Duration { return nap })
-				tt.play(c)
-				nap = 8 * time.Hour // the machine sleeps: the monotonic clock does not see it
-				got, sure := c.now()
-				if sure != tt.want {
-					t.Fatalf("sure %t, want %t", sure, tt.want)
+				var suspended time.Duration
+				c := newClock(func() time.Duration { return suspended })
+				tt.observe(c)
+				suspended = 8 * time.Hour // the machine sleeps: the monotonic clock does not see it
+				got, confirmed := c.now()
+				if confirmed != tt.want {
+					t.Fatalf("sure %t, want %t", confirmed, tt.want)
 				}
-				if off := present().Add(nap).Sub(got); sure && off != 0 {
+				if off := present().Add(suspended).Sub(got); confirmed && off != 0 {
 					t.Errorf("it tells a time %s ago", off)
 				}
 			})
@@ -84,18 +83,18 @@ func TestClockHears(t *testing.T) {
 // The nodes' wall clocks jump, and another leads next: by ten days, either way, which
 // nobody believes; and by an hour, as clocks do that were behind and are put right:
 // cluster time must not stay behind, for it would refuse all new ids as from the future.
-func TestWallClockOfAnotherMonth(t *testing.T) {
+func TestNewLeaderFollowsOnlyPlausibleClockJumps(t *testing.T) {
 	for off, want := range map[time.Duration]time.Duration{240 * time.Hour: 0, -240 * time.Hour: 0, time.Hour: time.Hour, -time.Hour: 0} {
 		if off < 0 && quick() {
 			continue
 		}
 		t.Run(off.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { jumpOfClocks(t, off, want) })
+			synctest.Test(t, func(t *testing.T) { testClockJump(t, off, want) })
 		})
 	}
 }
 
-func jumpOfClocks(t *testing.T, off, want time.Duration) {
+func testClockJump(t *testing.T, off, want time.Duration) {
 	var mu sync.Mutex
 	wrong := time.Duration(0)
 	wall := func() time.Time {
@@ -167,7 +166,7 @@ func TestARestartedLeaderChecksItsClock(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				x := newTrio(t, nil)
+				x := newTestCluster(t, nil)
 				x.submit(transfer(newID()))
 				ids := x.net.IDs()
 				for _, n := range x.all() {

@@ -51,19 +51,19 @@ func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
 			d := newDamageTrial(t, store, false)
 			kinds["stopped"], kinds["killed"] = kindsIn(t, d.dir(victim)), kindsIn(t, d.dir("older"))
 		})
-		for ending := range kinds {
-			for kind := range kinds[ending] {
-				for _, way := range waysToDamage {
+		for shutdown := range kinds {
+			for kind := range kinds[shutdown] {
+				for _, method := range damageMethods {
 					// A slash would separate subtests.
-					name := fmt.Sprintf("%s,%s,%s,%s", store, ending, strings.ReplaceAll(kind, "/", ":"), way.name)
-					if strings.HasSuffix(kind, "/") && !way.folders || os.Getenv("DECREE_TEST_FULL") != "1" && !inQuickPart(name) {
+					name := fmt.Sprintf("%s,%s,%s,%s", store, shutdown, strings.ReplaceAll(kind, "/", ":"), method.name)
+					if strings.HasSuffix(kind, "/") && !method.folders || os.Getenv("DECREE_TEST_FULL") != "1" && !inQuickSample(name) {
 						continue
 					}
 					t.Run(name, func(t *testing.T) {
 						t.Parallel()
 						synctest.Test(t, func(t *testing.T) {
-							d := newDamageTrial(t, store, ending == "killed")
-							d.damage(kind, way.apply, rand.New(rand.NewPCG(*damageSeed, hashOf(name))))
+							d := newDamageTrial(t, store, shutdown == "killed")
+							d.damage(kind, method.apply, rand.New(rand.NewPCG(*damageSeed, hashOf(name))))
 							d.check()
 						})
 					})
@@ -73,8 +73,8 @@ func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
 	}
 }
 
-// inQuickPart selects the trials that once gave wrong answers, and a fixed sample of the others.
-func inQuickPart(name string) bool {
+// inQuickSample selects the trials that once gave wrong answers, and a fixed sample of the others.
+func inQuickSample(name string) bool {
 	return hashOf(name)%40 == 0 || slices.Contains([]string{
 		"boltdb,stopped,raft.db,older",
 		"wal,killed,wal/,older",
@@ -94,14 +94,14 @@ func hashOf(name string) uint64 {
 
 // damageTrial is a stopped cluster, with the answers that its clients received.
 type damageTrial struct {
-	*trio
-	root    string
-	orders  []order
-	refusal atomic.Pointer[error] // why the victim did not start, or exited
+	*testCluster
+	root     string
+	requests []pastRequest
+	refusal  atomic.Pointer[error] // why the victim did not start, or exited
 }
 
-// order is a request with its first answer.
-type order struct {
+// pastRequest is a request with its first answer.
+type pastRequest struct {
 	request  coordinator.Submission
 	id       txn.TxID
 	decision txn.Decision
@@ -113,7 +113,7 @@ func (d *damageTrial) dir(name string) string { return filepath.Join(d.root, nam
 // only in its log. It keeps two older copies of the victim's directory on the way.
 func newDamageTrial(t *testing.T, store cluster.LogStore, killed bool) *damageTrial {
 	d := &damageTrial{root: t.TempDir()}
-	d.trio = newTrio(t, func(x *trio) {
+	d.testCluster = newTestCluster(t, func(x *testCluster) {
 		x.adjust = func(id string, c *Config) {
 			c.Cluster.Storage, c.Cluster.Dir, c.Cluster.LogStore = nil, d.dir(id), store
 			c.Cluster.TrailingLogs, c.Cluster.DiskReserve = 1, 1
@@ -123,24 +123,24 @@ func newDamageTrial(t *testing.T, store cluster.LogStore, killed bool) *damageTr
 		}
 	})
 	poll.Until(t, "the newest level", func() bool { return d.leader(nil).Machine.Level() == fsm.Newest })
-	d.placeOrders()
+	d.submitRequests()
 	d.snapshot()
 	d.copyVictim("oldest")
 	d.stop(victim)
 	d.start(victim)
-	d.placeOrders()
+	d.submitRequests()
 	d.snapshot()
 
 	d.lead(healthy)
 	d.stop(lagging)
-	d.placeOrders()
+	d.submitRequests()
 	undelivered := transfer(newID())
 	undelivered.Wait = coordinator.WaitDecision
 	d.fakes["b"].Script(participanttest.Commit, undelivered.ID, slices.Repeat([]participanttest.Answer{{Fate: participanttest.Dropped}}, 1000)...)
-	d.place(undelivered)
+	d.submitAndRecord(undelivered)
 	d.snapshot()
 	d.copyVictim("older")
-	d.placeOrders()
+	d.submitRequests()
 
 	if killed {
 		d.copyVictim("killed")
@@ -155,22 +155,22 @@ func newDamageTrial(t *testing.T, store cluster.LogStore, killed bool) *damageTr
 	return d
 }
 
-// placeOrders commits keys and a txid, and aborts a txid.
-func (d *damageTrial) placeOrders() {
+// submitRequests commits keys and a txid, and aborts a txid.
+func (d *damageTrial) submitRequests() {
 	for range 3 {
 		keyed := transfer(txn.TxID{})
-		keyed.Key = fmt.Sprint("order-", len(d.orders))
-		d.place(keyed)
+		keyed.Key = fmt.Sprint("order-", len(d.requests))
+		d.submitAndRecord(keyed)
 	}
-	d.place(transfer(newID()))
+	d.submitAndRecord(transfer(newID()))
 	rejected := transfer(newID())
 	d.fakes["a"].Script(participanttest.Prepare, rejected.ID, participanttest.Answer{Vote: participants.Vote{Kind: txn.VoteAbort}})
-	d.place(rejected)
+	d.submitAndRecord(rejected)
 }
 
-func (d *damageTrial) place(s coordinator.Submission) {
+func (d *damageTrial) submitAndRecord(s coordinator.Submission) {
 	r := d.submit(s)
-	d.orders = append(d.orders, order{s, r.Transaction.ID, r.Decision()})
+	d.requests = append(d.requests, pastRequest{s, r.Transaction.ID, r.Decision()})
 }
 
 func (d *damageTrial) snapshot() {
@@ -224,7 +224,7 @@ func (d *damageTrial) check() {
 		d.refuse(err)
 	}
 	for _, id := range []string{victim, lagging} {
-		for _, o := range d.orders {
+		for _, o := range d.requests {
 			d.ask(id, o, "an inquiry", func(ctx context.Context, n *Node) (coordinator.Result, error) {
 				return n.Coordinator.Inquire(ctx, o.id)
 			})
@@ -239,11 +239,11 @@ func (d *damageTrial) check() {
 		return d.fakes["a"].Held()+d.fakes["b"].Held() == 0
 	})
 	committed := map[txn.TxID]bool{}
-	for _, o := range d.orders {
+	for _, o := range d.requests {
 		if committed[o.id] = o.decision == txn.Commit; committed[o.id] {
-			d.effects(o.id, 1)
+			d.wantEffects(o.id, 1)
 		} else {
-			d.effects(o.id, 0)
+			d.wantEffects(o.id, 0)
 		}
 	}
 	for name, f := range d.fakes {
@@ -262,7 +262,7 @@ func (d *damageTrial) check() {
 
 // ask makes a node the leader, and checks that it gives an order's first answer. If the victim has
 // refused to serve, any leader answers instead.
-func (d *damageTrial) ask(id string, o order, what string, call func(context.Context, *Node) (coordinator.Result, error)) {
+func (d *damageTrial) ask(id string, o pastRequest, what string, call func(context.Context, *Node) (coordinator.Result, error)) {
 	poll.NoError(d.t, "the answer to "+what, func() error {
 		d.replaceVictim()
 		nodes := d.all()
@@ -314,7 +314,7 @@ type damageTarget struct {
 	path, older string
 }
 
-var waysToDamage = []struct {
+var damageMethods = []struct {
 	name    string
 	folders bool // it applies to folders too
 	apply   func(damageTarget)
@@ -323,7 +323,7 @@ var waysToDamage = []struct {
 	{"truncate", false, damageTarget.truncate},
 	{"empty", true, damageTarget.empty},
 	{"delete", true, damageTarget.delete},
-	{"older", true, damageTarget.putBack},
+	{"older", true, damageTarget.restoreOlder},
 }
 
 // offset chooses a byte that is not zero, because the log's files are mostly unused space. It
@@ -369,8 +369,8 @@ func (g damageTarget) empty() {
 
 func (g damageTarget) delete() { must(g.t, os.RemoveAll(g.path)) }
 
-// putBack replaces the target by its older copy, under the copy's name or its own if they differ.
-func (g damageTarget) putBack() {
+// restoreOlder replaces the target by its older copy, under the copy's name or its own if they differ.
+func (g damageTarget) restoreOlder() {
 	g.delete()
 	if g.older == "" {
 		return // it did not exist yet

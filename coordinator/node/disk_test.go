@@ -16,23 +16,23 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// full is a disk without a free byte, on which everything can be written all the same.
-type full struct{ *clustertest.Disk }
+// fullDisk is a disk without a free byte, on which everything can be written all the same.
+type fullDisk struct{ *clustertest.Disk }
 
-func (full) Free() (int64, error)     { return 0, nil }
-func (full) Reserved() (int64, error) { return 1 << 30, nil }
-func (full) Cost(bytes int64) int64   { return bytes }
-func (full) Reserve(int64) error      { return nil }
+func (fullDisk) Free() (int64, error)     { return 0, nil }
+func (fullDisk) Reserved() (int64, error) { return 1 << 30, nil }
+func (fullDisk) Cost(bytes int64) int64   { return bytes }
+func (fullDisk) Reserve(int64) error      { return nil }
 
 // The hazard "disk full", where cluster and coordinator meet: a leader whose disk is
 // low refuses a new transaction as busy, and goes on with all that is not new.
-func TestALowDiskRefusesNewTransactions(t *testing.T) {
+func TestLowDiskRejectsNewTransactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	n, err := Open(ctx, Config{
 		Cluster: cluster.Config{
 			ID: "n1", Bind: "127.0.0.1:0", Peers: []cluster.Peer{{ID: "n1"}},
-			Storage: full{clustertest.NewDisk("full", 1)},
+			Storage: fullDisk{clustertest.NewDisk("full", 1)},
 			Exit:    func(err error) { t.Errorf("exit: %v", err) },
 		},
 		Drivers: participants.Drivers{"fake": participanttest.Fakes{"a": participanttest.NewFake()}},

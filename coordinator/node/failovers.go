@@ -17,8 +17,8 @@ const (
 	// failoverInterval is how often the leader looks for a failover that it was not told of, because
 	// the outcome of the write was unknown or the cluster has just been upgraded.
 	failoverInterval = 5 * time.Second
-	// checkPause is the pause before a failed step of a check is repeated.
-	checkPause = 500 * time.Millisecond
+	// checkRetryDelay is the pause before a failed step of a check is repeated.
+	checkRetryDelay = 500 * time.Millisecond
 	// checkWarnEvery logs one of so many failures in a row, which is about one a minute.
 	checkWarnEvery = 120
 )
@@ -54,7 +54,7 @@ func (n *Node) watchFailovers(ctx context.Context) {
 
 // needsCheck reports whether a participant has a failover to check or a lineage to replicate.
 func (n *Node) needsCheck(p fsm.Participant) bool {
-	return n.Machine.Level() >= fsm.LevelFailover && (p.Lineage.Unchecked != 0 || n.lineages.of(p) != p.Lineage)
+	return n.Machine.Level() >= fsm.LevelFailover && (p.Lineage.Unchecked != 0 || n.lineages.current(p) != p.Lineage)
 }
 
 // checkParticipant returns when the participant's latest failover has been checked.
@@ -64,16 +64,16 @@ func (n *Node) checkParticipant(ctx context.Context, name string) {
 		if !ok || !n.needsCheck(p) {
 			return
 		}
-		next := n.lineages.of(p)
+		next := n.lineages.current(p)
 		if next == p.Lineage {
-			check := lossCheck{n: n, participant: p, begun: n.Machine.AppliedIndex()}
+			check := lossCheck{n: n, participant: p, startIndex: n.Machine.AppliedIndex()}
 			if !check.run(ctx) {
 				continue
 			}
 			next.Unchecked = 0
 		}
 		if n.lineages.set(ctx, fsm.Operator{}, p, next) != nil {
-			pause(ctx, checkPause)
+			sleep(ctx, checkRetryDelay)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (n *Node) checkParticipant(ctx context.Context, name string) {
 type lossCheck struct {
 	n           *Node
 	participant fsm.Participant
-	begun       uint64 // later decisions can only have been delivered to the new server
+	startIndex  uint64 // later decisions can only have been delivered to the new server
 	checked     int
 	found       coordinator.CommitCheck
 	// owed are commits without a receipt in the log. The old server may have acknowledged them, so
@@ -104,7 +104,7 @@ func (c *lossCheck) run(ctx context.Context) bool {
 	}
 	for len(c.owed) > 0 {
 		var txs []*txn.Transaction
-		pause(ctx, checkPause)
+		sleep(ctx, checkRetryDelay)
 		for _, id := range c.owed {
 			if tx, ok := c.n.Machine.Transaction(id); ok {
 				txs = append(txs, tx)
@@ -128,7 +128,7 @@ func (c *lossCheck) check(ctx context.Context, page []*txn.Transaction) bool {
 	var acknowledged []*txn.Transaction
 	for _, tx := range page {
 		switch b := tx.Branches[tx.Branch(name)-1]; {
-		case tx.Decided.Index > c.begun, tx.State.Finished() && tx.Finished.Index <= c.participant.Lineage.Since:
+		case tx.Decided.Index > c.startIndex, tx.State.Finished() && tx.Finished.Index <= c.participant.Lineage.Since:
 		case b.Owed():
 			c.owed = append(c.owed, tx.ID)
 		case b.Receipt == txn.Done:
@@ -153,11 +153,11 @@ func (c *lossCheck) check(ctx context.Context, page []*txn.Transaction) bool {
 		if failures%checkWarnEvery == 0 && !errors.Is(err, coordinator.ErrNotLeader) && ctx.Err() == nil {
 			c.n.logger.Warn("cannot look for lost commits after a database failover; will retry", "participant", name, "error", err)
 		}
-		pause(ctx, checkPause)
+		sleep(ctx, checkRetryDelay)
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():

@@ -19,9 +19,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// replicated is a driver for a database with several servers, of which one can be reached. It
+// replicatedDriver is a driver for a database with several servers, of which one can be reached. It
 // refuses a server whose name sorts before that of the last one.
-type replicated struct {
+type replicatedDriver struct {
 	participanttest.Fakes
 
 	mu      sync.Mutex
@@ -31,20 +31,20 @@ type replicated struct {
 	asked   int
 }
 
-func (d *replicated) change(f func()) {
+func (d *replicatedDriver) change(f func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	f()
 }
 
-func (d *replicated) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (d *replicatedDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := d.Fakes.Open(ctx, r, log)
 	return replicatedDB{p, d, r.Lineage}, err
 }
 
 type replicatedDB struct {
 	participants.Participant
-	d       *replicated
+	d       *replicatedDriver
 	lineage participants.Lineage
 }
 
@@ -90,14 +90,14 @@ func (p replicatedDB) CheckCommits(_ context.Context, branches []participants.Br
 	return statuses, nil
 }
 
-type failoverRig struct {
-	*trio
-	db *replicated
+type failoverCluster struct {
+	*testCluster
+	db *replicatedDriver
 }
 
-func newFailoverRig(t *testing.T) failoverRig {
-	db := &replicated{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, server: "1", missing: map[txn.TxID]participants.Status{}}
-	x := failoverRig{newTrio(t, func(x *trio) { x.probed = db }), db}
+func newFailoverCluster(t *testing.T) failoverCluster {
+	db := &replicatedDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, server: "1", missing: map[txn.TxID]participants.Status{}}
+	x := failoverCluster{newTestCluster(t, func(x *testCluster) { x.extraDriver = db }), db}
 	poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
 	if err := x.atLeader(func(n *Node) error {
 		_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte("{}")})
@@ -109,7 +109,7 @@ func newFailoverRig(t *testing.T) failoverRig {
 	return x
 }
 
-func (x failoverRig) awaitChecked(server string) {
+func (x failoverCluster) awaitChecked(server string) {
 	x.t.Helper()
 	poll.Until(x.t, "server "+server+" to be checked", func() bool {
 		p, _ := x.leader(nil).Machine.Participant("db")
@@ -126,13 +126,13 @@ func payment(key string) coordinator.Submission {
 	return s
 }
 
-func (x failoverRig) pay(key string) txn.TxID {
+func (x failoverCluster) pay(key string) txn.TxID {
 	id := x.submit(payment(key)).Transaction.ID
-	x.sameOutcome(id)
+	x.awaitSameOutcome(id)
 	return id
 }
 
-func (x failoverRig) wantDamaged(want ...txn.TxID) {
+func (x failoverCluster) wantDamaged(want ...txn.TxID) {
 	x.t.Helper()
 	var got []txn.TxID
 	damaged, _, _ := x.leader(nil).Machine.List(fsm.Query{Damaged: true})
@@ -147,7 +147,7 @@ func (x failoverRig) wantDamaged(want ...txn.TxID) {
 	}
 }
 
-func (x failoverRig) restartLeader() {
+func (x failoverCluster) restartLeader() {
 	id := x.leader(nil).cfg.Cluster.ID
 	x.stop(id)
 	x.start(id)
@@ -155,7 +155,7 @@ func (x failoverRig) restartLeader() {
 
 func TestTheNextLeaderReportsExactlyTheLostCommits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newFailoverRig(t)
+		x := newFailoverCluster(t)
 		lost := x.pay("order-1")
 		var later sync.WaitGroup
 		for range participants.MaxCheckedCommits + 1 { // the lost commit is not on the first page
@@ -222,7 +222,7 @@ func TestTheNextLeaderReportsExactlyTheLostCommits(t *testing.T) {
 
 func TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newFailoverRig(t)
+		x := newFailoverCluster(t)
 		s, hold := payment(""), make(chan struct{})
 		s.Wait = coordinator.WaitDecision
 		x.db.Fakes["db"].Script(participanttest.Commit, s.ID, participanttest.Answer{Hold: hold, Stay: true})
@@ -231,14 +231,14 @@ func TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked(t *testing.T) {
 		time.Sleep(2 * failoverInterval)
 		close(hold)
 		x.awaitChecked("2")
-		x.sameOutcome(s.ID)
+		x.awaitSameOutcome(s.ID)
 		x.wantDamaged(s.ID)
 	})
 }
 
 func TestNoLeaderUsesTheFormerPrimaryUntilAnOperatorAcceptsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newFailoverRig(t)
+		x := newFailoverCluster(t)
 		x.db.change(func() { x.db.server = "2" })
 		x.awaitChecked("2")
 		onlyOnTheSecond := x.pay("")

@@ -29,25 +29,25 @@ const testTimeout = time.Minute
 // quick reports whether to keep disks in memory and run the long tests at a smaller size.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
-// trio is three nodes that share two fakes.
-type trio struct {
+// testCluster is three nodes that share two fakes.
+type testCluster struct {
 	t     *testing.T
 	net   *clustertest.Cluster
 	fakes participanttest.Fakes
 	wall  func(id string) func() time.Time
-	// probed is a second driver, where it is set.
-	probed participants.Driver
-	adjust func(id string, c *Config)
+	// extraDriver is a second driver, where it is set.
+	extraDriver participants.Driver
+	adjust      func(id string, c *Config)
 
 	mu    sync.Mutex
 	nodes map[string]*Node
 }
 
-// newTrio starts the nodes. Call it inside synctest.Test, so that a busy machine cannot cause an
+// newTestCluster starts the nodes. Call it inside synctest.Test, so that a busy machine cannot cause an
 // election or a timeout.
-func newTrio(t *testing.T, configure func(*trio)) *trio {
+func newTestCluster(t *testing.T, configure func(*testCluster)) *testCluster {
 	t.Helper()
-	x := &trio{t: t, nodes: map[string]*Node{}, fakes: participanttest.Fakes{
+	x := &testCluster{t: t, nodes: map[string]*Node{}, fakes: participanttest.Fakes{
 		"a": participanttest.NewFake(), "b": participanttest.NewFake(),
 	}}
 	if configure != nil {
@@ -74,7 +74,7 @@ func newTrio(t *testing.T, configure func(*trio)) *trio {
 	return x
 }
 
-func (x *trio) put(name string) {
+func (x *testCluster) put(name string) {
 	x.t.Helper()
 	err := x.atLeader(func(n *Node) error {
 		_, err := n.PutParticipant(x.ctx(), fsm.Operator{Who: "the tests"}, participants.Registration{Name: name, Driver: "fake", Config: []byte("{}")})
@@ -86,7 +86,7 @@ func (x *trio) put(name string) {
 }
 
 // atLeader repeats a call at the current leader until its answer is definite.
-func (x *trio) atLeader(call func(*Node) error) (err error) {
+func (x *testCluster) atLeader(call func(*Node) error) (err error) {
 	x.t.Helper()
 	poll.Until(x.t, "a definite answer", func() bool {
 		err = call(x.leader(nil))
@@ -99,13 +99,13 @@ func definite(err error) bool {
 	return !errors.Is(err, coordinator.ErrNotLeader) && !errors.Is(err, coordinator.ErrOutcomeUnknown)
 }
 
-func (x *trio) ctx() context.Context {
+func (x *testCluster) ctx() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	x.t.Cleanup(cancel)
 	return ctx
 }
 
-func (x *trio) start(id string) *Node {
+func (x *testCluster) start(id string) *Node {
 	n, err := x.open(id)
 	if err != nil {
 		x.t.Errorf("open %s: %v", id, err)
@@ -113,7 +113,7 @@ func (x *trio) start(id string) *Node {
 	return n
 }
 
-func (x *trio) open(id string) (*Node, error) {
+func (x *testCluster) open(id string) (*Node, error) {
 	cfg := Config{
 		Cluster: x.net.Config(id),
 		Drivers: participants.Drivers{"fake": x.fakes},
@@ -123,8 +123,8 @@ func (x *trio) open(id string) (*Node, error) {
 			ScanInterval: 200 * time.Millisecond, OrphanGrace: 200 * time.Millisecond,
 		},
 	}
-	if x.probed != nil {
-		cfg.Drivers["probed"] = x.probed
+	if x.extraDriver != nil {
+		cfg.Drivers["probed"] = x.extraDriver
 	}
 	if x.wall != nil {
 		cfg.Wall = x.wall(id)
@@ -142,7 +142,7 @@ func (x *trio) open(id string) (*Node, error) {
 	return n, nil
 }
 
-func (x *trio) stop(id string) {
+func (x *testCluster) stop(id string) {
 	x.mu.Lock()
 	n := x.nodes[id]
 	delete(x.nodes, id)
@@ -155,7 +155,7 @@ func (x *trio) stop(id string) {
 	}
 }
 
-func (x *trio) close() {
+func (x *testCluster) close() {
 	x.net.Network.Heal()
 	for _, id := range x.net.IDs() {
 		x.stop(id)
@@ -169,7 +169,7 @@ func (x *trio) close() {
 	}
 }
 
-func (x *trio) all() []*Node {
+func (x *testCluster) all() []*Node {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var all []*Node
@@ -180,13 +180,13 @@ func (x *trio) all() []*Node {
 }
 
 // leader waits until a node other than except drives transactions.
-func (x *trio) leader(except *Node) *Node {
+func (x *testCluster) leader(except *Node) *Node {
 	x.t.Helper()
 	return awaitLeader(x.t, x.all, except)
 }
 
 // lead makes a node the leader.
-func (x *trio) lead(id string) {
+func (x *testCluster) lead(id string) {
 	x.t.Helper()
 	poll.Until(x.t, id+" to lead", func() bool {
 		leader := x.leader(nil)
@@ -211,7 +211,7 @@ func awaitLeader(t testing.TB, nodes func() []*Node, except *Node) (leader *Node
 
 // submit runs a transaction at whoever leads, until its outcome is known: what
 // the SDK does.
-func (x *trio) submit(s coordinator.Submission) coordinator.Result {
+func (x *testCluster) submit(s coordinator.Submission) coordinator.Result {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -229,9 +229,9 @@ func (x *trio) submit(s coordinator.Submission) coordinator.Result {
 	return r
 }
 
-// sameOutcome waits until every node has finished the transaction, and checks
+// awaitSameOutcome waits until every node has finished the transaction, and checks
 // that all tell the same of it (R1).
-func (x *trio) sameOutcome(id txn.TxID) *txn.Transaction {
+func (x *testCluster) awaitSameOutcome(id txn.TxID) *txn.Transaction {
 	x.t.Helper()
 	var first *txn.Transaction
 	for _, n := range x.all() {
@@ -265,8 +265,8 @@ func transfer(id txn.TxID) coordinator.Submission {
 	}}
 }
 
-// effects checks how often both branches took effect.
-func (x *trio) effects(id txn.TxID, want int) {
+// wantEffects checks how often both branches took effect.
+func (x *testCluster) wantEffects(id txn.TxID, want int) {
 	x.t.Helper()
 	cluster := x.leader(nil).Machine.ClusterID()
 	for i, name := range []string{"a", "b"} {
@@ -280,7 +280,7 @@ func (x *trio) effects(id txn.TxID, want int) {
 	}
 }
 
-func (x *trio) follower() string {
+func (x *testCluster) follower() string {
 	leader := x.leader(nil)
 	for _, id := range x.net.IDs() {
 		if id != leader.cfg.Cluster.ID {

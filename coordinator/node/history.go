@@ -16,13 +16,13 @@ import (
 // simulatedDisk is a cluster.Storage that has a file system of its own for the history.
 type simulatedDisk interface{ Files() vfs.FS }
 
-// history implements cluster.History with the state machine's store.
-type history struct {
+// historyStore implements cluster.History with the state machine's store.
+type historyStore struct {
 	*fsm.Machine
 	cfg Config
 }
 
-func (h history) Open() error {
+func (h historyStore) Open() error {
 	o := fsm.HistoryOptions{Dir: filepath.Join(h.cfg.Cluster.Dir, cluster.HistoryDir), Scrub: true}
 	if disk, ok := h.cfg.Cluster.Storage.(simulatedDisk); ok {
 		o.FS, o.Dir = disk.Files(), cluster.HistoryDir
@@ -32,7 +32,7 @@ func (h history) Open() error {
 	return h.OpenHistory(o)
 }
 
-func (h history) Close() error { return h.CloseHistory() }
+func (h historyStore) Close() error { return h.CloseHistory() }
 
 const (
 	// forecastRange is how far ahead a node warns of a full disk: long enough to add space during
@@ -44,7 +44,7 @@ const (
 )
 
 // FillsIn implements cluster.HistorySize.
-func (h history) FillsIn(bytes int64) time.Duration {
+func (h historyStore) FillsIn(bytes int64) time.Duration {
 	return fillsIn(bytes, h.HistoryBytes(), h.Cluster().Now, h.cfg.Retention, h.FinishedSince)
 }
 
@@ -88,7 +88,7 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 		case <-ticker.C:
 		}
 		applied := n.Machine.Stats().Bytes
-		if due := applied-covered >= replayBytes || step%steps == 0 && n.Machine.WantsSnapshot(); !due || !n.onDisk() {
+		if due := applied-covered >= replayBytes || step%steps == 0 && n.Machine.WantsSnapshot(); !due || !n.historyOnDisk() {
 			continue
 		}
 		covered = applied

@@ -13,7 +13,7 @@ import (
 // neither in the leader's log nor in its snapshot, and keeps them through a restart.
 func TestAFollowerThatWasAwayGetsTheHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, func(x *trio) {
+		x := newTestCluster(t, func(x *testCluster) {
 			x.adjust = func(_ string, c *Config) { c.Cluster.TrailingLogs = 1 }
 		})
 		poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
@@ -36,13 +36,13 @@ func TestAFollowerThatWasAwayGetsTheHistory(t *testing.T) {
 		}
 		for range 2 {
 			n := x.start(away)
-			poll.Until(t, "the follower to have every transaction", func() bool { return len(listed(n)) == len(ids) })
+			poll.Until(t, "the follower to have every transaction", func() bool { return len(finishedTransactions(n)) == len(ids) })
 			x.stop(away)
 		}
 	})
 }
 
-func listed(n *Node) []*txn.Transaction {
+func finishedTransactions(n *Node) []*txn.Transaction {
 	page, _, _ := n.Machine.List(fsm.Query{States: []txn.State{txn.Committed, txn.Aborted}})
 	return page
 }

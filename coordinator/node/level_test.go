@@ -15,13 +15,13 @@ import (
 // R10, R12: a rolling upgrade, one node after the other. The cluster's level rises once
 // the last node reads what the first does, and not while one is of another mind or down;
 // what was under way goes on throughout.
-func TestTheLevelFollowsTheLastNode(t *testing.T) {
+func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old := map[string]bool{"n1": true, "n2": true, "n3": true}
-		driver := &prober{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 1)}
-		driver.found.Store(finding{identity: "db"})
-		x := newTrio(t, func(x *trio) {
-			x.probed = driver
+		driver := &probingDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 1)}
+		driver.found.Store(probeResult{identity: "db"})
+		x := newTestCluster(t, func(x *testCluster) {
+			x.extraDriver = driver
 			x.adjust = func(id string, c *Config) {
 				x.mu.Lock()
 				defer x.mu.Unlock()
@@ -37,7 +37,7 @@ func TestTheLevelFollowsTheLastNode(t *testing.T) {
 			x.stop(id)
 			x.start(id)
 		}
-		stays := func(why string) {
+		wantBlocked := func(why string) {
 			t.Helper()
 			poll.Until(t, "a reason why the level stays: "+why, func() bool {
 				err := x.leader(nil).tryToRaiseLevel(x.ctx())
@@ -63,7 +63,7 @@ func TestTheLevelFollowsTheLastNode(t *testing.T) {
 
 		first := transfer(newID())
 		x.submit(first)
-		stays("levels only up to 1")
+		wantBlocked("levels only up to 1")
 		upgrade("n1")
 		upgrade("n2")
 		newConfigs := []string{`{"returns": "rows"}`, `{"types": {}}`}
@@ -72,9 +72,9 @@ func TestTheLevelFollowsTheLastNode(t *testing.T) {
 				t.Errorf("%s is registered while an old node may lead: %v", config, err)
 			}
 		}
-		stays("levels only up to 1")
+		wantBlocked("levels only up to 1")
 		x.stop("n3")
-		stays("the node is unreachable: n3")
+		wantBlocked("the node is unreachable: n3")
 		upgrade("n3")
 		poll.Until(t, "the newest level everywhere", func() bool {
 			for _, n := range x.all() {
@@ -90,15 +90,15 @@ func TestTheLevelFollowsTheLastNode(t *testing.T) {
 			}
 		}
 		x.submit(transfer(newID()))
-		x.sameOutcome(first.ID)
+		x.awaitSameOutcome(first.ID)
 	})
 }
 
 // What the operator of a new cluster does first is on the record, which takes a level
 // that the first node alone does not have.
-func TestANewClusterRecordsWhatIsDoneFirst(t *testing.T) {
+func TestNewClusterAuditsItsFirstActions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, func(*trio) {})
+		x := newTestCluster(t, func(*testCluster) {})
 		m := x.leader(nil).Machine
 		trail, _ := m.Trail(0, 0, 100)
 		if puts := m.Stats().Participants; len(trail) != puts || puts == 0 {

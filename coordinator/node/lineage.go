@@ -26,8 +26,8 @@ func newLineages(n *Node) *lineages {
 	return &lineages{n: n, changed: make(chan struct{}, 1), unsaved: map[resource]fsm.Lineage{}}
 }
 
-// of returns a participant's lineage, replicated or not.
-func (l *lineages) of(p fsm.Participant) fsm.Lineage {
+// current returns a participant's lineage, replicated or not.
+func (l *lineages) current(p fsm.Participant) fsm.Lineage {
 	if p.Lineage.Record != "" {
 		return p.Lineage
 	}
@@ -39,7 +39,7 @@ func (l *lineages) of(p fsm.Participant) fsm.Lineage {
 // unchecked reports whether a participant's last failover has yet to be checked for lost commits.
 func (l *lineages) unchecked(name string) bool {
 	p, _ := l.n.Machine.Participant(name)
-	return l.of(p).Unchecked != 0
+	return l.current(p).Unchecked != 0
 }
 
 // set replaces the lineage of a participant, unless it has changed since p was read.
@@ -51,7 +51,7 @@ func (l *lineages) set(ctx context.Context, by fsm.Operator, p fsm.Participant, 
 		l.unsaved[key] = next
 		return nil
 	}
-	_, err := l.n.propose(ctx, l.n.audited(fsm.Audited{
+	_, err := l.n.propose(ctx, l.n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "accept server", Target: p.Name,
 		Command: fsm.SetLineage{Participant: p.Name, Identity: p.Identity, Old: p.Lineage, New: next},
 	}))
@@ -86,14 +86,14 @@ func (d driverLineage) Load() (record string, accept bool) {
 	if !ok || p.Identity != d.identity {
 		return "", false
 	}
-	l := d.all.of(p)
+	l := d.all.current(p)
 	return l.Record, l.Accept && p.Revision == d.revision
 }
 
 // Save implements participants.Lineage.
 func (d driverLineage) Save(ctx context.Context, old, record string, failover bool) error {
 	p, _ := d.all.n.Machine.Participant(d.participant)
-	next := d.all.of(p)
+	next := d.all.current(p)
 	if p.Name == "" || p.Identity != d.identity || next.Record != old {
 		return fsm.ErrLineageChanged
 	}
@@ -120,7 +120,7 @@ func (n *Node) AcceptServer(ctx context.Context, by fsm.Operator, name string) e
 	if !ok {
 		return fmt.Errorf("%w %q", coordinator.ErrUnknownParticipant, name)
 	}
-	next := n.lineages.of(p)
+	next := n.lineages.current(p)
 	if next.Record == "" {
 		return fmt.Errorf("%w: decree has not recorded a database server for %q, so it is not refusing any", coordinator.ErrInvalid, name)
 	}

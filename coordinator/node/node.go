@@ -90,12 +90,12 @@ type Node struct {
 	Machine     *fsm.Machine
 	Cluster     *cluster.Node
 
-	cfg    Config
-	logger hclog.Logger
-	writer *writer
-	clock  *clock
-	stop   context.CancelFunc // ends upkeep
-	upkeep *sync.WaitGroup
+	cfg        Config
+	logger     hclog.Logger
+	writer     *writer
+	clock      *clock
+	stop       context.CancelFunc // ends upkeep
+	background *sync.WaitGroup
 
 	lineages *lineages
 	// levelBlocked is why the level did not rise when this node last led and tried to raise it.
@@ -109,11 +109,11 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	n := &Node{cfg: cfg, logger: cfg.Logger.With("node", cfg.Cluster.ID), clock: newClock(asleep), levelBlocked: new(atomic.Pointer[error])}
+	n := &Node{cfg: cfg, logger: cfg.Logger.With("node", cfg.Cluster.ID), clock: newClock(suspendedTime), levelBlocked: new(atomic.Pointer[error])}
 	n.Machine = fsm.New(fsm.Options{Logger: n.logger, Halt: cfg.Cluster.Exit, Heard: n.clock.observe})
 
 	member := cfg.Cluster
-	member.FSM, member.History = n.Machine, history{n.Machine, cfg}
+	member.FSM, member.History = n.Machine, historyStore{n.Machine, cfg}
 	member.LevelInUse = func() uint32 { return uint32(n.Machine.Level()) }
 	member.Logger, member.Wall = n.logger, cfg.Wall
 	var err error
@@ -121,18 +121,18 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.writer = newWriter(n.Cluster, n.Machine)
-	bounds := cfg.Coordinator
+	coordCfg := cfg.Coordinator
 	n.lineages = newLineages(n)
-	bounds.Admit, bounds.Lineage, bounds.Recovering = n.admit, n.lineages.open, n.lineages.unchecked
-	n.Coordinator, err = coordinator.New(bounds, n.writer, view{n.Machine}, cfg.Drivers, n.logger)
+	coordCfg.Admit, coordCfg.Lineage, coordCfg.Recovering = n.admit, n.lineages.open, n.lineages.unchecked
+	n.Coordinator, err = coordinator.New(coordCfg, n.writer, machineView{n.Machine}, cfg.Drivers, n.logger)
 	if err != nil {
 		n.writer.close()
 		return nil, errors.Join(err, n.Cluster.Close(ctx))
 	}
 	n.Cluster.Lead(n.lead)
 	running, stop := context.WithCancel(context.Background())
-	n.stop, n.upkeep = stop, new(sync.WaitGroup)
-	n.upkeep.Go(func() { n.takeSnapshots(running) })
+	n.stop, n.background = stop, new(sync.WaitGroup)
+	n.background.Go(func() { n.takeSnapshots(running) })
 	return n, nil
 }
 
@@ -140,7 +140,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 // directory. ctx bounds the handover.
 func (n *Node) Close(ctx context.Context) error {
 	n.stop()
-	n.upkeep.Wait()
+	n.background.Wait()
 	err := n.Cluster.Close(ctx)
 	n.writer.close()
 	return err
@@ -154,13 +154,13 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	}
 	n.writer.startEpoch(ctx, term, n.Machine.Cluster().Now)
 	n.raiseLevelOfNewCluster(ctx)
-	var upkeep sync.WaitGroup
-	upkeep.Go(func() { n.retain(ctx, term) })
-	upkeep.Go(func() { n.raiseLevel(ctx) })
-	upkeep.Go(func() { n.watchFailovers(ctx) })
+	var background sync.WaitGroup
+	background.Go(func() { n.runRetention(ctx, term) })
+	background.Go(func() { n.raiseLevel(ctx) })
+	background.Go(func() { n.watchFailovers(ctx) })
 	n.Coordinator.Lead(ctx, term)
 	n.writer.endEpoch()
-	upkeep.Wait()
+	background.Wait()
 }
 
 // openEpoch writes the epoch entry, and repeats it where its outcome is not known, until the
@@ -175,7 +175,7 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 		}
 		n.logger.Warn("cannot start a new epoch", "epoch", term, "error", err)
 		select {
-		case <-time.After(epochRetry): // while a transfer of the leadership is being given up, entries are refused at once
+		case <-time.After(epochRetryDelay): // while a transfer of the leadership is being given up, entries are refused at once
 		case <-ctx.Done():
 		}
 	}
@@ -197,8 +197,8 @@ func (n *Node) proposeEpoch(ctx context.Context, term uint64) error {
 	return err
 }
 
-// epochRetry is the pause before an epoch entry is repeated.
-const epochRetry = 20 * time.Millisecond
+// epochRetryDelay is the pause before an epoch entry is repeated.
+const epochRetryDelay = 20 * time.Millisecond
 
 // fullDiskDelay is when a client that found the disk full should try again. Somebody has to make
 // room first.
@@ -212,20 +212,20 @@ func (n *Node) admit() error {
 	case disk.MajorityLow:
 		return &coordinator.BusyError{What: "too few nodes have free disk space", RetryAfter: fullDiskDelay}
 	case n.memoryFull():
-		return &coordinator.BusyError{What: "the limit on finished transactions in memory is reached (upgrade all nodes, or raise max_retained)", RetryAfter: fullDelay}
+		return &coordinator.BusyError{What: "the limit on finished transactions in memory is reached (upgrade all nodes, or raise max_retained)", RetryAfter: fullMemoryDelay}
 	}
 	return nil
 }
 
-// view shows the state machine to the coordinator.
-type view struct{ *fsm.Machine }
+// machineView shows the state machine to the coordinator.
+type machineView struct{ *fsm.Machine }
 
-func (v view) Participant(name string) (participants.Registration, bool) {
+func (v machineView) Participant(name string) (participants.Registration, bool) {
 	p, ok := v.Machine.Participant(name)
 	return registration(p), ok
 }
 
-func (v view) Participants() []participants.Registration {
+func (v machineView) Participants() []participants.Registration {
 	all := v.Machine.Participants()
 	rs := make([]participants.Registration, len(all))
 	for i, p := range all {

@@ -23,7 +23,7 @@ import (
 // R3, R5, R13: the leader is cut off at each step; its client learns no outcome
 // that does not stand, another leader goes on, and the old one changes nothing
 // when the links heal.
-func TestLeaderIsCutOff(t *testing.T) {
+func TestTransactionCommitsAfterLeaderIsIsolated(t *testing.T) {
 	for _, step := range []struct {
 		name string
 		op   participanttest.Op
@@ -34,18 +34,18 @@ func TestLeaderIsCutOff(t *testing.T) {
 	} {
 		t.Run(step.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				x := newTrio(t, nil)
+				x := newTestCluster(t, nil)
 				id := newID()
 				release := make(chan struct{})
 				x.fakes["b"].Script(step.op, id, participanttest.Answer{Hold: release})
 				old := x.leader(nil)
-				told := make(chan error, 1)
+				submitErr := make(chan error, 1)
 				go func() {
 					r, err := old.Coordinator.Submit(x.ctx(), transfer(id))
 					if err == nil && r.Decision() != step.want {
 						err = fmt.Errorf("told %s", r.Decision())
 					}
-					told <- err
+					submitErr <- err
 				}()
 				if err := x.fakes["b"].Await(x.ctx(), step.op, id, 1); err != nil {
 					t.Fatal(err)
@@ -53,15 +53,15 @@ func TestLeaderIsCutOff(t *testing.T) {
 				x.net.Isolate(old.cfg.Cluster.ID)
 				x.leader(old)
 				close(release)
-				if err := <-told; err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
+				if err := <-submitErr; err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
 					t.Errorf("the cut off leader's client: %v", err)
 				}
 				if r := x.submit(transfer(id)); r.Decision() != step.want {
 					t.Errorf("the new leader says %s, %s", r.Decision(), r.Transaction.Reason)
 				}
 				x.net.Network.Heal()
-				x.sameOutcome(id)
-				x.effects(id, 1)
+				x.awaitSameOutcome(id)
+				x.wantEffects(id, 1)
 			})
 		})
 	}
@@ -70,9 +70,9 @@ func TestLeaderIsCutOff(t *testing.T) {
 // Links fail one after the other, in both directions and in one, while clients go
 // on: every txid gets one outcome, the same on all nodes, and takes effect once or
 // not at all.
-func TestLinksComeAndGo(t *testing.T) {
+func TestOutcomesAgreeAcrossRepeatedPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		var ids []txn.TxID
 		var mu sync.Mutex
 		var stop atomic.Bool
@@ -115,12 +115,12 @@ func TestLinksComeAndGo(t *testing.T) {
 		stop.Store(true)
 		clients.Wait()
 		for _, id := range ids {
-			tx := x.sameOutcome(id)
+			tx := x.awaitSameOutcome(id)
 			want := 0
 			if tx.Decision() == txn.Commit {
 				want = 1
 			}
-			x.effects(id, want)
+			x.wantEffects(id, want)
 		}
 		t.Logf("%d transactions through 6 failovers", len(ids))
 	})
@@ -130,7 +130,7 @@ func TestLinksComeAndGo(t *testing.T) {
 // decision, and a share of one receipt entry; and concurrent ones share entries.
 func TestLogEntriesPerTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		leader := x.leader(nil)
 		settle := func() uint64 {
 			poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
@@ -167,9 +167,9 @@ func TestLogEntriesPerTransaction(t *testing.T) {
 }
 
 // A restarted node, and one that was behind, come to the same state.
-func TestRestart(t *testing.T) {
+func TestOutcomesSurviveRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		follower := x.follower()
 		x.stop(follower)
 		var ids []txn.TxID
@@ -179,7 +179,7 @@ func TestRestart(t *testing.T) {
 		}
 		x.start(follower)
 		for _, id := range ids {
-			x.sameOutcome(id)
+			x.awaitSameOutcome(id)
 		}
 		for _, id := range x.net.IDs() {
 			x.stop(id)
@@ -189,20 +189,20 @@ func TestRestart(t *testing.T) {
 			if r := x.submit(transfer(id)); r.Decision() != txn.Commit { // R11: answered, not run again
 				t.Errorf("%s after the restarts", r.Decision())
 			}
-			x.effects(id, 1)
+			x.wantEffects(id, 1)
 		}
 	})
 }
 
 // R11: wall clocks that are an hour off, either way, move cluster time at most
 // forward, and neither expire nor abort what is under way in another epoch.
-func TestWallClocksAreWrong(t *testing.T) {
+func TestClusterTimeNeverGoesBackWithWrongWallClocks(t *testing.T) {
 	for _, off := range []time.Duration{time.Hour, -time.Hour} {
 		t.Run(off.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				wrong := map[string]time.Duration{}
 				var mu sync.Mutex
-				x := newTrio(t, func(x *trio) {
+				x := newTestCluster(t, func(x *testCluster) {
 					x.wall = func(id string) func() time.Time {
 						return func() time.Time {
 							mu.Lock()
@@ -233,7 +233,7 @@ func TestWallClocksAreWrong(t *testing.T) {
 				if now := next.writer.Now(); now < at {
 					t.Errorf("the leader's time lies %s behind cluster time", at.Sub(now))
 				}
-				tx := x.sameOutcome(id)
+				tx := x.awaitSameOutcome(id)
 				if tx.Decided.At < before {
 					t.Errorf("cluster time went back by %s", before.Sub(tx.Decided.At))
 				}
@@ -244,9 +244,9 @@ func TestWallClocksAreWrong(t *testing.T) {
 
 // R11: what is older than the retention is forgotten, refused as expired, and the
 // room is bounded.
-func TestRetention(t *testing.T) {
+func TestHorizonRejectsOldIDsAndKeepsRecentOutcomes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		leader := x.leader(nil)
 		for range 10 {
 			x.submit(transfer(newID()))
@@ -256,15 +256,15 @@ func TestRetention(t *testing.T) {
 		if back := now.Sub(leader.horizon(now)); back != 24*time.Hour {
 			t.Errorf("the horizon lies %s back", back)
 		}
-		old := expiredID() // not yet: the horizon lies a day back
+		old := hourOldID() // not yet: the horizon lies a day back
 		x.submit(transfer(old))
 		poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
 		var forgot int
 		err := x.atLeader(func(n *Node) error {
-			hasty := *n
-			hasty.cfg.Retention = MinRetention
-			forgot = hasty.collect(x.ctx(), n.writer.epoch())
-			_, err := n.Coordinator.Submit(x.ctx(), transfer(expiredID()))
+			shortRetention := *n
+			shortRetention.cfg.Retention = MinRetention
+			forgot = shortRetention.collect(x.ctx(), n.writer.epoch())
+			_, err := n.Coordinator.Submit(x.ctx(), transfer(hourOldID()))
 			return err
 		})
 		if !errors.Is(err, txn.ErrExpired) {
@@ -279,13 +279,13 @@ func TestRetention(t *testing.T) {
 	})
 }
 
-// expiredID was made an hour ago.
-func expiredID() txn.TxID { return idOfAge(time.Hour) }
+// hourOldID was made an hour ago.
+func hourOldID() txn.TxID { return idOfAge(time.Hour) }
 
 // R11: a new cluster has a horizon from its first epoch on.
 func TestNewClusterRefusesOldIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		err := x.atLeader(func(n *Node) error {
 			_, err := n.Coordinator.Submit(x.ctx(), transfer(idOfAge(25*time.Hour)))
 			return err

@@ -23,7 +23,7 @@ import (
 
 var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvernight writes")
 
-// TestOvernight checks rule R14 for a cluster that runs all night. Every finished transaction is
+// TestOvernightLoadKeepsMemoryAndDiskBounded checks rule R14 for a cluster that runs all night. Every finished transaction is
 // kept, but memory and the snapshot stop growing, and so does the number of transactions ahead of
 // the horizon, whose marker rows participants keep. What is unfinished is still there at the end (R10).
 //
@@ -32,37 +32,37 @@ var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvern
 // ten millions. Retention, snapshots and truncation come when they are due. Run all
 // ten millions with
 //
-//	go test ./coordinator/node -run TestOvernight -v -timeout 1h -overnight 10000000
-func TestOvernight(t *testing.T) {
+//	go test ./coordinator/node -run TestOvernightLoadKeepsMemoryAndDiskBounded -v -timeout 1h -overnight 10000000
+func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
 	if quick() {
 		*overnight = min(*overnight, 60*nightSteps)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		n := startNight(t, *overnight, false, fsm.Newest)
+		n := startLoadedNode(t, *overnight, false, fsm.Newest)
 		defer n.close()
-		var evening, morning weight
+		var firstHalf, secondHalf usage
 		for step := 1; step <= nightSteps; step++ {
 			n.write(*overnight / nightSteps)
 			time.Sleep(nightLength / nightSteps)
 			if step%(nightSteps/20) != 0 {
 				continue
 			}
-			w := n.weigh()
+			w := n.measure()
 			t.Logf("after %9d transactions: %v", step*(*overnight/nightSteps), w)
-			if w.recent > n.most*13/10 {
-				t.Fatalf("%d finished transactions are ahead of the horizon, of at most %d", w.recent, n.most)
+			if w.recent > n.maxRetained*13/10 {
+				t.Fatalf("%d finished transactions are ahead of the horizon, of at most %d", w.recent, n.maxRetained)
 			}
 			switch {
 			case step > nightSteps*6/10:
-				morning = morning.or(w)
+				secondHalf = secondHalf.max(w)
 			case step > nightSteps*2/10:
-				evening = evening.or(w)
+				firstHalf = firstHalf.max(w)
 			}
 		}
 		// What files are rounded to, and what is under way, is of no account.
-		const little = 8 << 20
-		if morning.heap > evening.heap*115/100+little || morning.disk > evening.disk*115/100+little {
-			t.Errorf("in the evening %v, in the morning %v", evening, morning)
+		const slack = 8 << 20
+		if secondHalf.heap > firstHalf.heap*115/100+slack || secondHalf.disk > firstHalf.disk*115/100+slack {
+			t.Errorf("in the evening %v, in the morning %v", firstHalf, secondHalf)
 		}
 		if s := n.Machine.Stats(); s.Finished != *overnight || s.InMemory != 0 {
 			t.Errorf("%d of %d finished transactions are kept, %d of them in memory", s.Finished, *overnight, s.InMemory)
@@ -80,42 +80,42 @@ const (
 	nightSteps  = 300
 )
 
-// night is a node whose transactions come from a test.
-type night struct {
+// loadedNode is a node whose transactions come from a test.
+type loadedNode struct {
 	*Node
-	t    *testing.T
-	dir  string
-	ids  uint64
-	most int // MaxRetained
-	open int // transactions that stay unfinished
+	t           *testing.T
+	dir         string
+	ids         uint64
+	maxRetained int // MaxRetained
+	open        int // transactions that stay unfinished
 }
 
-// weight is what a night has come to.
-type weight struct {
+// usage is what a night has come to.
+type usage struct {
 	recent     int
 	heap, disk int // bytes, without the history
 }
 
-func (w weight) or(other weight) weight {
-	return weight{max(w.recent, other.recent), max(w.heap, other.heap), max(w.disk, other.disk)}
+func (w usage) max(other usage) usage {
+	return usage{max(w.recent, other.recent), max(w.heap, other.heap), max(w.disk, other.disk)}
 }
 
-func startNight(t *testing.T, n int, memory bool, level fsm.Level) *night {
+func startLoadedNode(t *testing.T, n int, memory bool, level fsm.Level) *loadedNode {
 	t.Helper()
-	const whole = 10_000_000 // at which the bounds are the defaults
+	const fullSize = 10_000_000 // at which the bounds are the defaults
 	net := clustertest.Prepare(t, clustertest.Options{
 		Nodes: 1, Memory: memory, FSM: func(string) raft.FSM { return nil }, // the node brings its own
 		Configure: func(c *cluster.Config) {
-			c.SnapshotBytes = cluster.DefaultSnapshotBytes * int64(n) / whole
-			c.TrailingBytes = cluster.DefaultTrailingBytes * int64(n) / whole
+			c.SnapshotBytes = cluster.DefaultSnapshotBytes * int64(n) / fullSize
+			c.TrailingBytes = cluster.DefaultTrailingBytes * int64(n) / fullSize
 		},
 	})
 	member := net.Config("n1")
 	member.Level = uint32(level)
-	x := &night{t: t, dir: member.Dir, most: n / 10, open: n / 100}
+	x := &loadedNode{t: t, dir: member.Dir, maxRetained: n / 10, open: n / 100}
 	var err error
 	x.Node, err = Open(t.Context(), Config{
-		Cluster: member, Retention: 90 * time.Minute, MaxRetained: x.most, Logger: hclog.NewNullLogger(),
+		Cluster: member, Retention: 90 * time.Minute, MaxRetained: x.maxRetained, Logger: hclog.NewNullLogger(),
 		Drivers: participants.Drivers{"instant": instant{}},
 	})
 	if err != nil {
@@ -133,7 +133,7 @@ func startNight(t *testing.T, n int, memory bool, level fsm.Level) *night {
 	return x
 }
 
-func (n *night) close() {
+func (n *loadedNode) close() {
 	if err := n.Close(context.Background()); err != nil {
 		n.t.Error(err)
 	}
@@ -141,7 +141,7 @@ func (n *night) close() {
 }
 
 // write brings transactions from their staging to their end.
-func (n *night) write(transactions int) []txn.TxID {
+func (n *loadedNode) write(transactions int) []txn.TxID {
 	ids := n.stage(transactions)
 	n.each(ids, func(id txn.TxID) txn.Command { return txn.Decide{ID: id, Decision: txn.Commit} })
 	n.each(ids, func(id txn.TxID) txn.Command {
@@ -151,14 +151,14 @@ func (n *night) write(transactions int) []txn.TxID {
 }
 
 // newID is of the bubble's time, which package uuid would not go back to.
-func (n *night) newID() (id txn.TxID) {
+func (n *loadedNode) newID() (id txn.TxID) {
 	n.ids++
 	binary.BigEndian.PutUint64(id[:8], uint64(time.Now().UnixMilli())<<16|0x7000)
 	binary.BigEndian.PutUint64(id[8:], 1<<63|n.ids)
 	return id
 }
 
-func (n *night) stage(transactions int) []txn.TxID {
+func (n *loadedNode) stage(transactions int) []txn.TxID {
 	ids := make([]txn.TxID, transactions)
 	for i := range ids {
 		ids[i] = n.newID()
@@ -170,7 +170,7 @@ func (n *night) stage(transactions int) []txn.TxID {
 }
 
 // each writes a command for each transaction, and waits until all are applied.
-func (n *night) each(ids []txn.TxID, command func(txn.TxID) txn.Command) {
+func (n *loadedNode) each(ids []txn.TxID, command func(txn.TxID) txn.Command) {
 	answers := make(chan error, len(ids))
 	epoch := n.writer.epoch()
 	for _, id := range ids {
@@ -183,7 +183,7 @@ func (n *night) each(ids []txn.TxID, command func(txn.TxID) txn.Command) {
 	}
 }
 
-func (n *night) weigh() (w weight) {
+func (n *loadedNode) measure() (w usage) {
 	w.recent = n.Machine.Stats().Recent
 	runtime.GC()
 	var m runtime.MemStats

@@ -18,12 +18,12 @@ type Proven struct {
 
 	began  bool
 	epoch  uint64
-	recent []datedEntry // the last entries of this epoch, one more than may be on their way
+	recent []timedEntry // the last entries of this epoch, one more than may be on their way
 	index  uint64
 }
 
-// datedEntry is an entry with the cluster time at which it left.
-type datedEntry struct {
+// timedEntry is an entry with the cluster time at which it left.
+type timedEntry struct {
 	index uint64
 	at    txn.Time
 }
@@ -54,7 +54,7 @@ func (p *Proven) Apply(l *raft.Log) any {
 		p.epoch, p.recent = now.Epoch, nil
 		p.index = l.Index - 1
 	}
-	p.recent = append(p.recent, datedEntry{l.Index, now.Now})
+	p.recent = append(p.recent, timedEntry{l.Index, now.Now})
 	if len(p.recent) > maxInFlight {
 		if first := p.recent[0]; now.Now.Sub(first.at) < proposalTimeout-clockSlack {
 			p.index = max(p.index, first.index)

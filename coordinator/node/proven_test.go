@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-func TestWhatALogProves(t *testing.T) {
-	const lead, command, foreign, other = "lead", "command", "a deposed leader's command", "of raft"
+func TestProvenIndexCoversOnlyCommittedEntries(t *testing.T) {
+	const lead, command, deposed, noop = "lead", "command", "a deposed leader's command", "of raft"
 	type step struct {
 		what string
 		at   time.Duration
@@ -23,14 +23,14 @@ func TestWhatALogProves(t *testing.T) {
 	for name, steps := range map[string][]step{
 		"an epoch proves what lies before it": {{lead, 0, 0}, {lead, time.Hour, 1}, {command, time.Hour, 1}, {lead, 2 * time.Hour, 3}},
 		"the third proves the first": {
-			{other, 0, 0}, {lead, 0, 1}, {command, time.Millisecond, 1}, {command, time.Millisecond, 2},
-			{command, time.Second, 3}, {other, time.Second, 3}, {command, 2 * time.Second, 4},
+			{noop, 0, 0}, {lead, 0, 1}, {command, time.Millisecond, 1}, {command, time.Millisecond, 2},
+			{command, time.Second, 3}, {noop, time.Second, 3}, {command, 2 * time.Second, 4},
 		},
 		"what was waited for no more proves nothing": {
 			{lead, 0, 0}, {command, time.Second, 0}, {command, time.Second + proposalTimeout, 0},
 			{command, time.Second + proposalTimeout, 0}, {command, 2*time.Second + proposalTimeout, 3},
 		},
-		"nor does what was refused": {{lead, 0, 0}, {command, 0, 0}, {foreign, 0, 0}, {command, 0, 1}},
+		"nor does what was refused": {{lead, 0, 0}, {command, 0, 0}, {deposed, 0, 0}, {command, 0, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &Proven{Machine: fsm.New(fsm.Options{Halt: func(err error) { t.Fatal(err) }})}
@@ -43,11 +43,11 @@ func TestWhatALogProves(t *testing.T) {
 				case lead:
 					term++
 					commands = []fsm.Command{fsm.Lead{Node: "n1", Cluster: "c"}}
-				case other:
+				case noop:
 					l.Type = raft.LogNoop
 				}
 				l.Term, header.Epoch = term, term
-				if s.what == foreign {
+				if s.what == deposed {
 					header.Epoch = 99
 				}
 				if l.Type == raft.LogCommand {

@@ -23,9 +23,9 @@ import (
 // would strand a branch (rule R10), and knows its resources.
 
 // What the registry refuses, and that it leaves nothing behind.
-func TestRegistry(t *testing.T) {
+func TestParticipantInUseCannotBeDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		id := newID()
 		x.fakes["a"].Script(participanttest.Commit, id, participanttest.Answer{Hold: make(chan struct{}), Stay: true})
 		s := transfer(id)
@@ -41,7 +41,7 @@ func TestRegistry(t *testing.T) {
 			t.Errorf("delete of nobody: %v", err)
 		}
 		x.fakes["a"].Unscript(participanttest.Commit, id)
-		x.sameOutcome(id)
+		x.awaitSameOutcome(id)
 		if err := remove("a"); err != nil && !errors.Is(err, coordinator.ErrUnknownParticipant) { // it may have been answered twice
 			t.Errorf("delete of an idle one: %v", err)
 		}
@@ -55,35 +55,39 @@ func TestRegistry(t *testing.T) {
 	})
 }
 
-// prober is a driver that can look at its resource.
-type prober struct {
+// probingDriver is a driver that can look at its resource.
+type probingDriver struct {
 	participanttest.Fakes
 	found  atomic.Value // a finding
 	opened chan string  // the identity that each participant is opened with
 	opens  func(identity string)
 }
 
-type finding struct {
+type probeResult struct {
 	identity string
 	warnings []string
 	err      error
 }
 
-func (p *prober) Probe(context.Context, participants.Registration, hclog.Logger) (string, error) {
-	f := p.found.Load().(finding)
+func (p *probingDriver) Probe(context.Context, participants.Registration, hclog.Logger) (string, error) {
+	f := p.found.Load().(probeResult)
 	return f.identity, f.err
 }
 
-func (p *prober) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
+func (p *probingDriver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
 	identity, err := p.Probe(ctx, r, log)
-	return identity, p.found.Load().(finding).warnings, err
+	return identity, p.found.Load().(probeResult).warnings, err
 }
 
-func (p *prober) NamesResults(config []byte) bool { return strings.Contains(string(config), "returns") }
+func (p *probingDriver) NamesResults(config []byte) bool {
+	return strings.Contains(string(config), "returns")
+}
 
-func (p *prober) NamesTypes(config []byte) bool { return strings.Contains(string(config), "types") }
+func (p *probingDriver) NamesTypes(config []byte) bool {
+	return strings.Contains(string(config), "types")
+}
 
-func (p *prober) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+func (p *probingDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	if p.opens != nil {
 		p.opens(r.Identity)
 	}
@@ -99,9 +103,9 @@ func (p *prober) Open(ctx context.Context, r participants.Registration, log hclo
 // is told to whoever registers it.
 func TestRegistrationProbesTheResource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		driver := &prober{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 100)}
-		driver.found.Store(finding{err: fmt.Errorf("%w: set max_prepared_transactions", participants.ErrUnfit)})
-		x := newTrio(t, func(x *trio) { x.probed = driver })
+		driver := &probingDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 100)}
+		driver.found.Store(probeResult{err: fmt.Errorf("%w: set max_prepared_transactions", participants.ErrUnfit)})
+		x := newTestCluster(t, func(x *testCluster) { x.extraDriver = driver })
 		var registered participants.Registration
 		put := func() error {
 			return x.atLeader(func(n *Node) (err error) {
@@ -115,7 +119,7 @@ func TestRegistrationProbesTheResource(t *testing.T) {
 		if _, ok := x.leader(nil).Machine.Participant("db"); ok {
 			t.Fatal("an unfit resource is registered")
 		}
-		driver.found.Store(finding{identity: "db 1", warnings: []string{"slow"}})
+		driver.found.Store(probeResult{identity: "db 1", warnings: []string{"slow"}})
 		if err := put(); err != nil {
 			t.Fatal(err)
 		}
@@ -131,17 +135,17 @@ func TestRegistrationProbesTheResource(t *testing.T) {
 
 // A resource that transactions wait for is replaced on an operator's word alone, which is
 // on the record, and what was lost with it is told.
-func TestReplacementIsTheOperatorsWord(t *testing.T) {
+func TestReplacingAResourceIsAuditedAndReportsDamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := participanttest.NewFake()
-		driver := &prober{Fakes: participanttest.Fakes{"db": db}, opened: make(chan string, 100)}
+		driver := &probingDriver{Fakes: participanttest.Fakes{"db": db}, opened: make(chan string, 100)}
 		driver.opens = func(identity string) {
 			if identity == "db 2" {
 				db.Unscript(participanttest.Commit, participanttest.AnyTx)
 			}
 		}
-		driver.found.Store(finding{identity: "db 1"})
-		x := newTrio(t, func(x *trio) { x.probed = driver })
+		driver.found.Store(probeResult{identity: "db 1"})
+		x := newTestCluster(t, func(x *testCluster) { x.extraDriver = driver })
 		r := participants.Registration{Name: "db", Driver: "probed", Config: []byte("{}")}
 		put := func() error {
 			return x.atLeader(func(n *Node) error {
@@ -157,7 +161,7 @@ func TestReplacementIsTheOperatorsWord(t *testing.T) {
 		x.submit(coordinator.Submission{ID: id, Wait: coordinator.WaitDecision, Branches: []txn.Branch{txn.NewBranch("db", nil)}})
 		db.Lose(participants.Branch{Cluster: x.leader(nil).Machine.ClusterID(), TxID: id, Number: 1})
 
-		driver.found.Store(finding{identity: "db 2"})
+		driver.found.Store(probeResult{identity: "db 2"})
 		if err := put(); !errors.Is(err, fsm.ErrParticipantInUse) {
 			t.Errorf("another resource takes the place of one that is owed a commit: %v", err)
 		}

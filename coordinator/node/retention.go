@@ -22,17 +22,17 @@ const (
 	overfullRetention = time.Minute
 )
 
-// fullDelay is when a client that found no room for its outcome tries again.
-const fullDelay = time.Second
+// fullMemoryDelay is when a client that found no room for its outcome tries again.
+const fullMemoryDelay = time.Second
 
-// retain moves the horizon and forgets what lies before it, until the leadership ends.
-func (n *Node) retain(ctx context.Context, epoch uint64) {
+// runRetention moves the horizon and forgets what lies before it, until the leadership ends.
+func (n *Node) runRetention(ctx context.Context, epoch uint64) {
 	const steps = int(retentionInterval / overfullInterval)
 	ticker := time.NewTicker(overfullInterval)
 	defer ticker.Stop()
 	for step := 1; ; step++ {
-		if step%steps == 0 || n.behind() {
-			n.forget(ctx, epoch)
+		if step%steps == 0 || n.collectIsUrgent() {
+			n.collectAll(ctx, epoch)
 		}
 		select {
 		case <-ctx.Done():
@@ -42,21 +42,23 @@ func (n *Node) retain(ctx context.Context, epoch uint64) {
 	}
 }
 
-// behind reports whether the next Collect should not wait for retentionInterval.
-func (n *Node) behind() bool {
+// collectIsUrgent reports whether the next Collect should not wait for retentionInterval.
+func (n *Node) collectIsUrgent() bool {
 	stats := n.Machine.Stats()
-	return stats.Recent > n.cfg.MaxRetained || n.onDisk() && stats.InMemory > collectLimit
+	return stats.Recent > n.cfg.MaxRetained || n.historyOnDisk() && stats.InMemory > collectLimit
 }
 
-// onDisk reports whether the cluster keeps finished transactions on disk.
-func (n *Node) onDisk() bool { return n.Machine.Level() >= fsm.LevelHistory }
+// historyOnDisk reports whether the cluster keeps finished transactions on disk.
+func (n *Node) historyOnDisk() bool { return n.Machine.Level() >= fsm.LevelHistory }
 
 // memoryFull reports whether the limit on outcomes kept in memory has been reached.
-func (n *Node) memoryFull() bool { return !n.onDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained }
+func (n *Node) memoryFull() bool {
+	return !n.historyOnDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained
+}
 
-// forget collects all that has expired. After an upgrade it also writes the entries with which the
+// collectAll collects all that has expired. After an upgrade it also writes the entries with which the
 // state machine moves the finished transactions from memory to the disk.
-func (n *Node) forget(ctx context.Context, epoch uint64) {
+func (n *Node) collectAll(ctx context.Context, epoch uint64) {
 	for {
 		before := n.Machine.InMemory()
 		if n.collect(ctx, epoch) < collectLimit && before-n.Machine.InMemory() < collectLimit {
@@ -68,7 +70,7 @@ func (n *Node) forget(ctx context.Context, epoch uint64) {
 // collect writes one entry and returns how many transactions it forgot.
 func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	command := fsm.Collect{Limit: collectLimit}
-	if n.onDisk() {
+	if n.historyOnDisk() {
 		command.Retention = n.cfg.Retention
 	}
 	collected := make(chan int, 1)
@@ -91,7 +93,7 @@ func (n *Node) collect(ctx context.Context, epoch uint64) int {
 // kept: a retry would commit a second time.
 func (n *Node) horizon(now txn.Time) txn.Time {
 	stats, before := n.Machine.Stats(), n.Machine.Cluster().Horizon
-	if !n.onDisk() && stats.Keys > 0 {
+	if !n.historyOnDisk() && stats.Keys > 0 {
 		return max(now.Add(-n.cfg.Retention), before)
 	}
 	return n.cfg.horizon(now, before, stats.Recent, stats.Oldest)
@@ -106,13 +108,13 @@ func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Tim
 	}
 	share := float64(c.MaxRetained) / float64(kept)
 	early := now.Add(-time.Duration(float64(now.Sub(max(h, oldest))) * share))
-	return max(h, min(early, now.Add(-c.leastRetention(kept))))
+	return max(h, min(early, now.Add(-c.retentionFloor(kept))))
 }
 
-// leastRetention is how far the horizon lies back in any case: MinRetention while it has no more
+// retentionFloor is how far the horizon lies back in any case: MinRetention while it has no more
 // than MaxRetained transactions ahead of it, overfullRetention from a quarter more on, and in
 // between evenly less. That bounds the participants' marker rows (rule R14).
-func (c Config) leastRetention(kept int) time.Duration {
+func (c Config) retentionFloor(kept int) time.Duration {
 	over := float64(kept-c.MaxRetained) / (float64(c.MaxRetained) / 4)
 	return MinRetention - time.Duration(float64(MinRetention-overfullRetention)*max(0, min(over, 1)))
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestTheHorizonIsBoundedByRoom holds R11 and R14 against each other: outcomes are
+// TestHorizonAdvancesEarlyAboveMaxRetained holds R11 and R14 against each other: outcomes are
 // kept for as long as the configuration says; past the bound on their number for as
 // long as there is room, ten minutes at least; and where a quarter more is there, for
 // a minute.
-func TestTheHorizonIsBoundedByRoom(t *testing.T) {
+func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 	const m = 1_000_000
 	c := Config{Retention: 24 * time.Hour, MaxRetained: m}
 	now := txn.Time(1_700_000_000 * int64(time.Second))
@@ -46,10 +46,10 @@ func TestTheHorizonIsBoundedByRoom(t *testing.T) {
 // never frees memory by forgetting an idempotency key early (rules R11 and R14).
 func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNight(t, 1000, true, fsm.LevelKey)
+		n := startLoadedNode(t, 1000, true, fsm.LevelKey)
 		defer n.close()
 		first := n.mustPay("order-1")
-		n.write(2 * n.most)
+		n.write(2 * n.maxRetained)
 		time.Sleep(time.Hour)
 
 		if again := n.mustPay("order-1"); again != first {
@@ -65,12 +65,12 @@ func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
 }
 
 // pay submits a transaction with an idempotency key.
-func (n *night) pay(key string) (coordinator.Result, error) {
+func (n *loadedNode) pay(key string) (coordinator.Result, error) {
 	return n.Coordinator.Submit(n.t.Context(), coordinator.Submission{Key: key, Branches: []txn.Branch{txn.NewBranch("a", payload)}})
 }
 
 // mustPay returns the txid under which a key has committed.
-func (n *night) mustPay(key string) txn.TxID {
+func (n *loadedNode) mustPay(key string) txn.TxID {
 	n.t.Helper()
 	r, err := n.pay(key)
 	if err != nil || r.Decision() != txn.Commit {
@@ -83,10 +83,10 @@ func (n *night) mustPay(key string) txn.TxID {
 // an idle node frees the disk once the retention has passed.
 func TestKeysAreKeptForTheRetentionAtAnyRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNight(t, 1000, true, fsm.Newest)
+		n := startLoadedNode(t, 1000, true, fsm.Newest)
 		defer n.close()
 		first := n.mustPay("order-1")
-		n.write(50 * n.most)
+		n.write(50 * n.maxRetained)
 		time.Sleep(time.Hour)
 		if horizon := n.Machine.Cluster().Horizon; horizon <= first.Time() {
 			t.Errorf("the horizon is at %s, so participants keep too many marker rows", horizon.Std())
@@ -112,7 +112,7 @@ func TestTheForecastAllowsForExpiry(t *testing.T) {
 	now := txn.Time(1_700_000_000 * int64(time.Second))
 	for name, c := range map[string]struct {
 		running, retention time.Duration
-		room               int64
+		free               int64
 		want               time.Duration
 	}{
 		"a new cluster on a small disk":       {time.Hour, 24 * time.Hour, 2 * gigabyte, 170 * time.Minute},
@@ -123,7 +123,7 @@ func TestTheForecastAllowsForExpiry(t *testing.T) {
 		"the disk fills in two days":          {24 * time.Hour, 720 * time.Hour, 35 * gigabyte, 0},
 	} {
 		since := func(t txn.Time) int { return int(rate * max(0, min(now.Sub(t), c.running)).Seconds()) }
-		if got := fillsIn(c.room, int64(since(0))*perTransaction, now, c.retention, since); got != c.want {
+		if got := fillsIn(c.free, int64(since(0))*perTransaction, now, c.retention, since); got != c.want {
 			t.Errorf("%s: the disk fills in %s, want %s", name, got, c.want)
 		}
 	}

@@ -18,29 +18,29 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// mostWaitingBytes bounds the live heap of a leader for each transaction that waits for
+// maxWaitingBytes bounds the live heap of a leader for each transaction that waits for
 // a participant, with the client that waits for its decision.
-const mostWaitingBytes = 4096
+const maxWaitingBytes = 4096
 
 // R14: transactions that wait for a participant which never answers cost memory, not
 // much of it, and no goroutine.
 func TestWaitingTransactionsAreSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := startBench(t, 1, true)
-		r := participants.Registration{Name: "mute", Driver: "mute", Config: []byte("{}")}
+		r := participants.Registration{Name: "unresponsive", Driver: "unresponsive", Config: []byte("{}")}
 		if _, err := leader.PutParticipant(context.Background(), fsm.Operator{}, r); err != nil {
 			t.Fatal(err)
 		}
 		const n = 10000
-		var told sync.WaitGroup
-		told.Add(n)
+		var pending sync.WaitGroup
+		pending.Add(n)
 		waiters := make([]coordinator.Waiter, n)
 		heap, goroutines := settledHeap(), runtime.NumGoroutine()
 		for i := range waiters {
 			err := leader.Coordinator.SubmitAsync(coordinator.Submission{
 				ID: newID(), Wait: coordinator.WaitDecision,
-				Branches: []txn.Branch{txn.NewBranch("a", payloadOf(i)), txn.NewBranch("mute", payloadOf(i))},
-			}, &waiters[i], answered(told.Done))
+				Branches: []txn.Branch{txn.NewBranch("a", payloadOf(i)), txn.NewBranch("unresponsive", payloadOf(i))},
+			}, &waiters[i], answered(pending.Done))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -49,8 +49,8 @@ func TestWaitingTransactionsAreSmall(t *testing.T) {
 		bytes := (settledHeap() - heap) / n
 		more := runtime.NumGoroutine() - goroutines
 		t.Logf("%d bytes for each that waits, and %d goroutines for all", bytes, more)
-		if bytes > mostWaitingBytes {
-			t.Errorf("%d bytes for each that waits, want at most %d", bytes, mostWaitingBytes)
+		if bytes > maxWaitingBytes {
+			t.Errorf("%d bytes for each that waits, want at most %d", bytes, maxWaitingBytes)
 		}
 		if more > n/20 {
 			t.Errorf("%d goroutines for %d that wait", more, n)
@@ -58,7 +58,7 @@ func TestWaitingTransactionsAreSmall(t *testing.T) {
 		for i := range waiters {
 			leader.Coordinator.StopWaiting(&waiters[i], context.Canceled)
 		}
-		told.Wait()
+		pending.Wait()
 	})
 }
 

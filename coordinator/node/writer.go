@@ -21,12 +21,12 @@ const (
 )
 
 // maxInFlight is how many entries may be on their way. The second may leave only while the
-// first holds no more than sparseCommands. So the decision of a lone transaction need not
+// first holds no more than smallEntryCommands. So the decision of a lone transaction need not
 // wait until its staging is applied. Under load, commands gather until the one entry is
 // applied: each round of Raft costs CPU, whatever it carries.
 const (
-	maxInFlight    = 2
-	sparseCommands = 8
+	maxInFlight        = 2
+	smallEntryCommands = 8
 )
 
 // proposalTimeout is how long an entry may take before the outcome of its commands counts as
@@ -75,7 +75,7 @@ func newWriter(member *cluster.Node, machine *fsm.Machine) *writer {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writer{
 		member: member, machine: machine, stopped: ctx, stop: cancel, done: make(chan struct{}), wake: make(chan struct{}, 1),
-		since: startWatch(asleep),
+		since: startStopwatch(suspendedTime),
 	}
 	go w.run()
 	return w
@@ -85,7 +85,7 @@ func newWriter(member *cluster.Node, machine *fsm.Machine) *writer {
 func (w *writer) startEpoch(leading context.Context, term uint64, now txn.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leadership, w.term, w.base, w.since = leading, term, now, startWatch(asleep)
+	w.leadership, w.term, w.base, w.since = leading, term, now, startStopwatch(suspendedTime)
 }
 
 // endEpoch refuses all proposals from now on.
@@ -143,26 +143,26 @@ func (w *writer) propose(p proposal) {
 
 // Barrier implements coordinator.Log.
 func (w *writer) Barrier(ctx context.Context) error {
-	return classify(w.member.Barrier(ctx))
+	return translateLogError(w.member.Barrier(ctx))
 }
 
 // run sends entries and answers them, on the writer's one goroutine.
 func (w *writer) run() {
 	defer close(w.done)
 	for {
-		var applied, givenUp <-chan struct{} // of the first entry on its way
+		var applied, abandoned <-chan struct{} // of the first entry on its way
 		if len(w.inFlight) > 0 {
-			applied, givenUp = w.inFlight[0].pending.Done(), w.inFlight[0].ctx.Done()
+			applied, abandoned = w.inFlight[0].pending.Done(), w.inFlight[0].ctx.Done()
 		}
 		select {
 		case <-w.wake:
 		case <-applied:
-			w.answerFirst()
-		case <-givenUp:
-			w.answerFirst()
+			w.completeOldest()
+		case <-abandoned:
+			w.completeOldest()
 		case <-w.stopped.Done():
 			w.awaitInFlight()
-			answerAll(w.closeQueue(), coordinator.ErrNotLeader)
+			failAll(w.closeQueue(), coordinator.ErrNotLeader)
 			return
 		}
 		w.sendWaiting()
@@ -183,7 +183,7 @@ func (w *writer) sendWaiting() {
 // maySend reports whether another entry may leave.
 func (w *writer) maySend() bool {
 	n := len(w.inFlight)
-	return n == 0 || n < maxInFlight && len(w.inFlight[n-1].batch) <= sparseCommands
+	return n == 0 || n < maxInFlight && len(w.inFlight[n-1].batch) <= smallEntryCommands
 }
 
 // closeQueue empties the queue, to which nothing is added any more.
@@ -223,10 +223,10 @@ func (w *writer) send(batch []proposal) {
 	leading, header := w.header(batch)
 	if leading == nil {
 		w.awaitInFlight()
-		answerAll(batch, coordinator.ErrNotLeader)
+		failAll(batch, coordinator.ErrNotLeader)
 		return
 	}
-	if batch = w.ofEpoch(batch, header.Epoch); len(batch) == 0 {
+	if batch = w.rejectOtherEpochs(batch, header.Epoch); len(batch) == 0 {
 		return
 	}
 	entry := fsm.Entry{Header: header, Commands: make([]fsm.Command, len(batch))}
@@ -235,7 +235,7 @@ func (w *writer) send(batch []proposal) {
 	}
 	encoded, err := fsm.Encode(entry)
 	if err != nil {
-		w.sendEach(batch, err)
+		w.sendSeparately(batch, err)
 		return
 	}
 	ctx, cancel := context.WithTimeout(leading, proposalTimeout)
@@ -245,12 +245,12 @@ func (w *writer) send(batch []proposal) {
 // awaitInFlight waits for all entries on their way, because answers are given in log order.
 func (w *writer) awaitInFlight() {
 	for len(w.inFlight) > 0 {
-		w.answerFirst()
+		w.completeOldest()
 	}
 }
 
-// answerFirst waits for the first entry on its way and answers its proposals.
-func (w *writer) answerFirst() {
+// completeOldest waits for the first entry on its way and answers its proposals.
+func (w *writer) completeOldest() {
 	f := w.inFlight[0]
 	w.inFlight = append(w.inFlight[:0], w.inFlight[1:]...)
 	defer f.cancel()
@@ -259,11 +259,11 @@ func (w *writer) answerFirst() {
 		err = response.(fsm.Applied).Err // where the epoch is over, the whole entry is refused
 	}
 	if err != nil {
-		answerAll(f.batch, classify(err))
+		failAll(f.batch, translateLogError(err))
 		return
 	}
 	for i, r := range response.(fsm.Applied).Results {
-		f.batch[i].done(r, translate(r.Err))
+		f.batch[i].done(r, translateCommandError(r.Err))
 	}
 }
 
@@ -282,8 +282,8 @@ func (w *writer) header(batch []proposal) (context.Context, txn.Header) {
 	return w.leadership, h
 }
 
-// ofEpoch answers the proposals of other epochs and returns the rest.
-func (w *writer) ofEpoch(batch []proposal, epoch uint64) []proposal {
+// rejectOtherEpochs answers the proposals of other epochs and returns the rest.
+func (w *writer) rejectOtherEpochs(batch []proposal, epoch uint64) []proposal {
 	kept := batch[:0]
 	for _, p := range batch {
 		if p.epoch == epoch {
@@ -296,9 +296,9 @@ func (w *writer) ofEpoch(batch []proposal, epoch uint64) []proposal {
 	return kept
 }
 
-// sendEach sends the proposals of a batch that can't be encoded one by one, so that only the
+// sendSeparately sends the proposals of a batch that can't be encoded one by one, so that only the
 // one at fault fails.
-func (w *writer) sendEach(batch []proposal, err error) {
+func (w *writer) sendSeparately(batch []proposal, err error) {
 	if len(batch) == 1 {
 		w.awaitInFlight()
 		batch[0].done(fsm.Result{}, fmt.Errorf("%w: %w", coordinator.ErrInvalid, err))
@@ -310,15 +310,15 @@ func (w *writer) sendEach(batch []proposal, err error) {
 	}
 }
 
-func answerAll(batch []proposal, err error) {
+func failAll(batch []proposal, err error) {
 	for _, p := range batch {
 		p.done(fsm.Result{}, err)
 	}
 }
 
-// classify turns the errors of package cluster into the coordinator's (rule R5): the answer is
+// translateLogError turns the errors of package cluster into the coordinator's (rule R5): the answer is
 // definite only if nothing was written.
-func classify(err error) error {
+func translateLogError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -329,8 +329,8 @@ func classify(err error) error {
 	}
 }
 
-// translate turns the state machine's errors into the coordinator's.
-func translate(err error) error {
+// translateCommandError turns the state machine's errors into the coordinator's.
+func translateCommandError(err error) error {
 	switch {
 	case errors.Is(err, fsm.ErrUnknownParticipant):
 		return fmt.Errorf("%w: %w", coordinator.ErrUnknownParticipant, err)

@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestWriterAnswersWhatWaitsAtItsEnd(t *testing.T) {
+func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
 	w := newWriter(nil, fsm.New(fsm.Options{})) // it never leads, and so never asks its member
 	const waiting = maxEntryCommands + 1
 	var mu sync.Mutex
@@ -55,7 +55,7 @@ func TestWriterAnswersWhatWaitsAtItsEnd(t *testing.T) {
 }
 
 // What fits one entry leaves the queue, and what does not stays.
-func TestWriterTakesWhatFitsAnEntry(t *testing.T) {
+func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {
 	w := newWriter(nil, fsm.New(fsm.Options{}))
 	w.close()
 	w.closed = false // nobody else takes from it now
@@ -91,7 +91,7 @@ func TestWriterRefusesAnotherEpoch(t *testing.T) {
 	for _, epoch := range []uint64{6, 7, 8, 7} {
 		batch = append(batch, proposal{epoch: epoch, done: func(_ fsm.Result, err error) { refused[epoch] = err }})
 	}
-	kept := w.ofEpoch(batch, 7)
+	kept := w.rejectOtherEpochs(batch, 7)
 	if len(kept) != 2 || kept[0].epoch != 7 || kept[1].epoch != 7 {
 		t.Errorf("kept %d proposals, want the two of epoch 7", len(kept))
 	}
@@ -107,9 +107,9 @@ func TestWriterRefusesAnotherEpoch(t *testing.T) {
 
 // R3: an entry of an epoch that is over is refused as a whole, and each of its
 // commands is told so.
-func TestEntryOfAnEndedEpochIsAnswered(t *testing.T) {
+func TestStaleEpochEntryFailsAllItsProposals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		w := x.leader(nil).writer
 		answers := make(chan error, 2)
 		done := func(_ fsm.Result, err error) { answers <- err }
@@ -141,9 +141,9 @@ func TestEntryOfAnEndedEpochIsAnswered(t *testing.T) {
 
 // R12: a command that no node could apply is refused before it reaches the log, and
 // the commands that wait beside it are carried out.
-func TestBadCommandIsRefusedAlone(t *testing.T) {
+func TestInvalidCommandDoesNotFailItsBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		good, bad := errors.New("not answered"), errors.New("not answered")
 		poll.Until(t, "an epoch that lasts", func() bool {
 			w := x.leader(nil).writer
@@ -176,7 +176,7 @@ func TestBadCommandIsRefusedAlone(t *testing.T) {
 
 // R5: only what the member calls definite is definite, and an entry that was
 // refused as a whole, which changed nothing.
-func TestErrorsOfTheMemberKeepTheirClass(t *testing.T) {
+func TestLogErrorsAreDefiniteOnlyIfNothingChanged(t *testing.T) {
 	for _, c := range []struct{ err, want, never error }{
 		{cluster.ErrNotLeader, coordinator.ErrNotLeader, coordinator.ErrOutcomeUnknown},
 		{txn.ErrStaleEpoch, coordinator.ErrNotLeader, coordinator.ErrOutcomeUnknown},
@@ -184,12 +184,12 @@ func TestErrorsOfTheMemberKeepTheirClass(t *testing.T) {
 		{context.DeadlineExceeded, coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
 		{errors.New("what nobody thought of"), coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
 	} {
-		got := classify(fmt.Errorf("wrapped: %w", c.err))
+		got := translateLogError(fmt.Errorf("wrapped: %w", c.err))
 		if !errors.Is(got, c.want) || errors.Is(got, c.never) || !errors.Is(got, c.err) {
 			t.Errorf("%v became %v, want %v", c.err, got, c.want)
 		}
 	}
-	if err := classify(nil); err != nil {
+	if err := translateLogError(nil); err != nil {
 		t.Errorf("no error became %v", err)
 	}
 }
@@ -197,9 +197,9 @@ func TestErrorsOfTheMemberKeepTheirClass(t *testing.T) {
 // R5: the leader's messages arrive and no answer does, so it loses its office with
 // a staging entry on its way, which its successor applies. Nobody was told that
 // nothing had happened.
-func TestStagingOfALostLeaderIsNotDefinite(t *testing.T) {
+func TestLosingLeadershipWhileStagingReturnsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		id := newID()
 		old := x.leader(nil)
 		self := old.cfg.Cluster.ID
@@ -208,25 +208,25 @@ func TestStagingOfALostLeaderIsNotDefinite(t *testing.T) {
 				x.net.Network.Cut(other, self)
 			}
 		}
-		_, told := old.Coordinator.Submit(x.ctx(), transfer(id))
+		_, submitErr := old.Coordinator.Submit(x.ctx(), transfer(id))
 		x.leader(old)
 		x.net.Network.Heal()
 		x.submit(transfer(newID())) // behind whatever was on its way
 		_, known := x.leader(nil).Machine.Transaction(id)
-		if !known || !errors.Is(told, coordinator.ErrOutcomeUnknown) {
-			t.Errorf("staged: %t, error: %v; want a staged transaction with an unknown outcome", known, told)
+		if !known || !errors.Is(submitErr, coordinator.ErrOutcomeUnknown) {
+			t.Errorf("staged: %t, error: %v; want a staged transaction with an unknown outcome", known, submitErr)
 		}
 		if r := x.submit(transfer(id)); r.Decision() != txn.Commit {
 			t.Errorf("%s: %s", r.Decision(), r.Transaction.Reason)
 		}
-		x.sameOutcome(id)
-		x.effects(id, 1)
+		x.awaitSameOutcome(id)
+		x.wantEffects(id, 1)
 	})
 }
 
 // R11: within an epoch cluster time goes on from where the epoch began, by the
 // monotonic clock; what the wall says then is nobody's business.
-func TestClusterTimeGoesOnFromItsEpoch(t *testing.T) {
+func TestClusterTimeAdvancesFromTheEpochStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(nil, fsm.New(fsm.Options{}))
 		defer w.close()
@@ -241,9 +241,9 @@ func TestClusterTimeGoesOnFromItsEpoch(t *testing.T) {
 
 // R11 and R14: the horizon moves on by itself while nobody asks for anything, so
 // what is over is forgotten one day.
-func TestHorizonMovesOnByItself(t *testing.T) {
+func TestHorizonAdvancesInAnIdleCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newTrio(t, nil)
+		x := newTestCluster(t, nil)
 		before := x.leader(nil).Machine.Cluster().Horizon
 		time.Sleep(3 * retentionInterval)
 		poll.Until(t, "a later horizon", func() bool {

@@ -19,12 +19,12 @@ func (w *World) finish() {
 	w.log("end of run: all faults are repaired")
 	w.repairAll()
 	w.clients.Wait()
-	w.sleep(lateMessages)
+	w.sleep(maxMessageDelay)
 	if !w.await(finishTimeout, func() bool { return w.leader() != nil }) {
 		w.violation("there is no leader")
 		return
 	}
-	w.removeStrays()
+	w.reconcileMembers()
 	if !w.await(finishTimeout, w.levelRaised) {
 		w.violation("the cluster level is lower than the level that all its nodes support")
 	}
@@ -34,10 +34,10 @@ func (w *World) finish() {
 	}
 }
 
-// removeStrays ends the nodes that are no members by the word of the leader: it was not
+// reconcileMembers ends the nodes that are no members by the word of the leader: it was not
 // certain what became of their addition or removal. Those that are members although
 // nobody waits for them any more are removed.
-func (w *World) removeStrays() {
+func (w *World) reconcileMembers() {
 	w.repairAll()
 	w.sleep(time.Second) // those that were removed exit
 	leader := w.leader()
@@ -54,7 +54,7 @@ func (w *World) removeStrays() {
 			if proc := w.processOf(m); proc != nil {
 				w.crash(proc)
 			}
-			w.forget(m)
+			w.dropMember(m)
 		}
 		delete(in, m.id)
 	}
@@ -111,8 +111,8 @@ func (w *World) audit() {
 		tx := w.compareNodes(id, procs)
 		w.auditTransaction(id, contents, tx)
 	}
-	for _, o := range w.orders {
-		w.auditOrder(o, procs)
+	for _, req := range w.keyedRequests {
+		w.auditKeyedRequest(req, procs)
 	}
 	w.auditReads(procs[0])
 	for _, name := range participantNames {
@@ -128,12 +128,12 @@ func (w *World) audit() {
 			w.violation("%s still holds %d branches prepared", name, n)
 		}
 	}
-	ops := forJudge(w.record.Ops())
+	ops := refusedAsAborts(w.recorder.Ops())
 	for _, v := range linearizability.Check(ops) {
 		w.violation("%v", v)
 	}
-	w.Histories, w.Orders, w.Calls = len(w.contents), len(w.orders), len(ops)
-	w.InOrder = int(w.inOrder.Load())
+	w.Histories, w.Orders, w.Calls = len(w.contents), len(w.keyedRequests), len(ops)
+	w.InOrder = int(w.sequential.Load())
 }
 
 // compareNodes is what all nodes have of a transaction, nil where none knows it.
@@ -141,7 +141,7 @@ func (w *World) compareNodes(id txn.TxID, procs []*process) (tx *txn.Transaction
 	for i, proc := range procs {
 		mine, known := proc.node.Machine.Transaction(id)
 		if known && mine.State.Decided() {
-			w.found(mine, proc.member.id)
+			w.recordDecision(mine, proc.member.id)
 		}
 		if i == 0 {
 			tx = mine
@@ -158,14 +158,14 @@ func sameResults(a, b *txn.Transaction) bool {
 	return slices.EqualFunc(a.Results(), b.Results(), func(a, b txn.BranchResult) bool { return a.Branch == b.Branch && bytes.Equal(a.Result, b.Result) })
 }
 
-// found notes a decision that a node or a participant shows. That of an order is the run's that no
+// recordDecision notes a decision that a node or a participant shows. That of an order is the run's that no
 // other may follow.
-func (w *World) found(tx *txn.Transaction, where string) {
+func (w *World) recordDecision(tx *txn.Transaction, where string) {
 	switch {
 	case tx.Key() == "":
-		w.record.Found(auditClient, tx.ID.String(), answer(tx.Decision()), where)
+		w.recorder.Found(auditClient, tx.ID.String(), answer(tx.Decision()), where)
 	case tx.NextRun(tx.Fingerprint) != nil:
-		w.record.Found(auditClient, (&order{owner: tx.Owner, key: tx.Key()}).String(), answer(tx.Decision()), where)
+		w.recorder.Found(auditClient, (&keyedRequest{owner: tx.Owner, key: tx.Key()}).String(), answer(tx.Decision()), where)
 	}
 }
 
@@ -184,7 +184,7 @@ func (w *World) auditTransaction(id txn.TxID, contents []content, tx *txn.Transa
 		w.violation("%s is %s at the end", id, tx.State)
 	case tx.Decision() == txn.Commit:
 		w.Committed++
-		if w.unsealed[id] {
+		if w.neverSealed[id] {
 			w.violation("%s is committed, but no client requested the commit", id)
 		}
 	default:
@@ -248,7 +248,7 @@ func (w *World) auditBranch(id txn.TxID, number int, b txn.Branch, ran bool, tx 
 		w.violation("%s applied %q at %s, but its payload is %q", branch.Name(), payload, b.Participant, b.Payload)
 	}
 	if state == participants.StatusCommitted && (tx == nil || tx.Key() == "") {
-		w.record.Found(auditClient, id.String(), linearizability.Committed, b.Participant)
+		w.recorder.Found(auditClient, id.String(), linearizability.Committed, b.Participant)
 	}
 }
 
@@ -267,7 +267,7 @@ func (w *World) stopAll() {
 // Save leaves the evidence of a world in a directory: the story, and the history
 // with its violations.
 func (w *World) Save(dir, replay string) error {
-	ops := forJudge(w.record.Ops())
+	ops := refusedAsAborts(w.recorder.Ops())
 	if err := linearizability.Save(dir, replay, ops, linearizability.Check(ops)); err != nil {
 		return err
 	}

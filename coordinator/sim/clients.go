@@ -33,7 +33,7 @@ type client struct {
 	rng *rand.Rand // its own
 }
 
-// refused marks a run that certainly did nothing: see forJudge.
+// refused marks a run that certainly did nothing: see refusedAsAborts.
 const refused = "refused"
 
 // startClients has something asked for, in a while: by one client, or by two that do not
@@ -50,31 +50,31 @@ func (w *World) startClients(in time.Duration) {
 	w.script(id, c)
 	switch kind {
 	case 0: // the same, at two nodes
-		w.client(in, id, func(c1 *client) { c1.submit(id, c) })
-		w.client(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, c) })
+		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, c) })
 	case 1: // two contents under one txid
 		other := w.newContent("y")
 		w.script(id, other)
-		w.client(in, id, func(c1 *client) { c1.submit(id, c) })
-		w.client(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, other) })
+		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, other) })
 	case 2, 3: // somebody aborts it
-		w.client(in, id, func(c1 *client) { c1.submit(id, c) })
-		w.client(in+w.shortDelay(), id, func(c2 *client) { c2.abort(id) })
+		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.abort(id) })
 	case 4, 5: // somebody asks what became of it
-		w.client(in, id, func(c1 *client) { c1.submit(id, c) })
-		w.client(in+w.shortDelay()-5*time.Millisecond, id, func(c2 *client) { c2.inquire(id) })
+		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in+w.shortDelay()-5*time.Millisecond, id, func(c2 *client) { c2.inquire(id) })
 	case 15, 16, 17, 18, 19:
-		w.client(in, id, func(c1 *client) { c1.interact(id, c) })
+		w.startClient(in, id, func(c1 *client) { c1.runInteractive(id, c) })
 	default:
-		w.client(in, id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
 	}
 }
 
 // shortDelay is about as long as a transaction takes.
 func (w *World) shortDelay() time.Duration { return between(w.rng, 0, 40*time.Millisecond) }
 
-// client runs one in a while.
-func (w *World) client(in time.Duration, id txn.TxID, ask func(*client)) {
+// startClient runs one in a while.
+func (w *World) startClient(in time.Duration, id txn.TxID, run func(*client)) {
 	w.nextClient++
 	c := &client{World: w, n: w.nextClient, rng: rand.New(rand.NewPCG(w.rng.Uint64(), 0))}
 	w.mu.Lock()
@@ -83,7 +83,7 @@ func (w *World) client(in time.Duration, id txn.TxID, ask func(*client)) {
 	w.clients.Go(func() {
 		time.Sleep(max(in, 0))
 		c.count(id, 1)
-		ask(c)
+		run(c)
 		c.count(id, -1)
 		w.mu.Lock()
 		w.clientCount--
@@ -94,8 +94,8 @@ func (w *World) client(in time.Duration, id txn.TxID, ask func(*client)) {
 func (c *client) count(id txn.TxID, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.underway[id] += n; c.underway[id] == 0 {
-		delete(c.underway, id)
+	if c.waitingClients[id] += n; c.waitingClients[id] == 0 {
+		delete(c.waitingClients, id)
 	}
 }
 
@@ -116,10 +116,10 @@ func (w *World) newID() txn.TxID {
 }
 
 // newContent draws branches at different participants.
-func (w *World) newContent(mark string) content {
+func (w *World) newContent(prefix string) content {
 	var c content
 	for _, n := range w.rng.Perm(len(participantNames))[:1+w.rng.IntN(3)] {
-		c.branches = append(c.branches, txn.NewBranch(participantNames[n], []byte(fmt.Sprintf("%s%d", mark, w.rng.Uint32()))))
+		c.branches = append(c.branches, txn.NewBranch(participantNames[n], []byte(fmt.Sprintf("%s%d", prefix, w.rng.Uint32()))))
 	}
 	return c
 }
@@ -226,8 +226,8 @@ func (c *client) run(register string, kind linearizability.Kind, call nodeCall) 
 	defer cancel()
 	mayCommit := kind == linearizability.Run
 	for {
-		end := c.record.Begin(c.n, kind, register)
-		r, where, err := c.ask(ctx, call)
+		end := c.recorder.Begin(c.n, kind, register)
+		r, where, err := c.callLeader(ctx, call)
 		switch {
 		case err == nil:
 			a := answer(r.Decision())
@@ -239,7 +239,7 @@ func (c *client) run(register string, kind linearizability.Kind, call nodeCall) 
 				c.checkDelivered(r)
 			}
 			return a
-		case errors.Is(err, errAgain):
+		case errors.Is(err, errRetryable):
 			end(linearizability.Undecided, where, err.Error())
 			return linearizability.Undecided
 		case mayCommit && errors.Is(err, coordinator.ErrAborted):
@@ -266,10 +266,10 @@ func (c *client) run(register string, kind linearizability.Kind, call nodeCall) 
 	}
 }
 
-// ask calls nodes, mostly the one that leads, until one takes the call on. Nodes
+// callLeader calls nodes, mostly the one that leads, until one takes the call on. Nodes
 // that do not lead have certainly done nothing; some clients take that for an answer
 // all the same, and that transaction may then never run.
-func (c *client) ask(ctx context.Context, call nodeCall) (coordinator.Result, string, error) {
+func (c *client) callLeader(ctx context.Context, call nodeCall) (coordinator.Result, string, error) {
 	for {
 		n, where := c.pick()
 		err := coordinator.ErrNotLeader
@@ -345,19 +345,19 @@ func (w *World) branch(id txn.TxID, number int) participants.Branch {
 	return participants.Branch{Cluster: w.cluster, TxID: id, Number: number}
 }
 
-// interact runs a transaction step by step, with branches that the client runs
+// runInteractive runs a transaction step by step, with branches that the client runs
 // itself among those of decree's, and does not always come to its end.
-func (c *client) interact(id txn.TxID, what content) {
+func (c *client) runInteractive(id txn.TxID, what content) {
 	ctx, cancel := c.context()
 	defer cancel()
 	external := c.rng.IntN(2) == 0
-	leaves, aborts := c.rng.IntN(8) == 0, c.rng.IntN(10) == 0
+	abandons, aborts := c.rng.IntN(8) == 0, c.rng.IntN(10) == 0
 	timeout := c.timeout()
 
-	end := c.record.Begin(c.n, linearizability.Run, id.String())
+	end := c.recorder.Begin(c.n, linearizability.Run, id.String())
 	step := func(call func(*node.Node) error) bool {
 		for {
-			_, where, err := c.ask(ctx, func(_ context.Context, n *node.Node) (coordinator.Result, error) {
+			_, where, err := c.callLeader(ctx, func(_ context.Context, n *node.Node) (coordinator.Result, error) {
 				return coordinator.Result{}, call(n)
 			})
 			switch {
@@ -376,7 +376,7 @@ func (c *client) interact(id txn.TxID, what content) {
 	}
 	quit := func() {
 		c.mu.Lock()
-		c.unsealed[id] = true
+		c.neverSealed[id] = true
 		c.mu.Unlock()
 		end(linearizability.Unknown, "", refused)
 	}
@@ -401,7 +401,7 @@ func (c *client) interact(id txn.TxID, what content) {
 		time.Sleep(between(c.rng, 0, 5*time.Millisecond))
 	}
 	switch {
-	case leaves:
+	case abandons:
 		quit()
 		return
 	case aborts:
@@ -430,10 +430,10 @@ func (c *client) prepareExternal(id txn.TxID, number int, b txn.Branch) txn.Vote
 
 // abort asks for an abort until it knows what became of that.
 func (c *client) abort(id txn.TxID) {
-	told := c.run(id.String(), linearizability.Abort, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
+	outcome := c.run(id.String(), linearizability.Abort, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Abort(ctx, id, "changed my mind", coordinator.WaitDecision)
 	})
-	if told == linearizability.Committed {
+	if outcome == linearizability.Committed {
 		c.noteReported(id)
 	}
 }
@@ -445,9 +445,9 @@ func (c *client) inquire(id txn.TxID) {
 	})
 }
 
-// forJudge is the history for its judge: a run that was refused did nothing, except
+// refusedAsAborts is the history for its judge: a run that was refused did nothing, except
 // that somebody may have aborted what it left behind (rules R4 and R6).
-func forJudge(ops []linearizability.Op) []linearizability.Op {
+func refusedAsAborts(ops []linearizability.Op) []linearizability.Op {
 	for i := range ops {
 		if ops[i].Kind == linearizability.Run && ops[i].Note == refused {
 			ops[i].Kind, ops[i].Return = linearizability.Abort, 0

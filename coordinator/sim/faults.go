@@ -25,48 +25,48 @@ type fault struct {
 // and nodes start again.
 type repair func()
 
-func healed() {}
+func noCleanup() {}
 
 // Those that end a term are waited for as long as it takes; others may do so, or do
 // something that takes effect later.
 const (
-	election = 400 * time.Millisecond
-	soon     = 100 * time.Millisecond
+	electionWait = 400 * time.Millisecond
+	shortWait    = 100 * time.Millisecond
 )
 
 // faults are drawn by weight; those that end a term are done more often.
 var faults = []fault{
 	{"the leader crashes", 14, leaderTimeout, (*World).crashNode},
 	{"the leader loses power", 8, leaderTimeout, (*World).cutPower},
-	{"a follower crashes", 4, soon, toFollower((*World).crashNode)},
+	{"a follower crashes", 4, shortWait, toFollower((*World).crashNode)},
 	{"the leader is isolated", 14, leaderTimeout, (*World).isolate},
-	{"a follower is isolated", 3, soon, toFollower((*World).isolate)},
+	{"a follower is isolated", 3, shortWait, toFollower((*World).isolate)},
 	{"messages from the leader are dropped", 8, leaderTimeout, (*World).cutFromLeader},
 	{"messages to the leader are dropped", 8, leaderTimeout, (*World).cutToLeader},
-	{"one link loses one direction", 3, election, (*World).cutOneWay},
-	{"the cluster is partitioned", 6, election, (*World).partition},
+	{"one link loses one direction", 3, electionWait, (*World).cutOneWay},
+	{"the cluster is partitioned", 6, electionWait, (*World).partition},
 	{"leadership is transferred", 16, leaderTimeout, (*World).transfer},
 	{"the leader is stopped", 4, leaderTimeout, (*World).stopNode},
-	{"connections break", 3, election, (*World).breakConnections},
+	{"connections break", 3, electionWait, (*World).breakConnections},
 	{"the leader's disk fails", 5, leaderTimeout, (*World).breakDisk},
 	{"the leader's disk hangs", 4, leaderTimeout, (*World).hangLeadersDisk},
 	{"the leader stalls", 8, leaderTimeout, (*World).stallLeader},
-	{"a deposed leader still reaches the participants", 4, leaderTimeout, (*World).deposeUnnoticed},
+	{"a deposed leader still reaches the participants", 4, leaderTimeout, (*World).deposeStalledLeader},
 	{"the leader loses what it has sent", 6, leaderTimeout, (*World).loseUnwritten},
 	{"power fails after followers restart", 6, leaderTimeout, (*World).loseUnsynced},
 	{"the leader loses power while it flushes its history", 6, leaderTimeout, (*World).crashInFlush},
-	{"a follower loses power while it receives the history", 3, soon, (*World).crashInTransfer},
-	{"a follower's disk fails", 2, soon, toFollower((*World).breakDisk)},
-	{"the followers' disks stall", 4, soon, (*World).stallFollowersDisks},
+	{"a follower loses power while it receives the history", 3, shortWait, (*World).crashInTransfer},
+	{"a follower's disk fails", 2, shortWait, toFollower((*World).breakDisk)},
+	{"the followers' disks stall", 4, shortWait, (*World).stallFollowersDisks},
 	{"the leader stops while it sends a snapshot", 6, leaderTimeout, (*World).stopWhileSending},
-	{"a link has low bandwidth", 4, soon, (*World).narrowLink},
+	{"a link has low bandwidth", 4, shortWait, (*World).throttleLink},
 	{"all nodes crash", 2, leaderTimeout, (*World).crashAll},
 	{"all nodes get new addresses", 2, leaderTimeout, (*World).moveAll},
-	{"a node is added", 3, soon, (*World).addNode},
-	{"a node is removed", 2, soon, (*World).removeFollower},
+	{"a node is added", 3, shortWait, (*World).addNode},
+	{"a node is removed", 2, shortWait, (*World).removeFollower},
 	{"the leader is removed", 3, leaderTimeout, (*World).removeLeader},
-	{"a participant is down", 4, soon, (*World).loseParticipant},
-	{"the leader loses its route to a participant", 4, soon, (*World).cutRoute},
+	{"a participant is down", 4, shortWait, (*World).stopParticipant},
+	{"the leader loses its route to a participant", 4, shortWait, (*World).cutRoute},
 }
 
 // injectFault does something to the cluster, waits for what becomes of the leadership,
@@ -87,8 +87,8 @@ func (w *World) injectFault() {
 	}
 	f := w.drawFault()
 	before := w.epoch
-	falls := w.countSteps(leader)
-	w.log("%s (leader %s; %s)", f.name, leader.member.id, falls)
+	inProgress := w.countSteps(leader)
+	w.log("%s (leader %s; %s)", f.name, leader.member.id, inProgress)
 	w.disturbed = true
 	if r := f.do(w, leader); r != nil {
 		w.repairs = append(w.repairs, r)
@@ -97,7 +97,7 @@ func (w *World) injectFault() {
 	w.Faults[f.name]++
 	if w.epoch > before {
 		w.Ended[f.name]++
-		w.addStruck(falls)
+		w.recordInterrupted(inProgress)
 	}
 	w.sleep(between(w.rng, 0, 30*time.Millisecond))
 	if w.rng.IntN(4) > 0 {
@@ -162,7 +162,7 @@ func (w *World) repairAll() {
 
 func (w *World) restart(m *member) {
 	off := w.clockOffset()
-	w.log("%s restarts%s", m.id, clock(off))
+	w.log("%s restarts%s", m.id, describeOffset(off))
 	w.disturbed = true
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
@@ -170,13 +170,13 @@ func (w *World) restart(m *member) {
 	case err == nil:
 	case errors.Is(err, cluster.ErrRemoved):
 		w.log("%s was removed", m.id)
-		w.forget(m)
+		w.dropMember(m)
 	default:
 		w.violation("%s failed to start: %v", m.id, err)
 	}
 }
 
-func clock(off time.Duration) string {
+func describeOffset(off time.Duration) string {
 	if off == 0 {
 		return ""
 	}
@@ -203,14 +203,14 @@ func toFollower(do func(*World, *process) repair) func(*World, *process) repair 
 
 func (w *World) crashNode(proc *process) repair {
 	w.crash(proc)
-	return healed
+	return noCleanup
 }
 
 // cutPower crashes a node and loses the writes that its disk has not synced.
 func (w *World) cutPower(proc *process) repair {
 	w.crash(proc)
 	proc.member.disk.PowerCut()
-	return healed
+	return noCleanup
 }
 
 func (w *World) crashAll(*process) repair {
@@ -226,7 +226,7 @@ func (w *World) crashAll(*process) repair {
 // theirs, so that it only happens, and from then on none is added, while there are none.
 func (w *World) moveAll(*process) repair {
 	for _, m := range w.all() {
-		if !m.founder {
+		if !m.initial {
 			return nil
 		}
 	}
@@ -241,7 +241,7 @@ func (w *World) moveAll(*process) repair {
 
 func (w *World) stopNode(proc *process) repair {
 	w.stop(proc)
-	return healed
+	return noCleanup
 }
 
 func (w *World) isolate(proc *process) repair { return w.isolateMember(proc.member) }
@@ -252,7 +252,7 @@ func (w *World) isolateMember(one *member) repair {
 			w.network.CutBoth(one.id, m.id)
 		}
 	}
-	return healed
+	return noCleanup
 }
 
 // cutFromLeader has its followers hear nothing of it, while it hears them.
@@ -262,7 +262,7 @@ func (w *World) cutFromLeader(leader *process) repair {
 			w.network.Cut(leader.member.id, m.id)
 		}
 	}
-	return healed
+	return noCleanup
 }
 
 // cutToLeader has it hear nothing, while its heartbeats arrive.
@@ -272,7 +272,7 @@ func (w *World) cutToLeader(leader *process) repair {
 			w.network.Cut(m.id, leader.member.id)
 		}
 	}
-	return healed
+	return noCleanup
 }
 
 func (w *World) cutOneWay(*process) repair {
@@ -280,7 +280,7 @@ func (w *World) cutOneWay(*process) repair {
 	from := w.rng.IntN(len(all))
 	to := (from + 1 + w.rng.IntN(len(all)-1)) % len(all)
 	w.network.Cut(all[from].id, all[to].id)
-	return healed
+	return noCleanup
 }
 
 // partition cuts the nodes into two sides; the leader may be on either.
@@ -297,16 +297,16 @@ func (w *World) partition(*process) repair {
 			}
 		}
 	}
-	return healed
+	return noCleanup
 }
 
 func (w *World) transfer(leader *process) repair {
-	w.operate(func(ctx context.Context) { leader.node.Cluster.TransferLeadership(ctx, "") })
+	w.runAdminCall(func(ctx context.Context) { leader.node.Cluster.TransferLeadership(ctx, "") })
 	return nil
 }
 
-// operate is an operator's call at a node, whose outcome nobody waits for.
-func (w *World) operate(call func(context.Context)) {
+// runAdminCall is an operator's call at a node, whose outcome nobody waits for.
+func (w *World) runAdminCall(call func(context.Context)) {
 	w.clients.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
 		defer cancel()
@@ -339,7 +339,7 @@ func (w *World) hangLeadersDisk(leader *process) repair {
 	m.disk.Hang()
 	w.await(leaderTimeout, func() bool { return w.isDown(m) || w.epoch > before })
 	m.disk.Repair()
-	return healed
+	return noCleanup
 }
 
 // loseUnwritten has the leader crash while its disk still writes what some followers have,
@@ -353,7 +353,7 @@ func (w *World) loseUnwritten(leader *process) repair {
 			w.network.CutBoth(leader.member.id, m.id)
 		}
 	}
-	w.awaitStep(Deciding, soon)
+	w.awaitStep(Deciding, shortWait)
 	leader.member.disk.Hang()
 	w.sleep(between(w.rng, 5*time.Millisecond, lease))
 	w.crash(leader)
@@ -364,7 +364,7 @@ func (w *World) loseUnwritten(leader *process) repair {
 	w.sleep(between(w.rng, 0, time.Second)) // some transactions time out
 	leader.member.disk.Repair()
 	w.restart(leader.member)
-	return healed
+	return noCleanup
 }
 
 // loseUnsynced kills followers inside a write and restarts them, so that they find entries
@@ -372,7 +372,7 @@ func (w *World) loseUnwritten(leader *process) repair {
 // the restarted ones for a majority. Then every node loses power, and the leader stays down.
 // Whatever was committed in between must survive.
 func (w *World) loseUnsynced(leader *process) repair {
-	w.awaitStep(Deciding, soon)
+	w.awaitStep(Deciding, shortWait)
 	followers := slices.DeleteFunc(w.running(), func(proc *process) bool { return proc == leader })
 	for _, proc := range followers {
 		proc.member.disk.Hang()
@@ -389,7 +389,7 @@ func (w *World) loseUnsynced(leader *process) repair {
 		w.restart(m)
 		m.disk.Hang() // A later append would sync the earlier one too.
 	}
-	w.sleep(between(w.rng, lease, election))
+	w.sleep(between(w.rng, lease, electionWait))
 	w.checkCommittedIsDurable(leader)
 	w.log("all nodes lose power")
 	for _, proc := range w.running() {
@@ -401,7 +401,7 @@ func (w *World) loseUnsynced(leader *process) repair {
 			w.restart(proc.member)
 		}
 	}
-	return healed
+	return noCleanup
 }
 
 // checkCommittedIsDurable checks that a majority of disks has synced what a node has applied.
@@ -446,27 +446,27 @@ func (w *World) stallLeader(leader *process) repair {
 func (w *World) stallRaft(leader *process) {
 	leader.member.disk.Hang()
 	// Raft is inside the second write: the first goes on beside it.
-	w.operate(func(ctx context.Context) { leader.node.Cluster.Barrier(ctx) })
-	w.operate(func(ctx context.Context) { putParticipant(ctx, leader, participantNames[0]) })
+	w.runAdminCall(func(ctx context.Context) { leader.node.Cluster.Barrier(ctx) })
+	w.runAdminCall(func(ctx context.Context) { putParticipant(ctx, leader, participantNames[0]) })
 	w.sleep(time.Millisecond)
 	w.isolate(leader)
 }
 
-// deposeUnnoticed has another node take over and commit transactions, while the old leader still
+// deposeStalledLeader has another node take over and commit transactions, while the old leader still
 // believes that it leads, reaches the participants, and is asked for consistent reads.
-func (w *World) deposeUnnoticed(leader *process) repair {
+func (w *World) deposeStalledLeader(leader *process) repair {
 	before := w.epoch
 	w.stallRaft(leader)
 	w.await(storeTimeout/2, func() bool { return w.epoch > before })
 	for range 2 {
 		w.startClients(0)
-		w.startRead(between(w.rng, 0, soon), leader)
+		w.startRead(between(w.rng, 0, shortWait), leader)
 	}
-	w.sleep(between(w.rng, soon, 2*soon))
+	w.sleep(between(w.rng, shortWait, 2*shortWait))
 	w.log("%s resumes", leader.member.id)
 	w.disturbed = true
 	leader.member.disk.Repair()
-	return healed
+	return noCleanup
 }
 
 // stallFollowersDisks has them take longer for a write than a leader's lease lasts.
@@ -486,14 +486,14 @@ func (w *World) stallFollowersDisks(leader *process) repair {
 	return nil
 }
 
-// narrow is how many bytes a second a link must carry, at the nodes' rpcTimeout.
-const narrow = (256 << 10) * int(time.Second/rpcTimeout)
+// minBandwidth is how many bytes a second a link must carry, at the nodes' rpcTimeout.
+const minBandwidth = (256 << 10) * int(time.Second/rpcTimeout)
 
-func (w *World) narrowLink(leader *process) repair {
+func (w *World) throttleLink(leader *process) repair {
 	to := w.follower(leader).member
-	w.network.Narrow(leader.member.id, to.id, narrow)
-	w.network.Narrow(to.id, leader.member.id, narrow)
-	return healed
+	w.network.Narrow(leader.member.id, to.id, minBandwidth)
+	w.network.Narrow(to.id, leader.member.id, minBandwidth)
+	return noCleanup
 }
 
 // The voters that a cluster is kept between.
@@ -516,13 +516,13 @@ func (w *World) addNode(leader *process) repair {
 		return nil
 	}
 	m, off := w.newMember(), w.clockOffset()
-	w.operate(func(ctx context.Context) {
+	w.runAdminCall(func(ctx context.Context) {
 		if err := w.start(ctx, m, off); err != nil {
 			w.log("%s gives up waiting to be added", m.id)
-			w.forget(m)
+			w.dropMember(m)
 		}
 	})
-	w.operate(func(ctx context.Context) {
+	w.runAdminCall(func(ctx context.Context) {
 		at := cluster.Peer{ID: m.id, RaftAddress: clustertest.Address(m.id)}
 		for ctx.Err() == nil {
 			if proc := w.leader(); proc != nil && proc.node.Cluster.AddNode(ctx, at) == nil {
@@ -546,7 +546,7 @@ func (w *World) remove(leader *process, m *member) repair {
 	if votersAt(leader) <= minVoters {
 		return w.addNode(leader)
 	}
-	w.operate(func(ctx context.Context) { leader.node.Cluster.RemoveNode(ctx, m.id) })
+	w.runAdminCall(func(ctx context.Context) { leader.node.Cluster.RemoveNode(ctx, m.id) })
 	return nil
 }
 
@@ -554,8 +554,8 @@ func (w *World) remove(leader *process, m *member) repair {
 // other branches' (a second, in coordinator).
 func (w *World) outage() time.Duration { return between(w.rng, 0, 2500*time.Millisecond) }
 
-// loseParticipant has one answer nobody, until it is repaired.
-func (w *World) loseParticipant(*process) repair {
+// stopParticipant has one answer nobody, until it is repaired.
+func (w *World) stopParticipant(*process) repair {
 	f := w.fakes[participantNames[w.rng.IntN(len(participantNames))]]
 	ops := []participanttest.Op{participanttest.Prepare, participanttest.Commit, participanttest.Abort}
 	for _, op := range ops {

@@ -23,10 +23,10 @@ const (
 	calmLockTimeout = 3 * time.Second
 	calmTimeout     = 2 * calmLockTimeout
 
-	// hotMark begins the payloads of transactions that always lock hot rows.
-	hotMark = "hot"
-	// silent is the participant that cannot report lock waits, unless the world is calm.
-	silent = "dispatch"
+	// hotPrefix begins the payloads of transactions that always lock hot rows.
+	hotPrefix = "hot"
+	// noLockReports is the participant that cannot report lock waits, unless the world is calm.
+	noLockReports = "dispatch"
 )
 
 // calmAndHot reports whether the world has only well-behaved clients and participants on hot rows.
@@ -44,14 +44,14 @@ func (p Plan) locks(participant string) participanttest.Locks {
 	if p.Calm {
 		return participanttest.Locks{Rows: rowsOf, Timeout: calmLockTimeout, Report: true}
 	}
-	return participanttest.Locks{Rows: rowsOf, Timeout: lockTimeout, Report: participant != silent}
+	return participanttest.Locks{Rows: rowsOf, Timeout: lockTimeout, Report: participant != noLockReports}
 }
 
 // rowsOf derives the hot rows that a branch locks from its payload. Some branches lock both rows, in
 // either order, so that deadlocks also form within one participant.
 func rowsOf(b participants.Branch) []string {
 	sum := crc32.ChecksumIEEE(b.Payload)
-	if !bytes.HasPrefix(b.Payload, []byte(hotMark)) && sum/16%2 == 0 {
+	if !bytes.HasPrefix(b.Payload, []byte(hotPrefix)) && sum/16%2 == 0 {
 		return nil
 	}
 	switch sum % 16 {
@@ -74,13 +74,13 @@ func (w *World) startHotClients(in time.Duration) {
 		id, c := w.newID(), content{}
 		for _, i := range w.rng.Perm(len(shared))[:2+w.rng.IntN(len(shared)-1)] {
 			name := participantNames[shared[i]]
-			c.branches = append(c.branches, txn.NewBranch(name, fmt.Append(nil, hotMark, w.rng.Uint32())))
+			c.branches = append(c.branches, txn.NewBranch(name, fmt.Append(nil, hotPrefix, w.rng.Uint32())))
 			w.fakes[name].Script(participanttest.Prepare, id, participanttest.Answer{Delay: hotDelay(w.rng)})
 		}
 		w.mu.Lock()
 		w.contents[id] = []content{c}
 		w.mu.Unlock()
-		w.client(in+between(w.rng, 0, 3*time.Millisecond), id, func(c1 *client) { c1.submit(id, c) })
+		w.startClient(in+between(w.rng, 0, 3*time.Millisecond), id, func(c1 *client) { c1.submit(id, c) })
 	}
 }
 
@@ -106,20 +106,20 @@ func (v reportingParticipant) LockWaits(ctx context.Context) ([]participants.Loc
 	return v.reporter.LockWaits(ctx)
 }
 
-// orderMeter is a coordinator.Meter that counts the transactions that were prepared in order.
-type orderMeter struct{ count *atomic.Int64 }
+// sequentialMeter is a coordinator.Meter that counts the transactions that were prepared in order.
+type sequentialMeter struct{ count *atomic.Int64 }
 
-func (m orderMeter) Decided(d coordinator.Decided) {
+func (m sequentialMeter) Decided(d coordinator.Decided) {
 	if d.InOrder {
 		m.count.Add(1)
 	}
 }
 
-func (m orderMeter) Participant(string) coordinator.ParticipantMeter          { return m }
-func (orderMeter) Delivered(txn.TxID, time.Duration)                          {}
-func (orderMeter) Refused(error)                                              {}
-func (orderMeter) Unregistered(string)                                        {}
-func (orderMeter) Called(txn.WorkKind, coordinator.CallResult, time.Duration) {}
+func (m sequentialMeter) Participant(string) coordinator.ParticipantMeter          { return m }
+func (sequentialMeter) Delivered(txn.TxID, time.Duration)                          {}
+func (sequentialMeter) Refused(error)                                              {}
+func (sequentialMeter) Unregistered(string)                                        {}
+func (sequentialMeter) Called(txn.WorkKind, coordinator.CallResult, time.Duration) {}
 
 // auditAbort checks that only a transaction that waited for a lock was aborted for a deadlock, and
 // that nothing else aborts a transaction in a calm world with hot rows.

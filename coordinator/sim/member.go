@@ -24,7 +24,7 @@ import (
 type member struct {
 	id       string
 	disk     *clustertest.Disk
-	founder  bool
+	initial  bool
 	process  *process // guarded by World.mu; nil while it does not run
 	starting bool     // guarded by World.mu
 	starts   int      // guarded by World.mu
@@ -32,15 +32,15 @@ type member struct {
 
 // process is one process of a member.
 type process struct {
-	world  *World
-	member *member
-	host   *clustertest.Host
-	reads  fsm.Level     // of what the log may hold
-	ready  chan struct{} // closed when node is set
-	node   *node.Node
-	dead   atomic.Bool // it says nothing more to participants
-	exit   chan error
-	killed chan struct{} // closed when it was killed
+	world    *World
+	member   *member
+	host     *clustertest.Host
+	maxLevel fsm.Level     // of what the log may hold
+	ready    chan struct{} // closed when node is set
+	node     *node.Node
+	dead     atomic.Bool // it says nothing more to participants
+	exit     chan error
+	killed   chan struct{} // closed when it was killed
 }
 
 // newMember makes a node that has never run.
@@ -118,13 +118,13 @@ func (proc *process) config() node.Config {
 			HeartbeatTimeout: heartbeat, ElectionTimeout: heartbeat, LeaderLease: lease,
 			RPCTimeout: rpcTimeout, StoreTimeout: storeTimeout,
 			SnapshotThreshold: snapshotThreshold, SnapshotInterval: snapshotInterval, TrailingLogs: trailingLogs,
-			Exit: proc.requestExit, Level: uint32(proc.reads),
+			Exit: proc.requestExit, Level: uint32(proc.maxLevel),
 		},
 		Coordinator: coordinator.Config{
 			PrepareTimeout: proc.world.plan.prepareTimeout(), DeliveryTimeout: 200 * time.Millisecond,
 			BackoffBase: 10 * time.Millisecond, BackoffCap: 250 * time.Millisecond,
 			ScanInterval: 700 * time.Millisecond, OrphanGrace: 200 * time.Millisecond,
-			ReceiptDelay: 10 * time.Millisecond, Meter: orderMeter{&proc.world.inOrder},
+			ReceiptDelay: 10 * time.Millisecond, Meter: sequentialMeter{&proc.world.sequential},
 			OnDamage: func(d coordinator.Damage) {
 				proc.world.violation("%s reports damage of %s at %s: %s, %s", m.id, d.TxID, d.Participant, d.Receipt, d.Evidence)
 			},
@@ -132,18 +132,18 @@ func (proc *process) config() node.Config {
 		Drivers: participants.Drivers{driverName: proc.driver()},
 		Logger:  hclog.NewNullLogger(),
 	}
-	if m.founder {
-		c.Cluster.Bind = proc.world.founderAt(m.id)
+	if m.initial {
+		c.Cluster.Bind = proc.world.initialAddress(m.id)
 		for id := range proc.world.plan.Nodes {
 			name := fmt.Sprintf("n%d", id+1)
-			c.Cluster.Peers = append(c.Cluster.Peers, cluster.Peer{ID: name, RaftAddress: proc.world.founderAt(name)})
+			c.Cluster.Peers = append(c.Cluster.Peers, cluster.Peer{ID: name, RaftAddress: proc.world.initialAddress(name)})
 		}
 	}
 	return c
 }
 
-// founderAt is the address of a first member.
-func (w *World) founderAt(id string) string { return fmt.Sprintf("%s:%d", id, 7000+w.moves) }
+// initialAddress is the address of a first member.
+func (w *World) initialAddress(id string) string { return fmt.Sprintf("%s:%d", id, 7000+w.moves) }
 
 // driver lets calls to participants have goroutines or none, by the world.
 func (proc *process) driver() participants.Driver {
@@ -170,7 +170,7 @@ func (w *World) start(ctx context.Context, m *member, off time.Duration) error {
 	w.setStarting(m, true)
 	defer w.setStarting(m, false)
 	proc := &process{
-		world: w, member: m, host: w.network.Host(m.id), reads: w.levelOf(m),
+		world: w, member: m, host: w.network.Host(m.id), maxLevel: w.nextLevel(m),
 		ready: make(chan struct{}), exit: make(chan error, 1), killed: make(chan struct{}),
 	}
 	cfg := proc.config()
@@ -230,7 +230,7 @@ func (w *World) exited(proc *process, err error) {
 	w.log("%s exits: %v", proc.member.id, err)
 	proc.kill()
 	if errors.Is(err, cluster.ErrRemoved) {
-		w.forget(proc.member)
+		w.dropMember(proc.member)
 	} else if !strings.Contains(err.Error(), "the disk ") {
 		w.violation("%s exits: %v", proc.member.id, err)
 	}
@@ -248,8 +248,8 @@ func (w *World) detach(proc *process) bool {
 	return true
 }
 
-// forget leaves out a node that is no member any more.
-func (w *World) forget(m *member) {
+// dropMember leaves out a node that is no member any more.
+func (w *World) dropMember(m *member) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.members, m.id)
@@ -301,12 +301,12 @@ func (w *World) stop(proc *process) {
 // first level only, and are upgraded one by one, each as it starts again. None of them may
 // ever be in a cluster whose level it does not read: it would meet entries that stop it.
 
-// levelOf is what the next process of a member reads.
-func (w *World) levelOf(m *member) fsm.Level {
+// nextLevel is what the next process of a member reads.
+func (w *World) nextLevel(m *member) fsm.Level {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m.starts++
-	if w.plan.Seed%4 != 1 || !m.founder || m.starts > 1+int(m.id[1])%3 {
+	if w.plan.Seed%4 != 1 || !m.initial || m.starts > 1+int(m.id[1])%3 {
 		return fsm.Newest
 	}
 	return fsm.LevelFirst
@@ -314,8 +314,8 @@ func (w *World) levelOf(m *member) fsm.Level {
 
 // checkLevel checks that a node reads what its cluster writes.
 func (w *World) checkLevel(proc *process) {
-	if level := proc.node.Machine.Level(); level > proc.reads {
-		w.violation("%s supports levels up to %d, but the cluster is at level %d", proc.member.id, proc.reads, level)
+	if level := proc.node.Machine.Level(); level > proc.maxLevel {
+		w.violation("%s supports levels up to %d, but the cluster is at level %d", proc.member.id, proc.maxLevel, level)
 	}
 }
 
@@ -323,7 +323,7 @@ func (w *World) checkLevel(proc *process) {
 func (w *World) levelRaised() bool {
 	lowest := fsm.Newest
 	for _, proc := range w.running() {
-		lowest = min(lowest, proc.reads)
+		lowest = min(lowest, proc.maxLevel)
 	}
 	leader := w.leader()
 	return leader != nil && leader.node.Machine.Level() == lowest

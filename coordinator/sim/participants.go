@@ -86,7 +86,7 @@ func (v *checkedParticipant) Prepare(ctx context.Context, b participants.Branch)
 	if err := v.reachable(); err != nil {
 		return participants.Vote{}, err
 	}
-	if !isOrder(b) {
+	if !isKeyed(b) {
 		return v.Participant.Prepare(ctx, b)
 	}
 	v.process.world.scriptRun(v.name, b)

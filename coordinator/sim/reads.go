@@ -31,14 +31,14 @@ func (w *World) startRead(in time.Duration, at *process) {
 	for _, n := range w.rng.Perm(len(participantNames))[:1+w.rng.IntN(len(participantNames))] {
 		names = append(names, participantNames[n])
 	}
-	w.client(in, txn.TxID{}, func(c *client) {
+	w.startClient(in, txn.TxID{}, func(c *client) {
 		ctx, cancel := c.context()
 		defer cancel()
 		for at == nil {
 			if ctx.Err() != nil {
 				return
 			}
-			if at = c.pickClaimant(); at == nil {
+			if at = c.pickClaimedLeader(); at == nil {
 				c.pause(ctx)
 			}
 		}
@@ -48,8 +48,8 @@ func (w *World) startRead(in time.Duration, at *process) {
 	})
 }
 
-// pickClaimant returns any process that believes that it leads, or nil if there is none.
-func (c *client) pickClaimant() *process {
+// pickClaimedLeader returns any process that believes that it leads, or nil if there is none.
+func (c *client) pickClaimedLeader() *process {
 	procs := c.running()
 	for _, n := range c.rng.Perm(len(procs)) {
 		if procs[n].node.Coordinator.Leads() {
@@ -61,12 +61,12 @@ func (c *client) pickClaimant() *process {
 
 // readAfterRepair requires that all participants can be read once the faults have ended.
 func (w *World) readAfterRepair() {
-	w.client(0, txn.TxID{}, func(c *client) {
+	w.startClient(0, txn.TxID{}, func(c *client) {
 		ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 		defer cancel()
 		err := coordinator.ErrNotLeader
 		for ; ctx.Err() == nil; c.pause(ctx) {
-			if at := c.pickClaimant(); at != nil {
+			if at := c.pickClaimedLeader(); at != nil {
 				if err = c.read(ctx, at, participantNames); err == nil {
 					return
 				}
@@ -183,7 +183,7 @@ func (v *checkedParticipant) BeginRead(ctx context.Context, request participants
 		return nil, &participants.ReadRejected{Reason: err.Error()}
 	}
 	r := &reader{at: v, rng: rand.New(rand.NewPCG(seed, 0))}
-	if err := r.travel(ctx); err != nil {
+	if err := r.networkDelay(ctx); err != nil {
 		return nil, err
 	}
 	v.process.world.openReaders.Add(1)
@@ -198,9 +198,9 @@ type reader struct {
 	saw int
 }
 
-// travel simulates one message to or from the participant. A few are slow, lost, or later than the
+// networkDelay simulates one message to or from the participant. A few are slow, lost, or later than the
 // coordinator holds back commits.
-func (r *reader) travel(ctx context.Context) error {
+func (r *reader) networkDelay(ctx context.Context) error {
 	delay := between(r.rng, 0, 3*time.Millisecond)
 	if !r.at.process.world.plan.calmAndHot() {
 		switch r.rng.IntN(400) {
@@ -224,19 +224,19 @@ func (r *reader) travel(ctx context.Context) error {
 
 // Snapshot implements participants.Reader.
 func (r *reader) Snapshot(ctx context.Context) error {
-	if err := r.travel(ctx); err != nil {
+	if err := r.networkDelay(ctx); err != nil {
 		return err
 	}
 	w := r.at.process.world
 	w.mu.Lock()
 	r.saw = len(w.commits[r.at.name])
 	w.mu.Unlock()
-	return r.travel(ctx)
+	return r.networkDelay(ctx)
 }
 
 // Run implements participants.Reader.
 func (r *reader) Run(ctx context.Context) (string, error) {
-	return strconv.Itoa(r.saw), r.travel(ctx)
+	return strconv.Itoa(r.saw), r.networkDelay(ctx)
 }
 
 // Close implements participants.Reader.

@@ -58,7 +58,7 @@ func TestFailovers(t *testing.T) {
 			if t.Failed() { // One seed is enough to reproduce a failure.
 				return
 			}
-			tally, took := play(world, p)
+			tally, took := runWorld(world, p)
 			mu.Lock()
 			defer mu.Unlock()
 			total.Add(tally)
@@ -69,9 +69,9 @@ func TestFailovers(t *testing.T) {
 
 // Without faults there is one term, however many clients come and however badly
 // participants behave: so every other term that is counted was a fault's doing.
-func TestCalmWorldHasOneTerm(t *testing.T) {
+func TestLeaderIsStableWithoutFaults(t *testing.T) {
 	p := Plan{Seed: drawSeed(), Failovers: 50, Calm: true}
-	tally, _ := play(t, p)
+	tally, _ := runWorld(t, p)
 	if tally.Failovers+tally.Spontaneous > 0 {
 		t.Errorf("seed %d: %d terms began although nothing was done to the cluster", p.Seed, tally.Failovers+tally.Spontaneous)
 	}
@@ -84,7 +84,7 @@ func TestCalmWorldHasOneTerm(t *testing.T) {
 // before a lock timeout does. Every consistent read succeeds in such a world.
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, HotRows: true}
-	tally, _ := play(t, p)
+	tally, _ := runWorld(t, p)
 	t.Logf("seed %d: %d committed, %d were prepared in order, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
 	if tally.LockTimeouts > 0 {
 		t.Errorf("%d prepares waited until their lock timeout", tally.LockTimeouts)
@@ -96,13 +96,13 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 
 // The audit finds what is wrong at a client, at a node and at a participant, and
 // leaves the story, the history and the way to play the world again.
-func TestViolationLeavesEvidence(t *testing.T) {
+func TestAuditDetectsAndSavesViolations(t *testing.T) {
 	for name, tt := range map[string]struct {
-		spoil func(*World, txn.TxID, *txn.Transaction)
-		want  string
+		corrupt func(*World, txn.TxID, *txn.Transaction)
+		want    string
 	}{
 		"a client was told the other thing": {func(w *World, id txn.TxID, _ *txn.Transaction) {
-			w.record.Begin(9999, linearizability.Run, id.String())(linearizability.Aborted, "n1", "")
+			w.recorder.Begin(9999, linearizability.Run, id.String())(linearizability.Aborted, "n1", "")
 		}, "are not linearizable"},
 		"an effect is missing": {func(w *World, id txn.TxID, tx *txn.Transaction) {
 			w.fakes[tx.Branches[0].Participant].Lose(w.branch(id, 1))
@@ -124,18 +124,18 @@ func TestViolationLeavesEvidence(t *testing.T) {
 			w.noteReported(id)
 			w.reads = append(w.reads, consistentRead{position: tx.Decided.Index - 1, reported: len(w.reported)})
 		}, "it began after a client had learned of the commit"},
-		"nobody asked for it": {func(w *World, id txn.TxID, _ *txn.Transaction) { w.unsealed[id] = true }, "no client requested the commit"},
+		"nobody asked for it": {func(w *World, id txn.TxID, _ *txn.Transaction) { w.neverSealed[id] = true }, "no client requested the commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			spoiled := false
+			corrupted := false
 			p := Plan{Seed: drawSeed(), Failovers: 3, beforeAudit: func(w *World) {
-				if id, tx := w.someCommitted(); tx != nil {
-					tt.spoil(w, id, tx)
-					spoiled = true
+				if id, tx := w.anyCommitted(); tx != nil {
+					tt.corrupt(w, id, tx)
+					corrupted = true
 				}
 			}}
 			var w *World
-			for ; !spoiled; p.Seed++ { // in so short a world perhaps nothing commits
+			for ; !corrupted; p.Seed++ { // in so short a world perhaps nothing commits
 				synctest.Test(t, func(t *testing.T) { w = Run(p) })
 			}
 			if found := strings.Join(w.Violations(), "\n"); !strings.Contains(found, tt.want) {
@@ -154,9 +154,9 @@ func TestViolationLeavesEvidence(t *testing.T) {
 	}
 }
 
-// someCommitted is a transaction that committed with a branch that had something to
+// anyCommitted is a transaction that committed with a branch that had something to
 // do.
-func (w *World) someCommitted() (txn.TxID, *txn.Transaction) {
+func (w *World) anyCommitted() (txn.TxID, *txn.Transaction) {
 	for id := range w.contents {
 		tx, ok := w.running()[0].node.Machine.Transaction(id)
 		if ok && tx.Decision() == txn.Commit && tx.Branches[0].Vote != txn.VoteReadOnly {
@@ -180,8 +180,8 @@ func drawSeed() uint64 {
 	return rand.Uint64N(1 << 40)
 }
 
-// play runs a world in a bubble of its own, and fails the test for each violation.
-func play(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
+// runWorld runs a world in a bubble of its own, and fails the test for each violation.
+func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 	t.Helper()
 	var w *World
 	synctest.Test(t, func(t *testing.T) {
@@ -200,7 +200,7 @@ func play(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 		if p.Calm {
 			replay = fmt.Sprintf("go test ./coordinator/sim -run %s -sim.seed=%d", t.Name(), p.Seed)
 		}
-		dir := evidenceDir(t, p.Seed)
+		dir := artifactDir(t, p.Seed)
 		if err := w.Save(dir, replay); err != nil {
 			t.Error(err)
 		}
@@ -209,9 +209,9 @@ func play(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 	return w.Tally, virtual
 }
 
-// evidenceDir is where a violation is left: DECREE_SIM_DIR, the test's artifacts, or
+// artifactDir is where a violation is left: DECREE_SIM_DIR, the test's artifacts, or
 // the directory for temporary files.
-func evidenceDir(t *testing.T, seed uint64) string {
+func artifactDir(t *testing.T, seed uint64) string {
 	dir := os.Getenv("DECREE_SIM_DIR")
 	if f := flag.Lookup("test.artifacts"); dir == "" && f != nil && f.Value.String() == "true" {
 		return t.ArtifactDir()

@@ -6,9 +6,9 @@ import "context"
 // come before any of them, or between the flush and the snapshot that relies on it.
 const fileWrites = 40
 
-// leaveBehind crashes a follower and cuts the leader's log, so that the follower needs a snapshot.
+// forceSnapshotTransfer crashes a follower and cuts the leader's log, so that the follower needs a snapshot.
 // It reports whether that has worked.
-func (w *World) leaveBehind(follower, leader *process) bool {
+func (w *World) forceSnapshotTransfer(follower, leader *process) bool {
 	w.crash(follower)
 	if !w.fillLog(leader) {
 		return false
@@ -45,12 +45,12 @@ func (w *World) crashInTransfer(leader *process) repair {
 	if behind == leader {
 		return nil
 	}
-	if !w.leaveBehind(behind, leader) {
-		return healed
+	if !w.forceSnapshotTransfer(behind, leader) {
+		return noCleanup
 	}
 	w.restart(behind.member)
 	if behind = w.processOf(behind.member); behind == nil {
-		return healed
+		return noCleanup
 	}
 	if w.awaitKill(behind.member.disk.KillAtFileWrite(1 + w.rng.IntN(fileWrites))) {
 		w.log("%s loses power while it catches up", behind.member.id)
@@ -77,18 +77,18 @@ func (w *World) stopWhileSending(leader *process) repair {
 	if behind == leader {
 		return nil
 	}
-	if !w.leaveBehind(behind, leader) {
-		return healed
+	if !w.forceSnapshotTransfer(behind, leader) {
+		return noCleanup
 	}
-	w.network.Narrow(leader.member.id, behind.member.id, narrow)
+	w.network.Narrow(leader.member.id, behind.member.id, minBandwidth)
 	w.restart(behind.member)
 	if behind = w.processOf(behind.member); behind == nil {
-		return healed
+		return noCleanup
 	}
 	// A snapshot is small and arrives at once. The history that it refers to comes first.
 	m := behind.node.Machine
 	size, index := m.HistoryBytes(), m.HistoryIndex()
-	if w.await(election, func() bool {
+	if w.await(electionWait, func() bool {
 		return behind.member.disk.Writing() > 0 || m.HistoryBytes() > size && m.HistoryIndex() == index
 	}) {
 		w.log("%s has begun to receive a snapshot", behind.member.id)

@@ -121,7 +121,7 @@ func (w *World) countSteps(leader *process) stepCounts {
 		seen[tx.ID] = true
 		c[w.stepOf(leader, tx)]++
 	}
-	for _, id := range w.waitedFor() {
+	for _, id := range w.awaitedTxIDs() {
 		if _, known := leader.node.Machine.Transaction(id); !known && !seen[id] && leader.node.Coordinator.Deliveries(id) != nil {
 			c[Unstaged]++
 		}
@@ -141,11 +141,11 @@ func (w *World) awaitStep(at Step, timeout time.Duration) {
 	}
 }
 
-func (w *World) waitedFor() []txn.TxID {
+func (w *World) awaitedTxIDs() []txn.TxID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var ids []txn.TxID
-	for id := range w.underway {
+	for id := range w.waitingClients {
 		ids = append(ids, id)
 	}
 	return ids
@@ -183,8 +183,8 @@ func (w *World) stepOf(leader *process, tx *txn.Transaction) Step {
 	}
 }
 
-// addStruck counts the steps of a leader that fell.
-func (w *World) addStruck(c stepCounts) {
+// recordInterrupted counts the steps of a leader that fell.
+func (w *World) recordInterrupted(c stepCounts) {
 	for s, n := range c {
 		w.At[s] += n
 		if n > 0 {

@@ -45,8 +45,8 @@ const (
 	// leaderTimeout is how long a fault may keep the cluster without a leader before the
 	// next thing is done to it.
 	leaderTimeout = 2 * time.Second
-	// lateMessages is longer than the latest message of a participant's is on its way.
-	lateMessages = 2 * time.Second
+	// maxMessageDelay is longer than the latest message of a participant's is on its way.
+	maxMessageDelay = 2 * time.Second
 	// goroutineTimeout is longer than a goroutine of a dead node's Raft lives.
 	goroutineTimeout = time.Minute
 	// maxClients bounds the clients at a time.
@@ -57,40 +57,40 @@ const (
 // prepares wait for their staging wherever it takes part (rule R4).
 var (
 	participantNames = []string{"accounts", "booking", "cargo", "dispatch"}
-	mute             = "cargo"
+	noRecover        = "cargo"
 )
 
 // World is one cluster, its clients and participants, and what becomes of them.
 type World struct {
-	plan    Plan
-	began   time.Time
-	rng     *rand.Rand // of the goroutine that runs the world; see round
-	network *clustertest.Network
-	fakes   participanttest.Fakes
-	record  *linearizability.Recorder
-	clients sync.WaitGroup
-	exits   sync.WaitGroup // processes: each is waited for to its end
-	routes  cutRoutes
-	inOrder atomic.Int64 // transactions that leaders prepared in order
-	cluster string       // its id; set once by bootstrap
+	plan       Plan
+	began      time.Time
+	rng        *rand.Rand // of the goroutine that runs the world; see round
+	network    *clustertest.Network
+	fakes      participanttest.Fakes
+	recorder   *linearizability.Recorder
+	clients    sync.WaitGroup
+	exits      sync.WaitGroup // processes: each is waited for to its end
+	routes     cutRoutes
+	sequential atomic.Int64 // transactions that leaders prepared in order
+	cluster    string       // its id; set once by bootstrap
 
 	openReaders atomic.Int64 // read-only transactions at participants
 
-	mu          sync.Mutex
-	members     map[string]*member     // guarded by mu
-	violations  []string               // guarded by mu
-	events      []string               // guarded by mu
-	contents    map[txn.TxID][]content // guarded by mu: of every transaction, all that were submitted
-	unsealed    map[txn.TxID]bool      // guarded by mu: their clients never asked for a commit
-	underway    map[txn.TxID]int       // guarded by mu: clients that wait for it
-	orders      []*order               // guarded by mu
-	scripted    map[effect]bool        // guarded by mu: branches of orders that their participants have heard of
-	effects     map[effect]string      // guarded by mu: payloads of commits that took effect
-	commits     map[string][]txn.TxID  // guarded by mu: at each participant, in the order that they took effect
-	reported    []txn.TxID             // guarded by mu: commits, in the order that clients learned of them
-	reads       []consistentRead       // guarded by mu
-	clientCount int                    // guarded by mu: clients at present
-	Tally                              // guarded by mu
+	mu             sync.Mutex
+	members        map[string]*member     // guarded by mu
+	violations     []string               // guarded by mu
+	events         []string               // guarded by mu
+	contents       map[txn.TxID][]content // guarded by mu: of every transaction, all that were submitted
+	neverSealed    map[txn.TxID]bool      // guarded by mu: their clients never asked for a commit
+	waitingClients map[txn.TxID]int       // guarded by mu: clients that wait for it
+	keyedRequests  []*keyedRequest        // guarded by mu
+	scripted       map[effect]bool        // guarded by mu: branches of orders that their participants have heard of
+	effects        map[effect]string      // guarded by mu: payloads of commits that took effect
+	commits        map[string][]txn.TxID  // guarded by mu: at each participant, in the order that they took effect
+	reported       []txn.TxID             // guarded by mu: commits, in the order that clients learned of them
+	reads          []consistentRead       // guarded by mu
+	clientCount    int                    // guarded by mu: clients at present
+	Tally                                 // guarded by mu
 
 	// Of the goroutine that runs the world.
 	nextNode   int      // its number
@@ -99,7 +99,7 @@ type World struct {
 	disturbed  bool     // something was done since that term began
 	repairs    []repair // what was done and is not undone yet
 	nextClient int      // its number
-	nextOrder  int      // its number
+	nextKey    int      // its number
 	rounds     uint64   // rounds so far
 	moves      int      // how often all first members got new addresses
 	leaderless int      // how many times in a row nobody led after all was repaired
@@ -118,7 +118,7 @@ type effect struct {
 func Run(p Plan) *World {
 	w := newWorld(p)
 	w.bootstrap()
-	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.broken(); { // Clients read the plan.
+	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.shouldStop(); { // Clients read the plan.
 		w.round()
 		if w.plan.Calm {
 			wanted--
@@ -146,16 +146,16 @@ func newWorld(p Plan) *World {
 	}
 	w := &World{
 		plan: p, began: time.Now(), rng: rng, nextNode: 1,
-		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, record: linearizability.NewRecorder(),
-		members: map[string]*member{}, contents: map[txn.TxID][]content{}, unsealed: map[txn.TxID]bool{},
-		underway: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
+		network: clustertest.NewNetwork(), fakes: participanttest.Fakes{}, recorder: linearizability.NewRecorder(),
+		members: map[string]*member{}, contents: map[txn.TxID][]content{}, neverSealed: map[txn.TxID]bool{},
+		waitingClients: map[txn.TxID]int{}, effects: map[effect]string{}, scripted: map[effect]bool{},
 		commits: map[string][]txn.TxID{},
 	}
 	w.Tally.init()
 	w.network.Delay(delays(p.Seed))
 	for _, name := range participantNames {
 		f := participanttest.NewFake()
-		f.Mute(name == mute)
+		f.Mute(name == noRecover)
 		if p.HotRows {
 			f.UseLocks(p.locks(name))
 		}
@@ -187,8 +187,8 @@ func delays(seed uint64) func(from, to string) time.Duration {
 }
 
 // between draws a duration.
-func between(rng *rand.Rand, least, most time.Duration) time.Duration {
-	return least + time.Duration(rng.Int64N(int64(most-least)+1))
+func between(rng *rand.Rand, lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(rng.Int64N(int64(hi-lo)+1))
 }
 
 // bootstrap starts the first members and registers the participants.
@@ -196,7 +196,7 @@ func (w *World) bootstrap() {
 	var starts sync.WaitGroup
 	for range w.plan.Nodes {
 		m := w.newMember()
-		m.founder = true
+		m.initial = true
 	}
 	for _, m := range w.all() {
 		off := w.clockOffset()
@@ -212,7 +212,7 @@ func (w *World) bootstrap() {
 	for _, name := range participantNames {
 		w.register(name)
 	}
-	w.observe()
+	w.observeTerms()
 	for _, proc := range w.running() {
 		w.cluster = max(w.cluster, proc.node.Machine.ClusterID()) // a follower may not know it yet
 	}
@@ -243,9 +243,9 @@ func putParticipant(ctx context.Context, at *process, name string) error {
 	return err
 }
 
-// observe looks for new terms. One that drives is a failover if something was done
+// observeTerms looks for new terms. One that drives is a failover if something was done
 // to the cluster since the last one.
-func (w *World) observe() {
+func (w *World) observeTerms() {
 	for _, proc := range w.running() {
 		w.checkLevel(proc)
 		epoch := proc.node.Machine.Cluster().Epoch
@@ -271,19 +271,19 @@ func (w *World) sleep(d time.Duration) {
 	const interval = 5 * time.Millisecond
 	for ; d > 0; d -= interval {
 		time.Sleep(min(d, interval))
-		w.observe()
+		w.observeTerms()
 	}
 }
 
 // await lets time pass until something holds, false if it did not within d.
-func (w *World) await(d time.Duration, holds func() bool) bool {
+func (w *World) await(d time.Duration, cond func() bool) bool {
 	const interval = 5 * time.Millisecond
-	for end := time.Now().Add(d); !holds(); {
+	for end := time.Now().Add(d); !cond(); {
 		if time.Now().After(end) {
 			return false
 		}
 		time.Sleep(interval)
-		w.observe()
+		w.observeTerms()
 	}
 	return true
 }
@@ -314,7 +314,7 @@ func (w *World) round() {
 		w.startClients(between(w.rng, 0, 2*window)) // some meet what the fault has left
 	}
 	if w.rng.IntN(2) == 0 {
-		w.startOrder(between(w.rng, 0, 2*window))
+		w.startKeyedRequest(between(w.rng, 0, 2*window))
 	}
 	if w.rng.IntN(2) == 0 { // The second read often shares the hold of the first, or waits for it.
 		in := between(w.rng, 0, window)
@@ -362,5 +362,5 @@ func (w *World) Story() string {
 	return strings.Join(w.events, "\n") + "\n"
 }
 
-// broken ends a world early that has shown enough.
-func (w *World) broken() bool { return w.stuck || len(w.Violations()) > 20 }
+// shouldStop ends a world early that has shown enough.
+func (w *World) shouldStop() bool { return w.stuck || len(w.Violations()) > 20 }

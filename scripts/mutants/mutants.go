@@ -306,10 +306,10 @@ var mutants = []mutant{
 	{
 		name: "writer-mixes-epochs", rules: "R3", levels: "1", test: "TestWriterRefusesAnotherEpoch",
 		breaks: "A command from an earlier epoch is written under the current one.",
-		in:     "coordinator/node writer.ofEpoch", from: "p.epoch == epoch", to: "p.epoch <= epoch",
+		in:     "coordinator/node writer.rejectOtherEpochs", from: "p.epoch == epoch", to: "p.epoch <= epoch",
 	},
 	{
-		name: "every-entry-is-proven", rules: "R1 R15", levels: "1", test: "TestWhatALogProves",
+		name: "every-entry-is-proven", rules: "R1 R15", levels: "1", test: "TestProvenIndexCoversOnlyCommittedEntries",
 		breaks: "Recovery treats every entry in the surviving node's log as committed.",
 		in:     "coordinator/node Proven.Apply", from: "len(p.recent) > maxInFlight", to: "len(p.recent) > 0",
 	},

@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// asleep is how long the machine was suspended since it was started. The two clocks
+// suspendedTime is how long the machine was suspended since it was started. The two clocks
 // are read one after the other, so that it is right to some microseconds.
-func asleep() time.Duration {
+func suspendedTime() time.Duration {
 	var boot, mono unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &boot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono) != nil {
 		return 0
