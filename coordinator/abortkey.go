@@ -104,13 +104,14 @@ func (t *term) settleKey(ctx context.Context, q keyQuery) (*txn.Transaction, err
 			return run, nil
 		}
 		if _, err := pending.await(ctx, WaitDecision, false); err != nil {
-			// Why that run failed says nothing about the key, so the cause is not wrapped.
+			// That run's error does not describe the key's outcome, so it is not wrapped.
 			return nil, fmt.Errorf("%w: %s", ErrOutcomeUnknown, err.Error())
 		}
 	}
 }
 
-// advanceKey returns either the answer to a query, or a drive whose decision comes first.
+// advanceKey returns either the answer to a query, or a drive whose decision the caller must wait for before
+// it calls advanceKey again.
 func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -152,8 +153,8 @@ func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, erro
 	return nil, d, nil
 }
 
-// beginKeyAbort stages a run that aborts its key. It is admitted when other transactions are not,
-// because an overloaded cluster is where clients give up. mu is held.
+// beginKeyAbort stages a run that aborts its key. It bypasses the usual admission limits, because clients are
+// most likely to give up when the cluster is overloaded. mu is held.
 func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
 	if !t.view.HoldsAbortedKeys() {
 		return nil, ErrAbortKeyUnavailable
@@ -169,8 +170,8 @@ func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
 	return d, nil
 }
 
-// abortedKey returns the result for a key whose last run is final and aborted. An earlier run may
-// still be rolling back, or may have damage, and the result reports that too.
+// abortedKeyResult returns the result for a key whose last run is final and aborted. An earlier run may still
+// be rolling back, or may have damage, and the result reports that too.
 func (t *term) abortedKeyResult(ctx context.Context, final *txn.Transaction, until Wait) (Result, error) {
 	all := Result{Transaction: final, Delivered: true}
 	for _, run := range t.view.Runs(final.Key()) {
@@ -186,8 +187,8 @@ func (t *term) abortedKeyResult(ctx context.Context, final *txn.Transaction, unt
 	return all, nil
 }
 
-// withEarlierRuns is abortedKey for a request that meets an aborted key. It waits for nothing, so a
-// rollback counts as owed until its acknowledgement is in the log.
+// withEarlierRuns is the non-blocking form of abortedKeyResult, for a submission whose key is aborted. It
+// reports a rollback as pending until its acknowledgement is in the log.
 func (c *Coordinator) withEarlierRuns(r Result) Result {
 	final := r.Transaction
 	for _, run := range c.view.Runs(final.Key()) {
@@ -198,7 +199,7 @@ func (c *Coordinator) withEarlierRuns(r Result) Result {
 	return r
 }
 
-// include adds the damage of another run of the same key, and what that run still owes.
+// include adds the damage and the pending acknowledgements of another run of the same key.
 func (r *Result) include(run Result) {
 	if run.Transaction.Damage() > r.Transaction.Damage() {
 		r.Transaction = run.Transaction

@@ -16,7 +16,7 @@ import (
 // The caller must list the participant's branches again afterwards. A branch that is still
 // prepared here after the claimant has reported its end cannot be the same branch.
 func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, orphans []orphan) {
-	unreachable := make(map[string]error) // each is waited for only once
+	unreachable := make(map[string]error) // so that each unreachable claimant causes only one timeout
 	for i := range orphans {
 		o := &orphans[i]
 		tx, known := s.t.view.Transaction(o.txid)
@@ -32,7 +32,8 @@ func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, o
 		}
 		switch status, err := s.statusAt(ctx, claimant, tx, o.number); {
 		case errors.Is(err, errNoEvidence), errors.Is(err, errors.ErrUnsupported):
-			// It keeps no records and does not list the branch, as the same resource would.
+			// The claimant keeps no records. It does not list the branch, which it would if both names led to
+			// the same resource.
 			o.doubt = s.checkDistinct(q.name, claimant)
 		case err != nil:
 			o.doubt, unreachable[claimant] = err, err

@@ -9,81 +9,79 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Config bounds the coordinator (rule R14). The zero value of a field means its
-// default.
+// Config holds the coordinator's limits (R14) and hooks. A zero field selects its default.
 type Config struct {
-	// DefaultTimeout of a transaction that names none: 15s.
+	// DefaultTimeout applies to transactions that set no timeout. The default is 15s.
 	DefaultTimeout time.Duration
-	// MaxTimeout of a one-shot transaction, 1h: while it is undecided its branches
-	// hold locks. MaxInteractiveTimeout, 24h, covers people and batch jobs.
+	// MaxTimeout (default 1h) limits the timeout of a one-shot transaction, whose branches hold locks until
+	// it is decided. MaxInteractiveTimeout (default 24h) allows for people and batch jobs.
 	MaxTimeout            time.Duration
 	MaxInteractiveTimeout time.Duration
 
-	// PrepareTimeout bounds one prepare. By default only the transaction's timeout does. Where
-	// prepares have a goroutine, those of a transaction share the time of the first one.
-	// DeliveryTimeout bounds one commit, abort or confirmation of a vote: 5s, and up to a sixteenth more.
+	// PrepareTimeout limits one prepare. By default only the transaction's timeout applies. The blocking
+	// prepares of one transaction share the deadline of the first. DeliveryTimeout (default 5s) limits one
+	// commit, abort or vote confirmation. A call may get up to a sixteenth more.
 	PrepareTimeout  time.Duration
 	DeliveryTimeout time.Duration
 
-	// MaxUnfinished bounds the transactions that this leader drives, 131072 (at
-	// some 2 KiB each), and MaxUnfinishedPerParticipant those that touch one
-	// participant, 16384, so that one that is down cannot take all the room.
+	// MaxUnfinished (default 131072) limits the transactions that this leader drives, which use about 2 KiB
+	// each. MaxUnfinishedPerParticipant (default 16384) limits those with a branch at one participant, so
+	// that a participant that is down cannot use up the capacity.
 	MaxUnfinished               int
 	MaxUnfinishedPerParticipant int
-	// MaxPayload bounds one branch's payload and MaxTransactionBytes all of one
-	// transaction's, 1 MiB each: a log entry is replicated as one message.
+	// MaxPayload limits one branch's payload, and MaxTransactionBytes the payloads of one transaction. Both
+	// default to 1 MiB, because a log entry is replicated as one message.
 	MaxPayload          int
 	MaxTransactionBytes int
-	// MaxUndecidedBytes bounds the payloads of undecided transactions, 256 MiB.
+	// MaxUndecidedBytes (default 256 MiB) limits the payloads of all undecided transactions.
 	MaxUndecidedBytes int
 
-	// PreparesInFlight and DeliveriesInFlight bound the calls under way to one participant,
-	// 256 each. A call has a goroutine unless the participant is a participants.Starter. The
-	// two have bounds of their own because a prepare may wait for a lock that only a delivery
-	// frees.
+	// PreparesInFlight and DeliveriesInFlight (default 256 each) limit the concurrent calls to one
+	// participant. Each call uses a goroutine unless the participant is a participants.Starter. The limits
+	// are separate because a prepare may wait for a lock that only a delivery releases.
 	PreparesInFlight   int
 	DeliveriesInFlight int
 
-	// Backoff of deliveries: full jitter, doubling from BackoffBase, 50ms, to
-	// BackoffCap, 10s.
+	// Deliveries are retried with exponential backoff and full jitter, from BackoffBase (default 50ms) up to
+	// BackoffCap (default 10s).
 	BackoffBase time.Duration
 	BackoffCap  time.Duration
 
-	// ScanInterval is the pause between two orphan scans, 30s. OrphanGrace, 5s, is the pause
-	// before a term's first one: the client's retry may take up what was prepared early under
-	// the leader before. A retry with a key does not wait for it (see keyedScan). It is also the
-	// pause after which a participant that could not be reached is scanned again.
+	// ScanInterval (default 30s) is the pause between orphan scans. OrphanGrace (default 5s) delays a term's
+	// first scan, so that a client's retry can take over the branches that the previous leader prepared but
+	// did not stage. A retry with a key does not wait for it (see keyedScan). OrphanGrace is also the delay
+	// before an unreachable participant is scanned again.
 	ScanInterval time.Duration
 	OrphanGrace  time.Duration
-	// ReceiptDelay is how long receipts wait for a decision, whose entry they share, before they
-	// are logged without one, 20ms. Nobody waits for that entry.
+	// ReceiptDelay (default 20ms) is how long receipts wait to share the log entry of a decision before they
+	// get their own. No client waits for that entry.
 	ReceiptDelay time.Duration
 
-	// Admit, where set, is called before a new transaction is admitted or a branch is enlisted,
-	// and refuses it with a [BusyError] where there may be no room for its decision. It is
-	// called with locks held and must not block.
+	// Admit, if set, is called before a new transaction is admitted or a branch is enlisted. It returns a
+	// [BusyError] if there may not be enough space to log the decision. It is called with locks held and must
+	// not block.
 	Admit func() error
 
-	// Lineage, where set, gives each driver that is opened the record of its servers.
+	// Lineage, if set, gives each newly opened driver the record of its database's servers.
 	Lineage func(participants.Registration) participants.Lineage
 
-	// Recovering, where set, reports whether a participant has failed over and may lack commits
-	// that it has acknowledged. Consistent reads fail meanwhile.
+	// Recovering, if set, reports whether a participant has failed over and may lack commits that it has
+	// acknowledged. Consistent reads fail meanwhile.
 	Recovering func(participant string) bool
 
-	// OnDamage, where set, hears of every branch that ended against the decision, for an alarm.
-	// It may hear of a branch again from the next leader, if this one fails before the receipt is
-	// replicated. It is called with locks held and must not block.
+	// OnDamage, if set, is called for every branch that ended against the decision. The next leader may
+	// report the same branch again if this one fails before the receipt is replicated. It is called with
+	// locks held and must not block.
 	OnDamage func(Damage)
 
-	// SlowTransaction is the time from admission to the last acknowledgement from which on a
-	// transaction is logged as slow, at most ten a second; 0 for none.
+	// A transaction is logged as slow if it takes at least SlowTransaction from its admission to its last
+	// acknowledgement. At most ten are logged each second. Zero disables this log.
 	SlowTransaction time.Duration
 
-	// Tracer, where set, makes traces of transactions.
+	// Tracer, if set, traces transactions.
 	Tracer Tracer
 
-	// Meter, where set, counts what this coordinator does.
+	// Meter, if set, receives the coordinator's metrics.
 	Meter Meter
 }
 
@@ -93,7 +91,7 @@ type Damage struct {
 	Participant string
 	Branch      int // from 1
 	Receipt     txn.Receipt
-	Evidence    string // the participant's, for people
+	Evidence    string // the participant's explanation, for operators
 }
 
 func (c Config) withDefaults() Config {

@@ -1,14 +1,14 @@
-// Package coordinator drives transactions while its node leads: it admits them, has their
-// branches prepared, proposes the decision once the votes allow it, and delivers that decision
-// until every branch has acknowledged. DESIGN.md has the way of a transaction through the code.
+// Package coordinator runs two-phase commit while its node is the leader. It admits transactions, prepares
+// their branches, proposes a decision based on the votes, and delivers that decision until every branch has
+// acknowledged it. DESIGN.md follows a transaction through the code.
 //
-// The package owns what may be lost with the leader: calls under way, votes heard, retries and
-// clients who wait. It never decides an outcome: the replicated state machine does, and a client
-// or a participant is told of a decision only once that is applied here (rules R1 and R2).
+// The package holds only state that can safely be lost in a failover: calls in flight, votes, retries and
+// waiting clients. The replicated state machine decides every outcome, and no client or participant receives
+// a decision before it is applied on this node (R1, R2).
 //
-// The work of one epoch is a term. It begins by deriving from the applied state all that is
-// owed, with the same txn.Pending that moves each transaction on afterwards (rule R13), and ends
-// with the leadership.
+// A term is the work of one leader epoch. It starts by deriving the pending work from the applied state, with
+// the same txn.Pending that advances transactions in normal operation (R13), and it ends when the node loses
+// leadership.
 package coordinator
 
 import (
@@ -20,8 +20,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Coordinator drives transactions while its node leads, and refuses with
-// ErrNotLeader while it does not. Its methods are safe for concurrent use.
+// Coordinator drives transactions while its node is the leader, and otherwise returns ErrNotLeader. Its
+// methods are safe for concurrent use.
 type Coordinator struct {
 	// set once by New
 	cfg     Config
@@ -31,13 +31,12 @@ type Coordinator struct {
 	logger  hclog.Logger
 
 	term       atomic.Pointer[term] // nil while this node does not lead
-	retired    atomic.Bool          // it takes nothing new
+	retired    atomic.Bool          // set by Retire
 	recordings recordings
 	requests   keyedRequests
 }
 
-// New makes a coordinator that leads nothing yet. The error is that of
-// Config.Validate.
+// New returns a coordinator that is idle until Lead is called. It fails if Config.Validate does.
 func New(cfg Config, log Log, view View, drivers participants.Drivers, logger hclog.Logger) (*Coordinator, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -51,10 +50,9 @@ func New(cfg Config, log Log, view View, drivers participants.Drivers, logger hc
 	}, nil
 }
 
-// Lead drives transactions in an epoch until ctx, which is the leadership, ends.
-// The caller has applied the epoch's entry. It returns only after every goroutine
-// of the term has ended, so that the next term never meets the work of this one
-// (rule R3).
+// Lead drives transactions in an epoch until ctx is canceled, which must happen when the node loses
+// leadership. The caller must have applied the epoch's entry. Lead returns only after every goroutine of the
+// term has ended, so that two terms never overlap (R3).
 func (c *Coordinator) Lead(ctx context.Context, epoch uint64) {
 	t := newTerm(ctx, c, epoch)
 	t.takeOver()
@@ -64,7 +62,7 @@ func (c *Coordinator) Lead(ctx context.Context, epoch uint64) {
 	t.end()
 }
 
-// Leads reports whether this node drives transactions now.
+// Leads reports whether this node is currently driving transactions.
 func (c *Coordinator) Leads() bool { return c.current() != nil }
 
 func (c *Coordinator) current() *term { return c.term.Load() }

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file has the leader's part in branches that applications run themselves: it supplies their
-// SQL, and checks their votes.
+// This file handles external branches, which applications run themselves. The leader supplies their SQL and
+// confirms their votes.
 
 // BranchSQL returns the statements with which an application runs an external branch. They are
 // empty if the participant is not a SQL database.
@@ -31,7 +31,7 @@ func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int) (participants.B
 	return driver.BranchSQL(r, branch)
 }
 
-// externalBranch returns the queue of a branch's participant, and the branch as calls name it.
+// externalBranch returns the queue of a branch's participant, and the branch in the form that drivers take.
 func (t *term) externalBranch(tx *txn.Transaction, number int) (*participantQueue, participants.Branch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,8 +60,8 @@ func withJoined(tx *txn.Transaction, votes []txn.BranchVote) []txn.BranchVote {
 	return votes
 }
 
-// confirmVotes asks the participants, in parallel, whether the branches that vote yes are
-// prepared. It returns the reason to abort, if there is one. An error means that nothing is known.
+// confirmVotes asks the participants, in parallel, whether the branches that vote yes are prepared. It
+// returns the reason to abort, if there is one. After an error, the votes are neither confirmed nor refuted.
 func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []txn.BranchVote) (txn.Reason, error) {
 	size := 0
 	for _, r := range tx.Results() {
@@ -99,8 +99,8 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 	return txn.Reason{}, nil
 }
 
-// confirm returns the reason to abort unless a branch is prepared. A participant that cannot
-// confirm it leaves the application's vote as it is.
+// confirm returns a reason to abort unless a branch is prepared. If the driver does not support confirmation,
+// the application's vote is trusted, except for a joined branch.
 func (t *term) confirm(ctx context.Context, tx *txn.Transaction, number int) txn.Reason {
 	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.limitOf(txn.CommitBranch))
 	defer cancel()

@@ -2,5 +2,5 @@ package coordinator
 
 import "github.com/decree-tx/decree/fsm/failpoints"
 
-// failpoint marks a protocol step at which tests can hold a node.
+// failpoint marks a protocol step at which tests can pause a node.
 func failpoint(step string) { failpoints.Hold(step) }

@@ -12,26 +12,24 @@ import (
 )
 
 const (
-	// finishVotes is how long Finish waits for transactions to be decided by their votes.
-	// What takes longer is aborted: nobody who ends a cluster wants to wait for it.
+	// finishVoteTimeout is how long Finish waits for votes. It aborts the transactions that take longer, so
+	// that a shutdown is quick.
 	finishVoteTimeout = time.Second
-	// finishTries is how many deliveries in a row must fail before a participant counts as
-	// out of reach. One may only have met a connection that was lost.
+	// finishTries is how many deliveries in a row must fail before a participant counts as unreachable. A
+	// single failure may only be a stale connection.
 	finishTries = 3
-	// finishScan bounds the last orphan scan.
+	// finishScanTimeout limits the last orphan scan.
 	finishScanTimeout = time.Second
-	// finishPoll is how often Finish and Replace look at what is left.
+	// finishPoll is how often Finish and Replace check for remaining work.
 	finishPoll = 5 * time.Millisecond
 )
 
-// Finish ends what this node drives, because nobody will drive it on: the cluster ends
-// with this node. A prepared branch would keep its locks until the cluster is back, and
-// for ever where it never is.
+// Finish completes this node's transactions before the whole cluster shuts down. No leader will follow, so a
+// prepared branch would keep its locks until the cluster restarts, if it ever does.
 //
-// It retires the coordinator, waits a second for undecided transactions and aborts the rest,
-// delivers to every participant that can be reached, and ends the orphans there. It returns
-// ErrNotLeader where the node does not lead, ctx's error where that ended first, and an error
-// that names the participants that were out of reach.
+// It retires the coordinator, waits a second for undecided transactions and aborts the rest. Then it delivers
+// the decisions to every reachable participant and ends the orphans there. It returns ErrNotLeader on a
+// follower, ctx's error if ctx ends first, or an error that names the unreachable participants.
 func (c *Coordinator) Finish(ctx context.Context) error {
 	c.Retire()
 	t, ctx, done, err := c.joinTerm(ctx)
@@ -64,7 +62,7 @@ func (t *term) finish(ctx context.Context) error {
 	}
 }
 
-// errOutOfReach is wrapped with the names of the participants.
+// errParticipantsUnreachable is wrapped with the names of the participants.
 var errParticipantsUnreachable = errors.New("branches may remain prepared at unreachable participants")
 
 // expediteAll makes all deliveries due.
@@ -76,14 +74,13 @@ func (t *term) expediteAll() {
 	}
 }
 
-// remaining is what a term still drives.
+// remaining summarizes a term's unfinished work.
 type remaining struct {
 	all, undecided int
-	reached        int      // participants that are owed something and may answer
-	unreached      []string // participants that are owed something and are out of reach
+	reached        int      // participants with pending deliveries that may still succeed
+	unreached      []string // unreachable participants with pending deliveries
 }
 
-// unfinished counts what the term still drives.
 func (t *term) unfinished() remaining {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -106,7 +103,6 @@ func (t *term) unfinished() remaining {
 	return left
 }
 
-// withdrawAll aborts what is undecided.
 func (t *term) abortUndecided(why txn.Reason) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -74,9 +74,9 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (admission, error) {
 	return t.admit(s, o.Trace, nil)
 }
 
-// Enlist adds a branch to an Active transaction and returns once that is
-// replicated; Transaction.Branch tells the branch's number. Enlisting the same
-// content again changes nothing. b.Trace is the caller's span, if it has one.
+// Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch
+// returns the branch's number. Enlisting the same content again changes nothing. b.Trace is the caller's
+// span, if it has one.
 func (c *Coordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {
 	d, finished, err := c.findToEnlist(ctx, id, b)
 	switch {
@@ -164,7 +164,6 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 	return d.Transaction(), nil
 }
 
-// enlist proposes one more branch.
 func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
 	payloadErr := d.t.checkPayloads([]txn.Branch{b})
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {
@@ -182,15 +181,15 @@ func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, err
 	return d.t.propose(ctx, txn.Enlist{ID: d.id, Branch: b})
 }
 
-// enlistable applies the bounds that admission applies to a one-shot transaction. unfit is what
-// is wrong with the payload.
+// checkEnlist applies the limits of a one-shot transaction's admission to a new branch, and sets the branch's
+// mode. It returns payloadErr if nothing else is wrong with a new branch. mu is held.
 func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if d.t.ended {
 		return ErrNotLeader
 	}
 	if n := d.Transaction().Branch(b.Participant); n != 0 {
 		b.Mode = d.Transaction().Branches[n-1].Mode
-		return nil // a repetition, or one that the state machine refuses
+		return nil // a retry, or a duplicate that the state machine rejects
 	}
 	if err := d.t.checkAdmission(); err != nil {
 		return err
@@ -201,9 +200,9 @@ func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	return cmp.Or(d.t.admissibleAt(b), payloadErr)
 }
 
-// Commit seals an interactive transaction with the votes of its external branches
-// and waits as Submit does. A transaction that was aborted before answers
-// ErrAborted; one that commits already answers with its outcome.
+// Commit seals an interactive transaction with the votes of its external branches, and waits as Submit does.
+// It returns ErrAborted if the transaction was already aborted. If it was already sealed, Commit returns its
+// outcome.
 func (c *Coordinator) Commit(ctx context.Context, id txn.TxID, votes []txn.BranchVote, until Wait) (Result, error) {
 	return c.Seal(ctx, txn.Prepare{ID: id, Votes: votes}, until)
 }
@@ -266,10 +265,9 @@ func (d *drive) seal(ctx context.Context, tx *txn.Transaction, p txn.Prepare) er
 	return err
 }
 
-// Abort decides abort, unless the transaction is decided: a committed one answers
-// ErrCommitted. A txid that the log does not know gets a tombstone (rule R6).
-// A service that has joined the transaction can abort it only until it is sealed.
-// Aborting a run of a keyed request also stops the reruns of that request.
+// Abort aborts a transaction, or returns ErrCommitted if it has committed. An unknown txid gets a tombstone,
+// so that a late submission cannot commit (R6). A service that has joined the transaction can abort it only
+// until it is sealed. Aborting a run of a keyed request also stops the reruns of that request.
 func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, until Wait) (r Result, err error) {
 	t := c.current()
 	if t == nil {
@@ -312,8 +310,8 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	return r, nil
 }
 
-// mayAbortJoined takes the result of a lookup, and returns why a service that has joined may not
-// abort. Such a service never writes a tombstone, and is not told of a commit. mu is held.
+// mayAbortJoined takes the result of a lookup, and returns an error if a service that has joined may not
+// abort. Such a service never writes a tombstone, and does not learn of a commit. mu is held.
 func mayAbortJoined(d *drive, tx *txn.Transaction, err error) error {
 	if d != nil {
 		tx = d.Transaction()
@@ -324,9 +322,9 @@ func mayAbortJoined(d *drive, tx *txn.Transaction, err error) error {
 	return err
 }
 
-// tombstone aborts a transaction that the log does not know. Another client may stage it
-// just now. So the abort of a caller who sees only its own is a presumed one, which does
-// nothing to a transaction that the log knows by then.
+// tombstone aborts a txid that is not in the log. Another client may be staging it concurrently. A caller
+// that sees only its own transactions therefore gets a presumed abort, which has no effect on a transaction
+// that is staged first.
 func (t *term) tombstone(ctx context.Context, id txn.TxID, why txn.Reason) (*txn.Transaction, error) {
 	if c := CallerOf(ctx); c != (Caller{}) && !c.All {
 		return t.presume(ctx, id)
@@ -334,8 +332,8 @@ func (t *term) tombstone(ctx context.Context, id txn.TxID, why txn.Reason) (*txn
 	return t.propose(ctx, txn.Decide{ID: id, Decision: txn.Abort, Reason: why})
 }
 
-// Inquire answers with an outcome that will stand, or with Undecided. A transaction that
-// the log does not know after a barrier is aborted first (rule R6).
+// Inquire returns a transaction's final decision, or Undecided. If the txid is still unknown after a barrier,
+// it logs an abort before it reports one (R6).
 func (c *Coordinator) Inquire(ctx context.Context, id txn.TxID) (Result, error) {
 	t := c.current()
 	if t == nil {
@@ -365,8 +363,8 @@ func (c *Coordinator) Inquire(ctx context.Context, id txn.TxID) (Result, error) 
 	return ResultOf(tx), nil
 }
 
-// presume aborts a transaction that the log does not know. If the log knows it by then,
-// nothing changes, and the caller is told its state, if the transaction is there for it.
+// presume logs a presumed abort for an unknown txid. If the transaction is staged first, nothing changes, and
+// presume returns its state, provided that the caller may see it.
 func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, error) {
 	tx, err := t.propose(ctx, txn.Presume{ID: id})
 	if err == nil && !CallerOf(ctx).Sees(tx) {
@@ -375,7 +373,7 @@ func (t *term) presume(ctx context.Context, id txn.TxID) (*txn.Transaction, erro
 	return tx, err
 }
 
-// abortedFor is ErrAborted with the transaction's reason.
+// abortedError wraps ErrAborted with the transaction's reason.
 func abortedError(tx *txn.Transaction) error {
 	why := tx.Reason.Code.String()
 	if n := tx.Reason.Branch; n >= 1 && n <= len(tx.Branches) {
@@ -387,7 +385,7 @@ func abortedError(tx *txn.Transaction) error {
 	return fmt.Errorf("%w: %s", ErrAborted, why)
 }
 
-// awaitStaged waits until a drive's staging is applied, and returns the state by then.
+// awaitStaged waits until a drive's staging is applied, and returns the transaction's current state.
 func (d *drive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
 	staged := d.waitStaged(ctx)
 	d.t.mu.Lock()

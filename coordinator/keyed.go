@@ -11,13 +11,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// This file has submissions with a key: what a client asks for under a key may take several
-// runs, each a transaction of its own, of which at most one commits. The state machine holds
-// that (fsm/txn/key.go). Here a request finds the run that it is to join, and begins another
-// one where the last was aborted for want of time, by a lock or by a participant that was
-// not there.
+// This file handles submissions with an idempotency key. One request may take several runs, each a separate
+// transaction, and the state machine ensures that at most one of them commits (fsm/txn/key.go). The code here
+// joins a request to its key's existing run, or starts another run if the last one was aborted by a timeout,
+// a lock conflict or an unavailable participant.
 
-// admitKeyed is admit for a submission with a key, whose txid is yet to be made.
+// admitKeyed is admit for a submission with a key. It generates the txid.
 func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error) (admission, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
@@ -37,8 +36,8 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 		return admission{}, err
 	}
 	for _, d := range t.keyed[s.ID.KeyHash()] {
-		// A service may name what it undoes by the payload, which all runs share: a late undo
-		// would take back the next run's work.
+		// A service may identify the work to undo by its payload, which all runs share. A late undo would
+		// reverse the next run's work, so the request joins the aborted run instead.
 		if !d.Owner().Foreign(s.Owner) && d.Same(fingerprint) && d.owesAny(txn.WithPayload) {
 			return admission{drive: d}, nil
 		}
@@ -53,7 +52,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 	return admission{drive: d, started: true}, nil
 }
 
-// latestRuns is appliedRuns with the runs that are being driven, which may not be staged yet. mu is held.
+// latestRuns returns appliedRuns plus the runs that have a drive, which may not be staged yet. mu is held.
 func (t *term) latestRuns(owner txn.Owner, key string) []*txn.Transaction {
 	runs := t.appliedRuns(owner, key)
 	for _, d := range t.keyed[txn.KeyedID(owner, key, 0).KeyHash()] {
@@ -91,9 +90,9 @@ func (t *term) appliedRuns(owner txn.Owner, key string) (runs []*txn.Transaction
 	return runs
 }
 
-// keyReused is the error for a request that reuses the key of a run with other content. A run
-// from before authentication may be another application's, so an authenticated caller is not
-// told its txid or outcome.
+// keyReusedError returns the error for a request that reuses a key with other content. A run from before
+// authentication was enabled may belong to another application, so an authenticated caller does not receive
+// its txid or outcome.
 func keyReusedError(by txn.Owner, run *txn.Transaction) error {
 	if by.Known() && run.Owner != by {
 		return txn.ErrKeyReused
@@ -127,30 +126,30 @@ func (d *drive) unregisterKey() {
 	}
 }
 
-// taken reports whether a txid has a transaction: a run of another owner whose txids look the
-// same, or one that an abort met before it was staged. mu is held.
+// txidInUse reports whether a txid already has a transaction. That can be a run of another owner with
+// colliding txids, or the tombstone of a run that was aborted before it was staged. mu is held.
 func (t *term) txidInUse(id txn.TxID) bool {
 	_, known := t.view.Transaction(id)
 	return known || t.live[id] != nil
 }
 
-// keyedWait is a client that waits for what it has submitted under a key, through as many
-// runs as its time allows. It is the Listener of the run under way.
+// keyedWait is a keyed request in progress. It starts runs until one has a final outcome or the request times
+// out, and is the Listener of the current run.
 type keyedWait struct {
-	// set once by newKeyedWait
+	// set once by submitKeyed
 	c     *Coordinator
 	s     Submission
-	until time.Time // the end of the request's time
+	until time.Time // the request's deadline
 	to    Listener
 
-	run     Waiter   // of the run under way
+	run     Waiter   // waits for the current run
 	started txn.TxID // the latest run that this request started; owned by begin
 
 	mu      sync.Mutex
 	runs    int
-	pause   *time.Timer // until the next run; nil while one is under way
-	last    Result      // of the run before the pause
-	stopped error       // why the client waits no longer
+	pause   *time.Timer // starts the next run; nil while a run is in progress
+	last    Result      // the result of the run before the pause
+	stopped error       // why the client has stopped waiting
 	final   bool        // no further run may begin
 }
 
@@ -210,7 +209,7 @@ func (k *keyedWait) finish(r Result, err error) {
 	k.to.Answered(r, err)
 }
 
-// begin begins a run, or joins one. Where the error is nil, Answered hears of its end.
+// begin starts a run or joins an existing one. If it returns nil, Answered is called with the run's result.
 func (k *keyedWait) begin() error {
 	a, err := k.c.accept(&k.s)
 	switch {
@@ -234,8 +233,7 @@ func (k *keyedWait) begin() error {
 	return nil
 }
 
-// Answered implements Listener: it answers the client, or has another run begin after a
-// pause.
+// Answered implements Listener. It either answers the client or schedules another run after a backoff.
 func (k *keyedWait) Answered(r Result, err error) {
 	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
 		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
@@ -262,7 +260,7 @@ func (k *keyedWait) Answered(r Result, err error) {
 
 func (k *keyedWait) rerun() {
 	k.mu.Lock()
-	if k.pause == nil { // stop was faster
+	if k.pause == nil { // stop has already answered the client
 		k.mu.Unlock()
 		return
 	}
@@ -296,7 +294,7 @@ func (k *keyedWait) stopRerunning() {
 	k.skipPause()
 }
 
-// stop ends the wait for a cause. In a pause the client gets the answer of the last run.
+// stop ends the client's wait. Between two runs, the client gets the result of the last one.
 func (k *keyedWait) stop(cause error) {
 	k.mu.Lock()
 	k.stopped = cause

@@ -17,7 +17,7 @@ import (
 // the grace period, starting a run also ends the orphans of its key. The run does not wait for
 // this, because most keys have no orphans.
 type keyedScan struct {
-	// keys have had a run started in this term. It is nil after the first orphan scan.
+	// keys holds the keys for which this term has started a run. It is nil after the first orphan scan.
 	keys map[txn.KeyHash]struct{}
 	// due has an entry for each participant that scanKeyed is watching or that cannot list its
 	// branches. The entry is true if a run has started there since the last listing.
@@ -28,7 +28,7 @@ type keyedScan struct {
 // short compared with an election, which the retry has already waited for.
 const keyedScanPause = 50 * time.Millisecond
 
-// runStarted has the participants of a new run scanned for orphans of its key. mu is held.
+// runStarted schedules a scan for orphans of a new run's key at each of its participants. mu is held.
 func (s *orphanScanner) runStarted(d *drive) {
 	if s.keyed.keys == nil {
 		return
@@ -57,7 +57,7 @@ func (s *orphanScanner) stopKeyedScans() {
 func (s *orphanScanner) scanKeyed(q *participantQueue) {
 	for s.keyedScanDue(q) {
 		switch err := s.endSuperseded(q); {
-		case errors.Is(err, errors.ErrUnsupported): // its prepares follow their staging (rule R4)
+		case errors.Is(err, errors.ErrUnsupported): // it is never prepared before staging, so it has no such orphans (R4)
 			return
 		case err != nil: // the regular scan warns about it
 			s.t.logger.Debug("cannot scan for orphaned branches of retried keys", "participant", q.name, "error", err)
@@ -68,9 +68,9 @@ func (s *orphanScanner) scanKeyed(q *participantQueue) {
 	}
 }
 
-// keyedScanDue reports whether a run has started since the last listing, or a prepare is in
-// progress. That prepare may be waiting for an orphan that was not prepared yet at the last
-// listing. If the answer is no, the next run starts scanKeyed again.
+// keyedScanDue reports whether a run has started since the last listing, or a prepare is in progress. That
+// prepare may be waiting for an orphan that was not prepared yet at the last listing. After it returns false,
+// the next run starts scanKeyed again.
 func (s *orphanScanner) keyedScanDue(q *participantQueue) bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()

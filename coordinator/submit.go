@@ -12,12 +12,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Submit runs a one-shot transaction and waits for as much as s.Wait says. A txid that
-// ran before is joined or answered (rule R11).
+// Submit runs a one-shot transaction and waits as s.Wait specifies. A repeated txid returns the first run's
+// result and never runs again (R11).
 //
-// That the transaction aborted is a Result and not an error. When ctx ends before
-// the decision the error wraps ErrOutcomeUnknown and the transaction goes on;
-// when it ends between decision and delivery the Result says so.
+// An abort is returned as a Result, not as an error. If ctx ends before the decision, the error wraps
+// ErrOutcomeUnknown and the transaction continues. If it ends between the decision and its delivery,
+// Result.Delivered is false.
 func (c *Coordinator) Submit(ctx context.Context, s Submission) (Result, error) {
 	if s.Key != "" {
 		return c.awaitKeyed(ctx, s)
@@ -32,9 +32,8 @@ func (c *Coordinator) Submit(ctx context.Context, s Submission) (Result, error) 
 	return a.drive.await(ctx, s.Wait, !a.started)
 }
 
-// SubmitAsync is Submit without a goroutine that waits. Where the error is nil the
-// listener hears the answer, once, perhaps before SubmitAsync returns. An error means that
-// nothing has left this node.
+// SubmitAsync is the non-blocking form of Submit. If it returns nil, it calls the listener exactly once,
+// possibly before it returns. An error means that nothing was proposed or sent to a participant.
 func (c *Coordinator) SubmitAsync(s Submission, w *Waiter, to Listener) error {
 	if s.Key != "" {
 		return c.submitKeyed(s, w, to)
@@ -66,10 +65,10 @@ func (a admission) replay() Result {
 	return r
 }
 
-// accept checks a submission and has the present term admit it.
+// accept validates a submission and passes it to the current term for admission.
 func (c *Coordinator) accept(s *Submission) (admission, error) {
 	t := c.current()
-	if t == nil { // before the checks, which a follower's older state could fail
+	if t == nil { // checked first, because a follower's stale state could fail the validation
 		return admission{}, ErrNotLeader
 	}
 	if err := c.checkSubmission(s); err != nil {
@@ -85,9 +84,9 @@ func (c *Coordinator) accept(s *Submission) (admission, error) {
 	return t.admit(stage, client, payloadErr)
 }
 
-// asWritten returns the branches of s with the payloads that their drivers get. It leaves the
-// caller's branches unchanged, because they may yet be forwarded to another leader. The digests
-// stay the same even on an error, which therefore only keeps a new transaction from beginning.
+// verbatimBranches returns the branches of s with the payloads that their drivers get. It does not modify the
+// caller's branches, which may still be forwarded to another leader. The digests are valid even after an
+// error, so an error prevents only a new transaction and not a replay.
 func (c *Coordinator) verbatimBranches(t *term, s Submission) ([]txn.Branch, error) {
 	if s.Written == nil {
 		return s.Branches, nil
@@ -104,13 +103,13 @@ func (c *Coordinator) verbatimBranches(t *term, s Submission) ([]txn.Branch, err
 	return s.Branches, c.checkSubmission(&s)
 }
 
-// checkPayloads has drivers look at payloads, which may take long: mu is not held. What it finds
-// keeps a new transaction from beginning, and no client from the answer of an old one.
+// checkPayloads asks the drivers to validate the payloads. That can be slow, so mu must not be held. An error
+// prevents only a new transaction: a retry of an existing one still gets its result.
 func (t *term) checkPayloads(branches []txn.Branch) error {
 	for i := range branches {
 		r, ok := t.view.Participant(branches[i].Participant)
 		if !ok {
-			continue // admissible says so
+			continue // admissible reports an unknown participant
 		}
 		if err := t.drivers.CheckPayload(r, branches[i].Payload); err != nil {
 			return fmt.Errorf("%w: payload for %q: %w", ErrInvalid, r.Name, err)
@@ -119,16 +118,16 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 	return nil
 }
 
-// admit begins to drive a transaction, or finds the drive or the finished transaction
-// that has its txid. unfit is what is wrong with the payloads. Nothing has left this node when
-// err is not nil.
+// admit starts a drive for a transaction, or returns the existing drive or finished transaction with its
+// txid. payloadErr is the result of validating the payloads, and rejects only a new transaction. If admit
+// returns an error, nothing was proposed or sent to a participant.
 func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (admission, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d, finished, err := t.lookup(s.ID)
 	switch {
-	case errors.Is(err, txn.ErrUnknown): // a new one
+	case errors.Is(err, txn.ErrUnknown): // a new transaction
 	case err != nil:
 		if errors.Is(err, txn.ErrOtherGroup) {
 			t.cfg.Meter.Refused(err)
@@ -150,9 +149,8 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (ad
 	return admission{drive: t.begin(s, client), started: true}, nil
 }
 
-// sameContent reports whether a submission repeats what is driven or finished under its
-// txid: the content is the same, and so is the owner. A tombstone has neither: it answers
-// every submission with its abort.
+// sameContent reports whether a submission has the same content and owner as the existing transaction with
+// its txid. A tombstone has neither, and matches every submission, which then gets its abort.
 func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint txn.Fingerprint) bool {
 	if d != nil {
 		return d.Tombstone() || d.Same(fingerprint) && !d.Owner().Foreign(by)
@@ -160,8 +158,8 @@ func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint 
 	return finished.Tombstone() || finished.Fingerprint == fingerprint && !finished.Owner.Foreign(by)
 }
 
-// admissible applies every bound and every check that needs no log entry, before
-// the first prepare leaves (rules R4 and R14).
+// admissible checks everything that can be checked without writing to the log, so that a transaction is
+// rejected before its first prepare is sent (R4, R14). mu is held.
 func (t *term) admissible(s txn.Stage) error {
 	if err := t.checkID(s.ID); err != nil {
 		return err
@@ -187,15 +185,15 @@ func (t *term) admissible(s txn.Stage) error {
 			return err
 		}
 	}
-	// Checked again, after the participants: the group is set before the first participant
-	// is registered, so that whoever has found one of them sees the group.
+	// The group is checked again after the participants. It is assigned before the first participant is
+	// registered, so once a participant is visible, the group is too.
 	return t.view.Cluster().CheckGroup(s.ID)
 }
 
 // maxOwedBytes bounds the payloads that wait for one participant after the decision.
 const maxOwedBytes = 64 << 20
 
-// admissibleAt checks the participant of one branch, and gives the branch its mode.
+// admissibleAt checks the participant of one branch, and sets the branch's Mode and Journaled. mu is held.
 func (t *term) admissibleAt(b *txn.Branch) error {
 	participant := b.Participant
 	r, ok := t.view.Participant(participant)
@@ -222,8 +220,8 @@ func (t *term) admissibleAt(b *txn.Branch) error {
 	return nil
 }
 
-// checkID checks a new txid against cluster time. It reads the clock only where the time
-// of the last entry would refuse the id.
+// checkID checks a new txid against cluster time. It reads the clock only if the txid is not valid at the
+// time of the last applied entry.
 func (t *term) checkID(id txn.TxID) error {
 	cluster := t.view.Cluster()
 	if cluster.CheckID(id) == nil {
@@ -233,7 +231,7 @@ func (t *term) checkID(id txn.TxID) error {
 	return cluster.CheckID(id)
 }
 
-// Retire refuses new transactions and branches, for good.
+// Retire permanently stops the admission of new transactions and branches.
 func (c *Coordinator) Retire() { c.retired.Store(true) }
 
 // checkAdmission asks Config.Admit, unless the coordinator has retired.
@@ -271,7 +269,7 @@ func (c *Coordinator) checkBranch(b txn.Branch) error {
 	return nil
 }
 
-// checkTimeout fills in the default.
+// checkTimeout validates a timeout, and replaces zero with the default.
 func (c *Coordinator) checkTimeout(d *time.Duration, limit time.Duration) error {
 	switch {
 	case *d == 0:
@@ -292,8 +290,8 @@ func payloadBytes(branches []txn.Branch) int {
 	return n
 }
 
-// clip bounds a text that comes from outside and is replicated. It stays valid UTF-8, as
-// the wire requires, where the cut goes through a character.
+// clip truncates external text that will be replicated. It drops invalid UTF-8, such as a character that was
+// cut in half, because the wire format rejects it.
 func clip(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), txn.MaxReasonDetail)], "")
 }

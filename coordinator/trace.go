@@ -6,21 +6,19 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Tracer makes traces of transactions. Its methods are called with locks held, and must
-// not block.
+// Tracer creates traces of transactions. Its methods are called with locks held, and must not block.
 type Tracer interface {
-	// Begin is called once for each transaction that this leader drives, with the
-	// traceparent that its client sent, which may be empty. It returns nil where the
-	// transaction is not to be traced.
+	// Begin is called once for each transaction that this leader drives, with the traceparent that its client
+	// sent, which may be empty. It returns nil if the transaction should not be traced.
 	Begin(id txn.TxID, traceparent string) Trace
 }
 
-// Trace is one transaction's, under one leader.
+// Trace is the trace of one transaction under one leader.
 type Trace interface {
-	// Call is the traceparent of the calls of one kind to one branch, from 1. With both
-	// arguments zero, it is that of the transaction's own span.
+	// Call returns the traceparent for the calls of one kind to one branch, numbered from 1. If both
+	// arguments are zero, it returns the traceparent of the transaction's own span.
 	Call(kind txn.WorkKind, branch int) string
-	// End is told once what happened, and at which branches; tx is nil where staging was not
+	// End is called once, with the transaction's timeline and branches. tx is nil if the staging was not
 	// applied.
 	End(tl Timeline, branches []txn.Branch, tx *txn.Transaction)
 }
@@ -39,7 +37,7 @@ func (d *drive) beginTrace(client txn.TraceContext) {
 	}
 }
 
-// endTrace ends the trace of a drive that ends, or whose leadership does. mu is held.
+// endTrace ends a drive's trace when the drive or its term ends. mu is held.
 func (d *drive) endTrace() {
 	if d.trace == nil {
 		return
@@ -94,7 +92,7 @@ func replicatedTrace(tx *txn.Transaction) txn.TraceContext {
 	return ""
 }
 
-// traceHeaders returns what a call tells the participant: the call's own span if this node records
+// traceHeaders returns the trace context to send to a participant: the call's own span if this node records
 // the branch's trace, and otherwise the client's span, sampled or not.
 func (d *drive) traceHeaders(kind txn.WorkKind, branch int) (traceparent, tracestate string) {
 	c := d.Branches()[branch-1].Trace
