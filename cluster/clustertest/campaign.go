@@ -41,7 +41,7 @@ func (s raftStreams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Con
 	if err != nil {
 		return nil, err
 	}
-	// The first byte tells the node that the connection carries Raft's messages.
+	// The first byte marks the connection as carrying Raft's messages.
 	if _, err := conn.Write([]byte{'R'}); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}

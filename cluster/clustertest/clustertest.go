@@ -1,11 +1,9 @@
-// Package clustertest runs several cluster nodes in one process, over links that
-// can be cut, on disks that survive a crash or are wiped. It is for tests, of this
-// module's higher layers too.
+// Package clustertest runs several cluster nodes in one process for tests, including those of other packages.
+// A test can cut the links between nodes, crash nodes and wipe their disks.
 //
-// Everything waits for events, so that it runs in real time as well as inside a
-// testing/synctest bubble, where time passes only while all goroutines wait. The
-// disks are real files, and while one is being written virtual time stands still;
-// or, where Options.Memory says so, they are in memory: see [Disk].
+// The package waits for events and never polls, so it works both in real time and in a testing/synctest
+// bubble. By default the disks are real files, and virtual time stands still during their I/O. With
+// Options.Memory they are simulated: see [Disk].
 package clustertest
 
 import (
@@ -23,30 +21,28 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-// waitTimeout bounds every wait of a test for something that must happen: many times
-// what it takes on a loaded machine.
+// waitTimeout limits every wait for something that must happen. It is generous, for loaded machines.
 const waitTimeout = time.Minute
 
 // Options describes a cluster. FSM is required.
 type Options struct {
-	Nodes int // first members, n1 to nN; default 3
-	// FSM makes a node's state machine, anew for every start of the node.
+	Nodes int // the number of initial members, named n1 to nN; default 3
+	// FSM creates a node's state machine. It is called each time the node starts.
 	FSM func(id string) raft.FSM
-	// Lead is a node's work as leader; nil for none.
+	// Lead returns the function that a node runs while it is the leader. It may be nil.
 	Lead func(n *cluster.Node, id string) func(ctx context.Context, term uint64)
 	// Configure changes a node's configuration before each start; may be nil.
 	Configure func(*cluster.Config)
 	Dir       string // holds the nodes' disks; default t.TempDir()
-	// LogStore is what the logs are kept in, unless in memory; default the nodes' own.
+	// LogStore is passed to each node's configuration. It has no effect with Memory.
 	LogStore cluster.LogStore
-	// Memory keeps the disks in memory instead, and crashes take them away from one
-	// moment to the next. What is left to chance is drawn from Seed.
+	// Memory gives each node a [Disk], whose writes Crash can interrupt. Seed seeds the disks' random choices.
 	Memory bool
 	Seed   uint64
 }
 
-// Cluster is a set of nodes. Its methods may be called by several goroutines; those
-// that fail a test belong on the test's own.
+// Cluster is a set of nodes. Its methods are safe for concurrent use, but those that can fail the test must be
+// called on the test's goroutine.
 type Cluster struct {
 	Network *Network
 
@@ -57,24 +53,23 @@ type Cluster struct {
 
 	mu      sync.Mutex
 	running map[string]*runningNode // guarded by mu
-	hosts   map[string]*Host        // guarded by mu: of each node's last start
-	exits   map[string]chan error
-	wipes   map[string]int   // guarded by mu: disks that a node has had
-	disks   map[string]*Disk // guarded by mu: those in memory, by path
-	changed chan struct{}    // guarded by mu: closed and replaced when a node starts or stops
+	hosts   map[string]*Host        // guarded by mu: the host of each node's latest start
+	exits   map[string]chan error   // guarded by mu
+	wipes   map[string]int          // guarded by mu: how often each node's disk was wiped
+	disks   map[string]*Disk        // guarded by mu: the in-memory disks, by path
+	changed chan struct{}           // guarded by mu: closed and replaced when a node starts or sees a new leader
 }
 
-// runningNode is one life of a node.
+// runningNode is a node from one start until it stops.
 type runningNode struct {
 	node   *cluster.Node
-	cancel func() // of the subscription to leader changes
+	cancel func() // ends the subscription to leader changes
 	wg     sync.WaitGroup
 	quit   chan struct{}
 }
 
-// New starts a cluster and returns it once every node is up. The nodes are closed
-// when the test ends, which fails if one of them called Exit and nobody asked
-// (WaitExit).
+// New starts a cluster and returns once every node is up. The nodes are stopped when the test ends. The test
+// fails if a node called Config.Exit and the test did not receive the error from Exit or WaitExit.
 func New(t testing.TB, o Options) *Cluster {
 	t.Helper()
 	c := Prepare(t, o)
@@ -82,7 +77,7 @@ func New(t testing.TB, o Options) *Cluster {
 	return c
 }
 
-// Prepare makes a cluster with no node running yet.
+// Prepare creates a cluster without starting any node.
 func Prepare(t testing.TB, o Options) *Cluster {
 	t.Helper()
 	if o.Nodes == 0 {
@@ -104,10 +99,10 @@ func Prepare(t testing.TB, o Options) *Cluster {
 	return c
 }
 
-// Address is where a node listens.
+// Address returns a node's Raft address.
 func Address(id string) string { return id + ":7000" }
 
-// IDs are the first members' ids.
+// IDs returns the ids of the initial members.
 func (c *Cluster) IDs() []string {
 	var ids []string
 	for _, p := range c.peers {
@@ -116,8 +111,8 @@ func (c *Cluster) IDs() []string {
 	return ids
 }
 
-// Config is the configuration with which a node starts. A node that is not among
-// the first members has no peers: it waits to be added.
+// Config returns the configuration for a node's next start. A node that is not an initial member gets no
+// peers, so it waits to be added.
 func (c *Cluster) Config(id string) cluster.Config {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -139,12 +134,12 @@ func (c *Cluster) Config(id string) cluster.Config {
 	return cfg
 }
 
-// dataDir is a node's data directory: a new one after each Wipe. c.mu must be held.
+// dataDir returns a node's data directory, which changes with each Wipe. c.mu must be held.
 func (c *Cluster) dataDir(id string) string {
 	return filepath.Join(c.dir, fmt.Sprintf("%s.%d", id, c.wipes[id]))
 }
 
-// memoryDisk is the disk that stands for a directory. c.mu must be held.
+// memoryDisk returns the Disk for a data directory, and creates it on first use. c.mu must be held.
 func (c *Cluster) memoryDisk(path string) *Disk {
 	if c.disks[path] == nil {
 		c.disks[path] = NewDisk(path, c.options.Seed+uint64(len(c.disks)))
@@ -152,7 +147,7 @@ func (c *Cluster) memoryDisk(path string) *Disk {
 	return c.disks[path]
 }
 
-// Disk is the disk that a node has, or had last, with Options.Memory.
+// Disk returns a node's current in-memory disk. It requires Options.Memory.
 func (c *Cluster) Disk(id string) *Disk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -165,8 +160,7 @@ func (c *Cluster) newExitFunc(id string) func(error) {
 	return func(err error) { exits <- err }
 }
 
-// StartAll starts every first member that does not run, all at once, and returns
-// once they are up.
+// StartAll concurrently starts every initial member that is not running, and returns once all are up.
 func (c *Cluster) StartAll() {
 	c.t.Helper()
 	var wg sync.WaitGroup
@@ -182,7 +176,7 @@ func (c *Cluster) StartAll() {
 	}
 }
 
-// Start starts a node, on the disk it had last, and returns it once it is up.
+// Start starts a node on its current disk, and returns it once it is up.
 func (c *Cluster) Start(id string) *cluster.Node {
 	c.t.Helper()
 	n, err := c.Open(id)
@@ -192,7 +186,7 @@ func (c *Cluster) Start(id string) *cluster.Node {
 	return n
 }
 
-// Open is Start with an error.
+// Open is like Start, but returns an error instead of failing the test.
 func (c *Cluster) Open(id string) (*cluster.Node, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
@@ -229,13 +223,13 @@ func (c *Cluster) OpenContext(ctx context.Context, id string) (*cluster.Node, er
 	return n, nil
 }
 
-// broadcast wakes those who wait for a leader. c.mu must be held.
+// broadcast wakes the goroutines that are waiting for a leader. c.mu must be held.
 func (c *Cluster) broadcast() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// Node is a running node, nil if it does not run.
+// Node returns a running node, or nil if it is not running.
 func (c *Cluster) Node(id string) *cluster.Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -245,7 +239,7 @@ func (c *Cluster) Node(id string) *cluster.Node {
 	return nil
 }
 
-// Stop closes a node as an operator would: it hands over leadership first.
+// Stop shuts a node down gracefully. A leader transfers leadership first.
 func (c *Cluster) Stop(id string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
@@ -255,8 +249,7 @@ func (c *Cluster) Stop(id string) {
 	}
 }
 
-// Crash stops a node abruptly: from one moment to the next the others get nothing
-// of it any more. Its disk stays as it is.
+// Crash stops a node abruptly, as if its process were killed. Its disk is kept.
 func (c *Cluster) Crash(id string) {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -269,7 +262,7 @@ func (c *Cluster) Crash(id string) {
 	}
 	if disk != nil {
 		disk.Kill()
-		defer drain(exits) // a process that was killed says nothing of its disk
+		defer drain(exits) // ignore an exit caused by the killed disk
 	}
 	if err := c.stop(ctx, id); err != nil {
 		c.t.Errorf("crash %s: %v", id, err)
@@ -289,7 +282,7 @@ func (c *Cluster) stop(ctx context.Context, id string) error {
 	delete(c.running, id)
 	c.mu.Unlock()
 	if r == nil {
-		return fmt.Errorf("%s does not run", id)
+		return fmt.Errorf("%s is not running", id)
 	}
 	err := r.node.Close(ctx)
 	r.cancel()
@@ -298,7 +291,7 @@ func (c *Cluster) stop(ctx context.Context, id string) error {
 	return err
 }
 
-// Wipe gives a node that does not run an empty disk.
+// Wipe gives a stopped node an empty disk.
 func (c *Cluster) Wipe(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -314,7 +307,7 @@ func (c *Cluster) Isolate(id string) {
 	}
 }
 
-// knownIDs are the first members and whoever runs.
+// knownIDs returns the ids of the initial members and of any other running nodes.
 func (c *Cluster) knownIDs() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -327,15 +320,15 @@ func (c *Cluster) knownIDs() []string {
 	return ids
 }
 
-// Leader is the running node that believes to lead, the one of the newest term if
-// there are two; nil if there is none.
+// Leader returns the running node that considers itself the leader, or nil. If several do, it returns the one
+// with the highest term.
 func (c *Cluster) Leader() *cluster.Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.leader("")
 }
 
-// leader leaves one id out. c.mu must be held.
+// leader is like Leader, but ignores one node. c.mu must be held.
 func (c *Cluster) leader(except string) *cluster.Node {
 	var leader *cluster.Node
 	for id, r := range c.running {
@@ -349,13 +342,13 @@ func (c *Cluster) leader(except string) *cluster.Node {
 	return leader
 }
 
-// WaitLeader returns the leader once there is one.
+// WaitLeader waits for a leader and returns it.
 func (c *Cluster) WaitLeader() *cluster.Node {
 	c.t.Helper()
 	return c.WaitLeaderExcept("")
 }
 
-// WaitLeaderExcept returns the leader once it is another node than id.
+// WaitLeaderExcept waits for a leader other than id and returns it.
 func (c *Cluster) WaitLeaderExcept(id string) *cluster.Node {
 	c.t.Helper()
 	deadline := time.NewTimer(waitTimeout)
@@ -375,15 +368,15 @@ func (c *Cluster) WaitLeaderExcept(id string) *cluster.Node {
 	}
 }
 
-// Exit receives what the Exit of a node that runs is told; it is one value at most.
-// The node still has to be stopped.
+// Exit returns a channel that receives the error, at most one, that the node passes to Config.Exit. The test
+// must still stop the node.
 func (c *Cluster) Exit(id string) <-chan error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.exits[id]
 }
 
-// WaitExit waits for what Exit receives.
+// WaitExit waits for the node to call Config.Exit, and returns the error.
 func (c *Cluster) WaitExit(id string) error {
 	c.t.Helper()
 	select {
@@ -395,8 +388,8 @@ func (c *Cluster) WaitExit(id string) error {
 	}
 }
 
-// Apply proposes an entry at the leader, whoever that is, until it is applied.
-// The outcome of an attempt may stay unknown: then the entry may be applied twice.
+// Apply proposes an entry at the current leader, and retries until it is applied. An attempt with an unknown
+// outcome is retried too, so the entry may be applied more than once.
 func (c *Cluster) Apply(data []byte) (index uint64, response any) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
@@ -412,7 +405,7 @@ func (c *Cluster) Apply(data []byte) (index uint64, response any) {
 	}
 }
 
-// close ends the cluster with its test.
+// close stops all nodes at the end of the test.
 func (c *Cluster) close() {
 	c.Network.Heal()
 	for _, id := range c.knownIDs() {
@@ -425,7 +418,7 @@ func (c *Cluster) close() {
 	for id, exits := range c.exits {
 		select {
 		case err := <-exits:
-			c.t.Errorf("%s called Exit, and no test asked: %v", id, err)
+			c.t.Errorf("%s exited unexpectedly: %v", id, err)
 		default:
 		}
 	}

@@ -1,10 +1,5 @@
 package clustertest
 
-// The tests' own world is held to what it claims: its connections behave as
-// net.Conn asks, a cut link keeps bytes until it heals and only in its direction, a
-// process that is killed is gone for its peers, and a cluster runs on all that in
-// virtual time.
-
 import (
 	"context"
 	"errors"
@@ -27,7 +22,7 @@ func TestConnBehavesAsNetConn(t *testing.T) {
 	})
 }
 
-// connectedPair is a connection from host a to host b, which has accepted it.
+// connectedPair returns both ends of a connection from host a to host b.
 func connectedPair(t *testing.T, n *Network) (near, far net.Conn, a, b *Host) {
 	t.Helper()
 	a, b = n.Host("a"), n.Host("b")
@@ -78,7 +73,7 @@ func TestDialOverACutLinkWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork()
 		_, _, a, _ := connectedPair(t, n)
-		n.Cut("b", "a") // the answer would not arrive
+		n.Cut("b", "a") // blocks the handshake's reply
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		began := time.Now()
@@ -86,13 +81,13 @@ func TestDialOverACutLinkWaits(t *testing.T) {
 			t.Errorf("got %v after %s", err, time.Since(began))
 		}
 		if _, err := a.Dial(context.Background(), "c:1"); err == nil {
-			t.Error("nobody listens there")
+			t.Error("dialing an address without a listener succeeded")
 		}
 	})
 }
 
-// What is written arrives late, in order, and however the later of two writes was
-// drawn; a reader that waits for it can still give up or be closed.
+// Writes arrive in order even if the later one has a shorter delay. A deadline or Close still interrupts a
+// read that is waiting for them.
 func TestDelayedWritesArriveInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewNetwork()
@@ -107,7 +102,7 @@ func TestDelayedWritesArriveInOrder(t *testing.T) {
 		b := make([]byte, 13)
 		far.SetReadDeadline(began.Add(20 * time.Millisecond))
 		if got, err := far.Read(b); err == nil {
-			t.Errorf("%d bytes were there too early", got)
+			t.Errorf("%d bytes arrived too early", got)
 		}
 		far.SetReadDeadline(time.Time{})
 		if _, err := io.ReadFull(far, b); err != nil || string(b) != "first, second" {
@@ -120,19 +115,19 @@ func TestDelayedWritesArriveInOrder(t *testing.T) {
 		near.Write([]byte("x"))
 		time.AfterFunc(time.Second, func() { far.Close() })
 		if _, err := far.Read(b); err == nil || time.Since(began) > time.Minute {
-			t.Errorf("closed while it read: %v after %s", err, time.Since(began))
+			t.Errorf("Close during a read: got %v after %s", err, time.Since(began))
 		}
 	})
 }
 
-// A reset loses what is on its way, and both ends notice; other connections do not.
+// A reset discards data in flight, and does not affect connections to other hosts.
 func TestResetFailsBothEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far, a, _ := connectedPair(t, NewNetwork())
 		near.Write([]byte("lost"))
 		a.Reset("c")
 		if _, err := far.Read(make([]byte, 1)); err != nil {
-			t.Errorf("another link's reset: %v", err)
+			t.Errorf("read after a reset of another link: %v", err)
 		}
 		a.Reset("b")
 		for name, c := range map[string]net.Conn{"near": near, "far": far} {
@@ -157,13 +152,13 @@ func TestKilledHostClosesConnectionsAndListener(t *testing.T) {
 			t.Error("a write to a dead process succeeded")
 		}
 		if _, err := a.Dial(context.Background(), "b:1"); err == nil {
-			t.Error("a dead process accepts")
+			t.Error("a killed host accepted a connection")
 		}
 		if _, err := b.Dial(context.Background(), "a:1"); err == nil {
-			t.Error("a dead process dials")
+			t.Error("a killed host opened a connection")
 		}
 		if _, err := b.network.Host("b").Listen("b:1"); err != nil {
-			t.Errorf("its successor can not listen: %v", err)
+			t.Errorf("the restarted host cannot listen: %v", err)
 		}
 	})
 }
@@ -183,8 +178,7 @@ func (c *counter) Apply(*raft.Log) any {
 func (c *counter) Snapshot() (raft.FSMSnapshot, error) { return nil, errors.New("no snapshots") }
 func (c *counter) Restore(io.ReadCloser) error         { return nil }
 
-// Fifty leaders die in less than a minute of real time: virtual time runs at the
-// speed of the disk, and there is none where disks are in memory.
+// Election timeouts cost no real time in a synctest bubble, so fifty failovers are limited only by the disk.
 func TestFailoversInVirtualTime(t *testing.T) {
 	for name, memory := range map[string]bool{"files": false, "memory": true} {
 		t.Run(name, func(t *testing.T) {
@@ -198,7 +192,7 @@ func TestFailoversInVirtualTime(t *testing.T) {
 					c.Start(leader)
 				}
 				if _, answer := c.Apply([]byte("a")); answer.(int) < 51 {
-					t.Errorf("%v commands applied, of 51 that were answered", answer)
+					t.Errorf("%v commands were applied, want at least 51", answer)
 				}
 			})
 		})

@@ -23,38 +23,35 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-// Disk is a cluster.Storage in memory. It survives the process that writes to it,
-// as a disk does: a write that was acknowledged is there for the next process. A
-// write that was in progress when the process was killed is lost, durable, or
-// unsynced. An unsynced write can be read, as if from the page cache, until Sync
-// makes it durable or PowerCut loses it.
+// Disk is an in-memory cluster.Storage that outlives the simulated process that uses it. An acknowledged write
+// is durable. A write that was in progress when the process was killed is lost, durable, or unsynced. An
+// unsynced write can be read, as if from the page cache, until Sync makes it durable or PowerCut loses it.
 //
-// Like bbolt it takes entries with gaps between them, and makes each write as a
-// whole or not at all. Under testing/synctest its waits are durable, and no
-// goroutine of its own runs.
+// Like bbolt, it allows gaps in the log and makes each write atomic. It starts no goroutines, and those that
+// wait on it are durably blocked, as testing/synctest requires.
 type Disk struct {
 	name string
 
 	mu          sync.Mutex
 	rng         *rand.Rand    // guarded by mu
-	durable     contents      // guarded by mu: what is durable
-	cached      contents      // guarded by mu: what a process reads, which is kept plus unsynced
+	durable     contents      // guarded by mu
+	cached      contents      // guarded by mu: durable plus unsynced, which is what a process reads
 	unsynced    []*write      // guarded by mu: oldest first
 	files       *vfs.MemFS    // guarded by mu: see Files; nil until it is used
 	owner       *openDisk     // guarded by mu: nil while no process has it open
-	minLatency  time.Duration // guarded by mu: of a write
+	minLatency  time.Duration // guarded by mu: the range of a write's duration
 	maxLatency  time.Duration // guarded by mu
-	writeErr    error         // guarded by mu: what every write fails with
-	hanging     chan struct{} // guarded by mu: closed when writes go on; nil while they do
-	snapshotSeq int           // guarded by mu: numbers snapshots
-	writing     int           // guarded by mu: snapshots that are neither whole nor given up
+	writeErr    error         // guarded by mu: if set, every write fails with it
+	hanging     chan struct{} // guarded by mu: set by Hang, and closed by Repair
+	snapshotSeq int           // guarded by mu: makes snapshot ids unique
+	writing     int           // guarded by mu: the number of open snapshot sinks
 }
 
-// contents is what a disk holds. Nothing that it points to is ever changed.
+// contents is the data on a disk. The byte slices and entries in it are immutable, so clones share them.
 type contents struct {
 	identity  []byte
 	values    map[string][]byte // term and vote
-	log       []*raft.Log       // by index, which may have gaps
+	log       []*raft.Log       // sorted by index, and may have gaps
 	snapshots []snapshot        // newest first
 }
 
@@ -77,10 +74,10 @@ type snapshot struct {
 	state []byte
 }
 
-// keptSnapshots is what the snapshots in files keep too.
+// keptSnapshots matches the real snapshot store.
 const keptSnapshots = 1
 
-// NewDisk makes an empty disk. What is left to chance it draws from the seed.
+// NewDisk returns an empty disk. seed determines its random choices.
 func NewDisk(name string, seed uint64) *Disk {
 	return &Disk{
 		name: name, rng: rand.New(rand.NewPCG(seed, 0)),
@@ -91,22 +88,21 @@ func NewDisk(name string, seed uint64) *Disk {
 // String implements cluster.Storage.
 func (d *Disk) String() string { return d.name }
 
-// Slow makes each write take between least and most; 0 is at once.
+// Slow makes each write take a random time in the given range. Zero means no delay.
 func (d *Disk) Slow(minLatency, maxLatency time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.minLatency, d.maxLatency = minLatency, maxLatency
 }
 
-// Break has every write fail with EIO from now on. Chance decides whether a failed
-// write is lost, unsynced or durable.
+// Break makes every write fail with EIO, until Repair. A failed write is randomly lost, unsynced or durable.
 func (d *Disk) Break() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.writeErr = syscall.EIO
 }
 
-// Hang has every write wait from now on.
+// Hang makes every write block, until Repair.
 func (d *Disk) Hang() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -115,7 +111,7 @@ func (d *Disk) Hang() {
 	}
 }
 
-// Repair ends what Break and Hang began.
+// Repair undoes Break and Hang.
 func (d *Disk) Repair() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -126,9 +122,8 @@ func (d *Disk) Repair() {
 	}
 }
 
-// Kill takes the disk away from the process that has it open, as the kernel does
-// when a process dies: it writes nothing more, and another may open the disk.
-// Chance decides whether a write in progress is lost, unsynced or durable.
+// Kill simulates the death of the process that has the disk open. That process can no longer use the disk, and
+// another may open it. A write in progress is randomly lost, unsynced or durable.
 func (d *Disk) Kill() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,7 +143,7 @@ func (d *Disk) PowerCut() {
 	d.cached, d.unsynced = d.durable.clone(), nil
 }
 
-// dropOwner ends the owner. d.mu is held.
+// dropOwner interrupts the owner's writes and detaches it from the disk. d.mu must be held.
 func (d *Disk) dropOwner() {
 	for _, w := range d.owner.inFlight {
 		d.interrupt(w)
@@ -158,7 +153,7 @@ func (d *Disk) dropOwner() {
 	d.owner, d.writing = nil, 0
 }
 
-// interrupt decides what remains of a write that was not acknowledged. d.mu is held.
+// interrupt decides what remains of a write that was not acknowledged. d.mu must be held.
 func (d *Disk) interrupt(w *write) {
 	switch d.rng.IntN(3) {
 	case 0: // The write is lost.
@@ -170,13 +165,13 @@ func (d *Disk) interrupt(w *write) {
 	}
 }
 
-// cache makes a write readable, but not durable. d.mu is held.
+// cache makes a write readable, but not durable. d.mu must be held.
 func (d *Disk) cache(w *write) {
 	w.change(&d.cached)
 	d.unsynced = append(d.unsynced, w)
 }
 
-// syncFile makes the unsynced writes to one file durable. d.mu is held.
+// syncFile makes the unsynced writes to one file durable. d.mu must be held.
 func (d *Disk) syncFile(f file) {
 	var others []*write
 	for _, w := range d.unsynced {
@@ -203,7 +198,7 @@ func (d *Disk) Busy() bool {
 	return d.owner != nil && len(d.owner.inFlight) > 0
 }
 
-// Writing is how many snapshots are being written.
+// Writing returns the number of snapshots that are being written.
 func (d *Disk) Writing() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -223,8 +218,7 @@ func (d *Disk) Last() (index uint64) {
 	return index
 }
 
-// Contents tells what is on the disk, for people: entries and snapshots, as index and
-// term.
+// Contents describes the durable entries and snapshots as index/term, for failure messages.
 func (d *Disk) Contents() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -282,10 +276,10 @@ func (d *Disk) Open(hclog.Logger) (cluster.Store, error) {
 	return d.owner, nil
 }
 
-// openDisk is a disk as the process sees it that has it open.
+// openDisk is one process's handle on a Disk. It implements cluster.Store.
 type openDisk struct {
 	disk     *Disk
-	closed   chan struct{} // closed when the process has lost or closed it
+	closed   chan struct{} // closed by Kill, PowerCut or Close
 	inFlight []*write      // guarded by disk.mu
 
 	// Guarded by disk.mu; see KillAtFileWrite.
@@ -300,10 +294,10 @@ type write struct {
 	change func(*contents)
 }
 
-// errProcessDead answers a process that should be dead.
+// errProcessDead is returned for calls on a handle that was killed or closed.
 var errProcessDead = errors.New("the disk is gone with its process")
 
-// write makes one change durable, and returns nil only then.
+// write applies one change, and returns nil only if the change is durable.
 func (o *openDisk) write(f file, change func(*contents)) error {
 	d := o.disk
 	d.mu.Lock()
@@ -314,7 +308,7 @@ func (o *openDisk) write(f file, change func(*contents)) error {
 	w := &write{f, change}
 	o.inFlight = append(o.inFlight, w)
 	if !o.simulateLatency() {
-		return errProcessDead // and Kill has dealt with it
+		return errProcessDead // dropOwner has decided the outcome of the write
 	}
 	o.inFlight = slices.DeleteFunc(o.inFlight, func(other *write) bool { return other == w })
 	if d.writeErr != nil {
@@ -326,8 +320,8 @@ func (o *openDisk) write(f file, change func(*contents)) error {
 	return nil
 }
 
-// simulateLatency is the time that a write takes; false once the process is gone. d.mu is
-// held, and free meanwhile.
+// simulateLatency waits as Slow and Hang require, and returns false if the process died in the meantime. d.mu
+// must be held, and is released during the wait.
 func (o *openDisk) simulateLatency() bool {
 	d := o.disk
 	if d.maxLatency > 0 && !awaitUnlocked(o, time.After(d.minLatency+time.Duration(d.rng.Int64N(int64(d.maxLatency-d.minLatency)+1)))) {
@@ -351,7 +345,7 @@ func awaitUnlocked[T any](o *openDisk, until <-chan T) bool {
 	return o.disk.owner == o
 }
 
-// read looks at the contents, including unsynced writes.
+// read calls view with the contents, including unsynced writes.
 func (o *openDisk) read(view func(*contents)) error {
 	d := o.disk
 	d.mu.Lock()
@@ -363,9 +357,8 @@ func (o *openDisk) read(view func(*contents)) error {
 	return nil
 }
 
-// PutIdentity implements cluster.Store. It takes no time, and does not hang: the node
-// holds a lock meanwhile, and a goroutine of a bubble that waits for a lock keeps
-// virtual time from passing.
+// PutIdentity implements cluster.Store. It ignores Slow and Hang, because the node holds a mutex during the
+// call, and synctest does not advance time while a goroutine waits for a mutex.
 func (o *openDisk) PutIdentity(raw []byte) error {
 	d := o.disk
 	d.mu.Lock()
@@ -392,7 +385,7 @@ func (o *openDisk) Close() error {
 	return nil
 }
 
-// errNotFound is what Raft knows by its text.
+// errNotFound must have exactly this text, because Raft compares the string.
 var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
@@ -459,7 +452,7 @@ func (o *openDisk) GetLog(index uint64, l *raft.Log) error {
 	})
 	switch {
 	case errors.Is(err, errProcessDead):
-		runtime.Goexit() // Raft would panic, in a process that should be dead
+		runtime.Goexit() // Raft would panic on an error, and the simulated process is already dead
 	case err == nil && !found:
 		err = raft.ErrLogNotFound
 	}
@@ -469,7 +462,7 @@ func (o *openDisk) GetLog(index uint64, l *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (o *openDisk) StoreLog(l *raft.Log) error { return o.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements raft.LogStore. An entry replaces the one of its index.
+// StoreLogs implements raft.LogStore. An entry overwrites any entry with the same index.
 func (o *openDisk) StoreLogs(ls []*raft.Log) error {
 	copies := make([]*raft.Log, len(ls))
 	for i, l := range ls {
@@ -493,7 +486,7 @@ func (o *openDisk) DeleteRange(from, to uint64) error {
 	})
 }
 
-// find is where an entry is, or belongs.
+// find returns the position of an entry in the log, or where it would be inserted.
 func (c *contents) find(index uint64) (at int, found bool) {
 	return slices.BinarySearchFunc(c.log, index, func(l *raft.Log, index uint64) int { return cmp.Compare(l.Index, index) })
 }
@@ -555,7 +548,7 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, state io.ReadCloser
 	return meta, state, err
 }
 
-// sink takes one snapshot.
+// sink buffers a snapshot until Close writes it.
 type sink struct {
 	disk  *openDisk
 	meta  raft.SnapshotMeta
@@ -575,7 +568,7 @@ func (s *sink) Cancel() error {
 	return nil
 }
 
-// end reports whether the snapshot was still being written.
+// end marks the sink as finished, and returns false if it already was.
 func (s *sink) end() bool {
 	d := s.disk.disk
 	d.mu.Lock()

@@ -1,11 +1,5 @@
 package clustertest
 
-// What is proven: a disk in memory answers as bbolt and Raft's snapshots in files
-// do, whatever is done to it; it keeps over a crash what it has acknowledged, and
-// leaves to chance only what was under way; a process that lost it writes nothing
-// more; and a node on it behaves as on files: it exits where the disk fails or
-// hangs, and comes back to what it held.
-
 import (
 	"bytes"
 	"errors"
@@ -35,17 +29,17 @@ func mustOpen(t interface{ Fatal(...any) }, d *Disk) cluster.Store {
 	return s
 }
 
-// raftStore is what both can do.
+// raftStore is the interface that Disk shares with the bbolt store.
 type raftStore interface {
 	raft.LogStore
 	raft.StableStore
 }
 
-// requireSame reports whether both say the same, errors that Raft tells apart included.
+// requireSame checks that two results are equal, including the text of errors, which Raft compares.
 func requireSame(t *rapid.T, what string, a, b any, errA, errB error) {
 	t.Helper()
 	if !reflect.DeepEqual(a, b) || (errA == nil) != (errB == nil) || errA != nil && errA.Error() != errB.Error() {
-		t.Fatalf("%s: %v, %v here, and %v, %v in bbolt", what, a, errA, b, errB)
+		t.Fatalf("%s: Disk returned %v, %v, but bbolt returned %v, %v", what, a, errA, b, errB)
 	}
 }
 
@@ -68,7 +62,7 @@ func TestDiskBehavesLikeBbolt(t *testing.T) {
 					ls = append(ls, &raft.Log{Index: first + i, Term: index.Draw(t, "term"), Data: []byte{byte(i)}})
 				}
 				requireSame(t, "StoreLogs", nil, nil, mem.StoreLogs(ls), file.StoreLogs(ls))
-				ls[0].Data[0] = 0xff // the caller's, and no longer the disk's
+				ls[0].Data[0] = 0xff // the disk must have made a copy
 			case 1:
 				from := index.Draw(t, "from")
 				to := from + index.Draw(t, "more") - 1
@@ -101,7 +95,7 @@ func TestDiskBehavesLikeBbolt(t *testing.T) {
 	})
 }
 
-// tempDir is a directory for one try of a property.
+// tempDir returns a directory for one run of a property.
 func tempDir(t *rapid.T) string {
 	dir, err := os.MkdirTemp("", "disk")
 	if err != nil {
@@ -111,8 +105,7 @@ func tempDir(t *rapid.T) string {
 	return dir
 }
 
-// The newest snapshot is kept, and reads back whole; one that
-// was cancelled, or whose process died before it closed it, was never there.
+// A snapshot that was cancelled, or whose process died before closing it, leaves nothing behind.
 func TestDiskKeepsNewestCompleteSnapshot(t *testing.T) {
 	d := NewDisk("d", 1)
 	s := mustOpen(t, d).Snapshots()
@@ -149,12 +142,11 @@ func TestDiskKeepsNewestCompleteSnapshot(t *testing.T) {
 		t.Errorf("%q, %+v", state, meta)
 	}
 	if _, _, err := s.Open("another"); err == nil {
-		t.Error("it opened a snapshot that is not there")
+		t.Error("opening a nonexistent snapshot succeeded")
 	}
 }
 
-// A crash keeps every write that was acknowledged, and of the one under way either
-// all or nothing; over many disks, both.
+// The write in progress at the kill is atomic. Across many seeds, it is sometimes kept and sometimes lost.
 func TestDiskKeepsAcknowledgedWritesAfterKill(t *testing.T) {
 	kept := 0
 	const tries = 64
@@ -176,10 +168,10 @@ func TestDiskKeepsAcknowledgedWritesAfterKill(t *testing.T) {
 			again := mustOpen(t, d)
 			before, _ := again.LastIndex()
 			if err := <-failed; err == nil {
-				t.Error("a dead process was told of a write")
+				t.Error("a write was acknowledged after the kill")
 			}
 			if err := s.SetUint64([]byte("term"), 8); err == nil {
-				t.Error("a dead process wrote")
+				t.Error("a write succeeded after the kill")
 			}
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -199,7 +191,7 @@ func TestDiskKeepsAcknowledgedWritesAfterKill(t *testing.T) {
 		})
 	}
 	if kept < tries/4 || kept > tries*3/4 {
-		t.Errorf("of %d writes under way %d were kept", tries, kept)
+		t.Errorf("of %d interrupted writes, %d were kept", tries, kept)
 	}
 }
 
@@ -242,8 +234,7 @@ func TestPowerCutLosesUnsyncedWrites(t *testing.T) {
 	}
 }
 
-// R10: a node whose disk fails, or hangs, exits; the others go on; and it comes
-// back on the disk that it had.
+// The other nodes continue, and the node rejoins with the same disk once that is repaired (R10).
 func TestNodeExitsWhenDiskFailsOrHangs(t *testing.T) {
 	for name, inject := range map[string]func(*Disk){"fails": (*Disk).Break, "hangs": (*Disk).Hang} {
 		t.Run(name, func(t *testing.T) {
@@ -253,7 +244,7 @@ func TestNodeExitsWhenDiskFailsOrHangs(t *testing.T) {
 				node := c.WaitLeader()
 				leader := node.Status().ID
 				inject(c.Disk(leader))
-				node.Apply([]byte("b")) // nobody waits: a hung node answers nothing
+				node.Apply([]byte("b")) // do not wait, because a hung node never answers
 				err := c.WaitExit(leader)
 				if want := map[string]string{"fails": "the disk failed", "hangs": "the disk is not responding"}[name]; !strings.Contains(err.Error(), want) || name == "fails" && !errors.Is(err, syscall.EIO) {
 					t.Errorf("exit: %v, want %s", err, want)
@@ -262,16 +253,16 @@ func TestNodeExitsWhenDiskFailsOrHangs(t *testing.T) {
 				c.Apply([]byte("b"))
 				c.Disk(leader).Repair()
 				c.Start(leader)
-				c.Crash(c.WaitLeaderExcept(leader).Status().ID) // now its disk counts
+				c.Crash(c.WaitLeaderExcept(leader).Status().ID) // the majority now needs the repaired node
 				if _, answer := c.Apply([]byte("c")); answer.(int) < 3 {
-					t.Errorf("%v commands applied, of 3", answer)
+					t.Errorf("%v commands were applied, want at least 3", answer)
 				}
 			})
 		})
 	}
 }
 
-// R15: a disk in memory that was wiped is no way round the rule.
+// A wiped node has forgotten its votes, so it must not rejoin under its old id (R15).
 func TestNodeWithWipedDiskCannotRejoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{FSM: func(string) raft.FSM { return &counter{} }, Memory: true})

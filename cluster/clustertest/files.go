@@ -11,7 +11,7 @@ func (d *Disk) Files() vfs.FS {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.owner == nil {
-		return vfs.NewMem() // the process is dead already, and nobody will see what it writes
+		return vfs.NewMem() // the process is already dead, so its writes are discarded
 	}
 	owner := d.owner
 	if d.files == nil {
@@ -47,8 +47,8 @@ func (o *openDisk) beforeFileWrite() {
 	}
 }
 
-// crashFiles replaces the file system by what survives a crash. The dead process may go on writing
-// to the old one. d.mu is held.
+// crashFiles replaces the file system with what survives a crash. The dead process may keep writing to the old
+// one. d.mu must be held.
 func (d *Disk) crashFiles() {
 	if d.files != nil {
 		d.files = d.files.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * d.rng.IntN(3), RNG: d.rng})

@@ -8,19 +8,17 @@ import (
 	"time"
 )
 
-// Network is an in-memory network whose links can be cut, in one direction or
-// both, take their time, be narrow, and break connections. It behaves as TCP does
-// over a link that loses everything: what was written waits, and arrives when the
-// link heals, unless the connection was given up meanwhile; so late messages happen
-// here too.
-// Packets that a link loses now and then are, to a user of TCP, a delay: see Delay.
+// Network is an in-memory network whose links can be cut in either direction, delayed or throttled. A cut link
+// behaves like TCP under total packet loss: written data waits, and arrives when the link heals unless the
+// connection was closed first. Cuts therefore also produce late messages. To a TCP user, occasional packet
+// loss looks like latency, so use Delay to simulate it.
 //
-// Under testing/synctest its blocking is durable.
+// Goroutines that wait on it are durably blocked, as testing/synctest requires.
 type Network struct {
 	mu        sync.Mutex
 	listeners map[string]*listener // guarded by mu: by address
 	cut       map[[2]string]bool   // guarded by mu: from, to
-	bandwidth map[[2]string]int    // guarded by mu: bytes a second, from, to; 0 for any number
+	bandwidth map[[2]string]int    // guarded by mu: bytes per second by from, to; 0 is unlimited
 	changed   chan struct{}        // guarded by mu: closed and replaced by each change of cut
 
 	delay func(from, to string) time.Duration // set once by Delay; nil for none
@@ -36,20 +34,18 @@ func NewNetwork() *Network {
 	}
 }
 
-// Host is the network as one process sees it: a cluster.Network. Its name is what
-// stands before the colon of its address; a process that starts again gets a Host
-// of its own.
+// Host returns a cluster.Network for one process. name is the host part of the process's address. A restarted
+// process needs a new Host.
 func (n *Network) Host(name string) *Host {
 	return &Host{network: n, name: name, conns: make(map[*conn]struct{})}
 }
 
-// Delay has what is written arrive so much later, each write by what delay says of
-// it; what was written first arrives first. Call it before the network is used.
-// delay is called by many goroutines at once.
+// Delay sets a function that returns the latency of each write. Writes on a connection still arrive in order.
+// Call Delay before the network is used. delay must be safe for concurrent use.
 func (n *Network) Delay(delay func(from, to string) time.Duration) { n.delay = delay }
 
-// Narrow has each connection carry so many bytes a second from one host to another from now
-// on, until Heal. What is on its way arrives as it would have.
+// Narrow limits the bandwidth of each connection from one host to another, until Heal. It does not affect data
+// that is already in flight.
 func (n *Network) Narrow(from, to string, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -62,14 +58,13 @@ func (n *Network) bandwidthOf(from, to string) int {
 	return n.bandwidth[[2]string{from, to}]
 }
 
-// Cut loses everything from one host to another from now on; the other direction
-// is not touched. It may be given several times.
+// Cut blocks all traffic from one host to another, until Heal. The other direction is not affected.
 func (n *Network) Cut(from, to string) { n.set(true, [2]string{from, to}) }
 
 // CutBoth cuts both directions.
 func (n *Network) CutBoth(a, b string) { n.set(true, [2]string{a, b}, [2]string{b, a}) }
 
-// Heal repairs every link, a narrow one too; what was written into it arrives.
+// Heal undoes every Cut and Narrow. Data that was waiting on a cut link is delivered.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -87,14 +82,13 @@ func (n *Network) set(cut bool, links ...[2]string) {
 	n.broadcast()
 }
 
-// broadcast wakes everyone who waits for a link. n.mu must be held.
+// broadcast wakes the goroutines that are waiting for a link. n.mu must be held.
 func (n *Network) broadcast() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 }
 
-// link reports whether a link works, and a channel that is closed when that may
-// have changed.
+// link reports whether a link is up, and returns a channel that is closed when that may have changed.
 func (n *Network) link(from, to string) (works bool, changed <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -108,12 +102,12 @@ type Host struct {
 
 	mu       sync.Mutex
 	dead     bool               // guarded by mu
-	listener *listener          // guarded by mu: the last one
+	listener *listener          // guarded by mu: the most recent listener
 	conns    map[*conn]struct{} // guarded by mu
 }
 
-// Kill ends the process's connections at once, as the kernel does when a process
-// dies. It has none after that.
+// Kill closes the host's listener and connections, as the kernel does when a process dies. The host cannot
+// connect again.
 func (h *Host) Kill() {
 	h.mu.Lock()
 	h.dead = true
@@ -128,8 +122,7 @@ func (h *Host) Kill() {
 	}
 }
 
-// Reset breaks the process's connections with another host at once, as a router that
-// has forgotten them does: what is on its way is lost, and both ends see an error.
+// Reset resets the host's connections to another host. Data in flight is lost, and both ends get ECONNRESET.
 func (h *Host) Reset(other string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -141,7 +134,7 @@ func (h *Host) Reset(other string) {
 	}
 }
 
-// track makes a connection the process's, or closes it if that is dead.
+// track registers a connection for Kill and Reset. If the host is already dead, it closes the connection.
 func (h *Host) track(c *conn) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -158,7 +151,7 @@ func (h *Host) track(c *conn) error {
 	return nil
 }
 
-// Listen takes an address; its host must be this one's.
+// Listen listens on an address, whose host part must be the host's name.
 func (h *Host) Listen(address string) (net.Listener, error) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -181,8 +174,8 @@ func (h *Host) Listen(address string) (net.Listener, error) {
 	return l, nil
 }
 
-// Dial connects. Over a cut link, in either direction, it waits until the link
-// heals or ctx ends, as a TCP handshake would.
+// Dial connects to an address. Like a TCP handshake, it waits while the link is cut in either direction, until
+// ctx is done.
 func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -214,7 +207,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 }
 
-// awaitLink returns once both directions work.
+// awaitLink waits until the link to host is up in both directions.
 func (h *Host) awaitLink(ctx context.Context, host string) error {
 	for {
 		forward, changed := h.network.link(h.name, host)

@@ -9,18 +9,17 @@ import (
 	"time"
 )
 
-// pipeCapacity is how much a connection takes before writes block: a socket's
-// buffers, about.
+// pipeCapacity is how many bytes a connection buffers before writes block, roughly like a socket.
 const pipeCapacity = 256 << 10
 
-// conn is one end of a connection: a pipe in, a pipe out.
+// conn is one end of a connection, with one pipe for each direction.
 type conn struct {
 	in, out  *pipe
 	from, to addr
 
 	readDeadline, writeDeadline deadline
 
-	untrack func() // set once by the host that has it; nil before
+	untrack func() // set once by Host.track; nil until then
 	once    sync.Once
 }
 
@@ -40,8 +39,8 @@ func newConn(in, out *pipe, from, to string) *conn {
 func (c *conn) Read(p []byte) (int, error)  { return c.in.read(p, &c.readDeadline) }
 func (c *conn) Write(p []byte) (int, error) { return c.out.write(p, &c.writeDeadline) }
 
-// Close ends both directions. The other end reads what was written, then EOF, both
-// once the link lets them through; what it writes from now on fails.
+// Close closes both directions. The peer reads the remaining data and then EOF, once the link is up. The
+// peer's later writes fail.
 func (c *conn) Close() error {
 	c.once.Do(func() {
 		c.out.closeWrite()
@@ -81,13 +80,13 @@ type pipe struct {
 	mu           sync.Mutex
 	changed      chan struct{} // guarded by mu: closed and replaced by each change
 	buf          []byte        // guarded by mu
-	arrivals     []arrival     // guarded by mu: of what is in buf and still on its way
-	writerClosed bool          // guarded by mu: the writer has closed
-	readerClosed bool          // guarded by mu: the reader has closed
-	wasReset     bool          // guarded by mu: the connection was reset
+	arrivals     []arrival     // guarded by mu: when the bytes in buf become readable
+	writerClosed bool          // guarded by mu
+	readerClosed bool          // guarded by mu
+	wasReset     bool          // guarded by mu
 }
 
-// arrival says that bytes get there at a moment.
+// arrival is the time at which a number of buffered bytes become readable.
 type arrival struct {
 	at    time.Time
 	bytes int
@@ -97,7 +96,7 @@ func newPipe(n *Network, from, to string) *pipe {
 	return &pipe{network: n, from: from, to: to, changed: make(chan struct{})}
 }
 
-// broadcast wakes everyone who waits for the pipe. p.mu must be held.
+// broadcast wakes the goroutines that are waiting for the pipe. p.mu must be held.
 func (p *pipe) broadcast() {
 	close(p.changed)
 	p.changed = make(chan struct{})
@@ -119,8 +118,8 @@ func (p *pipe) read(b []byte, d *deadline) (int, error) {
 	}
 }
 
-// await returns at a moment, if there is one, or at an event before it; false once
-// the deadline has passed.
+// await waits until next (unless it is zero), or until the link or the pipe changes. It returns false if the
+// deadline expires first.
 func (p *pipe) await(next time.Time, healed, changed <-chan struct{}, d *deadline) bool {
 	var arrived <-chan time.Time
 	if !next.IsZero() {
@@ -138,8 +137,8 @@ func (p *pipe) await(next time.Time, healed, changed <-chan struct{}, d *deadlin
 	return true
 }
 
-// tryRead moves bytes out of the pipe, if its link works. next is when the first of
-// those that are on their way arrive, if none has.
+// tryRead reads the bytes that have arrived, without blocking, if the link is up. If all buffered bytes are
+// still in flight, next is when the first will arrive.
 func (p *pipe) tryRead(b []byte, works bool) (n int, next time.Time, changed <-chan struct{}, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,7 +162,7 @@ func (p *pipe) tryRead(b []byte, works bool) (n int, next time.Time, changed <-c
 	return 0, next, p.changed, nil
 }
 
-// arrived is how many bytes have, and when the next ones will. p.mu must be held.
+// arrived returns how many bytes are readable, and when more will be. p.mu must be held.
 func (p *pipe) arrived() (ready int, next time.Time) {
 	if len(p.arrivals) == 0 {
 		return len(p.buf), time.Time{}
@@ -178,7 +177,7 @@ func (p *pipe) arrived() (ready int, next time.Time) {
 	return ready, time.Time{}
 }
 
-// remove takes the first n bytes out. p.mu must be held.
+// remove discards the first n bytes. p.mu must be held.
 func (p *pipe) remove(n int) {
 	if p.buf = p.buf[n:]; len(p.buf) == 0 {
 		p.buf = nil
@@ -211,7 +210,7 @@ func (p *pipe) write(b []byte, d *deadline) (written int, err error) {
 	}
 }
 
-// tryWrite moves bytes into the pipe, as far as there is room.
+// tryWrite buffers as many bytes as fit, without blocking.
 func (p *pipe) tryWrite(b []byte) (n int, changed <-chan struct{}, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -231,11 +230,11 @@ func (p *pipe) tryWrite(b []byte) (n int, changed <-chan struct{}, err error) {
 	return n, p.changed, nil
 }
 
-// packetSize is how much arrives at once over a narrow link.
+// packetSize is how many bytes arrive at a time over a throttled link.
 const packetSize = 4 << 10
 
-// scheduleArrival notes when the last n bytes arrive: not before those in front of them. p.mu
-// must be held.
+// scheduleArrival sets the arrival time of the last n bytes, never before that of earlier bytes. p.mu must be
+// held.
 func (p *pipe) scheduleArrival(n int) {
 	var last time.Time
 	if len(p.arrivals) > 0 {
@@ -263,7 +262,7 @@ func (p *pipe) scheduleArrival(n int) {
 	p.arrivals = append(p.arrivals, arrival{at, n})
 }
 
-// reset loses the connection with what is on its way.
+// reset breaks the pipe and discards its data.
 func (p *pipe) reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -285,7 +284,7 @@ func (p *pipe) closeRead() {
 	p.broadcast()
 }
 
-// deadline is a moment that can be moved.
+// deadline is a read or write deadline that can be changed while a call waits on it.
 type deadline struct {
 	mu      sync.Mutex
 	timer   *time.Timer   // guarded by mu; nil without a deadline
@@ -298,7 +297,7 @@ func (d *deadline) set(t time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.timer != nil && !d.timer.Stop() {
-		<-d.expired // it is firing
+		<-d.expired // the timer has fired, so wait for it to close the channel
 	}
 	d.timer = nil
 	select {
@@ -317,8 +316,8 @@ func (d *deadline) set(t time.Time) {
 	}
 }
 
-// isExpired reports whether the deadline has passed: then not even what is there is
-// read, as net.Conn asks.
+// isExpired reports whether the deadline has passed. As net.Conn requires, even buffered data is then not
+// read.
 func (d *deadline) isExpired() bool {
 	select {
 	case <-d.passed():

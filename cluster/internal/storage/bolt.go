@@ -13,20 +13,19 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The buckets of raft-boltdb: the entries by index, and term and vote.
+// raft-boltdb's buckets: one for the entries, keyed by index, and one for the term and vote.
 const (
 	boltLogs = "logs"
 	boltConf = "conf"
 )
 
-// boltStore is hashicorp/raft-boltdb as a node's log, term and vote, with checksums (see
-// DESIGN.md).
+// boltStore stores the log, term and vote in hashicorp/raft-boltdb, and adds checksums to them.
 type boltStore struct {
 	*raftboltdb.BoltStore
 	path string
 }
 
-// openBolt opens the file that holds log and vote. Every write is synced.
+// openBolt opens or creates the bbolt log. Every write to it is synced.
 func openBolt(path string) (_ *boltStore, err error) {
 	defer ExplainPanic(path, &err)()
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions()})
@@ -85,7 +84,7 @@ func (b *boltStore) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), nil
 }
 
-// inspectBolt reads the whole file. gap is the last entry that is missing between others.
+// inspectBolt verifies the whole file. gap is the highest index missing from the middle of the log, or 0.
 func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 	info, err := os.Stat(path)
 	switch {
@@ -102,7 +101,7 @@ func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 			if name, _ := tx.Cursor().First(); name != nil {
 				return fmt.Errorf("%w: %s is not a Raft log", ErrCorruptDir, path)
 			}
-			return nil // a crash came before the buckets
+			return nil // the process crashed before it created the buckets
 		}
 		if conf == nil || logs == nil {
 			return fmt.Errorf("%w: %s is missing a bucket", ErrCorruptDir, path)
@@ -136,16 +135,15 @@ func inspectBolt(path string) (found logSummary, gap uint64, err error) {
 	return found, gap, err
 }
 
-// strictMsgpack refuses unknown fields, which the library passes over: before a bit changed, such
-// a field was a known one.
+// strictMsgpack rejects unknown fields. raft-boltdb ignores them, which would hide a flipped bit in a field's
+// name.
 var strictMsgpack = func() *codec.MsgpackHandle {
 	h := new(codec.MsgpackHandle)
 	h.ErrorIfNoField = true
 	return h
 }()
 
-// checkEntry reports whether a value is the entry that was written under its key, and
-// nothing else.
+// checkEntry reports whether value is exactly one intact entry whose index matches key.
 func checkEntry(key, value []byte) (index uint64, ok bool) {
 	if len(key) != 8 {
 		return 0, false

@@ -11,17 +11,15 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The format of a bbolt file. It consists of pages: the first two are its heads (bbolt
-// calls them meta pages), the others are nodes of a tree. Each begins with its number, its
-// kind, the count of its elements, and the count of further pages that belong to it.
+// A bbolt file consists of pages. The first two are meta pages, and the others are nodes of a B+tree. A page
+// header holds the page's id, type, element count and number of overflow pages.
 //
-// A head has 56 bytes and their checksum. An element of a branch has the place and length
-// of its key, and the page below. An element of a leaf has a flag, the place and length of
-// its key, and the length of its value. Keys and values lie one behind the other, in the
-// order of the elements, without gaps.
+// A meta page holds 56 bytes followed by their checksum. A branch element holds its key's offset and length
+// and the id of a child page. A leaf element holds flags, its key's offset and length, and its value's length.
+// Keys and values follow the elements, in the same order and without gaps.
 //
-// The flag marks a bucket, whose value has the page of the bucket's root, or, in a small
-// bucket, the root itself.
+// bucketFlag marks a nested bucket. Its value holds the id of the bucket's root page or, for a small bucket,
+// the root page itself (an inline bucket).
 const (
 	pageHeader   = 16
 	pageElement  = 16
@@ -32,25 +30,22 @@ const (
 	bucketHeader = 16
 )
 
-// errCorruptPages: the pages of a file contradict each other.
 var errCorruptPages = errors.New("corrupt database pages")
 
-// checkPages checks what bbolt relies on.
+// checkPages verifies the meta pages and the tree, because bbolt handles corruption of either badly.
 //
-// bbolt writes its two heads by turns and uses the later one. If it can't read that, it
-// uses the other, as if the last transaction had never been: an acknowledged entry or a
-// vote would be lost. A crash never leaves half a head, since it lies within one sector of
-// the disk.
+// bbolt alternates between its two meta pages and uses the newer one. If that one is invalid, it silently
+// falls back to the older one, which would lose an acknowledged entry or vote. So both must be valid. A crash
+// cannot tear a meta page, because its contents fit in one sector.
 //
-// When bbolt opens a file for writing it takes pages that nothing refers to as free. It
-// finds them, and keys that are out of order, on a goroutine of its own, where a panic would
-// end the process without naming the file.
+// When bbolt opens a file for writing, it walks the tree to rebuild its free list. It does so on its own
+// goroutine, where a panic on a corrupt page would end the process without naming the file.
 func checkPages(file *os.File, tx *bbolt.Tx) error {
-	info, err := file.Stat() // while it was not open, another process may have written
+	info, err := file.Stat() // only now, under bbolt's lock, is the size stable
 	if err != nil {
 		return err
 	}
-	if tx.Size() > info.Size() { // perhaps pages are missing that nothing uses now
+	if tx.Size() > info.Size() { // the tree walk would not notice the loss of free pages
 		return fmt.Errorf("%w: the file has %d bytes, expected %d", errCorruptPages, info.Size(), tx.Size())
 	}
 	size := tx.DB().Info().PageSize
@@ -71,17 +66,17 @@ func checkPages(file *os.File, tx *bbolt.Tx) error {
 
 type pageChecker struct {
 	file    *os.File
-	page    []byte // the last that was read
-	visited []bool // by page
+	page    []byte // the page most recently read
+	visited []bool // indexed by page id
 }
 
 func (p *pageChecker) read(n uint64) error {
-	_, err := p.file.ReadAt(p.page, int64(n)*int64(len(p.page))) //nolint:gosec // below the file's size
+	_, err := p.file.ReadAt(p.page, int64(n)*int64(len(p.page)))
 	return err
 }
 
-// check marks a page and all below it as used. No page may be used twice. It returns the first
-// and the last key below, nil where there is none.
+// check verifies the subtree rooted at page n, in which no page may be referenced twice. It returns the
+// subtree's first and last keys, or nil if it is empty.
 func (p *pageChecker) check(n uint64) (first, last []byte, err error) {
 	if n >= uint64(len(p.visited)) {
 		return nil, nil, fmt.Errorf("%w: page %d is out of range", errCorruptPages, n)
@@ -115,8 +110,8 @@ func (p *pageChecker) check(n uint64) (first, last []byte, err error) {
 	return keys[0], keys[len(keys)-1], nil
 }
 
-// checkBranch checks the pages below a branch. A search goes by the branch's keys: what is below
-// one is not before it, and is before the next.
+// checkBranch verifies the children of a branch page. Every key in child i must be at least keys[i] and less
+// than keys[i+1], or a search would not find it.
 func (p *pageChecker) checkBranch(n uint64, keys [][]byte, children []uint64) (first, last []byte, err error) {
 	for i, child := range children {
 		from, to, err := p.check(child)
@@ -134,7 +129,7 @@ func (p *pageChecker) checkBranch(n uint64, keys [][]byte, children []uint64) (f
 	return first, last, nil
 }
 
-// keys are those of the page that was read last, of a leaf the first and the last.
+// keys returns the keys of page n, which must be in p.page. For a leaf it returns only the first and last.
 func (p *pageChecker) keys(n uint64) (keys [][]byte, err error) {
 	count, step, posField := int(binary.NativeEndian.Uint16(p.page[10:])), 1, 0
 	if binary.NativeEndian.Uint16(p.page[8:]) == pageLeaf {
@@ -142,9 +137,9 @@ func (p *pageChecker) keys(n uint64) (keys [][]byte, err error) {
 	}
 	for i := 0; i < count; i += step {
 		at := pageHeader + i*pageElement
-		from := int64(n)*int64(len(p.page)) + int64(at) + int64(binary.NativeEndian.Uint32(p.page[at+posField:])) //nolint:gosec // below the file's size
+		from := int64(n)*int64(len(p.page)) + int64(at) + int64(binary.NativeEndian.Uint32(p.page[at+posField:]))
 		key := make([]byte, binary.NativeEndian.Uint32(p.page[at+posField+4:]))
-		if _, err := p.file.ReadAt(key, from); err != nil { // perhaps behind the first page
+		if _, err := p.file.ReadAt(key, from); err != nil { // the key may be on an overflow page
 			return nil, err
 		}
 		keys = append(keys, key)
@@ -152,15 +147,15 @@ func (p *pageChecker) keys(n uint64) (keys [][]byte, err error) {
 	return keys, nil
 }
 
-// checkNode reports whether the elements of a node are as they were written. It returns
-// where the last one ends, perhaps behind the first page, and the pages below.
+// checkNode reports whether a branch or leaf page is well formed. It returns the offset at which its data
+// ends, which may be on an overflow page, and the ids of the pages that it references.
 func checkNode(page []byte) (end uint64, children []uint64, ok bool) {
 	kind, count := binary.NativeEndian.Uint16(page[8:]), int(binary.NativeEndian.Uint16(page[10:]))
 	end = uint64(pageHeader + count*pageElement)
 	if kind != pageBranch && kind != pageLeaf || end > uint64(len(page)) {
 		return 0, nil, false
 	}
-	if count == 0 { // else there would be an element
+	if count == 0 { // the first slot must be zero too, or the count is corrupt
 		return end, nil, len(page) < pageHeader+pageElement || [pageElement]byte(page[pageHeader:]) == [pageElement]byte{}
 	}
 	for i := range count {

@@ -12,29 +12,27 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 )
 
-// checkedDB is a bbolt file that notices changed bits. bbolt itself has a checksum of its
-// heads alone.
+// checkedDB is a small bbolt file with a checksum of its contents. bbolt checksums only its meta pages.
 //
-// Each transaction notes its number and a checksum of all that the file then holds, as the
-// sequence of a small bucket. An older release leaves that as it is. The number then
-// differs from the last transaction's, and the checksum is not used.
+// Each transaction stores its id (upper 32 bits) and a checksum of the whole database (lower 32 bits) as the
+// sequence number of checksumBucket. Older releases do not update that number. After one of them has written,
+// the stored id is not the latest transaction's, and the checksum is ignored.
 type checkedDB struct {
 	*bbolt.DB
-	checksumBucket string // whose sequence is the note
+	checksumBucket string
 }
 
-// boltOptions are those of every file that is written to.
+// boltOptions returns the options for opening any bbolt file for writing.
 func boltOptions() *bbolt.Options {
 	return &bbolt.Options{
 		Timeout: lockTimeout,
-		// The free list is found again by a scan at the start; writing it
-		// with every entry costs more than the entry.
+		// Writing the free list with every entry costs more than the entry, so bbolt rebuilds it at startup.
 		NoFreelistSync: true,
 		FreelistType:   bbolt.FreelistMapType,
 	}
 }
 
-// openChecked opens a file, or makes it. Every write is synced.
+// openChecked opens or creates a checkedDB with the given buckets. Every write to it is synced.
 func openChecked(path, checksumBucket string, buckets ...string) (_ checkedDB, err error) {
 	defer ExplainPanic(path, &err)()
 	db, err := bbolt.Open(path, 0o600, boltOptions())
@@ -60,20 +58,20 @@ func openChecked(path, checksumBucket string, buckets ...string) (_ checkedDB, e
 }
 
 func (c checkedDB) has(bucket string) (found bool) {
-	_ = c.View(func(tx *bbolt.Tx) error { // it returns none
+	_ = c.View(func(tx *bbolt.Tx) error {
 		found = tx.Bucket([]byte(bucket)) != nil
 		return nil
 	})
 	return found
 }
 
-// update changes the file. What it does is durable once it returns, or has not happened.
+// update runs do and stores the new checksum in one atomic, durable transaction.
 func (c checkedDB) update(do func(*bbolt.Tx) error) error {
 	return c.Update(func(tx *bbolt.Tx) error {
 		if err := do(tx); err != nil {
 			return err
 		}
-		return tx.Bucket([]byte(c.checksumBucket)).SetSequence(uint64(uint32(tx.ID()))<<32 | uint64(contentChecksum(tx))) //nolint:gosec // its lower half
+		return tx.Bucket([]byte(c.checksumBucket)).SetSequence(uint64(uint32(tx.ID()))<<32 | uint64(contentChecksum(tx)))
 	})
 }
 
@@ -87,7 +85,7 @@ func (c checkedDB) put(bucket string, key, value []byte) error {
 	})
 }
 
-// value is what a bucket holds under a key, nil where that is nothing.
+// value verifies the checksum and returns a copy of a key's value, or nil if the key does not exist.
 func (c checkedDB) value(bucket string, key []byte) (value []byte, err error) {
 	err = c.View(func(tx *bbolt.Tx) error {
 		if v := tx.Bucket([]byte(bucket)).Get(key); v != nil {
@@ -98,13 +96,13 @@ func (c checkedDB) value(bucket string, key []byte) (value []byte, err error) {
 	return value, err
 }
 
-// contentChecksum is what a transaction notes.
+// contentChecksum returns the CRC-32C of every bucket name, key and value.
 func contentChecksum(tx *bbolt.Tx) (sum uint32) {
 	add := func(p []byte) {
-		sum = crc32.Update(sum, castagnoli, binary.BigEndian.AppendUint32(nil, uint32(len(p)))) //nolint:gosec // below 2 GiB
+		sum = crc32.Update(sum, castagnoli, binary.BigEndian.AppendUint32(nil, uint32(len(p))))
 		sum = crc32.Update(sum, castagnoli, p)
 	}
-	_ = tx.ForEach(func(name []byte, b *bbolt.Bucket) error { // it returns none
+	_ = tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 		add(name)
 		return b.ForEach(func(k, v []byte) error {
 			add(k)
@@ -115,19 +113,19 @@ func contentChecksum(tx *bbolt.Tx) (sum uint32) {
 	return sum
 }
 
-// inspectFile checks a bbolt file's pages and lets look read it. Nothing is changed.
+// inspectFile opens a bbolt file read-only, verifies its pages and calls read.
 func inspectFile(path string, read func(*bbolt.Tx) error) (err error) {
 	defer ExplainPanic(path, &err)()
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout})
 	if err != nil {
 		return classifyOpenError(path, err)
 	}
-	defer db.Close() //nolint:errcheck // it was only read
+	defer db.Close()
 	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	defer file.Close() //nolint:errcheck // it was only read
+	defer file.Close()
 	err = db.View(func(tx *bbolt.Tx) error {
 		if err := checkPages(file, tx); err != nil {
 			return err
@@ -140,28 +138,28 @@ func inspectFile(path string, read func(*bbolt.Tx) error) (err error) {
 	return err
 }
 
-// verifyChecksum fails where a file does not hold what its last transaction has noted.
+// verifyChecksum returns ErrCorruptDir if the contents do not match the latest transaction's checksum.
 func verifyChecksum(tx *bbolt.Tx, checksumBucket string) error {
 	b := tx.Bucket([]byte(checksumBucket))
 	if b == nil {
 		if name, _ := tx.Cursor().First(); name != nil {
 			return fmt.Errorf("%w: %s has no %q", ErrCorruptDir, tx.DB().Path(), checksumBucket)
 		}
-		return nil // a crash came before the buckets
+		return nil // the process crashed before it created the buckets
 	}
-	if hasCurrentChecksum(tx, b) && uint32(b.Sequence()) != contentChecksum(tx) { //nolint:gosec // its lower half
+	if hasCurrentChecksum(tx, b) && uint32(b.Sequence()) != contentChecksum(tx) {
 		return fmt.Errorf("%w: %s does not contain the most recent write", ErrCorruptDir, tx.DB().Path())
 	}
 	return nil
 }
 
-// hasCurrentChecksum reports whether the last transaction has noted what the file holds.
+// hasCurrentChecksum reports whether the checksum in b was stored by the latest transaction.
 func hasCurrentChecksum(tx *bbolt.Tx, b *bbolt.Bucket) bool {
-	return uint32(b.Sequence()>>32) == uint32(tx.ID()) //nolint:gosec // its lower half
+	return uint32(b.Sequence()>>32) == uint32(tx.ID())
 }
 
-// classifyOpenError says what an error of bbolt.Open means here. One that is not the operating
-// system's is about the content.
+// classifyOpenError maps an error of bbolt.Open to this package's errors. Any error that does not come from
+// the operating system or the lock means that the file is corrupt.
 func classifyOpenError(path string, err error) error {
 	var pathErr *fs.PathError
 	switch {

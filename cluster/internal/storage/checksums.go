@@ -9,14 +9,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Entries, terms and votes have a checksum of their own in either log store. A release
-// without checksums reads past it, so that a node may go back while it is upgraded.
+// Entries have checksums in both log stores, and so do the term and vote in the bbolt store. Releases without
+// checksums can still read the data, so a node can be downgraded.
 
-// errEntryChecksum: an entry is not what was written.
 var errEntryChecksum = errors.New("log entry checksum mismatch")
 
-// withChecksums are entries as they are stored, with a checksum at the end of Extensions.
-// Neither Raft nor other nodes ever see it there.
+// withChecksums returns copies of the entries with a checksum appended to Extensions. stripChecksum removes it
+// on every read, so neither Raft nor other nodes see it.
 func withChecksums(ls []*raft.Log) []*raft.Log {
 	copies, all := make([]raft.Log, len(ls)), make([]*raft.Log, len(ls))
 	for i, l := range ls {
@@ -27,8 +26,8 @@ func withChecksums(ls []*raft.Log) []*raft.Log {
 	return all
 }
 
-// stripChecksum removes the checksum of an entry that was read, and reports whether it is
-// the entry that was written at this index. One without Extensions is an older release's.
+// stripChecksum removes an entry's checksum, and reports whether the entry is intact and has the expected
+// index. An entry without Extensions was written by an older release and has no checksum.
 func stripChecksum(l *raft.Log, index uint64) bool {
 	if l.Index != index {
 		return false
@@ -51,25 +50,25 @@ func checksumLog(l *raft.Log) uint32 {
 	var header [33]byte
 	binary.BigEndian.PutUint64(header[:], l.Index)
 	binary.BigEndian.PutUint64(header[8:], l.Term)
-	binary.BigEndian.PutUint64(header[16:], uint64(l.AppendedAt.UnixNano())) //nolint:gosec // only its bits
+	binary.BigEndian.PutUint64(header[16:], uint64(l.AppendedAt.UnixNano()))
 	binary.BigEndian.PutUint64(header[24:], uint64(len(l.Data)))
 	header[32] = byte(l.Type)
 	sum := crc32.Update(crc32.Checksum(header[:], castagnoli), castagnoli, l.Data)
 	return crc32.Update(sum, castagnoli, l.Extensions)
 }
 
-// checksumSeparator stands between a value and its checksum. No value contains it: terms are
-// small numbers, and addresses are text.
+// checksumSeparator separates a value from its checksum. A value without a checksum never has this byte in
+// that position, because terms are small numbers and addresses are text.
 const checksumSeparator = 0xFF
 
-// withValueChecksum adds a checksum to a term or a vote. An older release still reads the
-// term, and takes the vote for one for another node, which is safe.
+// withValueChecksum appends a checksum to a term or a vote. An older release still reads the term correctly.
+// It reads the vote as a vote for some other node, which is safe.
 func withValueChecksum(key, value []byte) []byte {
 	return binary.BigEndian.AppendUint32(append(slices.Clip(value), checksumSeparator), checksumValue(key, value))
 }
 
-// stripValueChecksum removes the checksum, and reports whether the value is what was
-// written. An older release wrote none: its numbers have eight bytes, and all else is text.
+// stripValueChecksum removes a value's checksum, and reports whether the value is intact. A value from an
+// older release has none, so only its form is checked: eight bytes for a term, and ASCII for a candidate.
 func stripValueChecksum(key, stored []byte) (value []byte, ok bool) {
 	end := len(stored) - crc32.Size - 1
 	if end >= 0 && stored[end] == checksumSeparator {

@@ -1,7 +1,7 @@
 package storage
 
-// A file system that crashes before, in or after any one of its calls, and then has
-// lost what was not synced: all of it, nothing of it, or some.
+// This file simulates a crash at any file system call, after which all, some or none of the unsynced changes
+// are lost.
 
 import (
 	"errors"
@@ -18,17 +18,16 @@ import (
 
 var errCrashed = errors.New("the machine has crashed")
 
-// loss says what becomes of what was not synced.
+// loss selects which unsynced changes a crash loses.
 type loss int
 
 const (
-	loseNothing loss = iota // the process died, and not the machine
+	loseNothing loss = iota // only the process died
 	loseAll
 	loseSome
 )
 
-// crashFS crashes at one of its calls. What that call does has been done then, unless
-// it is a sync, and may be lost.
+// crashFS crashes at a chosen call. Unless that call is a sync, it takes effect first, but is not durable.
 type crashFS struct {
 	t       *testing.T
 	at      int // the call that crashes; 0 for none
@@ -36,14 +35,14 @@ type crashFS struct {
 	crashed bool
 	trash   string
 
-	mu      sync.Mutex // a wal prepares its next file beside its writer
+	mu      sync.Mutex // the WAL rotates segments on a background goroutine
 	pending []change   // guarded by mu: not synced, oldest first
 }
 
-// change is one change that was not synced.
+// change is an unsynced change to a file or directory.
 type change struct {
-	in     string // the directory whose sync makes it durable, or the file
-	sector bool   // it may come apart, and is in no order with others
+	in     string // the file or directory whose sync makes the change durable
+	sector bool   // a sector write, which can be lost independently of other changes
 	undo   func() error
 }
 
@@ -60,8 +59,8 @@ func newCrashFS(t *testing.T, at int) *crashFS {
 	return &crashFS{t: t, at: at, trash: filepath.Join(memoryDir(t), "trash")}
 }
 
-// memoryDir is a directory in memory, where there is such a place: what is lost is
-// decided by crashFS, and the machine's own disk has no say.
+// memoryDir returns a temporary directory, in memory if possible. crashFS decides what is durable, so real
+// syncs would only cost time.
 func memoryDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(memoryRoot(), "decree-test-")
@@ -72,7 +71,7 @@ func memoryDir(t *testing.T) string {
 	return dir
 }
 
-// call counts a call, and does it with mu held.
+// call counts a call, runs it with mu held, and crashes if it is the chosen one.
 func (d *crashFS) call(do func() error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -121,19 +120,19 @@ func (d *crashFS) system() *fileSystem {
 		create: func(path string, size int64) error {
 			return d.call(func() error {
 				d.recordDirChange(path, func() error { return os.Remove(path) })
-				return os.WriteFile(path, make([]byte, size/256), 0o600) // zeros are zeros
+				return os.WriteFile(path, make([]byte, size/256), 0o600) // smaller, to save time
 			})
 		},
 		file: func(f *os.File) types.WritableFile { return &crashFile{File: f, fsys: d} },
 	}
 }
 
-// recordDirChange notes a change of a name. mu is held.
+// recordDirChange records an unsynced change to the directory that contains path. mu must be held.
 func (d *crashFS) recordDirChange(path string, undo func() error) {
 	d.pending = append(d.pending, change{in: filepath.Dir(path), undo: undo})
 }
 
-// sync makes durable what is pending in a directory or a file, unless it crashes.
+// sync makes the pending changes to a file or directory durable, unless the call crashes.
 func (d *crashFS) sync(what string) error {
 	err := d.call(func() error { return nil })
 	if err != nil {
@@ -159,15 +158,15 @@ func (d *crashFS) restart() {
 	d.at, d.crashed = 0, false
 }
 
-// unsynced are the changes that may be lost.
+// unsynced returns the changes that a crash could lose.
 func (d *crashFS) unsynced() []change {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.pending)
 }
 
-// crash undoes what was not synced. Names come back in the order of a journal: each
-// of them with all that were changed before it.
+// crash undoes unsynced changes. As on a journaling file system, a directory change survives only if all
+// earlier ones do.
 func (d *crashFS) crash(l loss, rng *rand.Rand) {
 	d.t.Helper()
 	d.mu.Lock()
@@ -192,7 +191,7 @@ func (d *crashFS) crash(l loss, rng *rand.Rand) {
 	d.pending = nil
 }
 
-// crashFile is a file of the wal on it.
+// crashFile is a segment file on a crashFS.
 type crashFile struct {
 	*os.File
 	fsys *crashFS
@@ -203,7 +202,7 @@ func (f *crashFile) WriteAt(p []byte, at int64) (int, error) {
 		for from := at; from < at+int64(len(p)); from = (from/sectorSize + 1) * sectorSize {
 			to := min(at+int64(len(p)), (from/sectorSize+1)*sectorSize)
 			old := make([]byte, to-from)
-			f.ReadAt(old, from) //nolint:errcheck // zeros behind the end
+			f.ReadAt(old, from) // past the end of the file, old stays zero
 			path := f.Name()
 			f.fsys.pending = append(f.fsys.pending, change{in: path, sector: true, undo: func() error {
 				again, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -225,7 +224,7 @@ func (f *crashFile) WriteAt(p []byte, at int64) (int, error) {
 
 func (f *crashFile) Sync() error { return f.fsys.sync(f.Name()) }
 
-// memoryRoot is where memoryDir makes directories; empty is the usual place.
+// memoryRoot returns /dev/shm if it exists, and otherwise "" for the default temporary directory.
 func memoryRoot() string {
 	const shared = "/dev/shm"
 	if _, err := os.Stat(shared); err != nil {

@@ -1,8 +1,7 @@
 package storage
 
-// An entry that is read is the entry that was written, and so are term, vote and what a
-// snapshot stands for: wherever a bit or a sector of a node's directory changes, the
-// directory is refused as it is, or holds what it held (R10, R15).
+// These tests corrupt a bit or a sector anywhere in a data directory. The directory must then either be
+// rejected or return the same entries, term, vote and snapshot metadata as before (R10, R15).
 
 import (
 	"encoding/binary"
@@ -21,7 +20,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// dumpState is all that a node goes by after a start, as text.
+// dumpState returns, as text, everything that a node reads from the directory at startup.
 func dumpState(f Dir) (string, error) {
 	found, err := f.Inspect()
 	if err != nil {
@@ -31,7 +30,7 @@ func dumpState(f Dir) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer s.Close() //nolint:errcheck // it was only read
+	defer s.Close()
 	var b strings.Builder
 	fmt.Fprint(&b, string(found.Identity), found.Used)
 	first, err1 := s.FirstIndex()
@@ -54,8 +53,8 @@ func dumpState(f Dir) (string, error) {
 	return b.String(), errors.Join(err1, err2, err3, err4, err5, err6)
 }
 
-// populatedDir makes a directory with what a life leaves: a snapshot and the log around it, which
-// was compacted, and whose end another leader has overruled.
+// populatedDir creates a directory with a snapshot and a log that has been compacted and has had conflicting
+// entries replaced.
 func populatedDir(t *testing.T, kind LogStore) Dir {
 	t.Helper()
 	f := Dir{dir: filepath.Join(memoryDir(t), "n1"), kind: kind, segment: 16 << 10, fs: smallFileSystem()}
@@ -76,7 +75,6 @@ func populatedDir(t *testing.T, kind LogStore) Dir {
 	return f
 }
 
-// corruptionsPerFile is how many places of each file are damaged in a run, one at a time.
 const corruptionsPerFile = 60
 
 func TestCorruptionIsDetectedOrHarmless(t *testing.T) {
@@ -99,7 +97,7 @@ func TestCorruptionIsDetectedOrHarmless(t *testing.T) {
 			corruptEachFile(t, rng, f, stopped, func(raw []byte, at int) {
 				lost := raw[at/sectorSize*sectorSize : min(at/sectorSize*sectorSize+sectorSize, len(raw))]
 				clear(lost)
-				if rng.IntN(2) == 0 { // it is another's
+				if rng.IntN(2) == 0 { // a misdirected write
 					copy(lost, raw[rng.IntN(len(raw)/sectorSize+1)*sectorSize:])
 				}
 			})
@@ -107,7 +105,7 @@ func TestCorruptionIsDetectedOrHarmless(t *testing.T) {
 	})
 }
 
-// corruptEachFile damages each file of a directory in many places, one at a time.
+// corruptEachFile corrupts each file of a copy of intact at random offsets, one at a time.
 func corruptEachFile(t *testing.T, rng *rand.Rand, f Dir, intact string, damage func(raw []byte, at int)) {
 	t.Helper()
 	f.dir = filepath.Join(memoryDir(t), "n1")
@@ -124,7 +122,7 @@ func corruptEachFile(t *testing.T, rng *rand.Rand, f Dir, intact string, damage 
 		if err != nil || len(raw) == 0 || d.Name() == snapshotState || d.Name() == IdentityFile {
 			return err
 		}
-		var nonZero []int // the bytes that are not zero
+		var nonZero []int // offsets
 		for at, b := range raw {
 			if b != 0 {
 				nonZero = append(nonZero, at)
@@ -157,8 +155,8 @@ func corruptEachFile(t *testing.T, rng *rand.Rand, f Dir, intact string, damage 
 	}
 }
 
-// bbolt finds an entry by keys in the pages above it. One that has changed is noticed before bbolt
-// opens the file, which would end the process.
+// A corrupt key in a branch page must be detected before bbolt opens the file for writing, because bbolt would
+// panic on its own goroutine.
 func TestCorruptBranchPageIsDetectedOrHarmless(t *testing.T) {
 	f := populatedDir(t, BoltDB)
 	want, err := dumpState(f)
@@ -172,7 +170,7 @@ func TestCorruptBranchPageIsDetectedOrHarmless(t *testing.T) {
 			continue
 		}
 		count := int(binary.NativeEndian.Uint16(raw[page+10:]))
-		keys := page + pageHeader + count*pageElement // of eight bytes each
+		keys := page + pageHeader + count*pageElement // each key has eight bytes
 		_, step := crashPoints()
 		for at := keys + step - 1; at < keys+count*8; at += step {
 			damaged := slices.Clone(raw)
@@ -189,6 +187,6 @@ func TestCorruptBranchPageIsDetectedOrHarmless(t *testing.T) {
 		}
 	}
 	if rejected == 0 {
-		t.Error("none was refused: this has shown nothing")
+		t.Error("no corruption was detected, so the test checked nothing")
 	}
 }

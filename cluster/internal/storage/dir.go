@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// IdentityFile holds what [Store.PutIdentity] was last given.
+	// IdentityFile is the file that [Store.PutIdentity] writes.
 	IdentityFile = "node.json"
 	// HistoryDir belongs to the state machine. This package only moves it during a rebuild.
 	HistoryDir = "history"
 )
 
-// Contents is what an earlier process left.
+// Contents is what [Dir.Inspect] found in a data directory.
 type Contents struct {
-	Identity []byte // what PutIdentity was given last, nil where it never was
-	Used     bool   // the log or the stable store holds something
+	Identity []byte // the last value passed to PutIdentity, or nil
+	Used     bool   // the log or the stable store is not empty
 	// RolledBack wraps [ErrCorruptDir] if the log or the vote is intact but older than it once was.
 	// No node may start with it, but a recovery can use it.
 	RolledBack error
@@ -32,29 +32,27 @@ type logSummary struct {
 	progress
 }
 
-// Store is an open [Dir]. A method that writes returns nil once the data survives a
-// power loss. After an error the data may or may not be there, and the node does not write
-// again.
+// Store is an open [Dir]. A write returns nil only once the data is durable. After an error the data may or
+// may not have been written, and the caller must not write again.
 type Store interface {
 	raft.LogStore
 	raft.StableStore
 	Snapshots() raft.SnapshotStore
-	// PutIdentity replaces the identity as a whole: a crash leaves the old one or
-	// the new one.
+	// PutIdentity replaces the identity atomically.
 	PutIdentity([]byte) error
 	// Close lets another process open the storage.
 	Close() error
 }
 
-// LogStore is what holds a node's log, term and vote, in its directory. The zero value stands
-// for what is there, and for WAL in an empty directory.
+// LogStore selects the store for a node's log, term and vote. The zero value keeps the store that the
+// directory already uses, and selects WAL for an empty directory.
 type LogStore string
 
 const (
 	// BoltDB is one bbolt file.
 	BoltDB LogStore = "boltdb"
-	// WAL is a directory of files that are only appended to, with a small bbolt file. When
-	// it is opened, a bbolt log in the directory is moved to it, and there is no way back.
+	// WAL is a directory of append-only segment files and a small bbolt metadata file. Opening a directory
+	// with it migrates an existing BoltDB log, which cannot be reversed.
 	WAL LogStore = "wal"
 )
 
@@ -62,8 +60,8 @@ const (
 type Dir struct {
 	dir  string
 	kind LogStore    // may be zero
-	fs   *fileSystem // nil: the machine's
-	// segment is the size at which a file of the wal ends; zero is segmentSize.
+	fs   *fileSystem // nil means osFileSystem
+	// segment overrides segmentSize in tests.
 	segment int
 }
 
@@ -104,7 +102,7 @@ func (d Dir) Inspect() (Contents, error) {
 	return found, err
 }
 
-// inspectLog reads the log that is in force, whichever it is.
+// inspectLog verifies the active log, whichever store it is in.
 func (d Dir) inspectLog() (found logSummary, err error) {
 	state, err := d.readLogState()
 	if err == nil {
@@ -159,7 +157,7 @@ func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
 	return o, nil
 }
 
-// IsWAL reports whether a store's log is a wal, which is cut by noting where it begins.
+// IsWAL reports whether s uses the WAL, which deletes any number of old entries with one metadata write.
 func IsWAL(s Store) bool {
 	o, ok := s.(*dirStore)
 	if ok {
@@ -168,14 +166,14 @@ func IsWAL(s Store) bool {
 	return ok
 }
 
-// raftStore is what a log store is to a node.
+// raftStore is the interface that boltStore and walStore share.
 type raftStore interface {
 	raft.LogStore
 	raft.StableStore
 	Close() error
 }
 
-// dirStore is the directory while this process holds it.
+// dirStore is the [Store] of a locked directory. Its methods in watermark.go keep the watermark current.
 type dirStore struct {
 	raftStore
 	dir       string
@@ -201,7 +199,7 @@ func (o *dirStore) PutIdentity(raw []byte) error {
 	return replaceFile(filepath.Join(o.dir, IdentityFile), raw)
 }
 
-// replaceFile writes a file as a whole: a crash leaves the old one or the new one.
+// replaceFile replaces a file atomically and durably.
 func replaceFile(path string, data []byte) error {
 	err := writeSynced(path+".new", data)
 	if err == nil {
@@ -222,7 +220,7 @@ func writeSynced(path string, data []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// syncDir makes the names in a directory durable.
+// syncDir makes a directory's entries durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

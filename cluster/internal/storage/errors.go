@@ -19,7 +19,7 @@ var (
 	ErrUnfinishedRebuild = errors.New("a rebuild of the data directory was interrupted: repeat the interrupted command, or run decree cluster recover to finish it")
 )
 
-// ReplaceNodeAdvice tells an operator what to do with a node whose data cannot be used.
+// ReplaceNodeAdvice is the advice that errors give when a node's data cannot be used.
 const ReplaceNodeAdvice = "remove the node and add one with a new id and an empty data directory"
 
 // ExplainPanic converts a panic or memory fault, which bbolt raises on a damaged file, into an

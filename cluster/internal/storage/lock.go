@@ -9,16 +9,15 @@ import (
 )
 
 const (
-	// lockFile is locked by the process that has the directory open. The log stores lock
-	// files of their own, which differ.
+	// lockFile is locked by the process that has the directory open. The log stores' own locks are not enough,
+	// because each store locks a different file.
 	lockFile = "lock"
-	// lockTimeout is how long to wait for another process that is just ending.
-	lockTimeout = time.Second
-	// lockRetryInterval is the time between attempts.
+	// lockTimeout is how long to wait for a process that is exiting to release the lock.
+	lockTimeout       = time.Second
 	lockRetryInterval = 20 * time.Millisecond
 )
 
-// lockDir takes a directory for this process. Closing the file gives it back.
+// lockDir locks a directory exclusively. Closing the returned file releases the lock.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -30,7 +29,7 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// checkNotLocked fails where another process has the directory. It makes no file.
+// checkNotLocked returns ErrDirInUse if another process holds the lock. It does not create the lock file.
 func checkNotLocked(dir string) error {
 	f, err := os.Open(filepath.Join(dir, lockFile))
 	switch {
@@ -42,7 +41,7 @@ func checkNotLocked(dir string) error {
 	return errors.Join(awaitLock(f, true), f.Close())
 }
 
-// awaitLock tries until lockTimeout.
+// awaitLock retries tryLock for up to lockTimeout.
 func awaitLock(f *os.File, shared bool) error {
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(lockRetryInterval) {
 		ok, err := tryLock(f, shared)

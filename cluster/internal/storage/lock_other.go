@@ -4,5 +4,5 @@ package storage
 
 import "os"
 
-// tryLock leaves it to bbolt to keep other processes out.
+// tryLock always succeeds on this system, where only bbolt's own lock excludes other processes.
 func tryLock(*os.File, bool) (bool, error) { return true, nil }

@@ -12,15 +12,15 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// The names in a directory say which log is in force. Each step to the next state is one
-// rename:
+// The file names in a data directory determine which log is active. Migration moves from one state to the next
+// with a single rename:
 //
-//	boltFile                 bbolt's log (a walNew beside it is rubbish)
-//	boltMoved and walNew     the log is the wal's, under the wrong name
-//	walDir                   the wal's log (a boltMoved beside it is rubbish)
+//	boltFile               the bbolt log is active, and any walNew is an unfinished copy
+//	boltMoved and walNew   the WAL is active, but does not have its final name yet
+//	walDir                 the WAL is active, and any boltMoved is left over
 //
-// An older program looks for boltFile alone. It finds that while it is in force, and
-// nothing afterwards: there are never two logs in force.
+// Older releases look only for boltFile, which exists exactly as long as it is the active log. So no release
+// can use a stale log.
 const (
 	boltFile  = "raft.db"
 	boltMoved = "raft.db.moved"
@@ -28,19 +28,18 @@ const (
 	walNew    = "wal.new"
 )
 
-// logState is which log is in force in a directory.
+// logState says which log is active in a directory.
 type logState int
 
 const (
 	stateEmpty logState = iota
 	stateBolt
-	stateMigrating // the move is decided, and not finished
+	stateMigrating // the migration is committed but not finished
 	stateWAL
 )
 
 func (d Dir) path(name string) string { return filepath.Join(d.dir, name) }
 
-// readLogState tells which log is in force.
 func (d Dir) readLogState() (logState, error) {
 	present := make(map[string]bool)
 	for _, name := range []string{boltFile, boltMoved, walDir, walNew} {
@@ -66,7 +65,7 @@ func (d Dir) readLogState() (logState, error) {
 	}
 }
 
-// checkLogStore refuses to go back from a wal to bbolt.
+// checkLogStore returns ErrLogStore if BoltDB was chosen for a directory that uses the WAL.
 func (d Dir) checkLogStore(state logState) error {
 	if d.kind != BoltDB || state == stateEmpty || state == stateBolt {
 		return nil
@@ -75,8 +74,7 @@ func (d Dir) checkLogStore(state logState) error {
 		"choose log store %s, or %s", ErrLogStore, d.dir, BoltDB, WAL, ReplaceNodeAdvice)
 }
 
-// effectiveLogStore is what holds the log once the directory is open. Where nobody has chosen, a log that
-// is there stays what it is.
+// effectiveLogStore returns the chosen log store or, if none was chosen, the directory's default.
 func (d Dir) effectiveLogStore(state logState) LogStore {
 	switch {
 	case d.kind != "":
@@ -88,9 +86,8 @@ func (d Dir) effectiveLogStore(state logState) LogStore {
 	}
 }
 
-// openLog opens the log that is in force, makes one where there is none, and moves bbolt's
-// where it is to be a wal. First it completes or removes what a crash has interrupted. The
-// directory is locked.
+// openLog opens the active log, after creating or migrating it if necessary. It first finishes or discards a
+// migration that a crash interrupted. The directory must be locked.
 func (d Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (raftStore, error) {
 	state, err := d.readLogState()
 	if err == nil {
@@ -108,7 +105,7 @@ func (d Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (raftStore,
 	if d.effectiveLogStore(state) == BoltDB {
 		bolt, err := openBolt(d.path(boltFile))
 		if err != nil {
-			return nil, err // and no store that is nil
+			return nil, err // not a nil *boltStore in a non-nil interface
 		}
 		return bolt, nil
 	}
@@ -132,8 +129,7 @@ func (d Dir) openLog(snapshots raft.SnapshotStore, log hclog.Logger) (raftStore,
 	return w, nil
 }
 
-// createWAL makes a wal under a name that is not in force, lets fill write to it, and makes
-// it durable there.
+// createWAL creates a WAL in walNew, where it is not active yet, passes it to fill, and makes it durable.
 func (d Dir) createWAL(fill func(*walStore) error, log hclog.Logger) error {
 	fsys, dir := d.fileSystem(), d.path(walNew)
 	if err := fsys.mkdir(dir); err != nil {
@@ -149,8 +145,8 @@ func (d Dir) createWAL(fill func(*walStore) error, log hclog.Logger) error {
 	return errors.Join(fsys.syncDir(dir), fsys.syncDir(d.dir))
 }
 
-// migrateToWAL copies bbolt's log and vote into a wal. The rename at its end decides: before
-// it nothing has happened, and after it the wal is in force, and finishMigration does the rest.
+// migrateToWAL copies the bbolt log, term and vote into walNew, verifies the copy, and makes it the active
+// log. The caller must then call finishMigration.
 func (d Dir) migrateToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err error) {
 	defer func() {
 		if err != nil {
@@ -163,7 +159,7 @@ func (d Dir) migrateToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err e
 	if err != nil {
 		return err
 	}
-	defer bolt.Close() //nolint:errcheck // it was only read
+	defer bolt.Close()
 	from, to, err := contiguousTail(bolt, snapshots)
 	if err != nil {
 		return err
@@ -177,12 +173,12 @@ func (d Dir) migrateToWAL(snapshots raft.SnapshotStore, log hclog.Logger) (err e
 	if err != nil {
 		return errors.Join(err, fsys.remove(d.path(walNew)))
 	}
-	// The commit point. After a crash before it is durable bbolt's log is in force, and the
-	// next start repeats the move; after a later one the wal is in force.
+	// This is the commit point. After a crash before the rename is durable, the bbolt log is still active and
+	// the next start repeats the migration. After a later crash, the WAL is active.
 	return errors.Join(fsys.rename(path, d.path(boltMoved)), fsys.syncDir(d.dir))
 }
 
-// finishMigration gives a complete wal its name, and takes away what it replaces.
+// finishMigration renames a complete walNew to walDir and removes the old log. It is idempotent.
 func (d Dir) finishMigration() error {
 	fsys := d.fileSystem()
 	if _, err := os.Lstat(d.path(walDir)); errors.Is(err, os.ErrNotExist) {
@@ -201,7 +197,7 @@ func (d Dir) finishMigration() error {
 	return nil
 }
 
-// verifyCopy opens the copy as a later start would, and compares it with the original.
+// verifyCopy inspects and opens the copy as the next start would, and compares it with the original.
 func (d Dir) verifyCopy(bolt *boltStore, from, to uint64, log hclog.Logger) error {
 	if _, err := inspectWAL(d.path(walNew)); err != nil {
 		return err
@@ -222,9 +218,8 @@ var (
 	stableKeys = []string{string(KeyCurrentTerm), string(KeyLastVoteTerm), string(KeyLastVoteCand)}
 )
 
-// contiguousTail is the part of bbolt's log that a wal can hold: the end, without a gap. A
-// snapshot that was installed stands for what lies before a gap. Both are 0 where the log
-// is empty.
+// contiguousTail returns the range of entries after the last gap in the bbolt log, or 0, 0 if the log is
+// empty. A WAL cannot have gaps, so earlier entries are dropped, and a snapshot must cover them.
 func contiguousTail(bolt *boltStore, snapshots raft.SnapshotStore) (from, to uint64, err error) {
 	first, err := bolt.FirstIndex()
 	if err != nil {
@@ -256,10 +251,10 @@ func contiguousTail(bolt *boltStore, snapshots raft.SnapshotStore) (from, to uin
 	return from, to, nil
 }
 
-// copyBatchBytes bounds what is copied at once.
+// copyBatchBytes is the approximate size of each append during a migration.
 const copyBatchBytes = 1 << 20
 
-// copyLog copies term, vote and entries.
+// copyLog copies the term, the vote and the given range of entries.
 func copyLog(w raftStore, bolt *boltStore, from, to uint64) error {
 	if err := copyVote(w, bolt); err != nil || to == 0 {
 		return err
@@ -306,10 +301,10 @@ func copyVote(w raft.StableStore, bolt *boltStore) error {
 	return w.Set(KeyLastVoteCand, candidate)
 }
 
-// errCopyDiffers is a fault of this program or of the disk. The log stays where it was.
+// errCopyDiffers indicates a bug or a faulty disk. The bbolt log stays active.
 var errCopyDiffers = errors.New("the copy differs from the log")
 
-// compareLogs compares term, vote and every entry.
+// compareLogs returns errCopyDiffers unless both stores have the same term, vote and entries.
 func compareLogs(bolt *boltStore, w raftStore, from, to uint64) error {
 	for _, key := range [][]byte{KeyCurrentTerm, KeyLastVoteTerm} {
 		want, err := bolt.GetUint64(key)

@@ -1,9 +1,7 @@
 package storage
 
-// A log moves from bbolt's file to a wal once, wholly, or not at all: whatever call
-// the process dies in, and whatever of what was not synced is lost then, the next start
-// finds one log in force, with every entry, the term and the vote (R10, R15). The way
-// back is refused.
+// Migration from bbolt to the WAL is atomic. After a crash at any call, with any loss of unsynced changes, the
+// next start finds exactly one active log with every entry, the term and the vote (R10, R15).
 
 import (
 	"errors"
@@ -35,7 +33,7 @@ func TestMigrationKeepsLogAndVote(t *testing.T) {
 	closeStore()
 }
 
-// The way back is refused in words, and changes nothing.
+// Opening a migrated directory with BoltDB fails with advice, and changes nothing.
 func TestMigrationCannotBeReversed(t *testing.T) {
 	dir := boltLog(t, 1, 10)
 	_, closeStore := mustOpen(t, inWAL(dir))
@@ -49,18 +47,17 @@ func TestMigrationCannotBeReversed(t *testing.T) {
 		}
 	}
 	if got := names(t, dir); !slices.Equal(got, before) {
-		t.Errorf("the directory holds %v, and held %v", got, before)
+		t.Errorf("the directory holds %v, want %v", got, before)
 	}
 	s, closeStore := mustOpen(t, inWAL(dir))
 	requireLog(t, s, 1, 10)
 	closeStore()
 }
 
-// A crash in each of the calls that a move is made of, and in those by which the next
-// start goes on with it: all that complete a move which is decided, and the first where
-// it begins anew.
+// The test crashes at each call of a migration, and then again during the next start: at each call if the
+// migration was committed, and otherwise at the first few, after which it only repeats itself.
 func TestMigrationSurvivesCrash(t *testing.T) {
-	const restartCalls = 3 // what is left is taken away, and a directory made
+	const restartCalls = 3 // enough to remove the partial copy and create a new directory
 	original := boltLog(t, 3, 40)
 	first, step := crashPoints()
 	for _, l := range []loss{loseNothing, loseAll, loseSome} {
@@ -68,7 +65,7 @@ func TestMigrationSurvivesCrash(t *testing.T) {
 			dir := copyDir(t, original)
 			if d := newCrashFS(t, at); !migrateWithCrash(t, d, dir, l, uint64(at)) {
 				if d.calls < 20 {
-					t.Fatalf("the move took %d calls: this has shown nothing", d.calls)
+					t.Fatalf("the migration made only %d calls, so the test checked too little", d.calls)
 				}
 				break
 			}
@@ -84,8 +81,7 @@ func TestMigrationSurvivesCrash(t *testing.T) {
 	}
 }
 
-// migrateWithCrash opens a directory as a wal on a crashFS, and reports whether that
-// crashed.
+// migrateWithCrash opens dir as a WAL on d, and reports whether d crashed.
 func migrateWithCrash(t *testing.T, d *crashFS, dir string, l loss, seed uint64) bool {
 	t.Helper()
 	f := inWAL(dir)
@@ -105,8 +101,8 @@ func migrateWithCrash(t *testing.T, d *crashFS, dir string, l loss, seed uint64)
 	return true
 }
 
-// requireOneActiveLog holds that bbolt's log opens as it was, or is refused for good, and
-// that the move then comes to its end.
+// requireOneActiveLog checks that opening dir with BoltDB either finds the original log or fails with
+// ErrLogStore, and that opening it with WAL completes the migration.
 func requireOneActiveLog(t *testing.T, dir string) logState {
 	t.Helper()
 	asBolt := copyDir(t, dir)
@@ -118,14 +114,14 @@ func requireOneActiveLog(t *testing.T, dir string) logState {
 		requireLog(t, s, 3, 40)
 		closeStore()
 		if got := names(t, asBolt); slices.Contains(got, walNew) {
-			t.Errorf("half a wal stays behind: %v", got)
+			t.Errorf("the partial WAL was not removed: %v", got)
 		}
 	case stateMigrating, stateWAL:
 		if _, err := inBolt(asBolt).Inspect(); !errors.Is(err, ErrLogStore) {
 			t.Errorf("got %v, want ErrLogStore", err)
 		}
 	default:
-		t.Fatal("no log is in force")
+		t.Fatal("no log is active")
 	}
 	asWAL := copyDir(t, dir)
 	s, closeStore := mustOpen(t, inWAL(asWAL))
@@ -137,8 +133,7 @@ func requireOneActiveLog(t *testing.T, dir string) logState {
 	return state
 }
 
-// A disk that is full in the midst of it leaves bbolt's log as it was, and nothing
-// else.
+// If the disk fills up during a migration, the bbolt log stays active and the partial copy is removed.
 func TestFailedMigrationChangesNothing(t *testing.T) {
 	dir := boltLog(t, 3, 40)
 	full := errors.New("no space left")
@@ -155,7 +150,7 @@ func TestFailedMigrationChangesNothing(t *testing.T) {
 	requireOneActiveLog(t, dir)
 }
 
-// snapshotAt makes a snapshot in a directory.
+// snapshotAt creates an empty snapshot with the given index.
 func snapshotAt(t *testing.T, dir string, index uint64) {
 	t.Helper()
 	s, err := raft.NewFileSnapshotStore(dir, keptSnapshots, io.Discard)
@@ -166,8 +161,8 @@ func snapshotAt(t *testing.T, dir string, index uint64) {
 	must(t, sink.Close())
 }
 
-// bbolt's log has a gap where a snapshot was installed; a wal holds none. What is
-// before the gap goes, if the snapshot stands for it, and else the log is not moved.
+// Installing a snapshot leaves a gap in a bbolt log, which a WAL cannot hold. Migration drops the entries
+// before the gap if a snapshot covers them, and fails otherwise.
 func TestMigrationRequiresSnapshotToCoverGap(t *testing.T) {
 	dir := boltLog(t, 3, 10)
 	s, closeStore := mustOpen(t, inBolt(dir))
@@ -178,7 +173,7 @@ func TestMigrationRequiresSnapshotToCoverGap(t *testing.T) {
 	}
 	snapshotAt(t, dir, 19)
 	if _, err := inWAL(dir).Open(hclog.NewNullLogger()); !errors.Is(err, ErrCorruptDir) {
-		t.Fatalf("with one that ends too early: %v", err)
+		t.Fatalf("with a snapshot that ends before the gap does: %v", err)
 	}
 	snapshotAt(t, dir, 20)
 	s, closeStore = mustOpen(t, inWAL(dir))
@@ -186,7 +181,7 @@ func TestMigrationRequiresSnapshotToCoverGap(t *testing.T) {
 	closeStore()
 }
 
-// A value whose type is not known can't be moved, and is perhaps a vote whose name has changed.
+// An unknown key cannot be migrated, and may be the corrupted key of a vote.
 func TestUnknownStableKeyIsRejected(t *testing.T) {
 	dir := boltLog(t, 1, 2)
 	s, closeStore := mustOpen(t, inBolt(dir))
@@ -200,21 +195,21 @@ func TestUnknownStableKeyIsRejected(t *testing.T) {
 	}
 }
 
-// Where nobody has chosen a log store, an empty directory gets a wal, and a log that is there stays
-// what it is. A move that was decided goes on.
+// If no log store is chosen, an empty directory gets a WAL, an existing log keeps its store, and a committed
+// migration is finished.
 func TestDefaultLogStoreFollowsDirectory(t *testing.T) {
 	for name, tt := range map[string]struct {
 		make func(dir string) error
 		want logState
 	}{
 		"an empty directory": {os.RemoveAll, stateWAL},
-		"bbolt's":            {func(string) error { return nil }, stateBolt},
+		"a bbolt log":        {func(string) error { return nil }, stateBolt},
 		"a wal": {func(dir string) error {
 			_, closeStore := mustOpen(t, inWAL(dir))
 			closeStore()
 			return nil
 		}, stateWAL},
-		"half moved": {func(dir string) error {
+		"a committed migration": {func(dir string) error {
 			_, closeStore := mustOpen(t, inWAL(dir))
 			closeStore()
 			return errors.Join(os.Rename(filepath.Join(dir, walDir), filepath.Join(dir, walNew)),
@@ -228,7 +223,7 @@ func TestDefaultLogStoreFollowsDirectory(t *testing.T) {
 			for range 2 {
 				s, closeStore := mustOpen(t, f)
 				if state, err := f.readLogState(); state != tt.want || err != nil {
-					t.Fatalf("it holds %v, %v", state, err)
+					t.Fatalf("unexpected log state %v, %v", state, err)
 				}
 				if name != "an empty directory" {
 					requireLog(t, s, 3, 20)
@@ -239,15 +234,14 @@ func TestDefaultLogStoreFollowsDirectory(t *testing.T) {
 	}
 }
 
-// Two logs in one directory are nobody's to choose from, and a copy that is gone is
-// not an empty log.
+// A node must not choose between two logs, or treat a missing migrated log as an empty one.
 func TestDuplicateOrMissingLogIsRejected(t *testing.T) {
 	for name, corrupt := range map[string]func(dir string) error{
-		"an old one comes back": func(dir string) error {
+		"the bbolt log reappears": func(dir string) error {
 			db, err := bbolt.Open(filepath.Join(dir, boltFile), 0o600, nil)
 			return errors.Join(err, db.Close())
 		},
-		"the new one is gone": func(dir string) error {
+		"the migrated log is missing": func(dir string) error {
 			return errors.Join(os.RemoveAll(filepath.Join(dir, walDir)), os.WriteFile(filepath.Join(dir, boltMoved), nil, 0o600))
 		},
 	} {
@@ -268,7 +262,7 @@ func TestDuplicateOrMissingLogIsRejected(t *testing.T) {
 	}
 }
 
-// One process at a time, whichever its log store is, also while there is no log yet.
+// The lock excludes a second process for every combination of log stores.
 func TestOpenDirectoryIsLocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, first := range []LogStore{BoltDB, WAL} {
@@ -279,7 +273,7 @@ func TestOpenDirectoryIsLocked(t *testing.T) {
 				_, inspected := f.Inspect()
 				_, opened := f.Open(hclog.NewNullLogger())
 				if !errors.Is(inspected, ErrDirInUse) || !errors.Is(opened, ErrDirInUse) {
-					t.Errorf("%s beside %s: inspect says %v, open %v", second, first, inspected, opened)
+					t.Errorf("%s while open as %s: Inspect returned %v and Open %v, want ErrDirInUse", second, first, inspected, opened)
 				}
 				closeStore()
 			}

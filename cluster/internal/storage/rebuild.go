@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// New content is made in rebuildDir, below the directory itself, which may be a mount.
-	// Once it is complete and the old content is out of the way, rebuildDir becomes
-	// rebuiltDir. No node starts while either is there.
+	// New content is staged in rebuildDir. That is inside the data directory, which may be a mount point, so
+	// that renames stay on one file system. Once the content is complete and the old content has been moved
+	// away, rebuildDir is renamed to rebuiltDir. A node refuses to start while either exists.
 	rebuildDir = "rebuild"
 	rebuiltDir = "rebuilt"
-	// replacedPrefix begins the name of the directory that keeps the old content.
+	// replacedPrefix is the prefix of the subdirectory that keeps the old content.
 	replacedPrefix = "replaced-"
 )
 
@@ -29,8 +29,8 @@ type Builder func(historyDir string, write WriteFunc) error
 // call PutIdentity last, because the identity marks the content as complete.
 type WriteFunc func(kind LogStore, fill func(Store) error) error
 
-// Create fills an empty or missing directory, which stays so if build fails. Its errors are
-// [ErrNotEmpty], [ErrDirInUse], [ErrUnfinishedRebuild] and those of build.
+// Create fills an empty or missing directory, and leaves it empty or missing if build fails. It returns
+// [ErrNotEmpty], [ErrDirInUse], [ErrUnfinishedRebuild], or the error of build or of the file system.
 func Create(dir string, build Builder, log hclog.Logger) (err error) {
 	if !exists(dir) {
 		defer func() {
@@ -46,7 +46,7 @@ func Create(dir string, build Builder, log hclog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	defer lock.Close() //nolint:errcheck // nothing is written
+	defer lock.Close()
 	names, err := existingFiles(dir)
 	switch {
 	case err != nil:
@@ -95,11 +95,11 @@ func ResumeRebuild(dir string, log hclog.Logger) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer lock.Close() //nolint:errcheck // nothing is written
+	defer lock.Close()
 	return rebuild{dir: dir, log: log, fs: osFileSystem}.resume()
 }
 
-// resume is ResumeRebuild, with the directory locked.
+// resume implements ResumeRebuild. The directory must be locked.
 func (r rebuild) resume() (done bool, err error) {
 	switch {
 	case exists(r.rebuilt()):
@@ -114,7 +114,7 @@ func (r rebuild) resume() (done bool, err error) {
 	}
 }
 
-// existingFiles lists what any release of a node has left in a directory.
+// existingFiles returns those of nodeFiles that exist in dir.
 func existingFiles(dir string) (names []string, err error) {
 	for _, name := range nodeFiles {
 		_, err := os.Lstat(filepath.Join(dir, name))
@@ -128,8 +128,8 @@ func existingFiles(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// nodeFiles are the names of what a node keeps, its identity first: no node starts with the
-// rest alone.
+// nodeFiles lists the files and directories in which any release stores a node's data. The identity must come
+// first: see move.
 var nodeFiles = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
@@ -138,7 +138,7 @@ type rebuild struct {
 	log hclog.Logger
 	fs  *fileSystem
 
-	segment int // as that of Dir
+	segment int // see Dir.segment
 }
 
 func (r rebuild) stage() string   { return filepath.Join(r.dir, rebuildDir) }
@@ -155,8 +155,7 @@ func (r rebuild) replace(build Builder) (replaced string, err error) {
 	return replaced, r.install()
 }
 
-// buildWith writes the new content to rebuildDir. The identity comes last, and says that all is
-// there.
+// buildWith stages the new content in rebuildDir, and removes it again if build fails.
 func (r rebuild) buildWith(build Builder) error {
 	if err := r.fs.remove(r.stage()); err != nil {
 		return err
@@ -179,16 +178,16 @@ func (r rebuild) write(kind LogStore, fill func(Store) error) error {
 	return errors.Join(r.fs.syncDir(r.stage()), r.fs.syncDir(r.dir))
 }
 
-// complete reports whether all new content is in rebuildDir.
+// complete reports whether staging has finished. The identity is written last, so it marks the end.
 func (r rebuild) complete() bool { return exists(filepath.Join(r.stage(), IdentityFile)) }
 
-// exists reports whether something certainly has this name.
+// exists reports whether path exists. It returns false on any error.
 func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }
 
-// setAside moves the old content away, and returns where it is.
+// setAside moves the old content into a new subdirectory, and returns its path.
 func (r rebuild) setAside() (string, error) {
 	backup := filepath.Join(r.dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z"))
 	if err := r.fs.mkdir(backup); err != nil && !errors.Is(err, os.ErrExist) {
@@ -197,7 +196,7 @@ func (r rebuild) setAside() (string, error) {
 	return backup, r.move(r.dir, backup)
 }
 
-// install moves complete new content into a directory that holds no other.
+// install moves the staged content into the data directory, whose old content must be gone.
 func (r rebuild) install() error {
 	if err := errors.Join(r.fs.rename(r.stage(), r.rebuilt()), r.fs.syncDir(r.dir)); err != nil {
 		return err
@@ -205,7 +204,7 @@ func (r rebuild) install() error {
 	return r.finish()
 }
 
-// finish is the rest of install, once the new content is in rebuiltDir.
+// finish moves the content of rebuiltDir into place. It can be repeated after a crash.
 func (r rebuild) finish() error {
 	if err := r.move(r.rebuilt(), r.dir); err != nil {
 		return err
@@ -213,8 +212,8 @@ func (r rebuild) finish() error {
 	return errors.Join(r.fs.remove(r.rebuilt()), r.fs.syncDir(r.dir))
 }
 
-// move moves what a node keeps from one directory to another. The node's own directory gets
-// the identity last, and loses it first.
+// move moves nodeFiles between two directories. The identity is the first file to leave the data directory and
+// the last to enter it, so the directory never has an identity with only part of its data.
 func (r rebuild) move(from, to string) error {
 	names := slices.Clone(nodeFiles)
 	if to == r.dir {
@@ -229,7 +228,7 @@ func (r rebuild) move(from, to string) error {
 	return errors.Join(r.fs.syncDir(to), r.fs.syncDir(from))
 }
 
-// checkNoRebuild fails where a rebuild was cut short.
+// checkNoRebuild returns ErrUnfinishedRebuild if a rebuild was interrupted at any stage.
 func checkNoRebuild(dir string) error {
 	if exists(filepath.Join(dir, rebuildDir)) {
 		return fmt.Errorf("%w (%s)", ErrUnfinishedRebuild, filepath.Join(dir, rebuildDir))
@@ -237,7 +236,7 @@ func checkNoRebuild(dir string) error {
 	return checkNoRebuilt(dir)
 }
 
-// checkNoRebuilt fails where a rebuild was cut short that only needs to be finished.
+// checkNoRebuilt returns ErrUnfinishedRebuild if a rebuild was interrupted while installing its content.
 func checkNoRebuilt(dir string) error {
 	if exists(filepath.Join(dir, rebuiltDir)) {
 		return fmt.Errorf("%w (%s)", ErrUnfinishedRebuild, filepath.Join(dir, rebuiltDir))

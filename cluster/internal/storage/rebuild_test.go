@@ -1,9 +1,7 @@
 package storage
 
-// A directory is rebuilt wholly or not at all: whatever call the process dies in,
-// and whatever of what was not synced is lost then, no node starts in a directory that
-// is half rebuilt, the command that made it goes on, and the old content is kept (R10,
-// R15).
+// A rebuild is atomic. After a crash at any call, with any loss of unsynced changes, no node starts in a
+// partly rebuilt directory, the rebuild can be resumed, and the old content is kept (R10, R15).
 
 import (
 	"errors"
@@ -78,15 +76,15 @@ func isOld(t *testing.T, dir string, kind LogStore) bool {
 	return true
 }
 
-// replaced are the directories with old content.
+// replaced returns the subdirectories that keep old content.
 func replaced(t *testing.T, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(names(t, dir), func(name string) bool { return !strings.HasPrefix(name, replacedPrefix) })
 }
 
-// A crash in each of the calls, and then in each of those by which the next try goes on.
+// The test crashes at each call of a rebuild, and then at each call of the attempt to resume it.
 func TestRebuildSurvivesCrash(t *testing.T) {
-	original := boltLog(t, 1, 40) // a wal is one more name, and its files take long to copy
+	original := boltLog(t, 1, 40) // a WAL would be moved in the same way, and is slower to copy
 	must(t, os.WriteFile(filepath.Join(original, IdentityFile), []byte("old"), 0o600))
 	first, step := crashPoints()
 	for _, l := range []loss{loseNothing, loseAll, loseSome} {
@@ -96,7 +94,7 @@ func TestRebuildSurvivesCrash(t *testing.T) {
 	}
 }
 
-// crashRebuildAt crashes in one call, and reports whether there was one.
+// crashRebuildAt crashes a rebuild at the given call. It returns false if the rebuild finished before that.
 func crashRebuildAt(t *testing.T, original string, kind LogStore, l loss, at int) (crashed bool) {
 	t.Helper()
 	d := newCrashFS(t, at)
@@ -107,7 +105,7 @@ func crashRebuildAt(t *testing.T, original string, kind LogStore, l loss, at int
 		})
 		if !crashed {
 			if d.calls < 15 {
-				t.Fatalf("the rebuild took %d calls: this has shown nothing", d.calls)
+				t.Fatalf("the rebuild made only %d calls, so the test checked too little", d.calls)
 			}
 			requireNewContent(t, dir, kind)
 			return
@@ -126,12 +124,12 @@ func crashRebuildAt(t *testing.T, original string, kind LogStore, l loss, at int
 	return crashed
 }
 
-// onCopy does something with a copy of a directory.
+// onCopy calls do with a temporary copy of dir.
 func onCopy(t *testing.T, dir string, do func(string)) {
 	t.Helper()
 	root, err := os.MkdirTemp(memoryRoot(), "decree-test-")
 	must(t, err)
-	defer os.RemoveAll(root) //nolint:errcheck // in memory
+	defer os.RemoveAll(root)
 	to := filepath.Join(root, "copy")
 	must(t, os.CopyFS(to, os.DirFS(dir)))
 	do(to)
@@ -151,14 +149,14 @@ func crashRebuild(t *testing.T, d *crashFS, dir string, l loss, seed uint64, do 
 	return true
 }
 
-// requireRebuildResumes holds that a directory is as it was, or is one in which no node starts, and that
-// the next try leaves the old content there, or the new one with the old one kept.
+// requireRebuildResumes checks that a node would not mistake dir for a new directory, and that resuming leaves
+// either the old content, or the new content with a backup of the old.
 func requireRebuildResumes(t *testing.T, dir string, kind LogStore) {
 	t.Helper()
 	onCopy(t, dir, func(dir string) {
 		found, err := Dir{dir: dir, kind: kind}.Inspect()
 		if err == nil && found.Identity == nil {
-			t.Fatalf("a node would start with nothing in %v", names(t, dir))
+			t.Fatalf("a node would start without an identity in %v", names(t, dir))
 		}
 		done, err := rebuild{dir: dir, log: hclog.NewNullLogger(), fs: osFileSystem}.resume()
 		must(t, err)
@@ -167,7 +165,7 @@ func requireRebuildResumes(t *testing.T, dir string, kind LogStore) {
 			requireNewContent(t, dir, kind)
 		}
 		if done && old {
-			t.Error("it is done, and the old node is there")
+			t.Error("resume reported a finished rebuild, but the old content is still active")
 		}
 		if !old && len(replaced(t, dir)) == 0 {
 			t.Errorf("the old content is gone: %v", names(t, dir))

@@ -1,7 +1,7 @@
 package storage
 
-// A directory goes from a release without checksums to this one, back, and here again, with
-// every entry, the term and the vote: testdata holds what commit e6cbbd0 wrote.
+// These tests use a directory that release e6cbbd0 wrote, without checksums. Upgrades and downgrades must keep
+// every entry, the term and the vote.
 
 import (
 	"archive/zip"
@@ -18,20 +18,19 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 )
 
-// releasedDir is a directory as commit e6cbbd0 left it: a snapshot of entry 123, and the log
-// from 60 to 152.
+// releasedDir returns a copy of that directory. It has a snapshot at index 123 and entries 60 to 152.
 func releasedDir(t *testing.T, kind LogStore) Dir {
 	t.Helper()
 	archive, err := zip.OpenReader(filepath.Join("testdata", "e6cbbd0.zip"))
 	must(t, err)
-	defer archive.Close() //nolint:errcheck // it was only read
+	defer archive.Close()
 	from, err := fs.Sub(archive, string(kind))
 	dir := filepath.Join(memoryDir(t), "n1")
 	must(t, err, os.CopyFS(dir, from))
 	return Dir{dir: dir, kind: kind, segment: 16 << 10, fs: smallFileSystem()}
 }
 
-// oldReleaseEntries are entries as the release stored them: it had nothing in Extensions.
+// oldReleaseEntries returns entries without Extensions, as the old release stored them.
 func oldReleaseEntries(from, to uint64, size int) []*raft.Log {
 	ls := entries(from, to, size)
 	for _, l := range ls {
@@ -40,7 +39,7 @@ func oldReleaseEntries(from, to uint64, size int) []*raft.Log {
 	return ls
 }
 
-// openAsOldRelease opens a log with what the release had for it.
+// openAsOldRelease opens the log with the unwrapped library, as the old release did.
 func openAsOldRelease(t *testing.T, f Dir) raftStore {
 	t.Helper()
 	if f.kind == BoltDB {
@@ -53,8 +52,7 @@ func openAsOldRelease(t *testing.T, f Dir) raftStore {
 	return s
 }
 
-// requireReleasedLog fails where a log is not what the release wrote, with so many entries
-// behind it.
+// requireReleasedLog checks that s holds what the old release wrote, followed by more entries.
 func requireReleasedLog(t *testing.T, s raftStore, more uint64) {
 	t.Helper()
 	first, err1 := s.FirstIndex()
@@ -68,7 +66,7 @@ func requireReleasedLog(t *testing.T, s raftStore, more uint64) {
 	for i := first; i <= last; i++ {
 		var l raft.Log
 		must(t, s.GetLog(i, &l))
-		n := int(i) - 3 // behind the members, the leader's first entry, and a barrier
+		n := int(i) - 3 // commands start after the configuration, the leader's no-op and a barrier
 		want := strings.Repeat(fmt.Sprintf("entry %d ", n), 1+n%7)
 		if i > 152 {
 			want = string(testEntry(i, 20).Data)
@@ -98,7 +96,6 @@ func TestLogSurvivesUpgradeAndDowngrade(t *testing.T) {
 	})
 }
 
-// A log that an older release wrote moves to a wal, too.
 func TestOldReleaseLogMigratesToWAL(t *testing.T) {
 	f := releasedDir(t, BoltDB)
 	f.kind = WAL

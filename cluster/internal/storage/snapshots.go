@@ -15,40 +15,37 @@ import (
 )
 
 const (
-	// keptSnapshots: the log before the newest snapshot is cut, so that an older one is of no
-	// use.
+	// keptSnapshots is 1 because the log is compacted up to the newest snapshot, so an older one is useless.
 	keptSnapshots = 1
 	// snapshotDir is where raft.FileSnapshotStore keeps a directory for each snapshot, with
 	// its metadata, its state, and a checksum of the state.
 	snapshotDir  = "snapshots"
 	snapshotMeta = "meta.json"
-	// snapshotMetaCRC is decree's own checksum of the metadata. Snapshots of older releases
-	// have none.
+	// snapshotMetaCRC holds decree's checksum of the metadata. Snapshots of older releases have none.
 	snapshotMetaCRC = "meta.crc"
-	// The library writes a snapshot, and its state, under these names.
+	// The library adds unfinishedSuffix to a snapshot's directory until the snapshot is complete.
 	unfinishedSuffix = ".tmp"
 	snapshotState    = "state.bin"
 	// snapshotSyncBytes is how much of a snapshot is written between two syncs.
 	snapshotSyncBytes = 1 << 20
 )
 
-// snapshotFiles are the snapshots in a node's directory. The library skips a snapshot whose
-// metadata it can't read, and believes all other metadata: which entries the state stands
-// for, and who is a member.
+// snapshotFiles adds verification of the metadata to raft.FileSnapshotStore. The library silently skips a
+// snapshot whose metadata it cannot parse, and trusts any that it can, including the index and members.
 type snapshotFiles struct {
 	*raft.FileSnapshotStore
 	dir  string
 	mark *watermark
 }
 
-// openSnapshots also removes what a crash has left of snapshots that were being written or
-// removed. The directory must be locked.
+// openSnapshots opens the snapshot store, and removes snapshots that a crash left partly written or partly
+// deleted. The directory must be locked.
 func openSnapshots(dir string, log hclog.Logger) (snapshotFiles, error) {
 	s, err := raft.NewFileSnapshotStoreWithLogger(dir, keptSnapshots, log.Named("snapshot"))
 	if err != nil {
 		return snapshotFiles{}, err
 	}
-	// Snapshots hold payloads, and the library lets everybody read them.
+	// Snapshots contain payloads, and the library makes them world-readable.
 	if err := os.Chmod(filepath.Join(dir, snapshotDir), 0o700); err != nil {
 		log.Warn("other users of this machine may be able to read the snapshots", "error", err)
 	}
@@ -64,7 +61,7 @@ func removeUnfinished(dir string) error {
 	for _, name := range names {
 		path := filepath.Join(dir, snapshotDir, name.Name())
 		unfinished := strings.HasSuffix(path, unfinishedSuffix)
-		if !unfinished && len(complete) > 0 { // one is removed only once there is a newer one
+		if !unfinished && len(complete) > 0 { // a deletion starts only once a newer snapshot exists
 			_, statErr := os.Lstat(filepath.Join(path, snapshotMeta))
 			unfinished = errors.Is(statErr, os.ErrNotExist)
 		}
@@ -93,7 +90,7 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 	}
 	wrapped := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark}
 	unfinished := wrapped.dir + unfinishedSuffix
-	_ = os.Chmod(unfinished, 0o700) // openSnapshots has told where this fails
+	_ = os.Chmod(unfinished, 0o700) // openSnapshots has already warned if chmod does not work here
 	_ = os.Chmod(filepath.Join(unfinished, snapshotMeta), 0o600)
 	_ = os.Chmod(filepath.Join(unfinished, snapshotState), 0o600)
 	return wrapped, nil
@@ -101,37 +98,37 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 
 type snapshotSink struct {
 	raft.SnapshotSink
-	dir      string // once it is complete
+	dir      string // the final path, without unfinishedSuffix
 	index    uint64
 	mark     *watermark
 	ended    bool
 	unsynced int // bytes
 }
 
-// Write implements [io.Writer]. It syncs as it goes: one sync of a whole state would keep the
-// disk from the log for as long as that takes.
+// Write implements [io.Writer]. It syncs incrementally, because one large sync at the end would stall the
+// log's writes to the same disk.
 func (s *snapshotSink) Write(p []byte) (int, error) {
 	n, err := s.SnapshotSink.Write(p)
 	if s.unsynced += n; err != nil || s.unsynced < snapshotSyncBytes {
 		return n, err
 	}
 	s.unsynced = 0
-	state, err := os.OpenFile(filepath.Join(s.dir+unfinishedSuffix, snapshotState), os.O_WRONLY, 0) // the library keeps its own to itself
+	state, err := os.OpenFile(filepath.Join(s.dir+unfinishedSuffix, snapshotState), os.O_WRONLY, 0) // the library does not expose its file
 	if err != nil {
 		return n, err
 	}
 	return n, errors.Join(state.Sync(), state.Close())
 }
 
-// Close implements [io.Closer]. A crash before the checksum is there leaves a snapshot as an
-// older release writes it.
+// Close implements [io.Closer]. A crash before the checksum is written leaves a snapshot without one, which is
+// valid, like those of older releases.
 func (s *snapshotSink) Close() error {
 	if s.ended {
 		return nil
 	}
 	s.ended = true
-	// The older snapshot goes within the library's Close, which syncs the files, but not their
-	// names.
+	// The library's Close deletes the previous snapshot. It syncs the new files but not their directory
+	// entries, so those must be synced first.
 	err := syncDir(s.dir + unfinishedSuffix)
 	if err == nil {
 		err = s.SnapshotSink.Close()
@@ -155,13 +152,13 @@ func (s *snapshotSink) Cancel() error {
 		return nil
 	}
 	s.ended = true
-	// On a full disk the library fails to write the rest, and leaves all there is.
+	// On a full disk the library fails to flush, and returns without removing the files.
 	_ = s.SnapshotSink.Cancel()
 	return s.discard()
 }
 
-// discard removes what was written of a snapshot that is not complete. The library may still
-// have the state open, which then takes room until it is emptied.
+// discard removes an incomplete snapshot. It truncates the state file first, because the library may still
+// have it open, and unlinking an open file frees no space.
 func (s *snapshotSink) discard() error {
 	unfinished := s.dir + unfinishedSuffix
 	err := os.Truncate(filepath.Join(unfinished, snapshotState), 0)
@@ -171,15 +168,15 @@ func (s *snapshotSink) discard() error {
 	return errors.Join(err, os.RemoveAll(unfinished))
 }
 
-// inspectSnapshots fails where the metadata of a snapshot is not what was written.
+// inspectSnapshots returns ErrCorruptDir if any snapshot's metadata is corrupt.
 func inspectSnapshots(dir string) error {
 	_, err := readSnapshots(dir)
 	return err
 }
 
-// newestSnapshot is the last entry that a snapshot stands for, 0 where none can be read.
+// newestSnapshot returns the index of the newest snapshot, or 0 if there is none or they cannot be read.
 func (d Dir) newestSnapshot() (index uint64) {
-	list, _ := readSnapshots(d.dir) // Inspect has told
+	list, _ := readSnapshots(d.dir) // Inspect has already reported any error
 	for _, s := range list {
 		index = max(index, s.Index)
 	}
@@ -193,11 +190,11 @@ func readSnapshots(dir string) (list []raft.SnapshotMeta, err error) {
 	}
 	for _, name := range names {
 		if !name.IsDir() || strings.HasSuffix(name.Name(), unfinishedSuffix) {
-			continue // of a snapshot that was never completed
+			continue
 		}
 		s, err := readSnapshot(filepath.Join(dir, snapshotDir, name.Name()))
 		if errors.Is(err, os.ErrNotExist) {
-			continue // it was being removed
+			continue // the snapshot was being deleted
 		}
 		if err != nil {
 			return nil, err
@@ -207,8 +204,8 @@ func readSnapshots(dir string) (list []raft.SnapshotMeta, err error) {
 	return list, nil
 }
 
-// readSnapshot reads a snapshot's metadata. The name of its directory has term and index
-// too.
+// readSnapshot reads a snapshot's metadata. It verifies it against the checksum, if there is one, and against
+// the directory's name, which contains the term and index.
 func readSnapshot(dir string) (s raft.SnapshotMeta, err error) {
 	path := filepath.Join(dir, snapshotMeta)
 	raw, err := os.ReadFile(path)

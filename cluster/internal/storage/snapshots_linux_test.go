@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The log waits for the disk while that takes what is left of a snapshot.
+// The log's syncs wait behind a snapshot's dirty pages, so those must stay few.
 func TestSnapshotIsSyncedIncrementally(t *testing.T) {
 	dir := t.TempDir()
 	s, closeStore := mustOpen(t, inBolt(dir))
@@ -27,7 +27,7 @@ func TestSnapshotIsSyncedIncrementally(t *testing.T) {
 			t.Skipf("the kernel does not tell which pages are dirty, as Linux 6.5 does: %v", err)
 		}
 		if dirty := int(pages.Dirty) * os.Getpagesize(); dirty > 2*snapshotSyncBytes {
-			t.Fatalf("%d bytes wait for the disk", dirty)
+			t.Fatalf("%d bytes of the snapshot are unsynced", dirty)
 		}
 	}
 }

@@ -1,8 +1,5 @@
 package storage
 
-// Snapshots hold the whole state: what there is of one that was never completed goes, and
-// nobody else reads them.
-
 import (
 	"errors"
 	"io/fs"
@@ -13,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// beginSnapshot begins one and writes something.
+// beginSnapshot creates a snapshot and writes to it, but does not close it.
 func beginSnapshot(t *testing.T, s Store, index uint64) raft.SnapshotSink {
 	t.Helper()
 	_, transport := raft.NewInmemTransport("")
@@ -24,7 +21,7 @@ func beginSnapshot(t *testing.T, s Store, index uint64) raft.SnapshotSink {
 	return sink
 }
 
-// snapshotNames are the directories of snapshots, whole or not.
+// snapshotNames returns the paths of all snapshots, including unfinished ones.
 func snapshotNames(t *testing.T, dir string) []string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, snapshotDir, "*"))
@@ -37,22 +34,22 @@ func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
 	s, closeStore := mustOpen(t, inBolt(dir))
 	must(t, beginSnapshot(t, s, 10).Close())
 	complete := snapshotNames(t, dir)
-	beginSnapshot(t, s, 20) // the process dies
+	beginSnapshot(t, s, 20) // never closed, as if the process had died
 	closeStore()
-	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir, "1-5-0"), 0o700), // while this was being removed
+	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir, "1-5-0"), 0o700), // a partly deleted snapshot
 		os.WriteFile(filepath.Join(dir, snapshotDir, "1-5-0", snapshotState), []byte("the rest"), 0o600))
 	if n := len(snapshotNames(t, dir)); n != 3 {
-		t.Fatalf("%d directories: this shows nothing", n)
+		t.Fatalf("the setup left %d snapshot directories, want 3", n)
 	}
 	_, closeStore = mustOpen(t, inBolt(dir))
 	defer closeStore()
 	if left := snapshotNames(t, dir); len(left) != 1 || left[0] != complete[0] {
-		t.Errorf("left are %v, want %v", left, complete)
+		t.Errorf("the remaining snapshots are %v, want %v", left, complete)
 	}
 }
 
-// A snapshot that has lost its metadata is damaged, unless there is another: it may be all that
-// is left of the state.
+// If there is no other snapshot, one without metadata is damaged rather than partly deleted, and may be the
+// only copy of the state.
 func TestOnlySnapshotIsKeptWithoutItsMetadata(t *testing.T) {
 	dir := t.TempDir()
 	s, closeStore := mustOpen(t, inBolt(dir))
@@ -67,7 +64,7 @@ func TestOnlySnapshotIsKeptWithoutItsMetadata(t *testing.T) {
 	}
 }
 
-// fullDisk is the library's sink where the rest can't be written.
+// fullDisk is a sink that fails to flush, as the library's does on a full disk.
 type fullDisk struct{ raft.SnapshotSink }
 
 var errFull = errors.New("no space left on device")
@@ -80,7 +77,7 @@ func TestFailedSnapshotFreesItsSpace(t *testing.T) {
 		"cancelled": func(s raft.SnapshotSink) error { return s.Cancel() },
 		"completed": func(s raft.SnapshotSink) error {
 			if err := s.Close(); !errors.Is(err, errFull) {
-				return errors.New("it is said to be complete")
+				return errors.New("Close did not report the full disk")
 			}
 			return nil
 		},
@@ -90,7 +87,7 @@ func TestFailedSnapshotFreesItsSpace(t *testing.T) {
 			s, closeStore := mustOpen(t, inBolt(dir))
 			defer closeStore()
 			sink := beginSnapshot(t, s, 10).(*snapshotSink)
-			state, err := os.Open(filepath.Join(sink.dir+unfinishedSuffix, snapshotState)) // as the library has
+			state, err := os.Open(filepath.Join(sink.dir+unfinishedSuffix, snapshotState)) // keep it open, as the library does
 			must(t, err)
 			defer state.Close()
 			sink.SnapshotSink = fullDisk{sink.SnapshotSink}
@@ -104,7 +101,7 @@ func TestFailedSnapshotFreesItsSpace(t *testing.T) {
 
 func TestSnapshotsAreReadableOnlyByOwner(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir), 0o755), os.Chmod(dir, 0o755)) //nolint:gosec // as an operator, or an older release, makes them
+	must(t, os.MkdirAll(filepath.Join(dir, snapshotDir), 0o755), os.Chmod(dir, 0o755))
 	s, closeStore := mustOpen(t, inBolt(dir))
 	defer closeStore()
 	must(t, beginSnapshot(t, s, 10).Close())

@@ -10,27 +10,27 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 )
 
-// keepSize is FALLOC_FL_KEEP_SIZE: blocks beyond the end of the file.
+// keepSize is FALLOC_FL_KEEP_SIZE, which allocates blocks without changing the file's size.
 const keepSize = 1
 
-// blockUnit is the unit of stat's block counts, whatever the file system's own is.
+// blockUnit is the unit of Stat_t.Blocks, regardless of the file system's block size.
 const blockUnit = 512
 
-// Free returns how many bytes any process can still write to the file system.
+// Free returns the number of bytes available to unprivileged processes on the file system.
 func (d Dir) Free() (int64, error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(d.dir, &st); err != nil {
 		return 0, &os.PathError{Op: "statfs", Path: d.dir, Err: err}
 	}
-	unit := st.Frsize // the unit of its counts, where it is not the block's
+	unit := st.Frsize // the unit of Bavail, if it is set
 	if unit == 0 {
 		unit = st.Bsize
 	}
-	return int64(st.Bavail) * unit, nil //nolint:gosec // no disk has that many
+	return int64(st.Bavail) * unit, nil
 }
 
-// Reserved returns how many bytes are set aside for the log: the blocks of bbolt's file beyond
-// its size, where a hole within it counts against them, or the spare files of the wal.
+// Reserved returns how many bytes are reserved for the log. For the WAL, that is the capacity of its spare
+// segments. For bbolt, it is the file's allocated bytes minus its size, so holes reduce it.
 func (d Dir) Reserved() (int64, error) {
 	if exists(d.path(walDir)) {
 		spares, err := d.segments().spares()
@@ -44,11 +44,9 @@ func (d Dir) Reserved() (int64, error) {
 	return max(0, st.Blocks*blockUnit-st.Size), nil
 }
 
-// Reserve sets bytes aside for the log, or returns an error that wraps errors.ErrUnsupported.
-// Of bbolt, it gives the file its holes and so many
-// blocks behind its end, and leaves its size and content alone; bbolt grows the file
-// into them, and nobody else can. Of a wal, it makes spare files, and gives the file
-// that holds the vote what it can need.
+// Reserve allocates disk space that only the log can use, or returns an error that wraps
+// errors.ErrUnsupported. For bbolt, it allocates blocks past the end of the file, which bbolt later grows
+// into. For the WAL, it creates spare segments and allocates blocks past the end of the metadata file.
 func (d Dir) Reserve(bytes int64) error {
 	if !exists(d.path(walDir)) {
 		return preallocate(d.path(boltFile), bytes)
@@ -59,8 +57,7 @@ func (d Dir) Reserve(bytes int64) error {
 	return d.segments().reserve(bytes)
 }
 
-// Cost returns how much free space it takes to reserve that many more bytes.
-// A wal reserves whole files.
+// Cost returns how much free space it takes to reserve that many more bytes. The WAL reserves whole segments.
 func (d Dir) Cost(bytes int64) int64 {
 	if !exists(d.path(walDir)) {
 		return bytes
@@ -69,10 +66,11 @@ func (d Dir) Cost(bytes int64) int64 {
 	return metaReserve + min((bytes-1)/size+1, maxSpares)*(size+segmentSlack)
 }
 
-// metaReserve is more than votes and the list of files ever take.
+// metaReserve is more than the WAL's metadata file ever needs for the vote and the segment list.
 const metaReserve = 1 << 20
 
-// preallocate allocates the holes in a file and so many blocks behind its end.
+// preallocate allocates a file's holes and the given number of bytes past its end. The file's size and content
+// do not change.
 func preallocate(path string, bytes int64) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -86,11 +84,11 @@ func preallocate(path string, bytes int64) error {
 	return fallocate(file, keepSize, info.Size()+bytes)
 }
 
-// allocate gives a new file its size and its blocks, all zeros.
+// allocate extends a new file to size with allocated blocks that read as zeros.
 func allocate(file *os.File, size int64) error { return fallocate(file, 0, size) }
 
 func fallocate(file *os.File, mode uint32, size int64) error {
-	err := syscall.Fallocate(int(file.Fd()), mode, 0, size) //nolint:gosec // a descriptor
+	err := syscall.Fallocate(int(file.Fd()), mode, 0, size)
 	if errors.Is(err, syscall.EOPNOTSUPP) || errors.Is(err, syscall.ENOSYS) {
 		return fmt.Errorf("reserve blocks: %w: %w", errors.ErrUnsupported, err)
 	}

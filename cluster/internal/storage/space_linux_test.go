@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage/storagetest"
 )
 
-// The log writes on in its reserve while a stranger holds every other byte, and no
-// further: entry by entry, the disk is filled up behind it.
+// Another file takes all free space before each append. The log must keep writing until its reserve is used
+// up, and then fail with ENOSPC.
 func TestLogWritesIntoReserveOnFullDisk(t *testing.T) {
 	for kind, disk := range map[LogStore]int{BoltDB: 24 << 20, WAL: 32 << 20} {
 		t.Run(string(kind), func(t *testing.T) {
@@ -39,8 +39,8 @@ func writeUntilReserveIsFull(t *testing.T, f Dir) {
 	entry := raft.Log{Type: raft.LogCommand, Data: make([]byte, 4<<10)}
 	written, acknowledged := 0, uint64(0)
 	for {
-		// A wal that has used up its spare files tries to make one more beside its writer,
-		// and gives back what it got of it.
+		// A WAL without spare files tries to create a segment in the background, and frees the partial
+		// allocation when that fails, so one pass may not fill the disk.
 		for free := int64(1); free > 0; {
 			storagetest.FillUp(t, f.path("filler"))
 			free, err = f.Free()
@@ -55,10 +55,10 @@ func writeUntilReserveIsFull(t *testing.T, f Dir) {
 		}
 		written, acknowledged = written+len(entry.Data), entry.Index
 		if err := store.SetUint64(KeyCurrentTerm, entry.Index); err != nil {
-			// Once the reserve is used up the vote may be the first to hear of it, for a wal
-			// prepares its next file beside its writer.
+			// The WAL rotates segments in the background, so this write may be the first to report that the
+			// reserve is used up.
 			if f.kind == WAL && written < size {
-				t.Fatalf("a vote finds no room: %v", err)
+				t.Fatalf("no space for the term before the reserve was used up: %v", err)
 			}
 			break
 		}
@@ -66,13 +66,13 @@ func writeUntilReserveIsFull(t *testing.T, f Dir) {
 	if last, err := store.LastIndex(); last != acknowledged || err != nil {
 		t.Errorf("the log ends at %d, %d was acknowledged, %v", last, acknowledged, err)
 	}
-	if written < size/2 { // the rest is bbolt's pages
-		t.Errorf("%d bytes of entries found room in a reserve of %d", written, size)
+	if written < size/2 { // allow for bbolt's page overhead
+		t.Errorf("%d bytes of entries fit in a reserve of %d", written, size)
 	}
-	t.Logf("%d bytes of entries found room in a reserve of %d", written, size)
+	t.Logf("%d bytes of entries fit in a reserve of %d", written, size)
 }
 
-// A file that is ready to become part of a wal is one, whatever was left of it.
+// Spare files become segments, and a partly created one is replaced.
 func TestSpareFilesAreUsed(t *testing.T) {
 	// The path is not a pattern, whatever characters it has.
 	for _, name := range []string{"n1", "decree [prod]", "decree [old", `back\slash`} {
@@ -83,7 +83,7 @@ func TestSpareFilesAreUsed(t *testing.T) {
 func useSpareFiles(t *testing.T, f Dir) {
 	s, closeStore := mustOpen(t, f)
 	must(t, os.WriteFile(filepath.Join(f.path(walDir), spareNew), []byte("half"), 0o600))
-	for range 2 { // the second has nothing to do
+	for range 2 { // the second call must change nothing
 		if err := f.Reserve(3 * smallSegment); errors.Is(err, errors.ErrUnsupported) {
 			t.Skip(err)
 		} else {
@@ -111,8 +111,6 @@ func useSpareFiles(t *testing.T, f Dir) {
 	}
 }
 
-// A reserve costs blocks and changes nothing else: the file has the size and the
-// content that it had.
 func TestReservingChangesNoContent(t *testing.T) {
 	const size = 5<<20 + 12345
 	f := Dir{dir: t.TempDir()}

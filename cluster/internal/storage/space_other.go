@@ -8,7 +8,7 @@ import (
 	"os"
 )
 
-// allocate gives a new file its size and its blocks, where the system can do that.
+// allocate is supported only on Linux.
 func allocate(*os.File, int64) error {
 	return fmt.Errorf("reserve blocks on this system: %w", errors.ErrUnsupported)
 }

@@ -13,25 +13,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// onBothLogStores runs a story with each of them.
+// onBothLogStores runs test as a parallel subtest for each log store.
 func onBothLogStores(t *testing.T, test func(t *testing.T, kind LogStore)) {
 	t.Helper()
 	for _, kind := range []LogStore{BoltDB, WAL} {
 		t.Run(string(kind), func(t *testing.T) {
-			t.Parallel() // much of it is waiting
+			t.Parallel() // the tests mostly wait for the disk
 			test(t, kind)
 		})
 	}
 }
 
-// smallSegment ends a file of the wal after a few entries.
+// smallSegment is a segment size that holds only a few entries.
 const smallSegment = 2 << 10
 
 func inWAL(dir string) Dir { return Dir{dir: dir, kind: WAL, segment: smallSegment} }
 
 func inBolt(dir string) Dir { return Dir{dir: dir, kind: BoltDB} }
 
-// mustOpen opens a directory until the test ends, or close is called.
+// mustOpen inspects and opens a directory. It stays open until closeStore is called or the test ends.
 func mustOpen(t *testing.T, f Dir) (_ *dirStore, closeStore func()) {
 	t.Helper()
 	if _, err := f.Inspect(); err != nil {
@@ -55,7 +55,7 @@ func mustOpen(t *testing.T, f Dir) (_ *dirStore, closeStore func()) {
 	return s.(*dirStore), closeStore
 }
 
-// testEntry is an entry with everything that an entry can have.
+// testEntry returns a deterministic entry for index i that uses every field.
 func testEntry(i uint64, size int) *raft.Log {
 	return &raft.Log{
 		Index: i, Term: i/5 + 1, Type: []raft.LogType{raft.LogCommand, raft.LogNoop, raft.LogConfiguration}[i%3],
@@ -64,7 +64,7 @@ func testEntry(i uint64, size int) *raft.Log {
 	}
 }
 
-// entries are so many.
+// entries returns the test entries in an inclusive range.
 func entries(from, to uint64, size int) []*raft.Log {
 	var ls []*raft.Log
 	for i := from; i <= to; i++ {
@@ -81,7 +81,7 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-// boltLog makes a directory with a log in bbolt's file.
+// boltLog creates a directory with a bbolt log, a term and a vote.
 func boltLog(t *testing.T, from, to uint64) string {
 	t.Helper()
 	dir := filepath.Join(memoryDir(t), "n1")
@@ -92,7 +92,7 @@ func boltLog(t *testing.T, from, to uint64) string {
 	return dir
 }
 
-// requireLog fails where a log is not what boltLog made.
+// requireLog checks that s holds the given entries, and the term and vote that boltLog wrote.
 func requireLog(t *testing.T, s raftStore, from, to uint64) {
 	t.Helper()
 	first, err1 := s.FirstIndex()
@@ -115,7 +115,7 @@ func requireLog(t *testing.T, s raftStore, from, to uint64) {
 	}
 }
 
-// names are what is in a directory.
+// names lists a directory.
 func names(t *testing.T, dir string) []string {
 	t.Helper()
 	list, err := os.ReadDir(dir)

@@ -14,6 +14,6 @@ func dropCache(path string) error {
 		return err
 	}
 	// The call is only advice, and a sandbox that refuses it must not keep the node from starting.
-	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) //nolint:gosec // a descriptor
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	return f.Close()
 }

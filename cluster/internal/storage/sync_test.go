@@ -130,8 +130,8 @@ func TestNewDataDirectoryHasDurablePath(t *testing.T) {
 	}
 }
 
-// R10: what was acknowledged survives a power loss, since every write is synced.
-// Nothing less than a power cut shows the difference, so this reads the setting.
+// An acknowledged write must survive a power loss (R10). Only a real power cut would reveal a missing sync, so
+// this test reads bbolt's settings.
 func TestEveryWriteOfTheLogIsSynced(t *testing.T) {
 	s, _ := mustOpen(t, inBolt(t.TempDir()))
 	file := reflect.ValueOf(s.raftStore.(*boltStore).BoltStore).Elem().FieldByName("conn").Elem()

@@ -19,27 +19,25 @@ import (
 )
 
 const (
-	// segmentSize is where a file of the wal ends, but for the append that reaches it. A
-	// new file costs some five fsyncs, which a thousand full entries share, and what is
-	// compacted away is freed in pieces of this size.
+	// segmentSize is the size at which a segment is sealed; the append that reaches it may exceed it. A new
+	// segment costs about five fsyncs, spread over a thousand full entries. Compaction frees whole segments.
 	segmentSize = 16 << 20
-	// segmentSlack is allocated beyond that, for the last append and the index: both may
-	// come when the disk is full.
+	// segmentSlack is allocated in addition, so that the last append and the index fit even on a full disk.
 	segmentSlack = 4 << 20
-	// maxAppend bounds an append so that it fits into the slack. A larger single entry is
-	// appended alone. A follower that catches up is sent more at once.
+	// maxAppend limits one append so that it fits in the slack. Larger batches, such as those sent to a
+	// follower that is catching up, are split. A single larger entry is appended on its own.
 	maxAppend = segmentSlack / 2
 )
 
-// walStore is hashicorp/raft-wal as a node's log and vote, with the precautions that
-// DESIGN.md lists.
+// walStore stores the log, term and vote in hashicorp/raft-wal, with the workarounds that cluster/DESIGN.md
+// lists.
 type walStore struct {
 	*wal.WAL
 	meta      *walMeta
-	snapshots raft.SnapshotStore // nil: no entries are there yet
+	snapshots raft.SnapshotStore // if nil, gaps are not checked
 }
 
-// openWAL repairs what a crash has left in a wal, and opens it.
+// openWAL opens the WAL in dir, after repairing the effects of a crash.
 func (d Dir) openWAL(dir string, log hclog.Logger) (_ *walStore, err error) {
 	defer ExplainPanic(dir, &err)()
 	segs := d.segments()
@@ -67,7 +65,7 @@ func (d Dir) segmentSize() int {
 	return d.segment
 }
 
-// classifyWALError says what an error of the library means here.
+// classifyWALError wraps raft-wal's corruption error in ErrCorruptDir.
 func classifyWALError(dir string, err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
 		return fmt.Errorf("%w: %s: %w", ErrCorruptDir, dir, err)
@@ -75,13 +73,12 @@ func classifyWALError(dir string, err error) error {
 	return err
 }
 
-// IsMonotonic is false, for Raft deletes the whole log of a monotonic store whenever it has
-// installed a snapshot. One that arrives a second time, late, would cost entries that were
-// acknowledged since the first.
+// IsMonotonic returns false, because Raft deletes the whole log of a monotonic store after it installs a
+// snapshot. A delayed duplicate of a snapshot would then delete entries acknowledged since the first copy.
 func (w *walStore) IsMonotonic() bool { return false }
 
-// GetLog implements [raft.LogStore]. The library goes on answering with an entry that
-// was deleted from the beginning of the file that it appends to.
+// GetLog implements [raft.LogStore]. It checks the first index itself, because raft-wal still returns entries
+// that were deleted from the start of the tail segment.
 func (w *walStore) GetLog(index uint64, l *raft.Log) error {
 	first, err := w.FirstIndex()
 	if err != nil {
@@ -105,8 +102,7 @@ func (w *walStore) GetLog(index uint64, l *raft.Log) error {
 // StoreLog implements [raft.LogStore].
 func (w *walStore) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements [raft.LogStore]. What it stores before a crash may be the
-// beginning of ls.
+// StoreLogs implements [raft.LogStore]. It is not atomic: a crash may leave only a prefix of ls.
 func (w *walStore) StoreLogs(ls []*raft.Log) error {
 	if len(ls) == 0 {
 		return nil
@@ -129,12 +125,11 @@ func (w *walStore) StoreLogs(ls []*raft.Log) error {
 	return nil
 }
 
-// entrySize is an entry in a file of either log store, or a little more.
+// entrySize returns a slight overestimate of an entry's size on disk.
 func entrySize(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 96 }
 
-// deleteBeforeGap deletes the log where the next entry does not directly follow it. Raft appends
-// with a gap after it has installed a snapshot, which stands for all before the gap; a wal
-// can't hold one.
+// deleteBeforeGap deletes the whole log if appending index next would leave a gap, which a WAL cannot hold.
+// Raft appends after a gap once it has installed a snapshot that covers the missing entries.
 func (w *walStore) deleteBeforeGap(next uint64) error {
 	last, err := w.LastIndex()
 	if err != nil || last == 0 || next <= last+1 {
@@ -150,7 +145,7 @@ func (w *walStore) deleteBeforeGap(next uint64) error {
 	return w.DeleteRange(first, last)
 }
 
-// checkSnapshotCovers fails where no snapshot stands for the log up to an index.
+// checkSnapshotCovers returns an error unless a snapshot covers the log up to index.
 func (w *walStore) checkSnapshotCovers(index uint64) error {
 	if w.snapshots == nil {
 		return nil
@@ -170,11 +165,11 @@ func (w *walStore) DeleteRange(from, to uint64) error {
 	return w.meta.withCause(w.WAL.DeleteRange(from, to))
 }
 
-// Close implements [Store]. It notes where the log ends: what is missing there at the next
-// start was not lost by a crash.
+// Close implements [Store]. It records the last index, so that the next start can recognize a shorter log as
+// corruption instead of a torn write.
 func (w *walStore) Close() error {
 	if last, err := w.LastIndex(); err == nil && last > 0 {
-		// Where this fails, the next start knows less, and nothing is lost.
+		// If this fails, the next start only skips that check.
 		_ = w.meta.write(func() error {
 			return w.meta.put(metadb.MetaBucket, lastIndexKey, binary.BigEndian.AppendUint64(nil, last))
 		})
@@ -182,18 +177,17 @@ func (w *walStore) Close() error {
 	return w.WAL.Close()
 }
 
-// walMeta holds the list of the wal's files, and the vote, in the library's own form
-// ([types.MetaStore]).
+// walMeta is the WAL's [types.MetaStore]. It stores the segment list, term and vote in raft-wal's own format.
 type walMeta struct {
 	checkedDB
 	segments segments
 
 	mu     sync.Mutex
-	failed error // guarded by mu: of the first write that failed; there is no other after it
+	failed error // guarded by mu: the first write error, which all later writes return
 }
 
-// lastIndexKey is the key under which a process that is stopped notes its last entry. It is
-// deleted when the list of files changes, as it does whenever the log is cut.
+// lastIndexKey is the key under which Close records the last index. It is deleted whenever the segment list
+// changes, which includes every truncation of the log.
 var lastIndexKey = []byte("end")
 
 func openMeta(segs segments) (*walMeta, error) {
@@ -207,7 +201,7 @@ func openMeta(segs segments) (*walMeta, error) {
 		current = hasCurrentChecksum(tx, tx.Bucket([]byte(metadb.StableBucket)))
 		return nil
 	})
-	if err == nil && !current { // an older release may have cut the log
+	if err == nil && !current { // an older release wrote last, and may have truncated the log
 		err = m.put(metadb.MetaBucket, lastIndexKey, nil)
 	}
 	if err != nil {
@@ -225,8 +219,8 @@ func (m *walMeta) Load(string) (state types.PersistentState, err error) {
 	return state, json.Unmarshal(raw, &state)
 }
 
-// CommitState implements [types.MetaStore]. The file that entries go to next is there
-// before the wal knows of it, so that a file that is not there is always a loss.
+// CommitState implements [types.MetaStore]. It creates the tail segment's file before it commits the list that
+// names it, so a listed file that is missing always means data loss and never a crash.
 func (m *walMeta) CommitState(s types.PersistentState) error {
 	return m.write(func() error {
 		if n := len(s.Segments); n > 0 && s.Segments[n-1].SealTime.IsZero() {
@@ -264,8 +258,8 @@ func (m *walMeta) SetStable(key, value []byte) error {
 	return m.write(func() error { return m.put(metadb.StableBucket, key, value) })
 }
 
-// write runs one write at a time, and none after one that has failed. The wal itself only
-// logs a failure to begin the next file.
+// write serializes writes, and rejects all of them after the first failure. raft-wal only logs a failure to
+// rotate to the next segment, and would keep writing.
 func (m *walMeta) write(do func() error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -275,7 +269,7 @@ func (m *walMeta) write(do func() error) error {
 	return m.failed
 }
 
-// withCause adds the first write that failed to an error of the wal.
+// withCause adds the first metadata write error, if there was one, to an error from raft-wal.
 func (m *walMeta) withCause(err error) error {
 	if err == nil {
 		return nil

@@ -1,10 +1,8 @@
 package storage
 
-// A wal answers as bbolt's store does, whatever is done to it, and keeps over a crash
-// what it has acknowledged, whichever call the crash is in and whatever of what was not
-// synced is lost (R10); a damaged or missing file is told, and not taken for the end
-// of the log (R15). Where the library is worked around, a control shows what it does
-// by itself: once one fails the workaround can go.
+// The WAL behaves like the bbolt store, and keeps every acknowledged write after a crash at any call (R10). A
+// corrupt or missing file is reported, not mistaken for the end of the log (R15). A control subtest shows the
+// raft-wal defect behind a workaround; when it fails, the workaround can be removed.
 
 import (
 	"errors"
@@ -25,7 +23,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// contentsOf are a store's entries, term and vote, as text.
+// contentsOf returns a store's entries, term and vote as text.
 func contentsOf(s raftStore) (string, error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -53,13 +51,13 @@ func contentsOf(s raftStore) (string, error) {
 	return b.String(), errors.Join(err1, err2)
 }
 
-// step is one thing that Raft does to its stores.
+// step is one operation that Raft performs on its stores.
 type step struct {
 	what string
 	do   func(raftStore) error
 }
 
-// nextStep draws a step that Raft could take after what a store holds.
+// nextStep draws a random operation that Raft could perform on s in its current state.
 func nextStep(draw func(what string, from, to uint64) uint64, s raftStore) (step, error) {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -67,7 +65,7 @@ func nextStep(draw func(what string, from, to uint64) uint64, s raftStore) (step
 		return step{}, err
 	}
 	appended := func(from uint64) step {
-		// Now and then an entry is as large as half a file, or larger than one.
+		// Some entries fill half a segment or more than a whole one.
 		size := int([]uint64{0, 1, 3, 20, 20, 20, 500, 1500}[draw("size", 0, 7)])
 		ls := entries(from, from+draw("more", 0, 5), size)
 		return step{fmt.Sprintf("append %d to %d", ls[0].Index, ls[len(ls)-1].Index), func(s raftStore) error { return s.StoreLogs(ls) }}
@@ -91,7 +89,7 @@ func nextStep(draw func(what string, from, to uint64) uint64, s raftStore) (step
 		}
 		gap := appended(last + 1 + draw("gap", 1, 20))
 		return step{gap.what + " after a gap", func(s raftStore) error {
-			if _, isBolt := s.(*raftboltdb.BoltStore); isBolt { // which would keep both sides of it
+			if _, isBolt := s.(*raftboltdb.BoltStore); isBolt { // bbolt would keep the entries before the gap
 				if err := s.DeleteRange(first, last); err != nil {
 					return err
 				}
@@ -142,7 +140,7 @@ func TestWALBehavesLikeBbolt(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.(*dirStore).raftStore.(*walStore).snapshots = nil // whatever gap there is, a snapshot covers it
+			s.(*dirStore).raftStore.(*walStore).snapshots = nil // allow gaps without a snapshot
 			if errA, errB := next.do(s), next.do(bolt); errA != nil || errB != nil {
 				t.Fatalf("%s: %v in the wal, %v in bbolt", next.what, errA, errB)
 			}
@@ -155,15 +153,15 @@ func TestWALBehavesLikeBbolt(t *testing.T) {
 	})
 }
 
-// smallFileSystem is the machine's file system with small files.
+// smallFileSystem is the real file system, but preallocates much less.
 func smallFileSystem() *fileSystem {
 	fsys := *osFileSystem
 	fsys.create = func(path string, size int64) error { return createSegment(path, size/256) }
 	return &fsys
 }
 
-// A crash in each call of a life that appends, fills files, compacts, resolves
-// conflicts, installs snapshots and votes.
+// The test crashes at each call of a workload that appends, rotates segments, compacts, resolves conflicts,
+// installs snapshots and votes.
 func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 	const steps = 60
 	crashes := 0
@@ -188,17 +186,17 @@ func TestWALKeepsWhatItAcknowledged(t *testing.T) {
 				t.Fatalf("crash in call %d (loss %d):\n   got %s\nbefore %s\n after %s", at, l, got, before, after)
 			}
 			last, err := s.LastIndex()
-			must(t, err, s.StoreLogs(entries(last+1, last+40, 20))) // beyond a file's end
+			must(t, err, s.StoreLogs(entries(last+1, last+40, 20))) // enough to rotate to a new segment
 			closeStore()
 		}
 	}
 	if crashes < 3*steps/step {
-		t.Errorf("%d crashes: this has shown nothing", crashes)
+		t.Errorf("only %d crashes, so the test checked too little", crashes)
 	}
 }
 
-// runUntilCrash takes steps until the crash, and returns what the log was before the step that
-// met it, and what it may be after it. The steps are the same each time.
+// runUntilCrash runs a fixed sequence of steps until d crashes. It returns the store's contents before the
+// interrupted step, and the other contents that the step may have left.
 func runUntilCrash(t *testing.T, d *crashFS, dir string, steps int) (before string, after []string) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -232,7 +230,7 @@ func runUntilCrash(t *testing.T, d *crashFS, dir string, steps int) (before stri
 			if !d.crashed {
 				t.Fatalf("%s: %v", next.what, stepErr)
 			}
-			// Before a gap everything goes first.
+			// An append after a gap first deletes the whole log, so the log may also be empty.
 			term := before[strings.LastIndex(before, "term"):]
 			return before, []string{done, term}
 		}
@@ -241,7 +239,7 @@ func runUntilCrash(t *testing.T, d *crashFS, dir string, steps int) (before stri
 	return before, nil
 }
 
-// failingMetaStore is a list of files that takes no change.
+// failingMetaStore rejects changes to the segment list once failing is set.
 type failingMetaStore struct {
 	metadb.BoltMetaDB
 	failing bool
@@ -254,8 +252,8 @@ func (m *failingMetaStore) CommitState(s types.PersistentState) error {
 	return m.BoltMetaDB.CommitState(s)
 }
 
-// crashWithFullSegment makes a wal whose process died when a file was full, before the next one was
-// listed, or inside the append that filled it.
+// crashWithFullSegment creates a WAL whose process died after filling a segment and before listing the next.
+// If inside is true, it died during the append that filled the segment.
 func crashWithFullSegment(t *testing.T, inside bool) (dir string, last uint64) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "n1")
@@ -273,7 +271,7 @@ func crashWithFullSegment(t *testing.T, inside bool) (dir string, last uint64) {
 	if !inside {
 		return dir, last
 	}
-	// The last batch loses its commit.
+	// Erase the last batch's commit frame.
 	path := filepath.Join(dir, walDir, "00000000000000000001-0000000000000000.wal")
 	raw, err := os.ReadFile(path)
 	must(t, err)
@@ -285,7 +283,6 @@ func crashWithFullSegment(t *testing.T, inside bool) (dir string, last uint64) {
 	return dir, last - 1
 }
 
-// zeroRange writes zeros into a part of a file.
 func zeroRange(path string, from, to int64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -295,8 +292,8 @@ func zeroRange(path string, from, to int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// The library takes no append any more after a crash when a file was full, or inside
-// the append that fills it: R10, for a node in that state never comes back.
+// raft-wal rejects all appends after a crash during or just after the append that fills a segment. Without
+// repair, such a node could never rejoin (R10).
 func TestAppendWorksAfterCrashAtSegmentEnd(t *testing.T) {
 	for name, inside := range map[string]bool{"after the append": false, "inside the append": true} {
 		t.Run(name, func(t *testing.T) {
@@ -319,7 +316,7 @@ func TestAppendWorksAfterCrashAtSegmentEnd(t *testing.T) {
 			last, err := w.LastIndex()
 			must(t, err)
 			if err := w.StoreLog(testEntry(last+1, 20)); !errors.Is(err, wal.ErrSealed) {
-				t.Errorf("the library appends (%v): it shows no defect any more", err)
+				t.Errorf("got %v, want ErrSealed; if raft-wal has fixed this, the workaround can be removed", err)
 			}
 		})
 	}
@@ -338,8 +335,8 @@ func checkEntries(s raft.LogStore, from, to uint64) error {
 	return nil
 }
 
-// A snapshot that arrives a second time, late, must not cost what was acknowledged
-// after the first: Raft deletes the whole log of a store that calls itself monotonic.
+// Raft deletes the whole log of a monotonic store when it installs a snapshot, so a delayed duplicate snapshot
+// would lose acknowledged entries.
 func TestWALIsNotMonotonic(t *testing.T) {
 	s, _ := mustOpen(t, inWAL(filepath.Join(t.TempDir(), "n1")))
 	for _, l := range []any{s.raftStore, s} {
@@ -349,15 +346,14 @@ func TestWALIsNotMonotonic(t *testing.T) {
 	}
 }
 
-// An entry that does not follow on the log is taken where a snapshot stands for what
-// is between, as after a crash between a snapshot's installation and the deletion of
-// what it replaces; and refused where none does.
+// An append that leaves a gap is accepted only if a snapshot covers the gap. That happens after a crash
+// between installing a snapshot and deleting the entries that it replaces.
 func TestGapNeedsASnapshot(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "n1")
 	s, closeStore := mustOpen(t, inWAL(dir))
 	must(t, s.StoreLogs(entries(1, 10, 20)))
 	if err := s.StoreLogs(entries(21, 30, 20)); err == nil {
-		t.Fatal("a gap that nothing covers was taken")
+		t.Fatal("a gap without a snapshot was accepted")
 	}
 	must(t, checkEntries(s, 1, 10))
 	snapshotAt(t, dir, 20)
@@ -368,7 +364,6 @@ func TestGapNeedsASnapshot(t *testing.T) {
 	closeStore()
 }
 
-// What is damaged or gone is told by name; what a crash can have left is not.
 func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
 	file := func(dir string, n int) string {
 		all, _ := filepath.Glob(filepath.Join(dir, walDir, "*.wal"))
@@ -384,21 +379,21 @@ func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
 		return errors.Join(err, os.WriteFile(path, raw, 0o600))
 	}
 	for name, corrupt := range map[string]func(dir string) error{
-		"a bit in the first file":   func(dir string) error { return flip(file(dir, 0), 300) },
-		"a bit in the last file":    func(dir string) error { return flip(last(dir), 60) },
-		"a bit in a frame's length": func(dir string) error { return flip(last(dir), 32+4) },
-		"a bit in a frame's kind":   func(dir string) error { return flip(last(dir), 32) },
-		"zeros in the last file":    func(dir string) error { return zeroRange(last(dir), 40, 100) },
-		"the last file is gone":     func(dir string) error { return os.Remove(last(dir)) },
-		"the first file is gone":    func(dir string) error { return os.Remove(file(dir, 0)) },
-		"the first file is cut":     func(dir string) error { return os.Truncate(file(dir, 0), 500) },
-		"the list is gone":          func(dir string) error { return os.Remove(filepath.Join(dir, walDir, metadb.FileName)) },
-		"the list is cut":           func(dir string) error { return os.Truncate(filepath.Join(dir, walDir, metadb.FileName), 9000) },
-		"the list is empty":         func(dir string) error { return os.Truncate(filepath.Join(dir, walDir, metadb.FileName), 0) },
-		"the list is some other file": func(dir string) error {
+		"a bit in the first file":        func(dir string) error { return flip(file(dir, 0), 300) },
+		"a bit in the last file":         func(dir string) error { return flip(last(dir), 60) },
+		"a bit in a frame's length":      func(dir string) error { return flip(last(dir), 32+4) },
+		"a bit in a frame's kind":        func(dir string) error { return flip(last(dir), 32) },
+		"zeros in the last file":         func(dir string) error { return zeroRange(last(dir), 40, 100) },
+		"the last file is missing":       func(dir string) error { return os.Remove(last(dir)) },
+		"the first file is missing":      func(dir string) error { return os.Remove(file(dir, 0)) },
+		"the first file is truncated":    func(dir string) error { return os.Truncate(file(dir, 0), 500) },
+		"the metadata file is missing":   func(dir string) error { return os.Remove(filepath.Join(dir, walDir, metadb.FileName)) },
+		"the metadata file is truncated": func(dir string) error { return os.Truncate(filepath.Join(dir, walDir, metadb.FileName), 9000) },
+		"the metadata file is empty":     func(dir string) error { return os.Truncate(filepath.Join(dir, walDir, metadb.FileName), 0) },
+		"the metadata file is some other file": func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, walDir, metadb.FileName), []byte("hello"), 0o600)
 		},
-		"two files have changed names": func(dir string) error {
+		"two files are swapped": func(dir string) error {
 			a, b := file(dir, 0), file(dir, 1)
 			return errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b))
 		},
@@ -406,7 +401,7 @@ func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "n1")
 			s, closeStore := mustOpen(t, inWAL(dir))
-			for i := uint64(1); i <= 110; i++ { // ten of them in the last file, which begins with 101
+			for i := uint64(1); i <= 110; i++ { // the last segment holds entries 101 to 110
 				must(t, s.StoreLog(testEntry(i, 20)))
 			}
 			closeStore()
@@ -418,7 +413,8 @@ func TestWALCorruptionErrorNamesTheFile(t *testing.T) {
 	}
 }
 
-// Blocks of zeros are passed over at once, and belong to the batch that they lie in.
+// skipZeros must add the blocks that it skips to the checksum, or a valid batch after the corruption would go
+// unnoticed.
 func TestCorruptionBeforeZeroFilledEntryIsDetected(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "n1")
 	f := Dir{dir: dir, kind: WAL, segment: 128 << 10}
@@ -429,14 +425,12 @@ func TestCorruptionBeforeZeroFilledEntryIsDetected(t *testing.T) {
 	_, err := f.Inspect()
 	must(t, err)
 	path := filepath.Join(dir, walDir, "00000000000000000001-0000000000000000.wal")
-	must(t, zeroRange(path, segmentHeader, segmentHeader+1)) // the kind of the first frame
+	must(t, zeroRange(path, segmentHeader, segmentHeader+1)) // the first frame's type
 	if _, err := f.Inspect(); !errors.Is(err, ErrCorruptDir) {
 		t.Errorf("got %v, want ErrCorruptDir", err)
 	}
 }
 
-// Every append of a wal is synced before it is acknowledged, and its file is written
-// nowhere else.
 func TestEveryAppendOfAWALIsSynced(t *testing.T) {
 	d := newCrashFS(t, 0)
 	f := inWAL(filepath.Join(t.TempDir(), "n1"))
@@ -454,8 +448,8 @@ func TestEveryAppendOfAWALIsSynced(t *testing.T) {
 	}
 }
 
-// A conflict ends a file of the wal however little it holds, and a disk would soon be
-// full of what was allocated for more.
+// A conflict seals the tail segment however little it holds. Unless its preallocated space is freed, conflicts
+// would soon fill the disk.
 func TestLogConflictsDoNotWasteSpace(t *testing.T) {
 	f := Dir{dir: filepath.Join(t.TempDir(), "n1"), kind: WAL}
 	s, closeStore := mustOpen(t, f)

@@ -9,20 +9,20 @@ import (
 )
 
 const (
-	// zerosAhead is how far a file is written beyond an append: some 500 lone transactions.
+	// zerosAhead is how many zeros are written past an append: enough for about 500 unbatched transactions.
 	zerosAhead = 256 << 10
-	// largeAppend is the size from which writing each byte twice costs more than it saves.
+	// largeAppend is the append size from which writing zeros first costs more than it saves.
 	largeAppend = zerosAhead / 8
 )
 
-// appendFile is a file of the wal whose syncs have nothing to write but the append.
+// appendFile is a segment file whose syncs write only data, and no file system metadata.
 //
-// A file system notes which allocated blocks were never written. An append to such a block changes
-// that note, for which the sync has to write once more, or commit the journal. So zeros are written
-// ahead, for many appends at once. That changes no byte: all behind the last append is zeros.
+// The file system marks preallocated blocks as unwritten. The first write to such a block changes that mark,
+// which costs the sync an extra write or a journal commit. appendFile pays that once for many appends by
+// writing zeros ahead of them. The content does not change, because those blocks already read as zeros.
 type appendFile struct {
 	*os.File
-	written int64 // up to where; the wal has one writer
+	written int64 // the end of the written blocks; the WAL has only one writer
 }
 
 func newAppendFile(f *os.File) types.WritableFile { return &appendFile{File: f} }
@@ -42,15 +42,15 @@ func (f *appendFile) WriteAt(p []byte, at int64) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	f.written = min(end+zerosAhead, info.Size()) // what is not allocated may not be had
+	f.written = min(end+zerosAhead, info.Size()) // growing the file could fail on a full disk
 	_, err = f.File.WriteAt(make([]byte, f.written-end), end)
 	return n, err
 }
 
-// Sync makes the content durable, with all that is needed to read it, but not the file's times.
+// Sync calls fdatasync, which skips metadata that is not needed to read the data, such as timestamps.
 func (f *appendFile) Sync() error {
 	for {
-		switch err := syscall.Fdatasync(int(f.Fd())); { //nolint:gosec // a descriptor
+		switch err := syscall.Fdatasync(int(f.Fd())); {
 		case err == nil:
 			return nil
 		case !errors.Is(err, syscall.EINTR):

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// The zeros that are written ahead change neither a byte of a file nor its size: in one that is
-// allocated, at its end, and in one that grows; also where it is opened again.
+// The cases are a file that grows, one whose preallocated space runs out, and one with plenty. Each is also
+// reopened.
 func TestZeroFillKeepsContentAndSize(t *testing.T) {
 	for _, allocated := range []int{0, zerosAhead + 1000, 8 * zerosAhead} {
 		path := filepath.Join(t.TempDir(), "file")
@@ -41,7 +41,7 @@ func TestZeroFillKeepsContentAndSize(t *testing.T) {
 	}
 }
 
-// The system is asked for each sync, and what it refuses is told.
+// A pipe cannot be synced, so this shows that Sync makes the system call and returns its error.
 func TestAppendFileReportsSyncError(t *testing.T) {
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -8,5 +8,5 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// newAppendFile is the file as it is: only on Linux are its blocks allocated in advance.
+// newAppendFile returns f unchanged, because segments are preallocated only on Linux.
 func newAppendFile(f *os.File) types.WritableFile { return f }

@@ -12,19 +12,18 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// fileSystem has the calls that change a directory. Tests crash between them.
+// fileSystem holds the operations that modify a data directory, so that tests can inject crashes.
 type fileSystem struct {
 	mkdir   func(path string) error
 	rename  func(from, to string) error
-	remove  func(path string) error // with all that is in it, and where there is nothing
+	remove  func(path string) error // like os.RemoveAll
 	syncDir func(path string) error
 	// syncFile and dropCache deal with the writes of an earlier process: see [Dir.Sync].
 	syncFile  func(path string) error
 	dropCache func(path string) error
-	// create makes a file of zeros with so many bytes allocated, where the file system can
-	// do that. The file is durable, but not yet its name.
+	// create creates a file, preallocated to size if possible. It syncs the file but not its directory.
 	create func(path string, size int64) error
-	// file is a file of the wal, opened for writing.
+	// file wraps a segment file that is open for writing.
 	file func(*os.File) types.WritableFile
 }
 
@@ -46,9 +45,8 @@ func (d Dir) fileSystem() *fileSystem {
 	return d.fs
 }
 
-// createZeros makes a file of zeros. The file is durable, but not yet its name. Where the
-// file system can't allocate blocks in advance the error wraps errors.ErrUnsupported, and
-// there is no file.
+// createZeros creates a preallocated file of zeros. It syncs the file but not its directory. If the file
+// system cannot preallocate, it leaves no file and returns an error that wraps errors.ErrUnsupported.
 func createZeros(path string, size int64) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
@@ -64,7 +62,7 @@ func createZeros(path string, size int64) error {
 	return nil
 }
 
-// createSegment is createZeros, or an empty file where blocks can't be allocated.
+// createSegment is like createZeros, but falls back to an empty file if preallocation is unsupported.
 func createSegment(path string, size int64) error {
 	err := createZeros(path, size)
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -73,10 +71,10 @@ func createSegment(path string, size int64) error {
 	return err
 }
 
-// segments is the directory of a wal, as the library sees it.
+// segments manages the WAL's segment files. It is the [types.VFS] that raft-wal uses.
 type segments struct {
 	dir  string
-	size int // of a file
+	size int // the size at which a segment is sealed
 	fs   *fileSystem
 	tail *tailPosition
 }
@@ -85,17 +83,15 @@ func (d Dir) segments() segments {
 	return segments{dir: d.path(walDir), size: d.segmentSize(), fs: d.fileSystem(), tail: new(tailPosition)}
 }
 
-// Files that begin with spare are ready to become part of the wal. They are what the log
-// can grow by when the disk is full.
+// Spare files are preallocated segments that let the log grow when the disk is full. Each is created as
+// spareNew and then renamed, so a file with sparePrefix is always complete.
 const (
 	sparePrefix = "spare-"
 	spareNew    = "spare.new"
-	// maxSpares bounds how many there are.
-	maxSpares = 1 << 10
+	maxSpares   = 1 << 10
 )
 
-// ensure makes a file for entries, out of a spare one if there is any. It does nothing if the
-// file exists.
+// ensure creates a segment file unless it exists. It uses a spare file if there is one.
 func (s segments) ensure(name string) error {
 	path := filepath.Join(s.dir, name)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -128,7 +124,7 @@ func (s segments) spares() (paths []string, err error) {
 	return paths, err
 }
 
-// reserve makes spare files for at least so many bytes.
+// reserve creates spare files until they can hold the given number of bytes, or there are maxSpares.
 func (s segments) reserve(bytes int64) error {
 	spares, err := s.spares()
 	if err != nil {
@@ -171,7 +167,7 @@ func (s segments) ListDir(dir string) ([]string, error) {
 	return names, nil
 }
 
-// Create implements [types.VFS]. The file is there: see walMeta.
+// Create implements [types.VFS]. walMeta.CommitState has already created the file.
 func (s segments) Create(dir, name string, _ uint64) (types.WritableFile, error) {
 	return s.OpenWriter(dir, name)
 }
@@ -185,14 +181,14 @@ func (s segments) OpenWriter(dir, name string) (types.WritableFile, error) {
 	return &segmentFile{WritableFile: s.fs.file(f), name: name, tail: s.tail}, nil
 }
 
-// tailPosition is how far the file is written that is appended to.
+// tailPosition is the end of the most recent write to a segment.
 type tailPosition struct {
 	mu   sync.Mutex
 	name string // guarded by mu
 	end  int64  // guarded by mu
 }
 
-// segmentFile notes how far it is written.
+// segmentFile records the end of each write, for trim.
 type segmentFile struct {
 	types.WritableFile
 	name string
@@ -208,13 +204,13 @@ func (f *segmentFile) WriteAt(p []byte, at int64) (int, error) {
 	return n, err
 }
 
-// trim frees what was allocated for a complete file and not used. A conflict completes a
-// file however little it holds.
+// trim frees the unused preallocated space of a sealed segment. That can be most of it, because deleting
+// conflicting entries seals the tail segment however little it holds.
 func (s segments) trim(name string) {
 	s.tail.mu.Lock()
 	defer s.tail.mu.Unlock()
-	if s.tail.name == name { // its index, which ends it, is what was written last
-		_ = os.Truncate(filepath.Join(s.dir, name), s.tail.end) // else it goes when the log is compacted
+	if s.tail.name == name { // the last write was the index, which ends the segment
+		_ = os.Truncate(filepath.Join(s.dir, name), s.tail.end) // on failure, compaction frees the space later
 		s.tail.name = ""
 	}
 }

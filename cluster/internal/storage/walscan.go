@@ -20,10 +20,9 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The format of the wal's files, as its README describes it: a header, then frames. A batch
-// is what was written between two syncs: a frame for each entry, perhaps one with the index
-// of the file, and one that commits, with a checksum of the batch. The first batch includes
-// the header.
+// A segment file, as raft-wal's README describes it, is a header followed by frames. A batch is what is
+// written between two syncs: one frame for each entry, an index frame if the batch seals the segment, and a
+// commit frame with the batch's checksum. The first batch includes the header.
 const (
 	segmentMagic  = 0x58eb6b0d // and version 0
 	segmentHeader = 32
@@ -36,20 +35,20 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// segmentScan is what a file of the wal holds, up to the last complete batch.
+// segmentScan describes a segment up to its last complete batch.
 type segmentScan struct {
-	end     int64  // of the last whole batch
-	entries uint64 // in the whole batches
-	index   uint64 // where the index begins; 0 where no whole batch has one
-	torn    bool   // something follows that is not a whole batch
+	end     int64  // the offset after the last complete batch
+	entries uint64 // the number of entries in complete batches
+	index   uint64 // the offset of the index, or 0 if no complete batch has one
+	torn    bool   // an incomplete batch follows
 }
 
-// errCorruptSegment: a batch is incomplete, and a complete one follows. No crash leaves that,
-// since each batch is synced before the next is written.
+// errCorruptSegment reports damage that a crash cannot cause, such as a valid batch after an invalid one. Each
+// batch is synced before the next is written, so a crash can tear only the last.
 var errCorruptSegment = errors.New("the file is corrupt")
 
-// scanSegment reads and checks a whole file of the wal. The library checks the last batch
-// alone, and takes what it can't read for the end of the log.
+// scanSegment verifies every batch of a segment. raft-wal verifies only the last batch, and treats anything
+// that it cannot read as the end of the log.
 func scanSegment(file io.ReaderAt, size int64, info types.SegmentInfo) (segmentScan, error) {
 	var s segmentScan
 	in := &segmentReader{file: bufio.NewReaderSize(io.NewSectionReader(file, 0, size), 1<<18), rest: size}
@@ -58,7 +57,7 @@ func scanSegment(file io.ReaderAt, size int64, info types.SegmentInfo) (segmentS
 		return s, ignoreNoFrame(err)
 	}
 	sawBadBatch := false
-	var pending segmentScan // with the batch under way
+	var pending segmentScan // s plus the batch being read
 	for {
 		kind, payload, err := in.frame()
 		switch {
@@ -96,17 +95,17 @@ func checkSegmentHeader(header []byte, info types.SegmentInfo) error {
 	return nil
 }
 
-// segmentReader reads frames, and keeps the checksum of the present batch.
+// segmentReader reads frames and computes the checksum of the current batch.
 type segmentReader struct {
 	file *bufio.Reader
 	rest int64 // bytes to the end of the file
 	at   int64
 	sum  uint32
-	// checksumOK reports whether the batch that was committed last is what was written.
+	// checksumOK reports whether the last commit frame matched its batch.
 	checksumOK bool
 }
 
-// errNoFrame: what follows is no frame. All zeros are none.
+// errNoFrame means that the next bytes are not a frame: they are zeros, garbage or the end of the file.
 var errNoFrame = errors.New("no frame")
 
 func ignoreNoFrame(err error) error {
@@ -148,13 +147,13 @@ func (b *segmentReader) frame() (kind byte, payload uint32, err error) {
 		if padded+frameHeader > b.rest {
 			return 0, 0, errNoFrame
 		}
-		return kind, uint32(padded), b.skip(frameHeader + padded) //nolint:gosec // below the file's size
+		return kind, uint32(padded), b.skip(frameHeader + padded)
 	default:
 		return 0, 0, errNoFrame
 	}
 }
 
-// skip reads so many bytes for their checksum.
+// skip discards n bytes after adding them to the checksum.
 func (b *segmentReader) skip(n int64) error {
 	buf := make([]byte, min(n, 1<<16))
 	for n > 0 {
@@ -167,12 +166,12 @@ func (b *segmentReader) skip(n int64) error {
 	return nil
 }
 
-// readRest reads what follows the last frame. torn reports whether anything but zeros
-// follows after end. It fails if there is a complete batch.
+// readRest scans the bytes after the last readable frame. torn reports whether there is any data after offset
+// end. It returns errCorruptSegment if it finds a complete batch.
 func (b *segmentReader) readRest(end int64) (torn bool, err error) {
 	torn = b.at > end && b.at > segmentHeader
 	var word [frameHeader]byte
-	committed := false // a commit was passed, so that a batch may begin
+	committed := false // a commit frame has been seen, so b.sum covers a possible batch
 	b.sum = 0
 	for {
 		if err := b.skipZeros(); err != nil {
@@ -197,13 +196,12 @@ func (b *segmentReader) readRest(end int64) (torn bool, err error) {
 	}
 }
 
-// sectorSize is the least that a disk writes as a whole.
+// sectorSize is the unit that a disk writes atomically.
 const sectorSize = 512
 
-// checkTorn reads what follows the last complete batch, and fails if no crash can have left
-// it. A crash within an append leaves some of its sectors unwritten, and they are all zeros
-// then. If no sector is, and the last frame commits, the whole batch was written, and
-// perhaps acknowledged.
+// checkTorn verifies that the data after the last complete batch could be a torn write. A crash during an
+// append leaves some sectors unwritten, and those read as zeros. If no sector is zero and the data ends in a
+// commit frame, the batch was fully written and may have been acknowledged, so it is corrupt.
 func checkTorn(file io.Reader, from int64) error {
 	rest, err := io.ReadAll(file)
 	if err != nil {
@@ -229,11 +227,10 @@ func checkTorn(file io.Reader, from int64) error {
 	return nil
 }
 
-// zeroBlock is a block of zeros.
 var zeroBlock [1 << 12]byte
 
-// skipZeros skips blocks of zeros, which most of a file is. Word by word that takes ten
-// times as long.
+// skipZeros skips whole blocks of zeros, which make up most of a preallocated file. Reading them word by word
+// takes ten times as long.
 func (b *segmentReader) skipZeros() error {
 	for b.at%int64(len(zeroBlock)) == 0 {
 		block, err := b.file.Peek(len(zeroBlock))
@@ -252,7 +249,7 @@ func (b *segmentReader) skipZeros() error {
 	return nil
 }
 
-// inspectWAL reads and checks every file of a wal.
+// inspectWAL verifies a WAL's metadata and every segment, and changes nothing.
 func inspectWAL(dir string) (found logSummary, err error) {
 	path := filepath.Join(dir, metadb.FileName)
 	state, end, found, err := inspectMeta(path)
@@ -282,12 +279,12 @@ func inspectWAL(dir string) (found logSummary, err error) {
 	return found, nil
 }
 
-// isComplete reports whether a complete file has all its entries and its index.
+// isComplete reports whether a sealed segment has all the entries and the index that info lists.
 func (s segmentScan) isComplete(info types.SegmentInfo) bool {
 	return info.BaseIndex+s.entries > info.MaxIndex && s.index == info.IndexStart && s.index > 0
 }
 
-// inspectMeta reads the list of files, the noted end of the log, and the term and vote.
+// inspectMeta reads the segment list, the term and vote, and the last index that Close recorded (or 0).
 func inspectMeta(path string) (state types.PersistentState, end uint64, found logSummary, err error) {
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
 		return state, 0, found, errors.Join(fmt.Errorf("%w: %s is missing", ErrCorruptDir, path), err)
@@ -323,7 +320,7 @@ func inspectMeta(path string) (state types.PersistentState, end uint64, found lo
 	return state, end, found, err
 }
 
-// scanFile scans one file of a wal.
+// scanFile opens a segment and calls scanSegment.
 func scanFile(dir string, info types.SegmentInfo) (s segmentScan, err error) {
 	path := filepath.Join(dir, segment.FileName(info))
 	file, err := os.Open(path)
@@ -333,7 +330,7 @@ func scanFile(dir string, info types.SegmentInfo) (s segmentScan, err error) {
 	if err != nil {
 		return s, err
 	}
-	defer file.Close() //nolint:errcheck // it was only read
+	defer file.Close()
 	stat, err := file.Stat()
 	if err != nil {
 		return s, err
@@ -345,10 +342,10 @@ func scanFile(dir string, info types.SegmentInfo) (s segmentScan, err error) {
 	return s, err
 }
 
-// repair completes what a crash has interrupted, which the library does not do. If the
-// crash came after an append that filled the last file, or within it, the wal would refuse
-// every append for ever. And it would leave the remains of an incomplete append behind the
-// next ones.
+// repair does two steps of crash recovery that raft-wal omits. It zeroes a torn append, whose remains could
+// otherwise follow later appends. And if the tail segment is sealed on disk but not in the segment list, it
+// completes the rotation. Without these, raft-wal rejects every append after a crash during or just after the
+// append that fills a segment.
 func (m *walMeta) repair(dir string) error {
 	state, err := m.Load(dir)
 	if err != nil {
@@ -374,7 +371,7 @@ func (m *walMeta) repair(dir string) error {
 	tail.SealTime, tail.IndexStart, tail.MaxIndex = time.Now(), s.index, tail.BaseIndex+s.entries-1
 	next := types.SegmentInfo{
 		ID: state.NextSegmentID, BaseIndex: tail.MaxIndex + 1, MinIndex: tail.MaxIndex + 1,
-		SizeLimit: uint32(m.segments.size), Codec: tail.Codec, CreateTime: time.Now(), //nolint:gosec // a constant
+		SizeLimit: uint32(m.segments.size), Codec: tail.Codec, CreateTime: time.Now(),
 	}
 	state.NextSegmentID++
 	state.Segments = append(state.Segments, next)
@@ -387,7 +384,7 @@ func (s segments) zeroFrom(name string, from int64) error {
 	if err != nil {
 		return err
 	}
-	defer file.Close() //nolint:errcheck // it is synced
+	defer file.Close()
 	buf := make([]byte, 1<<16)
 	for {
 		n, err := file.ReadAt(buf, from)

@@ -12,21 +12,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// watermarkFile records how far the node had come, outside the files that hold its log and vote.
-// Checksums cannot reveal that one of those was cut short or replaced by an older copy, and the node
-// would then help to elect a leader that lacks committed entries.
+// watermarkFile records the node's progress outside the files that hold its log and vote. Checksums cannot
+// reveal that one of those was truncated or replaced by an older copy, and the node could then help to elect a
+// leader that lacks committed entries.
 //
-// The watermark is never ahead of the synced state. It rises after a write, without a sync of its
-// own, and it falls, with a sync, before a write that removes entries. So it is exact after the
-// process is killed, and may be some seconds old after a power cut. If it is missing or unreadable,
-// nothing is checked.
+// The watermark is never ahead of the synced state. It is raised after a write, without a sync, and lowered,
+// with a sync, before a write that removes entries. So it is exact after the process is killed, and may be a
+// few seconds old after a power cut. If it is missing or unreadable, nothing is checked.
 const watermarkFile = "watermark"
 
-// progress is what a node must not forget.
+// progress summarizes the durable Raft state that a node must never lose.
 type progress struct {
 	term     uint64
-	voteTerm uint64 // in which it voted last
-	index    uint64 // of the last entry in the log or in a snapshot
+	voteTerm uint64 // the term of the latest vote
+	index    uint64 // the last index in the log or in a snapshot
 }
 
 const progressBytes = 3 * 8
@@ -46,7 +45,7 @@ func (p *progress) field(key []byte) *uint64 {
 	return nil
 }
 
-// behind reports whether p lacks anything that other has.
+// behind reports whether any field of p is lower than in other.
 func (p progress) behind(other progress) bool {
 	return p.term < other.term || p.voteTerm < other.voteTerm || p.index < other.index
 }
@@ -94,7 +93,7 @@ func (d Dir) openWatermark(log raftStore) (_ *watermark, err error) {
 		return nil, err
 	}
 	found.index = max(found.index, w.snapshot)
-	// The only error here is that of a key that was never set: Inspect has read both.
+	// Inspect has verified both values, so an error only means that the key was never set.
 	found.term, _ = log.GetUint64(KeyCurrentTerm)
 	found.voteTerm, _ = log.GetUint64(KeyLastVoteTerm)
 	w.file, err = os.OpenFile(d.path(watermarkFile), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -104,7 +103,7 @@ func (d Dir) openWatermark(log raftStore) (_ *watermark, err error) {
 		return nil, err
 	}
 	if found.rolledBack(w.at) && exists(d.path(IdentityFile)) {
-		return w, nil // a recovery is reading the directory, and no node may start in it if that is declined
+		return w, nil // keep the evidence: a recovery is reading the directory, and may yet be declined
 	}
 	_ = w.file.Truncate(progressBytes + crc32.Size) // a file of another size would stay unreadable
 	if err := w.update(func(p *progress) { *p = found }); err != nil {
@@ -113,7 +112,7 @@ func (d Dir) openWatermark(log raftStore) (_ *watermark, err error) {
 	return w, nil
 }
 
-// update changes the watermark. It can only fail if the watermark falls.
+// update changes the watermark. It syncs, and can fail, only if the change lowers it.
 func (w *watermark) update(change func(*progress)) error {
 	if w == nil {
 		return nil
@@ -130,7 +129,7 @@ func (w *watermark) update(change func(*progress)) error {
 	}
 	_, err := w.file.WriteAt(binary.BigEndian.AppendUint32(raw, crc32.Checksum(raw, castagnoli)), 0)
 	if !w.at.behind(before) {
-		return nil // if the write failed, the old watermark is still true
+		return nil // if the write failed, the old watermark is still a valid lower bound
 	}
 	if err != nil {
 		err = w.file.Truncate(0) // this needs no free space
@@ -146,7 +145,7 @@ func (w *watermark) close() error {
 	if w == nil {
 		return nil
 	}
-	_ = w.file.Sync() // as in update
+	_ = w.file.Sync() // a stale watermark is still a valid lower bound
 	return w.file.Close()
 }
 
@@ -174,7 +173,7 @@ func (o *dirStore) DeleteRange(from, to uint64) error {
 	return o.raftStore.DeleteRange(from, to)
 }
 
-// SetUint64 implements [raft.StableStore]. A term falls when an interrupted bootstrap is repeated.
+// SetUint64 implements [raft.StableStore]. The term can decrease when an interrupted bootstrap is repeated.
 func (o *dirStore) SetUint64(key []byte, value uint64) error {
 	set := func(to func(old uint64) uint64) error {
 		return o.mark.update(func(p *progress) {

@@ -74,7 +74,7 @@ func TestWatermarkFollowsWhatRaftRemoves(t *testing.T) {
 	removals := map[string]func(Store) error{
 		"conflicting entries":     func(s Store) error { return s.DeleteRange(8, 10) },
 		"a compacted log":         func(s Store) error { return errors.Join(takeSnapshot(s, 10), s.DeleteRange(1, 10)) },
-		"an overruled log":        func(s Store) error { return errors.Join(takeSnapshot(s, 20), s.DeleteRange(1, 10)) },
+		"a superseded log":        func(s Store) error { return errors.Join(takeSnapshot(s, 20), s.DeleteRange(1, 10)) },
 		"an unfinished bootstrap": func(s Store) error { return s.SetUint64(KeyCurrentTerm, 0) },
 	}
 	onBothLogStores(t, func(t *testing.T, kind LogStore) {
@@ -85,8 +85,8 @@ func TestWatermarkFollowsWhatRaftRemoves(t *testing.T) {
 			if isRolledBack(t, killedCopy(t, f)) {
 				t.Errorf("%s: the directory is refused", name)
 			}
-			if name == "an overruled log" {
-				continue // its snapshot comes before the watermark changes
+			if name == "a superseded log" {
+				continue // the snapshot is written before the watermark changes
 			}
 			if copyWatermark(t, f, before); isRolledBack(t, before) {
 				t.Errorf("%s: the directory is refused after a crash just before the removal", name)

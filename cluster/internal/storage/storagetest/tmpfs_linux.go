@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Tmpfs mounts a file system of so many bytes until the test ends.
+// Tmpfs mounts a tmpfs of the given size until the test ends, and returns its path.
 func Tmpfs(t *testing.T, bytes int) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -16,7 +16,7 @@ func Tmpfs(t *testing.T, bytes int) string {
 	}
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", bytes)); err != nil {
-		t.Skipf("this kernel lets no tmpfs be mounted: %v", err)
+		t.Skipf("cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, 0); err != nil {
