@@ -12,10 +12,10 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// register is the state of one txid: undecided, and then one decision for ever.
+// register is the state of one txid: undecided at first, and then one permanent decision.
 type register = Answer
 
-// model is a register that is written once, by whoever gets there first.
+// model is a write-once register in which the first write wins.
 var model = (&porcupine.NondeterministicModel{
 	Init: func() []any { return []any{Undecided} },
 	Step: func(state, input, output any) []any {
@@ -33,8 +33,8 @@ var model = (&porcupine.NondeterministicModel{
 	DescribeOperationMetadata: func(m any) string { return m.(string) },
 }).ToModel()
 
-// step is what may have become of a register over a call with an answer; nothing
-// where the answer cannot have been true of it.
+// step returns the possible states of a register after a call with the given answer. It returns none if that
+// answer is impossible in state r.
 func step(r register, k Kind, a Answer) []register {
 	switch {
 	case a == Unknown && r == Undecided && k == Run:
@@ -51,7 +51,7 @@ func step(r register, k Kind, a Answer) []register {
 	}
 }
 
-// Violation is a transaction of which not everything that was told can be true.
+// Violation is a transaction whose operations are not linearizable.
 type Violation struct {
 	TxID string
 	Ops  []Op
@@ -65,9 +65,8 @@ func (v Violation) Error() string {
 	return s
 }
 
-// Check returns the transactions whose calls no order explains in which each took
-// effect at one moment between its call and its return, and the first decision
-// stood. It takes some microseconds a transaction.
+// Check returns the transactions whose operations are not linearizable. It takes a few microseconds for each
+// transaction.
 func Check(ops []Op) []Violation {
 	var found []Violation
 	for _, part := range byTransaction(ops) {
@@ -90,20 +89,17 @@ func operations(ops []Op) []porcupine.Operation {
 	return list
 }
 
-// Visualize writes a page that shows the calls of a violation in time, and how far
-// an order of them goes.
+// Visualize writes an HTML page with a timeline of the calls and their longest partial linearizations.
 func (v Violation) Visualize(w io.Writer) error {
 	_, info := porcupine.CheckOperationsVerbose(model, operations(v.Ops), 0)
 	return porcupine.Visualize(model, info, w)
 }
 
-// maxPages bounds how many violations are drawn: one shows what went wrong, and a
-// run that went wrong badly must not fill the disk.
+// maxPages limits the number of visualizations, so that a run with many violations does not fill the disk.
 const maxPages = 10
 
-// Save leaves a history that was found wrong in a directory, which it makes: all
-// calls as history.jsonl, a page a violation, and how to play it again in
-// replay.txt.
+// Save creates dir and writes a failed history to it: all calls in history.jsonl, an HTML page for each of the
+// first violations, and the command that reproduces the run in replay.txt.
 func Save(dir, replay string, ops []Op, found []Violation) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -118,7 +114,7 @@ func Save(dir, replay string, ops []Op, found []Violation) error {
 	return errors.Join(errs...)
 }
 
-// write puts one call a line.
+// write writes one JSON object per line.
 func write(w io.Writer, ops []Op) error {
 	e := json.NewEncoder(w)
 	for _, o := range ops {

@@ -1,10 +1,8 @@
-// Package linearizability keeps what clients asked of a cluster, what they were told, and
-// what was found at nodes and participants, and judges whether all of it can be
-// true of one register a txid that is written once (rule R1).
+// Package linearizability records the calls that clients make to a cluster, the responses, and the states
+// observed at nodes and participants. It uses Porcupine to check that this history is linearizable when each
+// txid is modelled as a write-once register: the first decision wins and never changes (R1).
 //
-// It owns one format, which the simulation, the chaos runs and the bank share, and
-// the model by which porcupine judges it. It refuses to know how the answers were
-// come by: it reaches no cluster.
+// The simulator, the chaos runs and the bank test share it. It never contacts a cluster itself.
 package linearizability
 
 import (
@@ -15,25 +13,25 @@ import (
 	"time"
 )
 
-// Kind says what was asked.
+// Kind is the type of an operation.
 type Kind string
 
-// The kinds.
+// The kinds of operation.
 const (
-	// Run submits or commits a transaction: the cluster may decide it meanwhile. A
-	// client that begins a transaction and later ends it makes one Run of all that.
+	// Run submits or commits a transaction, which the cluster may decide either way during the call. All steps
+	// of an interactive transaction can be recorded as one Run.
 	Run Kind = "run"
-	// Abort asks for an abort.
+	// Abort requests an abort.
 	Abort Kind = "abort"
-	// Inquire asks for an outcome that will stand: what is not known is aborted, and
-	// an undecided transaction was undecided at some moment of the call.
+	// Inquire requests a final outcome, which aborts an unknown txid. An Undecided response means that the
+	// transaction was undecided at some moment during the call.
 	Inquire Kind = "inquire"
-	// Observe reads a node's or a participant's own state, which may be behind: only
-	// a decision that it shows says something.
+	// Observe reads the local state of a node or participant. That state may be stale, so only an observed
+	// decision constrains the history.
 	Observe Kind = "observe"
 )
 
-// Answer is what was told or found.
+// Answer is the response to an operation, or the state that it observed.
 type Answer string
 
 // The answers.
@@ -41,24 +39,24 @@ const (
 	Committed Answer = "committed"
 	Aborted   Answer = "aborted"
 	Undecided Answer = "undecided"
-	// Unknown is either outcome, now or later, or none; also that of a call which
+	// Unknown means that the call may take effect now, later or never. It is also the answer of a call that
 	// never returned.
 	Unknown Answer = "unknown"
 )
 
 // Op is one call and its answer.
 type Op struct {
-	Client int    `json:"client"` // whose call; one client makes one at a time
+	Client int    `json:"client"` // each client makes one call at a time
 	Kind   Kind   `json:"kind"`
 	TxID   string `json:"txid"`
 	Answer Answer `json:"answer"`
-	// Call and Return order the calls of one history. Return is 0 where there was no
-	// answer that ends the matter: it may take effect at any later moment.
+	// Call and Return are logical timestamps. Return is 0 if the call had no definite response, in which case
+	// it may take effect at any later moment.
 	Call   int64 `json:"call"`
 	Return int64 `json:"return,omitempty"`
-	// For people.
+	// The remaining fields are only for display.
 	Where string        `json:"where,omitempty"` // the node or participant that answered
-	At    time.Duration `json:"at"`              // of the call, from the beginning of the history
+	At    time.Duration `json:"at"`              // time of the call since the history began
 	Took  time.Duration `json:"took"`
 	Note  string        `json:"note,omitempty"`
 }
@@ -75,21 +73,19 @@ func (o Op) String() string {
 	return s
 }
 
-// Recorder writes a history. Its methods are safe for concurrent use; the zero
-// Recorder is not one.
+// Recorder records a history. It is safe for concurrent use. Create one with NewRecorder.
 type Recorder struct {
-	began time.Time // of a virtual clock, inside a bubble
+	began time.Time // virtual time inside a synctest bubble
 
 	mu   sync.Mutex
 	tick int64 // guarded by mu
-	ops  []Op  // guarded by mu; those that have not returned too
+	ops  []Op  // guarded by mu; includes calls that have not returned
 }
 
-// NewRecorder begins a history now.
+// NewRecorder returns a Recorder with an empty history.
 func NewRecorder() *Recorder { return &Recorder{began: time.Now()} }
 
-// Begin notes a call that is about to leave; call the function with what came of
-// it. A call whose function is never called counts as unknown.
+// Begin records the start of a call. Call end with the response; until then the call counts as Unknown.
 func (r *Recorder) Begin(client int, kind Kind, txid string) (end func(a Answer, where, note string)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,12 +104,12 @@ func (r *Recorder) Begin(client int, kind Kind, txid string) (end func(a Answer,
 	}
 }
 
-// Found notes what a look at a node or participant showed, at this moment.
+// Found records the state that was just observed at a node or participant.
 func (r *Recorder) Found(client int, txid string, a Answer, where string) {
 	r.Begin(client, Observe, txid)(a, where, "")
 }
 
-// Ops are a copy of all calls so far, in the order in which they left.
+// Ops returns a copy of all calls so far, in the order in which they began.
 func (r *Recorder) Ops() []Op {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,10 +1,5 @@
 package linearizability
 
-// What is proven: the judge accepts what a register that is written once could have
-// told, and refuses what it could not, in particular each way in which a failover
-// could lose or flip a decision (R1, R2, R5); and a violation leaves a page, the calls and
-// the way to play it again.
-
 import (
 	"os"
 	"path/filepath"
@@ -13,7 +8,7 @@ import (
 	"testing"
 )
 
-// op is a call from one tick to another; to 0 never returns.
+// op returns a call between two logical times. If to is 0, the call never returns.
 func op(k Kind, a Answer, from, to int64) Op {
 	return Op{Client: int(from), Kind: k, TxID: "t1", Answer: a, Call: from, Return: to}
 }
@@ -24,30 +19,30 @@ func TestCheckAcceptsOnlyLinearizableHistories(t *testing.T) {
 		ops   []Op
 		wrong bool
 	}{
-		{"told once", []Op{op(Run, Committed, 1, 2)}, false},
-		{"told twice the same", []Op{op(Run, Committed, 1, 2), op(Run, Committed, 3, 4)}, false},
+		{"one response", []Op{op(Run, Committed, 1, 2)}, false},
+		{"the same response twice", []Op{op(Run, Committed, 1, 2), op(Run, Committed, 3, 4)}, false},
 		{"flipped", []Op{op(Run, Committed, 1, 2), op(Run, Aborted, 3, 4)}, true},
 		{"flipped, though the calls overlap", []Op{op(Run, Committed, 1, 4), op(Run, Aborted, 2, 3)}, true},
 		{"unknown, then committed", []Op{op(Run, Unknown, 1, 0), op(Run, Committed, 3, 4)}, false},
 		{"unknown, then aborted", []Op{op(Run, Unknown, 1, 0), op(Run, Aborted, 3, 4)}, false},
 		{"unknown takes effect late", []Op{op(Run, Unknown, 1, 0), op(Inquire, Undecided, 3, 4), op(Observe, Committed, 5, 6)}, false},
-		{"lost", []Op{op(Run, Committed, 1, 2), op(Inquire, Undecided, 3, 4)}, true},
+		{"a commit is lost", []Op{op(Run, Committed, 1, 2), op(Inquire, Undecided, 3, 4)}, true},
 		{"undecided while it runs", []Op{op(Run, Committed, 1, 4), op(Inquire, Undecided, 2, 3)}, false},
 		{"a node is behind", []Op{op(Run, Committed, 1, 2), op(Observe, Undecided, 3, 4)}, false},
-		{"seen before it is told", []Op{op(Run, Committed, 1, 4), op(Observe, Committed, 2, 3)}, false},
-		{"seen before anybody asked", []Op{op(Observe, Committed, 1, 2), op(Run, Committed, 3, 4)}, true},
-		{"a participant did the other thing", []Op{op(Run, Aborted, 1, 4), op(Observe, Committed, 2, 3)}, true},
+		{"observed before the response", []Op{op(Run, Committed, 1, 4), op(Observe, Committed, 2, 3)}, false},
+		{"observed before any request", []Op{op(Observe, Committed, 1, 2), op(Run, Committed, 3, 4)}, true},
+		{"a participant committed an aborted transaction", []Op{op(Run, Aborted, 1, 4), op(Observe, Committed, 2, 3)}, true},
 		{"an inquiry aborts", []Op{op(Inquire, Aborted, 1, 2), op(Run, Aborted, 3, 4)}, false},
-		{"an inquiry aborted, and it ran all the same", []Op{op(Inquire, Aborted, 1, 2), op(Run, Committed, 3, 4)}, true},
+		{"an inquiry aborted, but a later run committed", []Op{op(Inquire, Aborted, 1, 2), op(Run, Committed, 3, 4)}, true},
 		{"an inquiry commits nothing", []Op{op(Inquire, Committed, 1, 2)}, true},
 		{"an abort commits nothing", []Op{op(Abort, Unknown, 1, 0), op(Observe, Committed, 3, 4)}, true},
 		{"an unknown abort took effect", []Op{op(Abort, Unknown, 1, 0), op(Run, Aborted, 3, 4)}, false},
-		{"nobody asked for this end", []Op{op(Observe, Aborted, 1, 2)}, true},
+		{"aborted without any request", []Op{op(Observe, Aborted, 1, 2)}, true},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			other := op(Run, Aborted, 1, 2)
-			other.TxID = "t2" // another transaction's fate says nothing
+			other.TxID = "t2" // another transaction's outcome is irrelevant
 			found := Check(append([]Op{other}, tt.ops...))
 			if wrong := len(found) == 1; wrong != tt.wrong || wrong && found[0].TxID != "t1" {
 				t.Errorf("found %v, want a violation: %t", found, tt.wrong)
@@ -56,8 +51,7 @@ func TestCheckAcceptsOnlyLinearizableHistories(t *testing.T) {
 	}
 }
 
-// Many recorders' clients at once, with calls that overlap: a call that returned
-// before another left is before it in the history.
+// With concurrent clients, a call that returned before another began precedes it in the history.
 func TestRecorderOrdersConcurrentCalls(t *testing.T) {
 	r := NewRecorder()
 	var clients sync.WaitGroup

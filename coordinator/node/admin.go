@@ -13,9 +13,9 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// What operators change through the log, and the audit trail of it.
+// This file has the operations that operators perform through the log, and records them in the audit trail.
 
-// propose writes an operator's command and waits until it is applied here.
+// propose writes a command to the log and waits until this node has applied it.
 func (n *Node) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	type answer struct {
 		result fsm.Result
@@ -35,9 +35,8 @@ func (n *Node) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	}
 }
 
-// withAudit is the command that carries out an action and puts it on the audit trail. Where there
-// is nobody to be named, or no trail yet because the cluster is being upgraded, it is the bare
-// command, which is nil for a Note.
+// withAudit returns a command that performs an action and records it in the audit trail. If the action has no
+// operator, or the cluster's level does not support the trail yet, it returns a.Command, which is nil for Note.
 func (n *Node) withAudit(a fsm.Audited) fsm.Command {
 	if a.Who == "" {
 		return a.Command
@@ -50,9 +49,9 @@ func (n *Node) withAudit(a fsm.Audited) fsm.Command {
 	return a
 }
 
-// Note puts an action on the audit trail that the log does not carry out, such as a change of
-// the membership, and blocks until that is applied here. Call it before the action, on the
-// leader. Errors are those of a coordinator.Log.
+// Note records an action that does not go through the state machine, such as a membership change, in the audit
+// trail. Call it on the leader before the action. It blocks until this node has applied the record, and returns
+// the errors of a coordinator.Log.
 func (n *Node) Note(ctx context.Context, by fsm.Operator, action, target, detail string) error {
 	c := n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: action, Target: target, Detail: detail})
 	if c == nil {
@@ -62,9 +61,8 @@ func (n *Node) Note(ctx context.Context, by fsm.Operator, action, target, detail
 	return err
 }
 
-// PutParticipant registers or changes a participant, after the driver has looked at its
-// resource. It answers participants.ErrUnfit and fsm.ErrParticipantInUse; other errors are those
-// of a coordinator.Log.
+// PutParticipant registers or updates a participant after its driver has probed the resource. It returns
+// participants.ErrUnfit, fsm.ErrParticipantInUse and the errors of a coordinator.Log.
 func (n *Node) PutParticipant(ctx context.Context, by fsm.Operator, r participants.Registration) (participants.Registration, error) {
 	old, _ := n.Machine.Participant(r.Name)
 	r, err := n.probe(ctx, r, old)
@@ -74,8 +72,8 @@ func (n *Node) PutParticipant(ctx context.Context, by fsm.Operator, r participan
 	return n.put(ctx, by, r, "")
 }
 
-// DeleteParticipant removes one that no unfinished transaction touches; it
-// answers fsm.ErrUnknownParticipant and fsm.ErrParticipantInUse.
+// DeleteParticipant removes a participant that has no unfinished transactions. It returns
+// fsm.ErrUnknownParticipant, fsm.ErrParticipantInUse and the errors of a coordinator.Log.
 func (n *Node) DeleteParticipant(ctx context.Context, by fsm.Operator, name string) error {
 	_, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "delete participant", Target: name, Command: fsm.DeleteParticipant{Name: name},
@@ -83,10 +81,10 @@ func (n *Node) DeleteParticipant(ctx context.Context, by fsm.Operator, name stri
 	return err
 }
 
-// ReplaceParticipant is PutParticipant where the operator says that the registered resource is
-// gone for good. What transactions owe it is delivered to the new one, as
-// coordinator.Coordinator.Replace says. The warnings tell of the damage that this has shown. It
-// answers fsm.ErrLevel where something is owed and not all nodes are upgraded.
+// ReplaceParticipant is like PutParticipant, but the operator asserts that the registered resource is
+// permanently lost. Pending decisions are delivered to the new resource (see coordinator.Coordinator.Replace),
+// and the warnings report any damage that this reveals. It returns fsm.ErrLevel if decisions are pending and
+// some nodes are not upgraded.
 func (n *Node) ReplaceParticipant(ctx context.Context, by fsm.Operator, r participants.Registration) (participants.Registration, error) {
 	old, known := n.Machine.Participant(r.Name)
 	r, err := n.probe(ctx, r, fsm.Participant{}) // as if it were registered for the first time
@@ -108,11 +106,10 @@ func (n *Node) ReplaceParticipant(ctx context.Context, by fsm.Operator, r partic
 	return put, err
 }
 
-// probe has the driver look at a resource that is to be registered in the place of old. It does
-// so on the leader only.
+// probe asks the driver to inspect a resource whose registration will replace old. It fails on a follower.
 func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.Participant) (participants.Registration, error) {
 	if !n.Coordinator.Leads() {
-		return r, coordinator.ErrNotLeader // no reason to reach the resource
+		return r, coordinator.ErrNotLeader // a follower could not register it anyway
 	}
 	if !n.Machine.HoldsResults() && n.cfg.Drivers.NamesResults(r) {
 		return r, n.explainLevel(fmt.Errorf(`%w: statements that use "returns"`, fsm.ErrLevel))
@@ -133,8 +130,8 @@ func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.P
 	return r, err
 }
 
-// put writes a registration, on the audit trail. gone is the identity of a resource that it
-// replaces; the state machine needs to know of that only where something is owed.
+// put writes a registration and records it in the audit trail. replacedIdentity identifies the lost resource
+// that it replaces, if any. The command is marked as a replacement only if transactions are unfinished there.
 func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registration, replacedIdentity string) (participants.Registration, error) {
 	p := fsm.Participant{Name: r.Name, Driver: r.Driver, Config: r.Config, Identity: r.Identity, Mode: r.Mode}
 	action, detail := "put participant", "driver "+p.Driver
@@ -156,8 +153,8 @@ func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registra
 // leftoversTimeout bounds the search for leftovers, which only yields a warning.
 const leftoversTimeout = 3 * time.Second
 
-// leftoverWarnings warns of what other clusters have prepared in a resource. The operator who
-// registers it may know that such a cluster is gone.
+// leftoverWarnings returns warnings about branches that other clusters have left prepared in a resource. The
+// operator may know that those clusters no longer exist.
 func (n *Node) leftoverWarnings(ctx context.Context, participant string) []string {
 	ctx, cancel := context.WithTimeout(ctx, leftoversTimeout)
 	defer cancel()
@@ -168,9 +165,9 @@ func (n *Node) leftoverWarnings(ctx context.Context, participant string) []strin
 	return participants.WarnOfLeftovers(found, n.cfg.Wall())
 }
 
-// Resolve writes what an operator says became of a branch, on the audit trail, and returns the
-// state after it. Errors are those of coordinator.Coordinator.Resolve, and fsm.ErrLevel
-// where not all nodes are upgraded.
+// Resolve records the outcome of a branch as stated by an operator, adds it to the audit trail, and returns the
+// updated transaction. It returns the errors of coordinator.Coordinator.Resolve, and fsm.ErrLevel if some nodes
+// are not upgraded.
 func (n *Node) Resolve(ctx context.Context, by fsm.Operator, command txn.Resolve) (*txn.Transaction, error) {
 	outcome := "committed"
 	if command.As == txn.Abort {
@@ -183,9 +180,8 @@ func (n *Node) Resolve(ctx context.Context, by fsm.Operator, command txn.Resolve
 	return tx, n.explainLevel(err)
 }
 
-// SetGroup tells a new cluster which group it is, on the audit trail; see fsm.SetGroup. Errors
-// are fsm.ErrGroupStays, fsm.ErrTooLateForGroup, fsm.ErrLevel where not all nodes are
-// upgraded, and those of a coordinator.Log.
+// SetGroup assigns a new cluster to a group (see fsm.SetGroup) and records that in the audit trail. It returns
+// fsm.ErrGroupStays, fsm.ErrTooLateForGroup, fsm.ErrLevel and the errors of a coordinator.Log.
 func (n *Node) SetGroup(ctx context.Context, by fsm.Operator, g group.Group) error {
 	_, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: "set group", Target: g.String(), Command: fsm.SetGroup{Group: g},
@@ -193,8 +189,8 @@ func (n *Node) SetGroup(ctx context.Context, by fsm.Operator, g group.Group) err
 	return err
 }
 
-// AcceptKeys lets submissions with unknown keys run again after a restore, on the audit trail;
-// see fsm.AcceptKeys. Errors are fsm.ErrLevel where not all nodes are upgraded, and those of a
+// AcceptKeys allows submissions with unknown keys again after a restore (see fsm.AcceptKeys) and records that
+// in the audit trail. It returns fsm.ErrLevel if some nodes are not upgraded, and the errors of a
 // coordinator.Log.
 func (n *Node) AcceptKeys(ctx context.Context, by fsm.Operator) error {
 	_, err := n.propose(ctx, n.withAudit(fsm.Audited{Who: by.Who, Why: by.Why, Action: "accept keys", Command: fsm.AcceptKeys{}}))

@@ -1,8 +1,7 @@
 package node
 
-// What a transaction costs in the nodes themselves: the whole path from Submit to
-// the last receipt, with participants that answer at once and without a wire to
-// them or to the clients. Run it with
+// These benchmarks measure the nodes alone, from Submit to the last receipt. Participants respond immediately,
+// and there is no network to them or to the clients. Run them with
 //
 //	go test -run '^$' -bench BenchmarkSubmit -benchmem ./coordinator/node
 
@@ -25,8 +24,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// BenchmarkSubmit runs two-branch transactions of clients who each wait for the
-// decision. Memory disks leave the CPU's cost, which files hide behind fsyncs.
+// BenchmarkSubmit runs two-branch transactions from clients that each wait for the decision. In-memory disks
+// expose the CPU cost, which fsyncs hide when real files are used.
 func BenchmarkSubmit(b *testing.B) {
 	for _, disks := range []string{"memory", "files"} {
 		for _, clients := range []int{1, 64, 256, 1024} {
@@ -82,7 +81,7 @@ func startBench(b testing.TB, nodes int, memory bool) *Node {
 	b.Helper()
 	net := clustertest.Prepare(b, clustertest.Options{
 		Nodes: nodes, Memory: memory,
-		FSM: func(string) raft.FSM { return nil }, // the node brings its own
+		FSM: func(string) raft.FSM { return nil }, // Open sets the real one
 	})
 	opened := make(chan *Node, nodes)
 	for _, id := range net.IDs() {
@@ -126,7 +125,7 @@ func awaitDelivered(b testing.TB, leader *Node) {
 	})
 }
 
-// instant is a participant that does nothing, at once.
+// instant is a participant whose calls succeed immediately.
 type instant struct{}
 
 func (instant) Check([]byte) error { return nil }
@@ -144,8 +143,8 @@ func (instant) Recover(context.Context, string) ([]participants.Branch, error) {
 func (instant) Recovers() bool { return true }
 func (instant) Close() error   { return nil }
 
-// BenchmarkApply is the figure to hold BenchmarkSubmit against: one entry of some
-// hundred bytes through the same Raft, by one caller.
+// BenchmarkApply is the baseline for BenchmarkSubmit: one caller replicates 300-byte entries through the same
+// Raft.
 func BenchmarkApply(b *testing.B) {
 	for _, disks := range []string{"memory", "files"} {
 		b.Run("disks="+disks, func(b *testing.B) {
@@ -169,7 +168,6 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-// noopFSM is a state machine that does nothing.
 type noopFSM struct{ raft.FSM }
 
 func (noopFSM) Apply(*raft.Log) any { return nil }
@@ -177,7 +175,8 @@ func (noopFSM) ApplyBatch(logs []*raft.Log) []any {
 	return make([]any, len(logs))
 }
 
-// unresponsive is a participant that never answers a prepare, whichever way it is asked.
+// unresponsive is a participant that never responds to a prepare, whether it is called through Prepare or
+// Start.
 type unresponsive struct{ instant }
 
 func (unresponsive) Open(context.Context, participants.Registration, hclog.Logger) (participants.Participant, error) {

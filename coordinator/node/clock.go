@@ -9,12 +9,11 @@ import (
 )
 
 const (
-	// observationTime is for how long entries must have agreed on cluster time before this
-	// node judges its own wall clock by it. Entries that are replayed after a restart tell an
-	// old time, all of them at once; a live leader tells the present time at least every
-	// retentionInterval.
+	// observationTime is how long entries must agree on cluster time before this node trusts it over its own
+	// wall clock. Entries that are replayed after a restart carry old times and arrive all at once, whereas a
+	// live leader writes the current time at least every retentionInterval.
 	observationTime = 2 * retentionInterval
-	// observationSlack is how late an entry may be applied and still confirm it.
+	// observationSlack is how late an entry may be applied and still confirm the observed time.
 	observationSlack = 5 * time.Second
 	// clockTolerance is the difference up to which two clocks count as agreeing. It is well below
 	// overfullRetention, so a step of this size cannot move the horizon past new txids.
@@ -55,27 +54,27 @@ func (n *Node) epochTime(ctx context.Context) (txn.Time, error) {
 	return max(agreed, known), nil
 }
 
-// clock is cluster time as this node observes it, in the headers of the entries that it
-// applies. Its own monotonic clock fills the time between them. A new leader compares its wall
-// clock with it: a wall clock that is days ahead would move cluster time for good, and with it
-// the horizon, and every younger txid would be refused as expired (rule R11).
+// clock estimates cluster time from the headers of the entries that this node applies, and from the monotonic
+// clock between entries. A new leader checks its wall clock against this estimate. Otherwise a wall clock that
+// is days ahead would permanently advance cluster time and the horizon, and all new txids would be rejected as
+// expired (R11).
 type clock struct {
 	watch stopwatch // set once by newClock
 
-	mu sync.Mutex // guards what follows
-	// offset is cluster time minus the watch. An entry is applied some time after its header
-	// was made, so that the largest offset observed is the best.
+	mu sync.Mutex // guards the fields below
+	// offset is cluster time minus the stopwatch's reading. An entry is applied some time after its header was
+	// written, so the largest observed offset is the most accurate.
 	offset   time.Duration
-	since    time.Duration // by the watch: when this offset was first observed, within the slack
-	last     time.Duration // by the watch: when an entry last confirmed it
-	observed bool          // there is an offset
+	since    time.Duration // stopwatch reading when this offset was first observed, within the slack
+	last     time.Duration // stopwatch reading when an entry last confirmed it
+	observed bool          // offset is valid
 }
 
 func newClock(suspendedTime func() time.Duration) *clock {
 	return &clock{watch: startStopwatch(suspendedTime)}
 }
 
-// observe takes the cluster time of an entry that is applied now.
+// observe records the cluster time of an entry that is being applied.
 func (c *clock) observe(t txn.Time) {
 	now := c.watch.elapsed()
 	offset := t.Sub(txn.Time(now))
@@ -89,21 +88,21 @@ func (c *clock) observe(t txn.Time) {
 	}
 }
 
-// now is the cluster time that was observed. If that may be a replay's, it is only a lower bound,
-// and the second result is false.
+// now returns the estimated cluster time, and whether a live leader has confirmed it. An unconfirmed time may
+// come from replayed entries, so it is only a lower bound.
 func (c *clock) now() (txn.Time, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return txn.Time(c.offset + c.watch.elapsed()), c.last-c.since >= observationTime
 }
 
-// stopwatch measures time, the time in which the machine was asleep included. The monotonic
-// clock stands still then, and a leader that woke up after a night would refuse every new txid
-// as one from the future.
+// stopwatch measures elapsed time, including any time in which the machine was suspended. The monotonic clock
+// stops during a suspend, so a leader that resumed after a night would reject every new txid as being in the
+// future.
 type stopwatch struct {
-	suspendedTime    func() time.Duration // in all, since the machine was started
+	suspendedTime    func() time.Duration // total since the machine booted
 	began            time.Time
-	suspendedAtStart time.Duration // asleep until then
+	suspendedAtStart time.Duration
 }
 
 func startStopwatch(suspendedTime func() time.Duration) stopwatch {

@@ -1,8 +1,7 @@
 package node
 
-// R11: cluster time does not follow a wall clock that is wrong by days, where the node
-// has heard a live leader's; and it does follow the wall clock where all that the node
-// has heard may be old. All in virtual time.
+// These tests check that a node that has observed a live leader ignores a wall clock that is wrong by days, and
+// that it follows the wall clocks if it has only replayed old entries (R11).
 
 import (
 	"context"
@@ -67,22 +66,22 @@ func TestClockIsConfirmedOnlyByALiveLeader(t *testing.T) {
 				var suspended time.Duration
 				c := newClock(func() time.Duration { return suspended })
 				tt.observe(c)
-				suspended = 8 * time.Hour // the machine sleeps: the monotonic clock does not see it
+				suspended = 8 * time.Hour // a suspend, which the monotonic clock does not count
 				got, confirmed := c.now()
 				if confirmed != tt.want {
-					t.Fatalf("sure %t, want %t", confirmed, tt.want)
+					t.Fatalf("confirmed = %t, want %t", confirmed, tt.want)
 				}
 				if off := present().Add(suspended).Sub(got); confirmed && off != 0 {
-					t.Errorf("it tells a time %s ago", off)
+					t.Errorf("the estimate is %s behind", off)
 				}
 			})
 		})
 	}
 }
 
-// The nodes' wall clocks jump, and another leads next: by ten days, either way, which
-// nobody believes; and by an hour, as clocks do that were behind and are put right:
-// cluster time must not stay behind, for it would refuse all new ids as from the future.
+// All wall clocks jump, and then the leader changes. It ignores a jump of ten days in either direction. It
+// follows a jump of one hour forward, which happens when slow clocks are corrected: if cluster time stayed
+// behind, all new txids would be rejected as being in the future.
 func TestNewLeaderFollowsOnlyPlausibleClockJumps(t *testing.T) {
 	for off, want := range map[time.Duration]time.Duration{240 * time.Hour: 0, -240 * time.Hour: 0, time.Hour: time.Hour, -time.Hour: 0} {
 		if off < 0 && quick() {
@@ -133,7 +132,7 @@ func testClockJump(t *testing.T, off, want time.Duration) {
 	time.Sleep(time.Minute)
 	next := awaitLeader(t, all, nil)
 	if next == leader {
-		t.Fatal("nobody else leads")
+		t.Fatal("the leader did not change")
 	}
 	if moved := next.Machine.Cluster().Now.Sub(before); moved < want || moved > want+2*time.Minute {
 		t.Errorf("cluster time moved by %s within a minute, want %s more", moved, want)
@@ -143,16 +142,16 @@ func testClockJump(t *testing.T, off, want time.Duration) {
 			t.Error(err)
 		}
 	}
-	time.Sleep(time.Minute) // replication of an old leader lives on for some seconds
+	time.Sleep(time.Minute) // Raft's replication goroutines outlive their node by some seconds
 }
 
-// A leader that has just started has not observed cluster time, so only the other nodes can tell
-// it whether the cluster was off for years or its own clock is wrong.
+// A leader that has just started has not observed cluster time, so it needs the other nodes' clocks to
+// determine whether the cluster was off for years or its own clock is wrong.
 func TestARestartedLeaderChecksItsClock(t *testing.T) {
 	const years = 3 * 365 * 24 * time.Hour
 	for _, tt := range []struct {
 		name   string
-		clocks []time.Duration // how far they have moved: the leader's first, and none for a node that stays down
+		clocks []time.Duration // each node's offset, the leader's first; a node without one stays down
 		want   time.Duration
 	}{
 		{"its clock is years ahead", []time.Duration{years, 0, 0}, 0},

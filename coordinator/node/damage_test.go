@@ -34,15 +34,15 @@ var damageSeed = flag.Uint64("damage.seed", 1, "the `seed` that chooses the file
 // The roles of the three nodes in a damageTrial.
 const (
 	victim  = "n1" // its data directory is damaged
-	healthy = "n2" // has everything, and stays down unless the victim refuses to serve
+	healthy = "n2" // has all data, and stays down unless the victim refuses to serve
 	lagging = "n3" // misses the last transactions, so it cannot make up for what the victim has lost
 )
 
-// TestADamagedNodeRefusesOrAnswersCorrectly damages each kind of file and folder in a data directory
-// in each way. It finds the kinds in a real directory, so it also covers those that are added later.
+// TestADamagedNodeRefusesOrAnswersCorrectly applies every damage method to every kind of file and folder in a
+// data directory. It lists the kinds from a real directory, so it also covers those that are added later.
 //
-// The one exception is an older copy of the whole directory, which no node can recognize. See
-// "Roll back to volume snapshots" in the manual.
+// The one exception is an older copy of the whole directory, which no node can recognize. See "Roll back to
+// volume snapshots" in the manual.
 func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
 	t.Logf("-damage.seed=%d", *damageSeed)
 	for _, store := range []cluster.LogStore{cluster.WAL, cluster.BoltDB} {
@@ -155,7 +155,7 @@ func newDamageTrial(t *testing.T, store cluster.LogStore, killed bool) *damageTr
 	return d
 }
 
-// submitRequests commits keys and a txid, and aborts a txid.
+// submitRequests commits three requests with keys and one with a txid, and has another one aborted.
 func (d *damageTrial) submitRequests() {
 	for range 3 {
 		keyed := transfer(txn.TxID{})
@@ -186,13 +186,13 @@ func (d *damageTrial) copyVictim(name string) {
 	copyTree(d.t, d.dir(victim), d.dir(name))
 }
 
-// refuse stands for the end of the victim's process.
+// refuse simulates the exit of the victim's process.
 func (d *damageTrial) refuse(err error) {
 	d.refusal.CompareAndSwap(nil, &err)
 	d.net.Isolate(victim)
 }
 
-// damage applies a way of damage to one of the victim's files or folders of a kind.
+// damage applies a damage method to one of the victim's files or folders of the given kind.
 func (d *damageTrial) damage(kind string, apply func(damageTarget), rng *rand.Rand) {
 	paths := kindsIn(d.t, d.dir(victim))[kind]
 	if len(paths) == 0 {
@@ -201,7 +201,7 @@ func (d *damageTrial) damage(kind string, apply func(damageTarget), rng *rand.Ra
 	target := damageTarget{t: d.t, rng: rng, path: paths[rng.IntN(len(paths))]}
 	relative, err := filepath.Rel(d.dir(victim), target.path)
 	must(d.t, err)
-	// The older copy is the last one that differs, and has the same name if there is such a one.
+	// Use the latest copy whose content differs, preferring one with the same name.
 	for _, name := range []string{"oldest", "older"} {
 		olds := kindsIn(d.t, d.dir(name))[kind]
 		if same := filepath.Join(d.dir(name), relative); slices.Contains(olds, same) {
@@ -217,7 +217,7 @@ func (d *damageTrial) damage(kind string, apply func(damageTarget), rng *rand.Ra
 	apply(target)
 }
 
-// check starts the victim with the lagging node, and asks each of them about every order.
+// check starts the victim and the lagging node, and asks each of them about every request.
 func (d *damageTrial) check() {
 	d.start(lagging)
 	if _, err := d.open(victim); err != nil {
@@ -260,8 +260,8 @@ func (d *damageTrial) check() {
 	}
 }
 
-// ask makes a node the leader, and checks that it gives an order's first answer. If the victim has
-// refused to serve, any leader answers instead.
+// ask makes a node the leader, and checks that it repeats a request's first answer. If the victim has refused
+// to serve, any leader answers instead.
 func (d *damageTrial) ask(id string, o pastRequest, what string, call func(context.Context, *Node) (coordinator.Result, error)) {
 	poll.NoError(d.t, "the answer to "+what, func() error {
 		d.replaceVictim()
@@ -369,7 +369,7 @@ func (g damageTarget) empty() {
 
 func (g damageTarget) delete() { must(g.t, os.RemoveAll(g.path)) }
 
-// restoreOlder replaces the target by its older copy, under the copy's name or its own if they differ.
+// restoreOlder replaces the target with its older copy, under either one's name.
 func (g damageTarget) restoreOlder() {
 	g.delete()
 	if g.older == "" {

@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// fullDisk is a disk without a free byte, on which everything can be written all the same.
+// fullDisk reports no free space, although writes to it succeed.
 type fullDisk struct{ *clustertest.Disk }
 
 func (fullDisk) Free() (int64, error)     { return 0, nil }
@@ -24,8 +24,8 @@ func (fullDisk) Reserved() (int64, error) { return 1 << 30, nil }
 func (fullDisk) Cost(bytes int64) int64   { return bytes }
 func (fullDisk) Reserve(int64) error      { return nil }
 
-// The hazard "disk full", where cluster and coordinator meet: a leader whose disk is
-// low refuses a new transaction as busy, and goes on with all that is not new.
+// A leader with little disk space rejects new transactions as busy, but still serves registrations and
+// inquiries.
 func TestLowDiskRejectsNewTransactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -55,7 +55,7 @@ func TestLowDiskRejectsNewTransactions(t *testing.T) {
 	_, err = n.Coordinator.Submit(ctx, coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("a", nil)}})
 	var busy *coordinator.BusyError
 	if !errors.As(err, &busy) || busy.RetryAfter <= 0 || !strings.Contains(err.Error(), "the leader's disk is nearly full") {
-		t.Errorf("a new transaction: %v", err)
+		t.Errorf("Submit returned %v, want a BusyError about the disk", err)
 	}
 	if r, err := n.Coordinator.Inquire(ctx, newID()); err != nil || r.Transaction.State != txn.Aborted {
 		t.Errorf("an inquiry: %+v, %v", r, err)

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// failoverInterval is how often the leader looks for a failover that it was not told of, because
-	// the outcome of the write was unknown or the cluster has just been upgraded.
+	// failoverInterval is how often the leader polls for unchecked failovers. It gets no notification if the
+	// outcome of the lineage's write was unknown, or if the cluster has just been upgraded.
 	failoverInterval = 5 * time.Second
-	// checkRetryDelay is the pause before a failed step of a check is repeated.
+	// checkRetryDelay is the delay before a failed step of a check is retried.
 	checkRetryDelay = 500 * time.Millisecond
-	// checkWarnEvery logs one of so many failures in a row, which is about one a minute.
+	// checkWarnEvery is the number of consecutive failures per warning, which gives about one a minute.
 	checkWarnEvery = 120
 )
 
@@ -86,12 +86,12 @@ type lossCheck struct {
 	startIndex  uint64 // later decisions can only have been delivered to the new server
 	checked     int
 	found       coordinator.CommitCheck
-	// owed are commits without a receipt in the log. The old server may have acknowledged them, so
-	// they are checked when the receipt is there.
+	// owed are commits that have no receipt in the log yet. The old server may have acknowledged them, so they
+	// are checked once the receipt is logged.
 	owed []txn.TxID
 }
 
-// run reports false if the leadership has ended or the lineage has changed.
+// run performs the check. It returns false if the leadership ends or the lineage changes first.
 func (c *lossCheck) run(ctx context.Context) bool {
 	query := fsm.Query{Participant: c.participant.Name, States: []txn.State{txn.Committing, txn.Committed}, Limit: participants.MaxCheckedCommits}
 	horizon := c.n.Machine.Cluster().Horizon

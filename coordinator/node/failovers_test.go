@@ -19,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// replicatedDriver is a driver for a database with several servers, of which one can be reached. It
-// refuses a server whose name sorts before that of the last one.
+// replicatedDriver simulates a database with several servers, one of which is reachable. It rejects a server
+// whose name sorts before that of the last one used.
 type replicatedDriver struct {
 	participanttest.Fakes
 

@@ -23,19 +23,19 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// testTimeout bounds waits for events; nothing is measured by it.
+// testTimeout limits waits for events. No test asserts a duration with it.
 const testTimeout = time.Minute
 
 // quick reports whether to keep disks in memory and run the long tests at a smaller size.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
-// testCluster is three nodes that share two fakes.
+// testCluster is three nodes that share two fake participants, "a" and "b".
 type testCluster struct {
 	t     *testing.T
 	net   *clustertest.Cluster
 	fakes participanttest.Fakes
 	wall  func(id string) func() time.Time
-	// extraDriver is a second driver, where it is set.
+	// extraDriver, if set, is registered under the name "probed".
 	extraDriver participants.Driver
 	adjust      func(id string, c *Config)
 
@@ -55,7 +55,7 @@ func newTestCluster(t *testing.T, configure func(*testCluster)) *testCluster {
 	}
 	x.net = clustertest.Prepare(t, clustertest.Options{
 		Memory: quick(),
-		FSM:    func(string) raft.FSM { return nil }, // the node brings its own
+		FSM:    func(string) raft.FSM { return nil }, // Open sets the real one
 		Configure: func(c *cluster.Config) {
 			c.RPCTimeout = 500 * time.Millisecond // how long a healed link stays unused
 		},
@@ -85,7 +85,7 @@ func (x *testCluster) put(name string) {
 	}
 }
 
-// atLeader repeats a call at the current leader until its answer is definite.
+// atLeader retries a call at the current leader until its result is definite.
 func (x *testCluster) atLeader(call func(*Node) error) (err error) {
 	x.t.Helper()
 	poll.Until(x.t, "a definite answer", func() bool {
@@ -179,7 +179,7 @@ func (x *testCluster) all() []*Node {
 	return all
 }
 
-// leader waits until a node other than except drives transactions.
+// leader waits until a node other than except is coordinating, and returns it.
 func (x *testCluster) leader(except *Node) *Node {
 	x.t.Helper()
 	return awaitLeader(x.t, x.all, except)
@@ -190,12 +190,12 @@ func (x *testCluster) lead(id string) {
 	x.t.Helper()
 	poll.Until(x.t, id+" to lead", func() bool {
 		leader := x.leader(nil)
-		_ = leader.Cluster.TransferLeadership(x.ctx(), id) // it is repeated until it has worked
+		_ = leader.Cluster.TransferLeadership(x.ctx(), id) // a failure is retried
 		return leader.cfg.Cluster.ID == id
 	})
 }
 
-// awaitLeader waits until one of the nodes, other than except, drives transactions.
+// awaitLeader waits until one of the nodes other than except is coordinating, and returns it.
 func awaitLeader(t testing.TB, nodes func() []*Node, except *Node) (leader *Node) {
 	t.Helper()
 	poll.Until(t, "a leader", func() bool {
@@ -209,8 +209,7 @@ func awaitLeader(t testing.TB, nodes func() []*Node, except *Node) (leader *Node
 	return leader
 }
 
-// submit runs a transaction at whoever leads, until its outcome is known: what
-// the SDK does.
+// submit retries a transaction on all nodes until its outcome is known, as the SDK does.
 func (x *testCluster) submit(s coordinator.Submission) coordinator.Result {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -229,13 +228,12 @@ func (x *testCluster) submit(s coordinator.Submission) coordinator.Result {
 	return r
 }
 
-// awaitSameOutcome waits until every node has finished the transaction, and checks
-// that all tell the same of it (R1).
+// awaitSameOutcome waits until every node has finished the transaction, and checks that they agree on it (R1).
 func (x *testCluster) awaitSameOutcome(id txn.TxID) *txn.Transaction {
 	x.t.Helper()
 	var first *txn.Transaction
 	for _, n := range x.all() {
-		poll.Until(x.t, "the end everywhere", func() bool {
+		poll.Until(x.t, "the transaction to finish on every node", func() bool {
 			tx, ok := n.Machine.Transaction(id)
 			return ok && tx.State.Finished()
 		})
@@ -265,7 +263,7 @@ func transfer(id txn.TxID) coordinator.Submission {
 	}}
 }
 
-// wantEffects checks how often both branches took effect.
+// wantEffects checks how many times each of the two branches took effect.
 func (x *testCluster) wantEffects(id txn.TxID, want int) {
 	x.t.Helper()
 	cluster := x.leader(nil).Machine.ClusterID()

@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// simulatedDisk is a cluster.Storage that has a file system of its own for the history.
+// simulatedDisk is a cluster.Storage that provides its own file system for the history.
 type simulatedDisk interface{ Files() vfs.FS }
 
 // historyStore implements cluster.History with the state machine's store.
@@ -39,7 +39,7 @@ const (
 	// working hours.
 	forecastRange = 24 * time.Hour
 	forecastStep  = 10 * time.Minute
-	// forecastWindow is the recent time whose rate is assumed to continue.
+	// forecastWindow is the recent period whose transaction rate is extrapolated.
 	forecastWindow = 15 * time.Minute
 )
 
@@ -48,9 +48,8 @@ func (h historyStore) FillsIn(bytes int64) time.Duration {
 	return fillsIn(bytes, h.HistoryBytes(), h.Cluster().Now, h.cfg.Retention, h.FinishedSince)
 }
 
-// fillsIn estimates when a history of a size will have grown by so many bytes, from the rate at
-// which transactions finish and the number that expire meanwhile. It returns 0 if that is beyond
-// forecastRange.
+// fillsIn estimates how long a history of the given size takes to grow by bytes, from the rate at which
+// transactions finish and the number that expire meanwhile. It returns 0 if that is beyond forecastRange.
 func fillsIn(bytes, size int64, now txn.Time, retention time.Duration, finishedSince func(txn.Time) int) time.Duration {
 	stored := float64(finishedSince(0))
 	if size == 0 || stored == 0 {

@@ -10,13 +10,12 @@ import (
 	"github.com/decree-tx/decree/fsm"
 )
 
-// levelInterval is how often a leader asks the nodes whether the cluster's level can rise,
-// until it has this binary's.
+// levelInterval is how often the leader asks the nodes whether the cluster level can be raised.
 const levelInterval = time.Second
 
-// raiseLevel raises the cluster's level as soon as every configured node can read a higher one.
-// It ends once the level is this binary's, or with the leadership. It logs once what keeps the
-// level from rising: a node that is down or not upgraded yet.
+// raiseLevel raises the cluster level as soon as every configured node supports a higher one. It returns when
+// the level reaches this binary's or the leadership ends. Each reason for waiting, such as a node that is down
+// or not upgraded, is logged once.
 func (n *Node) raiseLevel(ctx context.Context) {
 	ticker := time.NewTicker(levelInterval)
 	defer ticker.Stop()
@@ -34,8 +33,8 @@ func (n *Node) raiseLevel(ctx context.Context) {
 	}
 }
 
-// raiseLevelOfNewCluster raises the level of an empty cluster before it takes any call, if all
-// nodes answer soon. So even the first action of its operator is on the audit trail.
+// raiseLevelOfNewCluster raises the level of an empty cluster before it serves requests, provided that all
+// nodes respond promptly. The audit trail then includes the operator's very first action.
 func (n *Node) raiseLevelOfNewCluster(ctx context.Context) {
 	if s := n.Machine.Stats(); s.Participants > 0 || s.Retained > 0 || uint32(n.Machine.Level()) >= n.cfg.Cluster.Level {
 		return
@@ -55,7 +54,7 @@ func (n *Node) tryToRaiseLevel(ctx context.Context) error {
 		}
 		_, err := n.propose(ctx, fsm.RaiseLevel{Level: level})
 		if errors.Is(err, coordinator.ErrOutcomeUnknown) {
-			return err // it may be raised; the next attempt tells
+			return err // the next attempt shows whether the level was raised
 		}
 		if err == nil {
 			n.logger.Info("raised the cluster level", "level", level)
@@ -64,7 +63,7 @@ func (n *Node) tryToRaiseLevel(ctx context.Context) error {
 	})
 }
 
-// explainLevel adds to an ErrLevel what keeps the level from rising.
+// explainLevel adds the reason why the level cannot be raised to an fsm.ErrLevel.
 func (n *Node) explainLevel(err error) error {
 	if lagging := n.levelBlocked.Load(); lagging != nil && errors.Is(err, fsm.ErrLevel) {
 		return fmt.Errorf("%w: %w", err, *lagging)

@@ -12,9 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// R10, R12: a rolling upgrade, one node after the other. The cluster's level rises once
-// the last node reads what the first does, and not while one is of another mind or down;
-// what was under way goes on throughout.
+// During a rolling upgrade, the cluster level rises only when every node is upgraded and reachable, and
+// transactions from before the upgrade are kept (R10, R12).
 func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old := map[string]bool{"n1": true, "n2": true, "n3": true}
@@ -39,10 +38,10 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 		}
 		wantBlocked := func(why string) {
 			t.Helper()
-			poll.Until(t, "a reason why the level stays: "+why, func() bool {
+			poll.Until(t, "the level to be blocked by: "+why, func() bool {
 				err := x.leader(nil).tryToRaiseLevel(x.ctx())
 				if err == nil {
-					t.Fatal("it was raised")
+					t.Fatal("the level was raised")
 				}
 				return strings.Contains(err.Error(), why)
 			})
@@ -53,7 +52,7 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 			}
 		}
 
-		// A leader of before could not read such a participant.
+		// A leader on the old version could not read the configurations that are registered below.
 		register := func(config string) error {
 			return x.atLeader(func(n *Node) error {
 				_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte(config)})
@@ -94,8 +93,7 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 	})
 }
 
-// What the operator of a new cluster does first is on the record, which takes a level
-// that the first node alone does not have.
+// The audit trail needs a higher level than the initial one, but it must include the first registrations.
 func TestNewClusterAuditsItsFirstActions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, func(*testCluster) {})

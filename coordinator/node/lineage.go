@@ -14,7 +14,7 @@ import (
 // log cannot hold a lineage, so it stays in this node's memory.
 type lineages struct {
 	n       *Node         // set once
-	changed chan struct{} // holds a token after a change, for watchFailovers
+	changed chan struct{} // wakes watchFailovers after a change
 
 	mu      sync.Mutex
 	unsaved map[resource]fsm.Lineage // guarded by mu
@@ -26,7 +26,7 @@ func newLineages(n *Node) *lineages {
 	return &lineages{n: n, changed: make(chan struct{}, 1), unsaved: map[resource]fsm.Lineage{}}
 }
 
-// current returns a participant's lineage, replicated or not.
+// current returns a participant's lineage from the log, or from memory if the log has none.
 func (l *lineages) current(p fsm.Participant) fsm.Lineage {
 	if p.Lineage.Record != "" {
 		return p.Lineage

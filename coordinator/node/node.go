@@ -1,11 +1,9 @@
-// Package node assembles one decree node: the Raft member of cluster, the state
-// machine of fsm, and the coordinator that drives transactions while the member
-// leads.
+// Package node assembles one decree node from a Raft member (package cluster), the state machine (package fsm)
+// and the coordinator, which runs transactions while the member is the leader.
 //
-// It owns what lies between them: the writer that packs waiting commands into log
-// entries, the epoch entry that opens a leadership, and the clock and retention
-// that travel in entry headers. The commands and the simulation use the same
-// assembly.
+// It also contains the code that connects them: the writer that batches commands into log entries, the epoch
+// entry that starts each leadership, and the cluster time and horizon in entry headers. The server and the
+// simulator both use this package.
 package node
 
 import (
@@ -26,20 +24,20 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Config of a node. Zero values mean defaults.
+// Config configures a node. Zero values select the defaults.
 type Config struct {
-	// Cluster is the Raft member's; FSM, History, LevelInUse, Logger and Wall are filled in here,
-	// Level where it is 0, and Admit, Lineage and Recovering of the Coordinator's.
+	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit, Lineage and
+	// Recovering. Cluster.Level defaults to fsm.Newest.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
 	Logger      hclog.Logger
 
-	// Retention is how long a finished transaction and its idempotency key are kept, 24h.
+	// Retention is how long a finished transaction and its idempotency key are kept. The default is 24h.
 	Retention time.Duration
-	// MaxRetained, 1,000,000, bounds the finished transactions that the horizon has not passed, and
-	// with them the marker rows that participants keep. Until all nodes support the history on
-	// disk, it also bounds those in memory: new transactions are rejected at twice as many.
+	// MaxRetained limits the finished transactions that the horizon has not passed, and therefore the marker
+	// rows that participants keep. The default is 1,000,000. Until all nodes support the history on disk, it
+	// also limits those in memory: new transactions are rejected at twice this number.
 	MaxRetained int
 
 	// Wall returns the wall time, time.Now by default. A new leader moves cluster time forward to it,
@@ -47,8 +45,8 @@ type Config struct {
 	Wall func() time.Time
 }
 
-// MinRetention is the least time for which a finished transaction is kept where the
-// room allows it: longer than any sensible client retries.
+// MinRetention is the minimum time for which a finished transaction is kept, unless there are more than
+// MaxRetained. It is longer than a client can reasonably be expected to retry.
 const MinRetention = 10 * time.Minute
 
 func (c Config) withDefaults() Config {
@@ -70,7 +68,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every problem at once, those of the parts included.
+// Validate reports all problems at once, including those of the coordinator's configuration.
 func (c Config) Validate() error {
 	c = c.withDefaults()
 	var errs []error
@@ -84,7 +82,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Node is one running node. Its parts are set once by Open.
+// Node is a running node. Its fields are set once by Open.
 type Node struct {
 	Coordinator *coordinator.Coordinator
 	Machine     *fsm.Machine
@@ -94,16 +92,16 @@ type Node struct {
 	logger     hclog.Logger
 	writer     *writer
 	clock      *clock
-	stop       context.CancelFunc // ends upkeep
+	stop       context.CancelFunc // ends the background goroutine
 	background *sync.WaitGroup
 
 	lineages *lineages
-	// levelBlocked is why the level did not rise when this node last led and tried to raise it.
+	// levelBlocked is the reason why this node's last attempt to raise the cluster level failed.
 	levelBlocked *atomic.Pointer[error]
 }
 
-// Open starts a node. It blocks until the cluster has admitted it: an empty node must not vote
-// before that (rule R15). ctx bounds the opening only.
+// Open starts a node. It blocks until the cluster has admitted the node, because a node with an empty disk must
+// not vote before that (R15). ctx applies only to the start.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -136,8 +134,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// Close hands over the leadership, if this node has it, ends all work and releases the data
-// directory. ctx bounds the handover.
+// Close transfers leadership if this node is the leader, stops all work and releases the data directory. ctx
+// limits the transfer.
 func (n *Node) Close(ctx context.Context) error {
 	n.stop()
 	n.background.Wait()
@@ -146,8 +144,8 @@ func (n *Node) Close(ctx context.Context) error {
 	return err
 }
 
-// lead is one leadership: it opens the epoch, and then drives transactions until the leadership
-// ends (rule R3). The Raft member has passed its barrier already.
+// lead runs for the duration of one leadership. It starts a new epoch, which fences earlier leaders (R3), and
+// then coordinates transactions until ctx ends. The caller has already passed a Raft barrier.
 func (n *Node) lead(ctx context.Context, term uint64) {
 	if !n.openEpoch(ctx, term) {
 		return
@@ -163,10 +161,9 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	background.Wait()
 }
 
-// openEpoch writes the epoch entry, and repeats it where its outcome is not known, until the
-// state machine is in this term or the leadership is over. The entry carries the horizon, so
-// that a new cluster too refuses txids older than its retention: they may have run in the
-// cluster before it.
+// openEpoch proposes the epoch entry until the state machine has reached this term or the leadership ends, and
+// reports whether the epoch is this term's. The entry includes the horizon, so that even a new cluster rejects
+// txids older than its retention: they may have run in a previous cluster.
 func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 	for ctx.Err() == nil {
 		err := n.proposeEpoch(ctx, term)
@@ -175,7 +172,7 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 		}
 		n.logger.Warn("cannot start a new epoch", "epoch", term, "error", err)
 		select {
-		case <-time.After(epochRetryDelay): // while a transfer of the leadership is being given up, entries are refused at once
+		case <-time.After(epochRetryDelay): // Raft rejects entries immediately during a leadership transfer
 		case <-ctx.Done():
 		}
 	}
@@ -197,14 +194,13 @@ func (n *Node) proposeEpoch(ctx context.Context, term uint64) error {
 	return err
 }
 
-// epochRetryDelay is the pause before an epoch entry is repeated.
+// epochRetryDelay is the delay before the epoch entry is proposed again.
 const epochRetryDelay = 20 * time.Millisecond
 
-// fullDiskDelay is when a client that found the disk full should try again. Somebody has to make
-// room first.
+// fullDiskDelay is the retry delay for clients while a disk is full. It is long because an operator has to act.
 const fullDiskDelay = 5 * time.Second
 
-// admit rejects new transactions while there is no memory to remember them.
+// admit rejects new transactions while there is not enough disk space or memory to store them.
 func (n *Node) admit() error {
 	switch disk := n.Cluster.Disk(); {
 	case disk.Low:
@@ -217,7 +213,7 @@ func (n *Node) admit() error {
 	return nil
 }
 
-// machineView shows the state machine to the coordinator.
+// machineView adapts the state machine to the interface that the coordinator reads.
 type machineView struct{ *fsm.Machine }
 
 func (v machineView) Participant(name string) (participants.Registration, bool) {

@@ -1,9 +1,8 @@
 package node
 
-// Three whole nodes in one process, over links that can be cut, with fakes for
-// participants: what a client and a participant see of failovers, in virtual time
-// and over the real Raft. The fakes hold every call to the contract; a branch
-// that takes effect twice or is told both decisions fails its test.
+// These tests run three complete nodes with real Raft in virtual time, over links that can be cut. The fake
+// participants check every call against the contract, and fail the test if a branch takes effect twice or
+// receives both decisions.
 
 import (
 	"errors"
@@ -20,9 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// R3, R5, R13: the leader is cut off at each step; its client learns no outcome
-// that does not stand, another leader goes on, and the old one changes nothing
-// when the links heal.
+// The leader is isolated during each phase. Its client gets the true outcome or "unknown" (R5), the next leader
+// finishes the transaction (R13), and the old leader changes nothing once the links heal (R3).
 func TestTransactionCommitsAfterLeaderIsIsolated(t *testing.T) {
 	for _, step := range []struct {
 		name string
@@ -43,7 +41,7 @@ func TestTransactionCommitsAfterLeaderIsIsolated(t *testing.T) {
 				go func() {
 					r, err := old.Coordinator.Submit(x.ctx(), transfer(id))
 					if err == nil && r.Decision() != step.want {
-						err = fmt.Errorf("told %s", r.Decision())
+						err = fmt.Errorf("got decision %s", r.Decision())
 					}
 					submitErr <- err
 				}()
@@ -54,10 +52,10 @@ func TestTransactionCommitsAfterLeaderIsIsolated(t *testing.T) {
 				x.leader(old)
 				close(release)
 				if err := <-submitErr; err != nil && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
-					t.Errorf("the cut off leader's client: %v", err)
+					t.Errorf("the isolated leader returned %v", err)
 				}
 				if r := x.submit(transfer(id)); r.Decision() != step.want {
-					t.Errorf("the new leader says %s, %s", r.Decision(), r.Transaction.Reason)
+					t.Errorf("the new leader returned %s, %s", r.Decision(), r.Transaction.Reason)
 				}
 				x.net.Network.Heal()
 				x.awaitSameOutcome(id)
@@ -67,9 +65,8 @@ func TestTransactionCommitsAfterLeaderIsIsolated(t *testing.T) {
 	}
 }
 
-// Links fail one after the other, in both directions and in one, while clients go
-// on: every txid gets one outcome, the same on all nodes, and takes effect once or
-// not at all.
+// While clients submit transactions, each leader in turn is cut off in one or both directions. All nodes must
+// agree on every outcome, and each transaction must take effect at most once.
 func TestOutcomesAgreeAcrossRepeatedPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -103,7 +100,7 @@ func TestOutcomesAgreeAcrossRepeatedPartitions(t *testing.T) {
 			if round%2 == 0 {
 				x.net.Isolate(self)
 			} else {
-				for _, id := range x.net.IDs() { // it hears the others, and cannot reach them
+				for _, id := range x.net.IDs() { // it can receive but not send
 					if id != self {
 						x.net.Network.Cut(self, id)
 					}
@@ -126,8 +123,8 @@ func TestOutcomesAgreeAcrossRepeatedPartitions(t *testing.T) {
 	})
 }
 
-// A committed transaction costs the log one staging, one
-// decision, and a share of one receipt entry; and concurrent ones share entries.
+// A committed transaction needs at most three log entries (staging, decision and receipts), and concurrent
+// transactions share entries.
 func TestLogEntriesPerTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -161,12 +158,12 @@ func TestLogEntriesPerTransaction(t *testing.T) {
 		perTx = float64(settle()-before) / (clients * each)
 		t.Logf("%d clients: %.3f entries a transaction", clients, perTx)
 		if perTx >= 1 {
-			t.Errorf("%d clients: %.2f entries a transaction; they do not share", clients, perTx)
+			t.Errorf("%d clients: %.2f entries a transaction; want them to share entries", clients, perTx)
 		}
 	})
 }
 
-// A restarted node, and one that was behind, come to the same state.
+// A follower that was down catches up, and all outcomes survive a rolling restart.
 func TestOutcomesSurviveRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -186,7 +183,7 @@ func TestOutcomesSurviveRestarts(t *testing.T) {
 			x.start(id)
 		}
 		for _, id := range ids {
-			if r := x.submit(transfer(id)); r.Decision() != txn.Commit { // R11: answered, not run again
+			if r := x.submit(transfer(id)); r.Decision() != txn.Commit { // a retry returns the first result (R11)
 				t.Errorf("%s after the restarts", r.Decision())
 			}
 			x.wantEffects(id, 1)
@@ -194,8 +191,8 @@ func TestOutcomesSurviveRestarts(t *testing.T) {
 	})
 }
 
-// R11: wall clocks that are an hour off, either way, move cluster time at most
-// forward, and neither expire nor abort what is under way in another epoch.
+// When the next leader's wall clock is an hour off in either direction, cluster time does not go back and new
+// transactions still commit (R11).
 func TestClusterTimeNeverGoesBackWithWrongWallClocks(t *testing.T) {
 	for _, off := range []time.Duration{time.Hour, -time.Hour} {
 		t.Run(off.String(), func(t *testing.T) {
@@ -231,7 +228,7 @@ func TestClusterTimeNeverGoesBackWithWrongWallClocks(t *testing.T) {
 				next := x.leader(nil)
 				at := next.Machine.Cluster().Now
 				if now := next.writer.Now(); now < at {
-					t.Errorf("the leader's time lies %s behind cluster time", at.Sub(now))
+					t.Errorf("the leader's time is %s behind cluster time", at.Sub(now))
 				}
 				tx := x.awaitSameOutcome(id)
 				if tx.Decided.At < before {
@@ -242,8 +239,8 @@ func TestClusterTimeNeverGoesBackWithWrongWallClocks(t *testing.T) {
 	}
 }
 
-// R11: what is older than the retention is forgotten, refused as expired, and the
-// room is bounded.
+// A new txid from before the horizon is rejected as expired, but a transaction that finished recently is kept
+// even if its txid is that old (R11).
 func TestHorizonRejectsOldIDsAndKeepsRecentOutcomes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -254,9 +251,9 @@ func TestHorizonRejectsOldIDsAndKeepsRecentOutcomes(t *testing.T) {
 		poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
 		now := leader.writer.Now()
 		if back := now.Sub(leader.horizon(now)); back != 24*time.Hour {
-			t.Errorf("the horizon lies %s back", back)
+			t.Errorf("the horizon is %s old, want 24h", back)
 		}
-		old := hourOldID() // not yet: the horizon lies a day back
+		old := hourOldID() // still valid, because the horizon is a day back
 		x.submit(transfer(old))
 		poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
 		var forgot int
@@ -268,21 +265,20 @@ func TestHorizonRejectsOldIDsAndKeepsRecentOutcomes(t *testing.T) {
 			return err
 		})
 		if !errors.Is(err, txn.ErrExpired) {
-			t.Errorf("an expired id: %v", err)
+			t.Errorf("an expired txid returned %v, want ErrExpired", err)
 		}
 		if forgot != 0 {
 			t.Errorf("forgot %d transactions that finished a moment ago", forgot)
 		}
 		if r := x.submit(transfer(old)); r.Decision() != txn.Commit {
-			t.Errorf("an old id that finished a moment ago is answered %s", r.Decision())
+			t.Errorf("retrying an old txid that just committed returned %s", r.Decision())
 		}
 	})
 }
 
-// hourOldID was made an hour ago.
 func hourOldID() txn.TxID { return idOfAge(time.Hour) }
 
-// R11: a new cluster has a horizon from its first epoch on.
+// A new cluster has a horizon from its first epoch, so it rejects txids older than the retention (R11).
 func TestNewClusterRefusesOldIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -291,7 +287,7 @@ func TestNewClusterRefusesOldIDs(t *testing.T) {
 			return err
 		})
 		if !errors.Is(err, txn.ErrExpired) {
-			t.Errorf("an id of yesterday: %v", err)
+			t.Errorf("a 25-hour-old txid returned %v, want ErrExpired", err)
 		}
 		if r := x.submit(transfer(idOfAge(23 * time.Hour))); r.Decision() != txn.Commit {
 			t.Errorf("an id within the retention: %s", r.Decision())

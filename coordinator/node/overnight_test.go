@@ -23,16 +23,15 @@ import (
 
 var overnight = flag.Int("overnight", 60_000, "how many `transactions` TestOvernight writes")
 
-// TestOvernightLoadKeepsMemoryAndDiskBounded checks rule R14 for a cluster that runs all night. Every finished transaction is
-// kept, but memory and the snapshot stop growing, and so does the number of transactions ahead of
-// the horizon, whose marker rows participants keep. What is unfinished is still there at the end (R10).
+// Under sustained load every finished transaction is kept, but memory, the snapshot and the number of
+// transactions ahead of the horizon (whose marker rows participants keep) stop growing (R14). Unfinished
+// transactions are never dropped (R10).
 //
-// The node and its files are real, and time is virtual: 20,000 transactions a second
-// at the default bounds, and at bounds that are as much smaller as -overnight is than
-// ten millions. Retention, snapshots and truncation come when they are due. Run all
-// ten millions with
+// The node and its files are real, and time is virtual. At full size the test writes 20,000 transactions a
+// second with the default limits. A smaller -overnight scales the rate and the limits down in proportion. Run
+// the full size with
 //
-//	go test ./coordinator/node -run TestOvernightLoadKeepsMemoryAndDiskBounded -v -timeout 1h -overnight 10000000
+//	go test ./coordinator/node -run TestOvernight -v -timeout 1h -overnight 10000000
 func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
 	if quick() {
 		*overnight = min(*overnight, 60*nightSteps)
@@ -40,7 +39,7 @@ func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startLoadedNode(t, *overnight, false, fsm.Newest)
 		defer n.close()
-		var firstHalf, secondHalf usage
+		var early, late usage
 		for step := 1; step <= nightSteps; step++ {
 			n.write(*overnight / nightSteps)
 			time.Sleep(nightLength / nightSteps)
@@ -50,47 +49,47 @@ func TestOvernightLoadKeepsMemoryAndDiskBounded(t *testing.T) {
 			w := n.measure()
 			t.Logf("after %9d transactions: %v", step*(*overnight/nightSteps), w)
 			if w.recent > n.maxRetained*13/10 {
-				t.Fatalf("%d finished transactions are ahead of the horizon, of at most %d", w.recent, n.maxRetained)
+				t.Fatalf("%d finished transactions are ahead of the horizon, but the limit is %d", w.recent, n.maxRetained)
 			}
 			switch {
 			case step > nightSteps*6/10:
-				secondHalf = secondHalf.max(w)
+				late = late.max(w)
 			case step > nightSteps*2/10:
-				firstHalf = firstHalf.max(w)
+				early = early.max(w)
 			}
 		}
-		// What files are rounded to, and what is under way, is of no account.
+		// Allow for the rounding of file sizes and for transactions in progress.
 		const slack = 8 << 20
-		if secondHalf.heap > firstHalf.heap*115/100+slack || secondHalf.disk > firstHalf.disk*115/100+slack {
-			t.Errorf("in the evening %v, in the morning %v", firstHalf, secondHalf)
+		if late.heap > early.heap*115/100+slack || late.disk > early.disk*115/100+slack {
+			t.Errorf("peak usage grew from %v to %v", early, late)
 		}
 		if s := n.Machine.Stats(); s.Finished != *overnight || s.InMemory != 0 {
 			t.Errorf("%d of %d finished transactions are kept, %d of them in memory", s.Finished, *overnight, s.InMemory)
 		}
 		if got := n.Machine.Stats().Unfinished; got != n.open {
-			t.Errorf("%d are unfinished, and were %d", got, n.open)
+			t.Errorf("%d transactions are unfinished, want %d", got, n.open)
 		}
 	})
 }
 
-// The night's length at 20,000 transactions a second, in as many steps as keep what
-// is under way small beside what is kept.
+// nightLength is how long ten million transactions take at 20,000 a second. The load comes in enough steps that
+// the transactions in progress are few compared with those that are kept.
 const (
 	nightLength = 500 * time.Second
 	nightSteps  = 300
 )
 
-// loadedNode is a node whose transactions come from a test.
+// loadedNode is a single node to whose log the test writes transactions directly.
 type loadedNode struct {
 	*Node
 	t           *testing.T
 	dir         string
 	ids         uint64
-	maxRetained int // MaxRetained
+	maxRetained int
 	open        int // transactions that stay unfinished
 }
 
-// usage is what a night has come to.
+// usage is a sample of a node's resource usage.
 type usage struct {
 	recent     int
 	heap, disk int // bytes, without the history
@@ -102,9 +101,9 @@ func (w usage) max(other usage) usage {
 
 func startLoadedNode(t *testing.T, n int, memory bool, level fsm.Level) *loadedNode {
 	t.Helper()
-	const fullSize = 10_000_000 // at which the bounds are the defaults
+	const fullSize = 10_000_000 // the size at which the limits are the defaults
 	net := clustertest.Prepare(t, clustertest.Options{
-		Nodes: 1, Memory: memory, FSM: func(string) raft.FSM { return nil }, // the node brings its own
+		Nodes: 1, Memory: memory, FSM: func(string) raft.FSM { return nil }, // Open sets the real one
 		Configure: func(c *cluster.Config) {
 			c.SnapshotBytes = cluster.DefaultSnapshotBytes * int64(n) / fullSize
 			c.TrailingBytes = cluster.DefaultTrailingBytes * int64(n) / fullSize
@@ -137,10 +136,10 @@ func (n *loadedNode) close() {
 	if err := n.Close(context.Background()); err != nil {
 		n.t.Error(err)
 	}
-	time.Sleep(time.Minute) // what Raft left behind ends
+	time.Sleep(time.Minute) // lets Raft's remaining goroutines exit
 }
 
-// write brings transactions from their staging to their end.
+// write stages, commits and acknowledges the given number of transactions.
 func (n *loadedNode) write(transactions int) []txn.TxID {
 	ids := n.stage(transactions)
 	n.each(ids, func(id txn.TxID) txn.Command { return txn.Decide{ID: id, Decision: txn.Commit} })
@@ -150,7 +149,7 @@ func (n *loadedNode) write(transactions int) []txn.TxID {
 	return ids
 }
 
-// newID is of the bubble's time, which package uuid would not go back to.
+// newID returns a UUIDv7 with the virtual time, which package uuid cannot do.
 func (n *loadedNode) newID() (id txn.TxID) {
 	n.ids++
 	binary.BigEndian.PutUint64(id[:8], uint64(time.Now().UnixMilli())<<16|0x7000)
@@ -194,7 +193,7 @@ func (n *loadedNode) measure() (w usage) {
 			return fs.SkipDir
 		}
 		if err != nil || d.IsDir() {
-			return nil // a snapshot that went meanwhile
+			return nil // a snapshot may have been deleted during the walk
 		}
 		if info, err := d.Info(); err == nil {
 			w.disk += int(info.Size())

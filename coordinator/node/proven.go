@@ -9,37 +9,37 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Proven applies the log of a node to a state machine, and knows up to which entry the cluster
-// has certainly committed it. After the loss of a majority, the last entries of the node that is
-// left may not be committed: another leader, of which it never heard, may have written others
-// in their place (rule R15). It is for one goroutine.
+// Proven applies a node's log to a state machine and tracks the last entry that the log itself proves to be
+// committed. It is used to recover from the loss of a majority: the survivor's last entries may be uncommitted,
+// because a leader that it never heard from may have overwritten them on the other nodes (R15). It is not safe
+// for concurrent use.
 type Proven struct {
 	*fsm.Machine
 
 	began  bool
 	epoch  uint64
-	recent []timedEntry // the last entries of this epoch, one more than may be on their way
+	recent []timedEntry // the last maxInFlight entries of this epoch
 	index  uint64
 }
 
-// timedEntry is an entry with the cluster time at which it left.
+// timedEntry is a log index with the cluster time at which the leader proposed the entry.
 type timedEntry struct {
 	index uint64
 	at    txn.Time
 }
 
-// Index is that of the last entry that was certainly committed.
+// Index returns the index of the last entry that is known to be committed.
 func (p *Proven) Index() uint64 {
 	if !p.began {
-		return p.AppliedIndex() // a snapshot holds nothing else
+		return p.AppliedIndex() // a snapshot contains only committed entries
 	}
 	return p.index
 }
 
-// Apply implements raft.FSM. An entry is proven by a later one that its leader would not have
-// written otherwise. An epoch entry proves all before it, because the leader has passed a
-// barrier. Any other entry proves the one maxInFlight before it, because no more may be on
-// their way; unless that one was given up after proposalTimeout.
+// Apply implements raft.FSM. An entry is proven by a later entry that the leader would only have written after
+// committing it. An epoch entry proves all earlier entries, because the leader has passed a barrier. Any other
+// entry proves the one maxInFlight before it, because the writer never has more in flight, unless the writer
+// may have abandoned that one after proposalTimeout.
 func (p *Proven) Apply(l *raft.Log) any {
 	if !p.began {
 		p.index, p.epoch, p.began = p.AppliedIndex(), p.Cluster().Epoch, true
@@ -64,6 +64,6 @@ func (p *Proven) Apply(l *raft.Log) any {
 	return response
 }
 
-// clockSlack is by how much the leader's two clocks, of cluster time and of proposalTimeout, may
-// differ while an entry is on its way.
+// clockSlack is how far cluster time and the timer for proposalTimeout may drift apart while an entry is in
+// flight.
 const clockSlack = time.Second

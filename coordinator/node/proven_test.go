@@ -1,8 +1,5 @@
 package node
 
-// R15: of a log that ends somewhere, what was certainly committed is what its leaders
-// would not have gone on without.
-
 import (
 	"testing"
 	"time"
@@ -14,23 +11,23 @@ import (
 )
 
 func TestProvenIndexCoversOnlyCommittedEntries(t *testing.T) {
-	const lead, command, deposed, noop = "lead", "command", "a deposed leader's command", "of raft"
+	const lead, command, deposed, noop = "lead", "command", "a deposed leader's command", "a Raft no-op"
 	type step struct {
 		what string
 		at   time.Duration
 		want uint64
 	}
 	for name, steps := range map[string][]step{
-		"an epoch proves what lies before it": {{lead, 0, 0}, {lead, time.Hour, 1}, {command, time.Hour, 1}, {lead, 2 * time.Hour, 3}},
-		"the third proves the first": {
+		"an epoch entry proves all earlier entries": {{lead, 0, 0}, {lead, time.Hour, 1}, {command, time.Hour, 1}, {lead, 2 * time.Hour, 3}},
+		"the third entry proves the first": {
 			{noop, 0, 0}, {lead, 0, 1}, {command, time.Millisecond, 1}, {command, time.Millisecond, 2},
 			{command, time.Second, 3}, {noop, time.Second, 3}, {command, 2 * time.Second, 4},
 		},
-		"what was waited for no more proves nothing": {
+		"an entry that may have timed out is not proven": {
 			{lead, 0, 0}, {command, time.Second, 0}, {command, time.Second + proposalTimeout, 0},
 			{command, time.Second + proposalTimeout, 0}, {command, 2*time.Second + proposalTimeout, 3},
 		},
-		"nor does what was refused": {{lead, 0, 0}, {command, 0, 0}, {deposed, 0, 0}, {command, 0, 1}},
+		"a rejected entry proves nothing": {{lead, 0, 0}, {command, 0, 0}, {deposed, 0, 0}, {command, 0, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &Proven{Machine: fsm.New(fsm.Options{Halt: func(err error) { t.Fatal(err) }})}

@@ -19,10 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// What is proven here: the registry of participants on three nodes refuses what
-// would strand a branch (rule R10), and knows its resources.
-
-// What the registry refuses, and that it leaves nothing behind.
+// Deleting a participant with a pending branch would strand that branch (R10). Once it is idle it can be
+// deleted, and new transactions cannot use it.
 func TestParticipantInUseCannotBeDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -38,27 +36,27 @@ func TestParticipantInUseCannotBeDeleted(t *testing.T) {
 			t.Errorf("delete with a branch pending: %v", err)
 		}
 		if err := remove("nobody"); !errors.Is(err, coordinator.ErrUnknownParticipant) {
-			t.Errorf("delete of nobody: %v", err)
+			t.Errorf("delete of an unknown participant: %v", err)
 		}
 		x.fakes["a"].Unscript(participanttest.Commit, id)
 		x.awaitSameOutcome(id)
-		if err := remove("a"); err != nil && !errors.Is(err, coordinator.ErrUnknownParticipant) { // it may have been answered twice
-			t.Errorf("delete of an idle one: %v", err)
+		if err := remove("a"); err != nil && !errors.Is(err, coordinator.ErrUnknownParticipant) { // the delete may have been retried
+			t.Errorf("delete of an idle participant: %v", err)
 		}
 		err := x.atLeader(func(n *Node) error {
 			_, err := n.Coordinator.Submit(x.ctx(), transfer(newID()))
 			return err
 		})
 		if !errors.Is(err, coordinator.ErrUnknownParticipant) {
-			t.Errorf("submit to a deleted one: %v", err)
+			t.Errorf("submit to a deleted participant: %v", err)
 		}
 	})
 }
 
-// probingDriver is a driver that can look at its resource.
+// probingDriver is a driver whose probe result the test controls.
 type probingDriver struct {
 	participanttest.Fakes
-	found  atomic.Value // a finding
+	found  atomic.Value // a probeResult
 	opened chan string  // the identity that each participant is opened with
 	opens  func(identity string)
 }
@@ -98,9 +96,8 @@ func (p *probingDriver) Open(ctx context.Context, r participants.Registration, l
 	return p.Fakes.Open(ctx, r, log)
 }
 
-// A resource that cannot take part is not registered, and one that can is opened
-// with the identity that was found, on whichever node. What its driver had to say of it
-// is told to whoever registers it.
+// A resource that fails its probe is not registered. Otherwise the caller receives the probe's warnings, and
+// the participant is opened with the identity that the probe found.
 func TestRegistrationProbesTheResource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		driver := &probingDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, opened: make(chan string, 100)}
@@ -133,8 +130,8 @@ func TestRegistrationProbesTheResource(t *testing.T) {
 	})
 }
 
-// A resource that transactions wait for is replaced on an operator's word alone, which is
-// on the record, and what was lost with it is told.
+// A resource with pending commits can only be changed by ReplaceParticipant, which is recorded in the audit
+// trail and reports the lost commits.
 func TestReplacingAResourceIsAuditedAndReportsDamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := participanttest.NewFake()
@@ -163,11 +160,11 @@ func TestReplacingAResourceIsAuditedAndReportsDamage(t *testing.T) {
 
 		driver.found.Store(probeResult{identity: "db 2"})
 		if err := put(); !errors.Is(err, fsm.ErrParticipantInUse) {
-			t.Errorf("another resource takes the place of one that is owed a commit: %v", err)
+			t.Errorf("changing a resource with a pending commit returned %v, want ErrParticipantInUse", err)
 		}
 		var replaced participants.Registration
 		err := x.atLeader(func(n *Node) (err error) {
-			replaced, err = n.ReplaceParticipant(x.ctx(), fsm.Operator{Who: "ann", Why: "the disk burnt"}, r)
+			replaced, err = n.ReplaceParticipant(x.ctx(), fsm.Operator{Who: "ann", Why: "the disk failed"}, r)
 			return err
 		})
 		if err != nil || replaced.Identity != "db 2" || len(replaced.Warnings) != 1 || !strings.Contains(replaced.Warnings[0], id.String()) {
@@ -175,11 +172,11 @@ func TestReplacingAResourceIsAuditedAndReportsDamage(t *testing.T) {
 		}
 		n := x.leader(nil)
 		if tx, _ := n.Machine.Transaction(id); tx.Damage() != txn.HeuristicAbort {
-			t.Errorf("the transaction that was lost with it shows %s", tx.Damage())
+			t.Errorf("the lost transaction has damage %s, want a heuristic abort", tx.Damage())
 		}
 		trail, _ := n.Machine.Trail(0, 0, 1)
-		if len(trail) != 1 || trail[0].Action != "replace participant" || trail[0].Why != "the disk burnt" || !strings.HasSuffix(trail[0].Detail, "db 1") {
-			t.Errorf("on the record is %+v", trail)
+		if len(trail) != 1 || trail[0].Action != "replace participant" || trail[0].Why != "the disk failed" || !strings.HasSuffix(trail[0].Detail, "db 1") {
+			t.Errorf("the audit trail is %+v", trail)
 		}
 	})
 }

@@ -9,23 +9,22 @@ import (
 )
 
 const (
-	// retentionInterval is how often the horizon moves, and overfullInterval how often it does
-	// while more is kept than MaxRetained: at 20,000 transactions a second, a minute would
-	// bring as many again.
+	// retentionInterval is how often the horizon advances. overfullInterval applies instead while more than
+	// MaxRetained transactions are kept: at 20,000 a second, one minute would add another million.
 	retentionInterval = time.Minute
 	overfullInterval  = time.Second
-	// collectLimit is how many transactions one entry forgets, which takes about a
-	// millisecond. No other entry is applied meanwhile.
+	// collectLimit is how many transactions one entry removes. That takes about a millisecond, during which no
+	// other entry is applied.
 	collectLimit = 1000
-	// overfullRetention replaces MinRetention where there is no room for so much. Less would
-	// refuse new transactions of clients whose clocks are behind.
+	// overfullRetention replaces MinRetention when far more than MaxRetained transactions are kept. A shorter
+	// time would reject new transactions from clients whose clocks are behind.
 	overfullRetention = time.Minute
 )
 
-// fullMemoryDelay is when a client that found no room for its outcome tries again.
+// fullMemoryDelay is the retry delay for clients while memoryFull reports true.
 const fullMemoryDelay = time.Second
 
-// runRetention moves the horizon and forgets what lies before it, until the leadership ends.
+// runRetention advances the horizon and removes expired transactions until the leadership ends.
 func (n *Node) runRetention(ctx context.Context, epoch uint64) {
 	const steps = int(retentionInterval / overfullInterval)
 	ticker := time.NewTicker(overfullInterval)
@@ -56,8 +55,8 @@ func (n *Node) memoryFull() bool {
 	return !n.historyOnDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained
 }
 
-// collectAll collects all that has expired. After an upgrade it also writes the entries with which the
-// state machine moves the finished transactions from memory to the disk.
+// collectAll removes all expired transactions. After an upgrade, the same entries make the state machine move
+// finished transactions from memory to disk.
 func (n *Node) collectAll(ctx context.Context, epoch uint64) {
 	for {
 		before := n.Machine.InMemory()
@@ -67,7 +66,7 @@ func (n *Node) collectAll(ctx context.Context, epoch uint64) {
 	}
 }
 
-// collect writes one entry and returns how many transactions it forgot.
+// collect writes one Collect entry and returns how many transactions it removed.
 func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	command := fsm.Collect{Limit: collectLimit}
 	if n.historyOnDisk() {
@@ -88,9 +87,9 @@ func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	}
 }
 
-// horizon is where the horizon should lie now. Below fsm.LevelHistory an idempotency key is
-// forgotten when the horizon passes it, so the horizon then never moves early while any key is
-// kept: a retry would commit a second time.
+// horizon returns the horizon to propose now. Below fsm.LevelHistory an idempotency key is forgotten when the
+// horizon passes it, so the horizon must not advance early while any key is kept: a retry would commit a second
+// time.
 func (n *Node) horizon(now txn.Time) txn.Time {
 	stats, before := n.Machine.Stats(), n.Machine.Cluster().Horizon
 	if !n.historyOnDisk() && stats.Keys > 0 {
@@ -99,8 +98,8 @@ func (n *Node) horizon(now txn.Time) txn.Time {
 	return n.cfg.horizon(now, before, stats.Recent, stats.Oldest)
 }
 
-// horizon is where Retention ends, or later if more transactions are kept than MaxRetained. It
-// assumes that they came evenly since the oldest, and cuts off the share that is too much.
+// horizon returns now minus Retention, or a later time if more than MaxRetained transactions are kept. It
+// assumes that they arrived at an even rate since the oldest, and cuts off the excess.
 func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Time {
 	h := max(now.Add(-c.Retention), before)
 	if kept <= c.MaxRetained {
@@ -111,9 +110,8 @@ func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Tim
 	return max(h, min(early, now.Add(-c.retentionFloor(kept))))
 }
 
-// retentionFloor is how far the horizon lies back in any case: MinRetention while it has no more
-// than MaxRetained transactions ahead of it, overfullRetention from a quarter more on, and in
-// between evenly less. That bounds the participants' marker rows (rule R14).
+// retentionFloor returns the minimum age of the horizon. It falls linearly from MinRetention at MaxRetained
+// transactions to overfullRetention at 25% more, which bounds the participants' marker rows (R14).
 func (c Config) retentionFloor(kept int) time.Duration {
 	over := float64(kept-c.MaxRetained) / (float64(c.MaxRetained) / 4)
 	return MinRetention - time.Duration(float64(MinRetention-overfullRetention)*max(0, min(over, 1)))

@@ -11,33 +11,31 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestHorizonAdvancesEarlyAboveMaxRetained holds R11 and R14 against each other: outcomes are
-// kept for as long as the configuration says; past the bound on their number for as
-// long as there is room, ten minutes at least; and where a quarter more is there, for
-// a minute.
+// The horizon normally follows the retention (R11). Above MaxRetained it advances early to bound resources
+// (R14), but it stays at least ten minutes back, falling to one minute at 25% above the limit.
 func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 	const m = 1_000_000
 	c := Config{Retention: 24 * time.Hour, MaxRetained: m}
 	now := txn.Time(1_700_000_000 * int64(time.Second))
 	for name, x := range map[string]struct {
 		kept   int
-		oldest time.Duration // before now
-		before time.Duration // the horizon, as it is
+		oldest time.Duration // age of the oldest transaction
+		before time.Duration // age of the current horizon
 		want   time.Duration
 	}{
 		"none":                        {0, 0, 30 * time.Hour, 24 * time.Hour},
-		"as many as may be":           {m, 20 * time.Hour, 30 * time.Hour, 24 * time.Hour},
-		"half as many again":          {m * 3 / 2, 24 * time.Hour, 30 * time.Hour, 16 * time.Hour},
-		"all of the last hour":        {m * 10 / 9, time.Hour, 30 * time.Hour, 54 * time.Minute},
+		"at the limit":                {m, 20 * time.Hour, 30 * time.Hour, 24 * time.Hour},
+		"50% above the limit":         {m * 3 / 2, 24 * time.Hour, 30 * time.Hour, 16 * time.Hour},
+		"all from the last hour":      {m * 10 / 9, time.Hour, 30 * time.Hour, 54 * time.Minute},
 		"a burst":                     {m + m/8, 5 * time.Minute, 30 * time.Hour, 5*time.Minute + 30*time.Second},
-		"a burst that is just over":   {m + 1, 5 * time.Minute, 30 * time.Hour, 10 * time.Minute},
+		"a burst just over the limit": {m + 1, 5 * time.Minute, 30 * time.Hour, 10 * time.Minute},
 		"20,000 a second":             {m + m/4, 62 * time.Second, time.Hour, time.Minute},
 		"far too many":                {3 * m, time.Minute, time.Hour, time.Minute},
 		"the horizon never goes back": {m, time.Hour, 2 * time.Minute, 2 * time.Minute},
 	} {
 		got := now.Sub(c.horizon(now, now.Add(-x.before), x.kept, now.Add(-x.oldest)))
 		if (got - x.want).Abs() > 10*time.Millisecond {
-			t.Errorf("%s: the horizon lies %s back, want %s", name, got, x.want)
+			t.Errorf("%s: the horizon is %s old, want %s", name, got, x.want)
 		}
 	}
 }
@@ -57,7 +55,7 @@ func TestAFullMemoryRejectsTransactionsAndKeepsKeys(t *testing.T) {
 		}
 		var busy *coordinator.BusyError
 		if _, err := n.pay("order-2"); !errors.As(err, &busy) {
-			t.Errorf("a new key without room for it: %v, want a BusyError", err)
+			t.Errorf("a new key while memory is full: %v, want a BusyError", err)
 		}
 		time.Sleep(n.cfg.Retention)
 		n.mustPay("order-2")

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// suspendedTime is how long the machine was suspended since it was started. The two clocks
-// are read one after the other, so that it is right to some microseconds.
+// suspendedTime returns how long the machine has been suspended since it booted. The two clocks cannot be read
+// atomically, so the result is accurate to a few microseconds.
 func suspendedTime() time.Duration {
 	var boot, mono unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &boot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono) != nil {

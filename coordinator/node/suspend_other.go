@@ -4,6 +4,6 @@ package node
 
 import "time"
 
-// suspendedTime is not known here: after the machine has slept, cluster time is behind until
-// the node is started again.
+// suspendedTime is not available on this platform. After the machine has been suspended, cluster time lags
+// until the node restarts.
 func suspendedTime() time.Duration { return 0 }

@@ -18,12 +18,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// maxWaitingBytes bounds the live heap of a leader for each transaction that waits for
-// a participant, with the client that waits for its decision.
+// maxWaitingBytes limits the leader's live heap for each transaction that waits for a participant, including
+// its waiting client.
 const maxWaitingBytes = 4096
 
-// R14: transactions that wait for a participant which never answers cost memory, not
-// much of it, and no goroutine.
+// Transactions that wait for an unresponsive participant use little memory and no goroutines (R14).
 func TestWaitingTransactionsAreSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := startBench(t, 1, true)
@@ -48,12 +47,12 @@ func TestWaitingTransactionsAreSmall(t *testing.T) {
 		awaitStaged(t, leader, n)
 		bytes := (settledHeap() - heap) / n
 		more := runtime.NumGoroutine() - goroutines
-		t.Logf("%d bytes for each that waits, and %d goroutines for all", bytes, more)
+		t.Logf("%d bytes per waiting transaction, and %d goroutines for all", bytes, more)
 		if bytes > maxWaitingBytes {
-			t.Errorf("%d bytes for each that waits, want at most %d", bytes, maxWaitingBytes)
+			t.Errorf("%d bytes per waiting transaction, want at most %d", bytes, maxWaitingBytes)
 		}
 		if more > n/20 {
-			t.Errorf("%d goroutines for %d that wait", more, n)
+			t.Errorf("%d goroutines for %d waiting transactions", more, n)
 		}
 		for i := range waiters {
 			leader.Coordinator.StopWaiting(&waiters[i], context.Canceled)
@@ -77,7 +76,7 @@ func settledHeap() int {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return int(m.HeapAlloc) //nolint:gosec // a test's
+	return int(m.HeapAlloc)
 }
 
 func awaitStaged(t *testing.T, leader *Node, n int) {

@@ -13,28 +13,28 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Bounds of one log entry. Past 512 KiB an entry delays heartbeats on a slow
-// link; thousands of commands make it cheap enough to be worth no more.
+// Limits of one log entry. A larger entry delays heartbeats on a slow link, and at thousands of commands the
+// cost per entry is already negligible.
 const (
 	maxEntryBytes    = 512 << 10
 	maxEntryCommands = 4096
 )
 
-// maxInFlight is how many entries may be on their way. The second may leave only while the
-// first holds no more than smallEntryCommands. So the decision of a lone transaction need not
-// wait until its staging is applied. Under load, commands gather until the one entry is
-// applied: each round of Raft costs CPU, whatever it carries.
+// maxInFlight limits the entries that are proposed but not yet applied. A second entry is sent only if the
+// first has at most smallEntryCommands commands, so that a lone transaction's decision need not wait for its
+// staging to be applied. Under load, commands accumulate until the entry in flight is applied, because each
+// Raft round has a fixed CPU cost.
 const (
 	maxInFlight        = 2
 	smallEntryCommands = 8
 )
 
-// proposalTimeout is how long an entry may take before the outcome of its commands counts as
-// unknown. Only a disk or a majority that is about to fail takes so long.
+// proposalTimeout is how long an entry may take before the outcome of its commands is reported as unknown. An
+// entry takes this long only if a disk or the majority is about to fail.
 const proposalTimeout = 10 * time.Second
 
-// writer writes all commands to the log: those that wait while an entry is on its way go into
-// the next one. It implements coordinator.Log.
+// writer writes all commands to the log. Commands that arrive while an entry is in flight are batched into the
+// next entry. It implements coordinator.Log.
 type writer struct {
 	// set once by newWriter
 	member  *cluster.Node
@@ -42,28 +42,28 @@ type writer struct {
 	stopped context.Context
 	stop    context.CancelFunc
 	done    chan struct{} // closed when run has ended
-	wake    chan struct{} // holds one token while the queue may be non-empty
+	wake    chan struct{} // signals run that the queue may not be empty
 
-	inFlight []sentEntry // owned by run: the entries on their way, in log order
+	inFlight []sentEntry // owned by run; in log order
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	queue      []proposal
 	closed     bool
 	leadership context.Context // nil while this node does not lead
 	term       uint64
 	base       txn.Time  // cluster time when the epoch began
-	since      stopwatch // started then
+	since      stopwatch // started when the epoch began
 }
 
-// proposal is a command that waits or is on its way.
+// proposal is a command that is queued or in flight.
 type proposal struct {
 	epoch   uint64
 	command fsm.Command
-	horizon txn.Time // raises the horizon where not zero
+	horizon txn.Time // advances the horizon if not zero
 	done    func(fsm.Result, error)
 }
 
-// sentEntry is an entry on its way.
+// sentEntry is a log entry in flight.
 type sentEntry struct {
 	batch   []proposal
 	pending cluster.Pending
@@ -81,21 +81,21 @@ func newWriter(member *cluster.Node, machine *fsm.Machine) *writer {
 	return w
 }
 
-// startEpoch accepts the proposals of an epoch, until its leadership ends.
+// startEpoch makes the writer accept proposals of an epoch until leading is canceled.
 func (w *writer) startEpoch(leading context.Context, term uint64, now txn.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.leadership, w.term, w.base, w.since = leading, term, now, startStopwatch(suspendedTime)
 }
 
-// endEpoch refuses all proposals from now on.
+// endEpoch makes the writer reject all proposals.
 func (w *writer) endEpoch() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.leadership = nil
 }
 
-// close refuses what waits and ends the writer.
+// close fails the queued proposals and waits for run to return.
 func (w *writer) close() {
 	w.endEpoch()
 	w.stop()
@@ -131,7 +131,7 @@ func (w *writer) propose(p proposal) {
 		err = coordinator.ErrNotLeader
 	}
 	if err != nil {
-		go p.done(fsm.Result{}, err) // never from within Propose
+		go p.done(fsm.Result{}, err) // the caller may hold a lock that done needs
 		return
 	}
 	w.queue = append(w.queue, p)
@@ -146,11 +146,11 @@ func (w *writer) Barrier(ctx context.Context) error {
 	return translateLogError(w.member.Barrier(ctx))
 }
 
-// run sends entries and answers them, on the writer's one goroutine.
+// run sends entries and reports their results. It is the writer's only long-running goroutine.
 func (w *writer) run() {
 	defer close(w.done)
 	for {
-		var applied, abandoned <-chan struct{} // of the first entry on its way
+		var applied, abandoned <-chan struct{} // of the oldest entry in flight
 		if len(w.inFlight) > 0 {
 			applied, abandoned = w.inFlight[0].pending.Done(), w.inFlight[0].ctx.Done()
 		}
@@ -169,7 +169,7 @@ func (w *writer) run() {
 	}
 }
 
-// sendWaiting sends the proposals that wait, in as many entries as may be on their way.
+// sendWaiting sends queued proposals until the queue is empty or no more entries may be in flight.
 func (w *writer) sendWaiting() {
 	for w.maySend() {
 		batch := w.nextBatch()
@@ -180,13 +180,12 @@ func (w *writer) sendWaiting() {
 	}
 }
 
-// maySend reports whether another entry may leave.
 func (w *writer) maySend() bool {
 	n := len(w.inFlight)
 	return n == 0 || n < maxInFlight && len(w.inFlight[n-1].batch) <= smallEntryCommands
 }
 
-// closeQueue empties the queue, to which nothing is added any more.
+// closeQueue returns the queued proposals and rejects all later ones.
 func (w *writer) closeQueue() []proposal {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -196,8 +195,8 @@ func (w *writer) closeQueue() []proposal {
 	return batch
 }
 
-// nextBatch removes from the queue what fits into one entry. It measures that without the
-// lock, for which the coordinator would wait: only this goroutine removes anything.
+// nextBatch removes as many proposals from the queue as fit into one entry. It measures them without the lock,
+// so that Propose does not block. That is safe because only this goroutine removes proposals.
 func (w *writer) nextBatch() []proposal {
 	w.mu.Lock()
 	waiting := w.queue
@@ -213,12 +212,12 @@ func (w *writer) nextBatch() []proposal {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.queue = w.queue[n:]; len(w.queue) == 0 {
-		w.queue = nil // lets go of what was answered
+		w.queue = nil // lets the array be garbage collected
 	}
 	return waiting[:n:n]
 }
 
-// send proposes one entry to Raft, which appends the entries of one goroutine in its order.
+// send proposes one entry. Raft appends the entries that one goroutine proposes in that order.
 func (w *writer) send(batch []proposal) {
 	leading, header := w.header(batch)
 	if leading == nil {
@@ -242,21 +241,22 @@ func (w *writer) send(batch []proposal) {
 	w.inFlight = append(w.inFlight, sentEntry{batch, w.member.Apply(encoded), ctx, cancel})
 }
 
-// awaitInFlight waits for all entries on their way, because answers are given in log order.
+// awaitInFlight completes all entries in flight. Call it before failing a proposal, because results must be
+// reported in the order of the proposals.
 func (w *writer) awaitInFlight() {
 	for len(w.inFlight) > 0 {
 		w.completeOldest()
 	}
 }
 
-// completeOldest waits for the first entry on its way and answers its proposals.
+// completeOldest waits for the oldest entry in flight and reports the results of its proposals.
 func (w *writer) completeOldest() {
 	f := w.inFlight[0]
 	w.inFlight = append(w.inFlight[:0], w.inFlight[1:]...)
 	defer f.cancel()
 	_, response, err := f.pending.Wait(f.ctx)
 	if err == nil {
-		err = response.(fsm.Applied).Err // where the epoch is over, the whole entry is refused
+		err = response.(fsm.Applied).Err // an entry with a stale epoch is rejected as a whole
 	}
 	if err != nil {
 		failAll(f.batch, translateLogError(err))
@@ -267,8 +267,8 @@ func (w *writer) completeOldest() {
 	}
 }
 
-// header makes the header of a batch's entry. The context is that of the leadership, nil
-// where it is over.
+// header returns the leadership's context and the header for a batch. The context is nil if this node is no
+// longer the leader.
 func (w *writer) header(batch []proposal) (context.Context, txn.Header) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -277,12 +277,12 @@ func (w *writer) header(batch []proposal) (context.Context, txn.Header) {
 		h.Horizon = max(h.Horizon, p.horizon)
 	}
 	if w.leadership != nil && w.leadership.Err() != nil {
-		return nil, h // Proven takes an entry that leaves as a proof that earlier ones were applied
+		return nil, h // Proven treats a sent entry as proof that earlier ones were applied
 	}
 	return w.leadership, h
 }
 
-// rejectOtherEpochs answers the proposals of other epochs and returns the rest.
+// rejectOtherEpochs fails the proposals of other epochs and returns the rest.
 func (w *writer) rejectOtherEpochs(batch []proposal, epoch uint64) []proposal {
 	kept := batch[:0]
 	for _, p := range batch {
@@ -296,8 +296,8 @@ func (w *writer) rejectOtherEpochs(batch []proposal, epoch uint64) []proposal {
 	return kept
 }
 
-// sendSeparately sends the proposals of a batch that can't be encoded one by one, so that only the
-// one at fault fails.
+// sendSeparately sends each proposal of a batch that cannot be encoded in its own entry, so that only the
+// invalid one fails.
 func (w *writer) sendSeparately(batch []proposal, err error) {
 	if len(batch) == 1 {
 		w.awaitInFlight()
@@ -316,8 +316,8 @@ func failAll(batch []proposal, err error) {
 	}
 }
 
-// translateLogError turns the errors of package cluster into the coordinator's (rule R5): the answer is
-// definite only if nothing was written.
+// translateLogError converts an error from package cluster into the coordinator's. It returns ErrNotLeader only
+// if the entry certainly had no effect. Any other failure is an unknown outcome (R5).
 func translateLogError(err error) error {
 	switch {
 	case err == nil:
@@ -329,7 +329,7 @@ func translateLogError(err error) error {
 	}
 }
 
-// translateCommandError turns the state machine's errors into the coordinator's.
+// translateCommandError converts the state machine's error for one command into the coordinator's.
 func translateCommandError(err error) error {
 	switch {
 	case errors.Is(err, fsm.ErrUnknownParticipant):

@@ -1,7 +1,5 @@
 package node
 
-// That the writer answers every proposal exactly once, its end included.
-
 import (
 	"context"
 	"errors"
@@ -19,7 +17,7 @@ import (
 )
 
 func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
-	w := newWriter(nil, fsm.New(fsm.Options{})) // it never leads, and so never asks its member
+	w := newWriter(nil, fsm.New(fsm.Options{})) // it never leads, so it needs no Raft member
 	const waiting = maxEntryCommands + 1
 	var mu sync.Mutex
 	answers := map[int]int{}
@@ -38,12 +36,12 @@ func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
 		}}
 	}
 	w.mu.Lock()
-	for n := range waiting { // more than one entry's worth, of which the writer has not heard
+	for n := range waiting { // more than fit into one entry, without waking the writer
 		w.queue = append(w.queue, proposalOf(n))
 	}
 	w.mu.Unlock()
 	w.close()
-	w.propose(proposalOf(waiting)) // and one that comes after the end
+	w.propose(proposalOf(waiting)) // and one more after close
 	all.Wait()
 	mu.Lock()
 	defer mu.Unlock()
@@ -54,11 +52,10 @@ func TestWriterFailsQueuedProposalsOnClose(t *testing.T) {
 	}
 }
 
-// What fits one entry leaves the queue, and what does not stays.
 func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {
 	w := newWriter(nil, fsm.New(fsm.Options{}))
 	w.close()
-	w.closed = false // nobody else takes from it now
+	w.closed = false // run has returned, so only the test reads the queue
 	half := txn.NewBranch("a", make([]byte, maxEntryBytes/2))
 	for range 3 {
 		w.propose(proposal{command: txn.Enlist{ID: newID(), Branch: half}})
@@ -77,12 +74,11 @@ func TestWriterBatchesUpToTheEntryLimits(t *testing.T) {
 		}
 	}
 	if w.queue != nil {
-		t.Error("the empty queue holds on to what was answered")
+		t.Error("the empty queue still references its array")
 	}
 }
 
-// R3: what was proposed in another epoch than that of the entry is refused for
-// certain, whichever of the two is the older, and its neighbours go on.
+// A proposal from an older or newer epoch fails with a definite error, and the rest of its batch is kept (R3).
 func TestWriterRefusesAnotherEpoch(t *testing.T) {
 	w := newWriter(nil, fsm.New(fsm.Options{}))
 	defer w.close()
@@ -105,8 +101,8 @@ func TestWriterRefusesAnotherEpoch(t *testing.T) {
 	}
 }
 
-// R3: an entry of an epoch that is over is refused as a whole, and each of its
-// commands is told so.
+// The state machine rejects an entry with a stale epoch as a whole, and each of its proposals gets an error
+// (R3).
 func TestStaleEpochEntryFailsAllItsProposals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -115,7 +111,7 @@ func TestStaleEpochEntryFailsAllItsProposals(t *testing.T) {
 		done := func(_ fsm.Result, err error) { answers <- err }
 		w.mu.Lock()
 		now := w.term
-		w.term-- // as if it had not noticed
+		w.term-- // simulates a deposed leader
 		for range 2 {
 			w.queue = append(w.queue, proposal{epoch: w.term, command: txn.Presume{ID: newID()}, done: done})
 		}
@@ -125,10 +121,10 @@ func TestStaleEpochEntryFailsAllItsProposals(t *testing.T) {
 			select {
 			case err := <-answers:
 				if !errors.Is(err, coordinator.ErrNotLeader) && !errors.Is(err, coordinator.ErrOutcomeUnknown) {
-					t.Errorf("a command of an epoch that is over: %v", err)
+					t.Errorf("a command of a stale epoch: %v", err)
 				}
 			case <-x.ctx().Done():
-				t.Fatal("a command of an epoch that is over is not answered")
+				t.Fatal("a command of a stale epoch is not answered")
 			}
 		}
 		w.mu.Lock()
@@ -139,13 +135,13 @@ func TestStaleEpochEntryFailsAllItsProposals(t *testing.T) {
 	})
 }
 
-// R12: a command that no node could apply is refused before it reaches the log, and
-// the commands that wait beside it are carried out.
+// A command that no node could apply is rejected before it reaches the log (R12), and the other commands of its
+// batch are applied.
 func TestInvalidCommandDoesNotFailItsBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
 		good, bad := errors.New("not answered"), errors.New("not answered")
-		poll.Until(t, "an epoch that lasts", func() bool {
+		poll.Until(t, "a stable leader", func() bool {
 			w := x.leader(nil).writer
 			var answered sync.WaitGroup
 			answered.Add(3)
@@ -166,7 +162,7 @@ func TestInvalidCommandDoesNotFailItsBatch(t *testing.T) {
 			return !errors.Is(good, coordinator.ErrNotLeader) && !errors.Is(good, coordinator.ErrOutcomeUnknown)
 		})
 		if good != nil {
-			t.Errorf("its neighbours: %v", good)
+			t.Errorf("the valid commands failed: %v", good)
 		}
 		if !errors.Is(bad, coordinator.ErrInvalid) {
 			t.Errorf("the bad command: %v", bad)
@@ -174,15 +170,14 @@ func TestInvalidCommandDoesNotFailItsBatch(t *testing.T) {
 	})
 }
 
-// R5: only what the member calls definite is definite, and an entry that was
-// refused as a whole, which changed nothing.
+// An error is definite only if Raft did not accept the entry or the state machine rejected all of it (R5).
 func TestLogErrorsAreDefiniteOnlyIfNothingChanged(t *testing.T) {
 	for _, c := range []struct{ err, want, never error }{
 		{cluster.ErrNotLeader, coordinator.ErrNotLeader, coordinator.ErrOutcomeUnknown},
 		{txn.ErrStaleEpoch, coordinator.ErrNotLeader, coordinator.ErrOutcomeUnknown},
 		{cluster.ErrUnknown, coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
 		{context.DeadlineExceeded, coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
-		{errors.New("what nobody thought of"), coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
+		{errors.New("an unexpected error"), coordinator.ErrOutcomeUnknown, coordinator.ErrNotLeader},
 	} {
 		got := translateLogError(fmt.Errorf("wrapped: %w", c.err))
 		if !errors.Is(got, c.want) || errors.Is(got, c.never) || !errors.Is(got, c.err) {
@@ -190,13 +185,12 @@ func TestLogErrorsAreDefiniteOnlyIfNothingChanged(t *testing.T) {
 		}
 	}
 	if err := translateLogError(nil); err != nil {
-		t.Errorf("no error became %v", err)
+		t.Errorf("nil became %v", err)
 	}
 }
 
-// R5: the leader's messages arrive and no answer does, so it loses its office with
-// a staging entry on its way, which its successor applies. Nobody was told that
-// nothing had happened.
+// The leader can send but not receive, so it steps down with a staging entry in flight, which the next leader
+// applies. The client must get "unknown" and not a definite failure (R5).
 func TestLosingLeadershipWhileStagingReturnsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)
@@ -211,7 +205,7 @@ func TestLosingLeadershipWhileStagingReturnsUnknown(t *testing.T) {
 		_, submitErr := old.Coordinator.Submit(x.ctx(), transfer(id))
 		x.leader(old)
 		x.net.Network.Heal()
-		x.submit(transfer(newID())) // behind whatever was on its way
+		x.submit(transfer(newID())) // commits after any entry that was in flight
 		_, known := x.leader(nil).Machine.Transaction(id)
 		if !known || !errors.Is(submitErr, coordinator.ErrOutcomeUnknown) {
 			t.Errorf("staged: %t, error: %v; want a staged transaction with an unknown outcome", known, submitErr)
@@ -224,8 +218,7 @@ func TestLosingLeadershipWhileStagingReturnsUnknown(t *testing.T) {
 	})
 }
 
-// R11: within an epoch cluster time goes on from where the epoch began, by the
-// monotonic clock; what the wall says then is nobody's business.
+// Within an epoch, cluster time follows the monotonic clock and ignores the wall clock (R11).
 func TestClusterTimeAdvancesFromTheEpochStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(nil, fsm.New(fsm.Options{}))
@@ -234,13 +227,12 @@ func TestClusterTimeAdvancesFromTheEpochStart(t *testing.T) {
 		w.startEpoch(context.Background(), 7, began)
 		time.Sleep(time.Hour)
 		if now := w.Now(); now != began.Add(time.Hour) {
-			t.Errorf("an hour later it is %s later", now.Sub(began))
+			t.Errorf("cluster time advanced by %s in an hour", now.Sub(began))
 		}
 	})
 }
 
-// R11 and R14: the horizon moves on by itself while nobody asks for anything, so
-// what is over is forgotten one day.
+// The horizon advances without any requests, so that finished transactions eventually expire (R11, R14).
 func TestHorizonAdvancesInAnIdleCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestCluster(t, nil)

@@ -14,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// finish repairs everything and waits until nothing is owed any more.
+// finish repairs all faults and waits until every transaction has finished.
 func (w *World) finish() {
 	w.log("end of run: all faults are repaired")
 	w.repairAll()
@@ -34,12 +34,11 @@ func (w *World) finish() {
 	}
 }
 
-// reconcileMembers ends the nodes that are no members by the word of the leader: it was not
-// certain what became of their addition or removal. Those that are members although
-// nobody waits for them any more are removed.
+// reconcileMembers settles membership changes whose outcome was unknown. It stops the nodes that are not in the
+// leader's configuration, and removes from the configuration those that gave up joining.
 func (w *World) reconcileMembers() {
 	w.repairAll()
-	w.sleep(time.Second) // those that were removed exit
+	w.sleep(time.Second) // lets removed nodes exit
 	leader := w.leader()
 	if leader == nil {
 		return
@@ -66,7 +65,8 @@ func (w *World) reconcileMembers() {
 	}
 }
 
-// allFinished is whether nothing is owed, held or behind anywhere.
+// allFinished reports whether all transactions have finished, no branch is prepared and every node has caught
+// up.
 func (w *World) allFinished() bool {
 	leader := w.leader()
 	if leader == nil || leader.node.Machine.Stats().Unfinished > 0 {
@@ -96,11 +96,11 @@ func (w *World) unfinished() string {
 	return s
 }
 
-// auditClient makes the audit's looks a client of the history.
+// auditClient is the client number under which the audit records its observations in the history.
 const auditClient = 0
 
-// audit compares what every node and every participant has of every transaction
-// with one decision, and what all clients were told with one history.
+// audit checks that all nodes and participants agree on every transaction, and that the history is
+// linearizable.
 func (w *World) audit() {
 	procs := w.running()
 	if len(procs) == 0 {
@@ -136,7 +136,8 @@ func (w *World) audit() {
 	w.InOrder = int(w.sequential.Load())
 }
 
-// compareNodes is what all nodes have of a transaction, nil where none knows it.
+// compareNodes checks that all nodes have the same record of a transaction and returns it, or nil if it is
+// unknown.
 func (w *World) compareNodes(id txn.TxID, procs []*process) (tx *txn.Transaction) {
 	for i, proc := range procs {
 		mine, known := proc.node.Machine.Transaction(id)
@@ -158,8 +159,8 @@ func sameResults(a, b *txn.Transaction) bool {
 	return slices.EqualFunc(a.Results(), b.Results(), func(a, b txn.BranchResult) bool { return a.Branch == b.Branch && bytes.Equal(a.Result, b.Result) })
 }
 
-// recordDecision notes a decision that a node or a participant shows. That of an order is the run's that no
-// other may follow.
+// recordDecision adds an observed decision to the history. For a keyed request, only a run that cannot be
+// followed by another one counts as the decision.
 func (w *World) recordDecision(tx *txn.Transaction, where string) {
 	switch {
 	case tx.Key() == "":
@@ -211,8 +212,8 @@ func (w *World) submitted(contents []content, tx *txn.Transaction) bool {
 	return false
 }
 
-// sameBranches is whether a transaction runs a content: of an interactive one the
-// fingerprint does not say which.
+// sameBranches reports whether a transaction has the branches of c. The fingerprint of an interactive
+// transaction does not cover them.
 func sameBranches(tx *txn.Transaction, c content) bool {
 	if len(tx.Branches) != len(c.branches) {
 		return false
@@ -225,8 +226,8 @@ func sameBranches(tx *txn.Transaction, c content) bool {
 	return true
 }
 
-// auditBranch holds a participant's state and effects against the decision: once
-// where its content committed and it had something to do, and never otherwise.
+// auditBranch checks a participant's state against the decision. A branch must have taken effect once if its
+// content committed and it was not read-only, and never otherwise.
 func (w *World) auditBranch(id txn.TxID, number int, b txn.Branch, ran bool, tx *txn.Transaction) {
 	branch := w.branch(id, number)
 	f := w.fakes[b.Participant]
@@ -236,7 +237,7 @@ func (w *World) auditBranch(id txn.TxID, number int, b txn.Branch, ran bool, tx 
 	if ran && tx.Branches[number-1].Vote != txn.VoteReadOnly {
 		want = 1
 	}
-	own := tx != nil && tx.Branch(b.Participant) == number && !ran // another content's branch of that name
+	own := tx != nil && tx.Branch(b.Participant) == number && !ran // different content ran under this branch name
 	switch {
 	case own && tx.Decision() == txn.Commit:
 		return
@@ -252,7 +253,7 @@ func (w *World) auditBranch(id txn.TxID, number int, b txn.Branch, ran bool, tx 
 	}
 }
 
-// stopAll stops everything, and lets virtual time run on until nothing of it is left.
+// stopAll stops all nodes and participants, and advances virtual time until their goroutines have exited.
 func (w *World) stopAll() {
 	for _, proc := range w.running() {
 		w.crash(proc)
@@ -264,8 +265,7 @@ func (w *World) stopAll() {
 	time.Sleep(goroutineTimeout)
 }
 
-// Save leaves the evidence of a world in a directory: the story, and the history
-// with its violations.
+// Save writes the world's event log, its history and the linearizability violations to dir.
 func (w *World) Save(dir, replay string) error {
 	ops := refusedAsAborts(w.recorder.Ops())
 	if err := linearizability.Save(dir, replay, ops, linearizability.Check(ops)); err != nil {

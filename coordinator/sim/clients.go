@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// content is what a transaction is asked to do.
+// content is the work that a client submits under a txid or key.
 type content struct {
 	branches    []txn.Branch
 	interactive bool
@@ -26,18 +26,18 @@ func (c content) fingerprint() txn.Fingerprint {
 	return txn.ContentFingerprint(c.interactive, c.branches)
 }
 
-// client is one caller, on a goroutine of its own. It makes one call at a time.
+// client is a simulated caller with its own goroutine. It makes one call at a time.
 type client struct {
 	*World
-	n   int        // its number in the history
-	rng *rand.Rand // its own
+	n   int // its number in the history
+	rng *rand.Rand
 }
 
-// refused marks a run that certainly did nothing: see refusedAsAborts.
+// refused marks a call that certainly did not commit anything; see refusedAsAborts.
 const refused = "refused"
 
-// startClients has something asked for, in a while: by one client, or by two that do not
-// know of each other. Everything is drawn now, so that a seed replays it.
+// startClients starts a transaction after a delay, from one client or from two that race. It draws all random
+// values now, so that the seed determines them.
 func (w *World) startClients(in time.Duration) {
 	w.mu.Lock()
 	count := w.clientCount
@@ -49,7 +49,7 @@ func (w *World) startClients(in time.Duration) {
 	c.interactive = kind >= 15
 	w.script(id, c)
 	switch kind {
-	case 0: // the same, at two nodes
+	case 0: // the same request twice
 		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
 		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, c) })
 	case 1: // two contents under one txid
@@ -57,10 +57,10 @@ func (w *World) startClients(in time.Duration) {
 		w.script(id, other)
 		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
 		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.submit(id, other) })
-	case 2, 3: // somebody aborts it
+	case 2, 3: // a second client aborts it
 		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
 		w.startClient(in+w.shortDelay(), id, func(c2 *client) { c2.abort(id) })
-	case 4, 5: // somebody asks what became of it
+	case 4, 5: // a second client inquires about it
 		w.startClient(in, id, func(c1 *client) { c1.submit(id, c) })
 		w.startClient(in+w.shortDelay()-5*time.Millisecond, id, func(c2 *client) { c2.inquire(id) })
 	case 15, 16, 17, 18, 19:
@@ -70,10 +70,10 @@ func (w *World) startClients(in time.Duration) {
 	}
 }
 
-// shortDelay is about as long as a transaction takes.
+// shortDelay returns a random delay of up to about the duration of a transaction.
 func (w *World) shortDelay() time.Duration { return between(w.rng, 0, 40*time.Millisecond) }
 
-// startClient runs one in a while.
+// startClient runs a new client after a delay.
 func (w *World) startClient(in time.Duration, id txn.TxID, run func(*client)) {
 	w.nextClient++
 	c := &client{World: w, n: w.nextClient, rng: rand.New(rand.NewPCG(w.rng.Uint64(), 0))}
@@ -99,8 +99,8 @@ func (c *client) count(id txn.TxID, n int) {
 	}
 }
 
-// newID makes a UUIDv7 by a clock that is not ahead of the cluster's: a client's
-// that is, by more than five minutes, would be refused (rule R11).
+// newID returns a UUIDv7 whose time is at most a minute ahead of cluster time. The cluster rejects a txid that
+// is more than five minutes ahead (R11).
 func (w *World) newID() txn.TxID {
 	at := txn.Time(time.Now().UnixNano())
 	for _, proc := range w.running() {
@@ -115,7 +115,7 @@ func (w *World) newID() txn.TxID {
 	return id
 }
 
-// newContent draws branches at different participants.
+// newContent returns one to three random branches at different participants.
 func (w *World) newContent(prefix string) content {
 	var c content
 	for _, n := range w.rng.Perm(len(participantNames))[:1+w.rng.IntN(3)] {
@@ -124,7 +124,7 @@ func (w *World) newContent(prefix string) content {
 	return c
 }
 
-// script notes a content for the audit, and draws the participants' answers.
+// script records a content for the audit, and chooses the participants' responses to it.
 func (w *World) script(id txn.TxID, c content) {
 	w.mu.Lock()
 	w.contents[id] = append(w.contents[id], c)
@@ -140,7 +140,7 @@ func (w *World) script(id txn.TxID, c content) {
 	}
 }
 
-// errLost is the answer of a call that may have been carried out.
+// errLost is returned by a call that may have taken effect.
 var errLost = errors.New("the response was lost")
 
 func answerToPrepare(rng *rand.Rand) (a participanttest.Answer) {
@@ -154,9 +154,9 @@ func answerToPrepare(rng *rand.Rand) (a participanttest.Answer) {
 		a.Err = errLost
 	case 7:
 		a.Fate = participanttest.Dropped
-	case 8, 9: // it gives up on a prepare that arrives later, perhaps after the abort
+	case 8, 9: // the call fails at once, but the prepare arrives later, perhaps after the abort
 		a.Fate, a.Err, a.Delay = participanttest.Belated, errLost, between(rng, 0, 500*time.Millisecond)
-	case 10: // the same, after it was told nothing for as long as it waits
+	case 10: // likewise, but the call blocks until it times out
 		a.Fate, a.Delay = participanttest.Belated, between(rng, 0, 700*time.Millisecond)
 	case 11, 12, 13:
 		a.Delay = between(rng, 20*time.Millisecond, 300*time.Millisecond)
@@ -179,8 +179,8 @@ func (w *World) answerToDecision() (a participanttest.Answer) {
 	return a
 }
 
-// context is how long the client waits in all: mostly through a failover, and now and
-// then not even for a decision.
+// context limits the client's total wait. It usually outlasts a failover, but is sometimes too short for a
+// decision.
 func (c *client) context() (context.Context, context.CancelFunc) {
 	if c.plan.calmAndHot() {
 		return context.WithTimeout(context.Background(), calmTimeout)
@@ -202,8 +202,8 @@ func (c *client) timeout() time.Duration {
 	return between(c.rng, 500*time.Millisecond, 3*time.Second)
 }
 
-// submit runs a one-shot transaction as the SDK does: with the same txid, until the
-// outcome is known or the client has had enough. Some come back later.
+// submit runs a one-shot transaction as the SDK does: it retries with the same txid until it knows the outcome
+// or gives up. Some clients submit it again later.
 func (c *client) submit(id txn.TxID, what content) {
 	s := coordinator.Submission{ID: id, Branches: what.branches, Timeout: c.timeout(), Wait: coordinator.Wait(c.rng.IntN(2))}
 	submit := func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
@@ -216,11 +216,11 @@ func (c *client) submit(id txn.TxID, what content) {
 	}
 }
 
-// nodeCall is a call of one node's coordinator.
+// nodeCall is a call to one node's coordinator.
 type nodeCall func(context.Context, *node.Node) (coordinator.Result, error)
 
-// run repeats a call until its answer is an outcome, or the client has had enough. Each
-// call that may have done something is one of the history, about a txid or an order.
+// run retries a call until it returns an outcome or the client gives up. It records each attempt in the history
+// under register, which is a txid or the name of a keyed request.
 func (c *client) run(register string, kind linearizability.Kind, call nodeCall) linearizability.Answer {
 	ctx, cancel := c.context()
 	defer cancel()
@@ -266,9 +266,9 @@ func (c *client) run(register string, kind linearizability.Kind, call nodeCall) 
 	}
 }
 
-// callLeader calls nodes, mostly the one that leads, until one takes the call on. Nodes
-// that do not lead have certainly done nothing; some clients take that for an answer
-// all the same, and that transaction may then never run.
+// callLeader tries nodes, usually the leader, until one accepts the call. ErrNotLeader means that the call had
+// no effect. Some clients stop when a leader that was just deposed returns it, so the transaction may never
+// run.
 func (c *client) callLeader(ctx context.Context, call nodeCall) (coordinator.Result, string, error) {
 	for {
 		n, where := c.pick()
@@ -320,7 +320,7 @@ func answer(d txn.Decision) linearizability.Answer {
 	}
 }
 
-// checkDelivered checks what an answer promises: every branch has ended by the decision.
+// checkDelivered checks that a result marked as delivered is true: every branch has carried out the decision.
 func (c *client) checkDelivered(r coordinator.Result) {
 	if !r.Delivered {
 		return
@@ -336,7 +336,7 @@ func (c *client) checkDelivered(r coordinator.Result) {
 	}
 }
 
-// stateOf is what a participant remembers of a branch.
+// stateOf returns a participant's status for a branch.
 func (w *World) stateOf(participant string, id txn.TxID, number int) participants.Status {
 	return w.fakes[participant].State(w.branch(id, number))
 }
@@ -345,8 +345,8 @@ func (w *World) branch(id txn.TxID, number int) participants.Branch {
 	return participants.Branch{Cluster: w.cluster, TxID: id, Number: number}
 }
 
-// runInteractive runs a transaction step by step, with branches that the client runs
-// itself among those of decree's, and does not always come to its end.
+// runInteractive runs an interactive transaction, sometimes with an external branch. It may abort the
+// transaction or abandon it instead of committing.
 func (c *client) runInteractive(id txn.TxID, what content) {
 	ctx, cancel := c.context()
 	defer cancel()
@@ -409,13 +409,13 @@ func (c *client) runInteractive(id txn.TxID, what content) {
 		c.abort(id)
 		return
 	}
-	end(linearizability.Unknown, "", refused) // nothing so far asked for a commit
+	end(linearizability.Unknown, "", refused) // no commit has been requested yet
 	c.countAnswer(c.run(id.String(), linearizability.Run, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Commit(ctx, id, votes, coordinator.Wait(c.n%2))
 	}))
 }
 
-// prepareExternal is a branch that the application runs: its work, prepared, and its vote.
+// prepareExternal prepares a branch as an application would, and returns its vote.
 func (c *client) prepareExternal(id txn.TxID, number int, b txn.Branch) txn.Vote {
 	if c.rng.IntN(8) == 0 {
 		return txn.VoteAbort
@@ -423,12 +423,12 @@ func (c *client) prepareExternal(id txn.TxID, number int, b txn.Branch) txn.Vote
 	branch := c.branch(id, number)
 	branch.Digest, branch.Payload = b.Digest, b.Payload
 	if !c.fakes[b.Participant].StageNew(branch) {
-		return txn.VoteAbort // its abort came first
+		return txn.VoteAbort // the abort arrived first
 	}
 	return txn.VoteCommit
 }
 
-// abort asks for an abort until it knows what became of that.
+// abort requests an abort, and retries until it knows the outcome or gives up.
 func (c *client) abort(id txn.TxID) {
 	outcome := c.run(id.String(), linearizability.Abort, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Abort(ctx, id, "changed my mind", coordinator.WaitDecision)
@@ -438,15 +438,15 @@ func (c *client) abort(id txn.TxID) {
 	}
 }
 
-// inquire asks for an outcome that will stand.
+// inquire requests a final outcome.
 func (c *client) inquire(id txn.TxID) {
 	c.run(id.String(), linearizability.Inquire, func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		return n.Coordinator.Inquire(ctx, id)
 	})
 }
 
-// refusedAsAborts is the history for its judge: a run that was refused did nothing, except
-// that somebody may have aborted what it left behind (rules R4 and R6).
+// refusedAsAborts prepares a history for the linearizability check. A refused run cannot commit, but it may
+// leave prepared branches that later cause an abort (R4, R6), so it becomes an abort with an unknown outcome.
 func refusedAsAborts(ops []linearizability.Op) []linearizability.Op {
 	for i := range ops {
 		if ops[i].Kind == linearizability.Run && ops[i].Note == refused {

@@ -12,29 +12,28 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// fault is one thing that can be done to a cluster.
+// fault is a kind of failure or operator action that can be injected into a cluster.
 type fault struct {
 	name   string
 	weight int
-	wait   time.Duration // for what it may do to the leadership
-	// do does it and returns how it is repaired; nil where nothing is left of it.
+	wait   time.Duration // how long to wait for a new term afterwards
+	// do injects the fault and returns its repair, or nil if the fault is already over.
 	do func(w *World, leader *process) repair
 }
 
-// repair ends a fault, as far as repairAll does not for all of them: links heal there,
-// and nodes start again.
+// repair undoes the parts of a fault that repairAll does not. repairAll itself heals links and restarts nodes.
 type repair func()
 
 func noCleanup() {}
 
-// Those that end a term are waited for as long as it takes; others may do so, or do
-// something that takes effect later.
+// A fault that should end the term waits up to leaderTimeout for the next one. The others use these shorter
+// waits.
 const (
 	electionWait = 400 * time.Millisecond
 	shortWait    = 100 * time.Millisecond
 )
 
-// faults are drawn by weight; those that end a term are done more often.
+// faults are chosen at random by weight. Those that end a term have higher weights.
 var faults = []fault{
 	{"the leader crashes", 14, leaderTimeout, (*World).crashNode},
 	{"the leader loses power", 8, leaderTimeout, (*World).cutPower},
@@ -69,8 +68,8 @@ var faults = []fault{
 	{"the leader loses its route to a participant", 4, shortWait, (*World).cutRoute},
 }
 
-// injectFault does something to the cluster, waits for what becomes of the leadership,
-// and undoes it, mostly at once.
+// injectFault injects a random fault and waits for a new term. Three times out of four it then repairs all
+// faults.
 func (w *World) injectFault() {
 	leader := w.leader()
 	if leader == nil {
@@ -105,12 +104,11 @@ func (w *World) injectFault() {
 	}
 }
 
-// maxLeaderless is how many times in a row everything may be repaired and nobody lead
-// afterwards.
+// maxLeaderless is how many consecutive waits for a leader may fail while no fault is active.
 const maxLeaderless = 20
 
-// noLeader notes that nobody leads although everything is repaired, and ends a world in
-// which that stays so (R10 wants more than safety).
+// noLeader records that there is no leader although no fault is active, and ends the world if that persists.
+// This checks liveness: unfinished transactions can only be finished by a leader (R10).
 func (w *World) noLeader() {
 	if w.leaderless++; w.leaderless < maxLeaderless {
 		return
@@ -136,16 +134,16 @@ func (w *World) drawFault() fault {
 	panic("unreachable: the fault weights changed during selection")
 }
 
-// majorityAtRisk is whether one more fault may cost the majority.
+// majorityAtRisk reports whether one more fault could cost the cluster its majority.
 func (w *World) majorityAtRisk() bool {
 	return len(w.repairs) > 0 && len(w.repairs)+1 > (len(w.all())-1)/2
 }
 
-// repairAll repairs everything, the last fault first, and starts who does not run.
+// repairAll repairs all faults, newest first, and restarts the nodes that are down.
 func (w *World) repairAll() {
 	if len(w.repairs) > 0 {
 		w.log("all faults are repaired")
-		w.disturbed = true // by that too
+		w.disturbed = true // a repair can also cause an election
 	}
 	for i := len(w.repairs) - 1; i >= 0; i-- {
 		w.repairs[i]()
@@ -196,7 +194,7 @@ func (w *World) follower(leader *process) *process {
 	return others[w.rng.IntN(len(others))]
 }
 
-// toFollower does to a follower what is done to a leader otherwise.
+// toFollower returns a fault that targets a random follower instead of the leader.
 func toFollower(do func(*World, *process) repair) func(*World, *process) repair {
 	return func(w *World, leader *process) repair { return do(w, w.follower(leader)) }
 }
@@ -222,8 +220,8 @@ func (w *World) crashAll(*process) repair {
 	return nil
 }
 
-// moveAll starts all nodes again at new addresses. Those that were added later have to keep
-// theirs, so that it only happens, and from then on none is added, while there are none.
+// moveAll restarts all nodes at new addresses. Nodes that were added later cannot move, so it does nothing if
+// there are any, and addNode does nothing after a move.
 func (w *World) moveAll(*process) repair {
 	for _, m := range w.all() {
 		if !m.initial {
@@ -255,7 +253,7 @@ func (w *World) isolateMember(one *member) repair {
 	return noCleanup
 }
 
-// cutFromLeader has its followers hear nothing of it, while it hears them.
+// cutFromLeader drops the messages that the leader sends, but not those that it receives.
 func (w *World) cutFromLeader(leader *process) repair {
 	for _, m := range w.all() {
 		if m != leader.member {
@@ -265,7 +263,7 @@ func (w *World) cutFromLeader(leader *process) repair {
 	return noCleanup
 }
 
-// cutToLeader has it hear nothing, while its heartbeats arrive.
+// cutToLeader drops the messages to the leader, while its heartbeats still arrive.
 func (w *World) cutToLeader(leader *process) repair {
 	for _, m := range w.all() {
 		if m != leader.member {
@@ -283,7 +281,7 @@ func (w *World) cutOneWay(*process) repair {
 	return noCleanup
 }
 
-// partition cuts the nodes into two sides; the leader may be on either.
+// partition splits the nodes into two sides. The leader may be on either.
 func (w *World) partition(*process) repair {
 	all := w.all()
 	side := make(map[*member]bool)
@@ -305,7 +303,7 @@ func (w *World) transfer(leader *process) repair {
 	return nil
 }
 
-// runAdminCall is an operator's call at a node, whose outcome nobody waits for.
+// runAdminCall runs an operator's call in the background.
 func (w *World) runAdminCall(call func(context.Context)) {
 	w.clients.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
@@ -330,10 +328,9 @@ func (w *World) breakDisk(proc *process) repair {
 	return proc.member.disk.Repair
 }
 
-// hangLeadersDisk lasts until the node has exited over it. Nothing else is done
-// meanwhile: Raft never answers a transfer of leadership that is asked of it while
-// its main loop is inside a write and does not come out, and a goroutine that waits
-// for such an answer outlives its bubble.
+// hangLeadersDisk blocks the leader's disk until the node exits or a new term begins. No other fault is
+// injected meanwhile: Raft never responds to a leadership transfer while its main loop is stuck in a write, and
+// a goroutine that waited for the response would outlive the bubble.
 func (w *World) hangLeadersDisk(leader *process) repair {
 	m, before := leader.member, w.epoch
 	m.disk.Hang()
@@ -342,10 +339,10 @@ func (w *World) hangLeadersDisk(leader *process) repair {
 	return noCleanup
 }
 
-// loseUnwritten has the leader crash while its disk still writes what some followers have,
-// and these be away when it leads or votes again. Nothing of that may have been decided.
+// loseUnwritten crashes the leader while it is still writing entries that some followers already have, and
+// isolates those followers before it restarts. None of those entries may have been treated as committed.
 func (w *World) loseUnwritten(leader *process) repair {
-	var have []*member // they and the leader are a majority
+	var have []*member // followers that form a majority together with the leader
 	for _, m := range w.all() {
 		if m != leader.member && len(have) < len(w.all())/2 {
 			have = append(have, m)
@@ -420,10 +417,9 @@ func (w *World) checkCommittedIsDurable(proc *process) {
 	}
 }
 
-// stallLeader is as close as one process comes to a node that is stopped and goes on
-// later, believing that it leads: its Raft is inside a write, nothing reaches it or
-// leaves it, and what it was asked for meanwhile is waiting when another leads. It
-// goes on before or after it could hear of that.
+// stallLeader approximates a process that is paused and later resumes, still believing that it is the leader.
+// Its Raft is blocked in a write, it is cut off from nodes and participants, and its requests are still pending
+// when another node takes over. It resumes either before or after messages about the new term can reach it.
 func (w *World) stallLeader(leader *process) repair {
 	m, before := leader.member, w.epoch
 	w.stallRaft(leader)
@@ -445,15 +441,15 @@ func (w *World) stallLeader(leader *process) repair {
 // stallRaft isolates a leader while its Raft is inside a write, so that it cannot step down.
 func (w *World) stallRaft(leader *process) {
 	leader.member.disk.Hang()
-	// Raft is inside the second write: the first goes on beside it.
+	// It takes two writes to block Raft's main loop, because the leader's first write is asynchronous.
 	w.runAdminCall(func(ctx context.Context) { leader.node.Cluster.Barrier(ctx) })
 	w.runAdminCall(func(ctx context.Context) { putParticipant(ctx, leader, participantNames[0]) })
 	w.sleep(time.Millisecond)
 	w.isolate(leader)
 }
 
-// deposeStalledLeader has another node take over and commit transactions, while the old leader still
-// believes that it leads, reaches the participants, and is asked for consistent reads.
+// deposeStalledLeader lets another node take over and commit transactions, while the old leader still believes
+// that it leads, can reach the participants, and receives consistent reads.
 func (w *World) deposeStalledLeader(leader *process) repair {
 	before := w.epoch
 	w.stallRaft(leader)
@@ -469,8 +465,8 @@ func (w *World) deposeStalledLeader(leader *process) repair {
 	return noCleanup
 }
 
-// stallFollowersDisks has them take longer for a write than a leader's lease lasts.
-// Nobody is gone, so that the leader stays, mostly: something else may be under way.
+// stallFollowersDisks blocks the followers' writes for longer than the leader lease. They still respond to
+// heartbeats, so the leader normally keeps its role unless another fault is active.
 func (w *World) stallFollowersDisks(leader *process) repair {
 	var stalled []*member
 	for _, proc := range w.running() {
@@ -486,7 +482,7 @@ func (w *World) stallFollowersDisks(leader *process) repair {
 	return nil
 }
 
-// minBandwidth is how many bytes a second a link must carry, at the nodes' rpcTimeout.
+// minBandwidth is the bytes per second that a link needs to carry 256 KiB within rpcTimeout.
 const minBandwidth = (256 << 10) * int(time.Second/rpcTimeout)
 
 func (w *World) throttleLink(leader *process) repair {
@@ -496,7 +492,7 @@ func (w *World) throttleLink(leader *process) repair {
 	return noCleanup
 }
 
-// The voters that a cluster is kept between.
+// Membership changes keep the number of voters within these limits.
 const minVoters, maxVoters = 3, 5
 
 func votersAt(proc *process) int {
@@ -509,8 +505,8 @@ func votersAt(proc *process) int {
 	return n
 }
 
-// addNode starts a node without peers and has the leader add it. Both go on over
-// whatever else happens.
+// addNode starts a node without peers and asks the leader to add it. Both steps continue in the background
+// during later faults.
 func (w *World) addNode(leader *process) repair {
 	if votersAt(leader) >= maxVoters || len(w.all()) > maxVoters || w.moves > 0 {
 		return nil
@@ -541,7 +537,8 @@ func (w *World) removeFollower(leader *process) repair {
 
 func (w *World) removeLeader(leader *process) repair { return w.remove(leader, leader.member) }
 
-// remove has a node removed. It exits by itself once it has learnt of that.
+// remove asks the leader to remove a node, which exits when it learns of that. At minVoters it adds one
+// instead.
 func (w *World) remove(leader *process, m *member) repair {
 	if votersAt(leader) <= minVoters {
 		return w.addNode(leader)
@@ -550,11 +547,11 @@ func (w *World) remove(leader *process, m *member) repair {
 	return nil
 }
 
-// outage is how long a participant is away: often longer than receipts wait for the
-// other branches' (a second, in coordinator).
+// outage returns how long a participant is unreachable. It often exceeds the second for which the coordinator
+// holds back a receipt while it waits for those of the other branches.
 func (w *World) outage() time.Duration { return between(w.rng, 0, 2500*time.Millisecond) }
 
-// stopParticipant has one answer nobody, until it is repaired.
+// stopParticipant makes a random participant drop all prepares, commits and aborts until it is repaired.
 func (w *World) stopParticipant(*process) repair {
 	f := w.fakes[participantNames[w.rng.IntN(len(participantNames))]]
 	ops := []participanttest.Op{participanttest.Prepare, participanttest.Commit, participanttest.Abort}
@@ -569,7 +566,7 @@ func (w *World) stopParticipant(*process) repair {
 	}
 }
 
-// cutRoute cuts the leader, and only it, off from a participant.
+// cutRoute disconnects only the leader from a random participant.
 func (w *World) cutRoute(leader *process) repair {
 	id, name := leader.member.id, participantNames[w.rng.IntN(len(participantNames))]
 	w.routes.set(id, name, true)

@@ -17,24 +17,23 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// keyedRequest is what clients ask for under a key (rule R11). For the history it is one register, as a
-// txid is, which a run that may be followed by another leaves undecided.
+// keyedRequest is a request with an idempotency key, of which at most one run may commit (R11). The history
+// treats it as one register, which stays undecided after a retryable abort.
 type keyedRequest struct {
 	owner    txn.Owner
 	key      string
 	contents []content
-	answer   txn.TxID // guarded by World.mu: the run that was told for good
+	answer   txn.TxID // guarded by World.mu: the run that was returned as final
 	aborted  bool     // guarded by World.mu: an abort or inquiry by key reported it as aborted
 }
 
 func (req *keyedRequest) String() string { return fmt.Sprintf("%s of %q", req.key, req.owner) }
 
-// errRetryable is an abort that says nothing for good of its order.
-var errRetryable = errors.New("the order can be retried")
+// errRetryable reports that a run was aborted but another run may follow under the same key.
+var errRetryable = errors.New("the request can be retried")
 
-// startKeyedRequest has something asked for under a key in a while: by one client or by several, at any
-// nodes, now and then with another content or by two owners; and a client may meddle with a run,
-// or give up on the order.
+// startKeyedRequest submits a keyed request after a delay, from one or more clients. Sometimes the key is used
+// with different content or by two owners, and sometimes another client aborts or inquires about it.
 func (w *World) startKeyedRequest(in time.Duration) {
 	w.nextKey++
 	req := &keyedRequest{key: fmt.Sprint("order-", w.nextKey), contents: []content{w.newContent(keyedPrefix)}}
@@ -48,7 +47,7 @@ func (w *World) startKeyedRequest(in time.Duration) {
 	case 2, 3:
 		w.startClient(in+w.shortDelay(), txn.TxID{}, func(c *client) { c.abortOrInquireRun(req) })
 	}
-	if w.rng.IntN(3) == 0 { // before the order arrives, during a run, or between two runs
+	if w.rng.IntN(3) == 0 { // before the request arrives, during a run, or between two runs
 		w.startClient(max(0, in+between(w.rng, -20*time.Millisecond, 20*time.Millisecond)+w.shortDelay()), txn.TxID{}, func(c *client) { c.abortOrInquireKey(req) })
 	}
 	w.mu.Lock()
@@ -62,17 +61,18 @@ func (w *World) startKeyedRequest(in time.Duration) {
 	}
 }
 
-// submitKeyed asks until there is an answer, or the client has had enough. Some ask again later.
+// submitKeyed submits a keyed request one to three times, each time retrying until it has an answer or gives
+// up.
 func (c *client) submitKeyed(req *keyedRequest, what content) {
 	s := coordinator.Submission{Key: req.key, Owner: req.owner, Branches: what.branches, Timeout: c.timeout(), Wait: coordinator.Wait(c.rng.IntN(2))}
 	submit := func(ctx context.Context, n *node.Node) (coordinator.Result, error) {
 		if !n.Machine.HoldsResults() {
-			return coordinator.Result{}, coordinator.ErrNotLeader // the API refuses it
+			return coordinator.Result{}, coordinator.ErrNotLeader // the API rejects keys at this level
 		}
 		r, err := n.Coordinator.Submit(ctx, s)
 		switch {
 		case errors.Is(err, txn.ErrKeyHeld):
-			err = coordinator.ErrOutcomeUnknown // in the API's words
+			err = coordinator.ErrOutcomeUnknown // as the API reports it
 		case err == nil && r.Transaction.NextRun(what.fingerprint()) == nil:
 			err = errRetryable
 		case err == nil:
@@ -86,7 +86,7 @@ func (c *client) submitKeyed(req *keyedRequest, what content) {
 	}
 }
 
-// checkFinalAnswer holds that whatever is told for good is told of one run, and with its results.
+// checkFinalAnswer checks that all final answers for a key name the same run, and have its content and results.
 func (c *client) checkFinalAnswer(req *keyedRequest, what content, tx *txn.Transaction) {
 	c.mu.Lock()
 	before := req.answer
@@ -101,7 +101,7 @@ func (c *client) checkFinalAnswer(req *keyedRequest, what content, tx *txn.Trans
 	c.checkResults(tx)
 }
 
-// checkResults holds that a commit has the results of its own branches.
+// checkResults checks that a committed transaction has the results of its own branches.
 func (w *World) checkResults(tx *txn.Transaction) {
 	for i, b := range tx.Branches {
 		if want := resultOf(b.Participant, w.branch(tx.ID, i+1)); tx.Decision() == txn.Commit && string(tx.Result(i+1)) != want {
@@ -110,17 +110,17 @@ func (w *World) checkResults(tx *txn.Transaction) {
 	}
 }
 
-// resultOf is what a branch of an order answers, whoever has it prepared.
+// resultOf is the result that a keyed request's branch returns, whichever leader prepares it.
 func resultOf(participant string, b participants.Branch) string {
 	return participant + " has run " + b.Name()
 }
 
-// isKeyed tells a branch of an order by its payload.
+// isKeyed reports whether a branch belongs to a keyed request.
 func isKeyed(b participants.Branch) bool { return strings.HasPrefix(string(b.Payload), keyedPrefix) }
 
 const keyedPrefix = "order"
 
-// abortOrInquireRun aborts a run, or asks for its outcome, by its txid.
+// abortOrInquireRun aborts or inquires about the request's latest run by its txid.
 func (c *client) abortOrInquireRun(req *keyedRequest) {
 	ctx, cancel := c.context()
 	defer cancel()
@@ -128,7 +128,7 @@ func (c *client) abortOrInquireRun(req *keyedRequest) {
 		tx, known := n.Machine.LastRun(req.owner, req.key)
 		switch {
 		case !known:
-			return coordinator.Result{}, coordinator.ErrNotLeader // and looks again
+			return coordinator.Result{}, coordinator.ErrNotLeader // makes callLeader retry
 		case c.rng.IntN(2) == 0:
 			return n.Coordinator.Inquire(ctx, tx.ID)
 		default:
@@ -137,7 +137,7 @@ func (c *client) abortOrInquireRun(req *keyedRequest) {
 	})
 }
 
-// abortOrInquireKey aborts an order, or asks for its outcome, by its key.
+// abortOrInquireKey aborts or inquires about the request by its key.
 func (c *client) abortOrInquireKey(req *keyedRequest) {
 	kind, wait := linearizability.Abort, coordinator.Wait(c.rng.IntN(2))
 	if c.rng.IntN(3) == 0 {
@@ -158,8 +158,8 @@ func (c *client) abortOrInquireKey(req *keyedRequest) {
 	req.aborted = outcome == linearizability.Aborted
 }
 
-// scriptRun draws a participant's answer to a run when it first hears of it: nobody knows the
-// txid before.
+// scriptRun chooses a participant's response when a run's first prepare arrives. It cannot be scripted earlier,
+// because the leader generates the txid.
 func (w *World) scriptRun(participant string, b participants.Branch) {
 	k := effect{participant, b.TxID, b.Number}
 	w.mu.Lock()
@@ -177,8 +177,8 @@ func (w *World) scriptRun(participant string, b participants.Branch) {
 	w.fakes[participant].Script(participanttest.Prepare, b.TxID, a)
 }
 
-// auditKeyedRequest holds that of all runs of an order one committed at most, that it has the effects
-// of one, and that all nodes say the same of them.
+// auditKeyedRequest checks that at most one run committed, that only this run took effect, and that all nodes
+// agree on every run.
 func (w *World) auditKeyedRequest(req *keyedRequest, procs []*process) {
 	runs, _, _ := procs[0].node.Machine.List(fsm.Query{Key: req.key, Limit: 1000})
 	var committed *txn.Transaction
@@ -210,7 +210,7 @@ func (w *World) auditKeyedRequest(req *keyedRequest, procs []*process) {
 	}
 }
 
-// effectsOf counts the effects of a payload, which no other transaction has, whatever the txid.
+// effectsOf counts how often a branch's unique payload took effect, under any txid.
 func (w *World) effectsOf(b txn.Branch) (n int) {
 	for k, payload := range w.effects {
 		if k.participant == b.Participant && payload == string(b.Payload) {

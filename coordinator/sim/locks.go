@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// prepareTimeout is the coordinator's, and lockTimeout is shorter, as it is with real databases.
+	// prepareTimeout is the coordinator's setting. lockTimeout is shorter, as it is with real databases.
 	prepareTimeout = 400 * time.Millisecond
 	lockTimeout    = 250 * time.Millisecond
-	// In a calm world with hot rows only a deadlock may reach a timeout, and never a long queue.
+	// In a calm world with hot rows, the timeouts are long enough that only a deadlock can reach them.
 	calmLockTimeout = 3 * time.Second
 	calmTimeout     = 2 * calmLockTimeout
 
-	// hotPrefix begins the payloads of transactions that always lock hot rows.
+	// hotPrefix starts the payloads of transactions that always lock hot rows.
 	hotPrefix = "hot"
 	// noLockReports is the participant that cannot report lock waits, unless the world is calm.
 	noLockReports = "dispatch"
@@ -39,7 +39,7 @@ func (p Plan) prepareTimeout() time.Duration {
 	return prepareTimeout
 }
 
-// locks says how a participant locks rows in a world that has hot rows.
+// locks returns a participant's locking behaviour in a world with hot rows.
 func (p Plan) locks(participant string) participanttest.Locks {
 	if p.Calm {
 		return participanttest.Locks{Rows: rowsOf, Timeout: calmLockTimeout, Report: true}
@@ -66,8 +66,8 @@ func rowsOf(b participants.Branch) []string {
 	}
 }
 
-// startHotClients has several clients submit at almost the same time to the same participants, each
-// with its branches in another order. The participants are sometimes slow, but they do not fail.
+// startHotClients starts several clients that submit to the same participants at almost the same time, each
+// with its branches shuffled. The participants are sometimes slow, but they do not fail.
 func (w *World) startHotClients(in time.Duration) {
 	shared := w.rng.Perm(len(participantNames))[:2+w.rng.IntN(2)]
 	for range 2 + w.rng.IntN(3) {
@@ -106,7 +106,7 @@ func (v reportingParticipant) LockWaits(ctx context.Context) ([]participants.Loc
 	return v.reporter.LockWaits(ctx)
 }
 
-// sequentialMeter is a coordinator.Meter that counts the transactions that were prepared in order.
+// sequentialMeter is a coordinator.Meter that counts the transactions with sequential prepares.
 type sequentialMeter struct{ count *atomic.Int64 }
 
 func (m sequentialMeter) Decided(d coordinator.Decided) {

@@ -20,30 +20,30 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// member is one node of the cluster, over all its processes.
+// member is a node of the cluster. It persists across restarts, each of which creates a new process.
 type member struct {
 	id       string
 	disk     *clustertest.Disk
 	initial  bool
-	process  *process // guarded by World.mu; nil while it does not run
+	process  *process // guarded by World.mu; nil while the node is down
 	starting bool     // guarded by World.mu
 	starts   int      // guarded by World.mu
 }
 
-// process is one process of a member.
+// process is one run of a member, from its start to its exit.
 type process struct {
 	world    *World
 	member   *member
 	host     *clustertest.Host
-	maxLevel fsm.Level     // of what the log may hold
+	maxLevel fsm.Level     // the highest level that this process supports
 	ready    chan struct{} // closed when node is set
 	node     *node.Node
-	dead     atomic.Bool // it says nothing more to participants
+	dead     atomic.Bool // blocks further calls to participants
 	exit     chan error
 	killed   chan struct{} // closed when it was killed
 }
 
-// newMember makes a node that has never run.
+// newMember creates a member with an empty disk.
 func (w *World) newMember() *member {
 	m := &member{id: fmt.Sprintf("n%d", w.nextNode)}
 	w.nextNode++
@@ -55,7 +55,7 @@ func (w *World) newMember() *member {
 	return m
 }
 
-// all are the members, by id.
+// all returns the members, sorted by ID.
 func (w *World) all() []*member {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,7 +67,7 @@ func (w *World) all() []*member {
 	return all
 }
 
-// running are the processes at present, by id.
+// running returns the running processes, sorted by ID.
 func (w *World) running() []*process {
 	var procs []*process
 	for _, m := range w.all() {
@@ -84,7 +84,7 @@ func (w *World) processOf(m *member) *process {
 	return m.process
 }
 
-// leader is who drives, nil if nobody does.
+// leader returns the coordinating process with the highest epoch, or nil if there is none.
 func (w *World) leader() *process {
 	var found *process
 	for _, proc := range w.running() {
@@ -95,16 +95,15 @@ func (w *World) leader() *process {
 	return found
 }
 
-// Timing of the nodes. Time is virtual and costs nothing, but heartbeats and
-// timers do: a failover takes three tenths of a second, in which little else
-// happens.
+// Node timeouts. They are short because every heartbeat and timer costs real CPU time, even in virtual time. A
+// failover takes about 300 ms.
 const (
 	heartbeat    = 100 * time.Millisecond
 	lease        = 50 * time.Millisecond
 	rpcTimeout   = 200 * time.Millisecond
-	storeTimeout = time.Second // longer than an election takes: a disk that hangs for less is waited for
+	storeTimeout = time.Second // longer than an election, so a node can resume after it was deposed
 
-	// Small, so that snapshots are always about to be made, sent or restored.
+	// These are small so that snapshots are constantly being taken, sent and restored.
 	snapshotThreshold = 48
 	snapshotInterval  = 300 * time.Millisecond
 	trailingLogs      = 16
@@ -142,10 +141,10 @@ func (proc *process) config() node.Config {
 	return c
 }
 
-// initialAddress is the address of a first member.
+// initialAddress returns the current address of an initial member.
 func (w *World) initialAddress(id string) string { return fmt.Sprintf("%s:%d", id, 7000+w.moves) }
 
-// driver lets calls to participants have goroutines or none, by the world.
+// driver chooses by seed whether calls to participants use participants.Starter never, always or sometimes.
 func (proc *process) driver() participants.Driver {
 	switch proc.world.plan.Seed % 3 {
 	case 0:
@@ -157,7 +156,7 @@ func (proc *process) driver() participants.Driver {
 	}
 }
 
-// requestExit keeps the first reason: a node that is cut off may have more.
+// requestExit records the first reason to exit. A node may report several.
 func (proc *process) requestExit(err error) {
 	select {
 	case proc.exit <- err:
@@ -165,7 +164,7 @@ func (proc *process) requestExit(err error) {
 	}
 }
 
-// start runs a member that does not run, on a wall clock that is off.
+// start starts a stopped member with its wall clock offset by off.
 func (w *World) start(ctx context.Context, m *member, off time.Duration) error {
 	w.setStarting(m, true)
 	defer w.setStarting(m, false)
@@ -198,15 +197,14 @@ func (w *World) setStarting(m *member, starting bool) {
 	m.starting = starting
 }
 
-// isDown is whether a member neither runs nor starts.
+// isDown reports whether a member is neither running nor starting.
 func (w *World) isDown(m *member) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return m.process == nil && !m.starting
 }
 
-// clockOffset is how far a node's wall clock is off: seldom at all, and then up to
-// an hour either way.
+// clockOffset returns a random error for a node's wall clock: usually none, otherwise up to an hour either way.
 func (w *World) clockOffset() time.Duration {
 	if w.rng.IntN(4) > 0 {
 		return 0
@@ -214,7 +212,7 @@ func (w *World) clockOffset() time.Duration {
 	return between(w.rng, -time.Hour, time.Hour)
 }
 
-// watch ends a process that wants to exit, as its Exit would.
+// watch kills the process if its node asks to exit.
 func (proc *process) watch() {
 	select {
 	case err := <-proc.exit:
@@ -237,7 +235,7 @@ func (w *World) exited(proc *process, err error) {
 	proc.awaitEnd()
 }
 
-// detach takes a process from its member; false if somebody else has.
+// detach marks a process's member as down. It returns false if the process was already detached.
 func (w *World) detach(proc *process) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -248,14 +246,14 @@ func (w *World) detach(proc *process) bool {
 	return true
 }
 
-// dropMember leaves out a node that is no member any more.
+// dropMember removes a node that has left the cluster from the world.
 func (w *World) dropMember(m *member) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.members, m.id)
 }
 
-// crash ends a process from one moment to the next.
+// crash kills a process immediately, and checks that it had not applied entries beyond its log on disk.
 func (w *World) crash(proc *process) {
 	if !w.detach(proc) {
 		return
@@ -268,7 +266,7 @@ func (w *World) crash(proc *process) {
 	w.exits.Go(proc.awaitEnd)
 }
 
-// kill takes everything away from a process: network, disk, participants.
+// kill disconnects a process from the network, its disk and the participants.
 func (proc *process) kill() {
 	proc.dead.Store(true)
 	proc.host.Kill()
@@ -276,15 +274,14 @@ func (proc *process) kill() {
 	close(proc.killed)
 }
 
-// awaitEnd waits for the end of a dead process's goroutines. Its disk is gone, which
-// its node may report.
+// awaitEnd waits for a killed process's goroutines. It ignores errors, because the disk is already gone.
 func (proc *process) awaitEnd() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	proc.node.Close(ctx)
 }
 
-// stop ends a process as an operator does.
+// stop shuts a process down gracefully.
 func (w *World) stop(proc *process) {
 	if !w.detach(proc) {
 		return
@@ -297,11 +294,8 @@ func (w *World) stop(proc *process) {
 	proc.kill()
 }
 
-// In a quarter of the worlds the first members begin as an older release, which reads the
-// first level only, and are upgraded one by one, each as it starts again. None of them may
-// ever be in a cluster whose level it does not read: it would meet entries that stop it.
-
-// nextLevel is what the next process of a member reads.
+// nextLevel returns the highest level that a member's next process supports. In a quarter of the worlds, the
+// initial members begin as an old release that supports only the first level, and are upgraded as they restart.
 func (w *World) nextLevel(m *member) fsm.Level {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -312,14 +306,15 @@ func (w *World) nextLevel(m *member) fsm.Level {
 	return fsm.LevelFirst
 }
 
-// checkLevel checks that a node reads what its cluster writes.
+// checkLevel checks that a node supports the cluster level. Otherwise it could meet entries that it cannot
+// apply.
 func (w *World) checkLevel(proc *process) {
 	if level := proc.node.Machine.Level(); level > proc.maxLevel {
 		w.violation("%s supports levels up to %d, but the cluster is at level %d", proc.member.id, proc.maxLevel, level)
 	}
 }
 
-// levelRaised is whether the cluster has risen to what the last of its nodes reads.
+// levelRaised reports whether the cluster level is the highest that all running nodes support.
 func (w *World) levelRaised() bool {
 	lowest := fsm.Newest
 	for _, proc := range w.running() {

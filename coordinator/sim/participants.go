@@ -14,10 +14,9 @@ import (
 
 const driverName = "fake"
 
-// A process is the driver of its own node: it opens the fakes, and stands between them
-// and the node. It knows what the node has applied, so that it can tell whether a decision
-// travels before that (rule R2), and it lets nothing through once the process is dead, or
-// while its route to a participant is cut.
+// Each process is also its node's participant driver, and wraps the fakes. The wrapper checks that the node has
+// applied a decision before it sends it (R2). It blocks all calls once the process is dead, and while the route
+// to the participant is cut.
 
 // Check implements participants.Driver.
 func (proc *process) Check(config []byte) error { return proc.world.fakes.Check(config) }
@@ -70,7 +69,7 @@ type checkedParticipant struct {
 
 var errNoRoute = errors.New("no route to the participant")
 
-// reachable is whether a call may leave.
+// reachable returns an error if the process cannot reach the participant.
 func (v *checkedParticipant) reachable() error {
 	if v.process.dead.Load() {
 		return participanttest.ErrCut
@@ -123,9 +122,9 @@ func (v *checkedParticipant) Recover(ctx context.Context, cluster string) ([]par
 	return v.Participant.Recover(ctx, cluster)
 }
 
-// checkDecision compares what leaves with what this node has applied (rule R2). A branch
-// that is not its transaction's own is aborted whatever the decision is: it was
-// prepared for other content under the same txid.
+// checkDecision checks that the node has applied the decision that it is sending (R2). The exception is a
+// branch that was prepared for different content under the same txid, which is aborted even if the txid
+// committed.
 func (v *checkedParticipant) checkDecision(b participants.Branch, d txn.Decision) {
 	tx, known := v.process.node.Machine.Transaction(b.TxID)
 	switch {

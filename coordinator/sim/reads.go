@@ -198,8 +198,8 @@ type reader struct {
 	saw int
 }
 
-// networkDelay simulates one message to or from the participant. A few are slow, lost, or later than the
-// coordinator holds back commits.
+// networkDelay simulates one message to or from the participant. A few messages are slow, lost, or delayed
+// beyond the time for which the coordinator holds back commits.
 func (r *reader) networkDelay(ctx context.Context) error {
 	delay := between(r.rng, 0, 3*time.Millisecond)
 	if !r.at.process.world.plan.calmAndHot() {

@@ -1,11 +1,8 @@
 package sim
 
-// What is proven: level 3 of the ladder (docs/internals/verification.md). The real coordinator,
-// state machine and Raft go through tens of thousands of failovers, in virtual time,
-// and no decision is lost or flipped (R1 to R8, R10, R13): every history is judged,
-// every node and participant is audited. And the simulation is worth that much: a
-// calm world has one term, leaders fall at every step of the protocol, and a
-// violation leaves evidence.
+// These tests are level 3 in docs/internals/verification.md. They check that no decision is lost or changed
+// across failovers (R1 to R8, R10, R13), and that the simulator itself works: the leader is stable without
+// faults, failovers hit every protocol step, and the audit detects violations.
 
 import (
 	"flag"
@@ -27,7 +24,7 @@ var (
 	failovers  = flag.Int("sim.failovers", 2000, "how many failovers TestFailovers goes through")
 	seed       = flag.Uint64("sim.seed", 0, "seed of the first world; 0 draws one")
 	perWorld   = flag.Int("sim.world", defaultFailovers, "failovers of one world")
-	printStory = flag.Bool("sim.story", false, "print every world's story")
+	printStory = flag.Bool("sim.story", false, "print every world's event log")
 )
 
 func TestFailovers(t *testing.T) {
@@ -49,7 +46,7 @@ func TestFailovers(t *testing.T) {
 		total.check(t)
 	})
 	worlds := (*failovers + *perWorld - 1) / *perWorld
-	fmt.Printf("level 3: %d worlds, seeds from %d\n", worlds, first) // first of all: a panic tells no seed
+	fmt.Printf("level 3: %d worlds, seeds from %d\n", worlds, first) // printed first, in case of a panic
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
 		p.HotRows = p.Seed%5 < 2
@@ -67,13 +64,13 @@ func TestFailovers(t *testing.T) {
 	}
 }
 
-// Without faults there is one term, however many clients come and however badly
-// participants behave: so every other term that is counted was a fault's doing.
+// Without cluster faults there is only one term, however clients and participants behave. Any term that the
+// other tests count is therefore caused by a fault.
 func TestLeaderIsStableWithoutFaults(t *testing.T) {
 	p := Plan{Seed: drawSeed(), Failovers: 50, Calm: true}
 	tally, _ := runWorld(t, p)
 	if tally.Failovers+tally.Spontaneous > 0 {
-		t.Errorf("seed %d: %d terms began although nothing was done to the cluster", p.Seed, tally.Failovers+tally.Spontaneous)
+		t.Errorf("seed %d: %d terms began without a fault", p.Seed, tally.Failovers+tally.Spontaneous)
 	}
 	if tally.Committed == 0 || tally.Aborted == 0 {
 		t.Errorf("seed %d: %d committed, %d aborted", p.Seed, tally.Committed, tally.Aborted)
@@ -85,32 +82,31 @@ func TestLeaderIsStableWithoutFaults(t *testing.T) {
 func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, HotRows: true}
 	tally, _ := runWorld(t, p)
-	t.Logf("seed %d: %d committed, %d were prepared in order, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
+	t.Logf("seed %d: %d committed, %d had sequential prepares, %d were aborted for a deadlock", p.Seed, tally.Committed, tally.InOrder, tally.Deadlocks)
 	if tally.LockTimeouts > 0 {
 		t.Errorf("%d prepares waited until their lock timeout", tally.LockTimeouts)
 	}
 	if tally.Deadlocks == 0 || tally.InOrder == 0 || tally.Committed == 0 {
-		t.Error("want some deadlocks, some ordered prepares and some commits")
+		t.Error("want some deadlocks, some sequential prepares and some commits")
 	}
 }
 
-// The audit finds what is wrong at a client, at a node and at a participant, and
-// leaves the story, the history and the way to play the world again.
+// The audit detects each kind of corruption, and Save writes the event log, the history and the replay command.
 func TestAuditDetectsAndSavesViolations(t *testing.T) {
 	for name, tt := range map[string]struct {
 		corrupt func(*World, txn.TxID, *txn.Transaction)
 		want    string
 	}{
-		"a client was told the other thing": {func(w *World, id txn.TxID, _ *txn.Transaction) {
+		"a client received the opposite outcome": {func(w *World, id txn.TxID, _ *txn.Transaction) {
 			w.recorder.Begin(9999, linearizability.Run, id.String())(linearizability.Aborted, "n1", "")
 		}, "are not linearizable"},
 		"an effect is missing": {func(w *World, id txn.TxID, tx *txn.Transaction) {
 			w.fakes[tx.Branches[0].Participant].Lose(w.branch(id, 1))
 		}, "is unknown at"},
-		"a branch waits for ever": {func(w *World, id txn.TxID, tx *txn.Transaction) {
+		"a branch stays prepared": {func(w *World, id txn.TxID, tx *txn.Transaction) {
 			w.fakes[tx.Branches[0].Participant].Stage(w.branch(id, 1))
 		}, "still holds 1 branches"},
-		"another content ran": {func(w *World, id txn.TxID, _ *txn.Transaction) {
+		"different content ran": {func(w *World, id txn.TxID, _ *txn.Transaction) {
 			w.contents[id] = []content{w.newContent("z")}
 		}, "content that no client submitted"},
 		"a read missed a commit": {func(w *World, _ txn.TxID, tx *txn.Transaction) {
@@ -124,7 +120,7 @@ func TestAuditDetectsAndSavesViolations(t *testing.T) {
 			w.noteReported(id)
 			w.reads = append(w.reads, consistentRead{position: tx.Decided.Index - 1, reported: len(w.reported)})
 		}, "it began after a client had learned of the commit"},
-		"nobody asked for it": {func(w *World, id txn.TxID, _ *txn.Transaction) { w.neverSealed[id] = true }, "no client requested the commit"},
+		"no client requested the commit": {func(w *World, id txn.TxID, _ *txn.Transaction) { w.neverSealed[id] = true }, "no client requested the commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			corrupted := false
@@ -135,7 +131,7 @@ func TestAuditDetectsAndSavesViolations(t *testing.T) {
 				}
 			}}
 			var w *World
-			for ; !corrupted; p.Seed++ { // in so short a world perhaps nothing commits
+			for ; !corrupted; p.Seed++ { // such a short world may commit nothing
 				synctest.Test(t, func(t *testing.T) { w = Run(p) })
 			}
 			if found := strings.Join(w.Violations(), "\n"); !strings.Contains(found, tt.want) {
@@ -154,8 +150,7 @@ func TestAuditDetectsAndSavesViolations(t *testing.T) {
 	}
 }
 
-// anyCommitted is a transaction that committed with a branch that had something to
-// do.
+// anyCommitted returns a committed transaction whose first branch was not read-only, or nil.
 func (w *World) anyCommitted() (txn.TxID, *txn.Transaction) {
 	for id := range w.contents {
 		tx, ok := w.running()[0].node.Machine.Transaction(id)
@@ -166,7 +161,7 @@ func (w *World) anyCommitted() (txn.TxID, *txn.Transaction) {
 	return txn.TxID{}, nil
 }
 
-// quick reports whether to play only a small, fixed set of worlds.
+// quick reports whether to run only a small, fixed set of worlds.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
 // drawSeed returns the flag's seed if it is given, a fixed one in a quick run, and otherwise a random one.
@@ -180,7 +175,7 @@ func drawSeed() uint64 {
 	return rand.Uint64N(1 << 40)
 }
 
-// runWorld runs a world in a bubble of its own, and fails the test for each violation.
+// runWorld runs a world in its own synctest bubble, and fails the test for each violation.
 func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 	t.Helper()
 	var w *World
@@ -204,13 +199,13 @@ func runWorld(t *testing.T, p Plan) (tally Tally, virtual time.Duration) {
 		if err := w.Save(dir, replay); err != nil {
 			t.Error(err)
 		}
-		t.Errorf("the story and the history are in %s; play it again, several times if need be:\n%s", dir, replay)
+		t.Errorf("the event log and the history are in %s; to reproduce, run this (it may take several tries):\n%s", dir, replay)
 	}
 	return w.Tally, virtual
 }
 
-// artifactDir is where a violation is left: DECREE_SIM_DIR, the test's artifacts, or
-// the directory for temporary files.
+// artifactDir returns the directory for a failed world's files: under DECREE_SIM_DIR, the test's artifact
+// directory, or the temporary directory.
 func artifactDir(t *testing.T, seed uint64) string {
 	dir := os.Getenv("DECREE_SIM_DIR")
 	if f := flag.Lookup("test.artifacts"); dir == "" && f != nil && f.Value.String() == "true" {
@@ -239,7 +234,7 @@ func (t Tally) check(test *testing.T) {
 		test.Error("no follower ever restarted with an unsynced write")
 	}
 	if t.Failovers >= 2000 && (t.InOrder == 0 || t.Deadlocks == 0 || t.LockTimeouts == 0) {
-		test.Error("nothing was prepared in order, no deadlock was broken, or no lock wait timed out")
+		test.Error("no prepares were sequential, no deadlock was broken, or no lock wait timed out")
 	}
 	if t.Failovers >= 2000 && t.DeposedReads == 0 {
 		test.Error("no consistent read ever began at a deposed leader")
@@ -250,7 +245,7 @@ func (t Tally) check(test *testing.T) {
 	}
 	for s := range steps {
 		if t.Failovers >= 2000 && t.Struck[s] == 0 {
-			test.Errorf("none of %d failovers struck a transaction that was %s", t.Failovers, s)
+			test.Errorf("none of %d failovers interrupted a transaction that was %s", t.Failovers, s)
 		}
 	}
 }
@@ -259,22 +254,22 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "level 3: %d failovers in %s of virtual time and %s of wall time, %.0f a second; seeds from %d\n",
 		total.Failovers, virtual.Round(time.Second), wall.Round(time.Millisecond), float64(total.Failovers)/wall.Seconds(), first)
-	fmt.Fprintf(&b, "%d histories of %d calls judged: %d committed, %d aborted, %d never known; clients were told %v\n",
+	fmt.Fprintf(&b, "%d histories of %d calls checked: %d committed, %d aborted, %d never known; clients received %v\n",
 		total.Histories, total.Calls, total.Committed, total.Aborted, total.Never, total.Told)
-	fmt.Fprintf(&b, "%d orders with a key took %d runs\n", total.Orders, total.Runs)
-	fmt.Fprintf(&b, "%d transactions were prepared in order and %d were aborted for a deadlock; %d prepares ended in a lock timeout\n",
+	fmt.Fprintf(&b, "%d keyed requests took %d runs\n", total.Orders, total.Runs)
+	fmt.Fprintf(&b, "%d transactions had sequential prepares and %d were aborted for a deadlock; %d prepares ended in a lock timeout\n",
 		total.InOrder, total.Deadlocks, total.LockTimeouts)
 	fmt.Fprintf(&b, "%d of %d consistent reads succeeded; %d began at a deposed leader\n", total.ReadsServed, total.Reads, total.DeposedReads)
-	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d snapshots sent by half, %d restarts with an unsynced write\n",
+	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d interrupted snapshot transfers, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
-	fmt.Fprintf(&b, "failovers that struck transactions at a step (transactions there):")
+	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")
 	for s := range steps {
 		fmt.Fprintf(&b, " %s %d (%d)", s, total.Struck[s], total.At[s])
 	}
-	fmt.Fprintf(&b, "\nfaults (terms that ended with them):")
+	fmt.Fprintf(&b, "\nfaults (terms that they ended):")
 	for _, f := range faults {
 		fmt.Fprintf(&b, " %s %d (%d);", f.name, total.Faults[f.name], total.Ended[f.name])
 	}
-	fmt.Println(b.String()) // seen without -v too, where go test runs in this directory
+	fmt.Println(b.String()) // visible without -v when go test runs in this directory
 }

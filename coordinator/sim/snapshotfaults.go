@@ -6,8 +6,8 @@ import "context"
 // come before any of them, or between the flush and the snapshot that relies on it.
 const fileWrites = 40
 
-// forceSnapshotTransfer crashes a follower and cuts the leader's log, so that the follower needs a snapshot.
-// It reports whether that has worked.
+// forceSnapshotTransfer crashes a follower and makes the leader truncate its log, so that the follower needs a
+// snapshot. It reports whether it succeeded.
 func (w *World) forceSnapshotTransfer(follower, leader *process) bool {
 	w.crash(follower)
 	if !w.fillLog(leader) {
@@ -21,7 +21,7 @@ func (w *World) forceSnapshotTransfer(follower, leader *process) bool {
 func (w *World) fillLog(leader *process) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
 	defer cancel()
-	for range snapshotThreshold + trailingLogs { // each is an entry
+	for range snapshotThreshold + trailingLogs { // each barrier is a log entry
 		if leader.node.Cluster.Barrier(ctx) != nil {
 			return false
 		}
@@ -70,8 +70,8 @@ func (w *World) awaitKill(killed <-chan struct{}) bool {
 	})
 }
 
-// stopWhileSending has a follower come back when the log no longer has what it lacks, and
-// the leader's machine vanish while it sends the snapshot.
+// stopWhileSending restarts a follower that needs a snapshot, and isolates the leader while it sends the
+// snapshot.
 func (w *World) stopWhileSending(leader *process) repair {
 	behind := w.follower(leader)
 	if behind == leader {

@@ -10,18 +10,18 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Step is where a transaction stood when a fault met the leader that drove it.
+// Step is the protocol step that a transaction had reached when a fault hit its leader.
 type Step int
 
 // The steps, in the order of the protocol.
 const (
-	Unstaged     Step = iota // prepares may have left; its staging is not applied
+	Unstaged     Step = iota // prepares may have been sent, but the staging is not applied
 	Enlisting                // interactive, and not sealed
 	Preparing                // staged or sealed; votes are missing
 	Deciding                 // all votes are in; the decision is not applied
 	Decided                  // no branch has carried out the decision
-	Delivering               // some have
-	Acknowledged             // all have; the log does not say so
+	Delivering               // some branches have carried it out
+	Acknowledged             // all have, but their receipts are not logged
 	steps
 )
 
@@ -45,27 +45,27 @@ func (c stepCounts) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// Tally is what worlds came to.
+// Tally holds the statistics of one or more worlds.
 type Tally struct {
 	Failovers   int
-	Spontaneous int // terms that began although nothing was done to the cluster
-	Starts      int // of nodes
-	Halves      int // snapshots whose sender stopped when it had begun
+	Spontaneous int // terms that began without a fault
+	Starts      int // node starts
+	Halves      int // snapshot transfers that were interrupted
 	Unsynced    int // followers that restarted with an unsynced write before a power cut
 	InFlush     int // power cuts inside a flush of the history
 	InTransfer  int // power cuts while a follower stored a history that it was sent
-	// Struck are the failovers that had a transaction at the step when the fault
-	// came, and At all such transactions.
+	// For each step, Struck counts the failovers that interrupted a transaction there, and At counts those
+	// transactions.
 	Struck, At stepCounts
-	// Faults are what was done, and Ended the terms that ended with it, by name.
+	// For each fault name, Faults counts the injections, and Ended counts those that ended a term.
 	Faults, Ended map[string]int
-	// Told are the answers that clients got.
+	// Told counts the answers that clients received.
 	Told map[linearizability.Answer]int
-	// Transactions by their end, and Never those that no log ever heard of.
+	// Transactions by outcome. Never counts those that never reached the log.
 	Committed, Aborted, Never int
 	Histories, Calls          int
-	Orders, Runs              int // what was asked for with a key, and the transactions that it took
-	// Transactions that were prepared in order or aborted for a deadlock, and prepares that gave up on a lock.
+	Orders, Runs              int // keyed requests, and their runs
+	// Transactions with sequential prepares, deadlock aborts, and prepares that timed out on a lock.
 	InOrder, Deadlocks, LockTimeouts int
 	// Consistent reads that were attempted, that succeeded, and that began at a deposed leader.
 	Reads, ReadsServed, DeposedReads int
@@ -75,7 +75,7 @@ func (t *Tally) init() {
 	t.Told, t.Faults, t.Ended = map[linearizability.Answer]int{}, map[string]int{}, map[string]int{}
 }
 
-// Add sums up.
+// Add adds the counts of o to t.
 func (t *Tally) Add(o Tally) {
 	t.Failovers += o.Failovers
 	t.Spontaneous += o.Spontaneous
@@ -113,7 +113,7 @@ func (t *Tally) Add(o Tally) {
 	t.DeposedReads += o.DeposedReads
 }
 
-// countSteps counts what a leader has under way.
+// countSteps counts a leader's transactions in progress by step.
 func (w *World) countSteps(leader *process) stepCounts {
 	var c stepCounts
 	seen := map[txn.TxID]bool{}
@@ -129,8 +129,7 @@ func (w *World) countSteps(leader *process) stepCounts {
 	return c
 }
 
-// awaitStep lets time pass until a transaction is at a step, so that a fault meets it
-// there; for at most a timeout.
+// awaitStep waits up to timeout for a transaction to reach a step, so that the next fault hits it there.
 func (w *World) awaitStep(at Step, timeout time.Duration) {
 	const interval = 500 * time.Microsecond
 	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(interval) {
@@ -183,7 +182,7 @@ func (w *World) stepOf(leader *process, tx *txn.Transaction) Step {
 	}
 }
 
-// recordInterrupted counts the steps of a leader that fell.
+// recordInterrupted counts the transactions that a failover interrupted.
 func (w *World) recordInterrupted(c stepCounts) {
 	for s, n := range c {
 		w.At[s] += n
@@ -193,7 +192,6 @@ func (w *World) recordInterrupted(c stepCounts) {
 	}
 }
 
-// countAnswer counts an answer.
 func (w *World) countAnswer(a linearizability.Answer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

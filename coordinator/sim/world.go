@@ -20,59 +20,57 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// Plan is what a world is made from. The zero value of a field means its default.
+// Plan configures a world. Zero values select the defaults.
 type Plan struct {
 	Seed      uint64
-	Failovers int // after which the world ends: 100
-	Nodes     int // at the beginning; 3, or 5 in one world of five
-	// Calm has nothing done to the cluster: the world ends after Failovers rounds.
+	Failovers int // the world ends after this many; default 100
+	Nodes     int // initial cluster size; by default 3, or 5 in one of five worlds
+	// Calm disables cluster faults. The world then ends after Failovers rounds.
 	Calm bool
-	// HotRows has participants lock rows, and clients compete for a few of them. If the world is
-	// also calm, participants are at worst slow, and clients wait for their outcomes.
+	// HotRows makes participants lock rows, and clients compete for a few of them. If the world is also calm,
+	// participants may be slow but never fail, and clients wait for their outcomes.
 	HotRows bool
 
-	beforeAudit func(*World) // what a test does before the audit, to see it found
+	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
 
-// defaultFailovers keeps a world small: what it has decided is in every snapshot and
-// in every restart.
+// defaultFailovers keeps a world small, because every decision adds to the cost of snapshots and restarts.
 const defaultFailovers = 100
 
-// Bounds of a world. They are virtual: waiting costs nothing.
+// Limits of a world. The durations are in virtual time.
 const (
-	// finishTimeout bounds the wait for what must happen once everything is repaired.
+	// finishTimeout limits each wait for progress while no fault is active.
 	finishTimeout = 2 * time.Minute
-	// leaderTimeout is how long a fault may keep the cluster without a leader before the
-	// next thing is done to it.
+	// leaderTimeout is how long the world waits for a new leader after a fault.
 	leaderTimeout = 2 * time.Second
-	// maxMessageDelay is longer than the latest message of a participant's is on its way.
+	// maxMessageDelay exceeds the longest delay of a call to a participant.
 	maxMessageDelay = 2 * time.Second
-	// goroutineTimeout is longer than a goroutine of a dead node's Raft lives.
+	// goroutineTimeout exceeds the time for which Raft's goroutines outlive their node.
 	goroutineTimeout = time.Minute
-	// maxClients bounds the clients at a time.
+	// maxClients limits the number of concurrent clients.
 	maxClients = 48
 )
 
-// The participants. The mute one cannot list what it holds prepared, so that
-// prepares wait for their staging wherever it takes part (rule R4).
+// The participants. noRecover cannot list its prepared branches, so the prepares of its transactions must wait
+// until the staging is applied (R4).
 var (
 	participantNames = []string{"accounts", "booking", "cargo", "dispatch"}
 	noRecover        = "cargo"
 )
 
-// World is one cluster, its clients and participants, and what becomes of them.
+// World is one simulated cluster with its clients and participants.
 type World struct {
 	plan       Plan
 	began      time.Time
-	rng        *rand.Rand // of the goroutine that runs the world; see round
+	rng        *rand.Rand // owned by the goroutine that calls Run; see round
 	network    *clustertest.Network
 	fakes      participanttest.Fakes
 	recorder   *linearizability.Recorder
 	clients    sync.WaitGroup
-	exits      sync.WaitGroup // processes: each is waited for to its end
+	exits      sync.WaitGroup // goroutines that wait for processes to exit
 	routes     cutRoutes
-	sequential atomic.Int64 // transactions that leaders prepared in order
-	cluster    string       // its id; set once by bootstrap
+	sequential atomic.Int64 // transactions with sequential prepares
+	cluster    string       // the cluster ID; set once by bootstrap
 
 	openReaders atomic.Int64 // read-only transactions at participants
 
@@ -80,45 +78,45 @@ type World struct {
 	members        map[string]*member     // guarded by mu
 	violations     []string               // guarded by mu
 	events         []string               // guarded by mu
-	contents       map[txn.TxID][]content // guarded by mu: of every transaction, all that were submitted
-	neverSealed    map[txn.TxID]bool      // guarded by mu: their clients never asked for a commit
-	waitingClients map[txn.TxID]int       // guarded by mu: clients that wait for it
+	contents       map[txn.TxID][]content // guarded by mu: every content that was submitted under each txid
+	neverSealed    map[txn.TxID]bool      // guarded by mu: transactions whose clients never requested a commit
+	waitingClients map[txn.TxID]int       // guarded by mu: the number of clients that wait for each txid
 	keyedRequests  []*keyedRequest        // guarded by mu
-	scripted       map[effect]bool        // guarded by mu: branches of orders that their participants have heard of
+	scripted       map[effect]bool        // guarded by mu: keyed branches whose responses are already scripted
 	effects        map[effect]string      // guarded by mu: payloads of commits that took effect
 	commits        map[string][]txn.TxID  // guarded by mu: at each participant, in the order that they took effect
 	reported       []txn.TxID             // guarded by mu: commits, in the order that clients learned of them
 	reads          []consistentRead       // guarded by mu
-	clientCount    int                    // guarded by mu: clients at present
+	clientCount    int                    // guarded by mu: running clients
 	Tally                                 // guarded by mu
 
-	// Of the goroutine that runs the world.
-	nextNode   int      // its number
-	epoch      uint64   // the newest term that drives
-	leaderID   string   // who drives in it
-	disturbed  bool     // something was done since that term began
-	repairs    []repair // what was done and is not undone yet
-	nextClient int      // its number
-	nextKey    int      // its number
-	rounds     uint64   // rounds so far
-	moves      int      // how often all first members got new addresses
-	leaderless int      // how many times in a row nobody led after all was repaired
-	stuck      bool     // and nobody will lead
+	// Owned by the goroutine that calls Run.
+	nextNode   int
+	epoch      uint64   // the newest term in which a leader has coordinated
+	leaderID   string   // the leader of that term
+	disturbed  bool     // a fault or repair has occurred since that term began
+	repairs    []repair // one for each active fault
+	nextClient int
+	nextKey    int
+	rounds     uint64 // rounds so far
+	moves      int    // how often the initial members got new addresses
+	leaderless int    // consecutive waits for a leader that failed with no fault active
+	stuck      bool   // leaderless has reached maxLeaderless
 }
 
-// effect names a branch at a participant.
+// effect identifies a branch at a participant.
 type effect struct {
 	participant string
 	txid        txn.TxID
 	number      int
 }
 
-// Run plays a world to its end and returns what it came to. Call it inside a
-// bubble; when it returns nothing of the world is left running.
+// Run simulates a world to its end and returns it. Call it inside a synctest bubble. It leaves no goroutine
+// running.
 func Run(p Plan) *World {
 	w := newWorld(p)
 	w.bootstrap()
-	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.shouldStop(); { // Clients read the plan.
+	for wanted := w.plan.Failovers; w.Failovers < wanted && !w.shouldStop(); { // Count in a copy, because clients read the plan.
 		w.round()
 		if w.plan.Calm {
 			wanted--
@@ -170,9 +168,8 @@ func newWorld(p Plan) *World {
 	return w
 }
 
-// delays are those of the links: mostly short, and now and then that of a packet
-// which was lost and sent again; together with the pause between two heartbeats still
-// less than a leader's lease, or leaders would fall without a fault.
+// delays returns the link latencies. Most are short, and a few simulate a retransmitted packet. Even those,
+// added to the heartbeat interval, stay below the leader lease, so that no leader steps down without a fault.
 func delays(seed uint64) func(from, to string) time.Duration {
 	var mu sync.Mutex
 	rng := rand.New(rand.NewPCG(seed, 2))
@@ -186,7 +183,7 @@ func delays(seed uint64) func(from, to string) time.Duration {
 	}
 }
 
-// between draws a duration.
+// between returns a random duration from lo to hi, inclusive.
 func between(rng *rand.Rand, lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(rng.Int64N(int64(hi-lo)+1))
 }
@@ -218,7 +215,7 @@ func (w *World) bootstrap() {
 	}
 }
 
-// register repeats until the answer is certain.
+// register registers a participant, and retries until the result is definite.
 func (w *World) register(name string) {
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
@@ -243,8 +240,8 @@ func putParticipant(ctx context.Context, at *process, name string) error {
 	return err
 }
 
-// observeTerms looks for new terms. One that drives is a failover if something was done
-// to the cluster since the last one.
+// observeTerms looks for a leader that coordinates in a new term. That counts as a failover if a fault or
+// repair has occurred since the previous term began.
 func (w *World) observeTerms() {
 	for _, proc := range w.running() {
 		w.checkLevel(proc)
@@ -262,11 +259,11 @@ func (w *World) observeTerms() {
 		default:
 			w.Spontaneous++
 		}
-		w.disturbed = len(w.repairs) > 0 // what is still broken may cost the next term too
+		w.disturbed = len(w.repairs) > 0 // an active fault may end the next term too
 	}
 }
 
-// sleep lets time pass, and observes terms.
+// sleep advances virtual time while observing terms.
 func (w *World) sleep(d time.Duration) {
 	const interval = 5 * time.Millisecond
 	for ; d > 0; d -= interval {
@@ -275,7 +272,7 @@ func (w *World) sleep(d time.Duration) {
 	}
 }
 
-// await lets time pass until something holds, false if it did not within d.
+// await advances virtual time until cond is true. It returns false if that takes longer than d.
 func (w *World) await(d time.Duration, cond func() bool) bool {
 	const interval = 5 * time.Millisecond
 	for end := time.Now().Add(d); !cond(); {
@@ -288,12 +285,11 @@ func (w *World) await(d time.Duration, cond func() bool) bool {
 	return true
 }
 
-// round has clients come, does something to the cluster in the middle of what they want,
-// and waits for another term.
+// round starts some clients, injects a fault while their requests are in progress, and waits for a new term.
 func (w *World) round() {
 	const window = 40 * time.Millisecond
-	// A source of its own: what came out otherwise in one round, because goroutines ran
-	// in another order, shifts nothing in the next.
+	// Each round has its own random source, so that a different interleaving in one round does not change the
+	// next.
 	w.rounds++
 	w.rng = rand.New(rand.NewPCG(w.plan.Seed, w.rounds<<16))
 	if w.plan.calmAndHot() {
@@ -311,7 +307,7 @@ func (w *World) round() {
 		clients -= 3
 	}
 	for range clients {
-		w.startClients(between(w.rng, 0, 2*window)) // some meet what the fault has left
+		w.startClients(between(w.rng, 0, 2*window)) // some start after the fault
 	}
 	if w.rng.IntN(2) == 0 {
 		w.startKeyedRequest(between(w.rng, 0, 2*window))
@@ -331,7 +327,7 @@ func (w *World) round() {
 	w.sleep(between(w.rng, 0, window))
 }
 
-// log adds a line to the story.
+// log adds a line to the event log.
 func (w *World) log(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -339,7 +335,7 @@ func (w *World) log(format string, args ...any) {
 	w.events = append(w.events, line)
 }
 
-// violation notes a violation.
+// violation records a failed check.
 func (w *World) violation(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -348,19 +344,19 @@ func (w *World) violation(format string, args ...any) {
 	w.events = append(w.events, fmt.Sprintf("%10.3fs  WRONG: ", time.Since(w.began).Seconds())+line)
 }
 
-// Violations are what was found wrong, in order.
+// Violations returns the failed checks in the order that they occurred.
 func (w *World) Violations() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.violations)
 }
 
-// Story tells what was done to the cluster, and who led, in virtual time.
+// Story returns the event log: the faults, repairs and leader changes, with their virtual times.
 func (w *World) Story() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return strings.Join(w.events, "\n") + "\n"
 }
 
-// shouldStop ends a world early that has shown enough.
+// shouldStop reports whether the world is stuck or has enough violations to end early.
 func (w *World) shouldStop() bool { return w.stuck || len(w.Violations()) > 20 }
