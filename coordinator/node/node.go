@@ -171,10 +171,7 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 			return at == term
 		}
 		n.logger.Warn("cannot start a new epoch", "epoch", term, "error", err)
-		select {
-		case <-time.After(epochRetryDelay): // Raft rejects entries immediately during a leadership transfer
-		case <-ctx.Done():
-		}
+		sleep(ctx, epochRetryDelay) // Raft rejects entries immediately during a leadership transfer
 	}
 	return false
 }
