@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
@@ -323,100 +322,6 @@ func (w *World) breakConnections(leader *process) repair {
 	return nil
 }
 
-func (w *World) breakDisk(proc *process) repair {
-	proc.member.disk.Break()
-	return proc.member.disk.Repair
-}
-
-// hangLeadersDisk blocks the leader's disk until the node exits or a new term begins. No other fault is
-// injected meanwhile: Raft never responds to a leadership transfer while its main loop is stuck in a write, and
-// a goroutine that waited for the response would outlive the bubble.
-func (w *World) hangLeadersDisk(leader *process) repair {
-	m, before := leader.member, w.epoch
-	m.disk.Hang()
-	w.await(leaderTimeout, func() bool { return w.isDown(m) || w.epoch > before })
-	m.disk.Repair()
-	return noCleanup
-}
-
-// loseUnwritten crashes the leader while it is still writing entries that some followers already have, and
-// isolates those followers before it restarts. None of those entries may have been treated as committed.
-func (w *World) loseUnwritten(leader *process) repair {
-	var have []*member // followers that form a majority together with the leader
-	for _, m := range w.all() {
-		if m != leader.member && len(have) < len(w.all())/2 {
-			have = append(have, m)
-		} else if m != leader.member {
-			w.network.CutBoth(leader.member.id, m.id)
-		}
-	}
-	w.awaitStep(Deciding, shortWait)
-	leader.member.disk.Hang()
-	w.sleep(between(w.rng, 5*time.Millisecond, lease))
-	w.crash(leader)
-	w.network.Heal()
-	for _, m := range have {
-		w.isolateMember(m)
-	}
-	w.sleep(between(w.rng, 0, time.Second)) // some transactions time out
-	leader.member.disk.Repair()
-	w.restart(leader.member)
-	return noCleanup
-}
-
-// loseUnsynced kills followers inside a write and restarts them, so that they find entries
-// that were never synced. The other followers' disks hang, which makes the leader depend on
-// the restarted ones for a majority. Then every node loses power, and the leader stays down.
-// Whatever was committed in between must survive.
-func (w *World) loseUnsynced(leader *process) repair {
-	w.awaitStep(Deciding, shortWait)
-	followers := slices.DeleteFunc(w.running(), func(proc *process) bool { return proc == leader })
-	for _, proc := range followers {
-		proc.member.disk.Hang()
-	}
-	for _, proc := range followers[:(len(followers)+1)/2] {
-		m := proc.member
-		w.await(lease, m.disk.Busy)
-		w.crash(proc)
-		if m.disk.Unsynced() > 0 {
-			w.log("%s leaves an unsynced write", m.id)
-			w.Unsynced++
-		}
-		m.disk.Repair()
-		w.restart(m)
-		m.disk.Hang() // A later append would sync the earlier one too.
-	}
-	w.sleep(between(w.rng, lease, electionWait))
-	w.checkCommittedIsDurable(leader)
-	w.log("all nodes lose power")
-	for _, proc := range w.running() {
-		w.cutPower(proc)
-	}
-	for _, proc := range followers {
-		proc.member.disk.Repair()
-		if slices.Contains(w.all(), proc.member) { // It may have been removed meanwhile.
-			w.restart(proc.member)
-		}
-	}
-	return noCleanup
-}
-
-// checkCommittedIsDurable checks that a majority of disks has synced what a node has applied.
-// The audit would rarely notice a lost decision, because the next leader prepares the
-// transaction again and usually reaches the same one.
-func (w *World) checkCommittedIsDurable(proc *process) {
-	applied, disks := proc.node.Machine.AppliedIndex(), 0
-	for _, m := range w.all() {
-		if m.disk.Last() >= applied {
-			disks++
-		}
-	}
-	// The entry may have been committed before the newest voter was added.
-	if need := (votersAt(proc)-1)/2 + 1; disks < need {
-		w.violation("%s has applied entry %d, which is durable on %d disks; it needs %d", proc.member.id, applied, disks, need)
-	}
-}
-
 // stallLeader approximates a process that is paused and later resumes, still believing that it is the leader.
 // Its Raft is blocked in a write, it is cut off from nodes and participants, and its requests are still pending
 // when another node takes over. It resumes either before or after messages about the new term can reach it.
@@ -463,23 +368,6 @@ func (w *World) deposeStalledLeader(leader *process) repair {
 	w.disturbed = true
 	leader.member.disk.Repair()
 	return noCleanup
-}
-
-// stallFollowersDisks blocks the followers' writes for longer than the leader lease. They still respond to
-// heartbeats, so the leader normally keeps its role unless another fault is active.
-func (w *World) stallFollowersDisks(leader *process) repair {
-	var stalled []*member
-	for _, proc := range w.running() {
-		if proc != leader {
-			stalled = append(stalled, proc.member)
-			proc.member.disk.Hang()
-		}
-	}
-	w.sleep(between(w.rng, lease, storeTimeout/2))
-	for _, m := range stalled {
-		m.disk.Repair()
-	}
-	return nil
 }
 
 // minBandwidth is the bytes per second that a link needs to carry 256 KiB within rpcTimeout.
