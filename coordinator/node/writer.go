@@ -131,7 +131,7 @@ func (w *writer) propose(p proposal) {
 		err = coordinator.ErrNotLeader
 	}
 	if err != nil {
-		go p.done(fsm.Result{}, err) // the caller may hold a lock that done needs
+		go p.done(fsm.Result{}, err) // coordinator.Log forbids calling done from within Propose
 		return
 	}
 	w.queue = append(w.queue, p)
@@ -242,7 +242,7 @@ func (w *writer) send(batch []proposal) {
 }
 
 // awaitInFlight completes all entries in flight. Call it before failing a proposal, because results must be
-// reported in the order of the proposals.
+// reported in log order.
 func (w *writer) awaitInFlight() {
 	for len(w.inFlight) > 0 {
 		w.completeOldest()
