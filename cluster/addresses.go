@@ -20,47 +20,47 @@ import (
 // What answers there must be that node, with the very disk that was agreed on. Another member
 // would be asked for a second vote otherwise (rule R15).
 
-// keepName has this node go on under the address that the first members agreed on. Call it
+// useOriginalAddress has this node go on under the address that the first members agreed on. Call it
 // before anybody is answered.
-func (n *Node) keepName() {
+func (n *Node) useOriginalAddress() {
 	founders := n.disk.identity().Founders
 	self, ok := n.cfg.self()
 	i := slices.IndexFunc(founders, func(f founder) bool { return f.ID == n.cfg.ID })
 	if ok && self.RaftAddress != "" && i >= 0 && len(founders) > 1 {
 		n.mux.advertise = address(founders[i].RaftAddress)
 	}
-	n.mux.whereIs = n.whereIs
+	n.mux.lookUpPeer = n.lookUpPeer
 }
 
 // errNotRunning is why nobody is dialled for a Raft whose members are not known yet.
 var errNotRunning = errors.New("the node is still starting")
 
-// whereIs returns which member the cluster knows by an address, and where it is by this
+// lookUpPeer returns which member the cluster knows by an address, and where it is by this
 // node's list of peers. The incarnation is empty where the member was added later.
-func (n *Node) whereIs(known string) (now founder, moved bool, err error) {
-	if n.running() == nil {
-		return now, false, errNotRunning
+func (n *Node) lookUpPeer(known string) (peer founder, moved bool, err error) {
+	if n.startedRaft() == nil {
+		return peer, false, errNotRunning
 	}
 	m, ok := find(n.Status().Members, func(m Member) bool { return m.RaftAddress == known })
 	i := slices.IndexFunc(n.cfg.Peers, func(p Peer) bool { return p.ID == m.ID })
 	if !ok || i < 0 || n.cfg.Peers[i].RaftAddress == "" || n.cfg.Peers[i].RaftAddress == known {
-		return now, false, nil
+		return peer, false, nil
 	}
-	now = founder{ID: m.ID, RaftAddress: n.cfg.Peers[i].RaftAddress}
+	peer = founder{ID: m.ID, RaftAddress: n.cfg.Peers[i].RaftAddress}
 	for _, f := range n.disk.identity().Founders {
 		if f.ID == m.ID {
-			now.Incarnation = f.Incarnation
+			peer.Incarnation = f.Incarnation
 		}
 	}
-	return now, true, nil
+	return peer, true, nil
 }
 
 // locate returns where a member is now: it may not have moved yet.
 func (m *mux) locate(ctx context.Context, known string) (string, error) {
-	if m.whereIs == nil {
+	if m.lookUpPeer == nil {
 		return known, nil
 	}
-	is, moved, err := m.whereIs(known)
+	peer, moved, err := m.lookUpPeer(known)
 	if err != nil || !moved {
 		return known, err
 	}
@@ -68,24 +68,24 @@ func (m *mux) locate(ctx context.Context, known string) (string, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel()
-	places := []string{is.RaftAddress, known}
-	answers := make(chan error, len(places))
-	found := make(chan string, len(places))
-	for _, place := range places {
+	candidates := []string{peer.RaftAddress, known}
+	results := make(chan error, len(candidates))
+	found := make(chan string, len(candidates))
+	for _, candidate := range candidates {
 		asking.Go(func() {
-			a, err := ask(ctx, place, m.dialAt, infoRequest{})
-			if err == nil && (a.ID != is.ID || is.Incarnation != "" && a.Incarnation != is.Incarnation) {
-				err = fmt.Errorf("%w: node %s responds at %s, but node %s with its original data directory was expected", ErrWrongNode, a.ID, place, is.ID)
+			a, err := ask(ctx, candidate, m.dialAt, infoRequest{})
+			if err == nil && (a.ID != peer.ID || peer.Incarnation != "" && a.Incarnation != peer.Incarnation) {
+				err = fmt.Errorf("%w: node %s responds at %s, but node %s with its original data directory was expected", ErrWrongNode, a.ID, candidate, peer.ID)
 			}
 			if err == nil {
-				found <- place
+				found <- candidate
 			}
-			answers <- err
+			results <- err
 		})
 	}
 	var problems []error
-	for range places {
-		err := <-answers
+	for range candidates {
+		err := <-results
 		if err == nil {
 			return <-found, nil
 		}

@@ -17,11 +17,11 @@ func TestNodesFindEachOtherAtNewAddresses(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
 		hosts := map[string]string{"n1": "n1", "n2": "n2", "n3": "n3", "n4": "n4"}
-		knowsAll := false // n4 has a list of peers too
+		n4HasPeers := false // n4 has a list of peers too
 		var c *clustertest.Cluster
 		c = clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			cfg.Network, cfg.Bind = c.Network.Host(hosts[cfg.ID]), clustertest.Address(hosts[cfg.ID])
-			if cfg.ID == "n4" && knowsAll {
+			if cfg.ID == "n4" && n4HasPeers {
 				for id := range hosts {
 					cfg.Peers = append(cfg.Peers, cluster.Peer{ID: id})
 				}
@@ -52,9 +52,9 @@ func TestNodesFindEachOtherAtNewAddresses(t *testing.T) {
 		}
 
 		// So can a node that is added now, once it has the list.
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		c.Stop("n4")
-		knowsAll = true
+		n4HasPeers = true
 		c.Start("n4")
 		c.Apply([]byte("to n4 too"))
 		poll.Until(t, "n4 has all", func() bool { return js.of("n4").has("to n4 too") })

@@ -50,7 +50,7 @@ func (p Pending) Wait(ctx context.Context) (index uint64, response any, err erro
 		return 0, nil, fmt.Errorf("%w: %w", ErrUnknown, ctx.Err())
 	}
 	if p.p.err != nil {
-		p.n.transfers.refused(p.p.err)
+		p.n.transfers.onProposalError(p.p.err)
 		return 0, nil, classify(p.p.err, p.p.index)
 	}
 	return p.p.index, p.p.response, nil
@@ -63,7 +63,7 @@ func (p Pending) Done() <-chan struct{} { return p.p.done }
 // propose starts something that Raft answers through a future.
 func (n *Node) propose(start func() raft.Future) Pending {
 	p := &proposal{done: make(chan struct{})}
-	if !n.enter() {
+	if !n.beginProposal() {
 		p.err = raft.ErrRaftShutdown
 		close(p.done)
 		return Pending{n, p}
@@ -83,8 +83,8 @@ func (n *Node) propose(start func() raft.Future) Pending {
 	return Pending{n, p}
 }
 
-// enter counts a proposal that Close has to wait for; false once it closes.
-func (n *Node) enter() bool {
+// beginProposal counts a proposal that Close has to wait for; false once it closes.
+func (n *Node) beginProposal() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed || n.raft == nil {
@@ -103,10 +103,10 @@ func (n *Node) enter() bool {
 // [ErrNotLeader] or [ErrUnknown].
 func (n *Node) Barrier(ctx context.Context) error { return n.barriers.wait(ctx) }
 
-// barriers runs one barrier, or one look at the leader, at a time for all who wait. A caller
+// sharedRounds runs one barrier, or one look at the leader, at a time for all who wait. A caller
 // joins only a round that starts after its call.
-type barriers struct {
-	pass func() error
+type sharedRounds struct {
+	do func() error
 
 	wg      sync.WaitGroup // run
 	mu      sync.Mutex
@@ -120,7 +120,7 @@ type round struct {
 	err  error // set before done is closed
 }
 
-func (b *barriers) wait(ctx context.Context) error {
+func (b *sharedRounds) wait(ctx context.Context) error {
 	r, err := b.join()
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (b *barriers) wait(ctx context.Context) error {
 	}
 }
 
-func (b *barriers) join() (*round, error) {
+func (b *sharedRounds) join() (*round, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -150,7 +150,7 @@ func (b *barriers) join() (*round, error) {
 }
 
 // run passes rounds until nobody waits.
-func (b *barriers) run() {
+func (b *sharedRounds) run() {
 	for {
 		b.mu.Lock()
 		r := b.next
@@ -160,21 +160,21 @@ func (b *barriers) run() {
 		if r == nil {
 			return
 		}
-		r.err = b.pass()
+		r.err = b.do()
 		close(r.done)
 	}
 }
 
 // close refuses new callers and waits for the rounds under way.
-func (b *barriers) close() {
+func (b *sharedRounds) close() {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
 	b.wg.Wait()
 }
 
-// passBarrier is one round. It ends with the node at the latest.
-func (n *Node) passBarrier() error {
+// runBarrier is one round. It ends with the node at the latest.
+func (n *Node) runBarrier() error {
 	_, _, err := n.propose(func() raft.Future { return n.raft.Barrier(enqueueTimeout) }).Wait(n.ctx)
 	return err
 }

@@ -11,22 +11,22 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// dying is a store that takes so many writes of term and vote, and loses the others.
-type dying struct {
+// crashingStore is a store that takes so many writes of term and vote, and loses the others.
+type crashingStore struct {
 	*raft.InmemStore
 	writes int
 }
 
-func (d *dying) alive() bool { d.writes--; return d.writes >= 0 }
+func (d *crashingStore) alive() bool { d.writes--; return d.writes >= 0 }
 
-func (d *dying) Set(key, value []byte) error {
+func (d *crashingStore) Set(key, value []byte) error {
 	if !d.alive() {
 		return nil
 	}
 	return d.InmemStore.Set(key, value)
 }
 
-func (d *dying) SetUint64(key []byte, value uint64) error {
+func (d *crashingStore) SetUint64(key []byte, value uint64) error {
 	if !d.alive() {
 		return nil
 	}
@@ -35,7 +35,7 @@ func (d *dying) SetUint64(key []byte, value uint64) error {
 
 // A node has entries that n2 lacks, and voted for n2 before they came. Wherever it crashes
 // while it votes for n3, it does not vote for n2 after that: n2 would lead without them.
-func TestHalfAVoteIsNone(t *testing.T) {
+func TestCrashWhileVotingGrantsNoStaleVote(t *testing.T) {
 	for name, c := range map[string]struct {
 		wrap  func(stores) stores
 		votes int // for n2, over all crashes
@@ -46,7 +46,7 @@ func TestHalfAVoteIsNone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			votes := 0
 			for writes := range 4 { // the current term, and the vote's two
-				disk := &dying{raft.NewInmemStore(), 1 << 30}
+				disk := &crashingStore{raft.NewInmemStore(), 1 << 30}
 				must(t, disk.SetUint64(storage.KeyCurrentTerm, 6), disk.SetUint64(storage.KeyLastVoteTerm, 5), disk.Set(storage.KeyLastVoteCand, []byte("n2")),
 					disk.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(
 						raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}, {ID: "n2", Address: "n2"}, {ID: "n3", Address: "n3"}}})}),
@@ -75,7 +75,7 @@ func requestVote(t *testing.T, disk stores, candidate string, last uint64) bool 
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger = "n1", hclog.New(&hclog.LoggerOptions{Output: io.Discard})
 	conf.HeartbeatTimeout, conf.ElectionTimeout = time.Hour, time.Hour
-	r, err := raft.NewRaft(conf, nothing{}, disk, disk, raft.NewInmemSnapshotStore(), mine)
+	r, err := raft.NewRaft(conf, noopFSM{}, disk, disk, raft.NewInmemSnapshotStore(), mine)
 	must(t, err)
 	var answer raft.RequestVoteResponse
 	must(t, theirs.RequestVote("n1", "n1", &raft.RequestVoteRequest{

@@ -16,8 +16,8 @@ import (
 func TestBarriersShareRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var rounds atomic.Int64
-		pass := make(chan error)
-		b := barriers{pass: func() error { rounds.Add(1); return <-pass }}
+		result := make(chan error)
+		b := sharedRounds{do: func() error { rounds.Add(1); return <-result }}
 		var wg sync.WaitGroup
 		call := func(want error) {
 			wg.Go(func() {
@@ -36,8 +36,8 @@ func TestBarriersShareRounds(t *testing.T) {
 		if got := rounds.Load(); got != 1 {
 			t.Fatalf("%d rounds at a time", got)
 		}
-		pass <- first
-		pass <- second
+		result <- first
+		result <- second
 		wg.Wait()
 		if got := rounds.Load(); got != 2 {
 			t.Errorf("%d rounds for one caller and a hundred behind it, want 2", got)
@@ -50,10 +50,10 @@ func TestBarriersShareRounds(t *testing.T) {
 }
 
 // A caller that gives up leaves the round to the others.
-func TestBarrierCallerGivesUp(t *testing.T) {
+func TestBarrierReturnsWhenContextIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pass := make(chan error)
-		b := barriers{pass: func() error { return <-pass }}
+		result := make(chan error)
+		b := sharedRounds{do: func() error { return <-result }}
 		ctx, cancel := context.WithCancel(context.Background())
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -64,7 +64,7 @@ func TestBarrierCallerGivesUp(t *testing.T) {
 		synctest.Wait()
 		cancel()
 		wg.Wait()
-		pass <- nil
+		result <- nil
 		b.close()
 	})
 }

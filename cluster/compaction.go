@@ -19,9 +19,9 @@ const (
 	// entries are seldom larger than some KiB, but they may be.
 	cachedEntries = 1024
 	cachedBytes   = 32 << 20
-	// deletedAtOnce is how much of the log one write removes behind a snapshot. While
+	// deleteBatch is how much of the log one write removes behind a snapshot. While
 	// the disk does that, it takes no new entry.
-	deletedAtOnce = 512
+	deleteBatch = 512
 )
 
 // compaction decides by bytes when a snapshot is due and how much of the log stays behind
@@ -33,14 +33,14 @@ type compaction struct {
 	entries uint64        // entries that do, at most
 	due     chan struct{} // holds a token while a snapshot is due
 
-	mu        sync.Mutex
-	sizes     []int  // guarded by mu: of the last entries, by index
-	last      uint64 // guarded by mu: the last entry that was counted
-	total     int64  // guarded by mu: bytes of all that were counted
-	covered   int64  // guarded by mu: as many of them as the newest snapshot stands for
-	begun     int64  // guarded by mu: as many as the one being written does; else covered
-	threshold int64  // guarded by mu: a snapshot is due at so many since begun
-	unread    bool   // guarded by mu: the newest snapshot can't be read, and another is due
+	mu         sync.Mutex
+	sizes      []int  // guarded by mu: of the last entries, by index
+	last       uint64 // guarded by mu: the last entry that was counted
+	total      int64  // guarded by mu: bytes of all that were counted
+	covered    int64  // guarded by mu: as many of them as the newest snapshot stands for
+	begun      int64  // guarded by mu: as many as the one being written does; else covered
+	threshold  int64  // guarded by mu: a snapshot is due at so many since begun
+	unreadable bool   // guarded by mu: the newest snapshot can't be read, and another is due
 }
 
 // newCompaction counts the entries after the newest snapshot, whose index it is given.
@@ -49,13 +49,13 @@ func newCompaction(cfg Config, snapshot uint64) *compaction {
 		limit: cfg.SnapshotBytes, keep: cfg.TrailingBytes, entries: cfg.TrailingLogs,
 		due: make(chan struct{}, 1), sizes: make([]int, cfg.TrailingLogs), last: snapshot,
 	}
-	c.drawThreshold()
+	c.pickThreshold()
 	return c
 }
 
-// drawThreshold sets when the next snapshot is due: up to a quarter early, at random, so
+// pickThreshold sets when the next snapshot is due: up to a quarter early, at random, so
 // that the nodes, which have the same log, do not all write at once. c.mu must be held.
-func (c *compaction) drawThreshold() { c.threshold = c.limit - rand.Int64N(c.limit/4+1) }
+func (c *compaction) pickThreshold() { c.threshold = c.limit - rand.Int64N(c.limit/4+1) }
 
 // appended counts new entries.
 func (c *compaction) appended(ls ...*raft.Log) {
@@ -81,12 +81,12 @@ func (c *compaction) count(l *raft.Log) {
 	c.last = l.Index
 	c.sizes[l.Index%c.entries] = len(l.Data)
 	c.total += int64(len(l.Data))
-	c.look()
+	c.signalIfDue()
 }
 
-// look wakes snapshotWhenDue. c.mu must be held.
-func (c *compaction) look() {
-	if !c.unread && c.total-c.begun < c.threshold {
+// signalIfDue wakes snapshotWhenDue. c.mu must be held.
+func (c *compaction) signalIfDue() {
+	if !c.unreadable && c.total-c.begun < c.threshold {
 		return
 	}
 	select {
@@ -98,15 +98,15 @@ func (c *compaction) look() {
 func (c *compaction) isDue() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.unread || c.total-c.begun >= c.threshold
+	return c.unreadable || c.total-c.begun >= c.threshold
 }
 
-// snapshotUnread has another snapshot taken in the place of one that can't be read.
-func (c *compaction) snapshotUnread() {
+// markSnapshotUnreadable has another snapshot taken in the place of one that can't be read.
+func (c *compaction) markSnapshotUnreadable() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.unread = true
-	c.look()
+	c.unreadable = true
+	c.signalIfDue()
 }
 
 // snapshotBegins counts anew, and returns how many bytes the snapshot covers once it is
@@ -123,8 +123,8 @@ func (c *compaction) snapshotEnds(covers int64, complete bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if complete {
-		c.covered, c.unread = max(c.covered, covers), false
-		c.drawThreshold()
+		c.covered, c.unreadable = max(c.covered, covers), false
+		c.pickThreshold()
 	}
 	c.begun = c.covered
 }
@@ -167,7 +167,7 @@ func (s countedSnapshots) Create(version raft.SnapshotVersion, index, term uint6
 func (s countedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, state, err := s.SnapshotStore.Open(id)
 	if err != nil {
-		s.compaction.snapshotUnread()
+		s.compaction.markSnapshotUnreadable()
 	}
 	return meta, state, err
 }

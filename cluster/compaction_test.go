@@ -61,9 +61,9 @@ func (c *logCache) read(t *testing.T, index uint64) *raft.Log {
 	return &l
 }
 
-// TestTheCacheIsBoundedInBytes holds R14: a thousand small entries are within reach,
+// TestLogCacheIsBoundedInBytes holds R14: a thousand small entries are within reach,
 // and of large ones no more than fit.
-func TestTheCacheIsBoundedInBytes(t *testing.T) {
+func TestLogCacheIsBoundedInBytes(t *testing.T) {
 	c, inner := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 3000, 100)
 	if c.next-c.first != cachedEntries || c.bytes != 100*cachedEntries {
@@ -89,9 +89,9 @@ func TestTheCacheIsBoundedInBytes(t *testing.T) {
 	}
 }
 
-// TestTheCacheHoldsNoAnswers holds R14: a leader's entry is a part of Raft's future,
+// TestLogCacheDoesNotRetainFutures holds R14: a leader's entry is a part of Raft's future,
 // and with it the state machine's answer, and the cache lets go of both.
-func TestTheCacheHoldsNoAnswers(t *testing.T) {
+func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	type future struct {
 		log raft.Log
 		_   [1 << 10]byte // the answer
@@ -112,9 +112,9 @@ func TestTheCacheHoldsNoAnswers(t *testing.T) {
 	c.read(t, 1)
 }
 
-// TestTheCacheFollowsTheLog holds that nothing is served which the log no longer
+// TestLogCacheEvictsDeletedEntries holds that nothing is served which the log no longer
 // holds: after a conflict with a leader's log, behind a snapshot, and after a jump.
-func TestTheCacheFollowsTheLog(t *testing.T) {
+func TestLogCacheEvictsDeletedEntries(t *testing.T) {
 	c, _ := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 100, 1)
 	if err := c.DeleteRange(90, 100); err != nil {
@@ -141,10 +141,10 @@ func TestTheCacheFollowsTheLog(t *testing.T) {
 	}
 }
 
-// TestTheLogIsCutInSteps holds that entries need not wait for a long log to be cut:
+// TestLogPrefixIsDeletedInBatches holds that entries need not wait for a long log to be cut:
 // behind a snapshot it goes in steps, oldest first, and a conflict's end goes whole,
 // for a crash between two steps would leave a hole.
-func TestTheLogIsCutInSteps(t *testing.T) {
+func TestLogPrefixIsDeletedInBatches(t *testing.T) {
 	c, inner := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 2000, 1)
 	if err := c.DeleteRange(1, 1200); err != nil {
@@ -170,11 +170,11 @@ func TestTheLogIsCutInSteps(t *testing.T) {
 }
 
 // Each step would cost a wal two syncs, and new entries would wait for all of them.
-func TestAWALIsCutAtOnce(t *testing.T) {
+func TestWALPrefixIsDeletedAtOnce(t *testing.T) {
 	for steps, log := range map[int]LogStore{1: WAL, 3: BoltDB} {
 		store := openStore(t, t.TempDir(), log)
 		c, inner := newCountingCache(1<<40, 1<<40, 4096)
-		c.cutAtOnce = storage.IsWAL(store)
+		c.deleteAtOnce = storage.IsWAL(store)
 		c.fill(t, 1, 2000, 1)
 		must(t, c.DeleteRange(1, 1200))
 		if len(inner.deletes) != steps {
@@ -183,9 +183,9 @@ func TestAWALIsCutAtOnce(t *testing.T) {
 	}
 }
 
-// TestTrailingIsBoundedInBytes holds R14 for the disk: behind a snapshot stay so many
+// TestTrailingLogsAreBoundedInBytes holds R14 for the disk: behind a snapshot stay so many
 // entries as fit, at least some, and no more than the configuration's.
-func TestTrailingIsBoundedInBytes(t *testing.T) {
+func TestTrailingLogsAreBoundedInBytes(t *testing.T) {
 	for name, c := range map[string]struct {
 		size, n int
 		want    uint64
@@ -209,9 +209,9 @@ func TestTrailingIsBoundedInBytes(t *testing.T) {
 	}
 }
 
-// TestASnapshotIsDueForTheBytes holds that the log which a restart replays is bounded
+// TestSnapshotIsDueAtByteThreshold holds that the log which a restart replays is bounded
 // in bytes, whatever fails or restarts in between.
-func TestASnapshotIsDueForTheBytes(t *testing.T) {
+func TestSnapshotIsDueAtByteThreshold(t *testing.T) {
 	c, inner := newCountingCache(100, 1000, 4096)
 	due := func(want bool, when string) {
 		t.Helper()
@@ -248,7 +248,7 @@ func TestASnapshotIsDueForTheBytes(t *testing.T) {
 
 // A snapshot that arrives a second time, late, must not cost what was acknowledged
 // after the first: Raft deletes the whole log of a store that calls itself monotonic.
-func TestRaftIsNotToldThatAWALIsMonotonic(t *testing.T) {
+func TestWALIsNotReportedAsMonotonic(t *testing.T) {
 	s := openStore(t, t.TempDir(), WAL)
 	g := &failStop{stores: s, limit: DefaultStoreTimeout, appended: func(time.Duration) {}}
 	for _, l := range []any{s, g, &logCache{LogStore: g}} {

@@ -245,7 +245,7 @@ func (c Config) checkTimes() []error {
 	var problems []error
 	add := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	// Below this the library refuses, and scheduling jitter would depose leaders.
-	const least = 10 * time.Millisecond
+	const minimum = 10 * time.Millisecond
 	for _, d := range []struct {
 		name  string
 		value time.Duration
@@ -258,8 +258,8 @@ func (c Config) checkTimes() []error {
 		{"store timeout", c.StoreTimeout},
 		{"RPC timeout", c.RPCTimeout},
 	} {
-		if d.value < least {
-			add("%s %s must be at least %s", d.name, d.value, least)
+		if d.value < minimum {
+			add("%s %s must be at least %s", d.name, d.value, minimum)
 		}
 	}
 	if c.ElectionTimeout < c.HeartbeatTimeout {

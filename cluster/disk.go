@@ -31,22 +31,22 @@ func openDisk(cfg Config) (*disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	place, fresh := cfg.Storage.String(), found.Identity == nil
+	location, isNew := cfg.Storage.String(), found.Identity == nil
 	var me identity
-	if !fresh {
-		if me, err = parseIdentity(found.Identity, place, cfg.ID); err != nil {
+	if !isNew {
+		if me, err = parseIdentity(found.Identity, location, cfg.ID); err != nil {
 			return nil, err
 		}
 	}
-	if err := mayOpen(me, found, place); err != nil {
+	if err := mayOpen(me, found, location); err != nil {
 		return nil, err
 	}
 	store, err := cfg.Storage.Open(cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
-	d := &disk{name: place, store: store, snapshots: store.Snapshots(), me: me}
-	if err := d.prepare(cfg, fresh); err != nil {
+	d := &disk{name: location, store: store, snapshots: store.Snapshots(), me: me}
+	if err := d.prepare(cfg, isNew); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return d, nil
@@ -71,35 +71,35 @@ func InspectDir(dir, id string, log LogStore) (phase string, err error) {
 
 // mayOpen compares the identity with the log before anything is opened for writing: a log
 // that is gone must not be replaced by an empty one.
-func mayOpen(me identity, found Contents, place string) error {
-	fresh, used := found.Identity == nil, found.Used
+func mayOpen(me identity, found Contents, location string) error {
+	isNew, used := found.Identity == nil, found.Used
 	switch {
 	case me.Phase == phaseRemoved:
 		return fmt.Errorf("%w: node %s needs an empty data directory to be added again", ErrRemoved, me.ID)
-	case fresh && used:
-		return fmt.Errorf("%w: %s contains a log, but no identity file (%s)", ErrCorruptDir, place, storage.IdentityFile)
+	case isNew && used:
+		return fmt.Errorf("%w: %s contains a log, but no identity file (%s)", ErrCorruptDir, location, storage.IdentityFile)
 	case me.Phase == phaseEmpty && used:
-		return fmt.Errorf("%w: %s contains a log, but %s marks it as never used", ErrCorruptDir, place, storage.IdentityFile)
+		return fmt.Errorf("%w: %s contains a log, but %s marks it as never used", ErrCorruptDir, location, storage.IdentityFile)
 	case me.Phase == phaseMember && !used:
-		return dataLost(me.ID, place)
+		return dataLost(me.ID, location)
 	}
 	return found.RolledBack
 }
 
-func dataLost(id, place string) error {
-	return fmt.Errorf("%w: node %s was a member, but the log in %s is empty; %s", ErrDataLost, id, place, storage.ReplaceNodeAdvice)
+func dataLost(id, location string) error {
+	return fmt.Errorf("%w: node %s was a member, but the log in %s is empty; %s", ErrDataLost, id, location, storage.ReplaceNodeAdvice)
 }
 
 // prepare completes what a crash has interrupted, and gives a new disk its identity.
-func (d *disk) prepare(cfg Config, fresh bool) (err error) {
+func (d *disk) prepare(cfg Config, isNew bool) (err error) {
 	defer storage.ExplainPanic(d.name, &err)()
 	switch {
-	case fresh:
+	case isNew:
 		return d.setIdentity(newIdentity(cfg.ID))
 	case d.me.Phase == phaseAgreed:
 		return d.finishBootstrap()
 	case d.me.Phase == phaseAdmitted:
-		return d.noteFirstWrite()
+		return d.markMemberIfUsed()
 	}
 	return nil
 }
@@ -119,9 +119,9 @@ func (d *disk) finishBootstrap() error {
 	}
 }
 
-// noteFirstWrite notes that the disk is in use, where a crash came between Raft's first
+// markMemberIfUsed notes that the disk is in use, where a crash came between Raft's first
 // write and that note.
-func (d *disk) noteFirstWrite() error {
+func (d *disk) markMemberIfUsed() error {
 	used, err := raft.HasExistingState(d.store, d.store, d.snapshots)
 	if err != nil || !used {
 		return err
@@ -147,7 +147,7 @@ func (d *disk) setIdentity(me identity) error {
 func (d *disk) advance(to phase) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.me.Phase.order() >= to.order() {
+	if d.me.Phase.rank() >= to.rank() {
 		return nil
 	}
 	me := d.me
@@ -200,9 +200,9 @@ func (d *disk) newestSnapshot() raft.SnapshotMeta {
 
 func (d *disk) close() error { return d.store.Close() }
 
-// inspectState fails where the state of the newest snapshot is damaged, which Raft does not
+// checkSnapshotState fails where the state of the newest snapshot is damaged, which Raft does not
 // report.
-func inspectState(d *disk) error {
+func checkSnapshotState(d *disk) error {
 	list, err := d.snapshots.List()
 	if err != nil || len(list) == 0 {
 		return err

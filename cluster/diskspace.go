@@ -27,9 +27,9 @@ const (
 	checkInterval = time.Second
 	// voterCheckInterval is how often a leader asks the other voters about their disks.
 	voterCheckInterval = 2 * time.Second
-	// maxCompactionRoom bounds what a History adds to the headroom: a quarter of its size, for
+	// maxCompactionSpace bounds what a History adds to the headroom: a quarter of its size, for
 	// the files that a compaction writes before it deletes those that they replace.
-	maxCompactionRoom = 512 << 20
+	maxCompactionSpace = 512 << 20
 	// snapshotStep is how much of a snapshot is written between two checks.
 	snapshotStep = 1 << 20
 )
@@ -61,8 +61,8 @@ type Bounded interface {
 	Cost(bytes int64) int64
 }
 
-// errNoRoom ends a snapshot.
-var errNoRoom = errors.New("the disk is nearly full and the remaining space is reserved for the log")
+// errNoSpace ends a snapshot.
+var errNoSpace = errors.New("the disk is nearly full and the remaining space is reserved for the log")
 
 // diskSpace watches the room on the disk, and reserves some for the log.
 //
@@ -88,8 +88,8 @@ type diskSpace struct {
 	reserveFailed bool // guarded by mu: reserving failed, and that was logged
 }
 
-func newDiskSpace(on Bounded, cfg Config) *diskSpace {
-	return &diskSpace{storage: on, headroom: cfg.DiskHeadroom, reserve: cfg.DiskReserve, history: cfg.History, log: cfg.Logger}
+func newDiskSpace(store Bounded, cfg Config) *diskSpace {
+	return &diskSpace{storage: store, headroom: cfg.DiskHeadroom, reserve: cfg.DiskReserve, history: cfg.History, log: cfg.Logger}
 }
 
 // disk is what the last check found.
@@ -104,15 +104,15 @@ func (s *diskSpace) disk() Disk {
 }
 
 // run checks the disk until ctx ends, and calls then after each check.
-func (s *diskSpace) run(ctx context.Context, then func()) {
-	every := time.NewTicker(checkInterval)
-	defer every.Stop()
+func (s *diskSpace) run(ctx context.Context, afterCheck func()) {
+	ticker := time.NewTicker(checkInterval)
+	defer ticker.Stop()
 	for {
 		s.check()
 		s.measureHistory()
-		then()
+		afterCheck()
 		select {
-		case <-every.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}
@@ -136,7 +136,7 @@ func (s *diskSpace) check() {
 		return
 	}
 	s.measureFailed = false
-	if s.free.Load() >= s.lowUntil() && s.low.Swap(false) {
+	if s.free.Load() >= s.recoveryThreshold() && s.low.Swap(false) {
 		s.log.Info("the disk has enough free space again", "free", s.free.Load())
 	}
 }
@@ -148,21 +148,21 @@ func (s *diskSpace) measureHistory() {
 	}
 	s.historyBytes.Store(s.history.HistoryBytes())
 	var in time.Duration
-	if room := s.free.Load() - s.lowBelow(); room > 0 && !s.low.Load() {
-		in = s.history.FillsIn(room)
+	if space := s.free.Load() - s.lowThreshold(); space > 0 && !s.low.Load() {
+		in = s.history.FillsIn(space)
 	}
 	s.lowIn.Store(int64(in))
 }
 
 // topUp reserves anew what the log has used up. s.mu must be held.
 func (s *diskSpace) topUp() error {
-	has, err := s.storage.Reserved()
+	reserved, err := s.storage.Reserved()
 	if err != nil {
 		return err
 	}
-	s.reserved.Store(min(has, s.reserve))
-	missing := s.reserve - has
-	if missing <= 0 || s.free.Load()-s.storage.Cost(missing) < s.lowUntil() {
+	s.reserved.Store(min(reserved, s.reserve))
+	missing := s.reserve - reserved
+	if missing <= 0 || s.free.Load()-s.storage.Cost(missing) < s.recoveryThreshold() {
 		return nil
 	}
 	if err := s.storage.Reserve(s.reserve); err != nil {
@@ -173,8 +173,8 @@ func (s *diskSpace) topUp() error {
 		return nil // the headroom is there all the same
 	}
 	s.reserveFailed = false
-	if has, err = s.storage.Reserved(); err == nil {
-		s.reserved.Store(min(has, s.reserve))
+	if reserved, err = s.storage.Reserved(); err == nil {
+		s.reserved.Store(min(reserved, s.reserve))
 	}
 	return s.measure()
 }
@@ -195,9 +195,9 @@ func (s *diskSpace) measure() error {
 		return err
 	}
 	s.free.Store(free)
-	if free < s.lowBelow() && !s.low.Swap(true) {
+	if free < s.lowThreshold() && !s.low.Swap(true) {
 		s.log.Warn("the disk is nearly full: this node will reject new transactions while it is the leader",
-			"free", free, "headroom", s.lowBelow(), "reserve", s.reserved.Load())
+			"free", free, "headroom", s.lowThreshold(), "reserve", s.reserved.Load())
 	}
 	return nil
 }
@@ -205,24 +205,24 @@ func (s *diskSpace) measure() error {
 // snapshotFloor is how far this node's own snapshots may fill the disk.
 func (s *diskSpace) snapshotFloor() int64 { return s.headroom / 2 }
 
-// checkRoomForSnapshot fails if the disk is too full for a snapshot or a history that arrives.
-func (s *diskSpace) checkRoomForSnapshot() error {
+// checkSpaceForSnapshot fails if the disk is too full for a snapshot or a history that arrives.
+func (s *diskSpace) checkSpaceForSnapshot() error {
 	if s == nil {
 		return nil
 	}
 	if free, err := s.storage.Free(); err == nil && free < s.snapshotFloor() {
-		return fmt.Errorf("%w (%d bytes are free)", errNoRoom, free)
+		return fmt.Errorf("%w (%d bytes are free)", errNoSpace, free)
 	}
 	return nil
 }
 
-// lowBelow is below how many free bytes the disk is low.
-func (s *diskSpace) lowBelow() int64 {
-	return s.headroom + min(s.historyBytes.Load()/4, maxCompactionRoom)
+// lowThreshold is below how many free bytes the disk is low.
+func (s *diskSpace) lowThreshold() int64 {
+	return s.headroom + min(s.historyBytes.Load()/4, maxCompactionSpace)
 }
 
-// lowUntil is from how many free bytes on the disk is no longer low.
-func (s *diskSpace) lowUntil() int64 { return s.lowBelow() + s.headroom/4 }
+// recoveryThreshold is from how many free bytes on the disk is no longer low.
+func (s *diskSpace) recoveryThreshold() int64 { return s.lowThreshold() + s.headroom/4 }
 
 // boundedSnapshots is a snapshot store that leaves the lower half of the headroom to the
 // log. A snapshot that is given up costs little, and Raft tries again later; a decision
@@ -258,7 +258,7 @@ type boundedSink struct {
 func (s *boundedSink) Write(p []byte) (int, error) {
 	if s.since >= snapshotStep {
 		s.since = 0
-		if err := s.space.checkRoomForSnapshot(); err != nil {
+		if err := s.space.checkSpaceForSnapshot(); err != nil {
 			return 0, err
 		}
 	}
@@ -268,11 +268,11 @@ func (s *boundedSink) Write(p []byte) (int, error) {
 
 // watchSpace begins to check the disk, if it has bounds.
 func (n *Node) watchSpace() {
-	on, bounded := n.cfg.Storage.(Bounded)
+	store, bounded := n.cfg.Storage.(Bounded)
 	if !bounded {
 		return
 	}
-	n.space = newDiskSpace(on, n.cfg)
+	n.space = newDiskSpace(store, n.cfg)
 	n.disk.snapshots = boundedSnapshots{n.disk.snapshots, n.space}
 	yielded := false
 	n.work.Go(func() { n.space.run(n.ctx, func() { yielded = n.yieldLeadership(yielded) }) })
@@ -289,7 +289,7 @@ func (n *Node) yieldLeadership(done bool) bool {
 	if !n.Disk().Low {
 		return false
 	}
-	if done || !n.leads() {
+	if done || !n.isLeader() {
 		return done
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, 2*n.cfg.ElectionTimeout+2*handshakeTimeout)
@@ -315,23 +315,23 @@ func (n *Node) yieldLeadership(done bool) bool {
 // disks at the same rate, so a leader that only watched its own would fill the smaller disks of its
 // followers, and the cluster would lose its majority.
 func (n *Node) watchVoterDisks() {
-	every := time.NewTicker(voterCheckInterval)
-	defer every.Stop()
+	ticker := time.NewTicker(voterCheckInterval)
+	defer ticker.Stop()
 	for {
 		select {
-		case <-every.C:
-			n.space.majorityLow.Store(n.leads() && n.majorityLacksRoom())
+		case <-ticker.C:
+			n.space.majorityLow.Store(n.isLeader() && n.majorityLacksSpace())
 		case <-n.ctx.Done():
 			return
 		}
 	}
 }
 
-func (n *Node) majorityLacksRoom() bool {
+func (n *Node) majorityLacksSpace() bool {
 	ctx, cancel := context.WithTimeout(n.ctx, voterCheckInterval)
 	defer cancel()
 	members := n.Status().Members
-	var low, withRoom atomic.Int32
+	var low, withSpace atomic.Int32
 	var asking sync.WaitGroup
 	for _, m := range members {
 		if !m.Voter || m.ID == n.cfg.ID {
@@ -343,10 +343,10 @@ func (n *Node) majorityLacksRoom() bool {
 			case a.DiskLow:
 				low.Add(1)
 			default:
-				withRoom.Add(1)
+				withSpace.Add(1)
 			}
 		})
 	}
 	asking.Wait()
-	return low.Load() > 0 && 1+int(withRoom.Load()) <= voters(members)/2
+	return low.Load() > 0 && 1+int(withSpace.Load()) <= voters(members)/2
 }

@@ -36,26 +36,26 @@ func TestReservingLeavesTheHeadroom(t *testing.T) {
 }
 
 // R10: what was acknowledged before the disk was full is there after it.
-func TestAFullDiskEndsTheNodeAndNothingElse(t *testing.T) { onBothLogStores(t, fullDiskEndsTheNode) }
+func TestFullDiskStopsNodeWithoutLosingEntries(t *testing.T) { onBothLogStores(t, fullDiskStopsNode) }
 
-func fullDiskEndsTheNode(t *testing.T, log LogStore) {
+func fullDiskStopsNode(t *testing.T, log LogStore) {
 	// A wal goes on where there is room for a whole file.
 	dir := storagetest.Tmpfs(t, map[LogStore]int{BoltDB: 24 << 20, WAL: 48 << 20}[log])
-	cfg, exits := single(t, log)
+	cfg, exits := singleNodeConfig(t, log)
 	cfg.Dir = filepath.Join(dir, "n1")
 	if log == WAL {
-		cfg.Storage = boundless{storage.NewDir(cfg.Dir, WAL)} // else a spare file would be taken
+		cfg.Storage = unboundedStorage{storage.NewDir(cfg.Dir, WAL)} // else a spare file would be taken
 	}
 	cfg.DiskHeadroom, cfg.DiskReserve = 1, 1 // nothing is kept for decisions
 	n, _ := openFaulty(t, cfg)
-	stranger := filepath.Join(dir, "stranger")
+	filler := filepath.Join(dir, "stranger")
 	acknowledged := uint64(0)
 	entry := make([]byte, 64<<10)
 	for len(exits) == 0 {
 		index, _, err := n.Apply(entry).Wait(context.Background())
 		if err == nil {
 			acknowledged = index
-			storagetest.FillUp(t, stranger)
+			storagetest.FillUp(t, filler)
 		}
 	}
 	if err := <-exits; !errors.Is(err, syscall.ENOSPC) {
@@ -64,7 +64,7 @@ func fullDiskEndsTheNode(t *testing.T, log LogStore) {
 	if err := n.Close(context.Background()); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(stranger); err != nil {
+	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	again, _ := openFaulty(t, cfg)
@@ -76,5 +76,5 @@ func fullDiskEndsTheNode(t *testing.T, log LogStore) {
 	}
 }
 
-// boundless is a storage that knows no bounds, and so has no reserve.
-type boundless struct{ Storage }
+// unboundedStorage is a storage that knows no bounds, and so has no reserve.
+type unboundedStorage struct{ Storage }

@@ -28,12 +28,12 @@ const (
 type smallDisk struct {
 	*clustertest.Disk
 
-	mu       sync.Mutex
-	others   int64 // guarded by mu: bytes of somebody else
-	reserved int64 // guarded by mu
-	failing  error // guarded by mu: what Free and Reserved answer
-	unable   bool  // set before the node starts: it knows no reserve
-	open     cluster.Store
+	mu        sync.Mutex
+	others    int64 // guarded by mu: bytes of somebody else
+	reserved  int64 // guarded by mu
+	failing   error // guarded by mu: what Free and Reserved answer
+	noReserve bool  // set before the node starts: it knows no reserve
+	open      cluster.Store
 }
 
 func (d *smallDisk) fill(others int64) {
@@ -85,7 +85,7 @@ func (d *smallDisk) Reserved() (int64, error) {
 func (d *smallDisk) Reserve(bytes int64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.failing != nil || d.unable {
+	if d.failing != nil || d.noReserve {
 		return errors.ErrUnsupported
 	}
 	d.reserved = max(d.reserved, bytes)
@@ -120,7 +120,7 @@ func onSmallDisks(t *testing.T, nodes int) (*clustertest.Cluster, map[string]*sm
 	return c, disks
 }
 
-func TestTheDoor(t *testing.T) {
+func TestLowDiskStateHasHysteresis(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		for _, step := range []struct {
@@ -148,7 +148,7 @@ func TestTheDoor(t *testing.T) {
 
 // What the log has used of its reserve is reserved again, but not at the price of the
 // headroom.
-func TestTheReserveIsToppedUp(t *testing.T) {
+func TestDiskReserveIsToppedUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		d := disks["n1"]
@@ -178,7 +178,7 @@ func TestTheReserveIsToppedUp(t *testing.T) {
 
 // A write checks for itself: it does not find the disk full because nobody checked
 // during the last second.
-func TestWritesLookFirst(t *testing.T) {
+func TestWriteChecksFreeSpaceFirst(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		time.Sleep(10 * time.Second)
@@ -219,7 +219,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 
 // A snapshot that would take the log's room is given up, and nothing else; there is
 // one once there is room.
-func TestSnapshotsLeaveRoomForTheLog(t *testing.T) {
+func TestSnapshotsLeaveSpaceForTheLog(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		d := disks["n1"]
@@ -241,7 +241,7 @@ func TestSnapshotsLeaveRoomForTheLog(t *testing.T) {
 }
 
 // A disk that does not tell its room keeps nobody out.
-func TestWhatCannotBeToldKeepsNobodyOut(t *testing.T) {
+func TestUnknownFreeSpaceIsNotLow(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		disks["n1"].fail(errors.ErrUnsupported)
@@ -259,7 +259,7 @@ func TestHeadroomWithoutAReserve(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		c.Crash("n1")
-		disks["n1"].unable = true
+		disks["n1"].noReserve = true
 		disks["n1"].grow(disks["n1"].reserved)
 		disks["n1"].fill(0)
 		c.Start("n1")
@@ -276,7 +276,7 @@ func TestHeadroomWithoutAReserve(t *testing.T) {
 }
 
 // Leadership goes to a node with room, and stays where none has any.
-func TestLeadershipGoesWhereThereIsRoom(t *testing.T) {
+func TestLeadershipMovesToNodeWithFreeSpace(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 3)
 		full := make(map[string]bool)
@@ -311,7 +311,7 @@ func TestLeadershipGoesWhereThereIsRoom(t *testing.T) {
 }
 
 // The history fills every disk, so a leader with room must not fill those of the majority.
-func TestLeaderNoticesThatTheMajorityLacksRoom(t *testing.T) {
+func TestLeaderDetectsMajorityLowOnSpace(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 3)
 		leader := c.WaitLeader()

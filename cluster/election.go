@@ -16,7 +16,7 @@ import (
 // it. So a follower that hears its leader has one twice as long, and Raft's own checks
 // matter only where those that are asked for fail.
 func (n *Node) runElectionTimer() {
-	t := electionTimer{n: n, heard: time.Now()}
+	t := electionTimer{n: n, lastContact: time.Now()}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -31,10 +31,10 @@ func (n *Node) runElectionTimer() {
 
 // electionTimer follows how long a follower's leader has been silent.
 type electionTimer struct {
-	n     *Node
-	heard time.Time // when the leader was heard last, or the timer began
-	asked bool      // rank was found out since
-	rank  int       // how many followers stand for election before this one
+	n           *Node
+	lastContact time.Time // when the leader was heard last, or the timer began
+	ranked      bool      // rank was found out since
+	rank        int       // how many followers stand for election before this one
 }
 
 // check makes Raft notice a leader that has been silent for too long, and returns when to
@@ -47,16 +47,16 @@ func (t *electionTimer) check() time.Duration {
 		return limit / 4
 	}
 	t.n.setHeartbeatTimeout(relaxed)
-	if heard := t.n.raft.LastContact(); heard.After(t.heard) {
-		t.heard, t.asked = heard, false
+	if lastContact := t.n.raft.LastContact(); lastContact.After(t.lastContact) {
+		t.lastContact, t.ranked = lastContact, false
 	}
-	if left := limit*3/5 - time.Since(t.heard); left > 0 {
+	if left := limit*3/5 - time.Since(t.lastContact); left > 0 {
 		return left
 	}
-	if !t.asked {
-		t.asked, t.rank = true, t.n.electionRank(limit/5)
+	if !t.ranked {
+		t.ranked, t.rank = true, t.n.electionRank(limit/5)
 	}
-	if left := limit + time.Duration(t.rank)*limit/5 - time.Since(t.heard); left > 0 {
+	if left := limit + time.Duration(t.rank)*limit/5 - time.Since(t.lastContact); left > 0 {
 		return left
 	}
 	t.n.setHeartbeatTimeout(limit)
@@ -81,14 +81,14 @@ func (n *Node) setHeartbeatTimeout(d time.Duration) {
 // wins, if its log is not behind. So the shortest log comes first. Followers ask each
 // other for that once the leader has been silent for a while; one that does not answer
 // in time counts as one that does not stand.
-func (n *Node) electionRank(patience time.Duration) int {
+func (n *Node) electionRank(timeout time.Duration) int {
 	var others []Peer
 	for _, m := range n.Status().Members {
 		if m.Voter && !m.Leader && m.ID != n.cfg.ID {
 			others = append(others, Peer{ID: m.ID, RaftAddress: m.RaftAddress})
 		}
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, patience)
+	ctx, cancel := context.WithTimeout(n.ctx, timeout)
 	defer cancel()
 	rank, mine := 0, n.raft.LastIndex()
 	for _, r := range n.askAll(ctx, others) {

@@ -15,12 +15,12 @@ import (
 // both followers have looked, a fifth of that apart; by itself Raft takes up to three
 // times as long. Half of the leaders fall at rest, half right behind an entry of which
 // one follower knows more than the other: that one looks last.
-func TestSuccessorComesSoon(t *testing.T) {
+func TestElectionFollowsHeartbeatTimeoutPromptly(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
 		c := clustertest.New(t, clustertest.Options{FSM: js.make, Memory: true})
 		for i := range 10 {
-			everywhere(t, c, js, fmt.Sprint("quiet ", i))
+			applyOnAllNodes(t, c, js, fmt.Sprint("quiet ", i))
 			if i%2 == 0 {
 				time.Sleep(time.Second)
 			} else {
@@ -38,8 +38,8 @@ func TestSuccessorComesSoon(t *testing.T) {
 	})
 }
 
-// everywhere has every node apply an entry.
-func everywhere(t *testing.T, c *clustertest.Cluster, js *journals, entry string) {
+// applyOnAllNodes has every node apply an entry.
+func applyOnAllNodes(t *testing.T, c *clustertest.Cluster, js *journals, entry string) {
 	t.Helper()
 	c.Apply([]byte(entry))
 	for _, id := range c.IDs() {

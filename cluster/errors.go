@@ -44,8 +44,8 @@ var (
 	ErrRemoved = errors.New("the node was removed from the cluster")
 )
 
-// advise adds the way out to the error of a node whose data is corrupt.
-func advise(err error) error {
+// withAdvice adds the way out to the error of a node whose data is corrupt.
+func withAdvice(err error) error {
 	if errors.Is(err, ErrCorruptDir) {
 		return fmt.Errorf("%w; %s", err, storage.ReplaceNodeAdvice)
 	}

@@ -42,13 +42,13 @@ func Receive(ctx context.Context, t raft.Transport, r *raft.Raft, log raft.LogSt
 	}
 }
 
-// WriteBeside is what a node's Raft takes for its log.
-func WriteBeside(log raft.LogStore, needsOthers func() bool) raft.LogStore {
-	return &besideLog{LogStore: log, needsOthers: needsOthers, run: func(write func()) { go write() }}
+// NewAsyncLeaderLog is what a node's Raft takes for its log.
+func NewAsyncLeaderLog(log raft.LogStore, needsFollowers func() bool) raft.LogStore {
+	return &asyncLeaderLog{LogStore: log, needsFollowers: needsFollowers, run: func(write func()) { go write() }}
 }
 
-// WholeSnapshots is what Raft writes its snapshots to.
-func WholeSnapshots(s raft.SnapshotStore) raft.SnapshotStore { return wholeSnapshots{s} }
+// AdoptingSnapshots is what Raft writes its snapshots to.
+func AdoptingSnapshots(s raft.SnapshotStore) raft.SnapshotStore { return adoptingSnapshots{s} }
 
 // withoutHeartbeats is the library's transport with nothing but their handler left out.
 type withoutHeartbeats struct{ *raft.NetworkTransport }

@@ -33,9 +33,9 @@ type failStop struct {
 	limit      time.Duration // of one write
 	fail       func(error)   // ends the process; where it returns, the node is cut off
 	checkSpace func()        // called before each write; nil for none
-	// noteUsed notes that the disk has become a member's: after the write that made it so,
+	// markMember notes that the disk has become a member's: after the write that made it so,
 	// and before Raft can tell anybody of it. It costs nothing once that is noted.
-	noteUsed func() error
+	markMember func() error
 	// appended is called with the time that each append took.
 	appended func(time.Duration)
 	failed   atomic.Bool
@@ -82,7 +82,7 @@ func (s *failStop) StoreLogs(ls []*raft.Log) error {
 		err := s.stores.StoreLogs(ls)
 		s.appended(time.Since(began))
 		return err
-	}, s.noteUsed)
+	}, s.markMember)
 }
 
 func (s *failStop) DeleteRange(from, to uint64) error {
@@ -90,7 +90,7 @@ func (s *failStop) DeleteRange(from, to uint64) error {
 }
 
 func (s *failStop) Set(key, value []byte) error {
-	return s.write("store the vote", func() error { return s.stores.Set(key, value) }, s.noteUsed)
+	return s.write("store the vote", func() error { return s.stores.Set(key, value) }, s.markMember)
 }
 
 func (s *failStop) SetUint64(key []byte, value uint64) error {
@@ -98,7 +98,7 @@ func (s *failStop) SetUint64(key []byte, value uint64) error {
 	if value == 0 { // NewRaft stores term 0 on an empty disk
 		return s.write("store the term", store)
 	}
-	return s.write("store the term", store, s.noteUsed)
+	return s.write("store the term", store, s.markMember)
 }
 
 // write takes its steps, one after the other, under the watchdog. It returns only

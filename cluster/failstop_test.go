@@ -19,36 +19,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// nothing is a state machine that forgets.
-type nothing struct{ raft.FSM }
+// noopFSM is a state machine that forgets.
+type noopFSM struct{ raft.FSM }
 
-func (nothing) Apply(*raft.Log) any { return nil }
+func (noopFSM) Apply(*raft.Log) any { return nil }
 
 // onBothLogStores runs a story with each of them.
-func onBothLogStores(t *testing.T, story func(t *testing.T, log LogStore)) {
+func onBothLogStores(t *testing.T, test func(t *testing.T, log LogStore)) {
 	t.Helper()
 	for _, log := range []LogStore{BoltDB, WAL} {
 		t.Run(string(log), func(t *testing.T) {
 			t.Parallel() // much of it is waiting
-			story(t, log)
+			test(t, log)
 		})
 	}
 }
 
 // inVirtualTime runs a story with each log store, on a clock that ignores how busy the machine is.
-func inVirtualTime(t *testing.T, story func(t *testing.T, log LogStore)) {
+func inVirtualTime(t *testing.T, test func(t *testing.T, log LogStore)) {
 	t.Helper()
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		synctest.Test(t, func(t *testing.T) { story(t, log) })
+		synctest.Test(t, func(t *testing.T) { test(t, log) })
 	})
 }
 
-// single is the configuration of a cluster of one, which can run in virtual time. Exits are
+// singleNodeConfig is the configuration of a cluster of one, which can run in virtual time. Exits are
 // sent to the channel.
-func single(t *testing.T, log LogStore) (Config, <-chan error) {
+func singleNodeConfig(t *testing.T, log LogStore) (Config, <-chan error) {
 	exits := make(chan error, 1)
 	return Config{
-		LogStore: log, ID: "n1", Bind: "127.0.0.1:1", Network: noPeers{}, Dir: t.TempDir(), FSM: nothing{}, Peers: []Peer{{ID: "n1"}},
+		LogStore: log, ID: "n1", Bind: "127.0.0.1:1", Network: noPeers{}, Dir: t.TempDir(), FSM: noopFSM{}, Peers: []Peer{{ID: "n1"}},
 		StoreTimeout: time.Minute, // the machine's own disk may be slow
 		Exit:         func(err error) { exits <- err },
 	}, exits
@@ -73,15 +73,15 @@ func (l idleListener) Accept() (net.Conn, error) { <-l.closed; return nil, net.E
 func (l idleListener) Close() error              { l.close(); return nil }
 func (l idleListener) Addr() net.Addr            { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 
-// faulty is a disk that can be told to fail or to hang.
-type faulty struct {
+// faultyStore is a disk that can be told to fail or to hang.
+type faultyStore struct {
 	stores
 	fail   atomic.Bool
 	hang   atomic.Pointer[chan struct{}]
 	writes atomic.Int64 // after it was told to fail
 }
 
-func (f *faulty) StoreLogs(ls []*raft.Log) error {
+func (f *faultyStore) StoreLogs(ls []*raft.Log) error {
 	if hang := f.hang.Load(); hang != nil {
 		<-*hang
 	}
@@ -92,7 +92,7 @@ func (f *faulty) StoreLogs(ls []*raft.Log) error {
 	return f.stores.StoreLogs(ls)
 }
 
-func (f *faulty) SetUint64(key []byte, v uint64) error {
+func (f *faultyStore) SetUint64(key []byte, v uint64) error {
 	if f.fail.Load() {
 		f.writes.Add(1)
 		return syscall.EIO
@@ -100,11 +100,11 @@ func (f *faulty) SetUint64(key []byte, v uint64) error {
 	return f.stores.SetUint64(key, v)
 }
 
-func openFaulty(t *testing.T, cfg Config) (*Node, *faulty) {
+func openFaulty(t *testing.T, cfg Config) (*Node, *faultyStore) {
 	t.Helper()
-	var disk *faulty
+	var disk *faultyStore
 	n, err := open(context.Background(), cfg, testHooks{wrap: func(s stores) stores {
-		disk = &faulty{stores: s}
+		disk = &faultyStore{stores: s}
 		return disk
 	}})
 	if err != nil {
@@ -123,7 +123,7 @@ func openFaulty(t *testing.T, cfg Config) (*Node, *faulty) {
 // is none; its entry is of unknown outcome (R5).
 func TestFailedWriteEndsTheProcess(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, log LogStore) {
-		cfg, exits := single(t, log)
+		cfg, exits := singleNodeConfig(t, log)
 		n, disk := openFaulty(t, cfg)
 		working, worked := make(chan struct{}), make(chan struct{})
 		n.Lead(func(ctx context.Context, _ uint64) {
@@ -159,7 +159,7 @@ func TestFailedWriteEndsTheProcess(t *testing.T) {
 // has failed for certain.
 func TestHungWriteEndsTheProcess(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, log LogStore) {
-		cfg, exits := single(t, log)
+		cfg, exits := singleNodeConfig(t, log)
 		n, disk := openFaulty(t, cfg)
 		if _, _, err := n.Apply([]byte("before")).Wait(context.Background()); err != nil {
 			t.Fatal(err)
@@ -185,11 +185,11 @@ func TestHungWriteEndsTheProcess(t *testing.T) {
 }
 
 // The first write already fails: Open reports it, and does not panic.
-func TestDiskThatFailsFromTheStart(t *testing.T) {
+func TestOpenReportsFailedFirstWrite(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		cfg, exits := single(t, log)
+		cfg, exits := singleNodeConfig(t, log)
 		_, err := open(context.Background(), cfg, testHooks{wrap: func(s stores) stores {
-			f := &faulty{stores: s}
+			f := &faultyStore{stores: s}
 			f.fail.Store(true)
 			return f
 		}})
@@ -204,9 +204,9 @@ func TestDiskThatFailsFromTheStart(t *testing.T) {
 
 // The founders are on disk, and the process died before, inside and after Raft's
 // bootstrap. Each time the next start completes it with the same founders.
-func TestCrashWhileFounding(t *testing.T) { onBothLogStores(t, crashWhileFounding) }
+func TestBootstrapResumesAfterCrash(t *testing.T) { onBothLogStores(t, crashDuringBootstrap) }
 
-func crashWhileFounding(t *testing.T, log LogStore) {
+func crashDuringBootstrap(t *testing.T, log LogStore) {
 	for name, crash := range map[string]func(*testing.T, *disk){
 		"before the bootstrap": func(*testing.T, *disk) {},
 		"between its two writes": func(t *testing.T, d *disk) {
@@ -226,7 +226,7 @@ func crashWhileFounding(t *testing.T, log LogStore) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg, _ := single(t, log)
+			cfg, _ := singleNodeConfig(t, log)
 			d, err := openDisk(cfg.withDefaults())
 			if err != nil {
 				t.Fatal(err)
@@ -255,7 +255,7 @@ func crashWhileFounding(t *testing.T, log LogStore) {
 // removed does not make it a member again.
 func TestPhaseNeverGoesBack(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		cfg, _ := single(t, log)
+		cfg, _ := singleNodeConfig(t, log)
 		d, err := openDisk(cfg.withDefaults())
 		if err != nil {
 			t.Fatal(err)

@@ -21,48 +21,48 @@ type followers struct {
 
 	mu    sync.Mutex
 	known map[raft.ServerID]*follower // guarded by mu
-	// hurried is guarded by mu. While it is above zero nothing waits: a transfer of
+	// bypasses is guarded by mu. While it is above zero nothing waits: a transfer of
 	// leadership hangs on the goroutine that replicates; see transferWatch.
-	hurried int
+	bypasses int
 }
 
 // follower is guarded by the mutex of its followers.
 type follower struct {
-	silent  uint64        // the term in which a call failed, if no heartbeat was answered since
-	changed chan struct{} // closed and replaced after each heartbeat
-	batch   int           // bytes of entries to send at once
+	failedTerm uint64        // the term in which a call failed, if no heartbeat was answered since
+	changed    chan struct{} // closed and replaced after each heartbeat
+	batch      int           // bytes of entries to send at once
 }
 
-// errAway is what a call fails with that waited for a follower, and is of no use any more.
-var errAway = errors.New("the follower did not respond")
+// errUnresponsive is what a call fails with that waited for a follower, and is of no use any more.
+var errUnresponsive = errors.New("the follower did not respond")
 
 func newFollowers(replicatesTo func(raft.ServerID, uint64) bool) *followers {
 	return &followers{replicatesTo: replicatesTo, known: make(map[raft.ServerID]*follower)}
 }
 
-// of is what is known of a follower. f.mu must be held.
-func (f *followers) of(id raft.ServerID) *follower {
+// get is what is known of a follower. f.mu must be held.
+func (f *followers) get(id raft.ServerID) *follower {
 	if f.known[id] == nil {
-		f.known[id] = &follower{changed: make(chan struct{}), batch: leastBatch}
+		f.known[id] = &follower{changed: make(chan struct{}), batch: minBatch}
 	}
 	return f.known[id]
 }
 
-// tell wakes what waits for a follower. Its mutex must be held.
-func (f *follower) tell() {
+// wake wakes what waits for a follower. Its mutex must be held.
+func (f *follower) wake() {
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
 
-// heartbeat notes how a heartbeat went.
-func (f *followers) heartbeat(id raft.ServerID, err error) {
+// onHeartbeat notes how a heartbeat went.
+func (f *followers) onHeartbeat(id raft.ServerID, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	one := f.of(id)
+	peer := f.get(id)
 	if err == nil {
-		one.silent = 0
+		peer.failedTerm = 0
 	}
-	one.tell()
+	peer.wake()
 }
 
 // mustWait is whether entries for a follower wait, and a channel that is closed when that
@@ -70,21 +70,21 @@ func (f *followers) heartbeat(id raft.ServerID, err error) {
 func (f *followers) mustWait(id raft.ServerID, term uint64) (wait bool, changed <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	one := f.of(id)
-	return one.silent == term && f.hurried == 0, one.changed
+	peer := f.get(id)
+	return peer.failedTerm == term && f.bypasses == 0, peer.changed
 }
 
-// await returns once entries for a follower need not wait. It fails when this node no longer
+// awaitResponsive returns once entries for a follower need not wait. It fails when this node no longer
 // replicates to it, which each heartbeat is an occasion to see: Raft ends them after the
 // goroutine that waits here.
-func (f *followers) await(ctx context.Context, id raft.ServerID, term uint64) error {
+func (f *followers) awaitResponsive(ctx context.Context, id raft.ServerID, term uint64) error {
 	for waited := false; ; waited = true {
 		wait, changed := f.mustWait(id, term)
 		switch {
 		case !wait && !waited:
 			return nil
 		case !f.replicatesTo(id, term):
-			return errAway
+			return errUnresponsive
 		case !wait:
 			return nil
 		}
@@ -96,18 +96,18 @@ func (f *followers) await(ctx context.Context, id raft.ServerID, term uint64) er
 	}
 }
 
-// hurry lets nothing wait until the returned function is called.
-func (f *followers) hurry() (done func()) {
-	f.addHurried(1)
-	return func() { f.addHurried(-1) }
+// bypassWait lets nothing wait until the returned function is called.
+func (f *followers) bypassWait() (done func()) {
+	f.addBypasses(1)
+	return func() { f.addBypasses(-1) }
 }
 
-func (f *followers) addHurried(n int) {
+func (f *followers) addBypasses(n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.hurried += n
-	for _, one := range f.known {
-		one.tell()
+	f.bypasses += n
+	for _, peer := range f.known {
+		peer.wake()
 	}
 }
 
@@ -115,18 +115,18 @@ func (f *followers) addHurried(n int) {
 // With the most, what a message costs beside its bytes, a write to the disk above all, does
 // not show any more.
 const (
-	leastBatch = slowLink
-	mostBatch  = 4 << 20
+	minBatch = minBytesPerTimeout
+	maxBatch = 4 << 20
 )
 
 // trim leaves as many entries in a message as the link has shown to carry in time. One must
 // stay: the first replaces what a follower has in its place, and all after it.
 func (f *followers) trim(id raft.ServerID, m *raft.AppendEntriesRequest) (bytes int) {
 	f.mu.Lock()
-	most := f.of(id).batch
+	limit := f.get(id).batch
 	f.mu.Unlock()
 	for i, e := range m.Entries {
-		if i > 0 && bytes+len(e.Data) > most {
+		if i > 0 && bytes+len(e.Data) > limit {
 			m.Entries = m.Entries[:i] // Raft goes on behind the last one that it finds here
 			break
 		}
@@ -135,18 +135,18 @@ func (f *followers) trim(id raft.ServerID, m *raft.AppendEntriesRequest) (bytes 
 	return bytes
 }
 
-// replicated notes how a message with so many bytes of entries went. Where that many took a
+// onReplicated notes how a message with so many bytes of entries went. Where that many took a
 // sixteenth of the timeout at most, the next may have twice as many.
-func (f *followers) replicated(id raft.ServerID, term uint64, bytes int, took, timeout time.Duration, err error) {
+func (f *followers) onReplicated(id raft.ServerID, term uint64, bytes int, took, timeout time.Duration, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	one := f.of(id)
+	peer := f.get(id)
 	switch {
 	case err != nil:
-		one.silent, one.batch = term, leastBatch
+		peer.failedTerm, peer.batch = term, minBatch
 	case took > timeout/4:
-		one.batch = max(one.batch/4, leastBatch)
-	case took <= timeout/16 && bytes > one.batch/2:
-		one.batch = min(2*one.batch, mostBatch)
+		peer.batch = max(peer.batch/4, minBatch)
+	case took <= timeout/16 && bytes > peer.batch/2:
+		peer.batch = min(2*peer.batch, maxBatch)
 	}
 }

@@ -62,15 +62,15 @@ func FuzzInfo(f *testing.F) {
 			t.Fatalf("%d bytes of memory for %d that were sent", n, len(sent))
 		}
 		if qErr == nil {
-			mustTravel(t, q)
+			mustRoundTrip(t, q)
 		}
 		if aErr == nil {
-			mustTravel(t, a)
+			mustRoundTrip(t, a)
 		}
 	})
 }
 
-func mustTravel[T any](t *testing.T, v T) {
+func mustRoundTrip[T any](t *testing.T, v T) {
 	t.Helper()
 	var b bytes.Buffer
 	if err := writeFrame(&b, v); err != nil {
@@ -118,7 +118,7 @@ func FuzzIdentity(f *testing.F) {
 			}
 			return
 		}
-		if me.ID != "n1" || me.Incarnation == "" || me.Phase.order() < 0 || me.Version < 1 || me.Version > identityVersion {
+		if me.ID != "n1" || me.Incarnation == "" || me.Phase.rank() < 0 || me.Version < 1 || me.Version > identityVersion {
 			t.Fatalf("read as %+v", me)
 		}
 		written, err := json.Marshal(me)

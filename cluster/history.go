@@ -53,9 +53,9 @@ type HistorySize interface {
 	FillsIn(bytes int64) time.Duration
 }
 
-// snapshotHead is how much of a snapshot a HistorySender sees. It holds the largest header, whose
+// snapshotPrefixBytes is how much of a snapshot a HistorySender sees. It holds the largest header, whose
 // checksums of the history take 64 KiB.
-const snapshotHead = 128 << 10
+const snapshotPrefixBytes = 128 << 10
 
 // A transfer has a connection of its own. The leader sends a historyOffer, the follower answers
 // with a historyReply, the leader sends the history, and the follower replies again.
@@ -69,9 +69,9 @@ type historyReply struct {
 	Error string `json:"error,omitempty"`
 }
 
-// historyPatience bounds each read and write of a transfer, which may wait for a peer's disk.
+// historyTimeout bounds each read and write of a transfer, which may wait for a peer's disk.
 // Before its first record a sender may have to open thousands of tables.
-func (n *Node) historyPatience() time.Duration { return 4 * (n.cfg.RPCTimeout + n.cfg.StoreTimeout) }
+func (n *Node) historyTimeout() time.Duration { return 4 * (n.cfg.RPCTimeout + n.cfg.StoreTimeout) }
 
 // sendHistory makes sure that a follower has the history that a snapshot refers to. It returns a
 // reader of the whole snapshot.
@@ -79,15 +79,15 @@ func (n *Node) sendHistory(id raft.ServerID, to raft.ServerAddress, snapshot io.
 	if n.cfg.History == nil {
 		return snapshot, nil
 	}
-	whole := bufio.NewReaderSize(snapshot, snapshotHead)
-	head, err := whole.Peek(snapshotHead)
+	whole := bufio.NewReaderSize(snapshot, snapshotPrefixBytes)
+	prefix, err := whole.Peek(snapshotPrefixBytes)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	if !n.cfg.History.NeedsHistory(head) {
+	if !n.cfg.History.NeedsHistory(prefix) {
 		return whole, nil
 	}
-	if err := n.offerHistory(string(id), string(to), head); err != nil {
+	if err := n.offerHistory(string(id), string(to), prefix); err != nil {
 		return nil, fmt.Errorf("send the transaction history to %s: %w", id, err)
 	}
 	return whole, nil
@@ -101,7 +101,7 @@ func (n *Node) offerHistory(id, to string, snapshot []byte) error {
 		return err
 	}
 	defer raw.Close() //nolint:errcheck // the follower's reply says whether all has arrived
-	conn := &patientConn{Conn: raw, patience: n.cfg.RPCTimeout}
+	conn := &progressConn{Conn: raw, timeout: n.cfg.RPCTimeout}
 	if _, err := conn.Write([]byte{kindHistory}); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (n *Node) offerHistory(id, to string, snapshot []byte) error {
 		return err
 	}
 	n.log.Info("sending the transaction history", "to", id, "after", has)
-	conn.patience = n.historyPatience()
+	conn.timeout = n.historyTimeout()
 	if err := n.cfg.History.SendHistory(conn, snapshot, has); err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func readHistoryReply(from io.Reader) (has uint64, _ error) {
 
 // receiveHistory serves one transfer.
 func (n *Node) receiveHistory(raw net.Conn) {
-	conn := &patientConn{Conn: raw, patience: n.historyPatience()}
+	conn := &progressConn{Conn: raw, timeout: n.historyTimeout()}
 	var reply historyReply
 	if err := n.acceptHistory(conn); err != nil {
 		n.log.Warn("cannot receive the transaction history", "from", conn.RemoteAddr(), "error", err)
@@ -149,7 +149,7 @@ func (n *Node) acceptHistory(conn net.Conn) error {
 		return err
 	}
 	switch {
-	case n.cfg.History == nil || n.running() == nil:
+	case n.cfg.History == nil || n.startedRaft() == nil:
 		return errors.New("this node is not a member yet")
 	case offer.To != n.cfg.ID:
 		return fmt.Errorf("this is node %s, not %q", n.cfg.ID, offer.To)
@@ -160,46 +160,46 @@ func (n *Node) acceptHistory(conn net.Conn) error {
 		return errors.New("another transfer is in progress")
 	}
 	defer n.receivingHistory.Store(false)
-	if err := n.space.checkRoomForSnapshot(); err != nil {
+	if err := n.space.checkSpaceForSnapshot(); err != nil {
 		return err
 	}
 	if err := writeFrame(conn, historyReply{Has: n.cfg.History.HistoryIndex()}); err != nil {
 		return err
 	}
-	return n.cfg.History.ReceiveHistory(whileRoom{conn, n.space})
+	return n.cfg.History.ReceiveHistory(spaceCheckedReader{conn, n.space})
 }
 
-// whileRoom reads until the disk is nearly full.
-type whileRoom struct {
+// spaceCheckedReader reads until the disk is nearly full.
+type spaceCheckedReader struct {
 	from  io.Reader
 	space *diskSpace
 }
 
-func (r whileRoom) Read(p []byte) (int, error) {
-	if err := r.space.checkRoomForSnapshot(); err != nil {
+func (r spaceCheckedReader) Read(p []byte) (int, error) {
+	if err := r.space.checkSpaceForSnapshot(); err != nil {
 		return 0, err
 	}
 	return r.from.Read(p)
 }
 
-// patientConn lets a transfer take any time, as long as it makes progress.
-type patientConn struct {
+// progressConn lets a transfer take any time, as long as it makes progress.
+type progressConn struct {
 	net.Conn
-	patience time.Duration
+	timeout time.Duration
 }
 
-func (c *patientConn) Read(p []byte) (int, error) {
-	if err := c.SetReadDeadline(time.Now().Add(c.patience)); err != nil {
+func (c *progressConn) Read(p []byte) (int, error) {
+	if err := c.SetReadDeadline(time.Now().Add(c.timeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Read(p)
 }
 
-func (c *patientConn) Write(p []byte) (written int, err error) {
+func (c *progressConn) Write(p []byte) (written int, err error) {
 	for written < len(p) && err == nil {
-		if err = c.SetWriteDeadline(time.Now().Add(c.patience)); err == nil {
+		if err = c.SetWriteDeadline(time.Now().Add(c.timeout)); err == nil {
 			var n int
-			n, err = c.Conn.Write(p[written:min(written+slowLink, len(p))])
+			n, err = c.Conn.Write(p[written:min(written+minBytesPerTimeout, len(p))])
 			written += n
 		}
 	}

@@ -57,18 +57,18 @@ const (
 
 // newIdentity is the identity of a disk that was never used.
 func newIdentity(id string) identity {
-	return identity{Version: 1, ID: id, Incarnation: randomName(), Phase: phaseEmpty}
+	return identity{Version: 1, ID: id, Incarnation: randomID(), Phase: phaseEmpty}
 }
 
-// randomName is a new incarnation or lineage.
-func randomName() string {
+// randomID is a new incarnation or lineage.
+func randomID() string {
 	var b [incarnationBytes]byte
 	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
 }
 
-// vouchesFor reports whether the founders include this node with this very disk.
-func vouchesFor(founders []founder, id, incarnation string) bool {
+// includesDisk reports whether the founders include this node with this very disk.
+func includesDisk(founders []founder, id, incarnation string) bool {
 	return slices.ContainsFunc(founders, func(f founder) bool {
 		return f.ID == id && f.Incarnation == incarnation
 	})
@@ -105,17 +105,17 @@ func samePeers(a, b []founder) bool {
 
 // parseIdentity reads what encode wrote. The errors are ErrCorruptDir, and ErrForeignDir
 // for another node's.
-func parseIdentity(raw []byte, place, id string) (identity, error) {
-	me, err := readIdentity(raw, place)
+func parseIdentity(raw []byte, location, id string) (identity, error) {
+	me, err := readIdentity(raw, location)
 	if err == nil && me.ID != id {
-		return identity{}, fmt.Errorf("%w: %s belongs to node %q, but this node's id is %q", ErrForeignDir, place, me.ID, id)
+		return identity{}, fmt.Errorf("%w: %s belongs to node %q, but this node's id is %q", ErrForeignDir, location, me.ID, id)
 	}
 	return me, err
 }
 
 // readIdentity is parseIdentity for any node.
-func readIdentity(raw []byte, place string) (identity, error) {
-	path := filepath.Join(place, storage.IdentityFile)
+func readIdentity(raw []byte, location string) (identity, error) {
+	path := filepath.Join(location, storage.IdentityFile)
 	var me identity
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	dec.DisallowUnknownFields()
@@ -128,14 +128,14 @@ func readIdentity(raw []byte, place string) (identity, error) {
 	if me.Version < 1 || me.Version > identityVersion {
 		return identity{}, fmt.Errorf("%w: %s has version %d, but this binary supports version %d", ErrCorruptDir, path, me.Version, identityVersion)
 	}
-	if me.ID == "" || me.Incarnation == "" || me.Phase.order() < 0 {
+	if me.ID == "" || me.Incarnation == "" || me.Phase.rank() < 0 {
 		return identity{}, fmt.Errorf("%w: %s is missing the node id, disk id or phase", ErrCorruptDir, path)
 	}
 	return me, nil
 }
 
-// order is the position of a phase, -1 for an unknown one.
-func (p phase) order() int {
+// rank is the position of a phase, -1 for an unknown one.
+func (p phase) rank() int {
 	return slices.Index([]phase{phaseEmpty, phaseAgreed, phaseAdmitted, phaseMember, phaseRemoved}, p)
 }
 

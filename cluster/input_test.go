@@ -19,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// alone is the configuration of a cluster of one, over TCP.
-func alone(t *testing.T, id, dir string) cluster.Config {
+// singleNodeConfig is the configuration of a cluster of one, over TCP.
+func singleNodeConfig(t *testing.T, id, dir string) cluster.Config {
 	return cluster.Config{
 		ID: id, Bind: "127.0.0.1:0", Dir: dir, FSM: &journal{},
 		Peers: []cluster.Peer{{ID: id}}, StoreTimeout: poll.Timeout, // A busy disk is not a hung disk.
@@ -37,7 +37,7 @@ func open(t *testing.T, cfg cluster.Config) (*cluster.Node, error) {
 	return n, err
 }
 
-func TestConfigNamesEveryMistake(t *testing.T) {
+func TestConfigReportsEveryError(t *testing.T) {
 	cfg := cluster.Config{
 		ID: "n 1", Bind: "7000", Advertise: "0.0.0.0:7000",
 		HeartbeatTimeout: time.Second, ElectionTimeout: 100 * time.Millisecond, LeaderLease: 2 * time.Second, LeadGrace: -1,
@@ -62,10 +62,10 @@ func TestConfigNamesEveryMistake(t *testing.T) {
 }
 
 // A node restarts on its own directory, over TCP, and holds what it held.
-func TestRestartOnItsOwnDirectory(t *testing.T) {
+func TestRestartKeepsState(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 3 {
-		cfg := alone(t, "n1", dir)
+		cfg := singleNodeConfig(t, "n1", dir)
 		j := &journal{}
 		cfg.FSM = j
 		n, err := open(t, cfg)
@@ -86,38 +86,38 @@ func TestRestartOnItsOwnDirectory(t *testing.T) {
 	}
 }
 
-func TestDirectoryOfAnotherNode(t *testing.T) {
+func TestOpenRejectsAnotherNodesDirectory(t *testing.T) {
 	dir := t.TempDir()
-	n, err := open(t, alone(t, "n1", dir))
+	n, err := open(t, singleNodeConfig(t, "n1", dir))
 	if err != nil {
 		t.Fatal(err)
 	}
 	n.Close(context.Background())
 	before := contents(t, dir)
-	_, err = open(t, alone(t, "n2", dir))
+	_, err = open(t, singleNodeConfig(t, "n2", dir))
 	if !errors.Is(err, cluster.ErrForeignDir) || !strings.Contains(err.Error(), `"n1"`) {
 		t.Errorf("got %v, want ErrForeignDir with the owner's name", err)
 	}
-	unchanged(t, dir, before)
+	checkUnchanged(t, dir, before)
 }
 
-func TestDirectoryInUse(t *testing.T) {
+func TestOpenRejectsDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := open(t, alone(t, "n1", dir)); err != nil {
+	if _, err := open(t, singleNodeConfig(t, "n1", dir)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := open(t, alone(t, "n1", dir)); !errors.Is(err, cluster.ErrDirInUse) {
+	if _, err := open(t, singleNodeConfig(t, "n1", dir)); !errors.Is(err, cluster.ErrDirInUse) {
 		t.Errorf("got %v, want ErrDirInUse", err)
 	}
 }
 
-func TestPortInUse(t *testing.T) {
+func TestOpenReportsPortInUse(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	cfg := alone(t, "n1", t.TempDir())
+	cfg := singleNodeConfig(t, "n1", t.TempDir())
 	cfg.Bind = l.Addr().String()
 	if _, err := open(t, cfg); err == nil || !strings.Contains(err.Error(), "address already in use") {
 		t.Errorf("got %v, want the port to be in use", err)
@@ -125,8 +125,8 @@ func TestPortInUse(t *testing.T) {
 }
 
 // Nobody could dial what is bound.
-func TestAddressNobodyCanDial(t *testing.T) {
-	cfg := alone(t, "n1", t.TempDir())
+func TestOpenRejectsUndialableAddress(t *testing.T) {
+	cfg := singleNodeConfig(t, "n1", t.TempDir())
 	cfg.Bind = "0.0.0.0:0"
 	if _, err := open(t, cfg); err == nil || !strings.Contains(err.Error(), "no advertised address") {
 		t.Errorf("got %v", err)
@@ -134,8 +134,8 @@ func TestAddressNobodyCanDial(t *testing.T) {
 }
 
 // A file that is damaged is reported, and not replaced.
-func TestCorruptDirectory(t *testing.T) {
-	for name, damage := range map[string]func(dir string) error{
+func TestOpenRejectsCorruptDirectory(t *testing.T) {
+	for name, corrupt := range map[string]func(dir string) error{
 		"node.json is cut": func(dir string) error { return os.Truncate(filepath.Join(dir, "node.json"), 20) },
 		"node.json is of the future": func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, "node.json"), []byte(`{"version":99,"id":"n1","incarnation":"x","phase":"member"}`), 0o600)
@@ -156,7 +156,7 @@ func TestCorruptDirectory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			cfg := alone(t, "n1", dir)
+			cfg := singleNodeConfig(t, "n1", dir)
 			if strings.HasPrefix(name, "raft.db") {
 				cfg.LogStore = cluster.BoltDB
 			}
@@ -165,14 +165,14 @@ func TestCorruptDirectory(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.Close(context.Background())
-			if err := damage(dir); err != nil {
+			if err := corrupt(dir); err != nil {
 				t.Fatal(err)
 			}
 			before := contents(t, dir)
-			if _, err := open(t, alone(t, "n1", dir)); !errors.Is(err, cluster.ErrCorruptDir) {
+			if _, err := open(t, singleNodeConfig(t, "n1", dir)); !errors.Is(err, cluster.ErrCorruptDir) {
 				t.Errorf("got %v, want ErrCorruptDir", err)
 			}
-			unchanged(t, dir, before)
+			checkUnchanged(t, dir, before)
 		})
 	}
 }
@@ -207,7 +207,7 @@ func contents(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-func unchanged(t *testing.T, dir string, before map[string]string) {
+func checkUnchanged(t *testing.T, dir string, before map[string]string) {
 	t.Helper()
 	after := contents(t, dir)
 	for path, was := range before {

@@ -108,11 +108,11 @@ func (n *Node) mayJoin(me identity, p Peer, a infoResponse) error {
 		return nil
 	case a.Phase == phaseEmpty:
 		return fmt.Errorf("%w: node %s has %s, but this node has %s", ErrPeersDiffer, a.ID, formatFounders(a.Founders), formatFounders(mine))
-	case vouchesFor(a.Founders, me.ID, me.Incarnation) && len(a.Members) > 0 && !a.KnowsYou:
+	case includesDisk(a.Founders, me.ID, me.Incarnation) && len(a.Members) > 0 && !a.KnowsYou:
 		return fmt.Errorf("%w: node %s no longer lists %s; give it a new id and an empty data directory", ErrRemoved, a.ID, me.ID)
-	case vouchesFor(a.Founders, me.ID, me.Incarnation) && samePeers(a.Founders, mine):
+	case includesDisk(a.Founders, me.ID, me.Incarnation) && samePeers(a.Founders, mine):
 		return nil
-	case vouchesFor(a.Founders, me.ID, me.Incarnation):
+	case includesDisk(a.Founders, me.ID, me.Incarnation):
 		return fmt.Errorf("%w: node %s was bootstrapped with %s, but this node has %s", ErrPeersDiffer, a.ID, formatFounders(a.Founders), formatFounders(mine))
 	case a.KnowsYou, slices.ContainsFunc(a.Founders, func(f founder) bool { return f.ID == me.ID }):
 		return fmt.Errorf("%w: node %s (reported by %s): restore its data directory, or give it a new id and add it to the cluster", ErrEmptyDisk, me.ID, a.ID)

@@ -68,7 +68,7 @@ func (t *terms) run() {
 			current.end(t.n.cfg.LeadGrace)
 			t.n.changes.notify()
 		case <-current.done():
-			current.stopClock()
+			current.stopGraceTimer()
 			current = nil
 		case <-current.overdue():
 			t.n.exit(fmt.Errorf("the leader's work did not stop within %s of losing leadership", t.n.cfg.LeadGrace))
@@ -133,7 +133,7 @@ func (c *term) end(grace time.Duration) {
 	}
 }
 
-func (c *term) stopClock() {
+func (c *term) stopGraceTimer() {
 	if c.grace != nil {
 		c.grace.Stop()
 	}
@@ -153,15 +153,15 @@ func (c *term) overdue() <-chan time.Time {
 	return c.grace.C
 }
 
-// leads reports whether Raft says that this node leads.
-func (n *Node) leads() bool {
-	r := n.running()
+// isLeader reports whether Raft says that this node leads.
+func (n *Node) isLeader() bool {
+	r := n.startedRaft()
 	return r != nil && n.ctx.Err() == nil && r.State() == raft.Leader
 }
 
 // replicatesTo is whether this node leads in a term, and another is a member.
 func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
-	r := n.running()
+	r := n.startedRaft()
 	if r == nil {
 		return true // it leads already, and is only just being returned
 	}
@@ -169,8 +169,8 @@ func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
 		slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(m raft.Server) bool { return m.ID == id })
 }
 
-// running is Raft, nil before it has started.
-func (n *Node) running() *raft.Raft {
+// startedRaft is Raft, nil before it has started.
+func (n *Node) startedRaft() *raft.Raft {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.raft
@@ -179,7 +179,7 @@ func (n *Node) running() *raft.Raft {
 // Leader is the leader that this node knows of, which may have been replaced
 // already; false while it knows none.
 func (n *Node) Leader() (Peer, bool) {
-	r := n.running()
+	r := n.startedRaft()
 	if r == nil {
 		return Peer{}, false
 	}

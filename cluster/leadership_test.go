@@ -20,8 +20,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// epochs watches the work of every node's terms.
-type epochs struct {
+// termTracker watches the work of every node's terms.
+type termTracker struct {
 	t      *testing.T
 	linger time.Duration // how long work goes on after its context has ended
 
@@ -32,11 +32,11 @@ type epochs struct {
 	begun  chan uint64       // the newest term that began
 }
 
-func newEpochs(t *testing.T) *epochs {
-	return &epochs{t: t, active: map[string]uint64{}, led: map[uint64]string{}, begun: make(chan uint64, 1000)}
+func newTermTracker(t *testing.T) *termTracker {
+	return &termTracker{t: t, active: map[string]uint64{}, led: map[uint64]string{}, begun: make(chan uint64, 1000)}
 }
 
-func (e *epochs) lead(n *cluster.Node, id string) func(context.Context, uint64) {
+func (e *termTracker) lead(n *cluster.Node, id string) func(context.Context, uint64) {
 	return func(ctx context.Context, term uint64) {
 		e.begin(id, term)
 		<-ctx.Done()
@@ -47,7 +47,7 @@ func (e *epochs) lead(n *cluster.Node, id string) func(context.Context, uint64) 
 	}
 }
 
-func (e *epochs) begin(id string, term uint64) {
+func (e *termTracker) begin(id string, term uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if before, ok := e.active[id]; ok {
@@ -64,20 +64,20 @@ func (e *epochs) begin(id string, term uint64) {
 	e.begun <- term
 }
 
-func (e *epochs) end(id string) {
+func (e *termTracker) end(id string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.active, id)
 }
 
 // of is the term whose work runs on a node, 0 for none.
-func (e *epochs) of(id string) uint64 {
+func (e *termTracker) of(id string) uint64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.active[id]
 }
 
-func (e *epochs) running() int {
+func (e *termTracker) running() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return len(e.active)
@@ -88,7 +88,7 @@ func (e *epochs) running() int {
 func TestTermsNeverOverlapOnANode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
-		e := newEpochs(t)
+		e := newTermTracker(t)
 		e.linger = 300 * time.Millisecond
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Lead: e.lead})
 		<-e.begun
@@ -121,10 +121,10 @@ func TestTermsNeverOverlapOnANode(t *testing.T) {
 }
 
 // A node that leads again while the work of its former term goes on waits for its end.
-func TestTermWaitsForTheOneBefore(t *testing.T) {
+func TestNewTermWaitsForPreviousTermsWork(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
-		e := newEpochs(t)
+		e := newTermTracker(t)
 		e.linger = 2 * time.Second
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Lead: e.lead})
 		before := <-e.begun
@@ -147,7 +147,7 @@ func TestTermWaitsForTheOneBefore(t *testing.T) {
 
 // Between the barrier and the work nothing that was committed is missing: the new
 // leader has applied it before its work begins.
-func TestWorkBeginsBehindABarrier(t *testing.T) {
+func TestLeaderWorkStartsAfterBarrier(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		type start struct {
@@ -241,10 +241,10 @@ func TestLeadAfterTheElection(t *testing.T) {
 
 // A graceful stop costs the others no election timeout, and the leader's work ends
 // before Close returns.
-func TestCloseHandsOver(t *testing.T) {
+func TestCloseTransfersLeadership(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
-		e := newEpochs(t)
+		e := newTermTracker(t)
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Lead: e.lead})
 		<-e.begun
 		for range 5 {
@@ -262,7 +262,7 @@ func TestCloseHandsOver(t *testing.T) {
 
 // The last voter has nobody to hand over to, and closes all the same; a second
 // Close answers like the first.
-func TestCloseAlone(t *testing.T) {
+func TestCloseSucceedsWhileOtherVotersAreDown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		n := c.WaitLeader()
@@ -283,7 +283,7 @@ func TestCloseAlone(t *testing.T) {
 }
 
 // Every node hears of every change of the leader.
-func TestLeaderChangesAreTold(t *testing.T) {
+func TestLeaderChangesNotifiesSubscriber(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		first := c.WaitLeader().Status().ID

@@ -26,25 +26,25 @@ func (n *Node) AtLowestLevel(ctx context.Context, do func(lowest uint32) error) 
 func (n *Node) lowestLevel(ctx context.Context) (uint32, error) {
 	others := n.others(n.Status().Members)
 	lowest := n.cfg.Level
-	var silent []string
+	var unreachable []string
 	for i, r := range n.askAll(ctx, others) {
 		switch {
 		case r.err != nil:
-			silent = append(silent, fmt.Sprintf("%s (%s)", others[i].ID, r.err))
+			unreachable = append(unreachable, fmt.Sprintf("%s (%s)", others[i].ID, r.err))
 		case r.info.ID != others[i].ID:
-			silent = append(silent, fmt.Sprintf("%s (node %s responds at its address)", others[i].ID, r.info.ID))
+			unreachable = append(unreachable, fmt.Sprintf("%s (node %s responds at its address)", others[i].ID, r.info.ID))
 		default:
 			lowest = min(lowest, r.info.Level)
 		}
 	}
-	if len(silent) > 0 {
-		return 0, fmt.Errorf("%w: %s", ErrUnreachable, strings.Join(silent, ", "))
+	if len(unreachable) > 0 {
+		return 0, fmt.Errorf("%w: %s", ErrUnreachable, strings.Join(unreachable, ", "))
 	}
 	return lowest, nil
 }
 
-// readsWhatIsWritten refuses a node that could not read the cluster's log.
-func (n *Node) readsWhatIsWritten(a infoResponse) error {
+// checkLevel refuses a node that could not read the cluster's log.
+func (n *Node) checkLevel(a infoResponse) error {
 	if n.cfg.LevelInUse == nil {
 		return nil
 	}

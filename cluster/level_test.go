@@ -15,7 +15,7 @@ import (
 // Nodes of several releases. The lowest level that any of them reads is told only where
 // each of them has answered, a node that tells none included; one that reads less than
 // the cluster uses is not admitted, and is once it reads more.
-func TestLevels(t *testing.T) {
+func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		var mu sync.Mutex
@@ -79,6 +79,6 @@ func TestLevels(t *testing.T) {
 		})
 		<-gone
 		set(func() { levels["n4"] = 2 })
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 	})
 }

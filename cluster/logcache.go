@@ -10,8 +10,8 @@ import (
 // bounded in bytes too.
 type logCache struct {
 	raft.LogStore
-	compaction *compaction
-	cutAtOnce  bool // the store deletes many entries as quickly as few
+	compaction   *compaction
+	deleteAtOnce bool // the store deletes many entries as quickly as few
 
 	mu          sync.RWMutex
 	ring        [cachedEntries]*raft.Log // guarded by mu: by index
@@ -55,43 +55,43 @@ func (c *logCache) StoreLogs(ls []*raft.Log) error {
 	defer c.mu.Unlock()
 	for _, l := range ls {
 		if l.Index != c.next {
-			c.forget(c.next)
+			c.evict(c.next)
 			c.first, c.next = l.Index, l.Index
 		}
 		if c.next-c.first == cachedEntries {
-			c.forget(c.first + 1)
+			c.evict(c.first + 1)
 		}
 		// A copy: a leader's entry is part of Raft's future, which also holds the state
 		// machine's answer, several times as large.
-		own := *l
-		c.ring[l.Index%cachedEntries] = &own
+		entry := *l
+		c.ring[l.Index%cachedEntries] = &entry
 		c.bytes += len(l.Data)
 		c.next++
 		for c.bytes > cachedBytes && c.first < c.next {
-			c.forget(c.first + 1)
+			c.evict(c.first + 1)
 		}
 	}
 	return nil
 }
 
-// forget drops what lies before an index. c.mu must be held.
-func (c *logCache) forget(before uint64) {
+// evict drops what lies before an index. c.mu must be held.
+func (c *logCache) evict(before uint64) {
 	for ; c.first < min(before, c.next); c.first++ {
-		place := &c.ring[c.first%cachedEntries]
-		c.bytes -= len((*place).Data)
-		*place = nil
+		slot := &c.ring[c.first%cachedEntries]
+		c.bytes -= len((*slot).Data)
+		*slot = nil
 	}
 }
 
 // DeleteRange implements [raft.LogStore]. Behind a snapshot it deletes in steps, the oldest
 // first, so that a crash leaves no hole in the log. A range that ends with the last entry
-// is deleted at once, as all are with cutAtOnce.
+// is deleted at once, as all are with deleteAtOnce.
 func (c *logCache) DeleteRange(from, to uint64) error {
 	c.mu.Lock()
 	if from <= c.first {
-		c.forget(to + 1)
+		c.evict(to + 1)
 	} else if from < c.next {
-		c.forget(c.next) // what conflicts with a leader's; rare
+		c.evict(c.next) // what conflicts with a leader's; rare
 	}
 	c.mu.Unlock()
 	oldest, err := c.FirstIndex()
@@ -102,8 +102,8 @@ func (c *logCache) DeleteRange(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	for !c.cutAtOnce && from == oldest && to < newest && to-from >= deletedAtOnce {
-		next := from + deletedAtOnce
+	for !c.deleteAtOnce && from == oldest && to < newest && to-from >= deleteBatch {
+		next := from + deleteBatch
 		if err := c.LogStore.DeleteRange(from, next-1); err != nil {
 			return err
 		}

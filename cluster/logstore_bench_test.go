@@ -110,7 +110,7 @@ func threeNodes(b *testing.B, log LogStore) *Node {
 	for _, p := range peers {
 		wg.Go(func() {
 			n, err := Open(context.Background(), Config{
-				ID: p.ID, Bind: p.RaftAddress, Dir: filepath.Join(dir, p.ID), Peers: peers, LogStore: log, FSM: nothing{},
+				ID: p.ID, Bind: p.RaftAddress, Dir: filepath.Join(dir, p.ID), Peers: peers, LogStore: log, FSM: noopFSM{},
 				SnapshotThreshold: 1 << 40,
 				Exit:              func(err error) { b.Errorf("exit: %v", err) },
 			})

@@ -36,7 +36,7 @@ type Status struct {
 // Status reports at once, from memory.
 func (n *Node) Status() Status {
 	s := Status{ID: n.cfg.ID, Disk: n.Disk()}
-	r := n.running()
+	r := n.startedRaft()
 	if r == nil {
 		return s
 	}
@@ -102,12 +102,12 @@ func (n *Node) APIAddress(ctx context.Context, raftAddress string) (string, erro
 // changeMembers runs one change of the membership at a time, on the leader.
 func (n *Node) changeMembers(ctx context.Context, change func() error) error {
 	select {
-	case n.changing <- struct{}{}:
-		defer func() { <-n.changing }()
+	case n.membershipLock <- struct{}{}:
+		defer func() { <-n.membershipLock }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another membership change to finish: %w", ctx.Err())
 	}
-	if !n.leads() {
+	if !n.isLeader() {
 		return ErrNotLeader
 	}
 	return change()
@@ -137,7 +137,7 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
-	if err := n.readsWhatIsWritten(a); err != nil {
+	if err := n.checkLevel(a); err != nil {
 		return err
 	}
 	known, err := n.mayAdd(p, a)
@@ -214,7 +214,7 @@ func (n *Node) awaitIndex(ctx context.Context, p Peer, index uint64) error {
 		if err == nil && a.LastIndex >= index {
 			return nil
 		}
-		if !n.leads() {
+		if !n.isLeader() {
 			return fmt.Errorf("%w: leadership was lost while the node was catching up; add it again through the new leader", ErrUnknown)
 		}
 		select {
@@ -259,19 +259,19 @@ func (n *Node) RemoveNode(ctx context.Context, id string) error {
 // nothing is committed, so that the removal could not be taken back either. A node that is
 // down never counts here, and can always be removed.
 func (n *Node) checkMajorityWithout(ctx context.Context, id string, members []Member) error {
-	stay := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Voter || m.ID == id })
-	asked := n.others(stay)
+	remaining := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Voter || m.ID == id })
+	asked := n.others(remaining)
 	var down []string
 	for i, r := range n.askAll(ctx, asked) {
 		if r.err != nil || r.info.ID != asked[i].ID || len(r.info.Members) == 0 {
 			down = append(down, asked[i].ID)
 		}
 	}
-	if len(stay)-len(down) > len(stay)/2 {
+	if len(remaining)-len(down) > len(remaining)/2 {
 		return nil
 	}
 	return fmt.Errorf("%w: of the %d remaining voters, %s cannot be reached; restart or remove the unreachable nodes first",
-		ErrNoMajority, len(stay), strings.Join(down, " and "))
+		ErrNoMajority, len(remaining), strings.Join(down, " and "))
 }
 
 // configure waits for a change of the configuration.
@@ -292,7 +292,7 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 }
 
 func (n *Node) transfer(ctx context.Context, id string) error {
-	if !n.leads() {
+	if !n.isLeader() {
 		return ErrNotLeader
 	}
 	if id == n.cfg.ID {
@@ -311,8 +311,8 @@ func (n *Node) transfer(ctx context.Context, id string) error {
 	} else if voters(members) < 2 {
 		return fmt.Errorf("%w: there is no other voting member", ErrUnknownNode)
 	}
-	defer n.trans.followers.hurry()()
-	defer n.transfers.look() // the library may go on believing in the transfer
+	defer n.trans.followers.bypassWait()()
+	defer n.transfers.startProbing() // the library may go on believing in the transfer
 	_, _, err := n.propose(start).Wait(ctx)
 	return err
 }

@@ -26,8 +26,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// add starts a node without peers and has the leader add it.
-func add(t *testing.T, c *clustertest.Cluster, id string) {
+// addNode starts a node without peers and has the leader add it.
+func addNode(t *testing.T, c *clustertest.Cluster, id string) {
 	t.Helper()
 	opened := make(chan struct{})
 	go func() {
@@ -56,7 +56,7 @@ func TestAddNode(t *testing.T) {
 		for i := range 200 {
 			c.Apply(fmt.Append(nil, i))
 		}
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		if got := voters(c.WaitLeader()); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
 			t.Fatalf("voters %v", got)
 		}
@@ -71,7 +71,7 @@ func TestAddNode(t *testing.T) {
 
 // R15: an admission is meant for one disk. One that was sent to the disk which the
 // node had before arrives at its new one, and is refused.
-func TestAdmissionIsForOneDisk(t *testing.T) {
+func TestAdmissionForAnotherIncarnationIsRejected(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		opened := make(chan struct{})
@@ -80,14 +80,14 @@ func TestAdmissionIsForOneDisk(t *testing.T) {
 			c.Start("n4")
 		}()
 		late := `{"version":1,"id":"n1","incarnation":"x","admit":{"id":"n4","incarnation":"the disk before"}}`
-		var said string
+		var response string
 		poll.Until(t, "n4 answers", func() bool {
 			var err error
-			said, err = sendRequest(t, c, "n4", late)
+			response, err = sendRequest(t, c, "n4", late)
 			return err == nil
 		})
-		if !strings.Contains(said, "a different data directory") {
-			t.Errorf("n4 took an admission of another disk: %s", said)
+		if !strings.Contains(response, "a different data directory") {
+			t.Errorf("n4 took an admission of another disk: %s", response)
 		}
 		select {
 		case <-opened:
@@ -102,7 +102,7 @@ func TestAdmissionIsForOneDisk(t *testing.T) {
 }
 
 // sendRequest sends a node a request, and returns the response as it came.
-func sendRequest(t *testing.T, c *clustertest.Cluster, to, question string) (string, error) {
+func sendRequest(t *testing.T, c *clustertest.Cluster, to, request string) (string, error) {
 	t.Helper()
 	conn, err := c.Network.Host("stranger").Dial(within(t, time.Minute), clustertest.Address(to))
 	if err != nil {
@@ -110,8 +110,8 @@ func sendRequest(t *testing.T, c *clustertest.Cluster, to, question string) (str
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Minute))
-	frame := binary.BigEndian.AppendUint32([]byte("H"), uint32(len(question)))
-	if _, err := conn.Write(append(frame, question...)); err != nil {
+	frame := binary.BigEndian.AppendUint32([]byte("H"), uint32(len(request)))
+	if _, err := conn.Write(append(frame, request...)); err != nil {
 		return "", err
 	}
 	answer, err := io.ReadAll(conn)
@@ -119,7 +119,7 @@ func sendRequest(t *testing.T, c *clustertest.Cluster, to, question string) (str
 }
 
 // The log that the new node needs is gone: it gets the snapshot.
-func TestAddNodeBehindASnapshot(t *testing.T) {
+func TestAddedNodeCatchesUpFromSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
@@ -129,7 +129,7 @@ func TestAddNodeBehindASnapshot(t *testing.T) {
 			c.Apply(fmt.Append(nil, i))
 			time.Sleep(100 * time.Millisecond) // snapshots happen meanwhile
 		}
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		poll.Until(t, "n4 applies what was there", func() bool { return len(js.of("n4").all()) == 100 })
 		c.Crash("n4")
 		c.Start("n4")
@@ -138,7 +138,7 @@ func TestAddNodeBehindASnapshot(t *testing.T) {
 }
 
 // What can not be added is refused by name, and leaves nothing behind.
-func TestAddNodeRefuses(t *testing.T) {
+func TestAddNodeRejectsInvalidRequests(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		leader := c.WaitLeader()
@@ -171,7 +171,7 @@ func TestAddNodeRefuses(t *testing.T) {
 func TestAddNodeRefusesAKnownIDWithAnEmptyDisk(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		c.Crash("n4")
 		c.Wipe("n4")
 		ctx, cancel := context.WithCancel(context.Background())
@@ -215,35 +215,35 @@ func TestAddNodeRefusesAnotherClustersNode(t *testing.T) {
 	})
 }
 
-// raftCut is a network on which nobody's Raft reaches the node while it is shut.
-type raftCut struct {
+// raftBlocker is a network on which nobody's Raft reaches the node while it is shut.
+type raftBlocker struct {
 	cluster.Network
-	shut *atomic.Bool
+	blocked *atomic.Bool
 }
 
-func (h raftCut) Listen(address string) (net.Listener, error) {
+func (h raftBlocker) Listen(address string) (net.Listener, error) {
 	l, err := h.Network.Listen(address)
-	return raftCutListener{l, h.shut}, err
+	return raftBlockerListener{l, h.blocked}, err
 }
 
-type raftCutListener struct {
+type raftBlockerListener struct {
 	net.Listener
-	shut *atomic.Bool
+	blocked *atomic.Bool
 }
 
-func (l raftCutListener) Accept() (net.Conn, error) {
+func (l raftBlockerListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	return raftCutConn{c, l.shut}, err
+	return raftBlockerConn{c, l.blocked}, err
 }
 
-type raftCutConn struct {
+type raftBlockerConn struct {
 	net.Conn
-	shut *atomic.Bool
+	blocked *atomic.Bool
 }
 
-func (c raftCutConn) Read(p []byte) (int, error) {
+func (c raftBlockerConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if len(p) == 1 && n == 1 && p[0] == 'R' && c.shut.Load() { // the byte that says what it carries
+	if len(p) == 1 && n == 1 && p[0] == 'R' && c.blocked.Load() { // the byte that says what it carries
 		return 0, net.ErrClosed
 	}
 	return n, err
@@ -251,17 +251,17 @@ func (c raftCutConn) Read(p []byte) (int, error) {
 
 // The new node is admitted, but nothing of the log reaches it. It stays a member
 // without a vote, which holds nobody up, and AddNode goes on where it stopped.
-func TestAddNodeGoesOnWhereItStopped(t *testing.T) {
+func TestAddNodeResumesAfterTimeout(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
-		var shut atomic.Bool
+		var blocked atomic.Bool
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			if cfg.ID == "n4" {
-				cfg.Network = raftCut{cfg.Network, &shut}
+				cfg.Network = raftBlocker{cfg.Network, &blocked}
 			}
 		}})
 		leader := c.WaitLeader()
-		shut.Store(true)
+		blocked.Store(true)
 		opened := make(chan struct{})
 		go func() {
 			defer close(opened)
@@ -277,7 +277,7 @@ func TestAddNodeGoesOnWhereItStopped(t *testing.T) {
 			t.Fatalf("%d members with the voters %v", got, voters(leader))
 		}
 		index, _ := c.Apply([]byte("a"))
-		shut.Store(false)
+		blocked.Store(false)
 		if err := leader.AddNode(within(t, time.Minute), peer("n4")); err != nil {
 			t.Fatal(err)
 		}
@@ -292,13 +292,13 @@ func TestAddNodeGoesOnWhereItStopped(t *testing.T) {
 
 // The word of a node that is behind, and has not heard of n4, is not the cluster's:
 // n4 has no leader and asks, and does not stop.
-func TestWordOfAFollowerRemovesNobody(t *testing.T) {
+func TestStaleFollowerCannotConfirmRemoval(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		behind := follower(c)
 		c.Isolate(behind)
 		c.Network.CutBoth(behind, "n4")
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		for _, id := range others(c, behind) {
 			c.Crash(id)
 		}
@@ -315,7 +315,7 @@ func TestWordOfAFollowerRemovesNobody(t *testing.T) {
 // A removal that is not committed may be taken back, and stops nobody. Here only the
 // leader holds it, and perhaps the removed node, which hears nothing more and asks;
 // the third node, without which the removal does not count, answers, and its disk hangs.
-func TestUncommittedRemovalStopsNobody(t *testing.T) {
+func TestUncommittedRemovalDoesNotStopNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{Memory: true, FSM: js.make, Configure: func(cfg *cluster.Config) {
@@ -356,9 +356,9 @@ func TestUncommittedRemovalStopsNobody(t *testing.T) {
 func TestAddedNodeThatLostItsLogDoesNotStart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
-		add(t, c, "n4")
+		addNode(t, c, "n4")
 		c.Crash("n4")
-		if err := os.RemoveAll(logOf(c.Config("n4").Dir)); err != nil {
+		if err := os.RemoveAll(logPath(c.Config("n4").Dir)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := c.Open("n4"); !errors.Is(err, cluster.ErrDataLost) {
@@ -390,7 +390,7 @@ func TestRemovedFollowerStops(t *testing.T) {
 }
 
 // A node that was away while it was removed learns of it when it comes back.
-func TestNodeRemovedWhileAwayStops(t *testing.T) {
+func TestNodeRemovedWhileDownStops(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		gone := follower(c)
@@ -406,7 +406,7 @@ func TestNodeRemovedWhileAwayStops(t *testing.T) {
 }
 
 // A node that is only cut off, however long, was not removed and does not stop.
-func TestNodeThatIsCutOffDoesNotStop(t *testing.T) {
+func TestIsolatedNodeDoesNotStop(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		away := follower(c)
@@ -423,7 +423,7 @@ func TestNodeThatIsCutOffDoesNotStop(t *testing.T) {
 func TestLeaderRemovesItself(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
-		e := newEpochs(t)
+		e := newTermTracker(t)
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Lead: e.lead})
 		<-e.begun
 		leader := c.WaitLeader()
@@ -473,7 +473,7 @@ func TestRemovalLeavesAMajority(t *testing.T) {
 }
 
 // What can not be removed, or given the leadership, is refused by name.
-func TestRemoveAndTransferRefuse(t *testing.T) {
+func TestRemoveAndTransferRejectInvalidRequests(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		leader, other := c.WaitLeader(), c.Node(follower(c))

@@ -38,8 +38,8 @@ type mux struct {
 	network   Network
 	listener  net.Listener
 	advertise address
-	// whereIs tells which member is known by an address, and where it is; set once by keepName.
-	whereIs       func(known string) (now founder, moved bool, err error)
+	// lookUpPeer tells which member is known by an address, and where it is; set once by useOriginalAddress.
+	lookUpPeer    func(known string) (now founder, moved bool, err error)
 	answerInfo    func(net.Conn) // answers one infoRequest; set once by serveInfo
 	answerHistory func(net.Conn) // receives one history; set once before serveInfo
 	log           hclog.Logger

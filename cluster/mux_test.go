@@ -21,10 +21,10 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestStrangersAreRefused(t *testing.T) {
+func TestMalformedConnectionsAreClosed(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
-		stranger := c.Network.Host("stranger")
+		client := c.Network.Host("stranger")
 		for what, sent := range map[string][]byte{
 			"nothing":            nil,
 			"HTTP":               []byte("GET / HTTP/1.1\r\n\r\n"),
@@ -33,7 +33,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			"a frame of rubbish": append(binary.BigEndian.AppendUint32([]byte("H"), 3), "{]}"...),
 			"rubbish to Raft":    []byte("R\xff\xff\xff\xff"),
 		} {
-			conn, err := stranger.Dial(within(t, time.Minute), clustertest.Address("n1"))
+			conn, err := client.Dial(within(t, time.Minute), clustertest.Address("n1"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -49,18 +49,18 @@ func TestStrangersAreRefused(t *testing.T) {
 }
 
 // A crowd of silent strangers is bounded, and goes away by itself.
-func TestSilentStrangersAreBounded(t *testing.T) {
+func TestIdleConnectionsAreBounded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		c.Apply([]byte("a"))
 		before := runtime.NumGoroutine()
-		var crowd []net.Conn
+		var idle []net.Conn
 		for range 2000 {
 			conn, err := c.Network.Host("stranger").Dial(within(t, time.Minute), clustertest.Address("n1"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			crowd = append(crowd, conn)
+			idle = append(idle, conn)
 		}
 		synctest.Wait()
 		if got := runtime.NumGoroutine() - before; got > 600 {
@@ -68,21 +68,21 @@ func TestSilentStrangersAreBounded(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		c.Apply([]byte("b"))
-		for _, conn := range crowd {
+		for _, conn := range idle {
 			conn.Close()
 		}
 	})
 }
 
 // The configured address of n2 belongs to n3: a mistake, named as such.
-func TestAnotherNodeAtAPeersAddress(t *testing.T) {
+func TestOpenDetectsWrongNodeAtPeerAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			if cfg.ID == "n1" {
 				cfg.Peers[1].RaftAddress, cfg.Peers[2].RaftAddress = cfg.Peers[2].RaftAddress, cfg.Peers[1].RaftAddress
 			} else {
-				cfg.Network = deaf{cfg.Network} // or they would be the first to notice
+				cfg.Network = inboundOnly{cfg.Network} // or they would be the first to notice
 			}
 		}})
 		var wg sync.WaitGroup
@@ -98,7 +98,7 @@ func TestAnotherNodeAtAPeersAddress(t *testing.T) {
 }
 
 // A member that moves where the others do not look for it is told so.
-func TestMemberAtAnotherAddress(t *testing.T) {
+func TestOpenRejectsChangedAdvertiseAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		c.Crash("n2")
@@ -114,7 +114,7 @@ func TestMemberAtAnotherAddress(t *testing.T) {
 func TestCloseLeavesNothingRunning(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for range 3 {
-		n, err := cluster.Open(within(t, time.Minute), alone(t, "n1", t.TempDir()))
+		n, err := cluster.Open(within(t, time.Minute), singleNodeConfig(t, "n1", t.TempDir()))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -33,14 +33,14 @@ type Node struct {
 	compaction *compaction
 	fsm        *fsmObserver
 	trans      transport
-	barriers   barriers
-	readiness  barriers
+	barriers   sharedRounds
+	readiness  sharedRounds
 
-	transfers *transferWatch
-	changes   leaderChanges
-	terms     *terms
-	changing  chan struct{} // held while the membership changes
-	admitted  chan struct{} // closed when a leader has admitted this empty node
+	transfers      *transferWatch
+	changes        leaderChanges
+	terms          *terms
+	membershipLock chan struct{} // held while the membership changes
+	admitted       chan struct{} // closed when a leader has admitted this empty node
 
 	ctx    context.Context // ends once the node can do nothing more
 	cancel context.CancelFunc
@@ -84,15 +84,15 @@ func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, log: cfg.Logger,
-		changing: make(chan struct{}, 1), admitted: make(chan struct{}), closeDone: make(chan struct{}),
+		membershipLock: make(chan struct{}, 1), admitted: make(chan struct{}), closeDone: make(chan struct{}),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
-	n.barriers.pass, n.readiness.pass = n.passBarrier, n.checkReady
+	n.barriers.do, n.readiness.do = n.runBarrier, n.checkReady
 	n.terms = newTerms(n)
 	n.transfers = n.newTransferWatch()
 	if err := n.start(ctx, s); err != nil {
 		n.cancel()
-		return nil, errors.Join(advise(err), n.release())
+		return nil, errors.Join(withAdvice(err), n.closeResources())
 	}
 	return n, nil
 }
@@ -115,7 +115,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	if n.mux, err = listen(n.cfg); err != nil {
 		return err
 	}
-	n.keepName()
+	n.useOriginalAddress()
 	n.mux.answerHistory = n.receiveHistory
 	n.mux.serveInfo(n.answerInfoRequest)
 	if err := n.joinCluster(ctx); err != nil {
@@ -158,13 +158,13 @@ func (n *Node) startRaft(s testHooks) error {
 	guarded := &failStop{
 		stores: &atomicVotes{stores: store}, snapshots: n.disk.snapshots, name: n.disk.name, limit: n.cfg.StoreTimeout,
 		fail: n.exit, checkSpace: n.space.checkBeforeWrite,
-		noteUsed: func() error { return n.disk.advance(phaseMember) }, appended: n.cfg.OnLogWrite,
+		markMember: func() error { return n.disk.advance(phaseMember) }, appended: n.cfg.OnLogWrite,
 	}
-	logs := &besideLog{
-		LogStore:    &logCache{LogStore: guarded, compaction: n.compaction, cutAtOnce: storage.IsWAL(n.disk.store)},
-		needsOthers: n.needsOthers, run: n.work.Go,
+	logs := &asyncLeaderLog{
+		LogStore:       &logCache{LogStore: guarded, compaction: n.compaction, deleteAtOnce: storage.IsWAL(n.disk.store)},
+		needsFollowers: n.needsFollowers, run: n.work.Go,
 	}
-	r, err := newRaft(conf, n.fsm, logs, guarded, n.disk, besideTransport{n.trans, logs})
+	r, err := newRaft(conf, n.fsm, logs, guarded, n.disk, asyncLeaderTransport{n.trans, logs})
 	if err != nil {
 		return err
 	}
@@ -185,12 +185,12 @@ func newRaft(conf *raft.Config, fsm raft.FSM, logs raft.LogStore, s *failStop, d
 	go func() {
 		defer close(ended)
 		defer storage.ExplainPanic(d.name, &err)()
-		if failed := dropOverruled(logs, d.snapshots); failed != nil {
+		if failed := dropSuperseded(logs, d.snapshots); failed != nil {
 			err = failed
 			return
 		}
-		if r, err = raft.NewRaft(conf, fsm, logs, s, wholeSnapshots{d.snapshots}, t); err != nil {
-			err = errors.Join(inspectState(d), err)
+		if r, err = raft.NewRaft(conf, fsm, logs, s, adoptingSnapshots{d.snapshots}, t); err != nil {
+			err = errors.Join(checkSnapshotState(d), err)
 		}
 	}()
 	<-ended
@@ -241,7 +241,7 @@ func (n *Node) checkAddress() error {
 // once, as a dead process would be.
 func (n *Node) exit(err error) {
 	n.exitOnce.Do(func() {
-		err := advise(err)
+		err := withAdvice(err)
 		n.log.Error("stopping the node", "error", err)
 		n.cfg.Exit(fmt.Errorf("node %s: %w", n.cfg.ID, err))
 		n.terms.stop()
@@ -264,12 +264,12 @@ func (n *Node) Close(ctx context.Context) error {
 }
 
 func (n *Node) close(ctx context.Context) error {
-	if ctx.Err() == nil && n.leads() {
+	if ctx.Err() == nil && n.isLeader() {
 		n.handOver(ctx)
 	}
 	n.terms.stop()
 	n.terms.wait()
-	return n.release()
+	return n.closeResources()
 }
 
 // handOver gives leadership to another voter, if there is one that can take it.
@@ -284,8 +284,8 @@ func (n *Node) handOver(ctx context.Context) {
 	}
 }
 
-// release lets go of whatever start has opened.
-func (n *Node) release() error {
+// closeResources lets go of whatever start has opened.
+func (n *Node) closeResources() error {
 	var problems []error
 	if n.raft != nil {
 		problems = append(problems, n.stopRaft())

@@ -144,7 +144,7 @@ func (n *Node) describe(q infoRequest) infoResponse {
 	}
 	s := n.Status()
 	a.Members, a.Term, a.LastIndex, a.CommitIndex, a.DiskLow = s.Members, s.Term, s.LastIndex, s.CommitIndex, s.Disk.Low
-	a.Leader, a.Clock = n.leads(), n.cfg.Wall().UnixNano()
+	a.Leader, a.Clock = n.isLeader(), n.cfg.Wall().UnixNano()
 	a.Level = n.cfg.Level
 	a.KnowsYou = memberOf(s.Members, q.ID) || n.fsm.committedHas(q.ID)
 	return a

@@ -56,7 +56,7 @@ func TestRollingRestartWaitsForReadiness(t *testing.T) {
 
 // A node is ready where a call can be carried out: alone, in a new cluster, and not where the
 // leader can't be reached.
-func TestReadyNodes(t *testing.T) {
+func TestReadyRequiresReachableLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var js journals
 		for _, nodes := range []int{1, 3} {

@@ -18,11 +18,11 @@ import (
 // first, beside Raft, and Raft is then given one that is whole.
 //
 // Raft copies what it is given into a snapshot of its own making. It reads this one, which
-// answers with itself as an error, and [wholeSnapshots] makes it that snapshot.
+// answers with itself as an error, and [adoptingSnapshots] makes it that snapshot.
 type receivedSnapshot struct {
-	sink  raft.SnapshotSink // nil where what arrived is of no use
-	size  int64
-	taken atomic.Bool
+	sink    raft.SnapshotSink // nil where what arrived is of no use
+	size    int64
+	claimed atomic.Bool
 }
 
 // Read implements [io.Reader].
@@ -31,29 +31,31 @@ func (a *receivedSnapshot) Read([]byte) (int, error) { return 0, a }
 // Error implements [error].
 func (a *receivedSnapshot) Error() string { return "the snapshot is already on disk" }
 
-// take gives the snapshot to one caller: Raft, or who discards it.
-func (a *receivedSnapshot) take() bool { return a.sink != nil && a.taken.CompareAndSwap(false, true) }
+// claim gives the snapshot to one caller: Raft, or who discards it.
+func (a *receivedSnapshot) claim() bool {
+	return a.sink != nil && a.claimed.CompareAndSwap(false, true)
+}
 
 // discard removes the snapshot unless Raft has it.
 func (a *receivedSnapshot) discard() {
-	if a.take() {
+	if a.claim() {
 		a.sink.Cancel() // what it leaves is removed at the next start
 	}
 }
 
-// errCutShort ends a snapshot whose sender has sent another since, or has closed.
-var errCutShort = errors.New("the snapshot transfer was incomplete")
+// errIncompleteSnapshot ends a snapshot whose sender has sent another since, or has closed.
+var errIncompleteSnapshot = errors.New("the snapshot transfer was incomplete")
 
-// receive writes a snapshot to the disk; without a sink it only reads it.
-func receive(ctx context.Context, from io.Reader, size int64, sink raft.SnapshotSink) (*receivedSnapshot, error) {
+// receiveToSink writes a snapshot to the disk; without a sink it only reads it.
+func receiveToSink(ctx context.Context, from io.Reader, size int64, sink raft.SnapshotSink) (*receivedSnapshot, error) {
 	a := &receivedSnapshot{sink: sink, size: size}
 	to := io.Discard
 	if sink != nil {
 		to = sink
 	}
-	n, err := io.Copy(struct{ io.Writer }{to}, untilDone{ctx, from})
+	n, err := io.Copy(struct{ io.Writer }{to}, contextReader{ctx, from})
 	if err == nil && n != size {
-		err = fmt.Errorf("%w: %d of %d bytes", errCutShort, n, size)
+		err = fmt.Errorf("%w: %d of %d bytes", errIncompleteSnapshot, n, size)
 	}
 	if err != nil {
 		a.discard()
@@ -62,22 +64,22 @@ func receive(ctx context.Context, from io.Reader, size int64, sink raft.Snapshot
 	return a, nil
 }
 
-// untilDone reads until a context ends, if not at once: a read under way has a deadline.
-type untilDone struct {
+// contextReader reads until a context ends, if not at once: a read under way has a deadline.
+type contextReader struct {
 	ctx  context.Context
 	from io.Reader
 }
 
-func (r untilDone) Read(p []byte) (int, error) {
+func (r contextReader) Read(p []byte) (int, error) {
 	if r.ctx.Err() != nil {
-		return 0, errCutShort
+		return 0, errIncompleteSnapshot
 	}
 	return r.from.Read(p)
 }
 
-// hangUp ends a message's connection once the message is answered. What is left of a
+// closeAfterResponse ends a message's connection once the message is answered. What is left of a
 // snapshot would be taken for messages.
-func hangUp(m raft.RPC) {
+func closeAfterResponse(m raft.RPC) {
 	if rest, ok := m.Reader.(*io.LimitedReader); ok {
 		if conn, ok := rest.R.(*bufio.Reader); ok { // the transport's, which waits for the answer
 			conn.Reset(strings.NewReader(""))
@@ -87,25 +89,25 @@ func hangUp(m raft.RPC) {
 	io.Copy(io.Discard, m.Reader)
 }
 
-// wholeSnapshots is the snapshot store that Raft writes to.
-type wholeSnapshots struct{ raft.SnapshotStore }
+// adoptingSnapshots is the snapshot store that Raft writes to.
+type adoptingSnapshots struct{ raft.SnapshotStore }
 
 // Create implements [raft.SnapshotStore].
-func (s wholeSnapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
+func (s adoptingSnapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
-	return &lateSink{create: func() (raft.SnapshotSink, error) {
+	return &lazySink{create: func() (raft.SnapshotSink, error) {
 		return s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
 	}}, nil
 }
 
-// lateSink makes a snapshot when the first byte comes, or becomes one that has arrived.
-type lateSink struct {
+// lazySink makes a snapshot when the first byte comes, or becomes one that has arrived.
+type lazySink struct {
 	create func() (raft.SnapshotSink, error)
 	sink   raft.SnapshotSink // nil before that
 }
 
-func (s *lateSink) open() (err error) {
+func (s *lazySink) open() (err error) {
 	if s.sink == nil {
 		s.sink, err = s.create()
 	}
@@ -113,9 +115,9 @@ func (s *lateSink) open() (err error) {
 }
 
 // ReadFrom implements [io.ReaderFrom], for io.Copy.
-func (s *lateSink) ReadFrom(r io.Reader) (int64, error) {
+func (s *lazySink) ReadFrom(r io.Reader) (int64, error) {
 	n, err := io.Copy(struct{ io.Writer }{s}, r)
-	if a, ok := errors.AsType[*receivedSnapshot](err); ok && s.sink == nil && a.take() {
+	if a, ok := errors.AsType[*receivedSnapshot](err); ok && s.sink == nil && a.claim() {
 		s.sink = a.sink
 		return a.size, nil
 	}
@@ -123,7 +125,7 @@ func (s *lateSink) ReadFrom(r io.Reader) (int64, error) {
 }
 
 // Write implements [io.Writer].
-func (s *lateSink) Write(p []byte) (int, error) {
+func (s *lazySink) Write(p []byte) (int, error) {
 	if err := s.open(); err != nil {
 		return 0, err
 	}
@@ -131,7 +133,7 @@ func (s *lateSink) Write(p []byte) (int, error) {
 }
 
 // ID implements [raft.SnapshotSink]; it is empty before the first byte.
-func (s *lateSink) ID() string {
+func (s *lazySink) ID() string {
 	if s.sink == nil {
 		return ""
 	}
@@ -139,7 +141,7 @@ func (s *lateSink) ID() string {
 }
 
 // Close implements [io.Closer].
-func (s *lateSink) Close() error {
+func (s *lazySink) Close() error {
 	if err := s.open(); err != nil {
 		return err
 	}
@@ -147,7 +149,7 @@ func (s *lateSink) Close() error {
 }
 
 // Cancel implements [raft.SnapshotSink].
-func (s *lateSink) Cancel() error {
+func (s *lazySink) Cancel() error {
 	if s.sink == nil {
 		return nil
 	}

@@ -64,11 +64,11 @@ func OpenSurvivor(dir string, log hclog.Logger) (s *Survivor, done bool, err err
 	return s, false, nil
 }
 
-func survivorID(found Contents, place string) (string, error) {
+func survivorID(found Contents, location string) (string, error) {
 	if found.Identity == nil || !found.Used {
-		return "", fmt.Errorf("%w: %s is not the data directory of a cluster member", ErrDataLost, place)
+		return "", fmt.Errorf("%w: %s is not the data directory of a cluster member", ErrDataLost, location)
 	}
-	me, err := readIdentity(found.Identity, place)
+	me, err := readIdentity(found.Identity, location)
 	return me.ID, err
 }
 
@@ -90,12 +90,12 @@ func (s *Survivor) readStore() (err error) {
 	}
 	if len(snapshots) > 0 {
 		s.Last, s.Term = max(s.Last, snapshots[0].Index), max(s.Term, snapshots[0].Term)
-		s.members(snapshots[0].Configuration)
+		s.setMembers(snapshots[0].Configuration)
 	}
 	return nil
 }
 
-func (s *Survivor) members(c raft.Configuration) {
+func (s *Survivor) setMembers(c raft.Configuration) {
 	s.Members = nil
 	for _, m := range c.Servers {
 		s.Members = append(s.Members, Peer{ID: string(m.ID), RaftAddress: string(m.Address)})
@@ -107,7 +107,7 @@ func (s *Survivor) members(c raft.Configuration) {
 // progress, where it is not nil, is called with each entry's index.
 func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err error) {
 	defer storage.ExplainPanic(s.dir, &err)()
-	next, err := s.restore(machine)
+	next, err := s.restoreSnapshot(machine)
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err er
 		case raft.LogCommand:
 			machine.Apply(&entry)
 		case raft.LogConfiguration:
-			s.members(raft.DecodeConfiguration(entry.Data))
+			s.setMembers(raft.DecodeConfiguration(entry.Data))
 		}
 		s.Term, s.LastTerm = max(s.Term, entry.Term), entry.Term
 		if progress != nil {
@@ -130,9 +130,9 @@ func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err er
 	return nil
 }
 
-// restore loads the snapshot, if there is one, and returns the index of the first entry after
+// restoreSnapshot loads the snapshot, if there is one, and returns the index of the first entry after
 // it.
-func (s *Survivor) restore(machine raft.FSM) (next uint64, err error) {
+func (s *Survivor) restoreSnapshot(machine raft.FSM) (next uint64, err error) {
 	list, err := s.store.Snapshots().List()
 	if err != nil || len(list) == 0 {
 		return 1, err

@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestSurvivorBeginsAgain(t *testing.T) {
+func TestRecoveredNodeIgnoresFormerPeers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		for _, entry := range []string{"one", "two"} {

@@ -89,7 +89,7 @@ func writeSingleNode(store Store, node SingleNode) error {
 		return err
 	}
 	me := newIdentity(node.ID)
-	me.Phase, me.Lineage = phaseMember, randomName()
+	me.Phase, me.Lineage = phaseMember, randomID()
 	raw, err := me.encode()
 	if err != nil {
 		return err

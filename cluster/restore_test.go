@@ -16,17 +16,17 @@ import (
 )
 
 func singleNode(log LogStore) SingleNode {
-	return SingleNode{ID: "n1", RaftAddress: "n1:7000", LogStore: log, Term: 5000, Index: 40, State: fixed("what there was")}
+	return SingleNode{ID: "n1", RaftAddress: "n1:7000", LogStore: log, Term: 5000, Index: 40, State: fixedFSM("what there was")}
 }
 
-// holdsSingleNode fails where a directory does not hold singleNode, and nothing else.
-func holdsSingleNode(t *testing.T, dir string, log LogStore) {
+// checkSingleNode fails where a directory does not hold singleNode, and nothing else.
+func checkSingleNode(t *testing.T, dir string, log LogStore) {
 	t.Helper()
 	f := storage.NewDir(dir, log)
-	remains, err := f.Inspect()
+	contents, err := f.Inspect()
 	must(t, err)
-	me, err := parseIdentity(remains.Identity, dir, "n1")
-	must(t, err, mayOpen(me, remains, dir))
+	me, err := parseIdentity(contents.Identity, dir, "n1")
+	must(t, err, mayOpen(me, contents, dir))
 	if me.Phase != phaseMember || len(me.Lineage) != lineageBytes || len(me.Founders) != 0 {
 		t.Fatalf("identity %+v", me)
 	}
@@ -52,19 +52,19 @@ func holdsSingleNode(t *testing.T, dir string, log LogStore) {
 	}
 }
 
-func TestBeginInAnEmptyDirectory(t *testing.T) {
+func TestRestoreRequiresEmptyDirectory(t *testing.T) {
 	for _, log := range []LogStore{BoltDB, WAL} {
 		dir := filepath.Join(t.TempDir(), "n1")
 		must(t, Restore(dir, singleNode(log), hclog.NewNullLogger()))
-		holdsSingleNode(t, dir, log)
+		checkSingleNode(t, dir, log)
 		if err := Restore(dir, singleNode(log), hclog.NewNullLogger()); !errors.Is(err, ErrNotEmpty) {
 			t.Errorf("a second time: %v", err)
 		}
-		holdsSingleNode(t, dir, log)
+		checkSingleNode(t, dir, log)
 	}
 }
 
-func TestBeginRefuses(t *testing.T) {
+func TestRestoreRejectsInvalidNode(t *testing.T) {
 	for name, broken := range map[string]func(*SingleNode){
 		"no id":         func(l *SingleNode) { l.ID = "" },
 		"no address":    func(l *SingleNode) { l.RaftAddress = "0.0.0.0:7000" },
@@ -86,16 +86,16 @@ func TestBeginRefuses(t *testing.T) {
 
 // A survivor's directory is locked from when it is opened until it is closed, and what is
 // no survivor's is refused and left as it was.
-func TestOpenSurvivorRefuses(t *testing.T) {
+func TestOpenSurvivorRejectsUnusableDirectories(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := hclog.NewNullLogger()
-		dir := member(t, BoltDB)
+		dir := memberDir(t, BoltDB)
 		s, _, err := OpenSurvivor(dir, log)
 		must(t, err)
 		if _, _, err := OpenSurvivor(dir, log); !errors.Is(err, ErrDirInUse) {
 			t.Errorf("open twice: %v", err)
 		}
-		if _, err := s.Recover(SingleNode{ID: "n1", RaftAddress: "n1:7000", Term: 77, Index: 40, State: fixed("")}); err == nil {
+		if _, err := s.Recover(SingleNode{ID: "n1", RaftAddress: "n1:7000", Term: 77, Index: 40, State: fixedFSM("")}); err == nil {
 			t.Error("it began in a term that the node has seen")
 		}
 		must(t, s.Close())

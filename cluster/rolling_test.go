@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestNodesMoveTheirLogsOneByOne(t *testing.T) {
+func TestRollingMigrationToWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var js journals
 		moved := map[string]bool{}
@@ -64,7 +64,7 @@ func distinct(entries []string) []string {
 }
 
 // R10: behind a snapshot that was installed, the log goes on with a gap.
-func TestFollowerGoesOnBehindASnapshot(t *testing.T) {
+func TestFollowerAppendsAfterInstalledSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {

@@ -41,20 +41,20 @@ type rpcFilter struct {
 	snapshots raft.SnapshotStore
 	trans     raft.Transport
 	toRaft    chan<- raft.RPC
-	answers   chan raft.RPCResponse // to the one message that Raft has
+	responses chan raft.RPCResponse // to the one message that Raft has
 
 	messages <-chan raft.RPC
 	waiting  []raft.RPC // those that came while Raft had another: at most one a connection
 
-	receivers sync.WaitGroup
-	arrived   chan raft.RPC // snapshots that are on the disk; their Reader is an *receivedSnapshot
-	giveUp    func()        // ends the snapshot that is on its way, if there is one
+	receivers     sync.WaitGroup
+	received      chan raft.RPC // snapshots that are on the disk; their Reader is an *receivedSnapshot
+	cancelReceive func()        // ends the snapshot that is on its way, if there is one
 }
 
 func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport) *rpcFilter {
 	return &rpcFilter{
 		raft: r, log: log, snapshots: snapshots, trans: t, toRaft: t.toRaft, messages: t.NetworkTransport.Consumer(),
-		answers: make(chan raft.RPCResponse, 1), arrived: make(chan raft.RPC), giveUp: func() {},
+		responses: make(chan raft.RPCResponse, 1), received: make(chan raft.RPC), cancelReceive: func() {},
 	}
 }
 
@@ -66,15 +66,15 @@ func (r *rpcFilter) run(ctx context.Context) {
 		if !ok {
 			return
 		}
-		if s, ok := m.Command.(*raft.InstallSnapshotRequest); ok && !hasArrived(m) {
+		if s, ok := m.Command.(*raft.InstallSnapshotRequest); ok && !isReceived(m) {
 			r.receiveSnapshot(ctx, m, s)
 			continue
 		}
-		answer := r.receive(ctx, m)
+		resp := r.handle(ctx, m)
 		if ctx.Err() != nil {
 			return
 		}
-		m.RespChan <- answer // it has room for one
+		m.RespChan <- resp // it has room for one
 	}
 }
 
@@ -86,14 +86,14 @@ func (r *rpcFilter) next(ctx context.Context) (m raft.RPC, ok bool) {
 	}
 	select {
 	case m = <-r.messages:
-	case m = <-r.arrived:
+	case m = <-r.received:
 	case <-ctx.Done():
 		return m, false
 	}
 	return m, true
 }
 
-func (r *rpcFilter) receive(ctx context.Context, m raft.RPC) raft.RPCResponse {
+func (r *rpcFilter) handle(ctx context.Context, m raft.RPC) raft.RPCResponse {
 	switch c := m.Command.(type) {
 	case *raft.InstallSnapshotRequest:
 		return r.install(ctx, m, c)
@@ -104,23 +104,23 @@ func (r *rpcFilter) receive(ctx context.Context, m raft.RPC) raft.RPCResponse {
 }
 
 // deliver gives Raft a message and returns its answer, which is void where ctx has ended.
-func (r *rpcFilter) deliver(ctx context.Context, m raft.RPC) (answer raft.RPCResponse) {
-	m.RespChan = r.answers
+func (r *rpcFilter) deliver(ctx context.Context, m raft.RPC) (resp raft.RPCResponse) {
+	m.RespChan = r.responses
 	select {
 	case r.toRaft <- m:
 	case <-ctx.Done():
-		return answer
+		return resp
 	}
 	for {
 		select {
-		case answer = <-r.answers:
-			return answer
+		case resp = <-r.responses:
+			return resp
 		case other := <-r.messages:
 			if !r.answerHeartbeat(other) {
 				r.waiting = append(r.waiting, other)
 			}
 		case <-ctx.Done():
-			return answer
+			return resp
 		}
 	}
 }
@@ -150,7 +150,7 @@ func (r *rpcFilter) answerHeartbeat(m raft.RPC) bool {
 	return true
 }
 
-func hasArrived(m raft.RPC) bool {
+func isReceived(m raft.RPC) bool {
 	_, ok := m.Reader.(*receivedSnapshot)
 	return ok
 }
@@ -161,24 +161,24 @@ func (r *rpcFilter) receiveSnapshot(ctx context.Context, m raft.RPC, s *raft.Ins
 	var sink raft.SnapshotSink
 	receiving := ctx
 	// One of no use is read too, so that its sender gets the answer.
-	if s.Term >= r.raft.CurrentTerm() && !r.isPast(s.LastLogIndex) {
-		r.giveUp()
-		receiving, r.giveUp = context.WithCancel(ctx)
-		sink = &lateSink{create: func() (raft.SnapshotSink, error) {
+	if s.Term >= r.raft.CurrentTerm() && !r.hasAppliedBeyond(s.LastLogIndex) {
+		r.cancelReceive()
+		receiving, r.cancelReceive = context.WithCancel(ctx)
+		sink = &lazySink{create: func() (raft.SnapshotSink, error) {
 			return r.snapshots.Create(s.SnapshotVersion, s.LastLogIndex, s.LastLogTerm,
 				raft.DecodeConfiguration(s.Configuration), s.ConfigurationIndex, r.trans)
 		}}
 	}
 	r.receivers.Go(func() {
-		a, err := receive(receiving, m.Reader, s.Size, sink)
+		a, err := receiveToSink(receiving, m.Reader, s.Size, sink)
 		if err != nil {
-			hangUp(m)
+			closeAfterResponse(m)
 			m.RespChan <- raft.RPCResponse{Error: fmt.Errorf("receive a snapshot: %w", err)}
 			return
 		}
 		m.Reader = a
 		select {
-		case r.arrived <- m:
+		case r.received <- m:
 		case <-ctx.Done():
 			a.discard()
 		}
@@ -190,23 +190,23 @@ func (r *rpcFilter) receiveSnapshot(ctx context.Context, m raft.RPC, s *raft.Ins
 func (r *rpcFilter) install(ctx context.Context, m raft.RPC, s *raft.InstallSnapshotRequest) raft.RPCResponse {
 	a := m.Reader.(*receivedSnapshot)
 	defer a.discard()
-	if r.isPast(s.LastLogIndex) {
+	if r.hasAppliedBeyond(s.LastLogIndex) {
 		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{RPCHeader: s.RPCHeader, Term: s.Term, Success: true}}
 	}
 	if a.sink == nil && s.Term >= r.raft.CurrentTerm() {
 		return raft.RPCResponse{Error: errors.New("the snapshot could not be used when it arrived; send it again")}
 	}
-	answer := r.deliver(ctx, m)
-	if a, ok := answer.Response.(*raft.InstallSnapshotResponse); ok && a.Success {
-		answer.Error = errors.Join(answer.Error, dropOverruled(r.log, r.snapshots))
+	resp := r.deliver(ctx, m)
+	if a, ok := resp.Response.(*raft.InstallSnapshotResponse); ok && a.Success {
+		resp.Error = errors.Join(resp.Error, dropSuperseded(r.log, r.snapshots))
 	}
-	return answer
+	return resp
 }
 
-// isPast reports whether Raft has applied more than the entries up to an index, and its log
+// hasAppliedBeyond reports whether Raft has applied more than the entries up to an index, and its log
 // shows that. The log may lag behind where a snapshot was installed while the node took one
 // of its own. The leader goes by the log, so the snapshot must then be let through.
-func (r *rpcFilter) isPast(index uint64) bool {
+func (r *rpcFilter) hasAppliedBeyond(index uint64) bool {
 	applied := r.raft.AppliedIndex()
 	return index < applied && r.raft.LastIndex() >= applied
 }
@@ -220,10 +220,10 @@ func (r *rpcFilter) append(ctx context.Context, m raft.RPC, c *raft.AppendEntrie
 		last = c.Entries[n-1].Index
 	}
 	c.LeaderCommitIndex = min(c.LeaderCommitIndex, last)
-	answer := r.deliver(ctx, m)
-	a, ok := answer.Response.(*raft.AppendEntriesResponse)
-	if !ok || a.Success || len(c.Entries) == 0 || !r.endsSnapshot(c.PrevLogEntry, c.PrevLogTerm) {
-		return answer
+	resp := r.deliver(ctx, m)
+	a, ok := resp.Response.(*raft.AppendEntriesResponse)
+	if !ok || a.Success || len(c.Entries) == 0 || !r.isSnapshotBoundary(c.PrevLogEntry, c.PrevLogTerm) {
+		return resp
 	}
 	first := *c
 	first.PrevLogEntry, first.PrevLogTerm = 0, 0
@@ -231,16 +231,16 @@ func (r *rpcFilter) append(ctx context.Context, m raft.RPC, c *raft.AppendEntrie
 	return r.deliver(ctx, m)
 }
 
-// endsSnapshot reports whether an entry is the last one of the newest snapshot.
-func (r *rpcFilter) endsSnapshot(index, term uint64) bool {
+// isSnapshotBoundary reports whether an entry is the last one of the newest snapshot.
+func (r *rpcFilter) isSnapshotBoundary(index, term uint64) bool {
 	list, err := r.snapshots.List()
 	return err == nil && len(list) > 0 && list[0].Index == index && list[0].Term == term &&
 		r.raft.AppliedIndex() >= index
 }
 
-// dropOverruled deletes the entries that the newest snapshot stands for, unless the log
+// dropSuperseded deletes the entries that the newest snapshot stands for, unless the log
 // leads up to that snapshot.
-func dropOverruled(log raft.LogStore, snapshots raft.SnapshotStore) error {
+func dropSuperseded(log raft.LogStore, snapshots raft.SnapshotStore) error {
 	list, err := snapshots.List()
 	if err != nil || len(list) == 0 {
 		return err

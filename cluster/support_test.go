@@ -20,18 +20,18 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-// fixed is a state machine with one state.
-type fixed string
+// fixedFSM is a state machine with one state.
+type fixedFSM string
 
-func (fixed) Apply(*raft.Log) any { return nil }
+func (fixedFSM) Apply(*raft.Log) any { return nil }
 
-func (f fixed) Snapshot() (raft.FSMSnapshot, error) { return f, nil }
+func (f fixedFSM) Snapshot() (raft.FSMSnapshot, error) { return f, nil }
 
-func (fixed) Restore(io.ReadCloser) error { return nil }
+func (fixedFSM) Restore(io.ReadCloser) error { return nil }
 
-func (fixed) Release() {}
+func (fixedFSM) Release() {}
 
-func (f fixed) Persist(sink raft.SnapshotSink) error {
+func (f fixedFSM) Persist(sink raft.SnapshotSink) error {
 	_, err := io.WriteString(sink, string(f))
 	return errors.Join(err, sink.Close())
 }
@@ -45,8 +45,8 @@ func openStore(t *testing.T, dir string, log LogStore) Store {
 	return s
 }
 
-// member returns the directory of a stopped member in term 77, with entries 1 to 40.
-func member(t *testing.T, log LogStore) string {
+// memberDir returns the directory of a stopped member in term 77, with entries 1 to 40.
+func memberDir(t *testing.T, log LogStore) string {
 	t.Helper()
 	dir := t.TempDir()
 	s, err := storage.NewDir(dir, log).Open(hclog.NewNullLogger())

@@ -23,8 +23,8 @@ type transferWatch struct {
 	limit time.Duration // longer than any transfer can honestly take
 	exit  func(error)
 	ctx   context.Context
-	// hurry has nothing wait for a follower, until the returned function is called.
-	hurry func() func()
+	// bypassWait has nothing wait for a follower, until the returned function is called.
+	bypassWait func() func()
 
 	wg       sync.WaitGroup
 	mu       sync.Mutex
@@ -33,26 +33,26 @@ type transferWatch struct {
 
 func (n *Node) newTransferWatch() *transferWatch {
 	return &transferWatch{
-		probe: n.passBarrier,
+		probe: n.runBarrier,
 		every: n.cfg.ElectionTimeout,
 		// The target is given an election timeout to catch up and another to be
 		// elected; in between are a dial and one message.
-		limit: 2*n.cfg.ElectionTimeout + 3*n.cfg.RPCTimeout,
-		exit:  n.exit,
-		ctx:   n.ctx,
-		hurry: func() func() { return n.trans.followers.hurry() },
+		limit:      2*n.cfg.ElectionTimeout + 3*n.cfg.RPCTimeout,
+		exit:       n.exit,
+		ctx:        n.ctx,
+		bypassWait: func() func() { return n.trans.followers.bypassWait() },
 	}
 }
 
-// refused starts to probe where a proposal was refused for a transfer's sake.
-func (w *transferWatch) refused(err error) {
+// onProposalError starts to probe where a proposal was refused for a transfer's sake.
+func (w *transferWatch) onProposalError(err error) {
 	if errors.Is(err, raft.ErrLeadershipTransferInProgress) {
-		w.look()
+		w.startProbing()
 	}
 }
 
-// look starts to probe, unless it does so already.
-func (w *transferWatch) look() {
+// startProbing starts to probe, unless it does so already.
+func (w *transferWatch) startProbing() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.watching || w.ctx.Err() != nil {
@@ -64,7 +64,7 @@ func (w *transferWatch) look() {
 
 // run probes until an entry is not refused for the transfer's sake.
 func (w *transferWatch) run() {
-	defer w.hurry()()
+	defer w.bypassWait()()
 	defer func() {
 		w.mu.Lock()
 		w.watching = false

@@ -15,25 +15,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var stuck = classify(raft.ErrLeadershipTransferInProgress, 0)
+var errStuck = classify(raft.ErrLeadershipTransferInProgress, 0)
 
-func watching(probe func() error) (*transferWatch, <-chan error, func()) {
+func newTestWatch(probe func() error) (*transferWatch, <-chan error, func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	exits := make(chan error, 1)
 	w := &transferWatch{
 		probe: probe, every: time.Second, limit: 20 * time.Second, exit: func(err error) { exits <- err }, ctx: ctx,
-		hurry: func() func() { return func() {} },
+		bypassWait: func() func() { return func() {} },
 	}
 	return w, exits, func() { cancel(); w.wait() }
 }
 
-func TestTransferThatNeverEndsEndsTheProcess(t *testing.T) {
+func TestStuckTransferEndsTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, exits, end := watching(func() error { return stuck })
+		w, exits, end := newTestWatch(func() error { return errStuck })
 		defer end()
 		began := time.Now()
-		w.refused(stuck)
-		w.refused(stuck) // one probe at a time
+		w.onProposalError(errStuck)
+		w.onProposalError(errStuck) // one probe at a time
 		if err := <-exits; !strings.Contains(err.Error(), "transfer has been stuck") {
 			t.Errorf("exit: %v", err)
 		}
@@ -44,18 +44,18 @@ func TestTransferThatNeverEndsEndsTheProcess(t *testing.T) {
 }
 
 // Many transfers in a row, each refusing for a while, are not one that is stuck.
-func TestTransfersThatEndAreLeftAlone(t *testing.T) {
+func TestCompletedTransfersDoNotEndTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, then := range []error{nil, classify(raft.ErrNotLeader, 0), classify(raft.ErrLeadershipLost, 7)} {
 			refusals := 0
-			w, exits, end := watching(func() error {
+			w, exits, end := newTestWatch(func() error {
 				if refusals++; refusals%10 == 0 {
 					return then
 				}
-				return stuck
+				return errStuck
 			})
 			for range 10 {
-				w.look()
+				w.startProbing()
 				time.Sleep(15 * time.Second)
 			}
 			end()

@@ -65,19 +65,19 @@ func (t transport) Consumer() <-chan raft.RPC { return t.toRaft }
 func (transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntries sends a follower entries, or a heartbeat. To get them twice changes nothing.
-func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
-	send := func() error { return t.NetworkTransport.AppendEntries(id, to, m, answer) }
+func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	send := func() error { return t.NetworkTransport.AppendEntries(id, to, m, resp) }
 	if isHeartbeat(m) {
-		err := again(send)
-		t.followers.heartbeat(id, err)
+		err := retryStaleConns(send)
+		t.followers.onHeartbeat(id, err)
 		return err
 	}
-	if err := t.followers.await(t.mux.ctx, id, m.Term); err != nil {
+	if err := t.followers.awaitResponsive(t.mux.ctx, id, m.Term); err != nil {
 		return err
 	}
 	bytes, began := t.followers.trim(id, m), time.Now()
-	err := again(send)
-	t.followers.replicated(id, m.Term, bytes, time.Since(began), t.timeout, err)
+	err := retryStaleConns(send)
+	t.followers.onReplicated(id, m.Term, bytes, time.Since(began), t.timeout, err)
 	return err
 }
 
@@ -87,46 +87,46 @@ func isHeartbeat(c *raft.AppendEntriesRequest) bool {
 }
 
 // InstallSnapshot sends a follower a snapshot.
-func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *raft.InstallSnapshotRequest, answer *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if wait, _ := t.followers.mustWait(id, m.Term); wait {
 		// Kept open, a snapshot that has been replaced would still fill the disk.
 		if c, ok := data.(io.Closer); ok {
 			c.Close()
 		}
-		return errors.Join(errAway, t.followers.await(t.mux.ctx, id, m.Term))
+		return errors.Join(errUnresponsive, t.followers.awaitResponsive(t.mux.ctx, id, m.Term))
 	}
 	data, err := t.beforeSnapshot(id, to, data)
 	if err == nil {
-		err = t.NetworkTransport.InstallSnapshot(id, to, m, answer, data)
+		err = t.NetworkTransport.InstallSnapshot(id, to, m, resp, data)
 	}
-	t.followers.replicated(id, m.Term, 0, 0, t.timeout, err)
+	t.followers.onReplicated(id, m.Term, 0, 0, t.timeout, err)
 	return err
 }
 
 // RequestPreVote asks a peer whether it would vote for this node.
-func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse) error {
-	return again(func() error { return t.NetworkTransport.RequestPreVote(id, to, m, answer) })
+func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	return retryStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, to, m, resp) })
 }
 
 // RequestVote asks a peer for its vote; to be asked twice changes nothing.
-func (t transport) RequestVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestVoteRequest, answer *raft.RequestVoteResponse) error {
-	return again(func() error { return t.NetworkTransport.RequestVote(id, to, m, answer) })
+func (t transport) RequestVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	return retryStaleConns(func() error { return t.NetworkTransport.RequestVote(id, to, m, resp) })
 }
 
 // TimeoutNow hands the leadership to a peer.
-func (t transport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, m *raft.TimeoutNowRequest, answer *raft.TimeoutNowResponse) error {
-	return again(func() error { return t.NetworkTransport.TimeoutNow(id, to, m, answer) })
+func (t transport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, m *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	return retryStaleConns(func() error { return t.NetworkTransport.TimeoutNow(id, to, m, resp) })
 }
 
-// again repeats a call that fails because an idle connection is closed: after a peer's
+// retryStaleConns repeats a call that fails because an idle connection is closed: after a peer's
 // restart the pool may hold no others. Raft itself asks for no vote twice, so that a restart
 // would cost the next election a second round, and sends entries again only after a pause. A
 // peer that does not answer in time is not asked again.
-func again(call func() error) error {
+func retryStaleConns(call func() error) error {
 	var err error
 	for range maxPool + 1 {
 		err = call()
-		if slow, ok := errors.AsType[net.Error](err); err == nil || ok && slow.Timeout() {
+		if netErr, ok := errors.AsType[net.Error](err); err == nil || ok && netErr.Timeout() {
 			return err
 		}
 	}
@@ -167,7 +167,7 @@ type streamLayer struct {
 func (s streamLayer) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.accepted:
-		return &inbound{Conn: c, patience: s.timeout}, nil
+		return &inboundConn{Conn: c, timeout: s.timeout}, nil
 	case <-s.mux.ctx.Done():
 		return nil, net.ErrClosed
 	}
@@ -185,7 +185,7 @@ func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (ne
 	if err != nil {
 		return nil, err
 	}
-	return &outbound{Conn: c, timeout: s.timeout}, nil
+	return &outboundConn{Conn: c, timeout: s.timeout}, nil
 }
 
 // address is a net.Addr that says what the others dial.

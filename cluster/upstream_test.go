@@ -28,8 +28,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// library is one node of the bare library.
-type library struct {
+// rawNode is one node of the bare library.
+type rawNode struct {
 	*raft.Raft
 	log      *raftboltdb.BoltStore
 	fsm      *journal
@@ -37,7 +37,7 @@ type library struct {
 }
 
 // StoreLogs fails as often as it was told to.
-func (l *library) StoreLogs(ls []*raft.Log) error {
+func (l *rawNode) StoreLogs(ls []*raft.Log) error {
 	if l.failNext.Load() > 0 {
 		l.failNext.Add(-1)
 		return syscall.EIO
@@ -45,19 +45,19 @@ func (l *library) StoreLogs(ls []*raft.Log) error {
 	return l.log.StoreLogs(ls)
 }
 
-func (l *library) StoreLog(entry *raft.Log) error             { return l.StoreLogs([]*raft.Log{entry}) }
-func (l *library) FirstIndex() (uint64, error)                { return l.log.FirstIndex() }
-func (l *library) GetLog(index uint64, entry *raft.Log) error { return l.log.GetLog(index, entry) }
-func (l *library) DeleteRange(from, to uint64) error          { return l.log.DeleteRange(from, to) }
+func (l *rawNode) StoreLog(entry *raft.Log) error             { return l.StoreLogs([]*raft.Log{entry}) }
+func (l *rawNode) FirstIndex() (uint64, error)                { return l.log.FirstIndex() }
+func (l *rawNode) GetLog(index uint64, entry *raft.Log) error { return l.log.GetLog(index, entry) }
+func (l *rawNode) DeleteRange(from, to uint64) error          { return l.log.DeleteRange(from, to) }
 
-type libraryLog struct{ *library }
+type rawNodeLog struct{ *rawNode }
 
-func (l libraryLog) LastIndex() (uint64, error) { return l.log.LastIndex() }
+func (l rawNodeLog) LastIndex() (uint64, error) { return l.log.LastIndex() }
 
-// startLibrary runs the bare library on a network, among the voters.
-func startLibrary(t *testing.T, network *clustertest.Network, id string, voters []string, o cluster.TransportOptions) *library {
+// startRawNode runs the bare library on a network, among the voters.
+func startRawNode(t *testing.T, network *clustertest.Network, id string, voters []string, o cluster.TransportOptions) *rawNode {
 	t.Helper()
-	l := &library{fsm: &journal{}}
+	l := &rawNode{fsm: &journal{}}
 	transport, wait, err := cluster.NewTransport(network.Host(id), clustertest.Address(id), o)
 	if err != nil {
 		t.Fatal(err)
@@ -81,12 +81,12 @@ func startLibrary(t *testing.T, network *clustertest.Network, id string, voters 
 	if err := raft.BootstrapCluster(conf, bolt, bolt, snapshots, transport, configuration); err != nil {
 		t.Fatal(err)
 	}
-	if l.Raft, err = raft.NewRaft(conf, l.fsm, libraryLog{l}, bolt, cluster.WholeSnapshots(snapshots), transport); err != nil {
+	if l.Raft, err = raft.NewRaft(conf, l.fsm, rawNodeLog{l}, bolt, cluster.AdoptingSnapshots(snapshots), transport); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var receiver sync.WaitGroup
-	receiver.Go(func() { cluster.Receive(ctx, transport, l.Raft, libraryLog{l}, snapshots) })
+	receiver.Go(func() { cluster.Receive(ctx, transport, l.Raft, rawNodeLog{l}, snapshots) })
 	t.Cleanup(func() {
 		cancel()
 		receiver.Wait()
@@ -103,9 +103,9 @@ func startLibrary(t *testing.T, network *clustertest.Network, id string, voters 
 	return l
 }
 
-// puppet is a voter that the test plays: it votes for everybody and accepts
+// fakeVoter is a voter that the test plays: it votes for everybody and accepts
 // everything.
-func puppet(t *testing.T, network *clustertest.Network, id string) raft.Transport {
+func fakeVoter(t *testing.T, network *clustertest.Network, id string) raft.Transport {
 	t.Helper()
 	transport, wait, err := cluster.NewTransport(network.Host(id), clustertest.Address(id), cluster.TransportOptions{Direct: true})
 	if err != nil {
@@ -146,9 +146,9 @@ func puppet(t *testing.T, network *clustertest.Network, id string) raft.Transpor
 func strayEntry(t *testing.T) (stray bool) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
-		puppet(t, network, "n3")
-		next := puppet(t, network, "n2")
-		deposed := startLibrary(t, network, "n1", []string{"n1", "n2", "n3"}, cluster.TransportOptions{})
+		fakeVoter(t, network, "n3")
+		next := fakeVoter(t, network, "n2")
+		deposed := startRawNode(t, network, "n1", []string{"n1", "n2", "n3"}, cluster.TransportOptions{})
 		for leads := range deposed.LeaderCh() {
 			if leads {
 				break
@@ -195,16 +195,16 @@ func TestDeposedLeaderLogsNothingUnderTheNextTerm(t *testing.T) {
 // script is what a leader that the test plays sends to a follower.
 type script struct {
 	t        *testing.T
-	follower *library
+	follower *rawNode
 	leader   raft.Transport
 }
 
-// direct runs a story of one follower, in virtual time, of which none passes.
-func direct(t *testing.T, o cluster.TransportOptions, story func(s *script)) {
+// runScript runs a story of one follower, in virtual time, of which none passes.
+func runScript(t *testing.T, o cluster.TransportOptions, test func(s *script)) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
-		leader := puppet(t, network, "n2")
-		story(&script{t, startLibrary(t, network, "n1", []string{"n1", "n2"}, o), leader})
+		leader := fakeVoter(t, network, "n2")
+		test(&script{t, startRawNode(t, network, "n1", []string{"n1", "n2"}, o), leader})
 	})
 }
 
@@ -254,9 +254,9 @@ func (s *script) snapshot(term, index, of uint64) {
 // A snapshot that comes a second time, seconds late, takes nothing back. A state machine
 // that goes back forgets decisions (R1) until it has had the entries again, and where
 // the log has them no more the node panics.
-func TestLateSnapshotTakesNothingBack(t *testing.T) {
-	play := func(o cluster.TransportOptions) (applied int) {
-		direct(t, o, func(s *script) {
+func TestLateSnapshotDoesNotRollBackState(t *testing.T) {
+	run := func(o cluster.TransportOptions) (applied int) {
+		runScript(t, o, func(s *script) {
 			if !s.entries(10, 2, 20, 1, 20) {
 				t.Fatal("the entries were refused")
 			}
@@ -265,11 +265,11 @@ func TestLateSnapshotTakesNothingBack(t *testing.T) {
 		})
 		return applied
 	}
-	if n := play(cluster.TransportOptions{}); n != 19 {
+	if n := run(cluster.TransportOptions{}); n != 19 {
 		t.Errorf("of 19 entries %d are left", n)
 	}
 	t.Run("control", func(t *testing.T) {
-		if n := play(cluster.TransportOptions{Direct: true}); n != 3 {
+		if n := run(cluster.TransportOptions{Direct: true}); n != 3 {
 			t.Error("the library takes no snapshot any more that comes late")
 		}
 	})
@@ -278,26 +278,26 @@ func TestLateSnapshotTakesNothingBack(t *testing.T) {
 // A follower holds entries that were never committed, and is then given a snapshot that
 // stands for others in their places. As leader it would send them to a node that holds
 // the same, which would apply them (R12).
-func TestSnapshotOverrulesTheLog(t *testing.T) {
-	play := func(o cluster.TransportOptions) (overruled bool) {
-		direct(t, o, func(s *script) {
+func TestInstalledSnapshotDeletesSupersededEntries(t *testing.T) {
+	run := func(o cluster.TransportOptions) (deleted bool) {
+		runScript(t, o, func(s *script) {
 			if !s.entries(10, 2, 6, 1, 4) {
 				t.Fatal("the entries were refused")
 			}
 			s.snapshot(11, 8, 11)
 			var entry raft.Log
-			overruled = errors.Is(s.follower.log.GetLog(6, &entry), raft.ErrLogNotFound)
+			deleted = errors.Is(s.follower.log.GetLog(6, &entry), raft.ErrLogNotFound)
 			if !s.entries(11, 9, 10, 11, 10) || len(s.follower.fsm.all()) != 9 {
 				t.Error("what follows the snapshot was not taken")
 			}
 		})
-		return overruled
+		return deleted
 	}
-	if !play(cluster.TransportOptions{}) {
+	if !run(cluster.TransportOptions{}) {
 		t.Error("the log still has entries that a snapshot has overruled")
 	}
 	t.Run("control", func(t *testing.T) {
-		if play(cluster.TransportOptions{Direct: true}) {
+		if run(cluster.TransportOptions{Direct: true}) {
 			t.Error("the library deletes by itself what a snapshot overrules")
 		}
 	})
@@ -306,9 +306,9 @@ func TestSnapshotOverrulesTheLog(t *testing.T) {
 // A follower's log begins after the snapshot that it was given, with entries that the
 // next leader has overruled. It takes that leader's (R10): without it the cluster may
 // have no majority.
-func TestEntriesFollowASnapshot(t *testing.T) {
-	play := func(o cluster.TransportOptions) (taken bool) {
-		direct(t, o, func(s *script) {
+func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
+	run := func(o cluster.TransportOptions) (taken bool) {
+		runScript(t, o, func(s *script) {
 			s.snapshot(10, 8, 10)
 			if !s.entries(10, 9, 10, 10, 8) {
 				t.Fatal("the entries after the snapshot were refused")
@@ -323,11 +323,11 @@ func TestEntriesFollowASnapshot(t *testing.T) {
 		})
 		return taken
 	}
-	if !play(cluster.TransportOptions{}) {
+	if !run(cluster.TransportOptions{}) {
 		t.Error("a follower refuses what follows its snapshot")
 	}
 	t.Run("control", func(t *testing.T) {
-		if play(cluster.TransportOptions{Direct: true}) {
+		if run(cluster.TransportOptions{Direct: true}) {
 			t.Error("the library takes by itself what follows a snapshot")
 		}
 	})
@@ -344,11 +344,11 @@ func TestFollowerSurvivesAFailedAppend(t *testing.T) {
 func catchUpAfterFailedAppends(t *testing.T) {
 	network := clustertest.NewNetwork()
 	ids := []string{"n1", "n2", "n3"}
-	nodes := make(map[string]*library)
+	nodes := make(map[string]*rawNode)
 	for _, id := range ids {
-		nodes[id] = startLibrary(t, network, id, ids, cluster.TransportOptions{})
+		nodes[id] = startRawNode(t, network, id, ids, cluster.TransportOptions{})
 	}
-	var leader, victim *library
+	var leader, victim *rawNode
 	poll.Until(t, "a leader", func() bool {
 		for i, id := range ids {
 			if nodes[id].State() == raft.Leader {

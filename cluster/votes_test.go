@@ -58,7 +58,7 @@ func (v *voter) close(t *testing.T) {
 // A node that was restarted hears the first request for its vote, though all idle
 // connections are to its former life: else each restart would cost the next election a
 // second round.
-func TestRestartedNodeIsAskedForItsVote(t *testing.T) {
+func TestVoteRequestReachesRestartedNode(t *testing.T) {
 	for name, o := range map[string]cluster.TransportOptions{"transport": {}, "library": {Direct: true}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -79,11 +79,11 @@ func TestRestartedNodeIsAskedForItsVote(t *testing.T) {
 					}
 					return vote, candidate.(raft.WithPreVote).RequestPreVote(id, to, &raft.RequestPreVoteRequest{Term: 2}, new(raft.RequestPreVoteResponse))
 				}
-				for life := range 3 {
+				for restarts := range 3 {
 					v := newVoter(t, network, "n2")
 					vote, pre := ask()
-					if heard := vote == nil && pre == nil; heard != (life == 0 || name == "transport") {
-						t.Errorf("life %d: vote %v, pre-vote %v", life, vote, pre)
+					if reached := vote == nil && pre == nil; reached != (restarts == 0 || name == "transport") {
+						t.Errorf("life %d: vote %v, pre-vote %v", restarts, vote, pre)
 					}
 					v.close(t)
 				}

@@ -19,12 +19,12 @@ import (
 
 // What changes while the node runs ends it: Raft would panic over the entry, or ask for it for
 // ever.
-func TestDamageWhileTheNodeRuns(t *testing.T) {
+func TestCorruptEntryStopsRunningNode(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
-		dir := member(t, log)
+		dir := memberDir(t, log)
 		s := openStore(t, dir, log)
-		told := make(chan error, 1)
-		g := &failStop{stores: s, snapshots: s.Snapshots(), name: dir, fail: func(err error) { told <- err }}
+		exits := make(chan error, 1)
+		g := &failStop{stores: s, snapshots: s.Snapshots(), name: dir, fail: func(err error) { exits <- err }}
 		get := func(index uint64) (err error) {
 			err = errors.New("the goroutine was ended")
 			done := make(chan struct{})
@@ -36,8 +36,8 @@ func TestDamageWhileTheNodeRuns(t *testing.T) {
 			return err
 		}
 		must(t, get(25))
-		if err := get(41); !errors.Is(err, raft.ErrLogNotFound) || len(told) > 0 {
-			t.Fatalf("behind the end: %v, and %d ends", err, len(told))
+		if err := get(41); !errors.Is(err, raft.ErrLogNotFound) || len(exits) > 0 {
+			t.Fatalf("behind the end: %v, and %d ends", err, len(exits))
 		}
 		data := entryData(25)
 		must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -54,7 +54,7 @@ func TestDamageWhileTheNodeRuns(t *testing.T) {
 		if err := get(25); err == nil {
 			t.Fatal("the entry was read")
 		}
-		if err := <-told; !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), "25") {
+		if err := <-exits; !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), "25") {
 			t.Errorf("the node ends with %v", err)
 		}
 	})
@@ -62,16 +62,16 @@ func TestDamageWhileTheNodeRuns(t *testing.T) {
 
 // A node whose snapshot is damaged does not start, and says what to do: the log before the
 // snapshot is gone.
-func TestDamagedState(t *testing.T) {
-	cfg, _ := single(t, BoltDB)
-	cfg.FSM = fixed("")
+func TestCorruptSnapshotPreventsStart(t *testing.T) {
+	cfg, _ := singleNodeConfig(t, BoltDB)
+	cfg.FSM = fixedFSM("")
 	must(t, Restore(cfg.Dir, singleNode(BoltDB), hclog.NewNullLogger()))
-	damaged, err := filepath.Glob(filepath.Join(cfg.Dir, "snapshots", "*", "state.bin"))
+	corrupt, err := filepath.Glob(filepath.Join(cfg.Dir, "snapshots", "*", "state.bin"))
 	must(t, err)
-	if len(damaged) != 1 {
-		t.Fatalf("kept are %v", damaged)
+	if len(corrupt) != 1 {
+		t.Fatalf("kept are %v", corrupt)
 	}
-	must(t, os.WriteFile(damaged[0], []byte("something else"), 0o600))
+	must(t, os.WriteFile(corrupt[0], []byte("something else"), 0o600))
 	n, err := Open(context.Background(), cfg)
 	if err == nil {
 		defer n.Close(context.Background())
@@ -81,25 +81,25 @@ func TestDamagedState(t *testing.T) {
 	}
 }
 
-// telling is a state machine that tells of each snapshot once it is complete.
-type telling struct {
-	fixed
+// notifyingFSM is a state machine that tells of each snapshot once it is complete.
+type notifyingFSM struct {
+	fixedFSM
 	complete chan struct{}
 }
 
-func (f telling) Snapshot() (raft.FSMSnapshot, error) { return f, nil }
+func (f notifyingFSM) Snapshot() (raft.FSMSnapshot, error) { return f, nil }
 
-func (f telling) Persist(sink raft.SnapshotSink) error {
-	err := f.fixed.Persist(sink)
+func (f notifyingFSM) Persist(sink raft.SnapshotSink) error {
+	err := f.fixedFSM.Persist(sink)
 	f.complete <- struct{}{}
 	return err
 }
 
 // A leader whose snapshot is damaged has the state in memory. It takes another, so that the
 // follower that needs one gets it.
-func TestADamagedSnapshotIsReplacedWhileTheNodeRuns(t *testing.T) {
-	cfg, _ := single(t, BoltDB)
-	f := telling{"the state", make(chan struct{}, 2)}
+func TestRunningNodeReplacesCorruptSnapshot(t *testing.T) {
+	cfg, _ := singleNodeConfig(t, BoltDB)
+	f := notifyingFSM{"the state", make(chan struct{}, 2)}
 	cfg.FSM = f
 	n, err := Open(t.Context(), cfg)
 	must(t, err)
@@ -109,9 +109,9 @@ func TestADamagedSnapshotIsReplacedWhileTheNodeRuns(t *testing.T) {
 	<-began
 	must(t, n.raft.Snapshot().Error())
 	<-f.complete
-	damaged := n.disk.newestSnapshot().ID
-	must(t, os.WriteFile(filepath.Join(cfg.Dir, "snapshots", damaged, "state.bin"), []byte("something"), 0o600))
-	if _, _, err := n.disk.snapshots.Open(damaged); err == nil {
+	corrupt := n.disk.newestSnapshot().ID
+	must(t, os.WriteFile(filepath.Join(cfg.Dir, "snapshots", corrupt, "state.bin"), []byte("something"), 0o600))
+	if _, _, err := n.disk.snapshots.Open(corrupt); err == nil {
 		t.Fatal("it was read")
 	}
 	<-f.complete
@@ -121,13 +121,13 @@ func TestADamagedSnapshotIsReplacedWhileTheNodeRuns(t *testing.T) {
 }
 
 // The identity has no checksum. A flipped bit must still never change the node's phase.
-func TestDamagedIdentityNeverChangesThePhase(t *testing.T) {
-	raw, err := os.ReadFile(filepath.Join(member(t, BoltDB), storage.IdentityFile))
+func TestCorruptIdentityNeverChangesPhase(t *testing.T) {
+	raw, err := os.ReadFile(filepath.Join(memberDir(t, BoltDB), storage.IdentityFile))
 	must(t, err)
 	for bit := range 8 * len(raw) {
-		damaged := slices.Clone(raw)
-		damaged[bit/8] ^= 1 << (bit % 8)
-		me, err := parseIdentity(damaged, "dir", "n1")
+		corrupt := slices.Clone(raw)
+		corrupt[bit/8] ^= 1 << (bit % 8)
+		me, err := parseIdentity(corrupt, "dir", "n1")
 		if me.Phase != phaseMember && !errors.Is(err, ErrCorruptDir) && !errors.Is(err, ErrForeignDir) {
 			t.Errorf("bit %d: phase %q, error %v", bit, me.Phase, err)
 		}

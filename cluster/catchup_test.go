@@ -19,15 +19,15 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// large is an entry of so many bytes.
-func large(bytes int) []byte { return []byte(strings.Repeat("x", bytes)) }
+// largeEntry is an entry of so many bytes.
+func largeEntry(bytes int) []byte { return []byte(strings.Repeat("x", bytes)) }
 
-// snapshotsSoon makes a cluster whose logs keep next to nothing behind a snapshot.
-func snapshotsSoon(t *testing.T) (*clustertest.Cluster, *journals) {
-	return snapshotsSoonIn(t, t.TempDir())
+// frequentSnapshots makes a cluster whose logs keep next to nothing behind a snapshot.
+func frequentSnapshots(t *testing.T) (*clustertest.Cluster, *journals) {
+	return frequentSnapshotsIn(t, t.TempDir())
 }
 
-func snapshotsSoonIn(t *testing.T, dir string) (*clustertest.Cluster, *journals) {
+func frequentSnapshotsIn(t *testing.T, dir string) (*clustertest.Cluster, *journals) {
 	js := new(journals)
 	return clustertest.New(t, clustertest.Options{LogStore: logStore, Dir: dir, FSM: js.make, Configure: func(cfg *cluster.Config) {
 		cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 8, 1, time.Second
@@ -36,29 +36,29 @@ func snapshotsSoonIn(t *testing.T, dir string) (*clustertest.Cluster, *journals)
 
 // A leader's machine vanishes while it sends a snapshot. The follower has half of it, votes,
 // gets another from the next leader, and keeps nothing of the first.
-func TestLeaderVanishesWhileItSendsASnapshot(t *testing.T) {
+func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		dir := t.TempDir()
-		c, js := snapshotsSoonIn(t, dir)
+		c, js := frequentSnapshotsIn(t, dir)
 		id := c.WaitLeader().Status().ID
 		behind := others(c, id)[0]
 		c.Isolate(behind)
 		for range 40 {
-			c.Apply(large(100 << 10))
+			c.Apply(largeEntry(100 << 10))
 			time.Sleep(100 * time.Millisecond)
 		}
 		c.Network.Heal()
 		c.Network.Narrow(id, behind, 1<<20) // 4 s for the snapshot
-		half := func() (found []string) {
+		partial := func() (found []string) {
 			found, err := filepath.Glob(filepath.Join(dir, behind+".*", "snapshots", "*.tmp"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			return found
 		}
-		poll.Until(t, "a snapshot is on its way", func() bool { return len(half()) > 0 })
+		poll.Until(t, "a snapshot is on its way", func() bool { return len(partial()) > 0 })
 		time.Sleep(time.Second)
-		if js.of(behind).has(string(large(100 << 10))) {
+		if js.of(behind).has(string(largeEntry(100 << 10))) {
 			t.Fatal("the snapshot is there already: the story proves nothing")
 		}
 		c.Isolate(id)
@@ -71,7 +71,7 @@ func TestLeaderVanishesWhileItSendsASnapshot(t *testing.T) {
 		poll.Until(t, behind+" has caught up", func() bool { return js.of(behind).has("after") })
 		time.Sleep(cluster.DefaultRPCTimeout) // whoever still reads from the lost leader gives up
 		synctest.Wait()
-		if left := half(); len(left) > 0 {
+		if left := partial(); len(left) > 0 {
 			t.Errorf("of the half snapshot there is left: %q", left)
 		}
 	})
@@ -79,10 +79,10 @@ func TestLeaderVanishesWhileItSendsASnapshot(t *testing.T) {
 
 // The link is as narrow as it may be. There are entries that no RPCTimeout is enough for,
 // more of them than go at once, and then a snapshot.
-func TestFollowerCatchesUpOverANarrowLink(t *testing.T) {
-	const width = 60 << 10 // 0.5 Mbit/s
+func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
+	const bandwidth = 60 << 10 // 0.5 Mbit/s
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
-		"entries": threeNodes, "snapshot": snapshotsSoon,
+		"entries": threeNodes, "snapshot": frequentSnapshots,
 	} {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T) {
@@ -91,19 +91,19 @@ func TestFollowerCatchesUpOverANarrowLink(t *testing.T) {
 				behind := others(c, id)[0]
 				c.Isolate(behind)
 				for range 5 {
-					c.Apply(large(100 << 10))
+					c.Apply(largeEntry(100 << 10))
 				}
-				c.Apply(large(700 << 10))
+				c.Apply(largeEntry(700 << 10))
 				for range 5 {
-					c.Apply(large(100 << 10))
+					c.Apply(largeEntry(100 << 10))
 					time.Sleep(time.Second)
 				}
 				c.Apply([]byte("last"))
 				c.Network.Heal()
-				c.Network.Narrow(id, behind, width)
+				c.Network.Narrow(id, behind, bandwidth)
 				began := time.Now()
 				poll.Until(t, behind+" has caught up", func() bool { return js.of(behind).has("last") })
-				if took, least := time.Since(began), 1700*time.Second*(1<<10)/width; took > 3*least/2 {
+				if took, least := time.Since(began), 1700*time.Second*(1<<10)/bandwidth; took > 3*least/2 {
 					t.Errorf("it took %s, and the link is wide enough for %s", took, least)
 				}
 				if now := c.WaitLeader().Status().ID; now != id {
@@ -116,9 +116,9 @@ func TestFollowerCatchesUpOverANarrowLink(t *testing.T) {
 
 // A follower was away for as long as makes Raft wait ten seconds before it tries again. It
 // gets its entries at once, or a snapshot, and the next node may be stopped.
-func TestFollowerThatReturnsGetsItsEntries(t *testing.T) {
+func TestRestartedFollowerCatchesUpWithoutBackoff(t *testing.T) {
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
-		"entries": threeNodes, "snapshot": snapshotsSoon,
+		"entries": threeNodes, "snapshot": frequentSnapshots,
 	} {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T) {
@@ -143,14 +143,14 @@ func TestFollowerThatReturnsGetsItsEntries(t *testing.T) {
 
 // A node that starts says that it is behind until it is good for a majority: whoever restarts
 // one node after the other waits for that.
-func TestFollowerTellsThatItIsBehind(t *testing.T) {
+func TestFollowerIsNotReadyUntilCaughtUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		id := c.WaitLeader().Status().ID
 		away, other := others(c, id)[0], others(c, id)[1]
 		c.Stop(away)
 		for range 10 {
-			c.Apply(large(100 << 10))
+			c.Apply(largeEntry(100 << 10))
 		}
 		c.Apply([]byte("last"))
 		c.Network.Narrow(id, away, 200<<10) // 5 s for them
@@ -175,7 +175,7 @@ func TestFollowerTellsThatItIsBehind(t *testing.T) {
 
 // Nothing that waits for a follower outlives the leadership or the follower's membership, and
 // transfers to one that is away leave a leader that takes entries (upstream #696).
-func TestNobodyWaitsForAFollowerInVain(t *testing.T) {
+func TestUnreachableFollowerDoesNotBlockLeader(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		leader := c.WaitLeader()
@@ -211,7 +211,7 @@ func TestNobodyWaitsForAFollowerInVain(t *testing.T) {
 
 // The disks of both followers stall for longer than a leader's lease. Nobody is gone, and
 // the leader stays; the entry is committed once the disks go on.
-func TestStalledDisksDeposeNobody(t *testing.T) {
+func TestStalledFollowerDisksDoNotDeposeLeader(t *testing.T) {
 	for _, stall := range []time.Duration{600 * time.Millisecond, 3 * time.Second, 7 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			js := new(journals)
@@ -239,9 +239,9 @@ func TestStalledDisksDeposeNobody(t *testing.T) {
 
 // A message says that more is committed than it has entries for. The follower holds entries
 // of an earlier leader in those places, and must not apply them (R12).
-func TestOnlyWhatTheLeaderSentIsCommitted(t *testing.T) {
-	play := func(o cluster.TransportOptions) (applied []string) {
-		direct(t, o, func(s *script) {
+func TestFollowerCommitsOnlyMatchedEntries(t *testing.T) {
+	run := func(o cluster.TransportOptions) (applied []string) {
+		runScript(t, o, func(s *script) {
 			if !s.entries(10, 2, 6, 1, 4) {
 				t.Fatal("the entries were refused")
 			}
@@ -252,11 +252,11 @@ func TestOnlyWhatTheLeaderSentIsCommitted(t *testing.T) {
 		})
 		return applied
 	}
-	if got := play(cluster.TransportOptions{}); !slices.Equal(got, []string{"2", "3", "4"}) {
+	if got := run(cluster.TransportOptions{}); !slices.Equal(got, []string{"2", "3", "4"}) {
 		t.Errorf("applied: %q", got)
 	}
 	t.Run("control", func(t *testing.T) {
-		if got := play(cluster.TransportOptions{Direct: true}); len(got) != 5 {
+		if got := run(cluster.TransportOptions{Direct: true}); len(got) != 5 {
 			t.Errorf("the library applies no more than it was sent: %q", got)
 		}
 	})

@@ -20,7 +20,7 @@ import (
 // The leader's messages arrive and the answers do not. The leader loses its office
 // with an entry under way, which the others then commit: raft says "leadership
 // lost", and only unknown is true.
-func TestEntryOfALostLeaderIsAppliedByTheNext(t *testing.T) {
+func TestEntryWithUnknownOutcomeCanBeCommitted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		leader := c.WaitLeader()
@@ -41,7 +41,7 @@ func TestEntryOfALostLeaderIsAppliedByTheNext(t *testing.T) {
 
 // The leader is cut off altogether. Its entry is lost, which nobody could know;
 // after the links have healed all hold the same.
-func TestEntryOfACutOffLeaderIsUnknown(t *testing.T) {
+func TestIsolatedLeaderReturnsErrUnknown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		leader := c.WaitLeader()
@@ -67,7 +67,7 @@ func TestEntryOfACutOffLeaderIsUnknown(t *testing.T) {
 
 // What is refused for certain is refused before anybody has it: at a follower, while
 // the leadership is handed over, on a closed node.
-func TestDefiniteRefusals(t *testing.T) {
+func TestEntryRejectedWithErrNotLeaderIsNeverApplied(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		leader, other := c.WaitLeader(), follower(c)
@@ -106,7 +106,7 @@ func TestDefiniteRefusals(t *testing.T) {
 
 // A caller's context ends before the entry is committed: the answer is unknown, and
 // the entry is applied all the same.
-func TestWaitThatIsGivenUpIsUnknown(t *testing.T) {
+func TestCanceledWaitReturnsErrUnknown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		leader := c.WaitLeader()
@@ -126,7 +126,7 @@ func TestWaitThatIsGivenUpIsUnknown(t *testing.T) {
 // Links are cut at random, one way and both, while entries are proposed at whoever
 // leads. An entry that was answered is held by all, in one order; one that was
 // refused for certain, by none.
-func TestNothingAnsweredIsLostOverBadLinks(t *testing.T) {
+func TestAcknowledgedEntriesSurvivePartitions(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		var answered, refused []string
@@ -178,7 +178,7 @@ func TestNothingAnsweredIsLostOverBadLinks(t *testing.T) {
 
 // A follower that was away, and has asked for elections in vain, deposes nobody when
 // it comes back: it asks whether it could win before it raises the term.
-func TestFollowerThatReturnsDeposesNobody(t *testing.T) {
+func TestRejoiningFollowerDoesNotDeposeLeader(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		before := c.WaitLeader().Status()

@@ -21,7 +21,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestFirstMembersFoundOneCluster(t *testing.T) {
+func TestInitialMembersBootstrapOneCluster(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		c.Apply([]byte("a"))
@@ -34,7 +34,7 @@ func TestFirstMembersFoundOneCluster(t *testing.T) {
 	})
 }
 
-func TestOneNodeAloneWorksAtOnce(t *testing.T) {
+func TestSingleNodeBootstrapsAndRestarts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, Nodes: 1, FSM: js.make})
@@ -50,7 +50,7 @@ func TestOneNodeAloneWorksAtOnce(t *testing.T) {
 
 // A node that is not there yet holds up the founding, for it might be one that
 // remembers another cluster. Nobody leads, and nobody has started Raft.
-func TestFoundingWaitsForTheLastNode(t *testing.T) {
+func TestBootstrapWaitsForAllPeers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make})
@@ -76,7 +76,7 @@ func TestFoundingWaitsForTheLastNode(t *testing.T) {
 }
 
 // A node that gives up waiting leaves nothing that a later attempt could trip over.
-func TestFoundingCanBeGivenUp(t *testing.T) {
+func TestBootstrapSucceedsAfterCanceledAttempt(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make})
@@ -88,21 +88,21 @@ func TestFoundingCanBeGivenUp(t *testing.T) {
 	})
 }
 
-// deaf is a network on which a node can be called, but can call nobody.
-type deaf struct{ cluster.Network }
+// inboundOnly is a network on which a node can be called, but can call nobody.
+type inboundOnly struct{ cluster.Network }
 
-func (deaf) Dial(context.Context, string) (net.Conn, error) { return nil, errors.New("deaf") }
+func (inboundOnly) Dial(context.Context, string) (net.Conn, error) { return nil, errors.New("deaf") }
 
 // n3 said that it is empty, and crashed before it heard the others say so. They have
 // founded the cluster meanwhile, and vouch for the disk that they heard of.
-func TestFounderThatCrashedBeforeItAgreedIsLetIn(t *testing.T) {
+func TestFounderJoinsAfterCrashBeforeAgreement(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		first := true
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			if cfg.ID == "n3" && first {
 				first = false
-				cfg.Network = deaf{cfg.Network}
+				cfg.Network = inboundOnly{cfg.Network}
 			}
 		}})
 		ctx, crash := context.WithCancel(context.Background())
@@ -125,14 +125,14 @@ func TestFounderThatCrashedBeforeItAgreedIsLetIn(t *testing.T) {
 // n3 comes late. Meanwhile n2 was wiped, and tells n3 that it is empty; n1 tells n3
 // of the disk that n2 had. n3 keeps to that, so that n2 finds nobody who lets it in,
 // n1 or no n1.
-func TestLateFounderVouchesForNoSecondDisk(t *testing.T) {
+func TestLateFounderRejectsWipedPeer(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		first := true
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			if cfg.ID == "n3" && first {
 				first = false
-				cfg.Network = deaf{cfg.Network}
+				cfg.Network = inboundOnly{cfg.Network}
 			}
 		}})
 		ctx, crash := context.WithCancel(context.Background())
@@ -194,7 +194,7 @@ func TestWipedNodeNeverVotes(t *testing.T) {
 }
 
 // A wiped node that reaches nobody waits: silence is not "I am empty too".
-func TestWipedNodeAloneWaits(t *testing.T) {
+func TestWipedNodeWaitsWhilePeersAreDown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		for _, id := range c.IDs() {
@@ -209,7 +209,7 @@ func TestWipedNodeAloneWaits(t *testing.T) {
 
 // Two of three are wiped and start together with each other: the majority is empty,
 // and the one that remembers keeps both out.
-func TestTwoWipedNodesFoundNothing(t *testing.T) {
+func TestTwoWipedNodesDoNotBootstrap(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		c.Apply([]byte("a"))
@@ -237,7 +237,7 @@ func TestTwoWipedNodesFoundNothing(t *testing.T) {
 
 // R15: only the log is lost, and the node's identity is not: it knows that it has
 // promised something, and does not start.
-func TestLostLogIsNotAnEmptyDisk(t *testing.T) {
+func TestNodeWithLostLogDoesNotStart(t *testing.T) {
 	for name, lose := range map[string]func(path string) error{
 		"removed": os.RemoveAll,
 		"truncated": func(path string) error {
@@ -252,7 +252,7 @@ func TestLostLogIsNotAnEmptyDisk(t *testing.T) {
 				var js journals
 				c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make})
 				c.Crash("n2")
-				path := logOf(c.Config("n2").Dir)
+				path := logPath(c.Config("n2").Dir)
 				if err := lose(path); err != nil {
 					t.Fatal(err)
 				}
@@ -275,7 +275,7 @@ func TestLostLogIsNotAnEmptyDisk(t *testing.T) {
 }
 
 // The nodes were given different lists: nobody founds anything with half of them.
-func TestDifferentPeersFoundNothing(t *testing.T) {
+func TestDifferentPeerListsDoNotBootstrap(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
@@ -310,7 +310,7 @@ func TestDifferentPeersFoundNothing(t *testing.T) {
 
 // A node outside of a running cluster that is given its members as peers is told to
 // be added instead.
-func TestUninvitedNodeIsToldSo(t *testing.T) {
+func TestNonMemberGetsErrNotInvited(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
 		cfg := c.Config("n9")

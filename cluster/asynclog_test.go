@@ -17,28 +17,28 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 )
 
-// heldLog writes nothing until it may.
-type heldLog struct {
+// blockingLog writes nothing until it may.
+type blockingLog struct {
 	*raft.InmemStore
-	may chan struct{}
+	unblock chan struct{}
 }
 
-func (h heldLog) StoreLogs(ls []*raft.Log) error {
-	<-h.may
+func (h blockingLog) StoreLogs(ls []*raft.Log) error {
+	<-h.unblock
 	return h.InmemStore.StoreLogs(ls)
 }
 
 // A leader's disk writes entry 1. What is done meanwhile waits for that, or does not.
-func TestWhatWaitsForTheDisk(t *testing.T) {
+func TestLogOperationsWaitForInFlightWrite(t *testing.T) {
 	get := func(l raft.LogStore) error { return l.GetLog(1, new(raft.Log)) }
 	store := func(l raft.LogStore) error { return l.StoreLogs([]*raft.Log{{Index: 2}}) }
 	members := func(l raft.LogStore) error {
 		return l.StoreLogs([]*raft.Log{{Index: 2}, {Index: 3, Type: raft.LogConfiguration}})
 	}
 	for name, c := range map[string]struct {
-		do          func(raft.LogStore) error
-		needsOthers bool // still
-		writes      int  // that it waits for
+		do             func(raft.LogStore) error
+		needsFollowers bool // still
+		writes         int  // that it waits for
 	}{
 		"a leader sends the entry":          {get, true, 0},
 		"a leader appends":                  {store, true, 1},
@@ -50,22 +50,22 @@ func TestWhatWaitsForTheDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				disk, needsOthers := heldLog{raft.NewInmemStore(), make(chan struct{})}, true
-				log := cluster.WriteBeside(disk, func() bool { return needsOthers })
+				disk, needsFollowers := blockingLog{raft.NewInmemStore(), make(chan struct{})}, true
+				log := cluster.NewAsyncLeaderLog(disk, func() bool { return needsFollowers })
 				if err := log.StoreLog(&raft.Log{Index: 1}); err != nil {
 					t.Fatal(err)
 				}
-				needsOthers = c.needsOthers
+				needsFollowers = c.needsFollowers
 				done, writes := make(chan error, 1), 0
 				go func() { done <- c.do(log) }()
 				for synctest.Wait(); len(done) == 0; synctest.Wait() {
-					disk.may <- struct{}{}
+					disk.unblock <- struct{}{}
 					writes++
 				}
 				if err := <-done; err != nil || writes != c.writes {
 					t.Errorf("%v after %d writes, want %d", err, writes, c.writes)
 				}
-				close(disk.may)
+				close(disk.unblock)
 			})
 		})
 	}
@@ -73,17 +73,17 @@ func TestWhatWaitsForTheDisk(t *testing.T) {
 
 // A deposed leader gets an entry that it logged itself, and that its disk still writes. It says
 // that it has it when that is so: its successor counts it.
-func TestDeposedLeaderHasWhatItsDiskHas(t *testing.T) {
+func TestDeposedLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
-		successor := puppet(t, network, "n2")
+		successor := fakeVoter(t, network, "n2")
 		transport, wait, err := cluster.NewTransport(network.Host("n1"), clustertest.Address("n1"), cluster.TransportOptions{Direct: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = "n1", hclog.NewNullLogger()
-		disk, snapshots := heldLog{raft.NewInmemStore(), make(chan struct{})}, raft.NewInmemSnapshotStore()
+		disk, snapshots := blockingLog{raft.NewInmemStore(), make(chan struct{})}, raft.NewInmemSnapshotStore()
 		if err := raft.BootstrapCluster(conf, disk.InmemStore, disk, snapshots, transport, raft.Configuration{Servers: []raft.Server{
 			{ID: "n1", Address: raft.ServerAddress(clustertest.Address("n1"))}, {ID: "n2", Address: raft.ServerAddress(clustertest.Address("n2"))},
 		}}); err != nil {
@@ -91,7 +91,7 @@ func TestDeposedLeaderHasWhatItsDiskHas(t *testing.T) {
 		}
 		var deposed atomic.Pointer[raft.Raft]
 		leads := func() bool { r := deposed.Load(); return r != nil && r.State() == raft.Leader }
-		r, err := raft.NewRaft(conf, new(journal), cluster.WriteBeside(disk, leads), disk, snapshots, transport)
+		r, err := raft.NewRaft(conf, new(journal), cluster.NewAsyncLeaderLog(disk, leads), disk, snapshots, transport)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,7 +112,7 @@ func TestDeposedLeaderHasWhatItsDiskHas(t *testing.T) {
 		if synctest.Wait(); len(answered) > 0 {
 			t.Error("it has the entry, it says, and its disk does not")
 		}
-		close(disk.may)
+		close(disk.unblock)
 		if !<-answered {
 			t.Error("it does not take its own entry")
 		}
@@ -124,7 +124,7 @@ func TestDeposedLeaderHasWhatItsDiskHas(t *testing.T) {
 
 // The leader's disk hangs, and another node has the entry on its own. Nobody applies it: it
 // would be lost if the leader crashed and led on without that node.
-func TestNothingIsCommittedThatTheLeaderCouldLose(t *testing.T) {
+func TestCommitWaitsForLeaderDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		js := new(journals)
 		c := clustertest.New(t, clustertest.Options{FSM: js.make, Memory: true})
@@ -157,7 +157,7 @@ func TestNothingIsCommittedThatTheLeaderCouldLose(t *testing.T) {
 
 // The leader's disk hangs while it becomes the only voter, and after that. Nobody else's word
 // commits, and its own does not either.
-func TestTheOnlyVoterWritesFirst(t *testing.T) {
+func TestSoleVoterWritesSynchronously(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.New(t, clustertest.Options{Nodes: 2, FSM: new(journals).make, Memory: true})
 		c.Apply([]byte("before"))
@@ -186,7 +186,7 @@ func TestTheOnlyVoterWritesFirst(t *testing.T) {
 }
 
 // A write is two syncs with bbolt, and one with the wal.
-func TestALoneEntryWaitsForOneWrite(t *testing.T) {
+func TestLeaderAndFollowersWriteInParallel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.New(t, clustertest.Options{FSM: new(journals).make, Memory: true})
 		leader := c.WaitLeader()

@@ -52,7 +52,7 @@ func (j *journal) all() []string {
 
 func (j *journal) has(entry string) bool { return slices.Contains(j.all(), entry) }
 
-func (j *journal) Snapshot() (raft.FSMSnapshot, error) { return frozen(j.all()), nil }
+func (j *journal) Snapshot() (raft.FSMSnapshot, error) { return journalSnapshot(j.all()), nil }
 
 func (j *journal) Restore(r io.ReadCloser) error {
 	j.mu.Lock()
@@ -61,9 +61,9 @@ func (j *journal) Restore(r io.ReadCloser) error {
 	return json.NewDecoder(r).Decode(&j.entries)
 }
 
-type frozen []string
+type journalSnapshot []string
 
-func (f frozen) Persist(sink raft.SnapshotSink) error {
+func (f journalSnapshot) Persist(sink raft.SnapshotSink) error {
 	raw, err := json.Marshal([]string(f))
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func (f frozen) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-func (frozen) Release() {}
+func (journalSnapshot) Release() {}
 
 // journals are the state machines of a cluster, by node.
 type journals struct {
@@ -111,7 +111,7 @@ func threeNodes(t *testing.T) (*clustertest.Cluster, *journals) {
 
 // onBothLogStores runs a story with each log store. Under the race detector, where that takes
 // minutes, the length of the test's name selects one of them, unless DECREE_TEST_FULL=1.
-func onBothLogStores(t *testing.T, story func(t *testing.T)) {
+func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	stores := []cluster.LogStore{cluster.BoltDB, cluster.WAL}
 	if cluster.RaceDetector && os.Getenv("DECREE_TEST_FULL") != "1" {
@@ -119,19 +119,19 @@ func onBothLogStores(t *testing.T, story func(t *testing.T)) {
 	}
 	defer func(before cluster.LogStore) { logStore = before }(logStore)
 	for _, logStore = range stores {
-		t.Run(string(logStore), story)
+		t.Run(string(logStore), test)
 	}
 }
 
 // inVirtualTime runs a story, on both log stores, where time passes only while
 // everybody waits, so that nothing in it depends on how fast the machine is.
-func inVirtualTime(t *testing.T, story func(t *testing.T)) {
+func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
-	onBothLogStores(t, func(t *testing.T) { synctest.Test(t, story) })
+	onBothLogStores(t, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// logOf is where a node's log is, in its directory.
-func logOf(dir string) string {
+// logPath is where a node's log is, in its directory.
+func logPath(dir string) string {
 	if logStore == cluster.WAL {
 		return filepath.Join(dir, "wal")
 	}

@@ -16,10 +16,10 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// TestTheLogIsBoundedInBytes holds R14: entries that are few, and never come to the
+// TestLogIsBoundedInBytes holds R14: entries that are few, and never come to the
 // threshold, but large bring snapshots too, behind which the log keeps no more bytes
 // than it is told; and nothing is lost over a restart.
-func TestTheLogIsBoundedInBytes(t *testing.T) {
+func TestLogIsBoundedInBytes(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const size, entries = 100, 500
 		const every, kept = 100, 64 // entries: a snapshot, and what stays behind it
@@ -56,24 +56,24 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	})
 }
 
-// photographed is a state machine whose snapshots are counted, and fail while the disk is full.
-type photographed struct {
+// countingFSM is a state machine whose snapshots are counted, and fail while the disk is full.
+type countingFSM struct {
 	*journal
 	full  *atomic.Bool
 	taken *atomic.Int64
 }
 
-type photograph struct {
+type countingSnapshot struct {
 	raft.FSMSnapshot
-	of photographed
+	of countingFSM
 }
 
-func (p photographed) Snapshot() (raft.FSMSnapshot, error) {
+func (p countingFSM) Snapshot() (raft.FSMSnapshot, error) {
 	s, err := p.journal.Snapshot()
-	return photograph{s, p}, err
+	return countingSnapshot{s, p}, err
 }
 
-func (s photograph) Persist(sink raft.SnapshotSink) error {
+func (s countingSnapshot) Persist(sink raft.SnapshotSink) error {
 	if s.of.full.Load() {
 		return errors.New("no space left on device")
 	}
@@ -83,13 +83,13 @@ func (s photograph) Persist(sink raft.SnapshotSink) error {
 
 // A snapshot is due for the bytes since the last one that was completed: restarts do not
 // begin the count anew, and one that has failed is tried again without a new entry.
-func TestSnapshotsComeInSpiteOfFailures(t *testing.T) {
+func TestSnapshotIsTakenDespiteRestartsAndFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, every = 1000, 100 // entries: a snapshot
 		var full atomic.Bool
 		var taken atomic.Int64
 		c := clustertest.New(t, clustertest.Options{Nodes: 1, Memory: true, FSM: func(string) raft.FSM {
-			return photographed{&journal{}, &full, &taken}
+			return countingFSM{&journal{}, &full, &taken}
 		}, Configure: func(cfg *cluster.Config) { cfg.SnapshotBytes = every * size }})
 		write := func(entries int) {
 			for range entries {
