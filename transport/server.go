@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
 )
@@ -66,7 +67,7 @@ type Server struct {
 	gateway     *grpc.ClientConn
 	calls       chan struct{}   // a token for each mutating call under way
 	watches     chan struct{}   // a token for each watch
-	workers     *workerPool     // runs submissions that come by streams
+	workers     *async.Pool     // runs submissions that come by streams
 	stopping    context.Context // ends when Stop begins; streams end with it
 	stop        context.CancelFunc
 	drained     context.Context // ends when no call is left: until then they follow the leader
@@ -95,7 +96,7 @@ func New(cfg Config) (*Server, error) {
 		fromGateway: bufconn.Listen(gatewayBuffer),
 		calls:       make(chan struct{}, cfg.MaxCalls),
 		watches:     make(chan struct{}, cfg.MaxWatches),
-		workers:     &workerPool{},
+		workers:     &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:     make(chan struct{}),
 	}
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
@@ -263,7 +264,7 @@ func (s *Server) Stop(ctx context.Context) error {
 		s.fromGateway.Close() //nolint:errcheck,gosec // in memory
 		s.leaderLink.close()
 		s.peers.close()
-		s.workers.close()
+		s.workers.Close()
 		s.work.Wait()
 	})
 	<-s.stopped

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
@@ -32,6 +33,8 @@ const (
 	// maxSpare bounds the streamCalls that a stream keeps to use again, of half a KiB
 	// each.
 	maxSpare = 1024
+	// maxIdleWorkers is as many goroutines as one busy stream needs.
+	maxIdleWorkers = 1024
 )
 
 // submitStream is one SubmitMany stream.
@@ -41,7 +44,7 @@ type submitStream struct {
 	stream    grpc.BidiStreamingServer[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
 	hops      int
 	openedBy  *admission // who opened it; nil where the API is not secured
-	deadlines *deadlines
+	deadlines *async.Deadlines
 	sender    sync.WaitGroup
 
 	ready chan struct{} // holds a token while there are answers to be sent
@@ -62,7 +65,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 	ctx := stream.Context()
 	m := &submitStream{
 		server: s, stream: stream, hops: hops(ctx), openedBy: admissionOf(ctx),
-		deadlines: newDeadlines(ctx, func(c *startedCall, cause error) { s.cfg.Coordinator.StopWaiting(&c.Waiter, cause) }),
+		deadlines: async.NewDeadlines(ctx, nil),
 		ready:     make(chan struct{}, 1), room: make(chan struct{}, 1), done: make(chan struct{}),
 		unanswered: make(map[uint64]*streamCall),
 	}
@@ -75,7 +78,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 	m.awaitRoom(1) // until all are answered: a broken stream has ended their contexts
 	close(m.done)
 	m.sender.Wait()
-	m.deadlines.close()
+	m.deadlines.Close()
 	return err
 }
 
@@ -96,7 +99,7 @@ func (m *submitStream) receive() error {
 		for _, one := range frame.GetSubmissions() {
 			m.awaitRoom(m.server.cfg.MaxPerStream)
 			if c := m.newCall(one); !c.start() {
-				m.server.workers.start(c)
+				m.server.workers.Start(c)
 			}
 		}
 	}
@@ -157,14 +160,14 @@ type streamCall struct {
 	submission *decreev1.Submission // nil once it is begun
 	victim     *decreev1.Result     // of a first run that start began and a deadlock aborted
 	begun      bool                 // the request was checked, and is valid
-	deadline   *deadline
+	deadline   *async.Deadline
 	answer     decreev1.SubmissionAnswer
 	caller     certs.Identity // nobody where the API is not secured
 	pass       access.Pass
 
 	// These let the client cancel the submission.
 	started   *startedCall       // set by start before the coordinator gets the submission
-	cancelRun context.CancelFunc // ends the context of run; guarded by stream.mu
+	cancelRun context.CancelFunc // ends the context of Run; guarded by stream.mu
 	canceled  bool               // guarded by stream.mu
 }
 
@@ -218,22 +221,22 @@ func (c *streamCall) start() bool {
 		return true
 	}
 	if server.checkOwners(c.submit.submission.Owner) != nil {
-		return false // run answers why
+		return false // Run answers why
 	}
 	if server.enter() != nil {
-		return false // run answers why
+		return false // Run answers why
 	}
 	c.submit.request = nil // a submission may wait for long
-	started := &startedCall{streamCall: c}
+	started := &startedCall{streamCall: c, deadline: c.deadline}
 	c.started = started
-	c.deadline.add(started)
+	c.deadline.Add(started)
 	if err := server.cfg.Coordinator.SubmitAsync(c.submit.submission, &started.Waiter, started); err != nil {
-		c.deadline.remove(started)
+		c.deadline.Remove(started)
 		server.leave()
 		return false
 	}
 	if cause := context.Cause(started.deadline); cause != nil { // it may have passed before the start
-		server.cfg.Coordinator.StopWaiting(&started.Waiter, cause)
+		started.Expire(cause)
 	}
 	return true
 }
@@ -243,7 +246,12 @@ func (c *streamCall) start() bool {
 type startedCall struct {
 	coordinator.Waiter
 	*streamCall
-	deadline *deadline
+	deadline *async.Deadline
+}
+
+// Expire implements async.Waiter.
+func (c *startedCall) Expire(cause error) {
+	c.stream.server.cfg.Coordinator.StopWaiting(&c.Waiter, cause)
 }
 
 // Answered implements coordinator.Listener. After an error the worker pool goes on with the
@@ -251,24 +259,24 @@ type startedCall struct {
 // must not be that the node is busy.
 func (c *startedCall) Answered(r coordinator.Result, err error) {
 	server := c.stream.server.Server
-	c.deadline.remove(c)
+	c.deadline.Remove(c)
 	if err != nil {
 		c.submit.call.failed = err
-		server.workers.start(c.streamCall)
+		server.workers.Start(c.streamCall)
 		return
 	}
 	server.leave()
 	result := c.submit.answer(r)
 	if c.submit.mayRerun(result) {
 		c.victim = result
-		server.workers.start(c.streamCall)
+		server.workers.Start(c.streamCall)
 		return
 	}
 	c.finish(result, nil)
 }
 
-// run carries out the call, on a goroutine of the worker pool.
-func (c *streamCall) run() {
+// Run carries out the call, on a goroutine of the worker pool.
+func (c *streamCall) Run() {
 	if !c.begun {
 		if err := c.begin(); err != nil {
 			c.finish(nil, err)
@@ -315,12 +323,12 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 }
 
 // findDeadline is withBudget for a submission, whose client's time left came with it.
-func (c *streamCall) findDeadline(budget time.Duration) *deadline {
+func (c *streamCall) findDeadline(budget time.Duration) *async.Deadline {
 	if us := c.submission.GetPatienceUs(); us > 0 {
 		patience := time.Duration(min(us, uint64(maxPatience/time.Microsecond))) * time.Microsecond //nolint:gosec // bounded
 		budget = patience - margin(patience)
 	}
-	return c.stream.deadlines.after(budget)
+	return c.stream.deadlines.AtMost(budget)
 }
 
 // maxPatience bounds the time that a client may give a submission: no call is that long.

@@ -33,6 +33,7 @@ var importRules = []importRule{
 	// Servers and clients find a transaction's group alike.
 	{"fsm/group", ""},
 	{"fsm/txn", "fsm/group"},
+	{"fsm/async", ""},
 	{"fsm/fsmpb", ""},
 	{"fsm/failpoints", ""},
 	{"cluster/internal/storage/...", ""},
@@ -312,6 +313,7 @@ func checkFile(name string, imports []string) []string {
 	for _, imported := range imports {
 		ours, isOurs := strings.CutPrefix(imported, module+"/")
 		switch {
+		case ours == "fsm/async" && dir != standardOnly: // any package but the protocol may wait
 		case ours == "participants/participanttest/poll" && isTestMachinery(dir):
 		case isOurs && (!matchesAny(allowed, ours) || !mayBeImportedBy(ours, dir)):
 			complaints = append(complaints, fmt.Sprintf("%s: %s may not import %s", name, dir, ours))
