@@ -12,6 +12,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // leaderCall is a call that only the leader can carry out, such as a submission. The
@@ -230,14 +231,7 @@ const (
 // ends first.
 func pause(ctx context.Context, n int, atLeast time.Duration, changed <-chan struct{}) bool {
 	ceiling := min(retryCap, retryBase<<min(n, 10)) // past ten doublings the cap holds
-	timer := time.NewTimer(min(atLeast, retryCap) + rand.N(ceiling))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-changed:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+	return async.SleepOrWake(ctx, min(atLeast, retryCap)+rand.N(ceiling), changed)
 }
 
 func closed(c <-chan struct{}) bool {

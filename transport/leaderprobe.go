@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // The probe's timing is a share of Config.LeaderTimeout. One interval and two timeouts fit into
@@ -25,10 +26,8 @@ func (s *Server) probeTimeout() time.Duration  { return s.cfg.LeaderTimeout * 3 
 // certain not to have run.
 func (s *Server) probeLeader(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !async.Sleep(ctx, s.probeInterval()) {
 			return
-		case <-time.After(s.probeInterval()):
 		}
 		leader, conn := s.leaderLink.established(ctx)
 		switch {

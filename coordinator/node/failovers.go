@@ -9,6 +9,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -73,7 +74,7 @@ func (n *Node) checkParticipant(ctx context.Context, name string) {
 			next.Unchecked = 0
 		}
 		if n.lineages.set(ctx, fsm.Operator{}, p, next) != nil {
-			sleep(ctx, checkRetryDelay)
+			async.Sleep(ctx, checkRetryDelay)
 		}
 	}
 }
@@ -104,7 +105,7 @@ func (c *lossCheck) run(ctx context.Context) bool {
 	}
 	for len(c.owed) > 0 {
 		var txs []*txn.Transaction
-		sleep(ctx, checkRetryDelay)
+		async.Sleep(ctx, checkRetryDelay)
 		for _, id := range c.owed {
 			if tx, ok := c.n.Machine.Transaction(id); ok {
 				txs = append(txs, tx)
@@ -153,13 +154,6 @@ func (c *lossCheck) check(ctx context.Context, page []*txn.Transaction) bool {
 		if failures%checkWarnEvery == 0 && !errors.Is(err, coordinator.ErrNotLeader) && ctx.Err() == nil {
 			c.n.logger.Warn("cannot look for lost commits after a database failover; will retry", "participant", name, "error", err)
 		}
-		sleep(ctx, checkRetryDelay)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+		async.Sleep(ctx, checkRetryDelay)
 	}
 }

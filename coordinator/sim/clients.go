@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/coordinator/linearizability"
 	"github.com/decree-tx/decree/coordinator/node"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -301,12 +302,7 @@ func (c *client) pick() (*node.Node, string) {
 }
 
 func (c *client) pause(ctx context.Context) {
-	pause := time.NewTimer(between(c.rng, 5*time.Millisecond, 40*time.Millisecond))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-ctx.Done():
-	}
+	async.Sleep(ctx, between(c.rng, 5*time.Millisecond, 40*time.Millisecond))
 }
 
 func answer(d txn.Decision) linearizability.Answer {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -128,9 +129,7 @@ func (o *streamOpener) run(ctx context.Context) {
 		default:
 			pause = min(2*pause, streamPauseMax)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, pause) {
 			return
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/loopback"
 )
 
@@ -156,10 +157,7 @@ func hostPort(host string, port int32) string {
 func (s *kafkaSession) watch() {
 	defer s.end()
 	for s.client.Ping(s.ctx) == nil || s.ctx.Err() == nil && s.client.Ping(s.ctx) == nil { // the first may find a stale connection
-		select {
-		case <-time.After(kafkaPause):
-		case <-s.ctx.Done():
-		}
+		async.Sleep(s.ctx, kafkaPause)
 		select {
 		case <-s.broken:
 		case <-time.After(pingInterval):

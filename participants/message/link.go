@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/remote"
 )
 
@@ -144,10 +145,7 @@ func (l *link) run(ctx context.Context) {
 			}
 		}
 		end()
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		async.Sleep(ctx, pause)
 		pause = min(2*pause, longestPause)
 	}
 }

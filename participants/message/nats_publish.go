@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -66,9 +67,7 @@ func (s *natsSession) publish(ctx context.Context, m *outgoing) error {
 	if !errors.Is(err, errUnsettled) {
 		return err
 	}
-	select {
-	case <-time.After(natsSettleTime):
-	case <-ctx.Done():
+	if !async.Sleep(ctx, natsSettleTime) {
 		return errConnectionLost
 	}
 	if err = s.store(ctx, m, m.id); !errors.Is(err, errUnsettled) {

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // On MariaDB a branch stays attached to the session that prepared it. When that session
@@ -59,7 +59,7 @@ func (p *participant) killOwner(ctx context.Context, s *session, o marker.MySQLO
 			}
 			killed = true
 		}
-		if !sqldriver.Sleep(ctx, killPause) {
+		if !async.Sleep(ctx, killPause) {
 			return fmt.Errorf("the session that holds the branch (connection %d) was killed but has not ended: %w", connection, ctx.Err())
 		}
 	}
@@ -141,7 +141,7 @@ func (l *transactionList) read(r *listReading) {
 	defer func() { <-l.turn }()
 	ctx, cancel := context.WithTimeout(l.ctx, readTimeout)
 	defer cancel()
-	rested := sqldriver.Sleep(ctx, rereadPause-time.Since(l.last))
+	rested := async.Sleep(ctx, rereadPause-time.Since(l.last))
 
 	l.mu.Lock()
 	l.next = nil
@@ -186,7 +186,7 @@ func readFresh(ctx context.Context, s *session) (map[uint64]bool, error) {
 		if isFresh {
 			return attached, nil
 		}
-		if !sqldriver.Sleep(ctx, rereadPause) {
+		if !async.Sleep(ctx, rereadPause) {
 			return nil, ctx.Err()
 		}
 	}

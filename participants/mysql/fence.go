@@ -5,11 +5,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // forgetPause is between two rounds of forgetting. A branch whose marker row read the
@@ -21,7 +21,7 @@ const forgetPause = time.Minute
 // needed and keeps up with the tables' engines, until Close.
 func (p *participant) housekeep() {
 	var due map[string]txn.Time
-	for sqldriver.Sleep(p.ctx, forgetPause) {
+	for async.Sleep(p.ctx, forgetPause) {
 		p.dropEnded(p.ctx)
 		p.branchPool.trim(time.Now())
 		p.readPool.trim(time.Now())
@@ -77,7 +77,7 @@ func (p *participant) raiseFence(ctx context.Context, cluster string, heard part
 			_, err := s.exec(ctx, p.sql.RaiseFence, cluster, heard.Epoch, int64(heard.Horizon))
 			return err
 		})
-		if n := mysqlerr.Number(err); n != mysqlerr.LockWaitTimeout && n != mysqlerr.Deadlock && n != mysqlerr.RecordChanged || !sqldriver.Sleep(ctx, raisePause) {
+		if n := mysqlerr.Number(err); n != mysqlerr.LockWaitTimeout && n != mysqlerr.Deadlock && n != mysqlerr.RecordChanged || !async.Sleep(ctx, raisePause) {
 			return heard, err
 		}
 	}

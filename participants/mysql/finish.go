@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
@@ -170,7 +171,7 @@ func (d *delivery) awaitApplication(ctx context.Context, seen branchState) (ende
 		if prepared, err := d.isPrepared(ctx, d.name); prepared || err != nil {
 			return false, err
 		}
-		if !sqldriver.Sleep(ctx, pause) {
+		if !async.Sleep(ctx, pause) {
 			return false, context.Cause(ctx)
 		}
 		if seen, err = d.readState(ctx, d.name); err != nil || !seen.known || seen.visible {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
@@ -65,7 +66,7 @@ func (p *pool) take(ctx context.Context) (*session, error) {
 		if !atConnectionLimit(err) {
 			return s, err
 		}
-		if refusal = err; !sqldriver.Sleep(ctx, pause) {
+		if refusal = err; !async.Sleep(ctx, pause) {
 			break
 		}
 	}

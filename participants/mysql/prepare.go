@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
@@ -134,7 +135,7 @@ func (p *participant) vote(ctx context.Context, e *entry, w *work) (participants
 		if err != nil || known {
 			return vote, err
 		}
-		if !sqldriver.Sleep(ctx, takenPause) {
+		if !async.Sleep(ctx, takenPause) {
 			return participants.Vote{}, fmt.Errorf("another session is working on the branch: %w", ctx.Err())
 		}
 	}

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // manyBranches is how many the test below carries through their accidents.
@@ -141,6 +141,6 @@ func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan st
 		if id != 0 {
 			b.db.Exec(fmt.Sprintf("KILL %d", id)) //nolint:errcheck // it may be gone
 		}
-		sqldriver.Sleep(t.Context(), takenPause)
+		async.Sleep(t.Context(), takenPause)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/marker"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // On MySQL a branch belongs to nobody once XA PREPARE has been answered. Until then it is
@@ -92,7 +92,7 @@ func (p *participant) settle(ctx context.Context, s *session, name marker.Branch
 			}
 			killed = true
 		}
-		if !sqldriver.Sleep(ctx, killPause) {
+		if !async.Sleep(ctx, killPause) {
 			return fmt.Errorf("the session that was preparing the branch (connection %d) has not ended: %w", o.Connection, ctx.Err())
 		}
 	}

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // forgetPause is between two rounds of forgetting. A prepare that is under way may
@@ -19,7 +19,7 @@ const forgetPause = 2 * time.Minute
 // consistent reads, until Close.
 func (p *participant) housekeep() {
 	var due map[string]txn.Time
-	for sqldriver.Sleep(p.ctx, forgetPause) {
+	for async.Sleep(p.ctx, forgetPause) {
 		p.readers.closeIdle()
 		due = p.fences.Forget(p.ctx, due, p.forget)
 	}

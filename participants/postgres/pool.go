@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // newPool makes the pool of a participant. No connection is made before the first
@@ -188,5 +188,5 @@ type backoff time.Duration
 
 func (b *backoff) wait(ctx context.Context) bool {
 	*b = min(max(2**b, backoff(minBackoff)), backoff(maxBackoff))
-	return sqldriver.Sleep(ctx, time.Duration(*b))
+	return async.Sleep(ctx, time.Duration(*b))
 }

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // What is proven here: what a prepare answers beyond what every participant
@@ -341,7 +341,7 @@ func (b *testDatabase) cancelWaits() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for sqldriver.Sleep(ctx, 10*time.Millisecond) {
+		for async.Sleep(ctx, 10*time.Millisecond) {
 			conn.Exec(ctx, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'") //nolint:errcheck // it ends with ctx
 		}
 	}()

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // R1, R7, R8 and R9 at once: many branches, each driven by two nodes that do not
@@ -151,7 +151,7 @@ func deliver(t *testing.T, nodes []*participant, br participants.Branch, commit 
 // killSessions ends sessions of the participants' at random.
 func killSessions(ctx context.Context, b *testDatabase) {
 	conn := b.connect()
-	for sqldriver.Sleep(ctx, 15*time.Millisecond) {
+	for async.Sleep(ctx, 15*time.Millisecond) {
 		conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM (SELECT pid FROM pg_stat_activity`+ //nolint:errcheck // it ends with ctx
 			` WHERE datname = current_database() AND application_name = 'decree/orders' AND state <> 'idle' ORDER BY random() LIMIT 1) one`)
 	}

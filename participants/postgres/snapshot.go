@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
@@ -217,7 +218,7 @@ func (r *reader) startHeartbeat() {
 		beating.Wait()
 	}
 	beating.Go(func() {
-		for sqldriver.Sleep(ctx, exportHeartbeat) {
+		for async.Sleep(ctx, exportHeartbeat) {
 			if err := r.s.conn.Ping(ctx); err != nil {
 				if ctx.Err() == nil && r.lost != nil {
 					r.lost(fmt.Errorf("the connection that held the snapshot broke: %w", err))

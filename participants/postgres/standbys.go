@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
-	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
 // replication is what any role can see of a primary's standbys.
@@ -152,7 +152,7 @@ func (p *participant) watchStandbys() {
 			} else {
 				p.noStandby.Store(nil)
 			}
-			if !sqldriver.Sleep(p.ctx, standbyPause) {
+			if !async.Sleep(p.ctx, standbyPause) {
 				return
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -94,10 +95,8 @@ func (l *Lister) probe(ctx context.Context) {
 		if errors.Is(err, errors.ErrUnsupported) {
 			pause = probePauseMax
 		}
-		select {
-		case <-ctx.Done():
+		if !async.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 	"github.com/decree-tx/decree/participants/input"
@@ -212,7 +213,7 @@ func (c *call) limit(call context.Context, at attempt) (context.Context, context
 		request := ctx
 		stops = append(stops, context.AfterFunc(call, func() {
 			if connected.Load() {
-				_ = sleep(request, cmp.Or(time.Duration(c.Timeout), defaultTimeout)) // it ends early with the request
+				async.Sleep(request, cmp.Or(time.Duration(c.Timeout), defaultTimeout)) // it ends early with the request
 			}
 			cancel()
 		}))
@@ -227,17 +228,6 @@ func (c *call) limit(call context.Context, at attempt) (context.Context, context
 		}
 		release()
 		cancel()
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -53,7 +54,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 	var last error
 	notBefore, storedError := c.known.Prepare.NotBefore, c.known.Prepare.Stored
 	for failures, pause := 0, minPause; failures < maxFailures && !storedError; pause = min(2*pause, maxPause) {
-		if deadline, ok := ctx.Deadline(); ok && notBefore.After(deadline) || sleep(ctx, time.Until(notBefore)) != nil {
+		if deadline, ok := ctx.Deadline(); ok && notBefore.After(deadline) || !async.Sleep(ctx, time.Until(notBefore)) {
 			break
 		}
 		at, err := c.prepareAttempt()

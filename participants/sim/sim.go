@@ -29,6 +29,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -179,21 +180,8 @@ func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked D
 		delay += time.Duration(chance.Int64N(int64(most) + 1))
 	}
 	success = chance.Float64() < p.config.rate(o)
-	return success, wait(ctx, delay)
-}
-
-func wait(ctx context.Context, delay time.Duration) error {
-	if delay <= 0 {
-		return ctx.Err()
-	}
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return ctx.Err()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	async.Sleep(ctx, delay)
+	return success, ctx.Err()
 }
 
 // random is the source of chance for one attempt at a call.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -115,7 +116,7 @@ func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some func(
 			if err != nil && ctx.Err() == nil {
 				f.log.Warn("failed to delete records of finished branches; will retry", "cluster", cluster, "error", err)
 			}
-			more = err == nil && n == forgetBatch && Sleep(ctx, forgetPause)
+			more = err == nil && n == forgetBatch && async.Sleep(ctx, forgetPause)
 		}
 	}
 	f.mu.Lock()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 )
@@ -38,21 +39,9 @@ func UntilFit(ctx context.Context, log hclog.Logger, inspect func(context.Contex
 			said = err.Error()
 			log.Error("the database is not usable as a participant", "error", err)
 		}
-		if !Sleep(ctx, pause) {
+		if !async.Sleep(ctx, pause) {
 			return false
 		}
-	}
-}
-
-// Sleep waits; false means that ctx has ended.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -62,3 +51,8 @@ func NameOf(b participants.Branch) (marker.Branch, error) {
 	name := marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number}
 	return name, name.Validate()
 }
+
+// Sleep blocks until d has passed or ctx is done. It returns false if ctx is done.
+//
+// Deprecated: Use [async.Sleep].
+func Sleep(ctx context.Context, d time.Duration) bool { return async.Sleep(ctx, d) }

@@ -3,6 +3,8 @@ package sqldriver
 import (
 	"context"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -29,7 +31,7 @@ func Interruptible(ctx context.Context, interrupt func(context.Context) error, r
 		defer cancel()
 		var err error
 		for err == nil && running.Err() == nil {
-			if err = interrupt(grace); err == nil && Sleep(running, interruptPause) {
+			if err = interrupt(grace); err == nil && async.Sleep(running, interruptPause) {
 				err = grace.Err()
 			}
 		}

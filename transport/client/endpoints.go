@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	"github.com/decree-tx/decree/transport/api/decree/unread"
 	"github.com/decree-tx/decree/transport/api/decree/window"
@@ -150,7 +151,7 @@ func (p *endpoints) follow(ctx context.Context, e *endpoint) {
 	for ctx.Err() == nil {
 		p.watch(ctx, e)
 		p.noteHealth(e, false, false)
-		sleep(ctx, rewatchDelay/2+rand.N(rewatchDelay))
+		async.Sleep(ctx, rewatchDelay/2+rand.N(rewatchDelay))
 	}
 }
 
@@ -337,13 +338,3 @@ func (e *unreachableError) Error() string {
 }
 
 func (e *unreachableError) Unwrap() error { return e.err }
-
-// sleep returns after d or when ctx ends, whichever is first.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}

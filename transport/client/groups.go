@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -261,9 +262,7 @@ func (p *groupCluster) askGroup(ctx context.Context) (Group, error) {
 		if is != (Group{}) || status.GetLeader() == status.GetNode() {
 			return is, nil
 		}
-		select {
-		case <-time.After(askGroupPause):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, askGroupPause) {
 			return is, context.Cause(ctx)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 )
 
@@ -173,14 +174,7 @@ func (k *call) maySettle() bool { return (k.txid != "" || k.key != "") && k.mode
 // pause waits before attempt n+1, or until there is a new leader; false when ctx
 // ends first.
 func pause(ctx context.Context, n int, atLeast time.Duration, newLeader <-chan struct{}) bool {
-	t := time.NewTimer(atLeast + jitter(n, retryBase, retryCap))
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-newLeader:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+	return async.SleepOrWake(ctx, atLeast+jitter(n, retryBase, retryCap), newLeader)
 }
 
 // jitter is full jitter: uniform up to an exponentially growing bound.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // A Policy controls how [Client.Run] retries an aborted transaction. The zero Policy makes
@@ -52,7 +54,7 @@ func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (R
 		if r.Outcome != Aborted || r.Damage != NoDamage || n+1 >= cmp.Or(p.Attempts, 3) || !p.Retry(r.Reason) {
 			return r, err
 		}
-		sleep(ctx, jitter(n, cmp.Or(base, 50*time.Millisecond), cmp.Or(most, 2*time.Second)))
+		async.Sleep(ctx, jitter(n, cmp.Or(base, 50*time.Millisecond), cmp.Or(most, 2*time.Second)))
 		if ctx.Err() != nil {
 			return r, err
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // stop ends the node so that clients notice little: new ones look elsewhere, then
@@ -16,7 +17,7 @@ func (d *Daemon) stop(ctx context.Context) {
 	d.logger.Info("stopping node", "node", d.cfg.NodeID)
 	d.readiness.stops()
 	d.server.Retire()
-	sleep(ctx, d.cfg.DrainDelay)
+	async.Sleep(ctx, d.cfg.DrainDelay)
 	leads, err := d.handOver(ctx)
 	if err != nil {
 		d.logger.Warn("leadership transfer failed", "node", d.cfg.NodeID, "error", err)
@@ -29,16 +30,6 @@ func (d *Daemon) stop(ctx context.Context) {
 	}
 	if err := d.node.Close(ctx); err != nil {
 		d.logger.Warn("cannot close the node cleanly", "node", d.cfg.NodeID, "error", err)
-	}
-}
-
-// sleep returns after a time, or when ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
 	}
 }
 
@@ -92,7 +83,7 @@ func Finish(ctx context.Context, cluster []*Daemon) error {
 				return err
 			}
 		}
-		sleep(ctx, leaderPause)
+		async.Sleep(ctx, leaderPause)
 	}
 	return context.Cause(ctx)
 }

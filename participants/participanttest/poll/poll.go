@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -57,10 +59,8 @@ func Wait(ctx context.Context, description string, check func() (bool, error)) e
 		if ok, err := check(); ok || err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !async.Sleep(ctx, pause) {
 			return fmt.Errorf("stopped waiting for %s: %w", description, ctx.Err())
-		case <-time.After(pause):
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -82,7 +83,7 @@ const durable = `SELECT set_config('synchronous_commit', 'on', true) WHERE curre
 func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
 	var err error
 	for attempt := range attempts {
-		if attempt > 0 && !wait(ctx, pause<<(attempt-1)) {
+		if attempt > 0 && !async.Sleep(ctx, rand.N(pause<<attempt)) { // the jitter spreads out conflicting attempts
 			return err
 		}
 		if err = b.change(ctx, name, f); err == nil || !again(err) {
@@ -106,18 +107,6 @@ func again(err error) bool {
 		return code == pgerr.SerializationFailure || code == pgerr.DeadlockDetected
 	}
 	return errors.Is(err, errLost) || errors.Is(err, errForgotten)
-}
-
-// wait sleeps for about d, so that those who met do not meet again.
-func wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(time.Duration(rand.Int64N(int64(2*d) + 1)))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {

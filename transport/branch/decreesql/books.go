@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch"
 )
@@ -67,7 +68,7 @@ func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Pa
 // change.
 func repeat(ctx context.Context, f func() error) (err error) {
 	for attempt := range attempts {
-		if attempt > 0 && !wait(ctx, pause<<(attempt-1)) {
+		if attempt > 0 && !async.Sleep(ctx, rand.N(pause<<attempt)) { // the jitter spreads out conflicting attempts
 			return err
 		}
 		if err = f(); err == nil || !again(err) {
@@ -85,18 +86,6 @@ var errLost = errors.New("the response to a commit was lost")
 // next time: it lost to a deadlock, or its end is not known.
 func again(err error) bool {
 	return mysqlerr.EndsTransaction(err) || errors.Is(err, errLost)
-}
-
-// wait sleeps for about d, so that those who met do not meet again.
-func wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(time.Duration(rand.Int64N(int64(2*d) + 1)))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -104,9 +105,7 @@ func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int)
 			last, limit = records[len(records)-1].GetNumber(), 0
 			showAudit(env, records)
 		}
-		select {
-		case <-time.After(followPause):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, followPause) {
 			return nil
 		}
 	}

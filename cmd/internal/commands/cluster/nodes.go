@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -117,9 +118,7 @@ func askAgain(ctx context.Context, c *client.Client, best *decreev1.StatusRespon
 		v := &views[i]
 		asked.Go(func() {
 			for behind(best, *v) > 0 {
-				select {
-				case <-time.After(caughtUpPoll):
-				case <-ctx.Done():
+				if !async.Sleep(ctx, caughtUpPoll) {
 					return
 				}
 				if status, err := c.NodeStatus(ctx, v.endpoint); err == nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/troubles"
@@ -101,10 +102,7 @@ type participantView struct {
 func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error) {
 	s := sighting{frame: observe(ctx, env, c)}
 	for deadline := time.Now().Add(electionTime); !s.settled() && time.Now().Before(deadline) && ctx.Err() == nil; {
-		select {
-		case <-time.After(caughtUpPoll):
-		case <-ctx.Done():
-		}
+		async.Sleep(ctx, caughtUpPoll)
 		s.frame = observe(ctx, env, c)
 	}
 	if s.best == nil && !s.allDown() && len(s.expiredNodes()) == 0 {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
 )
@@ -60,10 +61,7 @@ func watch(ctx context.Context, env *cli.Env, c *client.Client, txid string) err
 			env.Warn("the watch was interrupted and has resumed; changes in between were missed: " + strings.TrimPrefix(err.Error(), "decree: "))
 			told = true
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(watchPause):
-		}
+		async.Sleep(ctx, watchPause)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/linearizability"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
@@ -64,9 +65,7 @@ func (r Traffic) interference(n int) (what interference, after time.Duration) {
 
 // interfere is the other client's call.
 func (b *Bank) interfere(ctx context.Context, number int, what interference, after time.Duration, o Order) {
-	select {
-	case <-time.After(after):
-	case <-ctx.Done():
+	if !async.Sleep(ctx, after) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.Timeout)

@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/coordinator/linearizability"
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -45,7 +46,7 @@ func (r *run) auditLive(ctx context.Context) error {
 				return fmt.Errorf("read %s: %w", o.Name(), err)
 			}
 		}
-		if !sleep(ctx, max(livePause, livePauses*time.Since(start))) {
+		if !async.Sleep(ctx, max(livePause, livePauses*time.Since(start))) {
 			return nil
 		}
 	}

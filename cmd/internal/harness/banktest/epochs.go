@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // epochPause is how often a node is asked in which epoch it is. An epoch takes a second to
@@ -41,7 +43,7 @@ func (r *run) watchEpochs(ctx context.Context, goal int, end func()) {
 	var asking sync.WaitGroup
 	for _, n := range r.cluster.Nodes {
 		asking.Go(func() {
-			for sleep(ctx, epochPause) {
+			for async.Sleep(ctx, epochPause) {
 				status, err := r.cluster.Status(ctx, n)
 				if err == nil && r.epochs.see(status.GetEpoch()) >= goal {
 					end()
@@ -50,14 +52,4 @@ func (r *run) watchEpochs(ctx context.Context, goal int, end func()) {
 		})
 	}
 	asking.Wait()
-}
-
-// sleep waits; false when ctx ended first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // queued is how many faults may wait at a target for the one before to be over: a
@@ -73,7 +74,7 @@ func (r *run) injectFaults(ctx context.Context) error {
 		})
 	}
 	began := time.Now().Add(-r.plan.reached())
-	for f := r.plan.next(); sleep(ctx, f.at-time.Since(began)); f = r.plan.next() {
+	for f := r.plan.next(); async.Sleep(ctx, f.at-time.Since(began)); f = r.plan.next() {
 		select {
 		case queues[f.target()] <- f:
 		case <-ctx.Done():
@@ -118,7 +119,7 @@ func (r *run) runFault(ctx context.Context, f fault) error {
 	}
 	r.faults.add(f.kind)
 	r.out.Say("fault %d: %s%s, for %s", f.number, f, hit, f.lasts.Round(time.Millisecond))
-	sleep(ctx, f.lasts)
+	async.Sleep(ctx, f.lasts)
 	if err := undo(); err != nil {
 		return err
 	}

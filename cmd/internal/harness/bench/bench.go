@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -296,7 +297,7 @@ func (b *bench) watch(ctx context.Context, l *load, d time.Duration, note string
 	start := time.Now()
 	last := start
 	for time.Since(start) < d && ctx.Err() == nil {
-		pause(ctx, min(time.Second, d-time.Since(start)))
+		async.Sleep(ctx, min(time.Second, d-time.Since(start)))
 		now := l.tally.cut()
 		all.add(now)
 		b.say("%s", liveLine(time.Since(start), time.Since(last), now, l.inFlight.Load(), note))

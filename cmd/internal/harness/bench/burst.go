@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // Burst is the result of a run in which contention starts and then stops. Times are in seconds,
@@ -90,7 +92,7 @@ func (b *bench) watchOrder(ctx context.Context, stopped time.Time) (seconds, cou
 	}
 	grew := stopped
 	for time.Since(stopped) < b.cfg.Duration {
-		pause(ctx, inOrderPoll)
+		async.Sleep(ctx, inOrderPoll)
 		now, err := b.cluster.preparedInOrder(ctx)
 		if err != nil {
 			return 0, 0, err

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // profile takes a CPU profile of every process for some time, and writes them to a
@@ -64,7 +66,7 @@ func profileOwn(ctx context.Context, path string, d time.Duration) error {
 		if err := pprof.StartCPUProfile(file); err != nil {
 			return err
 		}
-		pause(ctx, d)
+		async.Sleep(ctx, d)
 		pprof.StopCPUProfile()
 		return nil
 	})
@@ -76,14 +78,4 @@ func writeProfile(path string, write func(*os.File) error) error {
 		return err
 	}
 	return errors.Join(write(file), file.Close())
-}
-
-// pause returns after d or when ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -164,14 +165,14 @@ func (b *bench) hold(ctx context.Context) (*holding, error) {
 		c := h.clients[len(h.clients)-1]
 		h.calls.Go(func() { b.wait(ctx, c, at, again) })
 		if again { // clients that know nothing of each other: no herd that begins anew at once
-			pause(ctx, lateness/time.Duration(atLate))
+			async.Sleep(ctx, lateness/time.Duration(atLate))
 		}
 	}
 	b.say("leaving %d transactions at a participant that never answers, %d at one that takes %s", b.cfg.Stuck-atLate, atLate, lateness)
 	if err := b.settle(ctx, uint64(b.cfg.Stuck)*9/10); err != nil { //nolint:gosec // positive
 		return h, errors.Join(err, h.release())
 	}
-	pause(ctx, arrival)
+	async.Sleep(ctx, arrival)
 	return h, nil
 }
 

@@ -3,7 +3,6 @@
 package page
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -12,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // service is a participant over HTTP that does what a branch's payload says.
@@ -74,7 +75,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch call {
 	case "prepare":
-		pause(r.Context(), b.PrepareMS)
+		async.Sleep(r.Context(), time.Duration(b.PrepareMS)*time.Millisecond)
 		switch b.Vote {
 		case "", "commit":
 			answer(200, map[string]any{"vote": "commit", "result": b.Result})
@@ -84,7 +85,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			answer(200, map[string]string{"vote": b.Vote})
 		}
 	case "commit":
-		pause(r.Context(), b.CommitMS)
+		async.Sleep(r.Context(), time.Duration(b.CommitMS)*time.Millisecond)
 		switch {
 		case b.FailCommits != 0:
 			http.Error(w, b.Error, http.StatusServiceUnavailable)
@@ -107,13 +108,6 @@ func (s *service) heal() {
 	for k, b := range s.wants {
 		b.FailCommits = 0
 		s.wants[k] = b
-	}
-}
-
-func pause(ctx context.Context, ms int) {
-	select {
-	case <-time.After(time.Duration(ms) * time.Millisecond):
-	case <-ctx.Done():
 	}
 }
 

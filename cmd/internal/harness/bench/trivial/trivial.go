@@ -10,6 +10,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -72,15 +73,8 @@ func (p Participant) wait(ctx context.Context, d time.Duration) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	if d == 0 {
-		return nil
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
+	if d > 0 && !async.Sleep(ctx, d) {
 		return ctx.Err()
 	}
+	return nil
 }
