@@ -24,15 +24,6 @@ type Throttled struct {
 func (e *Throttled) Error() string { return e.Err.Error() }
 func (e *Throttled) Unwrap() error { return e.Err }
 
-// TimeoutDriver is implemented by drivers whose registrations can set their own
-// time limit for a call.
-type TimeoutDriver interface {
-	Driver
-	// Timeout returns the limit for one Commit or Abort, or 0 for the node's
-	// delivery timeout.
-	Timeout(config []byte) time.Duration
-}
-
 // Describer is implemented by participants that can show an operator what a
 // delivery sends.
 type Describer interface {

@@ -2,16 +2,6 @@ package participants
 
 import "context"
 
-// JournalDriver is implemented by drivers for resources that keep no record of
-// a branch that decree could ask for, such as existing HTTP services. Each of
-// their branches gets a [Journal].
-type JournalDriver interface {
-	Driver
-	// KeepsJournal reports whether branches of a participant with this
-	// configuration need a journal.
-	KeepsJournal(config []byte) bool
-}
-
 // Journal is one small record about a branch, replicated through the Raft log.
 // Its content belongs to the driver. A driver that saves the record before it
 // sends a request knows, after any failover, whether the request may have been

@@ -2,21 +2,6 @@ package participants
 
 import "context"
 
-// OrderedDriver is implemented by drivers of mode txn.Deferred whose branches
-// have keys, such as messages. The coordinator commits the branches that share
-// a participant and a key in the order of their decisions: it starts one only
-// when those before it have been acknowledged or resolved. Branches without a
-// common key do not wait for each other.
-type OrderedDriver interface {
-	Driver
-	// Keys returns the keys of a payload that CheckPayload has accepted, in any
-	// order. It must be quick, and must not depend on the registration.
-	Keys(payload []byte) []string
-	// MaxRun returns how many branches one call of [RunCommitter.CommitRun] may
-	// have, or 1 if the driver's participants do not implement it.
-	MaxRun() int
-}
-
 // RunCommitter is implemented by participants that can keep branches in order
 // without waiting for each acknowledgement.
 type RunCommitter interface {

@@ -1,13 +1,3 @@
-// Package participants defines the interface between decree and the resources
-// that take part in its transactions, such as databases and services.
-//
-// A [Driver] opens a [Participant], which prepares, commits and aborts one
-// [Branch] of each transaction. [Drivers] is the registry of drivers. Each
-// built-in driver is a subpackage of this one and passes the conformance suite
-// in package participanttest.
-//
-// Rule numbers, such as R8, refer to the protocol rules in
-// coordinator/DESIGN.md.
 package participants
 
 import (
@@ -46,11 +36,11 @@ type Branch struct {
 	// Result is set for Commit. It is the result from Prepare that was recorded
 	// with the decision.
 	Result string
-	// Journal is set for the branches of a [JournalDriver]. It is nil if the
+	// Journal is set if [Traits.KeepsJournal] asks for it. It is nil if the
 	// record cannot be trusted to be complete: the branch was admitted before
 	// all nodes were upgraded, or the cluster has been restored since.
 	Journal Journal
-	// Sequence is set for Commit at an [OrderedDriver]. It has a fixed length,
+	// Sequence is set for Commit if the driver has [Traits.Keys]. It has a fixed length,
 	// sorts as text in the order in which branches with a common key are
 	// committed, and is the same in every attempt.
 	Sequence string

@@ -25,7 +25,7 @@ type Registration struct {
 	// registration. It is empty if the driver is not a Prober.
 	Identity string
 	// Mode says what the participant needs in the second phase. The driver
-	// reports it at registration; see [ModeDriver].
+	// reports it at registration; see [Traits.Mode].
 	Mode txn.Mode
 	// Revision changes each time the name is registered, which tells a node to
 	// reopen the participant. It is 0 until this configuration has been
@@ -64,34 +64,6 @@ type Prober interface {
 	Probe(ctx context.Context, r Registration, log hclog.Logger) (identity string, err error)
 }
 
-// ModeDriver is implemented by drivers whose participants need more than the
-// branch's identity in the second phase, or are not called in the first phase.
-type ModeDriver interface {
-	Driver
-	// Mode returns the mode of branches for a configuration that has passed
-	// Check.
-	Mode(config []byte) txn.Mode
-}
-
-// ResultsDriver is implemented by drivers whose configuration can declare
-// results for branches to return.
-type ResultsDriver interface {
-	Driver
-	// NamesResults reports whether a configuration that has passed Check
-	// declares results. Releases without support for results cannot read such a
-	// configuration.
-	NamesResults(config []byte) bool
-}
-
-// TypesDriver is implemented by drivers whose configuration can declare the
-// types of arguments.
-type TypesDriver interface {
-	Driver
-	// NamesTypes reports whether a configuration that has passed Check declares
-	// types. Releases without support for types cannot read such a configuration.
-	NamesTypes(config []byte) bool
-}
-
 // ResultPolicy says what happens to a branch whose result the cluster cannot store, because the
 // result is too large or because some nodes have not been upgraded yet.
 type ResultPolicy uint8
@@ -107,12 +79,6 @@ const (
 	ResultOptional
 )
 
-// ResultPolicyDriver is implemented by drivers whose policy is not [ResultRequired].
-type ResultPolicyDriver interface {
-	Driver
-	ResultPolicy() ResultPolicy
-}
-
 // PayloadChecker is implemented by drivers that can detect an invalid payload
 // without contacting the resource. The coordinator rejects such a branch when
 // it is submitted. A driver whose participants are not called before the commit
@@ -123,16 +89,6 @@ type PayloadChecker interface {
 	// CheckPayload validates a payload for a configuration that has passed
 	// Check. It does not contact the resource.
 	CheckPayload(config, payload []byte) error
-}
-
-// PromiseDriver is implemented by drivers that depend on a guarantee that they
-// cannot verify.
-type PromiseDriver interface {
-	Driver
-	// Promise describes what the operator guarantees by registering the
-	// configuration, and what goes wrong if the guarantee does not hold. The
-	// configuration has passed Check.
-	Promise(config []byte) string
 }
 
 // WarningProber is implemented by a [Prober] that can also report problems that
@@ -171,8 +127,8 @@ func (d Drivers) Probe(ctx context.Context, r Registration, log hclog.Logger) (R
 	if err != nil {
 		return r, err
 	}
-	if d, ok := driver.(ModeDriver); ok {
-		r.Mode = d.Mode(r.Config)
+	if mode := d.Traits(r.Driver).Mode; mode != nil {
+		r.Mode = mode(r.Config)
 	}
 	log = log.With("participant", r.Name)
 	switch prober := driver.(type) {
@@ -182,36 +138,6 @@ func (d Drivers) Probe(ctx context.Context, r Registration, log hclog.Logger) (R
 		r.Identity, err = prober.Probe(ctx, r, log)
 	}
 	return r, err
-}
-
-// NamesResults reports whether r declares results for its branches. See
-// [ResultsDriver].
-func (d Drivers) NamesResults(r Registration) bool {
-	driver, ok := d[r.Driver].(ResultsDriver)
-	return ok && driver.NamesResults(r.Config)
-}
-
-// NamesTypes reports whether r declares the types of arguments. See [TypesDriver].
-func (d Drivers) NamesTypes(r Registration) bool {
-	driver, ok := d[r.Driver].(TypesDriver)
-	return ok && driver.NamesTypes(r.Config)
-}
-
-// ResultPolicy returns the policy of a registration's driver.
-func (d Drivers) ResultPolicy(r Registration) ResultPolicy {
-	if driver, ok := d[r.Driver].(ResultPolicyDriver); ok {
-		return driver.ResultPolicy()
-	}
-	return ResultRequired
-}
-
-// Promise returns the guarantee that the driver of r depends on, if any. See
-// [PromiseDriver].
-func (d Drivers) Promise(r Registration) string {
-	if driver, ok := d[r.Driver].(PromiseDriver); ok {
-		return driver.Promise(r.Config)
-	}
-	return ""
 }
 
 // CheckPayload validates a payload if the driver of r is a [PayloadChecker].

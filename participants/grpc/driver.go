@@ -43,13 +43,14 @@ type Driver struct {
 	Networks remote.Networks // the networks that services are allowed to be in
 }
 
-var _ participants.ResultPolicyDriver = Driver{}
-
-// ResultPolicy implements participants.ResultPolicyDriver. A service may be upgraded to return
+// Traits implements [participants.TraitsDriver]. A service may be upgraded to return
 // results before the cluster is.
-func (Driver) ResultPolicy() participants.ResultPolicy {
-	return participants.ResultOptionalUntilUpgraded
+func (Driver) Traits() participants.Traits {
+	return participants.Traits{ResultPolicy: participants.ResultOptionalUntilUpgraded}
 }
+
+// ResultPolicy is the older form of [participants.Traits.ResultPolicy].
+func (d Driver) ResultPolicy() participants.ResultPolicy { return d.Traits().ResultPolicy }
 
 // Check implements participants.Driver.
 func (Driver) Check(config []byte) error {

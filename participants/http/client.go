@@ -140,12 +140,15 @@ type Driver struct {
 	Networks remote.Networks // the networks that services are allowed to be in
 }
 
-var _ participants.ResultPolicyDriver = Driver{}
-
-// ResultPolicy implements participants.ResultPolicyDriver. A service may have used a field named
+// Traits implements [participants.TraitsDriver]. A service may have used a field named
 // "result" for its own purposes since before decree read it, so the field never aborts a
 // transaction.
-func (Driver) ResultPolicy() participants.ResultPolicy { return participants.ResultOptional }
+func (Driver) Traits() participants.Traits {
+	return participants.Traits{ResultPolicy: participants.ResultOptional}
+}
+
+// ResultPolicy is the older form of [participants.Traits.ResultPolicy].
+func (d Driver) ResultPolicy() participants.ResultPolicy { return d.Traits().ResultPolicy }
 
 // Check implements participants.Driver.
 func (Driver) Check(config []byte) error {

@@ -21,12 +21,9 @@ type Driver struct {
 }
 
 var _ interface {
-	participants.JournalDriver
-	participants.ModeDriver
-	participants.OrderedDriver
 	participants.PayloadChecker
 	participants.Prober
-	participants.VerbatimDriver
+	participants.TraitsDriver
 } = Driver{}
 
 // broker is a registration that was read.
@@ -55,13 +52,24 @@ func (d Driver) Check(config []byte) error {
 	return err
 }
 
-// Mode implements participants.ModeDriver.
+// Traits implements [participants.TraitsDriver]. Bodies are published as they were written.
+func (d Driver) Traits() participants.Traits {
+	return participants.Traits{
+		Mode:         func([]byte) txn.Mode { return txn.Deferred },
+		KeepsJournal: func([]byte) bool { return true }, // only a redirect saves a record
+		Verbatim:     true,
+		Keys:         keysOf,
+		MaxRun:       d.MaxRun(),
+	}
+}
+
+// Mode is the older form of [participants.Traits.Mode].
 func (Driver) Mode([]byte) txn.Mode { return txn.Deferred }
 
-// KeepsJournal implements [participants.JournalDriver]. Only a redirect saves a record.
+// KeepsJournal is the older form of [participants.Traits.KeepsJournal].
 func (Driver) KeepsJournal([]byte) bool { return true }
 
-// Verbatim implements [participants.VerbatimDriver], so that a body is published as it was written.
+// Verbatim is the older form of [participants.Traits.Verbatim].
 func (Driver) Verbatim() {}
 
 // CheckPayload implements participants.PayloadChecker.
@@ -97,8 +105,7 @@ func admit(b broker, m *outgoing) error {
 	return b.check(m)
 }
 
-// Keys implements [participants.OrderedDriver].
-func (Driver) Keys(payload []byte) []string {
+func keysOf(payload []byte) []string {
 	messages, _, _ := decodePayload(payload) //nolint:errcheck // CheckPayload has accepted it
 	var keys []string
 	for _, m := range messages {
@@ -113,7 +120,7 @@ func (Driver) Keys(payload []byte) []string {
 // many a new leader repeats.
 const maxRun = 256
 
-// MaxRun implements [participants.OrderedDriver].
+// MaxRun is [participants.Traits.MaxRun].
 func (d Driver) MaxRun() int {
 	if d.pipelined {
 		return maxRun
@@ -152,3 +159,6 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	}
 	return &publisher{broker: b, link: newLink(b.connect, log)}, nil
 }
+
+// Keys is the older form of [participants.Traits.Keys].
+func (Driver) Keys(payload []byte) []string { return keysOf(payload) }

@@ -28,14 +28,17 @@ func (Driver) Check(config []byte) error {
 	return err
 }
 
-// NamesResults implements participants.ResultsDriver.
-func (Driver) NamesResults(config []byte) bool {
+// Traits implements [participants.TraitsDriver].
+func (Driver) Traits() participants.Traits {
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes}
+}
+
+func namesResults(config []byte) bool {
 	c, err := parseConfig(config)
 	return err == nil && c.NamesResults()
 }
 
-// NamesTypes implements participants.TypesDriver.
-func (Driver) NamesTypes(config []byte) bool {
+func namesTypes(config []byte) bool {
 	c, err := parseConfig(config)
 	return err == nil && c.NamesTypes()
 }
@@ -128,3 +131,9 @@ func (p *participant) Close() error {
 // errInvalidName answers phase two of a branch whose name the database could not hold.
 // None such was ever prepared.
 var errInvalidName = errors.New("invalid branch name")
+
+// NamesResults is the older form of [participants.Traits.NamesResults].
+func (Driver) NamesResults(config []byte) bool { return namesResults(config) }
+
+// NamesTypes is the older form of [participants.Traits.NamesTypes].
+func (Driver) NamesTypes(config []byte) bool { return namesTypes(config) }

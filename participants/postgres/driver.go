@@ -32,7 +32,7 @@ type Driver struct {
 var (
 	_ participants.Driver        = Driver{}
 	_ participants.WarningProber = Driver{}
-	_ participants.ResultsDriver = Driver{}
+	_ participants.TraitsDriver  = Driver{}
 )
 
 // Check implements participants.Driver.
@@ -41,14 +41,17 @@ func (Driver) Check(config []byte) error {
 	return err
 }
 
-// NamesResults implements participants.ResultsDriver.
-func (Driver) NamesResults(config []byte) bool {
+// Traits implements [participants.TraitsDriver].
+func (Driver) Traits() participants.Traits {
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes}
+}
+
+func namesResults(config []byte) bool {
 	c, err := parseConfig(config)
 	return err == nil && c.NamesResults()
 }
 
-// NamesTypes implements participants.TypesDriver.
-func (Driver) NamesTypes(config []byte) bool {
+func namesTypes(config []byte) bool {
 	c, err := parseConfig(config)
 	return err == nil && c.NamesTypes()
 }
@@ -170,3 +173,9 @@ func (p *participant) Close() error {
 		return errors.New("timed out waiting for the server to close the connections")
 	}
 }
+
+// NamesResults is the older form of [participants.Traits.NamesResults].
+func (Driver) NamesResults(config []byte) bool { return namesResults(config) }
+
+// NamesTypes is the older form of [participants.Traits.NamesTypes].
+func (Driver) NamesTypes(config []byte) bool { return namesTypes(config) }

@@ -76,11 +76,8 @@ type Dialer interface {
 }
 
 var _ interface {
-	participants.JournalDriver
-	participants.TimeoutDriver
-	participants.ModeDriver
 	participants.PayloadChecker
-	participants.PromiseDriver
+	participants.TraitsDriver
 	participants.WarningProber
 } = Driver{}
 
@@ -93,12 +90,25 @@ func (Driver) Check(config []byte) error {
 	return errors.Join(err, p.compile())
 }
 
-// KeepsJournal implements [participants.JournalDriver].
+// Traits implements [participants.TraitsDriver]. Payloads are verbatim, so that a service gets 10.50 and not 10.5.
+func (Driver) Traits() participants.Traits {
+	return participants.Traits{
+		Mode:         mode,
+		KeepsJournal: func([]byte) bool { return true },
+		Timeout:      deliveryTimeout,
+		Promise:      promise,
+		Verbatim:     true,
+	}
+}
+
+// Verbatim is the older form of [participants.Traits.Verbatim].
+func (Driver) Verbatim() {}
+
+// KeepsJournal is the older form of [participants.Traits.KeepsJournal].
 func (Driver) KeepsJournal([]byte) bool { return true }
 
-// Timeout implements [participants.TimeoutDriver]. An abort may need two
-// requests: one to find out what to undo, and one to undo it.
-func (Driver) Timeout(config []byte) time.Duration {
+// deliveryTimeout allows an abort two requests: one to find out what to undo, and one to undo it.
+func deliveryTimeout(config []byte) time.Duration {
 	const journalWrites = time.Second
 	p, err := readConfig(config)
 	switch {
@@ -111,16 +121,14 @@ func (Driver) Timeout(config []byte) time.Duration {
 	}
 }
 
-// Mode implements participants.ModeDriver.
-func (Driver) Mode(config []byte) txn.Mode {
+func mode(config []byte) txn.Mode {
 	if p, err := readConfig(config); err == nil && p.prepare == nil {
 		return txn.Deferred
 	}
 	return txn.WithPayload
 }
 
-// Promise implements participants.PromiseDriver.
-func (Driver) Promise(config []byte) string {
+func promise(config []byte) string {
 	p, err := readConfig(config)
 	if err != nil || p.WithoutKeys != "" {
 		return ""
@@ -242,3 +250,12 @@ func (s *service) Close() error {
 	s.Conn.Close()
 	return nil
 }
+
+// Mode is the older form of [participants.Traits.Mode].
+func (Driver) Mode(config []byte) txn.Mode { return mode(config) }
+
+// Promise is the older form of [participants.Traits.Promise].
+func (Driver) Promise(config []byte) string { return promise(config) }
+
+// Timeout is the older form of [participants.Traits.Timeout].
+func (Driver) Timeout(config []byte) time.Duration { return deliveryTimeout(config) }

@@ -1,0 +1,105 @@
+package participants
+
+import (
+	"errors"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/input"
+)
+
+// Traits holds the facts that decree needs to know about a driver. The zero value describes a resource with
+// native two-phase commit. A fact that depends on the registration is a function of a configuration that has
+// passed [Driver.Check]. Any function may be nil. None may perform I/O.
+type Traits struct {
+	// Mode says what the participant needs in the second phase, and whether it has a first phase. The default
+	// is txn.Prepared.
+	Mode func(config []byte) txn.Mode
+	// KeepsJournal reports whether each branch needs a [Journal], because the resource keeps no record that
+	// decree could ask for.
+	KeepsJournal func(config []byte) bool
+	// Timeout returns the limit for one Commit or Abort. The default, 0, means the node's delivery timeout.
+	Timeout func(config []byte) time.Duration
+	// Promise describes a guarantee that the operator gives by registering the configuration and that the
+	// driver cannot verify, and what goes wrong if it does not hold.
+	Promise func(config []byte) string
+	// NamesResults and NamesTypes report whether the configuration declares results or the types of arguments.
+	// Older releases cannot read such a configuration, so it is rejected until all nodes are upgraded.
+	NamesResults, NamesTypes func(config []byte) bool
+
+	// ResultPolicy says what happens to a branch whose result cannot be stored.
+	ResultPolicy ResultPolicy
+	// Verbatim makes [Branch.Payload] the JSON as the client wrote it, for a third party to which key order and
+	// the spelling of numbers can matter. [Branch.Digest] may then be that of another text with the same value.
+	Verbatim bool
+
+	// Keys returns the keys of a payload that [PayloadChecker] has accepted, in any order. It must be quick,
+	// and requires mode txn.Deferred. Branches that share a participant and a key are committed in the order of
+	// their decisions: one starts only when those before it have been acknowledged or resolved. Branches
+	// without a common key do not wait for each other.
+	Keys func(payload []byte) []string
+	// MaxRun is the most branches that one call of [RunCommitter.CommitRun] may have. It is 0 or 1 if the
+	// driver's participants do not implement that method.
+	MaxRun int
+}
+
+// TraitsDriver is implemented by drivers whose [Traits] are not the zero value.
+type TraitsDriver interface {
+	Driver
+	// Traits may be called for every branch, so it must be cheap. It always returns the same facts.
+	Traits() Traits
+}
+
+// Traits returns the traits of the named driver, or the zero value if there is no such driver.
+func (d Drivers) Traits(name string) (t Traits) {
+	driver := d[name]
+	if declared, ok := driver.(TraitsDriver); ok {
+		t = declared.Traits()
+	}
+	t.adapt(driver)
+	return t
+}
+
+// ask calls one of the functions in [Traits], or returns the default if it is nil.
+func ask[T any](fact func([]byte) T, config []byte) (answer T) {
+	if fact != nil {
+		answer = fact(config)
+	}
+	return answer
+}
+
+// KeepsJournal returns [Traits.KeepsJournal] for r.
+func (d Drivers) KeepsJournal(r Registration) bool {
+	return ask(d.Traits(r.Driver).KeepsJournal, r.Config)
+}
+
+// Timeout returns [Traits.Timeout] for r.
+func (d Drivers) Timeout(r Registration) time.Duration {
+	return ask(d.Traits(r.Driver).Timeout, r.Config)
+}
+
+// Promise returns [Traits.Promise] for r.
+func (d Drivers) Promise(r Registration) string { return ask(d.Traits(r.Driver).Promise, r.Config) }
+
+// NamesResults returns [Traits.NamesResults] for r.
+func (d Drivers) NamesResults(r Registration) bool {
+	return ask(d.Traits(r.Driver).NamesResults, r.Config)
+}
+
+// NamesTypes returns [Traits.NamesTypes] for r.
+func (d Drivers) NamesTypes(r Registration) bool { return ask(d.Traits(r.Driver).NamesTypes, r.Config) }
+
+// ResultPolicy returns [Traits.ResultPolicy] for r.
+func (d Drivers) ResultPolicy(r Registration) ResultPolicy { return d.Traits(r.Driver).ResultPolicy }
+
+// Payload returns the form of a branch's content that the named driver gets; see [Traits.Verbatim]. written is
+// the JSON in payload as the client wrote it, or empty.
+func (d Drivers) Payload(driver string, payload, written []byte) ([]byte, error) {
+	if len(written) == 0 || !d.Traits(driver).Verbatim {
+		return payload, nil
+	}
+	if !input.SameValue(written, payload) {
+		return nil, errors.New("written_json must be JSON with the same value as the payload")
+	}
+	return written, nil
+}
