@@ -1,6 +1,8 @@
 package commands
 
 import (
+	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -87,8 +89,20 @@ func TestMistakesOfTheFirstHour(t *testing.T) {
 
 func TestASecondAuthorityIsNotMade(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
+	read := func() string {
+		certificate, certificateErr := os.ReadFile(filepath.Join(dir, "ca.pem"))
+		key, keyErr := os.ReadFile(filepath.Join(dir, "ca.key"))
+		if err := errors.Join(certificateErr, keyErr); err != nil {
+			t.Fatal(err)
+		}
+		return string(certificate) + string(key)
+	}
 	run(t, nil, "", "cert", "ca", "--dir", dir)
+	first := read()
 	if got := run(t, nil, "", "cert", "ca", "--dir", dir); got.exit != cli.ExitFailed || !strings.Contains(got.stderr, "the existing CA was kept") {
 		t.Errorf("exit %d, %s", got.exit, got.stderr)
+	}
+	if read() != first {
+		t.Error("the second run changed the CA's certificate or key")
 	}
 }

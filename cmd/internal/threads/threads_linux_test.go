@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -30,6 +31,13 @@ func TestNeedsAll(t *testing.T) {
 func TestProcessorTimeIsWhatWasUsed(t *testing.T) {
 	before := processorTime()
 	poll.Until(t, "the processor time to advance", func() bool { return processorTime() > before })
+
+	// A busy machine makes the sleep longer, but does not make it use the processor.
+	before, began := processorTime(), time.Now()
+	time.Sleep(100 * time.Millisecond)
+	if slept, used := time.Since(began), processorTime()-before; used > slept/2 {
+		t.Errorf("a sleep of %s used %s of processor time", slept, used)
+	}
 }
 
 // A process that executes its binary again loses the name that it was started under.
