@@ -13,9 +13,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What the directives of a transcript say; see TestTranscripts.
+// This file parses the arguments of transcript directives; see TestTranscripts.
 
-// id stands for a name: its time is when the name was first used.
+// id returns the txid for a name. Its timestamp is the time at which the name was first used.
 func (s *transcript) id(t *testing.T, name string, d *datadriven.TestData) txn.TxID {
 	t.Helper()
 	if id, ok := s.ids[name]; ok {

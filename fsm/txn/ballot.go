@@ -2,23 +2,21 @@ package txn
 
 import "strings"
 
-// Ballot is what one leader has heard of one transaction in its epoch: the votes
-// and whether time is up. It is volatile: a new leader asks again (rule R13).
-// It is not safe for concurrent use.
+// Ballot collects one transaction's votes and abort requests on the leader. It is not replicated: a new leader
+// sends the prepares again (R13). It is not safe for concurrent use.
 type Ballot struct {
 	votes  []Vote
 	abort  Reason // the first reason to abort; ReasonNone while there is none
 	staged bool
 }
 
-// NewBallot opens a ballot for a transaction's branches, with the votes that are
-// replicated already. A ballot without branches, of an Active transaction, can
-// only end in an abort.
+// NewBallot returns a ballot that holds the branches' replicated votes. A ballot without branches, which is
+// used for an Active transaction, can only end in an abort.
 func NewBallot(branches []Branch) Ballot {
 	b := Ballot{votes: make([]Vote, len(branches))}
 	for i, br := range branches {
 		if br.Mode == Deferred {
-			b.votes[i] = VoteCommit // it can't refuse, and is not asked
+			b.votes[i] = VoteCommit // a deferred branch is not prepared and cannot vote no
 			continue
 		}
 		if br.Vote != VoteNone {
@@ -28,7 +26,7 @@ func NewBallot(branches []Branch) Ballot {
 	return b
 }
 
-// setRejectionReason gives the application's no the reason that came with it.
+// setRejectionReason replaces the generic reason for an external branch's no vote with the application's own.
 func (b *Ballot) setRejectionReason(votes []BranchVote) {
 	for _, v := range votes {
 		if v.Branch == b.abort.Branch && (v.Reason != "" || v.Retry) {
@@ -37,11 +35,11 @@ func (b *Ballot) setRejectionReason(votes []BranchVote) {
 	}
 }
 
-// Stage notes that the staging entry is applied here.
+// Stage records that the Stage entry has been applied.
 func (b *Ballot) Stage() { b.staged = true }
 
-// Cast records a branch's vote, from 1; why is kept when it is VoteAbort. The
-// first vote of a branch stands.
+// Cast records a branch's first vote and ignores later ones. Branches are numbered from 1. why is used only
+// with VoteAbort.
 func (b *Ballot) Cast(branch int, v Vote, why Reason) {
 	if b.votes[branch-1] != VoteNone {
 		return
@@ -52,12 +50,10 @@ func (b *Ballot) Cast(branch int, v Vote, why Reason) {
 	}
 }
 
-// hasVoted reports whether a branch has voted.
 func (b *Ballot) hasVoted(branch int) bool { return b.votes[branch-1] != VoteNone }
 
-// RequestAbort makes the verdict an abort unless there is a reason to abort already:
-// time is up, or the client asked. A no that comes in time goes before a branch that
-// gave no answer: it has the application's reason.
+// RequestAbort makes the verdict an abort. The first reason is kept, except that a no vote replaces
+// ReasonUnavailable, because it carries the application's explanation.
 func (b *Ballot) RequestAbort(why Reason) {
 	if b.abort.Code == ReasonNone || b.abort.Code == ReasonUnavailable && why.Code == ReasonVote {
 		b.abort = why
@@ -75,14 +71,12 @@ func (b *Ballot) missingVoters(branches []Branch) string {
 	return strings.Join(names, ", ")
 }
 
-// Verdict is the decision that the leader may now propose; false while it must
-// wait. Commit needs every vote; one no, a timeout or the client's word is
-// enough for abort.
+// Verdict returns the decision that the leader may propose, or false if it must wait. A commit needs a yes or
+// read-only vote from every branch. A single no vote or abort request is enough for an abort.
 //
-// A commit may follow its staging into the log before that is applied: in the log
-// staging precedes it (rule R4), and the state machine refuses the commit of what it
-// has not staged. An abort waits, for the log takes it with or without staging, and
-// where staging is refused it must also name the branches that prepared.
+// A commit may be proposed before the Stage entry is applied: it follows that entry in the log (R4), and the
+// state machine rejects a commit of a transaction that is not staged. An abort must wait, because the state
+// machine accepts it either way, and if the Stage is rejected the abort has to list the prepared branches.
 func (b *Ballot) Verdict() (Decide, bool) {
 	switch {
 	case b.abort.Code != ReasonNone:

@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// Check reports the first way in which t is a state that [Step] never makes. A
-// snapshot that holds such a transaction is not to be trusted.
+// Check returns an error if t is a state that [Step] cannot produce. A snapshot that contains one is corrupt.
 func (t *Transaction) Check() error {
 	if t.State < Active || t.State > Aborted {
 		return fmt.Errorf("invalid state %s", t.State)

@@ -9,11 +9,11 @@ import (
 	"github.com/decree-tx/decree/fsm/group"
 )
 
-// MaxSkew is how far a txid's time may lie ahead of cluster time: clients' clocks
-// differ, but an id from the far future would outlive retention (rule R11).
+// MaxSkew is how far a txid's timestamp may be ahead of cluster time. It allows for clients' clock skew, but
+// rejects an id from the far future, which would outlive the retention period (R11).
 const MaxSkew = 5 * time.Minute
 
-// Errors that a command can be answered with. None of them changed any state.
+// Errors with which a command can be rejected. A rejected command changes no state.
 var (
 	ErrStaleEpoch      = errors.New("the proposer is no longer the leader")
 	ErrExpired         = errors.New("the transaction id is older than the retention horizon")
@@ -35,49 +35,48 @@ var (
 	ErrSettled         = errors.New("the branch does not need resolving: it applied the decision or had nothing to apply")
 	ErrVotedTwice      = errors.New("a branch cast two different votes")
 	ErrAgainstVote     = errors.New("the decision contradicts a replicated vote")
-	// ErrOtherGroup answers whatever would make a transaction of a txid that is another
-	// cluster's, or presume one aborted: nobody but that cluster may say what became of it.
+	// ErrOtherGroup rejects a command about a txid of another group. Only that group's cluster may run the
+	// transaction or presume it aborted.
 	ErrOtherGroup = errors.New("the transaction id belongs to another group")
-	// ErrLost answers whatever would decide a transaction whose decision may have been
-	// made before a restore, and lost by it: to presume anything could flip it.
+	// ErrLost rejects a command about a transaction whose decision a restore may have lost. A new decision
+	// could contradict the lost one.
 	ErrLost = errors.New("the transaction's outcome may have been lost when the cluster was restored; an operator must resolve it with decree tx decide")
-	// ErrNotLost refuses an operator's decision of what the cluster decides itself.
+	// ErrNotLost rejects an operator's decision about a transaction that the cluster can decide itself.
 	ErrNotLost = errors.New("the transaction's decision was not lost, so the cluster will decide it")
 )
 
-// Cluster is the replicated context that every transaction shares.
+// Cluster is the replicated state that all transactions share.
 type Cluster struct {
-	Epoch   uint64 // the Raft term of the leader that may drive (rule R3)
-	Now     Time   // cluster time; never goes back
-	Horizon Time   // unknown txids before it are expired; never goes back
-	// Forgotten is the time before which finished transactions and their keys are gone. It never
-	// goes back and never passes Horizon. Zero means that they go with the horizon.
+	Epoch   uint64 // the current leader's Raft term; entries from other epochs are rejected (R3)
+	Now     Time   // cluster time; never decreases
+	Horizon Time   // unknown txids older than this have expired; never decreases
+	// Forgotten is the time before which finished transactions and their keys have been deleted. It never
+	// decreases and never passes Horizon. Zero means that Horizon is used instead.
 	Forgotten Time
 
-	Group group.Group // which txids are the cluster's; once told it never changes
+	Group group.Group // the txids that this cluster owns; never changes once set
 
-	Restored Restored // where this state came out of a backup, or lost a majority
+	Restored Restored // set after a restore from a backup, or a recovery from a lost majority
 }
 
-// Restored says which decisions may have been made and lost, since the state that they
-// were applied to was given up for an older one (rule R15). The zero Restored is that
-// of a cluster to which this never happened.
+// Restored describes which decisions may have been lost when the cluster went back to an older state (R15). It
+// is zero if that has never happened.
 type Restored struct {
-	Epoch uint64 // above all that were seen before; what was staged under a lesser one and is undecided may be decided
-	Until Time   // a txid up to here, unknown now, may have been decided
-	// KeysAccepted is an operator's word that keys which are not known here are new.
+	Epoch uint64 // above every earlier epoch; undecided transactions staged before it are in doubt
+	Until Time   // unknown txids up to this time may have been decided
+	// KeysAccepted is set once an operator has confirmed that unknown keys may be treated as new.
 	KeysAccepted bool
 }
 
-// Header travels with every log entry.
+// Header is included in every log entry.
 type Header struct {
-	Epoch   uint64 // the proposer's
-	Time    Time   // the proposer's, by its monotonic clock
-	Horizon Time   // raises the horizon; 0 leaves it
+	Epoch   uint64 // the proposer's epoch
+	Time    Time   // the proposer's cluster time, advanced by its monotonic clock
+	Horizon Time   // raises the horizon; 0 leaves it unchanged
 }
 
-// Lead opens an epoch. Only a greater term may do so: an epoch entry that comes
-// late, from a leader that has been replaced, is refused.
+// Lead starts a new epoch, which must be greater than the current one. This rejects a late epoch entry from a
+// deposed leader.
 func (c Cluster) Lead(h Header) (Cluster, error) {
 	if h.Epoch <= c.Epoch {
 		return c, fmt.Errorf("%w: epoch %d, the cluster is at %d", ErrStaleEpoch, h.Epoch, c.Epoch)
@@ -86,8 +85,8 @@ func (c Cluster) Lead(h Header) (Cluster, error) {
 	return c.advanceTime(h), nil
 }
 
-// Admit checks that an entry comes from the leader of the current epoch, and
-// moves cluster time and horizon. A refused entry changes nothing.
+// Admit checks that an entry comes from the leader of the current epoch, and advances cluster time and the
+// horizon. A rejected entry changes nothing.
 func (c Cluster) Admit(h Header) (Cluster, error) {
 	if h.Epoch != c.Epoch {
 		return c, fmt.Errorf("%w: epoch %d, the cluster is at %d", ErrStaleEpoch, h.Epoch, c.Epoch)
@@ -101,9 +100,9 @@ func (c Cluster) advanceTime(h Header) Cluster {
 	return c
 }
 
-// Reopen begins the life of a state that is older than what was decided (rule R15): in
-// a new epoch, which must be above all that were seen, and with every decision up to a
-// time in doubt. What an earlier restore lost stays lost.
+// Reopen marks the state as restored (R15). It starts the epoch r.Epoch, which must be greater than any that
+// was used before, and puts unknown txids up to r.Until in doubt. Those that an earlier restore put in doubt
+// remain so.
 func (c Cluster) Reopen(r Restored) (Cluster, error) {
 	switch {
 	case r.Epoch <= c.Epoch:
@@ -116,14 +115,14 @@ func (c Cluster) Reopen(r Restored) (Cluster, error) {
 	return c, nil
 }
 
-// Lost reports whether a txid that the log does not know may have been decided before
-// a restore. Then it is neither presumed nor run.
+// Lost reports whether an unknown txid may have been decided before a restore. If so, the cluster must neither
+// run it nor presume it aborted.
 func (c Cluster) Lost(id TxID) bool {
 	return c.Restored != (Restored{}) && id.Time() <= c.Restored.Until
 }
 
-// KeysLost reports whether a key that the log does not know may have been used before a
-// restore. After the retention it would be forgotten in any case.
+// KeysLost reports whether an unknown key may have been used before a restore. It becomes false when an
+// operator accepts keys, or when such a key would have expired anyway.
 func (c Cluster) KeysLost() bool {
 	return c.retainsRestore() && !c.Restored.KeysAccepted
 }
@@ -133,14 +132,14 @@ func (c Cluster) retainsRestore() bool {
 	return c.Restored != (Restored{}) && cmp.Or(c.Forgotten, c.Horizon) <= c.Restored.Until
 }
 
-// Held reports whether a transaction that is undecided here may have been decided
-// before a restore. Then it is neither driven nor decided, except by an operator.
+// Held reports whether an undecided transaction may have been decided before a restore. If so, the leader does
+// not drive it, and only an operator may decide it.
 func (c Cluster) Held(t *Transaction) bool {
 	return !t.State.Decided() && t.Staged.Epoch < c.Restored.Epoch
 }
 
-// CheckGroup wraps ErrOtherGroup where a txid is another cluster's: a group is a cluster
-// of its own, and what one says of another's transactions would be made up (R1, R6).
+// CheckGroup returns a [GroupError] if a txid belongs to another group. Each group is a separate cluster, so
+// any outcome that this one reported could contradict the real one (R1, R6).
 func (c Cluster) CheckGroup(id TxID) error {
 	if c.Group.Takes(id) {
 		return nil
@@ -148,10 +147,10 @@ func (c Cluster) CheckGroup(id TxID) error {
 	return &GroupError{ID: id, Asked: c.Group}
 }
 
-// GroupError is ErrOtherGroup, with whose the txid is.
+// GroupError wraps [ErrOtherGroup] and names the group that owns the txid.
 type GroupError struct {
 	ID    TxID
-	Asked group.Group // the cluster that refuses it
+	Asked group.Group // the group that rejected the txid
 }
 
 func (e *GroupError) Error() string {
@@ -161,9 +160,9 @@ func (e *GroupError) Error() string {
 
 func (e *GroupError) Unwrap() error { return ErrOtherGroup }
 
-// CheckID tells whether a txid that the log does not know may be run: ErrOtherGroup
-// where another cluster runs it, ErrExpired before the horizon, ErrLost up to the time of a
-// restore, ErrFuture past cluster time plus [MaxSkew].
+// CheckID returns nil if an unknown txid may start a transaction. It returns ErrOtherGroup for another group's
+// txid, ErrExpired for one before the horizon, ErrLost for one that a restore may have lost, and ErrFuture for
+// one more than [MaxSkew] ahead of cluster time.
 func (c Cluster) CheckID(id TxID) error {
 	if err := id.Validate(); err != nil {
 		return err

@@ -2,21 +2,21 @@ package txn
 
 import "time"
 
-// Command is one step of one transaction, as it stands in the replicated log.
+// Command is a change to one transaction, as stored in the replicated log.
 type Command interface {
-	// Transaction is the id of the transaction that the command is about.
+	// Transaction returns the id of the transaction that the command applies to.
 	Transaction() TxID
 }
 
-// Stage makes a transaction known before its decision (rule R4): a one-shot one
-// with its branches, or an interactive one, which has only external branches so far.
+// Stage is a transaction's begin record, which must precede its commit in the log (R4). A one-shot transaction
+// lists all its branches. An interactive one may list only external branches.
 type Stage struct {
 	ID          TxID
 	Interactive bool
 	Branches    []Branch
 	Timeout     time.Duration
-	Owner       Owner  // who begins it
-	Key         string // the owner's name for it; then ID is a KeyedID
+	Owner       Owner
+	Key         string // the idempotency key; if set, ID must come from KeyedID
 	Secret      string // of an interactive transaction; see Extra
 	// Abort, if set, stages a run that has no branches and is aborted from the start. No run of
 	// its key can follow it (see [Transaction.AbortsKey]). Its code is ReasonClient.
@@ -29,12 +29,12 @@ type Enlist struct {
 	Branch Branch
 }
 
-// Prepare seals an Active transaction. Votes are those of its external branches,
-// by branch number; a branch that is missing there has not voted.
+// Prepare seals an Active transaction and records the votes of its external branches. An external branch that
+// is missing from Votes counts as a no vote.
 type Prepare struct {
 	ID    TxID
 	Votes []BranchVote
-	Value []byte // the client's, at most MaxValue bytes
+	Value []byte // stored for the client; at most MaxValue bytes
 }
 
 // RecordVote replicates the yes or read-only vote of a branch that the leader prepared while its
@@ -51,11 +51,11 @@ type RecordVote struct {
 type BranchVote struct {
 	Branch int // from 1
 	Vote   Vote
-	// Reason and Retry are of a no, as those of [Reason]. The leader that hears them knows them,
-	// and the log does not.
+	// Reason and Retry explain a no vote, as in [Reason]. They are not replicated with the vote, so only the
+	// leader that received it knows them.
 	Reason string
 	Retry  bool
-	Result []byte // of a yes, for the client
+	Result []byte // returned to the client; only with a yes vote
 }
 
 // SaveRecord replaces the record of a journaled branch that has not ended.
@@ -66,45 +66,42 @@ type SaveRecord struct {
 	Replaces uint32 // the RecordSum of the record that the driver has seen
 }
 
-// Decide is the only command that makes an outcome.
+// Decide commits or aborts a transaction, unless it is already decided (R1).
 type Decide struct {
 	ID       TxID
 	Decision Decision
 	Reason   Reason         // of an abort
 	ReadOnly []int          // branches that voted read-only, left out of phase two
-	Results  []BranchResult // of a commit: what branches answered, at most MaxResults bytes
-	// Branches are those to which prepares left although staging was refused:
-	// with an abort they are taken over into the transaction, which delivers the
-	// abort to them (rule R4).
+	Results  []BranchResult // of a commit; at most MaxResults bytes in total
+	// Branches is set on an abort if prepares were sent but staging failed. The tombstone adopts these
+	// branches, so that the abort is delivered to them (R4).
 	Branches []Branch
 }
 
-// BranchResult is what a branch answered its prepare with.
+// BranchResult is the data that a branch returned with its vote.
 type BranchResult struct {
 	Branch int    // from 1
 	Result []byte // at most MaxResult bytes
 }
 
-// Presume writes the abort of a transaction that the log does not know, and
-// changes nothing where it does (rule R6).
+// Presume logs an abort for an unknown transaction, so that a presumed abort is durable before it is reported
+// (R6). It does nothing if the transaction is known.
 type Presume struct {
 	ID TxID
 }
 
-// Arbitrate is an operator's decision about a transaction that the cluster may not
-// decide, because an earlier decision may be lost or forgotten: one that is unknown and
-// [Cluster.Lost] or expired, or one that is [Cluster.Held]. It changes nothing where
-// there is a decision (rule R1).
+// Arbitrate is an operator's decision about a transaction that the cluster must not decide, because an earlier
+// decision may have been lost or expired. The transaction must be [Cluster.Held], or else unknown and either
+// [Cluster.Lost] or older than the horizon. It never changes an existing decision (R1).
 type Arbitrate struct {
 	ID       TxID
 	Decision Decision
 	Detail   string // who and why, at most MaxReasonDetail bytes; kept with an abort
 }
 
-// Resolve is an operator's word for what became of a branch of a decided transaction,
-// because its participant will not say, or has said that it went against the decision
-// (rule R10). The decision itself stays as it is (rule R1). A second, different word is
-// refused.
+// Resolve records an operator's statement of how a branch of a decided transaction ended. It is for a branch
+// whose participant does not respond or has reported damage (R10). It does not change the decision (R1), and a
+// second Resolve with a different outcome is rejected.
 type Resolve struct {
 	ID     TxID
 	Branch int      // from 1
@@ -117,7 +114,7 @@ type Acknowledge struct {
 	Receipts []BranchReceipt
 }
 
-// BranchReceipt is the end of phase two in one branch.
+// BranchReceipt is one branch's response in phase two.
 type BranchReceipt struct {
 	Branch  int // from 1
 	Receipt Receipt
@@ -125,12 +122,12 @@ type BranchReceipt struct {
 
 // Transaction implements [Command].
 func (c Stage) Transaction() TxID       { return c.ID }
-func (c Enlist) Transaction() TxID      { return c.ID } //nolint:revive // as above
-func (c Prepare) Transaction() TxID     { return c.ID } //nolint:revive
-func (c RecordVote) Transaction() TxID  { return c.ID } //nolint:revive
-func (c SaveRecord) Transaction() TxID  { return c.ID } //nolint:revive
-func (c Decide) Transaction() TxID      { return c.ID } //nolint:revive
-func (c Presume) Transaction() TxID     { return c.ID } //nolint:revive
-func (c Arbitrate) Transaction() TxID   { return c.ID } //nolint:revive
-func (c Resolve) Transaction() TxID     { return c.ID } //nolint:revive
-func (c Acknowledge) Transaction() TxID { return c.ID } //nolint:revive
+func (c Enlist) Transaction() TxID      { return c.ID }
+func (c Prepare) Transaction() TxID     { return c.ID }
+func (c RecordVote) Transaction() TxID  { return c.ID }
+func (c SaveRecord) Transaction() TxID  { return c.ID }
+func (c Decide) Transaction() TxID      { return c.ID }
+func (c Presume) Transaction() TxID     { return c.ID }
+func (c Arbitrate) Transaction() TxID   { return c.ID }
+func (c Resolve) Transaction() TxID     { return c.ID }
+func (c Acknowledge) Transaction() TxID { return c.ID }

@@ -9,30 +9,30 @@ import (
 	"time"
 )
 
-// Contention is what one leader has learned about lock waits at its participants. It decides which
-// participants are prepared one at a time, and which transactions are aborted to end a
-// deadlock. It is volatile: the next leader starts with parallel prepares and learns again.
+// Contention is what one leader has learned about lock waits at its participants. It decides which participants
+// are prepared sequentially, and which transactions are aborted to break a deadlock. It is not replicated: the
+// next leader starts with parallel prepares and learns again.
 //
-// Parallel prepares can deadlock: T1 is prepared at A and waits for a lock at B, while T2 is
-// prepared at B and waits at A. If every transaction prepares A before B, none waits at A while
-// holding B, and no cycle can form. So participants between which transactions wait in a cycle
-// are put in order, by name, for as long as lock waits continue there.
+// Parallel prepares can deadlock: T1 is prepared at A and waits for a lock at B, while T2 is prepared at B and
+// waits at A. If every transaction prepares A before B, none waits at A while holding B, and no cycle can form.
+// So once waits form a cycle between participants, those participants are prepared sequentially, sorted by
+// name, for as long as their lock waits continue.
 //
-// Only a participant's own word that a prepare waits for a lock leads to an abort, never the time
-// that it takes, and never while a slow transaction could be what it waits for.
+// A transaction is aborted only if a participant reports that it waits for a lock, never because its prepare is
+// slow. A cycle between participants is not broken while a slow transaction could explain the waits.
 //
-// The zero Contention is ready for use, and a nil one orders nothing. It is not safe
-// for concurrent use.
+// The zero Contention is ready for use, and a nil one keeps all prepares parallel. It is not safe for
+// concurrent use.
 type Contention struct {
 	// Drives yields the transactions that have an unfinished branch at a participant, and may yield
 	// others. Without it, every wait that crosses another counts as a deadlock.
 	Drives func(participant string) iter.Seq[*Drive]
 
-	clock      uint64                    // counts the reports, to order waits and the beginnings of drives
-	reports    map[string]lockReport     // the latest of each participant
-	sequential map[string]*sequentialSet // by member
-	// suspects are the participants at which a transaction is prepared that was reported waiting
-	// elsewhere since their own last report.
+	clock      uint64                    // logical time of waits and drive starts; incremented by each report
+	reports    map[string]lockReport     // each participant's latest report
+	sequential map[string]*sequentialSet // by participant
+	// suspects are the participants to poll soon. Since their last report, a transaction that is prepared there
+	// was reported as waiting at another participant.
 	suspects map[string]bool
 }
 
@@ -43,7 +43,7 @@ type LockWait struct {
 	Blockers []TxID // the unprepared transactions that it waits for at the same participant, if known
 
 	repeated bool   // the previous report listed it too
-	since    uint64 // Contention.clock at the first of the reports in a row that listed it
+	since    uint64 // Contention.clock at the first of the consecutive reports that listed it
 }
 
 // Victim is a transaction to abort, with [Drive.RequestAbort], because it is in a deadlock.
@@ -57,18 +57,18 @@ type lockReport struct {
 	waits []LockWait
 }
 
-// sequentialSet is participants that are prepared in order until a time.
+// sequentialSet is shared by participants that are prepared sequentially with each other until a given time.
 type sequentialSet struct{ until Time }
 
 const (
-	// sequentialFor is how long participants stay in order after the last sign of contention.
+	// sequentialFor is how long prepares stay sequential after a cycle or a lock timeout.
 	sequentialFor = 2 * time.Second
-	// waitExtension is how much each report of a lock wait prolongs the order, up to orderedFor. It is
-	// four times SlowPollInterval, so the occasional wait of an uncontended load does not keep it.
+	// waitExtension is how much each report of a lock wait extends that period, up to sequentialFor from now.
+	// It is only four times SlowPollInterval, so that occasional waits do not keep prepares sequential.
 	waitExtension = 400 * time.Millisecond
-	// reportLifetime is how long a report counts as the present state.
+	// reportLifetime is how long a report is considered current.
 	reportLifetime = 250 * time.Millisecond
-	// conflictWait is how long a prepare must have taken for a retryable no to count as a lock timeout.
+	// conflictWait is how long a prepare must take for its retryable no vote to count as a lock timeout.
 	conflictWait = 100 * time.Millisecond
 
 	// PollInterval is how often a participant is asked for lock waits while a deadlock is suspected.
@@ -77,18 +77,18 @@ const (
 	SlowPollInterval = 100 * time.Millisecond
 )
 
-// DeadlockDetail begins the detail of the reason with which a deadlock's victim is aborted.
+// DeadlockDetail is the prefix of Reason.Detail for a deadlock's victim.
 const DeadlockDetail = "deadlock: "
 
 // Deadlock reports whether the leader aborted a transaction to end a deadlock.
 func (r Reason) Deadlock() bool { return r.MayRetry() && strings.HasPrefix(r.Detail, DeadlockDetail) }
 
-// Sequential reports whether a participant is prepared in order with others at present.
+// Sequential reports whether a participant is currently prepared sequentially with others.
 func (c *Contention) Sequential(participant string) bool {
 	return c != nil && c.sequential[participant] != nil
 }
 
-// AnySequential reports whether any participant is.
+// AnySequential reports whether any participant is currently prepared sequentially.
 func (c *Contention) AnySequential() bool { return len(c.sequential) > 0 }
 
 // preparesBefore reports whether a must have voted before b is asked to prepare.
@@ -101,7 +101,7 @@ func (c *Contention) Advance(now Time) {
 	maps.DeleteFunc(c.sequential, func(_ string, set *sequentialSet) bool { return set.until <= now })
 }
 
-// makeSequential puts participants in order, together with those that any of them is in order with already.
+// makeSequential puts participants in one sequential set, merging any sets that they already belong to.
 func (c *Contention) makeSequential(now Time, participants []string) {
 	if c.sequential == nil {
 		c.sequential = map[string]*sequentialSet{}
@@ -119,29 +119,28 @@ func (c *Contention) makeSequential(now Time, participants []string) {
 	}
 }
 
-// StillContended keeps a participant in order a little longer, if it is.
+// StillContended extends a participant's period of sequential prepares, if it is in one.
 func (c *Contention) StillContended(now Time, participant string) {
 	if set := c.sequential[participant]; set != nil {
 		set.until = min(set.until.Add(waitExtension), now.Add(sequentialFor))
 	}
 }
 
-// OnConflict notes that a branch has voted a retryable no after a time. From a participant that
-// cannot report lock waits, such a lock timeout is the only sign of a deadlock. Call it before
-// [Drive.OnVote].
+// OnConflict records that a branch returned a retryable no vote after the duration took. If a participant
+// cannot report lock waits, such a lock timeout is the only sign of a deadlock. Call it before [Drive.OnVote].
 func (c *Contention) OnConflict(now Time, d *Drive, branch int, took time.Duration) {
 	if held := d.preparedAt(); took >= conflictWait && len(held) > 0 {
 		c.makeSequential(now, append(held, d.branches[branch-1].Participant))
 	}
 }
 
-// NextPoll says how long after its last report a participant should be asked for lock waits again,
-// and false if there is no reason to ask. oldest is the age of its oldest prepare, and usual is how
-// long its prepares have taken lately.
+// NextPoll returns how long after its last report a participant should be polled for lock waits, or false if
+// there is no reason to poll. oldest is the age of its oldest outstanding prepare, and usual is its recent
+// prepare latency.
 func (c *Contention) NextPoll(participant string, oldest, usual time.Duration) (time.Duration, bool) {
 	for _, w := range c.reports[participant].waits {
 		if w.waiting() && (w.mayCloseCycle() || len(w.Blockers) > 0 && !w.repeated) {
-			// The longer a wait lasts without a deadlock, the less often it is worth a look.
+			// Poll less often the longer a wait lasts without a deadlock.
 			return min(max(oldest/8, PollInterval), SlowPollInterval), true
 		}
 	}
@@ -164,13 +163,13 @@ func (w LockWait) waiting() bool {
 
 func (w LockWait) participant() string { return w.Drive.branches[w.Branch-1].Participant }
 
-// mayCloseCycle reports whether the transaction holds, or may soon hold, locks at a participant that
-// comes after the one at which it waits. Every cycle has such a wait.
+// mayCloseCycle reports whether the transaction holds, or may soon hold, locks at a participant that sorts
+// after the one at which it waits. Every cycle contains such a wait.
 func (w LockWait) mayCloseCycle() bool {
 	return w.laterParticipant(func(string) bool { return true }) != ""
 }
 
-// laterParticipant returns such a participant among those that count, or "".
+// laterParticipant returns such a participant for which counts is true, or "".
 func (w LockWait) laterParticipant(counts func(string) bool) string {
 	d := w.Drive
 	for i, b := range d.branches {
@@ -181,8 +180,8 @@ func (w LockWait) laterParticipant(counts func(string) bool) string {
 	return ""
 }
 
-// Report takes the lock waits that a participant has just reported, and returns the transactions to
-// abort. It keeps the slice.
+// Report records the lock waits that a participant has just reported, and returns the transactions to abort. It
+// takes ownership of the slice.
 func (c *Contention) Report(now Time, participant string, waits []LockWait) []Victim {
 	waits = slices.DeleteFunc(waits, func(w LockWait) bool { return !w.waiting() || w.participant() != participant })
 	c.clock++
@@ -219,15 +218,15 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 		return victims
 	}
 	c.makeSequential(now, cycle)
-	// Waits that cross for a moment are ordinary. Only those that outlast a report are a deadlock.
-	// Nor is it one while they may all be queueing behind transactions that are merely slow.
+	// Brief cycles are normal, so only waits that appear in two consecutive reports count as a deadlock. Waits
+	// that may be queued behind a transaction that is merely slow do not count either.
 	running := c.oldestRunning(cycle, current)
 	cycle = cycleThrough(participant, slices.DeleteFunc(slices.Clone(current), func(w LockWait) bool {
 		began, found := running[w.participant()]
 		return !w.repeated || found && began < w.since
 	}))
-	// All waits against the order end at once. If only one did, the next in the queue for its lock
-	// would take its place, and the deadlock would last for as many reports as there are clients.
+	// Abort every transaction that waits while it holds a later participant. If only one were aborted, the next
+	// in the lock's queue would replace it, and the deadlock would last for one report per client.
 	inCycle := func(p string) bool { return slices.Contains(cycle, p) }
 	for _, w := range current {
 		if later := w.laterParticipant(inCycle); later != "" && inCycle(w.participant()) {
@@ -238,8 +237,8 @@ func (c *Contention) Report(now Time, participant string, waits []LockWait) []Vi
 	return victims
 }
 
-// oldestRunning finds, for each of some participants, when the oldest transaction began that may
-// hold locks there and is not waiting at any of them. A wait that began later may be for its locks.
+// oldestRunning returns, for each participant, the start of the oldest transaction that may hold locks there
+// and is not waiting at any of the participants. A wait that began later may be for that transaction's locks.
 func (c *Contention) oldestRunning(participants []string, waits []LockWait) map[string]uint64 {
 	if c.Drives == nil {
 		return nil
@@ -263,7 +262,7 @@ func (w LockWait) victim(format string, args ...any) Victim {
 	return Victim{w.Drive, Reason{Code: ReasonVote, Retry: true, Branch: w.Branch, Detail: DeadlockDetail + fmt.Sprintf(format, args...)}}
 }
 
-// currentWaits are the reported waits that may still last, by participant. It drops old reports.
+// currentWaits returns the reported waits that may still exist, sorted by participant. It drops stale reports.
 func (c *Contention) currentWaits(now Time) (waits []LockWait) {
 	maps.DeleteFunc(c.reports, func(_ string, r lockReport) bool { return now.Sub(r.at) > reportLifetime })
 	for _, participant := range slices.Sorted(maps.Keys(c.reports)) {
@@ -276,10 +275,9 @@ func (c *Contention) currentWaits(now Time) (waits []LockWait) {
 	return waits
 }
 
-// cycleThrough returns the participants on cycles through one of them, where each step is a
-// transaction that is prepared at one participant and waits at the next. Participants do not say
-// whose lock a prepare waits for, so such a cycle may not be a deadlock, but every deadlock between
-// participants is one.
+// cycleThrough returns the participants on any cycle through the given one. There is an edge from A to B if a
+// transaction is prepared at A and waits at B. Participants do not report which prepared transaction holds a
+// lock, so a cycle is not always a deadlock, but every deadlock between participants is a cycle.
 func cycleThrough(participant string, waits []LockWait) (cycle []string) {
 	next := map[string][]string{}
 	for _, w := range waits {
@@ -305,7 +303,7 @@ func localVictims(waits []LockWait) (victims []Victim) {
 		next[w.Drive.id] = w.Blockers
 	}
 	for _, w := range slices.SortedFunc(slices.Values(waits), func(a, b LockWait) int { return slices.Compare(b.Drive.id[:], a.Drive.id[:]) }) {
-		// A report may be put together from several moments, so it must say so twice.
+		// A report is not an atomic snapshot, so the wait must appear in two of them.
 		if id := w.Drive.id; w.repeated && slices.Contains(reachable(next, id), id) {
 			victims = append(victims, w.victim("transactions were waiting for each other's locks within %s; "+
 				"lock rows in the same order in every branch", w.participant()))
@@ -315,7 +313,7 @@ func localVictims(waits []LockWait) (victims []Victim) {
 	return victims
 }
 
-// reachable lists the nodes at the end of one or more steps from a node.
+// reachable lists the nodes that can be reached from a node by one or more edges.
 func reachable[T comparable](next map[T][]T, from T) (nodes []T) {
 	seen := map[T]bool{}
 	for queue := slices.Clone(next[from]); len(queue) > 0; queue = queue[1:] {

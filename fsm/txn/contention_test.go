@@ -33,7 +33,7 @@ func (c *contended) stage(participants string) txn.Stage {
 	return txn.Stage{ID: idAt(beginning, c.opened), Branches: branchesAt(participants), Timeout: time.Minute}
 }
 
-// open begins and stages a transaction, and says which participants it has asked to prepare.
+// open begins and stages a transaction, and returns the participants that it asked to prepare.
 func (c *contended) open(participants string) (*txn.Drive, string) {
 	s := c.stage(participants)
 	d, first := c.Open(s, true)
@@ -67,7 +67,7 @@ func vote(d *txn.Drive, participant string, v txn.Vote) txn.Acts {
 	return d.OnVote(n, v, nil, txn.Reason{Code: txn.ReasonVote, Branch: n})
 }
 
-// report says, one poll interval later, that transactions wait at a participant.
+// report advances by one poll interval and reports that transactions are waiting at a participant.
 func (c *contended) report(participant string, waiting ...*txn.Drive) []txn.Victim {
 	var waits []txn.LockWait
 	for _, d := range waiting {
@@ -82,7 +82,7 @@ func (c *contended) advance(d time.Duration) {
 	c.Advance(c.now)
 }
 
-// crossWaits makes waits cross once between two participants, which puts them in order.
+// crossWaits reports one cycle between two participants, which makes their prepares sequential.
 func (c *contended) crossWaits(a, b string) {
 	one, other := c.holding(a+b, a), c.holding(a+b, b)
 	c.report(b, one)
@@ -106,7 +106,7 @@ func (c *contended) wantPrepares(participants, want string) *txn.Drive {
 	c.t.Helper()
 	d, got := c.open(participants)
 	if got != want || d.PreparedSequentially() != (want != participants) {
-		c.t.Fatalf("a transaction at %q asks %q (in order: %t), want %q", participants, got, d.PreparedSequentially(), want)
+		c.t.Fatalf("a transaction at %q asks %q (sequential: %t), want %q", participants, got, d.PreparedSequentially(), want)
 	}
 	return d
 }
@@ -124,7 +124,7 @@ func TestDeadlockBetweenTwoParticipants(t *testing.T) {
 	with, against, queued := c.holding("ab", "a"), c.holding("ba", "b"), c.holding("ab", "")
 	c.wantVictims(c.report("b", with, queued))
 	c.wantPrepares("ba", "ba")
-	c.wantVictims(c.report("a", against, queued)) // Waits that cross once only cause an order.
+	c.wantVictims(c.report("a", against, queued)) // A first cycle only makes prepares sequential.
 	c.wantPrepares("ba", "a")
 	c.wantVictims(c.report("b", with, queued))
 
@@ -222,14 +222,14 @@ func TestDeadlockWithinAParticipantAbortsTheYoungest(t *testing.T) {
 	if !strings.Contains(victims[0].Reason.Detail, "within a") {
 		t.Errorf("the reason does not name the participant: %s", victims[0].Reason)
 	}
-	c.wantPrepares("ab", "ab") // An order would not prevent it.
+	c.wantPrepares("ab", "ab") // Sequential prepares would not prevent it.
 }
 
 func TestPreparesReturnToParallel(t *testing.T) {
 	c := newContended(t)
 	c.crossWaits("a", "b")
 	var waiting *txn.Drive
-	for range 100 { // Continued lock waits keep the order.
+	for range 100 { // Continued lock waits keep prepares sequential.
 		waiting = c.wantPrepares("ab", "a")
 		c.report("a", waiting)
 		c.advance(txn.SlowPollInterval)
@@ -282,7 +282,7 @@ func TestResumedTransactionPreparesEveryBranch(t *testing.T) {
 		t.Errorf("a transaction that was preparing asks %q, want both branches", got)
 	}
 
-	// A transaction that is not sealed has sent no prepares, so it can still follow the order.
+	// A transaction that is not sealed has sent no prepares, so they can still be sequential.
 	s, k := c.stage(""), newMachine(t)
 	s.Interactive = true
 	d, _ = c.Resume(k.apply(s), c.now)
@@ -316,7 +316,8 @@ func TestExternalBranchesCountAsPrepared(t *testing.T) {
 		t.Errorf("with the application's vote at a it asks %q, want b", got)
 	}
 
-	// No order prevents this deadlock, because the application has locked its rows at b first.
+	// Sequential prepares cannot prevent this deadlock, because the application has already locked its rows at
+	// b.
 	against, got := c.sealed("ba", "b")
 	if got != "a" {
 		t.Fatalf("with the application's vote at b it asks %q, want a", got)
@@ -348,6 +349,6 @@ func TestParticipantsArePolledOnlyWhenSlowOrContended(t *testing.T) {
 	}
 	c.report("a", c.holding("ab", "b"))
 	if after, wanted := c.NextPoll("a", usual, usual); !wanted || after != txn.PollInterval {
-		t.Errorf("after a wait against the order the next poll is in %s (wanted: %t)", after, wanted)
+		t.Errorf("after a wait that may close a cycle the next poll is in %s (wanted: %t)", after, wanted)
 	}
 }

@@ -1,26 +1,22 @@
-// Package txn is decree's protocol: two-phase commit with presumed abort, as
-// pure functions over the state of one transaction.
+// Package txn implements decree's protocol, two-phase commit with presumed abort, as pure functions over the
+// state of one transaction.
 //
-// It owns the states a transaction can be in, the commands that move it, the
-// rule by which votes become a decision, and what remains to be done in each
-// state. It refuses everything that could make two nodes disagree: there is no
-// clock, no randomness, no map iteration, no logging, no goroutine and no I/O
-// here. Time arrives inside a [Header]; whatever must happen in the world leaves
-// as [Work].
+// It defines a transaction's states, the commands that change them, how votes become a decision, and the work
+// that remains in each state. Everything that is replicated must be deterministic, so the package has no clock,
+// randomness, logging, goroutines or I/O. Time comes in as an argument or in a [Header], and side effects go
+// out as [Work] for the caller to perform.
 //
-// A few functions carry the protocol:
+//   - [Step] applies one command from the Raft log to one transaction. Every node runs it and must get the same
+//     result (R12). Its function decide is the commit point.
+//   - [Pending] lists a transaction's remaining work from its replicated state alone, so recovery after an
+//     election uses the same code as normal operation (R13).
+//   - [Drive] is the leader's volatile state for one transaction. Each event (a proposal's result, a vote, a
+//     receipt, the deadline) returns the [Acts] to perform next. Its [Ballot] counts the votes.
+//   - [Orphan] decides how to end a prepared branch that no drive owns.
+//   - [Contention] detects deadlocks between participants.
 //
-//   - [Step] applies one command of the replicated log to one transaction. It
-//     runs on every node and must give the same result on each (rule R12).
-//   - [Pending] says what is still owed to a transaction, from its replicated
-//     state alone. A leader that has just been elected calls it, and so does the
-//     one that has led for a year (rule R13).
-//   - [Drive] is what one leader does about one transaction in its epoch: each event
-//     (an answer of the log, a vote, a receipt, the deadline) returns the [Acts] that
-//     it made due. [Orphan] says what a prepared branch is told that nobody drives.
-//   - [Ballot.Verdict] turns what one leader has heard in one epoch into the
-//     decision that it may propose (rules R2 and R4).
-//
-// Only [Step] makes an outcome. The commit point is its function decide, whose comment says
-// what a crash does there.
+// A transaction is staged when its begin record is in the log, and sealed when no more branches can be added. A
+// receipt is a participant's acknowledgement of the decision, and damage is what XA calls a heuristic outcome.
+// A tombstone is a decision about a transaction whose content is unknown. docs/start/concepts.md has the full
+// glossary, and docs/internals/verification.md lists the rules R1 to R16.
 package txn

@@ -7,77 +7,73 @@ import (
 	"time"
 )
 
-// Drive is what one leader does, in one epoch, about one transaction: which votes
-// and receipts it has heard, what it has asked for, and whether a decision of its
-// is on its way. It is volatile: the next leader makes its own from the replicated
-// state (rule R13).
+// Drive is the leader's state for one transaction during one epoch: the votes and receipts that have arrived,
+// the calls that it has requested, and whether it has proposed a decision. It is not replicated. The next
+// leader builds a new drive from the replicated state (R13).
 //
-// A drive does nothing itself. Each event returns the [Acts] that it made due, and
-// the caller carries them out; the caller also keeps the clock, the queues and the
-// people who wait. So the server and the simulation make the same decisions. It is
+// A drive performs no I/O. Each event returns [Acts] for the caller to perform, and the caller owns the timers,
+// the queues and the waiting clients. This lets the server and the simulator share every decision. A Drive is
 // not safe for concurrent use.
 type Drive struct {
 	id          TxID
 	fingerprint Fingerprint // of the content; zero for a tombstone
-	owner       Owner       // who began it
+	owner       Owner
 	timeout     time.Duration
 	branches    []Branch // as proposed or as last applied
 
 	tx        *Transaction // as last applied; nil until staged
 	ballot    Ballot
-	eager     bool // prepares left, or may have, before staging was applied
-	proposing bool // a decision is on its way through the log, perhaps behind its staging
-	stopped   bool // it met an unknown outcome, or failed: it goes no further
+	eager     bool // prepares may have been sent before the Stage entry was applied
+	proposing bool // a decision has been proposed, possibly before the Stage entry was applied
+	stopped   bool // a proposal failed or its outcome is unknown; all further events are ignored
 
-	contention *Contention // says which prepares wait for each other; may be nil
-	began      uint64      // by the clock of the contention; 0 if it was resumed
-	sequential bool        // a prepare was held back
+	contention *Contention // decides which prepares are sequential; may be nil
+	began      uint64      // Contention.clock when the drive was opened; 0 if it was resumed
+	sequential bool        // a prepare was held back until another branch had voted
 
-	voteDetails []BranchVote // what came with votes: the application's reasons, and results
-	earlyVotes  []RecordVote // the votes that were heard while the transaction was Active
-	requested   []WorkKind   // by branch: the work last asked for
-	receipts    []Receipt    // by branch: phase two's answers, replicated or not
+	voteDetails []BranchVote // the application's rejection reasons, and the branches' results
+	earlyVotes  []RecordVote // votes that arrived while the transaction was Active
+	requested   []WorkKind   // by branch: the most recently requested call
+	receipts    []Receipt    // by branch; includes receipts that are not replicated yet
 }
 
-// Acts is what an event made due. The zero Acts is nothing.
+// Acts is what the caller must do after an event. The zero value means nothing.
 type Acts struct {
-	Propose Command // to be written to the log; nil for none
-	Calls   []Work  // to be asked of the branches' participants
-	// Refused says that the client is to be told the error with which the log
-	// answered, whatever else is to be done.
+	Propose Command // the command to propose, or nil
+	Calls   []Work  // the calls to make to participants
+	// Refused means that the client must receive the proposal's error. The other fields still apply.
 	Refused bool
 	End     End
 }
 
-// End says whether the drive goes on.
+// End says whether the drive continues.
 type End uint8
 
-// The ends. After AwaitBarrier the drive does nothing more: the caller passes a barrier,
-// looks what is applied, and calls [Drive.AfterBarrier] (rule R5). After Release nothing
-// is left to be done, and the caller forgets the drive.
+// After AwaitBarrier, the drive ignores all events. The caller must wait for a Raft barrier, read the applied
+// state and call [Drive.AfterBarrier] (R5). After Release, no work remains and the caller discards the drive.
 const (
 	Continue End = iota
 	AwaitBarrier
 	Release
 )
 
-// Fate is what became of a proposal.
+// Fate is the result of a proposal.
 type Fate uint8
 
-// The fates. Only the first two come from the state machine.
+// Only Applied and Refused come from the state machine.
 const (
-	Applied   Fate = iota // it answered with a state
-	Refused               // it answered with an error; nothing changed
-	Unwritten             // certainly not in the log, now or later
-	Unclear               // perhaps in the log, now or later (rule R5)
+	Applied   Fate = iota // the state machine accepted the command
+	Refused               // the state machine rejected the command and changed nothing
+	Unwritten             // the command is not in the log and never will be
+	Unclear               // the command may be in the log, now or later (R5)
 )
 
-// Open begins a new transaction. Where early is set its prepares leave beside the
-// staging entry, which is right only where every branch's participant can list
-// what it holds prepared (rule R4). An interactive transaction has no prepares yet.
+// Open starts a new transaction. If eager is set, the prepares are sent in parallel with the Stage entry. That
+// is safe only if every participant can list its prepared branches, because the orphan scan must find them if
+// the entry is lost (R4). An interactive transaction has nothing to prepare yet.
 func Open(s Stage, eager bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, eager) }
 
-// Open is the function [Open] for a drive that prepares contended participants in order.
+// Open is like the function [Open], but the drive prepares contended participants sequentially.
 func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
 	d := newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
 	d.owner, d.timeout, d.contention = s.Owner, s.Timeout, c
@@ -97,11 +93,11 @@ func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
 	return d, a
 }
 
-// TimeIsUp is the reason of a transaction that was not decided before its deadline.
+// TimeIsUp is the abort reason for a transaction that was not decided before its deadline.
 var TimeIsUp = Reason{Code: ReasonTimeout, Detail: "the transaction timed out"}
 
-// Expire is RequestAbort at the deadline. The reason names the bound that was met, and who
-// has not voted by then.
+// Expire requests an abort at the deadline. The reason names the timeout and the participants that have not
+// voted.
 func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeoutReason()) }
 
 func (d *Drive) timeoutReason() Reason {
@@ -117,11 +113,11 @@ func (d *Drive) timeoutReason() Reason {
 	return why
 }
 
-// Resume takes a transaction up from its applied state: at the beginning of an
-// epoch, and after an unknown outcome. now is cluster time.
+// Resume builds a drive from a transaction's applied state. The leader calls it at the start of its epoch, and
+// after a proposal with an unknown outcome. now is cluster time.
 func Resume(tx *Transaction, now Time) (*Drive, Acts) { return (*Contention)(nil).Resume(tx, now) }
 
-// Resume is the function [Resume] for a drive that prepares contended participants in order.
+// Resume is like the function [Resume], but the drive prepares contended participants sequentially.
 func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	d := newDrive(tx.ID, tx.Branches, tx.Fingerprint)
 	d.owner, d.timeout = tx.Owner, tx.Timeout
@@ -143,8 +139,8 @@ func newDrive(id TxID, branches []Branch, fingerprint Fingerprint) *Drive {
 	return d
 }
 
-// setBranches follows the branches of the applied state: they grow while a transaction is
-// Active, and a tombstone that came before staging has none.
+// setBranches resizes the per-branch state. Branches are added while a transaction is Active, and a tombstone
+// that was logged before the Stage entry has none.
 func (d *Drive) setBranches(branches []Branch) {
 	d.branches = branches
 	n := min(len(d.receipts), len(branches))
@@ -155,8 +151,8 @@ func (d *Drive) setBranches(branches []Branch) {
 	}
 }
 
-// OnOwnProposal takes what became of the drive's own proposal: a Stage, a RecordVote, a Decide or
-// an Acknowledge. tx is the state after it; err is why it was refused.
+// OnOwnProposal handles the result of a command that this drive proposed: a Stage, RecordVote, Decide or
+// Acknowledge. tx is the state after the command, and err is the reason if it was rejected.
 func (d *Drive) OnOwnProposal(c Command, f Fate, tx *Transaction, err error) Acts {
 	if d.stopped {
 		return Acts{}
@@ -167,8 +163,8 @@ func (d *Drive) OnOwnProposal(c Command, f Fate, tx *Transaction, err error) Act
 	return d.onCommandResult(c, f, tx, err)
 }
 
-// OnOtherCommand takes what became of somebody else's command about the transaction. One
-// that is being staged learns what is so from its own entry.
+// OnOtherCommand handles the result of a command about this transaction that the drive did not propose, such as
+// an Enlist. It is ignored before staging, because the result of the Stage entry brings the current state.
 func (d *Drive) OnOtherCommand(f Fate, tx *Transaction) Acts {
 	switch {
 	case d.stopped || d.tx == nil:
@@ -182,12 +178,11 @@ func (d *Drive) OnOtherCommand(f Fate, tx *Transaction) Acts {
 	}
 }
 
-// onStageResult takes the answer to the staging entry.
 func (d *Drive) onStageResult(f Fate, tx *Transaction, err error) Acts {
 	switch {
 	case f == Unclear:
 		return d.stop()
-	case f == Unwritten: // what prepared meanwhile is the orphan scan's to find
+	case f == Unwritten: // the orphan scan will find any branches that prepared
 		d.stopped = true
 		return Acts{Refused: true, End: Release}
 	case f == Refused:
@@ -201,9 +196,10 @@ func (d *Drive) onStageResult(f Fate, tx *Transaction, err error) Acts {
 	}
 }
 
-// abortUnstaged ends a transaction that the state machine would not stage. Where prepares
-// have left, their abort is logged and delivered (rule R4). why is nil where the
-// transaction turned out to be aborted already.
+// abortUnstaged ends a transaction that could not be staged. If prepares may have been sent, it proposes an
+// abort that lists the branches, so that they are rolled back (R4). If the txid belongs to other content, the
+// abort is not this drive's to propose, and the orphan scan ends the branches. why is the rejection, if there
+// was one.
 func (d *Drive) abortUnstaged(why error) Acts {
 	if !d.eager || errors.Is(why, ErrContentMismatch) {
 		d.stopped = true
@@ -216,8 +212,8 @@ func (d *Drive) abortUnstaged(why error) Acts {
 	})}
 }
 
-// withoutPayloads copies branches as an abort needs them. With their payloads,
-// which may be what staging was refused for, the abort could be refused too.
+// withoutPayloads copies branches for an abort. The payloads may be why the Stage was rejected, and could get
+// the abort rejected too.
 func withoutPayloads(branches []Branch) []Branch {
 	bare := append([]Branch(nil), branches...)
 	for i := range bare {
@@ -226,41 +222,37 @@ func withoutPayloads(branches []Branch) []Branch {
 	return bare
 }
 
-// onCommandResult takes the answer to a vote, a decision or receipts. What became of a decision
-// is read from the state, which may hold another one that was first (rule R1). Even
-// a definite refusal leaves the outcome to the next leader: to this one it is
-// unknown.
+// onCommandResult handles the result of a RecordVote, Decide or Acknowledge. The outcome is read from tx,
+// because another decision may have reached the log first (R1). If the command failed, even definitely, the
+// drive stops and does not propose it again.
 func (d *Drive) onCommandResult(c Command, f Fate, tx *Transaction, err error) Acts {
 	decision, decides := c.(Decide)
 	switch {
 	case decision.Decision == Commit && d.tx == nil && (f == Applied || f == Refused):
-		// A commit that followed its staging into the log. The staging was refused, or
-		// met a tombstone: the commit was nothing then, and an abort is on its way.
+		// This commit was pipelined behind a Stage that was rejected or found a tombstone. It had no effect,
+		// and the drive has already handled the Stage's result.
 		return Acts{}
 	case f == Applied:
 		if decides {
 			d.proposing = false
 		}
 		return d.advance(tx)
-	case f == Refused && !decides && errors.Is(err, ErrUnknown): // finished and forgotten meanwhile
+	case f == Refused && !decides && errors.Is(err, ErrUnknown): // the transaction has finished and expired
 		return Acts{End: Release}
 	default:
 		return d.stop()
 	}
 }
 
-// stop ends a drive that cannot know what is so (rule R5).
+// stop abandons the drive because its view of the transaction may no longer match the log (R5).
 func (d *Drive) stop() Acts {
 	d.stopped = true
 	return Acts{End: AwaitBarrier}
 }
 
-// AfterBarrier goes on with a transaction whose drive stopped, from what the barrier has
-// shown: tx, nil where the log does not know it. There is no drive where nothing is left
-// to be done.
-//
-// Where staging certainly failed after prepares had left, it is the drive that
-// aborts them (rule R4).
+// AfterBarrier returns the replacement for a stopped drive, or nil if no work remains. tx is the applied state
+// after the barrier, or nil if the log does not have the transaction. If staging turns out to have failed after
+// prepares were sent, the new drive aborts those branches (R4).
 func (d *Drive) AfterBarrier(tx *Transaction, now Time) (*Drive, Acts) {
 	unstaged := tx == nil && d.tx == nil || tx != nil && tx.Tombstone() && tx.Decision() == Abort && len(tx.Branches) == 0
 	switch {
@@ -275,12 +267,11 @@ func (d *Drive) AfterBarrier(tx *Transaction, now Time) (*Drive, Acts) {
 	}
 }
 
-// advance takes over a newly applied state and asks for what is still owed to it.
-// It is the one path of live work and recovery (rule R13): what was asked for
-// before is not asked for twice.
+// advance records a newly applied state and requests its pending work, except for calls that were already
+// requested. Normal operation and recovery both go through it (R13).
 func (d *Drive) advance(tx *Transaction) Acts {
 	if d.tx != nil && precedes(tx, d.tx) {
-		return Acts{} // a barrier has shown this drive a later state already
+		return Acts{} // the drive has already seen a later state, after a barrier
 	}
 	d.setState(tx)
 	a := Acts{Propose: d.consider()}
@@ -293,7 +284,7 @@ func (d *Drive) advance(tx *Transaction) Acts {
 	return a
 }
 
-// setState notes a newly applied state.
+// setState records a newly applied state, and opens the ballot if that state seals the transaction.
 func (d *Drive) setState(tx *Transaction) {
 	sealed := d.tx != nil && d.tx.State == Active && tx.State == Preparing
 	d.setBranches(tx.Branches)
@@ -314,8 +305,8 @@ func (d *Drive) setState(tx *Transaction) {
 	}
 }
 
-// request appends work for a branch, unless it was asked for already, or is a prepare
-// that could not change the decision any more or must wait for its turn.
+// request appends w to calls unless it was already requested. It also skips a prepare if a decision has been
+// proposed, or if the prepare must wait for another branch's vote.
 func (d *Drive) request(calls []Work, w Work) []Work {
 	if w.Branch == 0 || d.requested[w.Branch-1] == w.Kind || w.Kind == PrepareBranch && (d.proposing || d.mustWait(w.Branch)) {
 		return calls
@@ -324,8 +315,8 @@ func (d *Drive) request(calls []Work, w Work) []Work {
 	return append(calls, w)
 }
 
-// consider returns the decision as soon as the ballot has one. After the decision
-// none is needed.
+// consider returns the decision to propose. It returns nil if the ballot has no verdict yet, or if a decision
+// was already proposed or applied.
 func (d *Drive) consider() Command {
 	if d.stopped || d.proposing || d.Decided() {
 		return nil
@@ -346,16 +337,17 @@ func (d *Drive) decide(c Decide) Command {
 	return c
 }
 
-// SetRejectionReasons notes why the application votes no, before its votes are proposed. A client that says
-// it again may come late: what branches have answered since stays.
+// SetRejectionReasons stores the application's reasons for its no votes, which the Prepare command does not
+// replicate. Call it before proposing that command. It does nothing once the transaction is sealed, so a late
+// retry cannot overwrite the results that branches have returned since.
 func (d *Drive) SetRejectionReasons(votes []BranchVote) {
 	if d.active() {
 		d.voteDetails = slices.Clone(votes)
 	}
 }
 
-// OnVote takes a branch's answer to prepare, from 1; result comes with a yes, and why is
-// kept for VoteAbort, which an ambiguous answer counts as.
+// OnVote handles a branch's response to prepare. Branches are numbered from 1. result accompanies a yes vote,
+// and why accompanies VoteAbort. The caller must pass an ambiguous response as VoteAbort.
 func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 	if d.stopped || d.Decided() {
 		return Acts{}
@@ -373,7 +365,8 @@ func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 // Voted is the former name of [Drive.OnVote].
 func (d *Drive) Voted(n int, v Vote, res []byte, why Reason) Acts { return d.OnVote(n, v, res, why) }
 
-// addResult keeps a branch's result for the decision. One past the bounds is a reason to abort.
+// addResult keeps a branch's result for the commit. A result that exceeds the size limits aborts the
+// transaction.
 func (d *Drive) addResult(branch int, result []byte) {
 	if err := d.CheckResult(len(result)); err != nil {
 		d.ballot.RequestAbort(Reason{Code: ReasonVote, Branch: branch, Detail: err.Error()})
@@ -400,7 +393,8 @@ func (d *Drive) CheckResult(size int) error {
 	return nil
 }
 
-// leaderResults are those that no entry has yet: of the branches that the leader has prepared.
+// leaderResults returns the results that the commit must replicate: those of the branches that the leader
+// prepared, unless a RecordVote has logged them.
 func (d *Drive) leaderResults() (results []BranchResult) {
 	for _, v := range d.voteDetails {
 		if v.Result != nil && v.Branch <= len(d.branches) && !d.branches[v.Branch-1].External {
@@ -410,8 +404,8 @@ func (d *Drive) leaderResults() (results []BranchResult) {
 	return results
 }
 
-// RequestAbort asks for an abort: time is up, or the client wants it. It comes too late
-// where a decision is on its way.
+// RequestAbort asks for an abort, for example after a timeout or at the client's request. It has no effect once
+// a decision has been proposed.
 func (d *Drive) RequestAbort(why Reason) Acts {
 	if d.stopped {
 		return Acts{}
@@ -420,8 +414,8 @@ func (d *Drive) RequestAbort(why Reason) Acts {
 	return Acts{Propose: d.consider()}
 }
 
-// OnReceipt takes a branch's answer to phase two, and tells whether it is news. The
-// caller logs [Drive.Receipts] when it sees fit.
+// OnReceipt records a branch's response in phase two, and reports whether it was the first. The caller chooses
+// when to propose [Drive.Receipts].
 func (d *Drive) OnReceipt(branch int, r Receipt) bool {
 	if d.stopped || d.receipts[branch-1] != ReceiptNone {
 		return false
@@ -430,8 +424,7 @@ func (d *Drive) OnReceipt(branch int, r Receipt) bool {
 	return true
 }
 
-// Receipts is the command that records what was heard and is not replicated. Call
-// it for a decided transaction only.
+// Receipts returns the command that logs the receipts not yet replicated. The transaction must be decided.
 func (d *Drive) Receipts() Acknowledge {
 	c := Acknowledge{ID: d.id}
 	for i, b := range d.tx.Branches {
@@ -442,9 +435,8 @@ func (d *Drive) Receipts() Acknowledge {
 	return c
 }
 
-// Wants reports whether work that has waited is still to be done: a prepare only
-// while the transaction is undecided, phase two unless an operator has resolved the
-// branch, and nothing once the drive has stopped.
+// Wants reports whether a queued call is still needed. A prepare is needed until the decision, and a commit or
+// abort unless an operator has resolved the branch. A stopped drive needs no calls.
 func (d *Drive) Wants(w Work) bool {
 	switch {
 	case d.stopped:
@@ -456,31 +448,31 @@ func (d *Drive) Wants(w Work) bool {
 	}
 }
 
-// OwnsBranch reports whether a participant's prepared branch is this drive's matter. A
-// transaction that is being staged may have sent any prepare.
+// OwnsBranch reports whether a branch that a participant holds prepared belongs to this drive, and so is not an
+// orphan. Until the transaction is staged, the drive claims every branch of its txid.
 func (d *Drive) OwnsBranch(participant string, branch int) bool {
 	return d.tx == nil || branch <= len(d.branches) && d.branches[branch-1].Participant == participant
 }
 
-// MatchesContent reports whether a submission with this content may join the drive (rule
-// R11). A tombstone has no content: it answers every submission with its abort.
+// MatchesContent reports whether a submission with this fingerprint is a retry that may join the drive (R11). A
+// tombstone matches every submission, which then receives the tombstone's decision.
 func (d *Drive) MatchesContent(fingerprint Fingerprint) bool {
 	return d.Tombstone() || d.fingerprint == fingerprint
 }
 
-// Owner is who began the transaction.
+// Owner returns the caller that began the transaction.
 func (d *Drive) Owner() Owner { return d.owner }
 
-// Tombstone reports that nobody here knows what the transaction was to be.
+// Tombstone reports whether the transaction's content is unknown.
 func (d *Drive) Tombstone() bool { return d.fingerprint == Fingerprint{} }
 
-// Stopped reports that the drive goes no further.
+// Stopped reports whether the drive has been abandoned and ignores all events.
 func (d *Drive) Stopped() bool { return d.stopped }
 
-// Branches are those proposed, or those last applied.
+// Branches returns the branches of the last applied state, or the proposed ones before staging.
 func (d *Drive) Branches() []Branch { return d.branches }
 
-// Transaction is the state last applied; nil until staged.
+// Transaction returns the last applied state, or nil before staging.
 func (d *Drive) Transaction() *Transaction { return d.tx }
 
 // Run describes the drive to [Cluster.ResolveKey]. It is the applied state or, before staging,
@@ -492,11 +484,11 @@ func (d *Drive) Run() *Transaction {
 	return &Transaction{ID: d.id, State: Preparing, Owner: d.owner, Fingerprint: d.fingerprint}
 }
 
-// Decided reports whether the decision is applied, which is when it may be told
-// (rule R2).
+// Decided reports whether the decision has been applied. Only then may it be sent to participants or clients
+// (R2).
 func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
 
-// HasAllReceipts reports whether every branch has answered to phase two.
+// HasAllReceipts reports whether every branch has responded in phase two.
 func (d *Drive) HasAllReceipts() bool {
 	for _, r := range d.receipts {
 		if r == ReceiptNone {
@@ -506,8 +498,7 @@ func (d *Drive) HasAllReceipts() bool {
 	return true
 }
 
-// Delivered reports whether a client that waits for delivery may be told of it:
-// no branch owes an answer.
+// Delivered reports whether the transaction is decided and no branch owes a receipt (see [Drive.Owes]).
 func (d *Drive) Delivered() bool {
 	if !d.Decided() || !d.HasAllReceipts() {
 		return false
@@ -520,17 +511,17 @@ func (d *Drive) Delivered() bool {
 	return true
 }
 
-// Owes reports whether a branch of a decided transaction has not answered, as far as a
-// client may be told. Damage counts once it is replicated: whoever is told that a branch
-// has answered must be told of that too, and reads it from the applied state.
+// Owes reports whether a branch of a decided transaction must still be reported to clients as pending. A
+// receipt that reports damage counts only once it is replicated. Clients read damage from the applied state, so
+// they would otherwise see the delivery as complete and undamaged.
 func (d *Drive) Owes(branch int) bool {
 	r := d.receipts[branch-1]
 	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
 }
 
-// precedes reports whether a is an earlier state of b's transaction. Branches are
-// only ever added, states only move on, and receipts only accumulate; a tombstone
-// that adopts branches goes from Aborted to Aborting, and gains them.
+// precedes reports whether a is an earlier state of the same transaction than b. Branches, votes and receipts
+// only accumulate, and State only moves forward. The exception is a tombstone that adopts branches and goes
+// from Aborted back to Aborting, which is why the number of branches is compared first.
 func precedes(a, b *Transaction) bool {
 	switch {
 	case len(a.Branches) != len(b.Branches):

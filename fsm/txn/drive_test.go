@@ -1,8 +1,7 @@
 package txn_test
 
-// A drive's rarer turns, one by one; the common ones are walked by the simulator a
-// million times (failovers_test.go). Held are R2, R4, R5, R6 and R13, at the place
-// where a leader decides what to do next.
+// These tests cover a drive's rare paths one at a time. The simulator in failovers_test.go covers the common
+// ones.
 
 import (
 	"errors"
@@ -15,7 +14,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// machine is the state machine of one transaction, beside the drive under test.
+// machine is the replicated state of the one transaction that the drive under test works on.
 type machine struct {
 	t     *testing.T
 	at    txn.At
@@ -45,7 +44,7 @@ func stageCommand() txn.Stage {
 	return txn.Stage{ID: newID(beginning, 1), Branches: twoBranches(), Timeout: time.Minute}
 }
 
-// wantActs checks what an event made due: the proposal by its kind, calls, the end.
+// wantActs checks the type of the proposal, the calls and the End.
 func (k *machine) wantActs(got txn.Acts, propose string, end txn.End, calls ...txn.Work) {
 	k.t.Helper()
 	kind := ""
@@ -56,7 +55,7 @@ func (k *machine) wantActs(got txn.Acts, propose string, end txn.End, calls ...t
 		}
 	}
 	if kind != propose || got.End != end || !slices.Equal(got.Calls, calls) {
-		k.t.Fatalf("due is %q %v end %d, want %q %v end %d", kind, got.Calls, got.End, propose, calls, end)
+		k.t.Fatalf("got %q %v end %d, want %q %v end %d", kind, got.Calls, got.End, propose, calls, end)
 	}
 }
 
@@ -78,9 +77,8 @@ const (
 	noProposal     = ""
 )
 
-// R4: prepares leave before staging is applied where the caller says so, and only
-// then. A commit then follows its staging into the log, and goes there once; an abort
-// waits until staging is applied.
+// Prepares are sent before the Stage is applied only if the caller allows it. A commit is then proposed once,
+// without waiting for the Stage, but an abort waits until the Stage is applied (R4).
 func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
 	for _, eager := range []bool{true, false} {
 		k := newMachine(t)
@@ -105,8 +103,7 @@ func TestPreparesAreSentBeforeOrAfterStaging(t *testing.T) {
 	}
 }
 
-// A client that repeats its votes takes nothing from what branches have answered since: without
-// that nobody could end them.
+// A client that repeats its votes must not erase the results that branches have returned since.
 func TestRepeatedVotesKeepResults(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Open(stageCommand(), false)
@@ -119,15 +116,15 @@ func TestRepeatedVotesKeepResults(t *testing.T) {
 	}
 }
 
-// R4: what was prepared for a transaction that the state machine refuses is aborted
-// by a logged decision that names the branches, without the payloads that may be why.
+// If the Stage is rejected after prepares were sent, the drive logs an abort that lists the branches (R4). It
+// omits the payloads, which may have caused the rejection.
 func TestRejectedStagingAbortsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Open(stageCommand(), true)
 	acts := d.OnOwnProposal(stageCommand(), txn.Refused, nil, txn.ErrFuture)
 	k.wantActs(acts, proposesAbort, txn.Continue)
 	if !acts.Refused {
-		t.Error("the client is not told")
+		t.Error("the rejection is not returned to the client")
 	}
 	c := acts.Propose.(txn.Decide)
 	if len(c.Branches) != 2 || c.Branches[0].Payload != nil || c.Branches[0].Digest != twoBranches()[0].Digest {
@@ -136,8 +133,8 @@ func TestRejectedStagingAbortsPreparedBranches(t *testing.T) {
 	k.wantActs(d.OnOwnProposal(c, txn.Applied, k.apply(c), nil), noProposal, txn.Continue, aborts...)
 }
 
-// R1, R4: a commit that followed its staging into the log is nothing where the state
-// machine did not stage, or found a tombstone: the drive goes by the abort alone.
+// A commit that was pipelined behind its Stage has no effect if the Stage was rejected or found a tombstone.
+// The drive delivers the abort (R1, R4).
 func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 	for _, tombstone := range []bool{false, true} {
 		k := newMachine(t)
@@ -162,8 +159,6 @@ func TestPipelinedCommitIsIgnoredAfterRejectedStaging(t *testing.T) {
 	}
 }
 
-// R5: where it is not known what became of the commit behind a staging, the drive
-// stops.
 func TestFailedPipelinedCommitStopsTheDrive(t *testing.T) {
 	for _, fate := range []txn.Fate{txn.Unclear, txn.Unwritten} {
 		k := newMachine(t)
@@ -174,8 +169,8 @@ func TestFailedPipelinedCommitStopsTheDrive(t *testing.T) {
 	}
 }
 
-// Nothing is to be aborted where no prepare has left, and not by the one whose txid
-// belongs to another's content.
+// No abort is proposed if no prepare was sent, if the txid belongs to other content, or if the Stage was never
+// written.
 func TestFailedStagingEndsWithoutAnAbort(t *testing.T) {
 	for _, tt := range []struct {
 		eager bool
@@ -184,20 +179,19 @@ func TestFailedStagingEndsWithoutAnAbort(t *testing.T) {
 	}{
 		{false, txn.Refused, txn.ErrFuture},
 		{true, txn.Refused, fmt.Errorf("entry: %w", txn.ErrContentMismatch)},
-		{true, txn.Unwritten, nil}, // the next leader's orphan scan ends what is prepared
+		{true, txn.Unwritten, nil}, // the orphan scan ends the prepared branches
 	} {
 		k := newMachine(t)
 		d, _ := txn.Open(stageCommand(), tt.eager)
 		acts := d.OnOwnProposal(stageCommand(), tt.fate, nil, tt.why)
 		k.wantActs(acts, noProposal, txn.Release)
 		if !acts.Refused || !d.Stopped() {
-			t.Errorf("%v: told %t, stopped %t", tt.why, acts.Refused, d.Stopped())
+			t.Errorf("%v: refused %t, stopped %t", tt.why, acts.Refused, d.Stopped())
 		}
 	}
 }
 
-// R4, R6: a tombstone that was there first takes over the branches to which prepares
-// have left.
+// If a tombstone was logged before the Stage, it adopts the branches whose prepares were sent (R4, R6).
 func TestTombstoneAdoptsPreparedBranches(t *testing.T) {
 	k := newMachine(t)
 	k.apply(txn.Presume{ID: stageCommand().ID})
@@ -205,13 +199,13 @@ func TestTombstoneAdoptsPreparedBranches(t *testing.T) {
 	acts := d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
 	k.wantActs(acts, proposesAbort, txn.Continue)
 	if acts.Refused {
-		t.Error("an abort that stands is an answer, and no refusal")
+		t.Error("an existing abort was reported as a rejection")
 	}
 	k.wantActs(d.OnOwnProposal(acts.Propose, txn.Applied, k.apply(acts.Propose), nil), noProposal, txn.Continue, aborts...)
 }
 
-// R5: a drive that cannot know stops, whatever it was told of and whatever it hears
-// afterwards; what the barrier shows decides who goes on.
+// After a proposal with an unknown outcome, a drive ignores all events. The state after the barrier determines
+// whether a new drive continues (R5).
 func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	open := func() (*machine, *txn.Drive) {
 		d, _ := txn.Open(stageCommand(), true)
@@ -220,7 +214,7 @@ func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	k, d := open()
 	k.wantActs(d.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil), noProposal, txn.AwaitBarrier)
 	if d.OnReceipt(1, txn.Done) || d.Wants(prepares[0]) || d.Wants(commits[0]) {
-		t.Error("a stopped drive goes on")
+		t.Error("a stopped drive still accepts a receipt or wants a call")
 	}
 	for _, acts := range []txn.Acts{
 		d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil), d.OnOtherCommand(txn.Applied, k.state),
@@ -231,7 +225,7 @@ func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	next, acts := d.AfterBarrier(k.state, beginning) // it was staged after all
 	k.wantActs(acts, noProposal, txn.Continue, prepares...)
 	if next.Decided() {
-		t.Error("decided by nobody")
+		t.Error("the new drive is decided without a Decide")
 	}
 
 	k, d = open()
@@ -242,22 +236,22 @@ func TestUnknownProposalOutcomeStopsTheDrive(t *testing.T) {
 	late, _ := txn.Open(stageCommand(), false)
 	late.OnOwnProposal(stageCommand(), txn.Unclear, nil, nil)
 	if next, acts := late.AfterBarrier(nil, beginning); next != nil || acts.Propose != nil {
-		t.Errorf("nothing was prepared, and %+v is due", acts)
+		t.Errorf("got %+v, although nothing was prepared", acts)
 	}
 
 	k, d = open()
 	d.OnOwnProposal(stageCommand(), txn.Applied, k.apply(stageCommand()), nil)
-	k.wantActs(d.OnOtherCommand(txn.Unclear, nil), noProposal, txn.AwaitBarrier) // somebody else's command
+	k.wantActs(d.OnOtherCommand(txn.Unclear, nil), noProposal, txn.AwaitBarrier)
 	k.wantNoActs(d.OnVote(1, txn.VoteAbort, nil, txn.Reason{Code: txn.ReasonVote}))
 	k.wantNoActs(d.RequestAbort(txn.TimeIsUp))
 	k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit, ReadOnly: []int{1, 2}})
 	if next, _ := d.AfterBarrier(k.state, beginning); next != nil {
-		t.Errorf("%s is driven on", k.state.State)
+		t.Errorf("a transaction that is %s got a new drive", k.state.State)
 	}
 }
 
-// A definite refusal of a decision leaves it to the next leader: this one knows
-// nothing more (R5). Receipts of what was forgotten meanwhile need nobody.
+// A decision that was not written stops the drive and is not proposed again (R5). If receipts are rejected
+// because the transaction has expired, the drive just ends.
 func TestFailedProposalIsNotRepeated(t *testing.T) {
 	k := newMachine(t)
 	d, _ := txn.Resume(k.apply(stageCommand()), beginning)
@@ -274,7 +268,7 @@ func TestFailedProposalIsNotRepeated(t *testing.T) {
 	k.wantActs(d.OnOwnProposal(receipts, txn.Refused, nil, fmt.Errorf("entry: %w", txn.ErrUnknown)), noProposal, txn.Release)
 }
 
-// A barrier may show a state before the answer to an earlier entry arrives.
+// A barrier may reveal a state before the result of an earlier entry arrives.
 func TestOlderStatesAreDropped(t *testing.T) {
 	k := newMachine(t)
 	preparing := k.apply(stageCommand())
@@ -300,7 +294,7 @@ func TestOlderStatesAreDropped(t *testing.T) {
 	}
 }
 
-// R13: what is left of its time is all that a transaction has under the next leader.
+// A failover does not extend a transaction's deadline (R13).
 func TestResumeAfterTheDeadline(t *testing.T) {
 	k := newMachine(t)
 	tx := k.apply(stageCommand())
@@ -310,17 +304,16 @@ func TestResumeAfterTheDeadline(t *testing.T) {
 	k.wantActs(acts, proposesAbort, txn.Continue)
 }
 
-// R9: whoever waits for delivery hears of it together with the damage, which is read
-// from the applied state.
+// Clients read damage from the applied state, so delivery is reported only once the damage is replicated (R9).
 func TestDeliveredWaitsUntilDamageIsReplicated(t *testing.T) {
 	k := newMachine(t)
 	k.apply(stageCommand())
 	d, _ := txn.Resume(k.apply(txn.Decide{ID: stageCommand().ID, Decision: txn.Commit}), beginning)
 	if d.OnReceipt(1, txn.Done); d.Delivered() {
-		t.Error("delivered to a half")
+		t.Error("delivered after one of two receipts")
 	}
 	if !d.OnReceipt(2, txn.HeuristicAbort) || d.OnReceipt(2, txn.Done) {
-		t.Error("the first answer stands")
+		t.Error("only a branch's first receipt should count")
 	}
 	if d.Delivered() {
 		t.Error("delivered before the damage is replicated")
@@ -331,7 +324,6 @@ func TestDeliveredWaitsUntilDamageIsReplicated(t *testing.T) {
 	}
 }
 
-// R6: what a prepared branch that nobody drives is told.
 func TestOrphanFollowsTheLoggedDecision(t *testing.T) {
 	id := stageCommand().ID
 	k := newMachine(t)
@@ -339,13 +331,13 @@ func TestOrphanFollowsTheLoggedDecision(t *testing.T) {
 	committing := k.apply(txn.Decide{ID: id, Decision: txn.Commit})
 	committed := k.apply(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}, {Branch: 2, Receipt: txn.Done}}})
 	tombstone := newMachine(t).apply(txn.Presume{ID: id})
-	// Its first branch only read, and is owed nothing: what is prepared under its name
-	// was left by a submission of other content.
+	// The first branch was read-only, so a branch that is prepared under its number comes from a submission
+	// with other content.
 	reader := newMachine(t)
 	reader.apply(stageCommand())
 	reading := reader.apply(txn.Decide{ID: id, Decision: txn.Commit, ReadOnly: []int{1}})
 	read := reader.apply(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 2, Receipt: txn.Done}}})
-	// An operator has said that its first branch committed, against the decision.
+	// An operator has resolved the first branch as committed, against the decision.
 	operator := newMachine(t)
 	operator.apply(stageCommand())
 	operator.apply(txn.Decide{ID: id, Decision: txn.Abort, Reason: txn.TimeIsUp})
@@ -380,40 +372,40 @@ func TestOrphanFollowsTheLoggedDecision(t *testing.T) {
 	}
 }
 
-// R6: while a transaction is being staged any prepared branch of its txid may be its
-// own, and is no orphan; later only those that it has are not.
+// Before staging, no prepared branch of the txid is an orphan. Afterwards, the drive owns only its own
+// branches.
 func TestDriveOwnsEveryBranchUntilStaged(t *testing.T) {
 	d, _ := txn.Open(stageCommand(), true)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) {
-		t.Error("what is being staged is given up")
+		t.Error("the drive does not own its branches before staging")
 	}
 	d, _ = txn.Resume(newMachine(t).apply(stageCommand()), beginning)
 	if !d.OwnsBranch("bank", 1) || !d.OwnsBranch("shop", 2) || d.OwnsBranch("bank", 2) || d.OwnsBranch("bank", 3) {
-		t.Error("branches are mistaken")
+		t.Error("the drive owns the wrong branches")
 	}
 }
 
-// R11: the same content joins, other content does not; a tombstone answers all.
+// Only the same content joins a drive, except that a tombstone matches any content (R11).
 func TestOnlyTheSameContentJoinsADrive(t *testing.T) {
 	d, _ := txn.Open(stageCommand(), false)
 	fingerprint := txn.ContentFingerprint(false, twoBranches())
 	other := txn.ContentFingerprint(false, twoBranches()[:1])
 	if !d.MatchesContent(fingerprint) || d.MatchesContent(other) {
-		t.Error("content is mistaken")
+		t.Error("the drive matches the wrong content")
 	}
 	d, _ = txn.Resume(newMachine(t).apply(txn.Presume{ID: stageCommand().ID}), beginning)
 	if !d.MatchesContent(fingerprint) || !d.MatchesContent(other) {
-		t.Error("a tombstone refuses")
+		t.Error("a tombstone does not match all content")
 	}
 	if d.OwnsBranch("bank", 1) {
-		t.Error("a tombstone without branches drives one")
+		t.Error("a tombstone without branches owns one")
 	}
 	if !reflect.DeepEqual(d.Transaction().Branches, d.Branches()) {
-		t.Error("two kinds of branches")
+		t.Error("the drive's branches differ from the applied state's")
 	}
 }
 
-// Deferred branches count as votes of yes, but only once the client has asked for the commit.
+// Deferred branches count as yes votes, but only once the client has requested the commit.
 func TestResumeDoesNotCommitAnUnsealedTransaction(t *testing.T) {
 	k := newMachine(t)
 	s := txn.Stage{ID: newID(beginning, 1), Interactive: true, Timeout: time.Minute}

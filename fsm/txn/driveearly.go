@@ -8,8 +8,8 @@ import "slices"
 
 func (d *Drive) active() bool { return d.tx != nil && d.tx.State == Active }
 
-// PrepareEarly asks for the prepare of a branch of an Active transaction, unless it was asked for
-// already. Its vote appears in the applied state, or the transaction is decided.
+// PrepareEarly requests the prepare of a branch of an Active transaction, unless it was already requested.
+// Later, either the vote appears in the applied state or the transaction is decided.
 func (d *Drive) PrepareEarly(branch int) Acts {
 	if d.stopped || d.proposing || !d.active() {
 		return Acts{}
@@ -39,7 +39,7 @@ func (d *Drive) unrecordedVotes() []RecordVote {
 	return slices.DeleteFunc(slices.Clone(d.earlyVotes), func(c RecordVote) bool { return d.branches[c.Branch-1].Vote != VoteNone })
 }
 
-// castEarlyVotes puts into a new ballot the early votes that the seal overtook in the log.
+// castEarlyVotes adds to a new ballot the early votes that were not logged before the transaction was sealed.
 func (d *Drive) castEarlyVotes() {
 	overtaken := d.unrecordedVotes()
 	d.earlyVotes = nil

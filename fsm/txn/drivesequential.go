@@ -1,7 +1,7 @@
 package txn
 
-// This file has the part of a Drive that follows a Contention: it holds back the prepares of
-// participants that are in order until those before them have voted.
+// This file has the part of a Drive that implements sequential prepares. For the participants that its
+// Contention selects, it holds back each prepare until the participants that sort before it have voted.
 
 // mustWait reports whether a branch's prepare must wait for the vote of another branch.
 func (d *Drive) mustWait(branch int) bool {
@@ -18,7 +18,7 @@ func (d *Drive) mustWait(branch int) bool {
 	return false
 }
 
-// nextPrepares asks for the prepares that were held back and need not wait any longer.
+// nextPrepares requests the held-back prepares that no longer have to wait.
 func (d *Drive) nextPrepares() (calls []Work) {
 	if !d.sequential || !d.collectingVotes() {
 		return nil
@@ -31,12 +31,12 @@ func (d *Drive) nextPrepares() (calls []Work) {
 	return calls
 }
 
-// HeldBack reports whether a branch's prepare is waiting for the vote of another branch now.
+// HeldBack reports whether a branch's prepare is currently waiting for another branch's vote.
 func (d *Drive) HeldBack(branch int) bool {
 	return d.sequential && d.collectingVotes() && d.requested[branch-1] == 0 && !d.ballot.hasVoted(branch)
 }
 
-// PreparedSequentially reports whether the drive has held back a prepare until another branch had voted.
+// PreparedSequentially reports whether the drive has ever held back a prepare.
 func (d *Drive) PreparedSequentially() bool { return d.sequential }
 
 // collectingVotes reports whether the drive is collecting votes, and may still commit.

@@ -1,29 +1,22 @@
 package txn_test
 
-// A million failovers (level 2 of the ladder in the design). What is proven, of the
-// very Step, Pending, Drive and Orphan that the server runs, and of the records that
-// its participants keep: whatever the moment at which leaders fall, whatever becomes
-// of the entries that were on their way, and whatever the network does to messages,
+// This is the failover simulator (level 2 in docs/internals/verification.md). It runs the server's own Step,
+// Pending, Drive and Orphan, and the participants' own record keeping. Leaders fail at any moment, entries in
+// flight may or may not commit, and messages are lost, duplicated and delayed. It checks that:
 //
-//   - a decision is made once and stands (R1); nothing is told to a participant or
-//     client that is not applied (R2), and what was told is what stands in the end
-//     (R5);
-//   - a leader that was deposed and goes on changes nothing (R3);
-//   - no prepare leaves before staging to a participant that cannot list (R4);
-//   - nothing that nobody tampered with ends in damage (R8, R9), every transaction is
-//     delivered to every branch (R10), takes effect once at most (R11), and nothing
-//     stays prepared (R6, R13);
-//   - of all runs for one key at most one commits, and its results are those of the
-//     branches that took effect (R11);
-//   - only a transaction that waited for a lock is aborted for a deadlock.
+//   - A decision never changes (R1). Participants and clients receive only applied decisions (R2, R5).
+//   - A deposed leader that keeps running changes nothing (R3).
+//   - No prepare is sent before staging to a participant that cannot list its prepared branches (R4).
+//   - There is no damage without manual interference (R8, R9). Every decision reaches every branch (R10), no
+//     branch takes effect twice (R11), and none stays prepared (R6, R13).
+//   - At most one run of a key commits, and its results come from the branches that took effect (R11).
+//   - Only a transaction that waited for a lock is aborted for a deadlock.
 //
-// Each world plays some failovers from one seed on one goroutine, so that a seed that
-// fails plays again exactly:
+// Each world runs from one seed on one goroutine, so a failure can be replayed exactly, with a trace:
 //
 //	go test ./fsm/txn -run TestFailovers -failovers.seed=N -v
 //
-// tells its story, which reads like the transcripts under testdata. Raft itself is
-// assumed here; levels 3 and 4 run the real one.
+// Raft is assumed to be correct here. Levels 3 and 4 run the real library.
 
 import (
 	"bytes"
@@ -42,12 +35,11 @@ import (
 )
 
 var (
-	failovers = flag.Int("failovers", defaultFailovers(), "how many failovers TestFailovers plays")
-	seedFlag  = flag.Uint64("failovers.seed", 0, "play this world alone, and tell its story with -v")
+	failovers = flag.Int("failovers", defaultFailovers(), "how many failovers TestFailovers simulates")
+	seedFlag  = flag.Uint64("failovers.seed", 0, "run only the world with this seed, and print its trace with -v")
 )
 
-// defaultFailovers are fewer under the race detector: a world is one goroutine, and two of
-// them share nothing.
+// defaultFailovers is lower under the race detector, which has little to find: worlds share no state.
 func defaultFailovers() int {
 	if raceDetector {
 		return 1_000
@@ -55,7 +47,7 @@ func defaultFailovers() int {
 	return 10_000
 }
 
-// quick reports whether to play only a small, fixed set of worlds.
+// quick reports whether to run only a small, fixed set of worlds.
 func quick() bool { return testing.Short() && os.Getenv("DECREE_TEST_FULL") != "1" }
 
 // firstSeed is fixed in a quick run, and random otherwise.
@@ -66,11 +58,10 @@ func firstSeed() uint64 {
 	return rand.Uint64()
 }
 
-// failoversPerWorld keeps a story short enough to be read, and a world long enough
-// for what one failover leaves behind to meet the next ones.
+// failoversPerWorld keeps a trace readable, but lets the effects of one failover overlap with later ones.
 const failoversPerWorld = 50
 
-// simulate plays one world. What it was stopped by is empty where all is well.
+// simulate runs one world. failure is empty if no invariant was violated.
 func simulate(seed uint64, trace io.Writer) (s stats, failure string) {
 	return simulateWith(seed, trace, func(w *world) { w.run(failoversPerWorld) })
 }
@@ -106,7 +97,7 @@ func TestFailovers(t *testing.T) {
 	if quick() {
 		count = min(count, 2000)
 	}
-	t.Logf("worlds %d and on", first)
+	t.Logf("seeds from %d", first)
 	began := time.Now()
 	total := stats{failuresByStep: map[string]int{}}
 	var (
@@ -144,26 +135,25 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	for n := range worlds {
 		s, failure := simulateWith(first+n, trace, func(w *world) { w.runHot(30) })
 		if failure != "" {
-			t.Fatalf("%s\nagain: go test ./fsm/txn -run %s -failovers.seed=%d", failure, t.Name(), first+n)
+			t.Fatalf("%s\nto repeat: go test ./fsm/txn -run %s -failovers.seed=%d", failure, t.Name(), first+n)
 		}
 		total.add(s)
 	}
-	t.Logf("worlds %d and on: of %d transactions %d committed, %d were prepared in order and %d were aborted for a deadlock",
+	t.Logf("seeds from %d: of %d transactions %d committed, %d were prepared sequentially and %d were aborted for a deadlock",
 		first, total.transactions, total.committed, total.sequential, total.deadlocks)
 	if total.deadlocks == 0 || total.sequential == 0 {
-		t.Error("no deadlock was broken, or nothing was prepared in order")
+		t.Error("no deadlock was broken, or nothing was prepared sequentially")
 	}
 }
 
-// A client's abort overtakes the staging of a run under a key, in one of very many worlds.
+// In this rare world, a client's abort reaches the log before the Stage of a run that has a key.
 func TestKeyIsRetriedAfterAnAbortBeforeStaging(t *testing.T) {
 	if _, failure := simulate(8382128359932927921, nil); failure != "" {
 		t.Error(failure)
 	}
 }
 
-// saveTrace plays a world that failed again, leaves its story in a file, and returns how
-// it ends.
+// saveTrace replays a failed world, writes its trace to a file and returns the last lines.
 func saveTrace(seed uint64) string {
 	var trace bytes.Buffer
 	simulate(seed, &trace)
@@ -172,46 +162,45 @@ func saveTrace(seed uint64) string {
 		path = err.Error()
 	}
 	lines := strings.Split(strings.TrimSpace(trace.String()), "\n")
-	return fmt.Sprintf("...\n%s\nthe whole story: %s\nagain: go test ./fsm/txn -run TestFailovers -failovers.seed=%d -v",
+	return fmt.Sprintf("...\n%s\nfull trace: %s\nto repeat: go test ./fsm/txn -run TestFailovers -failovers.seed=%d -v",
 		strings.Join(lines[max(0, len(lines)-40):], "\n"), path, seed)
 }
 
 func (s *stats) report(t *testing.T, took time.Duration) {
 	t.Helper()
 	t.Logf("%d failovers in %s (%.0f a second); %d transactions begun, %d committed and %d aborted; %d answers checked, %d unknown; "+
-		"%d messages came late, %d entries of deposed leaders reached the log, %d of leaders were not taken; %d stagings refused, %d transactions forgotten, "+
+		"%d messages came late, %d entries of deposed leaders reached the log, %d were not written; %d stagings refused, %d transactions forgotten, "+
 		"%d damaged, %d branches left to an operator; %d restores lost %d decisions, operators made %d; "+
-		"%d runs for requests with a key, which were answered for good %d times",
+		"%d runs for requests with a key, which got %d final answers",
 		s.failovers, took.Round(time.Millisecond), float64(s.failovers)/took.Seconds(), s.transactions, s.committed, s.aborted,
 		s.answers, s.unknown, s.late, s.staleEntries, s.unwritten, s.refused, s.forgotten, s.damaged, s.leftPrepared,
 		s.restores, s.lost, s.arbitrations, s.runs, s.finalAnswers)
-	t.Logf("%d transactions were prepared in order and %d were aborted for a deadlock; %d prepares ended in a lock timeout",
+	t.Logf("%d transactions were prepared sequentially and %d were aborted for a deadlock; %d prepares ended in a lock timeout",
 		s.sequential, s.deadlocks, s.lockTimeouts)
 	if s.failovers >= 10_000 && (s.sequential == 0 || s.deadlocks == 0 || s.lockTimeouts == 0) {
-		t.Error("nothing was prepared in order, no deadlock was broken, or no lock wait timed out")
+		t.Error("nothing was prepared sequentially, no deadlock was broken, or no lock wait timed out")
 	}
 	for _, step := range append([]string{"any moment"}, steps...) {
-		t.Logf("%8d leaders fell when %s", s.failuresByStep[step], step)
+		t.Logf("%8d leaders failed at: %s", s.failuresByStep[step], step)
 		if s.failovers >= 1000 && s.failuresByStep[step] == 0 {
-			t.Errorf("none of %d leaders fell when %s", s.failovers, step)
+			t.Errorf("none of %d leaders failed at: %s", s.failovers, step)
 		}
 	}
 	if s.committed == 0 || s.aborted == 0 || s.staleEntries == 0 || s.late == 0 || s.finalAnswers == 0 {
-		t.Error("too little of one kind has happened to prove anything")
+		t.Error("the run had no commits, aborts, stale entries, late messages or final answers for keys")
 	}
 	if s.failovers >= 10_000 && (s.lost == 0 || s.arbitrations == 0) {
 		t.Error("no restore has lost anything, or no operator decided what was lost")
 	}
 }
 
-// The same seed plays the same world, to the letter.
 func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := range uint64(5) {
 		var a, b bytes.Buffer
 		simulate(seed+1, &a)
 		simulate(seed+1, &b)
 		if a.Len() == 0 || !bytes.Equal(a.Bytes(), b.Bytes()) {
-			t.Errorf("world %d tells two stories, of %d and %d bytes", seed+1, a.Len(), b.Len())
+			t.Errorf("world %d produced two different traces, of %d and %d bytes", seed+1, a.Len(), b.Len())
 		}
 	}
 }

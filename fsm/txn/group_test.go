@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestAnotherGroupsTxidIsRejected holds R1 and R6 across clusters that share out the txids:
-// of a txid that is another's, no command makes a transaction.
+// No command creates a transaction for another group's txid, so two clusters never decide the same one (R1,
+// R6).
 func TestAnotherGroupsTxidIsRejected(t *testing.T) {
 	id := newID(beginning, 1)
 	work := []txn.Branch{txn.NewBranch("a", nil)}

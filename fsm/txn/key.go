@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// A client may name what it asks for by a key of its own, and ask again until it is
-// answered: of all transactions that an owner asks for under one key, at most one commits.
-// Each run has a txid that tells the key it is for (KeyedID).
+// A client may give a request an idempotency key and retry until it gets a response. Each attempt is a run with
+// its own txid, which is derived from the key (see KeyedID). Of all the runs of one owner's key, at most one
+// commits.
 
 // MaxKey bounds a key in bytes.
 const MaxKey = 255
 
-// Errors that a Stage with a key can be answered with. Neither changed any state.
+// Errors with which a Stage that has a key can be rejected.
 var (
-	// ErrKeyHeld refuses a run while another one may still commit, or has a definite answer.
+	// ErrKeyHeld rejects a run while an earlier one may still commit, or has a final outcome.
 	ErrKeyHeld    = errors.New("the key is in use by another transaction")
 	ErrKeyReused  = errors.New("the key was already used with different content")
 	ErrInvalidKey = fmt.Errorf("a key must be 1 to %d printable ASCII characters with no leading or trailing space", MaxKey)
 )
 
-// CheckKey refuses what is no key: its characters are those of ASCII from space to tilde, as
-// HTTP takes them in a header.
+// CheckKey returns [ErrInvalidKey] unless the key is printable ASCII that is safe in an HTTP header.
 func CheckKey(key string) error {
 	if key == "" || len(key) > MaxKey || key[0] == ' ' || key[len(key)-1] == ' ' {
 		return ErrInvalidKey
@@ -39,9 +38,9 @@ func CheckKey(key string) error {
 	return nil
 }
 
-// KeyedID makes the txid of a run that begins at a time, to the millisecond. Its last eight
-// bytes come from the key and twelve bits before them from the owner: so a key alone decides
-// which group runs it (package group), and all runs of one key are found side by side.
+// KeyedID returns the txid of a run that begins at the given millisecond. The last eight bytes are a hash of
+// the key, and the twelve bits before them a hash of the owner. The key alone therefore determines which group
+// runs it (see package group), and [LessByKey] sorts a key's runs next to each other.
 func KeyedID(owner Owner, key string, at Time) TxID {
 	var id TxID
 	byOwner, byKey := sha256.Sum256([]byte(owner.String())), sha256.Sum256([]byte(key))
@@ -63,12 +62,12 @@ type KeyHash [8]byte
 // KeyHash returns the hash of the key that a txid was made for. It is random in other txids.
 func (id TxID) KeyHash() KeyHash { return KeyHash(id[8:]) }
 
-// matchesKey reports whether a txid is one of [KeyedID].
+// matchesKey reports whether [KeyedID] could have produced id for this owner and key.
 func matchesKey(id TxID, owner Owner, key string) bool {
 	return KeyedID(owner, key, id.Time()) == id
 }
 
-// LessByKey orders txids by what [KeyedID] makes of the key, then of the owner, then by age.
+// LessByKey sorts txids by key hash, then by owner hash, then by time.
 func LessByKey(a, b TxID) bool {
 	if c := bytes.Compare(a[8:], b[8:]); c != 0 {
 		return c < 0
@@ -79,16 +78,15 @@ func LessByKey(a, b TxID) bool {
 	return bytes.Compare(a[:6], b[:6]) < 0
 }
 
-// CheckRun holds that of all runs under one key at most one commits: next may be staged where
-// last, the youngest run that the log has of its key, was aborted and may be tried again. last
-// is nil where there is none. A run that aborts the key may follow any abort. The errors are
-// [ErrKeyHeld] and [ErrKeyReused].
+// CheckRun ensures that at most one run of a key commits. last is the key's latest logged run, or nil. next may
+// be staged only if last was aborted and may be retried, except that a run that aborts the key may follow any
+// abort. The errors are [ErrKeyHeld] and [ErrKeyReused].
 func CheckRun(last, next *Transaction) error {
 	switch {
 	case next.Key() == "", last == nil:
 		return nil
 	case last.ID.Time() >= next.ID.Time():
-		return ErrKeyHeld // an older run, which comes late
+		return ErrKeyHeld // next is an older run that arrived late
 	case next.AbortsKey() && last.Decision() == Abort:
 		return nil
 	case next.AbortsKey():
@@ -104,13 +102,12 @@ var noContent = ContentFingerprint(false, nil)
 // answers every later request with that key, whatever the request's content.
 func (t *Transaction) AbortsKey() bool { return t.Fingerprint == noContent }
 
-// NextRun says whether a transaction under the key of t, whose last run t is, may begin with
-// this content: nil where t was aborted and may be tried again, else [ErrKeyHeld] or
-// [ErrKeyReused].
+// NextRun checks whether a run with this fingerprint may follow t, the latest run of its key. It returns nil if
+// t was aborted and may be retried, and otherwise [ErrKeyHeld] or [ErrKeyReused].
 func (t *Transaction) NextRun(fingerprint Fingerprint) error {
 	switch {
 	case t.Tombstone() && t.Decision() == Abort:
-		return nil // it ended before the log knew it: nobody has refused its content
+		return nil // aborted before staging, so its content was never rejected
 	case t.AbortsKey():
 		return ErrKeyHeld
 	case !t.hasContent(fingerprint):
@@ -213,14 +210,13 @@ func (c Cluster) MayHaveLostRun(t *Transaction) bool {
 	return c.KeysLost() && (t.freesKey() || t.Reason.Code == ReasonOperator)
 }
 
-// AbortedBeforeStaging reports whether somebody aborted a run before the log knew its key. Its reason reads
-// as a refusal for good, and yet the key is free: that is no answer for the key's client.
+// AbortedBeforeStaging reports whether a client or an operator aborted a run before its key was logged. The
+// reason looks final although the key is still free, so this abort must not be returned as the key's outcome.
 func (t *Transaction) AbortedBeforeStaging() bool {
 	return t.Tombstone() && t.Decision() == Abort && !t.Reason.MayRetry()
 }
 
-// MayRetry reports whether the same content may commit under another txid: nobody has
-// refused it for good.
+// MayRetry reports whether the abort was transient, so that the same content may commit under a new txid.
 func (r Reason) MayRetry() bool {
 	switch r.Code {
 	case ReasonVote:

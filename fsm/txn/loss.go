@@ -3,9 +3,8 @@ package txn
 // MaxLineage bounds the record that a driver keeps about a participant's servers, in bytes.
 const MaxLineage = 4 << 10
 
-// ReportLoss records that a participant no longer has a commit that it acknowledged, because a
-// standby that was behind has taken over. The decision stays (rule R1), and the branch becomes
-// damage (rule R9).
+// ReportLoss records that a participant has lost a commit that it acknowledged, because a lagging standby was
+// promoted. The decision does not change (R1), and the branch is marked as damaged (R9).
 type ReportLoss struct {
 	ID     TxID
 	Branch int // from 1

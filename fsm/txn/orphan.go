@@ -1,8 +1,7 @@
 package txn
 
-// Contradicted reports whether a branch that a participant holds prepared is one of which
-// an operator has said that it ended against the decision: somebody has acted on that, and
-// only a person can say what is right now.
+// Contradicted reports whether an operator has resolved this prepared branch with the opposite of the decision.
+// Someone may have acted on that, so only an operator may end the branch.
 func Contradicted(tx *Transaction, participant string, branch int) bool {
 	if n := tx.Branch(participant); n == 0 || n != branch {
 		return false
@@ -32,15 +31,14 @@ func Claimant(tx *Transaction, participant string, branch int) string {
 	}
 }
 
-// Orphan says what a participant that holds a branch prepared is to be told of it,
-// by a leader that does not drive it and has passed a barrier since the branch was
-// seen: CommitBranch, AbortBranch, or zero for nothing yet. tx is what the log says
-// of its transaction; one that the log does not know must be presumed first (rule
-// R6). disclaimed means that the branch is proven not to be its [Claimant]'s.
+// Orphan decides how to end a prepared branch that no drive owns. It returns CommitBranch, AbortBranch, or zero
+// to leave the branch alone for now. The leader must have passed a barrier since it saw the branch. tx is the
+// applied state; for an unknown transaction, the caller must log a [Presume] first (R6). disclaimed means that
+// the branch is proven not to be its [Claimant]'s.
 func Orphan(tx *Transaction, participant string, branch int, disclaimed bool) WorkKind {
 	switch {
 	case !tx.State.Decided():
-		return 0 // a retry of the client's has taken it up
+		return 0 // a client's retry is running the transaction
 	case Contradicted(tx, participant, branch):
 		return 0
 	case !disclaimed && Claimant(tx, participant, branch) != "":
@@ -49,15 +47,15 @@ func Orphan(tx *Transaction, participant string, branch int, disclaimed bool) Wo
 		return 0
 	case tx.Decision() == Abort:
 		return AbortBranch
-	case tx.Tombstone(): // an operator's commit of whatever is found of it
+	case tx.Tombstone(): // an operator's commit applies to every branch that is found
 		return CommitBranch
 	case tx.Branch(participant) == branch && tx.Branches[branch-1].Vote != VoteReadOnly:
 		return CommitBranch
 	case !tx.State.Finished():
 		return 0
 	default:
-		// The transaction has no such branch, or it only read and kept nothing. A submission
-		// of other content, whose prepare came late, has left this one.
+		// The transaction has no such branch, or the branch was read-only. So this one comes from the late
+		// prepare of a submission with the same txid and different content.
 		return AbortBranch
 	}
 }

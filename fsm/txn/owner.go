@@ -2,12 +2,11 @@ package txn
 
 import "unique"
 
-// Owner is who began a transaction, in words that mean nothing here. The zero Owner is
-// nobody, or somebody who was not asked. Equal owners share one copy of their name: they
-// are few, and their transactions many.
+// Owner identifies the caller that began a transaction. The name is opaque to this package, and the zero Owner
+// is an anonymous caller. Names are interned, because a few owners have many transactions.
 type Owner struct{ name unique.Handle[string] }
 
-// OwnerOf is the owner of a name; nobody's where that is empty.
+// OwnerOf returns the owner with a name, or the zero Owner if the name is empty.
 func OwnerOf(name string) Owner {
 	if name == "" {
 		return Owner{}
@@ -15,7 +14,7 @@ func OwnerOf(name string) Owner {
 	return Owner{unique.Make(name)}
 }
 
-// String is the name; empty for nobody.
+// String returns the name, which is empty for the zero Owner.
 func (o Owner) String() string {
 	if o == (Owner{}) {
 		return ""
@@ -23,9 +22,8 @@ func (o Owner) String() string {
 	return o.name.Value()
 }
 
-// Known reports whether it is anybody.
+// Known reports whether o is not anonymous.
 func (o Owner) Known() bool { return o != Owner{} }
 
-// Foreign reports whether something of o's is another's than by's. It is not where
-// nobody said whose it is, or who asks.
+// Foreign reports whether o and by are different owners. It is false if either is anonymous.
 func (o Owner) Foreign(by Owner) bool { return o.Known() && by.Known() && o != by }

@@ -8,11 +8,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// R11 for two who use one txid: a retry is only the one who began it.
+// A repeated txid counts as a retry only if it has the same owner, or either caller is anonymous (R11).
 func TestAnotherOwnerCannotResubmitATxid(t *testing.T) {
-	web, shop, nobody := txn.OwnerOf("client/web"), txn.OwnerOf("client/shop"), txn.OwnerOf("")
-	if web != txn.OwnerOf("client/"+"web") || web.String() != "client/web" || nobody.String() != "" || nobody.Known() {
-		t.Fatalf("%s, %s, %q", web, shop, nobody)
+	web, shop, anon := txn.OwnerOf("client/web"), txn.OwnerOf("client/shop"), txn.OwnerOf("")
+	if web != txn.OwnerOf("client/"+"web") || web.String() != "client/web" || anon.String() != "" || anon.Known() {
+		t.Fatalf("%s, %s, %q", web, shop, anon)
 	}
 	id := txn.TxID{0, 0, 0, 0, 0, 1, 0x70, 0, 0x80}
 	at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: id.Time()}, Index: 1}
@@ -23,7 +23,7 @@ func TestAnotherOwnerCannotResubmitATxid(t *testing.T) {
 		first, second txn.Owner
 		joins         bool
 	}{
-		{web, web, true}, {web, shop, false}, {web, nobody, true}, {nobody, web, true}, {nobody, nobody, true},
+		{web, web, true}, {web, shop, false}, {web, anon, true}, {anon, web, true}, {anon, anon, true},
 	} {
 		tx, _, err := txn.Step(at, nil, stage(tt.first))
 		if err != nil || tx.Owner != tt.first {
@@ -44,6 +44,6 @@ func TestAnotherOwnerCannotResubmitATxid(t *testing.T) {
 		t.Fatal(tombstone, err)
 	}
 	if after, _, err := txn.Step(at, tombstone, stage(web)); err != nil || after != tombstone {
-		t.Errorf("a tombstone answers everybody: %v", err)
+		t.Errorf("a tombstone should match every owner: %v", err)
 	}
 }

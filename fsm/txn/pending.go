@@ -2,15 +2,14 @@ package txn
 
 import "fmt"
 
-// WorkKind says what is owed.
+// WorkKind is the kind of a piece of pending work.
 type WorkKind uint8
 
-// The kinds of work. Await is not work of the leader's: the client moves next,
-// until the deadline.
+// AwaitClient needs nothing from the leader except an abort at the deadline.
 const (
-	AwaitClient   WorkKind = iota + 1 // Active: enlist, commit or abort is the client's to say
+	AwaitClient   WorkKind = iota + 1 // wait for the client to enlist, commit or abort
 	PrepareBranch                     // ask the branch to prepare
-	DecideOutcome                     // every vote is replicated: propose the decision
+	DecideOutcome                     // the replicated votes are sufficient: propose the decision
 	CommitBranch                      // deliver the commit
 	AbortBranch                       // deliver the abort
 )
@@ -19,7 +18,7 @@ var workNames = [...]string{"none", "await-client", "prepare", "decide", "commit
 
 func (k WorkKind) String() string { return enumName(workNames[:], int(k)) }
 
-// Work is one thing owed to a transaction.
+// Work is one pending step of a transaction.
 type Work struct {
 	Kind   WorkKind
 	Branch int // from 1; 0 for AwaitClient and DecideOutcome
@@ -32,13 +31,10 @@ func (w Work) String() string {
 	return fmt.Sprintf("%s branch=%d", w.Kind, w.Branch)
 }
 
-// Pending lists what is still owed to a transaction, in branch order. It is
-// derived from replicated state alone and never stored: a leader's first act and
-// its everyday work come from the same list (rule R13). A finished transaction
-// is owed nothing.
+// Pending lists a transaction's remaining work, by branch number. The list is derived from replicated state and
+// never stored, so a new leader recovers with the same code that it uses in normal operation (R13).
 //
-// An undecided transaction is also owed an abort at its Deadline; that is a
-// matter of time, which does not exist here.
+// It does not include the abort of an undecided transaction at its deadline, which the caller must schedule.
 func Pending(t *Transaction) []Work {
 	switch t.State {
 	case Active:
@@ -58,7 +54,7 @@ func pendingVotes(t *Transaction) []Work {
 	var work []Work
 	for i, b := range t.Branches {
 		if b.Vote == VoteAbort {
-			return []Work{{Kind: DecideOutcome}} // one no is enough
+			return []Work{{Kind: DecideOutcome}} // one no vote is enough
 		}
 		if b.Vote == VoteNone && b.PreparedByLeader() {
 			work = append(work, Work{PrepareBranch, i + 1})
@@ -80,8 +76,8 @@ func pendingDelivery(t *Transaction, kind WorkKind) []Work {
 	return work
 }
 
-// newWork is the work that next is owed and prev was not. Within one state work
-// only ever ends, and no two states share a kind of work.
+// newWork returns the work that is pending for next but was not for prev. Within one State, pending work only
+// shrinks, and no two States share a kind of work.
 func newWork(prev, next *Transaction) []Work {
 	if prev != nil && prev.State == next.State {
 		return nil

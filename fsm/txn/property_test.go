@@ -13,20 +13,16 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestAnyCommandsKeepTheRules throws random commands, sensible and absurd ones, at
-// one transaction. After every step it holds that
+// TestAnyCommandsKeepTheRules applies random valid and invalid commands to one transaction. After each it
+// checks:
 //
-//   - a decision never changes (R1);
-//   - the effects are what is owed now and was not before, so that the live path
-//     and recovery do the same work (R13);
-//   - the state is a possible one: payloads are gone after the decision, a finished
-//     transaction is owed nothing and an unfinished decided one is (R10);
-//   - an error changes nothing, and no step changes the state that it was given;
-//   - the same step on the same state gives the same answer (R12);
-//   - the same command again changes nothing more (R11);
-//   - an operator's word ends a delivery or takes note of damage, changes nothing else,
-//     and stands (R10);
-//   - what may have been decided before a restore is decided by an operator alone (R15).
+//   - A decision never changes (R1).
+//   - The returned work is exactly what has become pending, so normal operation and recovery agree (R13).
+//   - The state passes Check: for example, a decided transaction finishes exactly when delivery ends (R10).
+//   - An error changes nothing, and Step never modifies its input.
+//   - Step is deterministic (R12) and idempotent (R11).
+//   - Resolve only ends a delivery or marks damage as handled, and cannot be changed (R10).
+//   - Only an operator decides a transaction whose decision a restore may have lost (R15).
 func TestAnyCommandsKeepTheRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := newID(beginning, 1)
@@ -59,21 +55,21 @@ func TestAnyCommandsKeepTheRules(t *testing.T) {
 	})
 }
 
-// checkLostDecision holds that a decision that may be a second one is an operator's.
+// checkLostDecision checks that only an operator decides a transaction that may have an earlier, lost decision.
 func checkLostDecision(t *rapid.T, at txn.At, prev, next *txn.Transaction, c txn.Command) {
 	lost := prev == nil && at.Lost(c.Transaction()) || prev != nil && at.Held(prev)
 	_, operator := c.(txn.Arbitrate)
 	if lost && next != prev && !operator {
-		t.Fatalf("%T changed what may be decided: %+v -> %+v", c, prev, next)
+		t.Fatalf("%T changed a transaction whose decision may be lost: %+v -> %+v", c, prev, next)
 	}
 	expired := prev == nil && c.Transaction().Time() < at.Horizon
 	if operator && next != prev && !lost && !expired {
-		t.Fatalf("an operator decided what the cluster decides: %+v -> %+v", prev, next)
+		t.Fatalf("an operator decided a transaction that was not in doubt: %+v -> %+v", prev, next)
 	}
 }
 
-// checkResolve holds that nobody but an operator resolves a branch, only one that is owed
-// something or damaged, once, and that what the participant said stays.
+// checkResolve checks that only a Resolve resolves a branch, only once, and only if the branch is pending or
+// damaged. The participant's receipt must not change.
 func checkResolve(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
 	if prev == nil || next == prev {
 		return
@@ -84,15 +80,15 @@ func checkResolve(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
 		switch {
 		case is.Resolved == was.Resolved:
 			if operator && i+1 == resolve.Branch {
-				t.Fatalf("resolved in vain: %+v", is)
+				t.Fatalf("Resolve changed the state but not its branch: %+v", is)
 			}
 		case !operator || resolve.Branch != i+1 || is.Resolved != resolve.As || was.Resolved != txn.Undecided:
-			t.Fatalf("%T made %+v of %+v", c, is, was)
+			t.Fatalf("%T changed %+v to %+v", c, was, is)
 		case !was.Owed() && !was.Receipt.Heuristic():
 			t.Fatalf("there was nothing to be resolved: %+v", was)
 		}
 		if operator && is.Receipt != was.Receipt || operator && is.Owed() && !was.Owed() {
-			t.Fatalf("an operator's word changed what the participant said: %+v -> %+v", was, is)
+			t.Fatalf("Resolve changed the receipt or restarted delivery: %+v -> %+v", was, is)
 		}
 	}
 	if operator && !prev.State.Decided() {
@@ -100,8 +96,8 @@ func checkResolve(t *rapid.T, prev, next *txn.Transaction, c txn.Command) {
 	}
 }
 
-// checkFinished holds that a finished transaction stays as it is, but for a tombstone
-// that takes over branches (R4), and for damage of which an operator takes note.
+// checkFinished checks that a finished transaction changes only if it is a tombstone that adopts branches (R4),
+// or if an operator resolves its damage.
 func checkFinished(t *rapid.T, prev, next *txn.Transaction) {
 	if prev == nil || !prev.State.Finished() || next == prev {
 		return
@@ -110,7 +106,7 @@ func checkFinished(t *rapid.T, prev, next *txn.Transaction) {
 		return
 	}
 	if !prev.Tombstone() || len(prev.Branches) != 0 || next.State != txn.Aborting {
-		t.Fatalf("a finished transaction went on: %+v -> %+v", prev, next)
+		t.Fatalf("a finished transaction changed: %+v -> %+v", prev, next)
 	}
 }
 
@@ -209,9 +205,8 @@ func deepCopy(t *txn.Transaction) *txn.Transaction {
 	return &c
 }
 
-// TestBallotNeedsEveryVote holds that a ballot says commit only when each branch
-// has voted and none said no, abort as soon as there is a reason, and nothing
-// abort before staging (R4), in whatever order the votes come and however often.
+// A ballot commits only if every branch has voted and none voted no. It aborts as soon as it has a reason, but
+// not before staging (R4). Votes may arrive in any order and repeatedly.
 func TestBallotNeedsEveryVote(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		branches := make([]txn.Branch, rapid.IntRange(1, 4).Draw(t, "branches"))
@@ -267,9 +262,8 @@ func checkVerdict(t *rapid.T, ballot *txn.Ballot, votes []txn.Vote, staged, no b
 	}
 }
 
-// checkStep holds what is true of every step: an error changes nothing; what was
-// made due is what is now owed and was not before; a decision stands (R1); the
-// state is one that snapshots accept.
+// checkStep checks the invariants of every step: an error changes nothing, the returned work is exactly what
+// has become pending, a decision never changes (R1), and the state passes Check.
 func checkStep(t interface {
 	Helper()
 	Fatalf(string, ...any)
@@ -280,12 +274,12 @@ func checkStep(t interface {
 			t.Fatalf("the error %q came with a new state or effects", err)
 		}
 		if errors.Is(err, txn.ErrStaleEpoch) {
-			t.Fatalf("Step judged an epoch")
+			t.Fatalf("Step checked the epoch, which is Admit's job")
 		}
 		return
 	}
 	if err := next.Check(); err != nil {
-		t.Fatalf("no such state: %s: %+v", err, next)
+		t.Fatalf("invalid state: %s: %+v", err, next)
 	}
 	if prev != nil && prev.State.Decided() && next.Decision() != prev.Decision() {
 		t.Fatalf("R1: %s became %s", prev.Decision(), next.Decision())

@@ -2,5 +2,5 @@
 
 package txn_test
 
-// raceDetector says that everything takes several times as long.
+// raceDetector is set when tests run several times slower under the race detector.
 const raceDetector = true

@@ -8,8 +8,8 @@ import (
 // MaxRecord bounds the record that a driver keeps about a branch, in bytes.
 const MaxRecord = 32 << 10
 
-// ErrRecordChanged rejects a SaveRecord whose driver has not seen the present record. Two calls
-// about one branch can overlap, and only one of them may act on what it read.
+// ErrRecordChanged rejects a SaveRecord whose driver has not seen the current record. Two calls for one branch
+// can overlap, and only one of them may act on what it read.
 var ErrRecordChanged = errors.New("another call has changed the branch's record")
 
 // RecordSum is the checksum by which a SaveRecord names the record that it replaces.

@@ -2,8 +2,7 @@ package txn
 
 import "slices"
 
-// At places an entry: the cluster context after its header was admitted, and its
-// index in the log.
+// At is the context in which a log entry is applied: the cluster state after its header, and its index.
 type At struct {
 	Cluster
 	Index uint64
@@ -11,17 +10,14 @@ type At struct {
 
 func (at At) stamp() Stamp { return Stamp{Index: at.Index, Epoch: at.Epoch, At: at.Now} }
 
-// Step applies a command to the transaction that it names; t is nil where the log
-// does not know it. It returns the state after the command, which is t itself
-// when nothing changed, and the work that this step made due.
+// Step applies a command to a transaction. t is nil if the transaction is unknown. Step returns the new state,
+// which is t itself if nothing changed, and the work that has become pending.
 //
-// A command that repeats what is already so changes nothing and is no error, and
-// a decision that comes second is answered with the first (rule R1): the caller
-// reads the outcome from the state returned, never from what it proposed. An
-// error means that the command was refused and changed nothing.
+// Commands are idempotent, and the first decision wins (R1): a second decision succeeds but changes nothing.
+// The caller must therefore read the outcome from the returned state, never from what it proposed. An error
+// means that the command was rejected and changed nothing.
 //
-// The caller has admitted the entry's header (see [Cluster.Admit]); a command of
-// an older epoch never gets here.
+// The caller must have checked the entry's epoch with [Cluster.Admit].
 func Step(at At, t *Transaction, c Command) (*Transaction, []Work, error) {
 	next, err := step(at, t, c)
 	if err != nil {
@@ -33,7 +29,7 @@ func Step(at At, t *Transaction, c Command) (*Transaction, []Work, error) {
 func step(at At, t *Transaction, c Command) (*Transaction, error) {
 	if t == nil {
 		if err := at.CheckGroup(c.Transaction()); err != nil {
-			return nil, err // whatever it is: here no transaction begins of it
+			return nil, err // no command may create another group's transaction
 		}
 	}
 	switch c := c.(type) {
@@ -60,7 +56,7 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 	case Resolve:
 		return resolve(at, t, c)
 	default:
-		panic("txn: unknown command") // the decoder knows no others
+		panic("txn: unknown command") // the decoder rejects anything else
 	}
 }
 
@@ -183,7 +179,7 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 	}
 	for i, b := range next.Branches {
 		if b.External && b.Vote == VoteNone {
-			next.Branches[i].Vote = VoteAbort // sealed without its vote: it can never come
+			next.Branches[i].Vote = VoteAbort // the vote can no longer arrive
 		}
 	}
 	return next, nil
@@ -210,11 +206,10 @@ func recordVote(at At, t *Transaction, c RecordVote) (*Transaction, error) {
 	return next, next.addResults([]BranchResult{{Branch: c.Branch, Result: c.Result}})
 }
 
-// decide is the commit point. The entry that it is called for is on the disks of a majority,
-// and every node carries it out alike: whoever crashes after that, the next leader delivers
-// the decision. A crash before a majority has the entry may lose it. The next leader then
-// prepares the transaction again, or, where the staging was lost too, leaves what is prepared
-// to the client's retry or to the scan for orphans.
+// decide is the commit point. Its entry is durable on a majority, and every node applies it identically, so
+// after any crash the next leader delivers the decision. A crash before a majority has the entry may lose it.
+// The next leader then prepares the transaction again or, if the Stage entry was lost too, leaves the prepared
+// branches to the client's retry or the orphan scan.
 func decide(at At, t *Transaction, c Decide) (*Transaction, error) {
 	switch c.Decision {
 	case Commit:
@@ -222,7 +217,7 @@ func decide(at At, t *Transaction, c Decide) (*Transaction, error) {
 	case Abort:
 		return decideAbort(at, t, c)
 	default:
-		panic("txn: a decision is commit or abort") // the decoder knows no others
+		panic("txn: a decision is commit or abort") // the decoder rejects anything else
 	}
 }
 
@@ -233,7 +228,7 @@ func decideCommit(at At, t *Transaction, c Decide) (*Transaction, error) {
 	case t.State.Decided():
 		return t, nil // R1: the first decision wins
 	case at.Held(t):
-		return nil, ErrLost // the first decision may be a lost one
+		return nil, ErrLost // a restore may have lost an earlier decision
 	case t.State != Preparing:
 		return nil, ErrNotPrepared
 	case votedNo(t.Branches):
@@ -246,7 +241,7 @@ func decideCommit(at At, t *Transaction, c Decide) (*Transaction, error) {
 		}
 		b := &next.Branches[n-1]
 		if b.Vote == VoteCommit || b.Mode == Deferred {
-			return nil, ErrAgainstVote // it would never hear of the commit
+			return nil, ErrAgainstVote // the branch would never receive the commit
 		}
 		b.Vote = VoteReadOnly
 	}
@@ -256,7 +251,7 @@ func decideCommit(at At, t *Transaction, c Decide) (*Transaction, error) {
 	return finishIfDelivered(at, next), nil
 }
 
-// addResults gives a copy that nobody else has seen what more branches have answered.
+// addResults adds branch results to t, which must be an unshared copy.
 func (t *Transaction) addResults(more []BranchResult) error {
 	if len(more) == 0 {
 		return nil
@@ -268,8 +263,8 @@ func (t *Transaction) addResults(more []BranchResult) error {
 	return t.checkResults()
 }
 
-// votedNo reports whether a vote that is replicated forbids the commit. The
-// leader's ballot says so first; the state machine doesn't depend on it.
+// votedNo reports whether any branch has a replicated no vote. The leader's ballot checks this too, but the
+// state machine does not rely on it.
 func votedNo(branches []Branch) bool {
 	for _, b := range branches {
 		if b.Vote == VoteAbort {
@@ -287,16 +282,16 @@ func decideAbort(at At, t *Transaction, c Decide) (*Transaction, error) {
 	}
 	switch {
 	case t == nil && at.Lost(c.ID), t != nil && at.Held(t):
-		return nil, ErrLost // the first decision may be a lost one
+		return nil, ErrLost // a restore may have lost an earlier decision
 	case t == nil && len(c.Branches) == 0:
 		if err := at.CheckID(c.ID); err != nil {
-			return nil, err // nobody can have prepared under it, so nothing is owed
+			return nil, err // no branch can have prepared, so there is nothing to abort
 		}
 		fallthrough
 	case t == nil:
 		t = &Transaction{ID: c.ID, Staged: at.stamp()}
 	case !t.Tombstone() && len(c.Branches) > 0:
-		return nil, ErrContentMismatch // staged with other content: its fate is not the proposer's to seal
+		return nil, ErrContentMismatch // another submission staged this txid, and the proposer may not abort it
 	case t.Tombstone() && t.Decision() == Abort && len(t.Branches) == 0 && len(c.Branches) > 0:
 		return finishIfDelivered(at, adoptBranches(t, c.Branches)), nil
 	case t.State.Decided():
@@ -310,8 +305,8 @@ func decideAbort(at At, t *Transaction, c Decide) (*Transaction, error) {
 	return finishIfDelivered(at, next), nil
 }
 
-// adoptBranches gives a tombstone the branches to which prepares left, so that the abort,
-// which stands already, reaches them.
+// adoptBranches adds to an aborted tombstone the branches whose prepares were sent, so that they receive the
+// abort.
 func adoptBranches(t *Transaction, branches []Branch) *Transaction {
 	next := t.clone()
 	next.State = Aborting
@@ -329,9 +324,9 @@ func presume(at At, t *Transaction, c Presume) (*Transaction, error) {
 	return decideAbort(at, nil, Decide{ID: c.ID, Decision: Abort, Reason: Reason{Code: ReasonPresumed}})
 }
 
-// arbitrate makes the decision that an operator has found to be right. Of a transaction
-// whose branches may not all be known, the content counts as unknown from here on: what
-// is found prepared of it is ended by the decision (see [Orphan]).
+// arbitrate applies an operator's decision. Unless the transaction was sealed, its list of branches may be
+// incomplete, so it becomes a tombstone. The decision then applies to every prepared branch that is found later
+// (see [Orphan]).
 func arbitrate(at At, t *Transaction, c Arbitrate) (*Transaction, error) {
 	switch {
 	case t == nil && !at.Lost(c.ID) && c.ID.Time() >= at.Horizon:
@@ -352,7 +347,7 @@ func arbitrate(at At, t *Transaction, c Arbitrate) (*Transaction, error) {
 		next.Fingerprint = Fingerprint{}
 	}
 	for i := range next.Branches {
-		next.Branches[i].Vote = VoteNone // a no from before the restore does not speak against the decision
+		next.Branches[i].Vote = VoteNone // a no vote from before the restore must not block the decision
 	}
 	if c.Decision == Abort {
 		skipDeferred(next)
@@ -385,8 +380,8 @@ func acknowledge(at At, t *Transaction, c Acknowledge) (*Transaction, error) {
 	return finishIfDelivered(at, next), nil
 }
 
-// resolve ends what a branch is owed, or takes note of its damage. A branch that has
-// carried out the decision, or has nothing to carry out, has nothing to be resolved.
+// resolve ends delivery to a branch, or marks its damage as handled. It rejects a branch that has applied the
+// decision or had nothing to apply.
 func resolve(at At, t *Transaction, c Resolve) (*Transaction, error) {
 	switch {
 	case t == nil:
@@ -414,8 +409,7 @@ func resolve(at At, t *Transaction, c Resolve) (*Transaction, error) {
 	return finishIfDelivered(at, next), nil
 }
 
-// normalizeReceipt is what a receipt means under a decision: a participant that decided
-// alone, and as everyone else did, is no damage.
+// normalizeReceipt turns a heuristic outcome that agrees with the decision into Done, because it is not damage.
 func normalizeReceipt(d Decision, r Receipt) Receipt {
 	if r == HeuristicCommit && d == Commit || r == HeuristicAbort && d == Abort {
 		return Done
@@ -423,8 +417,7 @@ func normalizeReceipt(d Decision, r Receipt) Receipt {
 	return r
 }
 
-// withDecision copies t into a decided state, without the payloads that only
-// preparing needs.
+// withDecision returns a copy of t in the decided state s, without the payloads that only phase one needs.
 func withDecision(at At, t *Transaction, s State) *Transaction {
 	next := t.clone()
 	next.State = s
@@ -437,7 +430,7 @@ func withDecision(at At, t *Transaction, s State) *Transaction {
 	return next
 }
 
-// skipDeferred leaves out of phase two, which is an abort's, what was asked nothing.
+// skipDeferred excludes deferred branches from the delivery of an abort, because they were never contacted.
 func skipDeferred(t *Transaction) {
 	for i := range t.Branches {
 		if b := &t.Branches[i]; b.Mode == Deferred {
@@ -459,8 +452,8 @@ func dropPayloads(t *Transaction) {
 	}
 }
 
-// finishIfDelivered finishes a decided transaction once no branch is owed anything. It may
-// change next, which nobody else has seen yet.
+// finishIfDelivered finishes a decided transaction once no branch awaits delivery. It modifies next, which must
+// be an unshared copy.
 func finishIfDelivered(at At, next *Transaction) *Transaction {
 	dropPayloads(next)
 	for _, b := range next.Branches {

@@ -7,16 +7,15 @@ import (
 	"time"
 )
 
-// MaxBranches bounds the branches of one transaction. Each costs a call in each
-// phase, and the whole transaction must fit one log entry; past some hundreds a
-// saga is the better tool.
+// MaxBranches limits the branches of one transaction. Each costs a call in each phase, and the whole
+// transaction must fit in one log entry. Beyond a few hundred branches, a saga is the better tool.
 const MaxBranches = 256
 
-// State is where a transaction stands.
+// State is a transaction's position in the protocol.
 type State uint8
 
-// The states, in the order of their lives. Committing already means decided: to
-// a client it reads "committed, delivery pending".
+// A transaction moves from lower states to higher ones. Committing is already decided: a client sees it as
+// "committed, delivery pending".
 const (
 	Active     State = iota + 1 // interactive, branches still enlisting
 	Preparing                   // branches sealed, votes being gathered
@@ -30,28 +29,28 @@ var stateNames = [...]string{"None", "Active", "Preparing", "Committing", "Abort
 
 func (s State) String() string { return enumName(stateNames[:], int(s)) }
 
-// Decided reports whether the transaction's fate is sealed.
+// Decided reports whether the transaction has a decision.
 func (s State) Decided() bool { return s >= Committing }
 
 // Finished reports whether nothing is left to be delivered.
 func (s State) Finished() bool { return s >= Committed }
 
-// Vote is a branch's answer to prepare.
+// Vote is a branch's response to prepare.
 type Vote uint8
 
-// VoteNone is the zero Vote: not heard yet.
+// VoteNone, the zero Vote, means that the branch has not voted.
 const (
 	VoteNone     Vote = iota
-	VoteCommit        // staged durably; waits for the decision (rule R7)
+	VoteCommit        // durably prepared, and waiting for the decision (R7)
 	VoteReadOnly      // nothing to do in phase two
-	VoteAbort         // nothing kept, or the answer was ambiguous
+	VoteAbort         // not prepared, or the response was ambiguous
 )
 
 var voteNames = [...]string{"none", "commit", "read-only", "abort"}
 
 func (v Vote) String() string { return enumName(voteNames[:], int(v)) }
 
-// Decision is the fate of a transaction, written once (rule R1).
+// Decision is a transaction's outcome. It is written once and never changes (R1).
 type Decision uint8
 
 // Undecided is the zero Decision.
@@ -68,22 +67,21 @@ func (d Decision) String() string { return enumName(decisionNames[:], int(d)) }
 // Receipt is how a branch's phase two ended.
 type Receipt uint8
 
-// ReceiptNone is the zero Receipt: not acknowledged yet. The heuristics are
-// branches that ended against the decision, or whose end nobody can prove; each
-// stays visible until an operator resolves it (rules R9 and R10).
+// ReceiptNone, the zero Receipt, means that the branch has not acknowledged the decision. The heuristic
+// receipts are damage, which stays visible until an operator resolves it (R9, R10).
 const (
 	ReceiptNone     Receipt = iota
-	Done                    // the branch carried out the decision
+	Done                    // the branch applied the decision
 	HeuristicCommit         // committed although the decision is abort
 	HeuristicAbort          // rolled back although the decision is commit
-	HeuristicHazard         // its fate cannot be proven
+	HeuristicHazard         // the participant cannot prove how the branch ended
 )
 
 var receiptNames = [...]string{"none", "done", "heuristic-commit", "heuristic-abort", "heuristic-hazard"}
 
 func (r Receipt) String() string { return enumName(receiptNames[:], int(r)) }
 
-// Heuristic reports whether r tells of damage.
+// Heuristic reports whether r indicates damage.
 func (r Receipt) Heuristic() bool { return r >= HeuristicCommit }
 
 // ReasonCode classifies why a transaction was aborted.
@@ -93,12 +91,12 @@ type ReasonCode uint8
 const (
 	ReasonNone        ReasonCode = iota
 	ReasonVote                   // a branch voted no
-	ReasonUnavailable            // a branch's answer was ambiguous: refused, cut, timed out
+	ReasonUnavailable            // a prepare failed ambiguously: connection refused, connection lost or timeout
 	ReasonTimeout                // the transaction's time ran out
 	ReasonClient                 // the client asked for it
-	ReasonPresumed               // someone asked for an outcome that the log did not know (rule R6)
-	ReasonRefused                // staging was refused after prepares had left (rule R4)
-	ReasonOperator               // an operator decided it, since its outcome may have been lost (rule R15)
+	ReasonPresumed               // the outcome of an unknown transaction was requested (R6)
+	ReasonRefused                // staging failed after prepares had been sent (R4)
+	ReasonOperator               // an operator aborted it because its outcome may have been lost (R15)
 )
 
 var reasonNames = [...]string{"none", "vote", "unavailable", "timeout", "client", "presumed", "refused", "operator"}
@@ -112,9 +110,9 @@ const MaxReasonDetail = 512
 // Reason says why a transaction was aborted.
 type Reason struct {
 	Code   ReasonCode
-	Retry  bool   // of a vote: a lock or a conflict, and no rule, stood in the way; see MayRetry
+	Retry  bool   // the no vote was caused by a lock or conflict, not a business rule; see MayRetry
 	Branch int    // the branch that caused it, from 1; 0 when none did
-	Detail string // in the participant's or client's words, at most MaxReasonDetail bytes
+	Detail string // text from the participant or client; at most MaxReasonDetail bytes
 }
 
 func (r Reason) String() string {
@@ -128,32 +126,30 @@ func (r Reason) String() string {
 	return s
 }
 
-// Mode says what phase two needs of the branches at a participant. It is the participant's, as
-// its registration says.
+// Mode says how a participant's branches go through the two phases. It comes from the participant's
+// registration.
 type Mode uint8
 
-// The modes. Payloads of the last two are kept until the branch has ended.
+// With WithPayload and Deferred, the payload is kept until the branch has ended.
 const (
-	Prepared    Mode = iota // it is prepared, and then needs only its name
-	WithPayload             // it is prepared, and needs its payload again to end
-	Deferred                // it is asked nothing before the commit, and then cannot refuse
+	Prepared    Mode = iota // prepared; phase two needs only the branch's id
+	WithPayload             // prepared; phase two needs the payload again
+	Deferred                // not prepared; contacted only after a commit, which it cannot reject
 )
 
 var modeNames = [...]string{"prepared", "with-payload", "deferred"}
 
 func (m Mode) String() string { return enumName(modeNames[:], int(m)) }
 
-// Digest identifies a branch's content, so that a second prepare with another
-// content is refused (rule R8).
+// Digest is a hash of a branch's content. A participant uses it to reject a second prepare with different
+// content (R8).
 type Digest [sha256.Size]byte
 
-// Branch is one participant's part of a transaction. Its number is its place in
-// Transaction.Branches, counted from 1. A participant has at most one branch in
-// a transaction, which makes enlisting idempotent.
+// Branch is one participant's part of a transaction. Its number is its position in Transaction.Branches,
+// counted from 1. A participant has at most one branch in a transaction, which makes enlisting idempotent.
 type Branch struct {
 	Participant string
-	// Payload is what the participant is asked to do, opaque to decree. It is
-	// dropped when nothing needs it any more, which Mode says.
+	// Payload is the work for the participant, opaque to decree. Mode determines when it is dropped.
 	Payload []byte
 	// Record is what the driver of a Journaled branch has saved about its calls.
 	Record string
@@ -164,24 +160,23 @@ type Branch struct {
 	Mode   Mode
 	// Journaled marks a branch whose driver has been able to save a Record from the start.
 	Journaled bool
-	// External marks a branch that the application runs itself: it cannot be
-	// prepared by decree, so its vote arrives with Prepare (rule R13).
+	// External marks a branch that the application runs and prepares itself. A new leader could not prepare it
+	// again, so its vote is replicated by the Prepare command (R13).
 	External bool
-	// Joined marks an external branch that was enlisted by another service than the one
-	// that began the transaction. The leader gets its vote from the participant.
+	// Joined marks an external branch that was enlisted by a service other than the one that began the
+	// transaction. The leader gets its vote from the participant.
 	Joined bool
-	// Vote is set where it is replicated: for an external branch at Prepare, for one that
-	// was prepared early by RecordVote, and for a read-only one at the decision. All other
-	// votes are the leader's own.
+	// Vote is set only if it is replicated: by Prepare for an external branch, by RecordVote for one that was
+	// prepared early, and by the decision for a read-only one. All other votes exist only in the leader's
+	// ballot.
 	Vote    Vote
 	Receipt Receipt
-	// Resolved is what became of the branch by the word of an operator, who ends the
-	// delivery or takes note of the damage with it (rule R10); Undecided where none had
-	// to. What the participant said stays in Receipt.
+	// Resolved is how the branch ended according to an operator (see [Resolve]), or Undecided. The
+	// participant's own response stays in Receipt.
 	Resolved Decision
 }
 
-// Bounds of what branches answer, which is replicated and kept as long as the transaction.
+// Size limits for results and values, which are replicated and kept as long as the transaction.
 const (
 	MaxResult  = 4 << 10  // in bytes, of one branch
 	MaxResults = 16 << 10 // of a transaction
@@ -193,8 +188,7 @@ func NewBranch(participant string, payload []byte) Branch {
 	return Branch{Participant: participant, Payload: payload, Digest: contentDigest(participant, payload)}
 }
 
-// contentDigest hashes the two as fields. What is small is hashed in one piece, on
-// the stack.
+// contentDigest hashes the participant and payload as length-prefixed fields. Small inputs avoid an allocation.
 func contentDigest(participant string, payload []byte) Digest {
 	var small [512]byte
 	if 2*lengthPrefixSize+len(participant)+len(payload) > len(small) {
@@ -223,8 +217,8 @@ func (b Branch) PreparedByLeader() bool { return !b.External && b.Mode != Deferr
 // keepsPayload reports whether phase two still needs the payload.
 func (b Branch) keepsPayload() bool { return b.Mode != Prepared && b.Owed() }
 
-// damage is how the branch ended against a decision, ReceiptNone where it did not. The
-// word of an operator counts for more than that of the participant: it came later.
+// damage returns how the branch deviated from decision d, or ReceiptNone if it did not. An operator's
+// resolution overrides the participant's receipt, because it is more recent.
 func (b Branch) damage(d Decision) Receipt {
 	switch {
 	case b.Resolved == d && d != Undecided:
@@ -240,8 +234,8 @@ func (b Branch) damage(d Decision) Receipt {
 	}
 }
 
-// Fingerprint identifies a transaction's content, so that a retry joins the
-// first run and anything else under the same txid is refused (rule R11).
+// Fingerprint is a hash of a transaction's content. A repeated txid joins the first run if the fingerprints
+// match, and is rejected otherwise (R11).
 type Fingerprint [sha256.Size]byte
 
 // Transaction is the replicated state of one transaction. It is immutable: Step
@@ -250,27 +244,25 @@ type Transaction struct {
 	ID          TxID
 	State       State
 	Interactive bool
-	// Fingerprint is zero in a tombstone, the decision about a transaction whose
-	// content nobody here ever learnt: an abort (rule R6), or what an operator
-	// decided (rule R15).
+	// Fingerprint is zero in a tombstone, which is a decision about a transaction whose content is unknown: an
+	// abort without a Stage (R6), or an operator's decision (R15).
 	Fingerprint Fingerprint
 	Branches    []Branch
 	Timeout     time.Duration
-	Owner       Owner  // who began it; nobody in a tombstone
-	Extra       *Extra // what few transactions have; nil for the others
+	Owner       Owner  // zero if the transaction was never staged
+	Extra       *Extra // nil if all its fields are empty
 	Reason      Reason
 
-	Staged   Stamp // when the log learnt of it
+	Staged   Stamp // the entry that created the transaction
 	Decided  Stamp // the commit point
 	Finished Stamp // when the last branch acknowledged
 }
 
-// Extra is what few transactions have.
+// Extra holds the optional fields, to keep Transaction small.
 type Extra struct {
-	Key string // the owner's name for what it asks for; empty for none
-	// Results are what branches answered their prepares with, for the client, in the order of
-	// the branches. A commit keeps them; before the decision there are only those of
-	// branches whose vote is replicated.
+	Key string // the idempotency key, or ""
+	// Results holds the data that branches returned with their votes, sorted by branch. Before the decision, it
+	// has only the results of replicated votes. An abort drops them.
 	Results []BranchResult
 	// Secret identifies one attempt under a key, and lets other services join the transaction.
 	Secret string
@@ -286,7 +278,7 @@ func (t *Transaction) extra() Extra {
 	return *t.Extra
 }
 
-// setExtra replaces the Extra of a copy that nobody else has seen.
+// setExtra replaces the Extra of t, which must be an unshared copy.
 func (t *Transaction) setExtra(e Extra) {
 	t.Extra = nil
 	if e.Key != "" || len(e.Results) > 0 || e.Secret != "" || len(e.Value) > 0 {
@@ -300,7 +292,7 @@ func (t *Transaction) Secret() string { return t.extra().Secret }
 // Value returns the value that the client stored, or nil.
 func (t *Transaction) Value() []byte { return t.extra().Value }
 
-// Key is the owner's name for what it asks for; empty for none.
+// Key returns the idempotency key, or "".
 func (t *Transaction) Key() string {
 	if t.Extra == nil {
 		return ""
@@ -308,7 +300,7 @@ func (t *Transaction) Key() string {
 	return t.Extra.Key
 }
 
-// Results are what branches answered.
+// Results returns the replicated results, sorted by branch.
 func (t *Transaction) Results() []BranchResult {
 	if t.Extra == nil {
 		return nil
@@ -316,7 +308,7 @@ func (t *Transaction) Results() []BranchResult {
 	return t.Extra.Results
 }
 
-// Result is what a branch answered, from 1; nil for nothing.
+// Result returns the result of a branch, numbered from 1, or nil if it has none.
 func (t *Transaction) Result(branch int) []byte {
 	for _, r := range t.Results() {
 		if r.Branch == branch {
@@ -326,7 +318,7 @@ func (t *Transaction) Result(branch int) []byte {
 	return nil
 }
 
-// dropResults removes the results and the value from a copy that nobody else has seen.
+// dropResults removes the results and the value from t, which must be an unshared copy.
 func (t *Transaction) dropResults() { t.setExtra(Extra{Key: t.Key(), Secret: t.Secret()}) }
 
 func sizeOf(results []BranchResult) (n int) {
@@ -336,8 +328,7 @@ func sizeOf(results []BranchResult) (n int) {
 	return n
 }
 
-// Stamp places an event in the log: entry index, epoch of the proposer, cluster
-// time.
+// Stamp identifies a log entry by its index, its proposer's epoch and the cluster time.
 type Stamp struct {
 	Index uint64
 	Epoch uint64
@@ -362,9 +353,9 @@ func (t *Transaction) Decision() Decision {
 	}
 }
 
-// Damage is the worst end of all branches: HeuristicHazard while some
-// branch's fate is unknown, else a heuristic if any branch went against the
-// decision, else ReceiptNone. It stays when an operator has taken note of it.
+// Damage returns HeuristicHazard if any branch's outcome is unknown. Otherwise it returns a heuristic receipt
+// if any branch ended against the decision, or ReceiptNone. Resolving a branch clears its damage only if the
+// operator states that it followed the decision.
 func (t *Transaction) Damage() Receipt {
 	worst := ReceiptNone
 	for i := range t.Branches {
@@ -373,8 +364,7 @@ func (t *Transaction) Damage() Receipt {
 	return worst
 }
 
-// Troubled reports whether there is damage that no operator has resolved: then the
-// transaction stays whatever its age.
+// Troubled reports whether there is damage that no operator has resolved. Such a transaction never expires.
 func (t *Transaction) Troubled() bool {
 	for i := range t.Branches {
 		if b := &t.Branches[i]; b.Receipt.Heuristic() && b.Resolved == Undecided {
@@ -384,9 +374,8 @@ func (t *Transaction) Troubled() bool {
 	return false
 }
 
-// InDoubt is a transaction as it is where its decision may never have been made (rule
-// R15): undecided, with the branches that are known. It is nil for a tombstone, of which
-// nothing else is known.
+// InDoubt returns an undecided copy of t with the same branches, for a decision whose entry may never have been
+// committed (R15). It returns nil for a tombstone, which has no known content.
 func (t *Transaction) InDoubt() *Transaction {
 	if t.Tombstone() {
 		return nil
@@ -405,7 +394,7 @@ func (t *Transaction) InDoubt() *Transaction {
 	return next
 }
 
-// Branch finds the branch of a participant and its number; 0 means none.
+// Branch returns the number of a participant's branch, or 0 if it has none.
 func (t *Transaction) Branch(participant string) (number int) {
 	for i, b := range t.Branches {
 		if b.Participant == participant {
@@ -422,12 +411,10 @@ func (t *Transaction) clone() *Transaction {
 	return &c
 }
 
-// ContentFingerprint hashes what makes a transaction the same one: its kind and,
-// for a one-shot transaction, each branch's participant and payload in order.
-// The branches of an interactive transaction are not part of it, because they
-// are not known when it begins.
+// ContentFingerprint hashes a transaction's kind and, for a one-shot transaction, the digests of its branches
+// in order. An interactive transaction's branches are excluded, because they are not known when it begins.
 func ContentFingerprint(interactive bool, branches []Branch) Fingerprint {
-	var few [512]byte // bytes of a dozen branches
+	var few [512]byte // enough for a dozen branches
 	content := appendField(few[:0], "one-shot")
 	if interactive {
 		content = appendField(few[:0], "interactive")
@@ -439,8 +426,7 @@ func ContentFingerprint(interactive bool, branches []Branch) Fingerprint {
 	return sha256.Sum256(content)
 }
 
-// lengthPrefixSize is the length that appendField writes before a field's bytes, so that
-// ("ab","c") and ("a","bc") differ.
+// lengthPrefixSize is the size of the length that appendField writes, so that ("ab","c") and ("a","bc") differ.
 const lengthPrefixSize = 8
 
 func appendField[T string | []byte](to []byte, field T) []byte {

@@ -12,35 +12,32 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestTranscripts plays the protocol's stories under testdata: a client, a leader
-// with its ballots, and the replicated log in front of the state machine. Each
-// story tells what became of its transactions, and what work was made due; a
-// transcript changes only with the protocol. The rules that a story holds stand
-// in its first lines.
+// TestTranscripts runs the golden transcripts in testdata against a leader's ballots and the state machine.
+// Each shows the state changes and the resulting work, and should change only when the protocol does.
 //
 // The directives, with their arguments in any order:
 //
 //	lead epoch=N                  another leader opens its epoch; all ballots are lost
-//	clock D                       the leader's clock stands at D after the beginning
+//	clock D                       the leader's clock is set to D after the beginning
 //	horizon D                     an entry moves the retention horizon
-//	save                          a backup of all that is known
-//	restore epoch=N until=D       the cluster begins again from the backup
+//	save                          take a backup
+//	restore epoch=N until=D       restore the backup
 //	arbitrate ID commit|abort     an operator's decision
-//	resolve ID branch=N as=abort  an operator's word for what became of a branch
-//	submit ID branches=(A, B)     prepares leave before staging: a ballot is opened
+//	resolve ID branch=N as=abort  an operator states how a branch ended
+//	submit ID branches=(A, B)     send prepares before staging, and open a ballot
 //	stage ID branches=(A, B)      the staging entry; also of a submitted ID ... key=K owner=O
 //	begin ID                      the staging entry of an interactive transaction
 //	enlist ID participant=A       ... external, payload=TEXT
 //	seal ID votes=(2:commit)      the Prepare command ... leader-dies before its verdict
 //	vote ID branch=N yes|no|read-only reason=(WHY) ... retry, result=TEXT
-//	timeout ID                    time is up
+//	timeout ID                    the deadline passes
 //	withdraw ID                   the client asks for an abort
-//	decide ID commit|abort        a decision without regard to the ballot ... read-only=(1), branches=(A, B)
+//	decide ID commit|abort        a decision that bypasses the ballot ... read-only=(1), branches=(A, B)
 //	presume ID                    someone asks for an outcome
 //	ack ID branch=(1, 2)          ... receipt=heuristic-abort
 //	forget ID                     retention ends
-//	show ID                       all that is known
-//	pending ID                    what a leader owes
+//	show ID                       print the state
+//	pending ID                    print the pending work
 //
 // Every directive takes epoch=N, to send as a leader that has been replaced.
 // ID stands for an id made when it is first named, or at made=D.
@@ -58,16 +55,16 @@ func TestTranscripts(t *testing.T) {
 	})
 }
 
-// beginning is when every story starts.
+// beginning is the time at which every transcript and simulation starts.
 const beginning = txn.Time(1_700_000_000 * int64(time.Second))
 
-// transcript is what the directives of one file work on.
+// transcript is the state of one transcript file.
 type transcript struct {
 	out     strings.Builder
 	cluster txn.Cluster
 	index   uint64
 	clock   txn.Time
-	epoch   uint64 // of the leader that speaks
+	epoch   uint64 // of the proposing leader
 	ids     map[string]txn.TxID
 	states  map[string]*txn.Transaction
 	ballots map[string]*txn.Ballot
@@ -174,7 +171,7 @@ func (s *transcript) moveHorizon(h txn.Time) {
 
 func (s *transcript) header() txn.Header { return txn.Header{Epoch: s.epoch, Time: s.clock} }
 
-// transact plays what is about one transaction.
+// transact runs a directive about one transaction.
 func (s *transcript) transact(t *testing.T, d *datadriven.TestData) {
 	t.Helper()
 	name := d.CmdArgs[0].Key
@@ -241,8 +238,7 @@ func (s *transcript) transact(t *testing.T, d *datadriven.TestData) {
 	}
 }
 
-// apply sends one command through the log and the state machine, and checks what
-// holds for every step. It reports whether the command was accepted.
+// apply applies one command, checks the invariants of the step, and reports whether it was accepted.
 func (s *transcript) apply(t *testing.T, name string, c txn.Command) bool {
 	t.Helper()
 	cluster, err := s.cluster.Admit(s.header())
@@ -273,7 +269,7 @@ func (s *transcript) apply(t *testing.T, name string, c txn.Command) bool {
 	return true
 }
 
-// lastRun is the youngest run that is known of a run's key.
+// lastRun returns the latest known run of next's key.
 func (s *transcript) lastRun(next *txn.Transaction) (last *txn.Transaction) {
 	for _, tx := range s.states {
 		if tx.Key() == next.Key() && tx.Owner == next.Owner && (last == nil || last.ID.Time() < tx.ID.Time()) {
@@ -283,7 +279,7 @@ func (s *transcript) lastRun(next *txn.Transaction) (last *txn.Transaction) {
 	return last
 }
 
-// change says in a line what a step changed.
+// change describes a step's effect in one line.
 func change(prev, next *txn.Transaction) string {
 	var line string
 	switch {
@@ -316,7 +312,7 @@ func change(prev, next *txn.Transaction) string {
 	return line
 }
 
-// staged tells the leader's ballot that the log has the transaction's branches.
+// staged marks the leader's ballot as staged, and proposes its verdict if it has one.
 func (s *transcript) staged(t *testing.T, name string) {
 	t.Helper()
 	state := s.states[name]
@@ -350,7 +346,7 @@ func (s *transcript) proposeVerdict(t *testing.T, name string) {
 	s.apply(t, name, verdict)
 }
 
-// ballot is the leader's, which it opens anew when it has none: a new leader.
+// ballot returns the transaction's ballot, creating one after a change of leader.
 func (s *transcript) ballot(name string) *txn.Ballot {
 	if s.ballots[name] == nil {
 		b := txn.NewBallot(s.states[name].Branches)

@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// TxID names a transaction: a UUIDv7 (RFC 9562), whose first 48 bits are the
-// Unix time in milliseconds at which it was made. Ids therefore sort by age, and
-// an id alone tells whether it lies before the retention horizon (rule R11).
+// TxID identifies a transaction. It is a UUIDv7 (RFC 9562), whose first 48 bits are its creation time in Unix
+// milliseconds. Ids therefore sort by age, and the id alone shows whether it is older than the horizon (R11).
 type TxID [16]byte
 
 // ErrMalformedTxID is wrapped by every error of [ParseTxID].
@@ -35,7 +34,7 @@ func ParseTxID(s string) (TxID, error) {
 	return id, nil
 }
 
-// Validate reports whether id is a UUIDv7; its error wraps [ErrMalformedTxID].
+// Validate returns an error that wraps [ErrMalformedTxID] unless id is a UUIDv7.
 func (id TxID) Validate() error {
 	if id[6]>>4 != 7 || id[8]>>6 != 2 {
 		return fmt.Errorf("%w: wrong UUID version, expected a UUIDv7", ErrMalformedTxID)
@@ -43,7 +42,7 @@ func (id TxID) Validate() error {
 	return nil
 }
 
-// String gives the canonical lower-case form.
+// String returns the canonical lower-case form.
 func (id TxID) String() string {
 	var s [36]byte
 	hex.Encode(s[0:8], id[0:4])
@@ -55,7 +54,7 @@ func (id TxID) String() string {
 	return string(s[:])
 }
 
-// Before orders ids as their bytes, which is by age.
+// Before compares ids bytewise, which sorts them by age.
 func (id TxID) Before(other TxID) bool {
 	x, y := binary.BigEndian.Uint64(id[:8]), binary.BigEndian.Uint64(other[:8])
 	if x != y {
@@ -64,9 +63,9 @@ func (id TxID) Before(other TxID) bool {
 	return binary.BigEndian.Uint64(id[8:]) < binary.BigEndian.Uint64(other[8:])
 }
 
-// Time is when the id was made, to the millisecond, by the clock of its maker. An
-// id holds times up to the year 10889, and Time up to 2262; what lies past that is
-// the last Time, so that an id from the far future never looks like one of today.
+// Time returns the id's creation time, to the millisecond, by its creator's clock. An id can hold times up to
+// the year 10889, but a Time only up to 2262. Later times saturate, so that they cannot overflow into the
+// present.
 func (id TxID) Time() Time {
 	ms := binary.BigEndian.Uint64(id[0:8]) >> 16
 	if ms > math.MaxInt64/uint64(time.Millisecond) {
@@ -75,8 +74,8 @@ func (id TxID) Time() Time {
 	return Time(ms) * Time(time.Millisecond)
 }
 
-// Time is cluster time: nanoseconds since the Unix epoch, as replicated in entry
-// headers. It never goes back (rule R11). Zero means "not yet".
+// Time is cluster time: nanoseconds since the Unix epoch, as replicated in entry headers. It never goes
+// backwards (R11). Zero means "not yet".
 type Time int64
 
 // Add moves t by d.

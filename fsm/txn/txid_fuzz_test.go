@@ -8,9 +8,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// FuzzParseTxID holds that a text is either refused, by name and without an id, or
-// is the id's own form but for the case of its letters; and that no id has a time
-// before 1970 (rule R11 reads it).
+// FuzzParseTxID checks that input is either rejected with ErrMalformedTxID and a zero id, or is the id's
+// canonical form apart from case. It also checks that no id has a negative time, which retention relies on
+// (R11).
 func FuzzParseTxID(f *testing.F) {
 	for _, s := range []string{
 		"01890a5d-ac96-774b-bcce-b302099a8057", "01890A5D-AC96-774B-BCCE-B302099A8057",

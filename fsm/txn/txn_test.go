@@ -17,8 +17,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestTxIDIsAUUIDv7 holds that ids made by a library are read as they are written,
-// sort as they were made, and carry their time.
+// Ids from a UUID library are parsed unchanged and carry their creation time.
 func TestTxIDIsAUUIDv7(t *testing.T) {
 	before := time.Now().Truncate(time.Millisecond)
 	made := uuid.Must(uuid.NewV7())
@@ -69,9 +68,7 @@ func TestMalformedTxIDsAreRefused(t *testing.T) {
 	}
 }
 
-// TestFarFutureIDIsRefused holds R11 where the time of an id is past what
-// nanoseconds can hold. It overflowed once, and 2^48 milliseconds less a little
-// could pass for today.
+// An id whose time does not fit in 64-bit nanoseconds must not overflow into the present (R11).
 func TestFarFutureIDIsRefused(t *testing.T) {
 	now := txn.Time(1_700_000_000 * int64(time.Second))
 	c := txn.Cluster{Epoch: 1, Now: now}
@@ -90,12 +87,12 @@ func TestFarFutureIDIsRefused(t *testing.T) {
 		}
 	}
 	if err := c.CheckID(txn.TxID{1}); !errors.Is(err, txn.ErrMalformedTxID) {
-		t.Errorf("an id of no version: %v", err)
+		t.Errorf("an id without a UUID version: %v", err)
 	}
 }
 
-// TestBranchLimitIsEnforced holds R14 at its edge: the last branch fits, one more is
-// refused, whether staged, enlisted or taken over by an abort.
+// MaxBranches branches are accepted. One more is rejected, whether it is staged, enlisted or adopted by an
+// abort.
 func TestBranchLimitIsEnforced(t *testing.T) {
 	id, at := newID(beginning, 1), txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}, Index: 1}
 	branches := make([]txn.Branch, txn.MaxBranches+1)
@@ -125,13 +122,13 @@ func TestBranchLimitIsEnforced(t *testing.T) {
 	}
 }
 
-// unknownCommand is what no decoder lets through.
+// unknownCommand is a command that the decoder never produces.
 type unknownCommand struct{}
 
 func (unknownCommand) Transaction() txn.TxID { return txn.TxID{} }
 
-// TestBrokenInvariantsPanic holds that what the decoder cannot let through stops
-// the node (R12): above all, what is not an abort is not therefore a commit.
+// A command that the decoder cannot produce stops the node (R12). In particular, an invalid decision must not
+// be treated as a commit.
 func TestBrokenInvariantsPanic(t *testing.T) {
 	at := txn.At{Cluster: txn.Cluster{Epoch: 1, Now: beginning}, Index: 1}
 	staged, _, err := txn.Step(at, nil, txn.Stage{ID: newID(beginning, 1), Branches: []txn.Branch{txn.NewBranch("bank", nil)}})
@@ -139,10 +136,10 @@ func TestBrokenInvariantsPanic(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]txn.Command{
-		"a command of no kind":      unknownCommand{},
-		"a decision of no kind":     txn.Decide{ID: staged.ID},
-		"a decision of a new kind":  txn.Decide{ID: staged.ID, Decision: 3},
-		"a command without content": nil,
+		"an unknown command":  unknownCommand{},
+		"an empty decision":   txn.Decide{ID: staged.ID},
+		"an unknown decision": txn.Decide{ID: staged.ID, Decision: 3},
+		"a nil command":       nil,
 	} {
 		func() {
 			defer func() {
@@ -150,13 +147,12 @@ func TestBrokenInvariantsPanic(t *testing.T) {
 					t.Errorf("%s was applied", name)
 				}
 			}()
-			txn.Step(at, staged, c) //nolint:errcheck // it panics
+			_, _, _ = txn.Step(at, staged, c)
 		}()
 	}
 }
 
-// TestBallotWaitsForTheSeal holds that a transaction which is still open can only
-// end in an abort (R4), and that the replicated votes of a sealed one count (R13).
+// An Active transaction can only be aborted (R4), and the replicated votes of a sealed one count (R13).
 func TestBallotWaitsForTheSeal(t *testing.T) {
 	open := txn.NewBallot(nil)
 	open.Stage()
@@ -165,7 +161,7 @@ func TestBallotWaitsForTheSeal(t *testing.T) {
 	}
 	open.RequestAbort(txn.Reason{Code: txn.ReasonClient})
 	if v, ok := open.Verdict(); !ok || v.Decision != txn.Abort {
-		t.Errorf("verdict %+v %t after the client withdrew", v, ok)
+		t.Errorf("verdict %+v %t after the client requested an abort", v, ok)
 	}
 	external := txn.Branch{Participant: "warehouse", External: true, Vote: txn.VoteReadOnly}
 	sealed := txn.NewBallot([]txn.Branch{external})
@@ -175,8 +171,7 @@ func TestBallotWaitsForTheSeal(t *testing.T) {
 	}
 }
 
-// TestCheckRejectsImpossibleStates breaks good transactions in each way that Check
-// knows: restore depends on it.
+// Restoring a snapshot relies on Check to detect these corruptions.
 func TestCheckRejectsImpossibleStates(t *testing.T) {
 	stamp := txn.Stamp{Index: 1, Epoch: 1, At: beginning}
 	good := func(s txn.State) txn.Transaction {
@@ -205,11 +200,11 @@ func TestCheckRejectsImpossibleStates(t *testing.T) {
 		how   func(*txn.Transaction)
 	}{
 		"no state":                     {txn.Active, func(t *txn.Transaction) { t.State = 0 }},
-		"a state to come":              {txn.Active, func(t *txn.Transaction) { t.State = 7 }},
+		"an unknown state":             {txn.Active, func(t *txn.Transaction) { t.State = 7 }},
 		"never staged":                 {txn.Preparing, func(t *txn.Transaction) { t.Staged = txn.Stamp{} }},
-		"decided by nobody":            {txn.Committing, func(t *txn.Transaction) { t.Decided = txn.Stamp{} }},
+		"no deciding entry":            {txn.Committing, func(t *txn.Transaction) { t.Decided = txn.Stamp{} }},
 		"decided too early":            {txn.Preparing, func(t *txn.Transaction) { t.Decided = stamp }},
-		"finished by nobody":           {txn.Committed, func(t *txn.Transaction) { t.Finished = txn.Stamp{} }},
+		"no finishing entry":           {txn.Committed, func(t *txn.Transaction) { t.Finished = txn.Stamp{} }},
 		"finished too early":           {txn.Aborting, func(t *txn.Transaction) { t.Finished = stamp }},
 		"prepared without branches":    {txn.Preparing, func(t *txn.Transaction) { t.Branches = nil }},
 		"a participant twice":          {txn.Preparing, func(t *txn.Transaction) { t.Branches[1].Participant = "bank" }},
@@ -232,8 +227,7 @@ func TestCheckRejectsImpossibleStates(t *testing.T) {
 	}
 }
 
-// TestStringMethodsReturnReadableNames holds what people read in logs and answers, and that a number of no
-// name does not end in a panic there.
+// These names appear in logs and responses. An invalid value must not panic.
 func TestStringMethodsReturnReadableNames(t *testing.T) {
 	for _, c := range []struct {
 		got  fmt.Stringer
@@ -256,8 +250,7 @@ func TestStringMethodsReturnReadableNames(t *testing.T) {
 	}
 }
 
-// TestDigestsSeparateTheirFields holds that content cannot move between fields
-// without changing a digest (R8).
+// Moving bytes from one field to another changes the digest (R8).
 func TestDigestsSeparateTheirFields(t *testing.T) {
 	a, b := txn.NewBranch("ab", []byte("c")), txn.NewBranch("a", []byte("bc"))
 	if a.Digest == b.Digest {
@@ -278,8 +271,8 @@ func TestDigestsSeparateTheirFields(t *testing.T) {
 	}
 }
 
-// A payload may be hashed in one piece or in several: it is the same content, and a
-// digest that an earlier version wrote must still match.
+// Small and large payloads are hashed by different code. Both must match the digests that earlier versions
+// wrote.
 func TestDigestIsStableAtEveryPayloadSize(t *testing.T) {
 	for _, size := range []int{0, 1, 494, 495, 496, 497, 5000} {
 		payload := bytes.Repeat([]byte{7}, size)

@@ -1,6 +1,6 @@
 package txn_test
 
-// What must be so once everything has come to rest.
+// This file has the checks that run after the simulation has settled.
 
 import (
 	"bytes"
@@ -12,9 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// audit holds that every transaction is finished (R10), that its branches, and no
-// others, have carried out its decision once (R1, R11), and that nothing is left
-// prepared anywhere (R6, R8, R13).
+// audit checks that every transaction is finished (R10), that exactly its branches applied its decision, once
+// each (R1, R11), and that no branch is left prepared (R6, R8, R13).
 func (w *world) audit() {
 	if len(w.open) > 0 {
 		id := w.open[0]
@@ -24,7 +23,7 @@ func (w *world) audit() {
 	for _, id := range w.allKnown() {
 		tx := w.actualOutcome(id)
 		if tx == nil || !tx.State.Decided() {
-			continue // lost before its decision, and nobody holds any of it
+			continue // lost before its decision
 		}
 		if tx.Decision() == txn.Commit {
 			w.stats.committed++
@@ -44,16 +43,15 @@ func (w *world) audit() {
 	}
 }
 
-// allKnown are the txids that the log has ever known, in order.
+// allKnown returns every txid that was ever in the log, sorted.
 func (w *world) allKnown() []txn.TxID {
 	known := maps.Clone(w.last)
 	maps.Copy(known, w.lost)
 	return slices.SortedFunc(maps.Keys(known), func(a, b txn.TxID) int { return bytes.Compare(a[:], b[:]) })
 }
 
-// checkBranch holds that a branch has done what was decided, on the content that was
-// decided about, or shows the damage. What a participant has forgotten, it has
-// forgotten by right.
+// checkBranch checks that a branch applied the decision to the right content, or is marked as damaged. A
+// participant may have forgotten a branch that is older than its horizon.
 func (w *world) checkBranch(tx *txn.Transaction, number int) {
 	b := tx.Branches[number-1]
 	r := w.resource(b.Participant)
@@ -65,11 +63,11 @@ func (w *world) checkBranch(tx *txn.Transaction, number int) {
 	record := r.records[k]
 	switch {
 	case w.ambiguous(tx.ID):
-	case record.Status == participants.StatusUnknown && want == participants.StatusAborted && w.lost[tx.ID] != nil: // nobody was left to tell it
+	case record.Status == participants.StatusUnknown && want == participants.StatusAborted && w.lost[tx.ID] != nil: // the restore lost the abort's delivery
 	case b.Receipt.Heuristic():
 	case b.Vote == txn.VoteReadOnly && tx.Decision() == txn.Commit:
 		if w.lost[tx.ID] == nil && !r.returned(k, string(tx.Result(number)), true) {
-			w.violate("R8: branch %d of %s has read %q, and clients are told %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
+			w.violate("R8: branch %d of %s has read %q, but clients received %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
 		}
 	case record.Status == participants.StatusUnknown && r.fence.Expired(tx.ID):
 		if tx.Decision() == txn.Commit && r.effects[k] != 1 {
@@ -78,16 +76,15 @@ func (w *world) checkBranch(tx *txn.Transaction, number int) {
 	case record.Status != want || want == participants.StatusCommitted && record.Digest != b.Digest:
 		w.violate("R1: %s is %s, and branch %d at %s is %s", w.name(tx.ID), tx.State, number, r.name, record.Status)
 	case want == participants.StatusCommitted && w.lost[tx.ID] == nil && !r.endedManually[k] && !r.returned(k, string(tx.Result(number)), false):
-		w.violate("R8: branch %d of %s has answered %q, and clients are told %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
+		w.violate("R8: branch %d of %s has answered %q, but clients received %q", number, w.name(tx.ID), r.results[k], tx.Result(number))
 	}
 }
 
-// audit holds that a participant holds nothing prepared, and has committed what was
-// to be committed, once.
+// audit checks that a participant has no prepared branches, and committed only the right ones, once each.
 func (r *resource) audit() {
 	for _, k := range r.prepared {
 		if r.w.last[k.txid] == nil && k.txid.Time() < r.w.cluster.Horizon || r.w.ambiguous(k.txid) {
-			r.w.stats.leftPrepared++ // nobody may presume an id that may have been forgotten, or tell whose content this is
+			r.w.stats.leftPrepared++ // the txid may have expired, or its content is ambiguous
 			continue
 		}
 		r.w.violate("R13: %s still holds branch %d of %s prepared, which is %s", r.name, k.number, r.w.name(k.txid), stateOf(r.w.last[k.txid]))

@@ -1,8 +1,8 @@
 package txn_test
 
-// The simulator's clients: one-shot and interactive transactions, some submitted by
-// two clients at once, with the same content or not, some aborted or asked about
-// meanwhile. A client that does not know the outcome asks again with the same txid.
+// The simulator's clients run one-shot and interactive transactions. Some txids are submitted by two clients at
+// once, with the same or different content, and some are aborted or queried by a third. After an unknown
+// outcome, a client retries with the same txid.
 
 import (
 	"encoding/binary"
@@ -14,22 +14,22 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// txClient is one client's way through one transaction.
+// txClient is a client that runs one transaction.
 type txClient struct {
 	w        *world
 	id       txn.TxID
 	branches []txn.Branch
 	timeout  time.Duration
 	until    milestone
-	// Of an interactive transaction: how far it has come. An external branch is
-	// prepared by the application itself once it is enlisted.
+	// The progress of an interactive transaction. The application prepares an external branch after enlisting
+	// it.
 	interactive bool
 	begun       bool
 	enlisted    int
 	tries       int
 }
 
-// nextTxClient begins a transaction, and after it the next.
+// nextTxClient starts a transaction and schedules the next one.
 func (w *world) nextTxClient() {
 	if w.faultsOff {
 		return
@@ -39,7 +39,7 @@ func (w *world) nextTxClient() {
 	w.txClients = append(w.txClients, p)
 	w.after(0, p.call)
 	w.after(thinkTime+w.upTo(thinkTime), w.nextTxClient)
-	if w.chanceEither(100, 400) { // a twin, perhaps with other content
+	if w.chanceEither(100, 400) { // a second client with the same txid, and perhaps other content
 		twin := *p
 		if twin.interactive = false; w.chanceEither(300, 700) || p.interactive {
 			twin.branches = w.otherContent(p.branches)
@@ -63,7 +63,7 @@ func (w *world) nextTxClient() {
 func (w *world) newTxClient() *txClient {
 	n := w.stats.transactions
 	made := w.now
-	if w.hasRestores { // by a clock that is ahead, as far as a restore allows for
+	if w.hasRestores { // the client's clock is ahead, within the skew that a restore allows
 		made = made.Add(time.Duration(w.rng.Int64N(int64(restoreSkew))))
 	}
 	id := idAt(made, uint64(n))
@@ -86,7 +86,7 @@ func (w *world) newBranches() []txn.Branch {
 	return list
 }
 
-// otherContent is for the same participants, or for others.
+// otherContent returns different content, for the same participants or for random ones.
 func (w *world) otherContent(than []txn.Branch) []txn.Branch {
 	if w.chance(500) {
 		return w.newBranches()
@@ -98,15 +98,14 @@ func (w *world) otherContent(than []txn.Branch) []txn.Branch {
 	return list
 }
 
-// idAt makes an id of a time, unlike any other.
+// idAt returns the txid with timestamp at and sequence number n.
 func idAt(at txn.Time, n uint64) (id txn.TxID) {
 	binary.BigEndian.PutUint64(id[:8], uint64(at/1e6)<<16|0x7000)
 	binary.BigEndian.PutUint64(id[8:], 1<<63|n)
 	return id
 }
 
-// anyLeader is who a client believes to lead: now and then one that does not any
-// more.
+// anyLeader returns the node that a client believes to be the leader, which is sometimes a deposed one.
 func (w *world) anyLeader() *leader {
 	if n := len(w.deposed); n > 0 && w.chance(200) {
 		return w.deposed[w.rng.IntN(n)]
@@ -114,7 +113,7 @@ func (w *world) anyLeader() *leader {
 	return w.leader
 }
 
-// call makes one call, and others until the matter is settled.
+// call sends the client's next request. The answer schedules the one after it.
 func (p *txClient) call() {
 	w := p.w
 	l := w.anyLeader()
@@ -147,11 +146,11 @@ func (p *txClient) call() {
 	}
 }
 
-// onAnswer takes an answer: what is definite ends a step, what is not repeats it.
+// onAnswer moves on after a definite answer, and retries after an indefinite one.
 func (p *txClient) onAnswer(a answer) {
 	w := p.w
 	switch {
-	case errors.Is(a.err, txn.ErrLost): // a person has to decide
+	case errors.Is(a.err, txn.ErrLost): // an operator has to decide
 		w.after(operatorInterval, p.call)
 		return
 	case errors.Is(a.err, errUnknown) || errors.Is(a.err, errNotLeader):
@@ -161,7 +160,7 @@ func (p *txClient) onAnswer(a answer) {
 		}
 		return
 	case a.err != nil:
-		w.logf("%s: its client is told: %v", w.name(p.id), a.err)
+		w.logf("%s: its client receives: %v", w.name(p.id), a.err)
 		return
 	case p.interactive && !a.tx.State.Decided():
 		p.nextStep(a.tx)
@@ -170,7 +169,7 @@ func (p *txClient) onAnswer(a answer) {
 	w.checkAnswer(p.id, a)
 }
 
-// nextStep is an interactive client's next step after one that is replicated.
+// nextStep advances an interactive transaction after its previous step was replicated.
 func (p *txClient) nextStep(tx *txn.Transaction) {
 	if !p.begun {
 		p.begun = true
@@ -184,8 +183,7 @@ func (p *txClient) nextStep(tx *txn.Transaction) {
 	p.w.after(p.w.latency(), p.call)
 }
 
-// prepareExternal is an application's work on its own branch, prepared with the helper:
-// as a prepare of the epoch that enlisted it.
+// prepareExternal models an application that prepares its own branch with the branch library.
 func (p *txClient) prepareExternal(number int, b txn.Branch) {
 	r := p.w.resource(b.Participant)
 	k := branchID{p.id, number}
@@ -195,8 +193,7 @@ func (p *txClient) prepareExternal(number int, b txn.Branch) {
 	}
 }
 
-// votes are those of the external branches: yes where the application has prepared
-// its content, and that stands.
+// votes returns the external branches' votes: yes if the application's content is still prepared.
 func (p *txClient) votes() []txn.BranchVote {
 	tx := p.w.states[p.id]
 	if tx == nil {
@@ -217,7 +214,7 @@ func (p *txClient) votes() []txn.BranchVote {
 	return votes
 }
 
-// interfere has somebody else abort a transaction, or ask for it.
+// interfere makes another client abort a transaction or query its outcome.
 func (w *world) interfere(id txn.TxID, how func(*leader, txn.TxID, func(answer))) {
 	if l := w.anyLeader(); l != nil {
 		how(l, id, func(a answer) {
@@ -228,18 +225,17 @@ func (w *world) interfere(id txn.TxID, how func(*leader, txn.TxID, func(answer))
 	}
 }
 
-// checkAnswer holds that what somebody is told stands (rules R1, R2 and R5), and that
-// nobody hears of delivery before every branch has carried out the decision, or of
-// the damage together with it.
+// checkAnswer checks that a client's answer matches the log and all earlier answers (R1, R2, R5). If it reports
+// delivery, every branch must have applied the decision or be reported as damaged.
 func (w *world) checkAnswer(id txn.TxID, a answer) {
 	w.stats.answers++
 	tx := w.last[id]
-	w.logf("%s: somebody is told %s, delivered %t", w.name(id), a.tx.Decision(), a.delivered)
+	w.logf("%s: a client receives %s, delivered %t", w.name(id), a.tx.Decision(), a.delivered)
 	if tx == nil || tx.Decision() != a.tx.Decision() || a.tx.Decision() == txn.Undecided {
-		w.violate("R2: of %s somebody was told %s, and the log says %s", w.name(id), a.tx.Decision(), stateOf(tx))
+		w.violate("R2: for %s a client received %s, but the log says %s", w.name(id), a.tx.Decision(), stateOf(tx))
 	}
 	if before := w.reported[id]; before != txn.Undecided && before != a.tx.Decision() {
-		w.violate("R15: of %s somebody was told %s, and was told %s before", w.name(id), a.tx.Decision(), before)
+		w.violate("R15: for %s a client received %s, but an earlier answer was %s", w.name(id), a.tx.Decision(), before)
 	}
 	w.reported[id] = a.tx.Decision()
 	if !a.delivered {
@@ -250,7 +246,7 @@ func (w *world) checkAnswer(id txn.TxID, a answer) {
 	}
 }
 
-// submit is Coordinator.Submit, and Begin.
+// submit models Coordinator.Submit and Begin.
 func (l *leader) submit(s txn.Stage, until milestone, respond func(answer)) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	d, known := l.lookup(s.ID)
@@ -276,14 +272,14 @@ func (l *leader) submit(s txn.Stage, until milestone, respond func(answer)) {
 	}
 }
 
-// enlist is Coordinator.Enlist.
+// enlist models Coordinator.Enlist.
 func (l *leader) enlist(id txn.TxID, b txn.Branch, respond func(answer)) {
 	l.whenStaged(id, respond, func(*drive, *txn.Transaction) {
 		l.request(txn.Enlist{ID: id, Branch: b}, respond)
 	})
 }
 
-// seal is Coordinator.Commit.
+// seal models Coordinator.Commit.
 func (l *leader) seal(id txn.TxID, votes []txn.BranchVote, until milestone, respond func(answer)) {
 	l.whenStaged(id, respond, func(d *drive, tx *txn.Transaction) {
 		if tx.State != txn.Active {
@@ -303,7 +299,7 @@ func (l *leader) seal(id txn.TxID, votes []txn.BranchVote, until milestone, resp
 	})
 }
 
-// whenStaged goes on with a transaction that is driven and staged.
+// whenStaged calls then once the transaction is staged. If it has no drive, whenStaged responds directly.
 func (l *leader) whenStaged(id txn.TxID, respond func(answer), then func(*drive, *txn.Transaction)) {
 	d, known := l.lookup(id)
 	switch {
@@ -326,8 +322,8 @@ func (l *leader) whenStaged(id txn.TxID, respond func(answer), then func(*drive,
 	}
 }
 
-// request proposes a caller's command and tells what came of it; nothing, where the
-// leader goes first, but that it is not known.
+// request proposes a caller's command and responds with its result, or with an unknown outcome if the leader
+// stops first.
 func (l *leader) request(c txn.Command, respond func(answer)) {
 	l.inquiries = append(l.inquiries, func() { respond(answer{err: errUnknown}) })
 	l.command(c, func(tx *txn.Transaction, err error) {
@@ -335,7 +331,7 @@ func (l *leader) request(c txn.Command, respond func(answer)) {
 	})
 }
 
-// abort is Coordinator.Abort.
+// abort models Coordinator.Abort.
 func (l *leader) abort(id txn.TxID, respond func(answer)) {
 	why := txn.Reason{Code: txn.ReasonClient}
 	d, known := l.lookup(id)
@@ -351,7 +347,7 @@ func (l *leader) abort(id txn.TxID, respond func(answer)) {
 	}
 }
 
-// inquire is Coordinator.Inquire.
+// inquire models Coordinator.Inquire.
 func (l *leader) inquire(id txn.TxID, respond func(answer)) {
 	l.barrier(func() {
 		switch d, known := l.lookup(id); {

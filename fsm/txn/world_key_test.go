@@ -1,8 +1,8 @@
 package txn_test
 
-// The simulator's clients that name what they ask for by a key (rule R11): several at once, with
-// other content now and then, two owners with one key, and again after any answer. And the
-// judge of keys: of all runs for one at most one commits, and what was told for good stands.
+// This file has the simulator's clients that use idempotency keys (R11). They send concurrent requests,
+// sometimes with different content or owners, and may retry after any answer. The oracle checks that at most
+// one run of a key commits, and that a final answer never changes.
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ type keyName struct {
 
 func nameOf(tx *txn.Transaction) keyName { return keyName{tx.Owner, tx.Key()} }
 
-// owners are three, of which the txids of the first two differ in nothing.
+// owners has two owners whose txid hashes collide, and the anonymous owner.
 var owners = func() []txn.Owner {
 	ann, bob := txn.OwnerOf("ann"), txn.OwnerOf("bob")
 	for n := 0; txn.KeyedID(ann, "", 0) != txn.KeyedID(bob, "", 0); n++ {
@@ -36,16 +36,16 @@ func (n keyName) overlaps(other keyName) bool {
 	return n.key == other.key && !n.owner.Foreign(other.owner)
 }
 
-// keyedRequest is what is asked for under a key, with what the judge knows of it.
+// keyedRequest is the oracle's record of one owner's key.
 type keyedRequest struct {
 	keyName
 	first    []txn.Branch      // the content of the first request
-	contents []txn.Fingerprint // that were asked for
-	runs     int               // that were begun
-	final    *txn.Transaction  // told for good; nil while there is none
+	contents []txn.Fingerprint // every content that was submitted
+	runs     int               // how many runs were started
+	final    *txn.Transaction  // the final answer that a client received, or nil
 }
 
-// keyedClient is one client's way to the answer of an order.
+// keyedClient is a client that retries a keyedRequest until it gets a final answer.
 type keyedClient struct {
 	w        *world
 	request  *keyedRequest
@@ -55,14 +55,14 @@ type keyedClient struct {
 	tries    int
 }
 
-// nextKeyedRequest has something asked for under a new key or an old one, and after it the next.
+// nextKeyedRequest starts clients for a new or existing key, and schedules the next request.
 func (w *world) nextKeyedRequest() {
 	if w.faultsOff {
 		return
 	}
 	w.after(2*thinkTime+w.upTo(2*thinkTime), w.nextKeyedRequest)
 	key := fmt.Sprint("k", len(w.keyedRequests)+1)
-	if n := len(w.keyedRequests); n > 0 && w.chance(100) { // somebody else's word for something else
+	if n := len(w.keyedRequests); n > 0 && w.chance(100) { // reuse a key, perhaps with another owner
 		key = w.keyedRequests[w.rng.IntN(n)].key
 	}
 	o := &keyedRequest{keyName: keyName{owners[w.rng.IntN(len(owners))], key}}
@@ -84,7 +84,7 @@ func (w *world) nextKeyedRequest() {
 		}
 		e := &keyedClient{w: w, request: o, branches: content, timeout: 20*time.Millisecond + w.upTo(5*requestTimeout), until: untilDecided + milestone(w.rng.IntN(2))}
 		w.after(w.upTo(thinkTime), e.call)
-		if w.chance(300) { // it comes back, perhaps when the answer is forgotten
+		if w.chance(300) { // a late retry, perhaps after the answer has expired
 			w.after(w.longDelay(), e.call)
 		}
 	}
@@ -93,8 +93,7 @@ func (w *world) nextKeyedRequest() {
 	}
 }
 
-// interfereWith has somebody abort one of an order's runs, or ask for it, who has seen its txid
-// in the log or at a participant.
+// interfereWith aborts or queries a run of the key, using a txid from the log or from a participant.
 func (w *world) interfereWith(o *keyedRequest) {
 	var seen []txn.TxID
 	for _, tx := range w.states {
@@ -121,7 +120,7 @@ func (w *world) interfereWith(o *keyedRequest) {
 	}
 }
 
-// call asks, and again until there is an answer.
+// call sends the request. The answer schedules a retry if one is needed.
 func (e *keyedClient) call() {
 	w := e.w
 	l := w.anyLeader()
@@ -149,7 +148,7 @@ func (e *keyedClient) call() {
 	l.submitKeyed(txn.Stage{Branches: e.branches, Timeout: e.timeout, Owner: e.request.owner, Key: e.request.key}, e.until, onAnswer)
 }
 
-// onAnswer takes an answer. before is what had been told for good when the client asked.
+// onAnswer checks an answer. before is the key's final answer at the time of the request, if it had one.
 func (e *keyedClient) onAnswer(a answer, fingerprint txn.Fingerprint, before *txn.Transaction) {
 	w, o := e.w, e.request
 	switch {
@@ -186,15 +185,15 @@ func (e *keyedClient) onAnswer(a answer, fingerprint txn.Fingerprint, before *tx
 	case again != (a.tx.Decision() == txn.Abort && a.tx.Reason.MayRetry()):
 		w.violate("R11: %s may be tried again: %t, and the reason of %s says something else: %s", o.key, again, w.name(a.tx.ID), a.tx.Reason)
 	case again && before != nil && w.remembers(before):
-		w.violate("R11: %s may be tried again, somebody is told, and before that it was %s by %s", o.key, before.Decision(), w.name(before.ID))
+		w.violate("R11: %s is reported as retryable, but earlier it was %s by %s", o.key, before.Decision(), w.name(before.ID))
 	case again:
 		if e.tries < 30 || w.faultsOff {
 			w.after(w.upTo(thinkTime), e.call)
 		}
 	case a.tx.Fingerprint != fingerprint:
-		w.violate("R11: %s is answered with %s, which is other content's", o.key, w.name(a.tx.ID))
+		w.violate("R11: %s is answered with %s, which has other content", o.key, w.name(a.tx.ID))
 	case o.final != nil && o.final.ID != a.tx.ID && w.remembers(o.final):
-		w.violate("R11: %s is %s by %s, somebody is told, and before that it was %s by %s",
+		w.violate("R11: %s is reported as %s by %s, but earlier it was %s by %s",
 			o.key, a.tx.Decision(), w.name(a.tx.ID), o.final.Decision(), w.name(o.final.ID))
 	default:
 		o.final = a.tx
@@ -202,15 +201,15 @@ func (e *keyedClient) onAnswer(a answer, fingerprint txn.Fingerprint, before *tx
 	}
 }
 
-// remembers reports whether the log still has a run: once it is forgotten, or lost, its key is a
-// new one.
+// remembers reports whether the log still has a run. Once the run has expired or been lost, its key counts as
+// new.
 func (w *world) remembers(run *txn.Transaction) bool {
 	tx := w.states[run.ID]
 	return tx != nil && tx.Key() != ""
 }
 
-// checkKey holds that of all runs for one key at most one commits, and that none begins after an
-// answer. A key is held for as long as the log has its last run.
+// checkKey checks that at most one run of a key commits, and that none starts after a final answer, for as long
+// as the log has the earlier run.
 func (w *world) checkKey(prev, next *txn.Transaction) {
 	if next.Key() == "" || prev != nil && prev.Decision() == next.Decision() {
 		return
@@ -231,7 +230,7 @@ func (w *world) checkKey(prev, next *txn.Transaction) {
 	}
 }
 
-// lastRun is the youngest run of a key that a state has.
+// lastRun returns the latest run of a key in states.
 func lastRun(states map[txn.TxID]*txn.Transaction, name keyName) (last *txn.Transaction) {
 	if name.key == "" {
 		return nil
@@ -244,8 +243,8 @@ func lastRun(states map[txn.TxID]*txn.Transaction, name keyName) (last *txn.Tran
 	return last
 }
 
-// submitKeyed is Coordinator.Submit with a key. The client does itself what the server does for
-// it: it asks again where the run may be followed by another.
+// submitKeyed models Coordinator.Submit with a key. The server reruns a transient abort, but here the client
+// does.
 func (l *leader) submitKeyed(s txn.Stage, until milestone, client func(answer)) {
 	respond := func(a answer) {
 		if a.err == nil && a.tx.AbortedBeforeStaging() {
@@ -315,16 +314,16 @@ func (l *leader) runsOf(key string) (runs []*txn.Transaction) {
 	return runs
 }
 
-// nameRun has the story call a run by its key.
+// nameRun names a run after its key in the trace.
 func (w *world) nameRun(s txn.Stage) {
 	if w.names[s.ID] != "" {
-		return // a leader before has begun it, in the same millisecond
+		return // an earlier leader started it in the same millisecond
 	}
 	for _, o := range w.keyedRequests {
 		if o.keyName == (keyName{s.Owner, s.Key}) {
 			o.runs++
 			w.stats.runs++
-			w.names[s.ID] = fmt.Sprintf("%s/%d of %s", o.key, o.runs, cmp.Or(o.owner.String(), "nobody"))
+			w.names[s.ID] = fmt.Sprintf("%s/%d of %s", o.key, o.runs, cmp.Or(o.owner.String(), "anonymous"))
 		}
 	}
 }

@@ -1,7 +1,7 @@
 package txn_test
 
-// The simulator's leader: what package coordinator is around a txn.Drive, without
-// its queues' bounds and its goroutines. Each decision is the drive's.
+// The simulator's leader wraps txn.Drive as package coordinator does, but without goroutines or queue limits.
+// The drive makes every decision.
 
 import (
 	"errors"
@@ -12,36 +12,36 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// leader is one term's.
+// leader is the leader of one term.
 type leader struct {
 	w     *world
 	epoch uint64
 	since txn.Time // when the epoch was opened,
 	base  txn.Time // and cluster time then
-	// states is what a leader that was deposed has applied; one that leads has
-	// applied everything.
+	// states is what a deposed leader had applied. It is nil for the current leader, which has applied
+	// everything.
 	states  map[txn.TxID]*txn.Transaction
 	cluster txn.Cluster
 
-	dead  bool // crashed: nothing happens any more
+	dead  bool // the process has crashed
 	ended bool // it knows that its term is over
 
 	contention txn.Contention
 	watches    map[*resource]*lockWatch
 
 	queue        []proposal
-	unanswered   []*entry // on their way, in log order
+	unanswered   []*entry // sent, and their proposers not yet notified; in log order
 	inFlight     []*entry // proposed and not committed, in order
-	lastCommitAt txn.Time // when the last of them will be
+	lastCommitAt txn.Time // when the last of inFlight commits
 
-	drives         []*drive // all that it drives, in order of their beginning
+	drives         []*drive // oldest first
 	stopped        []*drive
 	held           []*txn.Transaction // in doubt since before a restore
 	barrierPending bool
-	inquiries      []func() // of callers that nobody answers if the leader goes
+	inquiries      []func() // fail the callers' requests if the leader stops
 }
 
-// drive is a txn.Drive with those who wait for it.
+// drive is a txn.Drive with its waiting clients.
 type drive struct {
 	*txn.Drive
 	id             txn.TxID
@@ -53,14 +53,14 @@ type drive struct {
 	flushing       bool
 }
 
-// answer is what a caller is told.
+// answer is the response to a caller.
 type answer struct {
 	tx        *txn.Transaction
 	delivered bool
 	err       error
 }
 
-// milestone is how far a caller follows a transaction.
+// milestone is the point in a transaction that a caller waits for.
 type milestone uint8
 
 const (
@@ -87,8 +87,8 @@ func (l *leader) view(id txn.TxID) *txn.Transaction {
 	return l.w.states[id]
 }
 
-// horizon is what a participant may be told: never past a transaction that it is
-// still owed, for below it the participant forgets.
+// horizon returns the horizon to send to a participant. It never passes a transaction that is still pending
+// there, because the participant forgets branches older than the horizon.
 func (l *leader) horizon(r *resource) txn.Time {
 	h := l.w.cluster.Horizon
 	if l.states != nil {
@@ -118,7 +118,7 @@ func (l *leader) owes(d *drive, r *resource) bool {
 
 func (l *leader) over() bool { return l.dead || l.ended }
 
-// takeOver drives on whatever is unfinished (rule R13).
+// takeOver resumes every unfinished transaction (R13), and starts the orphan scans.
 func (l *leader) takeOver() {
 	for _, id := range slices.Clone(l.w.open) {
 		if tx := l.w.states[id]; l.inDoubt(tx) {
@@ -134,8 +134,7 @@ func (l *leader) takeOver() {
 	}
 }
 
-// stepDown ends a leader that learns that its term is over: whoever waits is told what
-// is known.
+// stepDown stops a leader that has learned that its term is over.
 func (l *leader) stepDown() {
 	if l.over() {
 		return
@@ -146,8 +145,8 @@ func (l *leader) stepDown() {
 	l.failWaiters()
 }
 
-// failWaiters ends everybody's wait. Those who called a process that crashed see their
-// connection cut, which says no more than that.
+// failWaiters gives every waiting caller an unknown outcome. A lost connection to a crashed leader means the
+// same.
 func (l *leader) failWaiters() {
 	for _, d := range l.drives {
 		waiters := d.waiters
@@ -171,7 +170,8 @@ func (l *leader) find(id txn.TxID) *drive {
 	return nil
 }
 
-// lookup finds a transaction that is driven, or else finished or in doubt, or neither.
+// lookup returns a transaction's drive, resuming it if necessary. For one that is finished or in doubt it
+// returns the state instead, and for an unknown one it returns neither.
 func (l *leader) lookup(id txn.TxID) (*drive, *txn.Transaction) {
 	if d := l.find(id); d != nil {
 		return d, nil
@@ -220,7 +220,7 @@ func (l *leader) setDeadline(d *drive, left time.Duration) {
 	})
 }
 
-// execute carries out what an event made due.
+// execute performs the acts that an event returned.
 func (l *leader) execute(d *drive, a txn.Acts, err error) {
 	l.catchUp(d)
 	if a.Refused {
@@ -254,7 +254,8 @@ func (l *leader) propose(d *drive, c txn.Command) {
 	})
 }
 
-// command proposes something about a transaction that may be driven.
+// command proposes a command that does not come from a drive, and notifies the transaction's drive if there is
+// one.
 func (l *leader) command(c txn.Command, done func(*txn.Transaction, error)) {
 	l.write(c, func(tx *txn.Transaction, err error) {
 		if l.over() {
@@ -267,7 +268,7 @@ func (l *leader) command(c txn.Command, done func(*txn.Transaction, error)) {
 	})
 }
 
-// catchUp tells those who wait what is applied.
+// catchUp notifies the waiting clients of a newly applied state.
 func (l *leader) catchUp(d *drive) {
 	tx := d.Transaction()
 	if tx == nil || tx == d.known {
@@ -286,10 +287,10 @@ func (l *leader) catchUp(d *drive) {
 	d.notifyWaiters()
 }
 
-// notifyWaiters answers whoever waits for no more than what is so by now.
+// notifyWaiters answers the clients whose milestone has been reached, or whose request has failed.
 func (d *drive) notifyWaiters() {
 	waiters := d.waiters
-	d.waiters = nil // an answer may bring the next question
+	d.waiters = nil // a reply may add a new waiter
 	for _, a := range waiters {
 		switch {
 		case d.reached(a.until):
@@ -329,8 +330,7 @@ func (l *leader) removeDrive(d *drive) {
 	l.drives = slices.DeleteFunc(l.drives, func(o *drive) bool { return o == d })
 }
 
-// awaitBarrier has the leader find out, behind a barrier, what became of a drive's
-// transaction (rule R5).
+// awaitBarrier fails a stopped drive's clients, and resumes its transaction after a barrier (R5).
 func (l *leader) awaitBarrier(d *drive) {
 	d.fail(errUnknown)
 	l.stopped = append(l.stopped, d)
@@ -340,8 +340,7 @@ func (l *leader) awaitBarrier(d *drive) {
 	}
 }
 
-// barrier calls then once everything that was committed before is applied, if the
-// leader still leads by then.
+// barrier calls then after all committed entries are applied, if l is still the leader.
 func (l *leader) barrier(then func()) {
 	l.w.after(l.w.latency(), func() {
 		if l.w.leader == l {
@@ -365,12 +364,12 @@ func (l *leader) resumeStopped() {
 	}
 }
 
-// branch is what a participant is told.
+// branch builds the argument of a call to a participant.
 func (l *leader) branch(r *resource, id txn.TxID, number int, digest txn.Digest) participants.Branch {
 	return participants.Branch{Cluster: clusterID, TxID: id, Number: number, Epoch: l.epoch, Digest: digest, Horizon: l.horizon(r)}
 }
 
-// enqueue sends work to its branch after it has waited in a queue, while it is wanted.
+// enqueue makes a call after a queueing delay, if the drive still wants it.
 func (l *leader) enqueue(d *drive, call txn.Work, wait time.Duration) {
 	l.w.after(wait, func() {
 		b := d.Branches()
@@ -381,7 +380,7 @@ func (l *leader) enqueue(d *drive, call txn.Work, wait time.Duration) {
 		switch {
 		case call.Kind != txn.PrepareBranch:
 			l.deliver(d, r, call)
-		case d.Transaction() == nil && !r.canList: // follows its staging (rule R4)
+		case d.Transaction() == nil && !r.canList: // must wait for the Stage entry (R4)
 			l.enqueue(d, call, l.w.latency())
 		default:
 			l.prepare(d, r, call)
@@ -391,9 +390,9 @@ func (l *leader) enqueue(d *drive, call txn.Work, wait time.Duration) {
 
 func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	w := l.w
-	w.atStep(l, "a prepare leaves")
+	w.atStep(l, "a prepare is sent")
 	if d.Transaction() == nil && !r.canList {
-		w.violate("R4: a prepare of %s left before staging, to %s which cannot list", w.name(d.id), r.name)
+		w.violate("R4: a prepare of %s was sent before staging, to %s which cannot list", w.name(d.id), r.name)
 	}
 	answered, sent, ended := false, w.now, l.watchPrepare(r)
 	voted := func(vote participants.Vote, err error) {
@@ -402,7 +401,7 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 		}
 		answered = true
 		ended()
-		w.atStep(l, "a vote is heard")
+		w.atStep(l, "a vote arrives")
 		if vote.Kind == txn.VoteAbort && vote.Retry {
 			l.contention.OnConflict(l.clock(), d.Drive, call.Branch, w.now.Sub(sent))
 		}
@@ -418,10 +417,10 @@ func (l *leader) prepare(d *drive, r *resource, call txn.Work) {
 	w.after(callTimeout+w.lockTimeout, func() { voted(participants.Vote{}, errCut) })
 }
 
-// deliver tells a branch the decision, again and again until it answers (rule R10).
+// deliver sends the decision to a branch, and retries until the branch acknowledges it (R10).
 func (l *leader) deliver(d *drive, r *resource, call txn.Work) {
 	w := l.w
-	w.atStep(l, "a delivery leaves")
+	w.atStep(l, "a delivery is sent")
 	w.checkDelivery(d.id, call.Kind, r, call.Branch)
 	answered := false
 	heard := func(_ participants.Vote, err error) {
@@ -438,20 +437,19 @@ func (l *leader) deliver(d *drive, r *resource, call txn.Work) {
 			l.enqueue(d, call, w.upTo(min(backoffCap, time.Millisecond<<min(d.tries, 10))))
 			return
 		}
-		w.atStep(l, "a delivery is heard")
+		w.atStep(l, "a receipt arrives")
 		l.acknowledge(d, call.Branch, txn.Done)
 	}
 	w.send(r, call.Kind, l.branch(r, d.id, call.Branch, txn.Digest{}), heard)
 	w.after(callTimeout, func() { heard(participants.Vote{}, errCut) })
 }
 
-// checkDelivery holds that a delivery tells an applied decision (rule R2). To a branch
-// that is not the transaction's, left by a submission with other content, a commit
-// means an abort.
+// checkDelivery checks that a delivery matches an applied decision (R2). A branch that was left by a submission
+// with other content must be aborted even if the transaction committed.
 func (w *world) checkDelivery(id txn.TxID, kind txn.WorkKind, r *resource, number int) {
 	tx := w.last[id]
 	if tx == nil || !tx.State.Decided() {
-		w.violate("R2: %s of %s leaves, which is %s", kind, w.name(id), stateOf(tx))
+		w.violate("R2: %s of %s is sent, but it is %s", kind, w.name(id), stateOf(tx))
 	}
 	want := txn.AbortBranch
 	own := tx.Branch(r.name) == number && tx.Branches[number-1].Vote != txn.VoteReadOnly
@@ -459,7 +457,7 @@ func (w *world) checkDelivery(id txn.TxID, kind txn.WorkKind, r *resource, numbe
 		want = txn.CommitBranch
 	}
 	if kind != want {
-		w.violate("R2: %s of branch %d of %s leaves to %s, which is %s", kind, number, w.name(id), r.name, tx.State)
+		w.violate("R2: %s of branch %d of %s is sent to %s, but the transaction is %s", kind, number, w.name(id), r.name, tx.State)
 	}
 }
 
@@ -533,8 +531,8 @@ func (l *leader) endOrphans(r *resource, first []branchID) {
 	})
 }
 
-// endOrphan tells a branch its transaction's decision, after the abort was presumed
-// of one that the log does not know (rule R6).
+// endOrphan sends a branch its transaction's decision. For an unknown transaction, it first logs a presumed
+// abort (R6).
 func (l *leader) endOrphan(r *resource, b branchID) {
 	end := func(tx *txn.Transaction, err error) {
 		if l.over() || err != nil {

@@ -29,7 +29,7 @@ type lockRequest struct {
 
 func (q *lockRequest) id() branchID { return branchID{q.branch.TxID, q.branch.Number} }
 
-// rows are those that the content locks: usually one, and sometimes both in either order.
+// rows returns the rows that the content locks: usually one, and sometimes both in either order.
 func (q *lockRequest) rows() []int {
 	first := int(q.branch.Digest[2]) % hotRows
 	if q.branch.Digest[3] < 48 {
@@ -38,7 +38,7 @@ func (q *lockRequest) rows() []int {
 	return []int{first}
 }
 
-// receive carries out a call that has arrived, as soon as it has its locks.
+// receive handles a call as soon as it has its locks.
 func (r *resource) receive(op txn.WorkKind, b participants.Branch, reply func(participants.Vote, error)) {
 	w := r.w
 	if op != txn.PrepareBranch || w.lockTimeout == 0 {
@@ -117,14 +117,14 @@ func (r *resource) lockWaits(epoch uint64) (waits []participants.LockWait) {
 	return waits
 }
 
-// lockWatch is what a leader keeps in order to poll one participant.
+// lockWatch is a leader's state for polling one participant.
 type lockWatch struct {
-	sent     []txn.Time // when the unanswered prepares left, oldest first
+	sent     []txn.Time // when the unanswered prepares were sent, oldest first
 	running  bool
 	polledAt txn.Time
 }
 
-// watchPrepare notes a prepare that leaves, and returns the function to call when it has ended.
+// watchPrepare records that a prepare was sent, and returns the function to call when it has ended.
 func (l *leader) watchPrepare(r *resource) (ended func()) {
 	if l.w.lockTimeout == 0 || !r.reportsWaits {
 		return func() {}
@@ -144,7 +144,7 @@ func (l *leader) watchPrepare(r *resource) (ended func()) {
 	}
 }
 
-// poll polls a participant if a poll is due. The report is a little old when it arrives.
+// poll asks a participant for its lock waits if that is due. The report is slightly stale when it arrives.
 func (l *leader) poll(r *resource, watch *lockWatch) {
 	w := l.w
 	if watch.running = !l.over() && len(watch.sent) > 0; !watch.running {
@@ -195,7 +195,7 @@ func (w *world) auditDeadlock(tx *txn.Transaction) {
 	}
 }
 
-// runHot plays bursts of transactions on hot rows while nothing fails, with a pause after some
+// runHot runs bursts of transactions on hot rows while nothing fails, with a pause after some
 // bursts that is long enough for parallel prepares to return. It panics with a violation.
 func (w *world) runHot(bursts int) {
 	w.faultsOff, w.hasRestores, w.manualEnds, w.expiresHistory = true, false, false, false
@@ -219,11 +219,11 @@ func (w *world) runHot(bursts int) {
 		w.violate("%d prepares waited until their lock timeout although every participant reports lock waits", w.stats.lockTimeouts)
 	}
 	if w.leader.contention.Advance(w.leader.clock()); slices.ContainsFunc(w.resources, func(r *resource) bool { return w.leader.contention.Sequential(r.name) }) {
-		w.violate("participants are still prepared in order long after the last lock wait")
+		w.violate("participants are still prepared sequentially long after the last lock wait")
 	}
 }
 
-// runFor plays the events of a span of time.
+// runFor runs the events of the next d.
 func (w *world) runFor(d time.Duration) {
 	over := false
 	for w.after(d, func() { over = true }); !over; {

@@ -1,7 +1,6 @@
 package txn_test
 
-// The simulator's Raft: one log, elections, and what a leader learns of its entries
-// when it falls.
+// The simulator's model of Raft: one log, elections, and what a failing leader learns about its entries.
 
 import (
 	"bytes"
@@ -13,14 +12,14 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What the log answers where the state machine does not.
+// Errors that come from Raft rather than from the state machine.
 var (
 	errNotLeader = errors.New("not the leader")
 	errUnknown   = errors.New("outcome unknown")
 )
 
 func fateOf(err error) txn.Fate {
-	switch err { //nolint:errorlint // the world returns them bare
+	switch err { // the simulator never wraps these errors
 	case nil:
 		return txn.Applied
 	case errUnknown:
@@ -32,22 +31,22 @@ func fateOf(err error) txn.Fate {
 	}
 }
 
-// proposal is a command and who waits for its answer.
+// proposal is a command and the callback for its result.
 type proposal struct {
 	command txn.Command
 	done    func(tx *txn.Transaction, err error)
 }
 
-// entry is one of the log's.
+// entry is a log entry.
 type entry struct {
 	header    txn.Header
 	proposals []proposal
 	dropped   bool // never committed
-	answered  bool // its leader knows what it will ever know
+	answered  bool // the leader has its final result, which may be "unknown"
 	notify    func()
 }
 
-// commit applies an entry, which every node does alike, and returns the answers.
+// commit applies an entry to the replicated state and returns each command's result.
 func (w *world) commit(e *entry) (states []*txn.Transaction, errs []error) {
 	w.index++
 	cluster, err := w.cluster.Admit(e.header)
@@ -72,8 +71,7 @@ func (w *world) commit(e *entry) (states []*txn.Transaction, errs []error) {
 	return states, errs
 }
 
-// collect forgets the finished transactions that lie before the horizon, but for
-// damaged ones.
+// collect deletes the finished transactions before the horizon, unless they have unresolved damage.
 func (w *world) collect() {
 	if w.cluster.Horizon == 0 {
 		return
@@ -86,11 +84,11 @@ func (w *world) collect() {
 	}
 }
 
-// errRefused is what the state machine around the core refuses a new branch for: its
-// participant is not registered, or the transaction grows too large.
+// errRefused stands for the rejections of package fsm, such as an unregistered participant or a transaction
+// that is too large.
 var errRefused = errors.New("unknown participant")
 
-// apply carries out one command, and holds what is true of every step.
+// apply applies one command and checks the invariants of the step.
 func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 	id := c.Transaction()
 	prev := w.states[id]
@@ -111,7 +109,7 @@ func (w *world) apply(at txn.At, c txn.Command) (*txn.Transaction, error) {
 	}
 	w.logf("entry %d: %s %s -> %s", at.Index, w.name(id), stateOf(prev), next.State)
 	if problem := next.Check(); problem != nil {
-		w.violate("no such state: %s of %s: %v", next.State, w.name(id), problem)
+		w.violate("invalid state: %s of %s: %v", next.State, w.name(id), problem)
 	}
 	if prev != nil && prev.State.Decided() && next.Decision() != prev.Decision() {
 		w.violate("R1: %s was decided %s and became %s", w.name(id), prev.Decision(), next.Decision())
@@ -153,21 +151,21 @@ func (w *world) put(prev, next *txn.Transaction) {
 	}
 }
 
-// steps are the moments at which a leader may fall, besides any other.
+// steps are the points in the protocol at which a leader's failure can be scheduled.
 var steps = []string{
-	"a prepare leaves", "a branch has prepared", "a vote is heard", "staging is applied", "the decision is proposed",
-	"the decision is applied", "a delivery leaves", "a delivery is heard", "receipts are proposed", "the epoch is opened",
+	"a prepare is sent", "a branch has prepared", "a vote arrives", "staging is applied", "the decision is proposed",
+	"the decision is applied", "a delivery is sent", "a receipt arrives", "receipts are proposed", "the epoch is opened",
 }
 
-// atStep marks a step of the protocol: the leader falls here if that was arranged.
+// atStep fails the leader if its failure was scheduled for this step.
 func (w *world) atStep(l *leader, step string) {
 	if w.failAtStep == step && w.leader == l {
 		w.failAtStep = ""
-		w.after(0, func() { w.failLeader(step) }) // before any other event, but for those of this moment
+		w.after(0, func() { w.failLeader(step) }) // runs after the events that are already due
 	}
 }
 
-// scheduleFailover arranges for the leader's end: at a step, or at some moment.
+// scheduleFailover schedules the leader's failure, at a protocol step or at a random time.
 func (w *world) scheduleFailover() {
 	if w.faultsOff {
 		return
@@ -179,9 +177,8 @@ func (w *world) scheduleFailover() {
 	w.after(w.upTo(120*time.Millisecond), func() { w.failLeader("any moment") })
 }
 
-// failLeader ends the leadership of whoever leads, in one of four ways: the process
-// crashes; it is cut off, or sleeps, and does not know; its leadership is transferred,
-// and it knows at once; it loses its leadership and is told a moment later.
+// failLeader ends the current leadership in one of three ways. The process crashes; it transfers leadership and
+// steps down at once; or it is partitioned or paused, and finds out later.
 func (w *world) failLeader(step string) {
 	l := w.leader
 	if l == nil || w.faultsOff {
@@ -197,7 +194,7 @@ func (w *world) failLeader(step string) {
 	if w.hasRestores && len(l.inFlight) > 0 {
 		w.saved = append(w.saved, w.recoveredState(l))
 	}
-	l.states, l.cluster = maps.Clone(w.states), w.cluster // what it has applied; it goes on from there, if it goes on
+	l.states, l.cluster = maps.Clone(w.states), w.cluster // a deposed leader keeps this stale state
 	switch w.rng.IntN(4) {
 	case 0:
 		w.logf("--- epoch %d crashes (%s), %d of %d entries in flight survive", l.epoch, step, survivors, len(l.inFlight))
@@ -219,8 +216,8 @@ func (w *world) failLeader(step string) {
 	w.after(w.latency(), w.elect)
 }
 
-// elect makes the next leader: it passes its barrier, which applies what the one
-// before got committed, opens its epoch, and takes over.
+// elect starts the next leader. It commits the entries inherited from the previous one, opens its epoch, and
+// resumes the unfinished transactions.
 func (w *world) elect() {
 	w.term += 1 + uint64(w.rng.IntN(2))
 	for _, e := range w.inherited {
@@ -251,7 +248,7 @@ func (w *world) elect() {
 	}
 	w.atStep(l, "the epoch is opened")
 	l.takeOver()
-	w.after(20*thinkTime, func() { // a step that does not come must not keep it up for ever
+	w.after(20*thinkTime, func() { // fail the leader anyway if the step never comes
 		if w.leader == l && w.failAtStep != "" {
 			w.failAtStep = ""
 			w.failLeader("any moment")
@@ -265,7 +262,7 @@ func (l *leader) write(c txn.Command, done func(*txn.Transaction, error)) {
 	l.pump()
 }
 
-// pump sends entries, two at a time at most, with what waits or a part of that.
+// pump sends the queued commands in batches of random size, with at most two entries outstanding.
 func (l *leader) pump() {
 	for len(l.unanswered) < 2 && len(l.queue) > 0 && !l.dead {
 		l.send()
@@ -280,7 +277,7 @@ func (l *leader) send() {
 	}
 	l.queue = l.queue[n:]
 	l.unanswered = append(l.unanswered, e)
-	if l.w.chanceEither(5, 100) { // Raft's queue is full: it was not taken, and the leader leads on
+	if l.w.chanceEither(5, 100) { // Raft's queue is full: the entry is not written, and the leader continues
 		l.w.stats.unwritten++
 		l.w.after(l.w.latency(), func() { l.rejectEntry(e) })
 		return
@@ -292,13 +289,13 @@ func (l *leader) send() {
 	l.inFlight = append(l.inFlight, e)
 	l.lastCommitAt = max(l.lastCommitAt, l.w.now).Add(l.w.latency())
 	l.w.after(l.lastCommitAt.Sub(l.w.now), func() { l.commitEntry(e) })
-	if l.w.chance(5) { // the proposal times out, and its entry is committed all the same
+	if l.w.chance(5) { // the proposal times out, but its entry still commits
 		l.w.after(l.w.upTo(time.Millisecond), func() { l.answer(e, nil, nil) })
 	}
 }
 
-// commitEntry commits a leader's entry, unless it has fallen meanwhile: then the election
-// has judged it.
+// commitEntry commits a leader's entry. If the leader has failed, failLeader has already kept or dropped the
+// entry.
 func (l *leader) commitEntry(e *entry) {
 	if l.w.leader != l {
 		return
@@ -311,7 +308,7 @@ func (l *leader) commitEntry(e *entry) {
 	l.answer(e, states, errs)
 }
 
-// answer tells an entry's proposers; without states, that nobody knows.
+// answer reports an entry's results to its proposers. Nil states mean an unknown outcome.
 func (l *leader) answer(e *entry, states []*txn.Transaction, errs []error) {
 	if e.answered || l.dead {
 		return
@@ -329,7 +326,7 @@ func (l *leader) answer(e *entry, states []*txn.Transaction, errs []error) {
 	l.notifyProposers()
 }
 
-// rejectEntry tells an entry's proposers that it certainly was not written.
+// rejectEntry reports to an entry's proposers that it was definitely not written.
 func (l *leader) rejectEntry(e *entry) {
 	e.answered = true
 	e.notify = func() {
@@ -340,7 +337,7 @@ func (l *leader) rejectEntry(e *entry) {
 	l.notifyProposers()
 }
 
-// notifyProposers answers what there is an answer to, in log order, and goes on.
+// notifyProposers delivers the available results in log order, and sends more entries.
 func (l *leader) notifyProposers() {
 	for !l.dead && len(l.unanswered) > 0 && l.unanswered[0].answered {
 		first := l.unanswered[0]
@@ -350,9 +347,8 @@ func (l *leader) notifyProposers() {
 	l.pump()
 }
 
-// sendDeposed is what a deposed leader's entry comes to: nobody ever commits it, and
-// the leader learns that its outcome is unknown, or nothing. Or it ends up in the log
-// after all, under the term of the leader that is (upstream #695).
+// sendDeposed handles a deposed leader's entry. Usually it is never committed, and the leader gets an unknown
+// outcome or no response. Sometimes it reaches the log under the new leader's term (hashicorp/raft#695).
 func (l *leader) sendDeposed(e *entry) {
 	w := l.w
 	switch {

@@ -1,8 +1,8 @@
 package txn_test
 
-// The simulator's operator, who does what the guide says (docs/operate/backup-and-recovery.md): after
-// a restore decides what only a person may, by what participants prove and clients were
-// told; and takes note of damage. Now and then it is a hasty one, or there are two.
+// The simulator's operator follows docs/operate/backup-and-recovery.md. After a restore, it decides the
+// transactions in doubt from the participants' evidence and the clients' responses. It also resolves damage.
+// Sometimes it makes a mistake, or two operators act at once.
 
 import (
 	"slices"
@@ -12,7 +12,6 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// operatorInterval is how often an operator looks.
 const operatorInterval = 200 * time.Millisecond
 
 func (w *world) operate() {
@@ -41,8 +40,8 @@ func (w *world) operate() {
 	}
 }
 
-// unresolved is what decree tx unresolved lists. What a participant holds that has no
-// list is told by its own people.
+// unresolved models decree tx unresolved. If a participant cannot list its prepared branches, its
+// administrators report them.
 func (w *world) unresolved() (list []txn.TxID) {
 	for _, id := range w.open {
 		if w.cluster.Held(w.states[id]) {
@@ -62,15 +61,15 @@ func (w *world) unresolved() (list []txn.TxID) {
 	return list
 }
 
-// operatorDecision is the operator's decision: what a client was told, else what is proven, else what
-// harms nobody, once nothing from before the restore can arrive any more. Undecided
-// waits. Clients come first because of a branch that only read: where an operator's commit
-// reached it, it looks aborted after the next restore.
+// operatorDecision returns the decision that a client received, or else the one that the participants prove.
+// With neither, it returns Undecided until no message from before the restore can arrive, and then a safe
+// decision. Clients come first because a read-only branch that received an operator's commit looks aborted
+// after the next restore.
 func (w *world) operatorDecision(id txn.TxID) txn.Decision {
 	tx, proven, told := w.states[id], w.proven(id), w.reported[id]
 	switch {
 	case tx != nil && tx.State.Decided():
-		return tx.Decision() // once more, for a participant that was not reached
+		return tx.Decision() // repeat it for a participant that was not reached
 	case told != txn.Undecided:
 		return told
 	case proven != txn.Undecided:
@@ -84,9 +83,9 @@ func (w *world) operatorDecision(id txn.TxID) txn.Decision {
 	}
 }
 
-// proven is coordinator.Unresolved.Decided, and holds that it is right. Where a branch has
-// committed and another was aborted, which proves nothing there, this operator takes the
-// word of the one that committed: nobody commits by himself (rule R7).
+// proven models coordinator.Unresolved.Decided and checks its evidence. If one branch committed and another
+// aborted, the server draws no conclusion. This operator trusts the commit, because a participant never commits
+// unilaterally (R7).
 func (w *world) proven(id txn.TxID) txn.Decision {
 	proven := txn.Undecided
 	for _, k := range w.candidateBranches(id) {
@@ -108,8 +107,8 @@ type placedBranch struct {
 	at *resource
 }
 
-// candidateBranches are the branches of which an operator asks the participants: those that are
-// known, or all that there may be.
+// candidateBranches returns the branches to ask about: the known ones and, unless the transaction is sealed,
+// every possible one.
 func (w *world) candidateBranches(id txn.TxID) (list []placedBranch) {
 	tx := w.states[id]
 	for _, r := range w.resources {
@@ -126,8 +125,8 @@ func (w *world) candidateBranches(id txn.TxID) (list []placedBranch) {
 	return list
 }
 
-// checkEvidence holds that a participant's evidence is true of the decision that was lost. That
-// a branch only read is lost, too, and an operator's commit closes it as aborted.
+// checkEvidence checks that a participant's evidence agrees with the lost decision. A read-only branch is
+// exempt: the restore lost its vote too, and an operator's commit leaves it marked as aborted.
 func (w *world) checkEvidence(k placedBranch, d txn.Decision) {
 	was := w.lost[k.txid]
 	committed := was != nil && was.Decision() == txn.Commit
@@ -147,8 +146,7 @@ func (w *world) allPrepared(tx *txn.Transaction) bool {
 	return true
 }
 
-// resolveDamage is decree tx resolve of the first damaged branch, with the word of one
-// operator or of two.
+// resolveDamage models decree tx resolve on the first damaged branch, run by one operator or two.
 func (w *world) resolveDamage(tx *txn.Transaction) {
 	n := slices.IndexFunc(tx.Branches, func(b txn.Branch) bool { return b.Receipt.Heuristic() && b.Resolved == txn.Undecided })
 	for range 1 + w.rng.IntN(2) {
@@ -156,21 +154,20 @@ func (w *world) resolveDamage(tx *txn.Transaction) {
 	}
 }
 
-// arbitrate is Coordinator.Arbitrate.
+// arbitrate models Coordinator.Arbitrate.
 func (l *leader) arbitrate(id txn.TxID, d txn.Decision) {
 	l.request(txn.Arbitrate{ID: id, Decision: d}, func(a answer) {
 		if a.err != nil || l.over() {
 			return
 		}
-		l.lookup(id) // drives what is owed from here on
+		l.lookup(id) // starts a drive for the delivery
 		if a.tx.Tombstone() {
-			l.endReported(id) // and the scan comes to those that list
+			l.endReported(id) // the orphan scan covers the participants that can list
 		}
 	})
 }
 
-// endReported ends what participants that cannot list report of a transaction whose
-// branches the log does not know.
+// endReported ends a tombstone's prepared branches at the participants that cannot list them.
 func (l *leader) endReported(id txn.TxID) {
 	for _, r := range l.w.resources {
 		for n := 1; n <= resources && !r.canList; n++ {

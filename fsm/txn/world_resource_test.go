@@ -1,8 +1,7 @@
 package txn_test
 
-// The simulator's participants, and the network to them. A participant remembers
-// what package participants says that every participant has to, durably; messages
-// are lost, doubled and late.
+// The simulator's participants and their network. Each participant durably keeps the records that package
+// participants requires. Messages are lost, duplicated and delayed.
 
 import (
 	"cmp"
@@ -14,7 +13,6 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// clusterID is the one cluster's.
 const clusterID = "c"
 
 type branchID struct {
@@ -29,15 +27,15 @@ type resource struct {
 	canList         bool
 	fence           participants.Fence
 	records         map[branchID]participants.Record
-	prepared        []branchID // prepared, in order
+	prepared        []branchID // sorted
 	effects         map[branchID]int
 	committedDigest map[branchID]txn.Digest // the content that took effect
-	endedManually   map[branchID]bool       // ended by hand
-	results         map[branchID][]string   // of all runs
-	ranIn           map[branchID]uint64     // the epoch that had it run last
-	reruns          bool                    // for a new leader it ends a prepared branch, whose result it can't tell again, and runs it anew
+	endedManually   map[branchID]bool
+	results         map[branchID][]string // of all runs
+	ranIn           map[branchID]uint64   // the epoch of the branch's latest run
+	reruns          bool                  // it cannot repeat a prepared branch's result, so it reruns the branch for a new leader
 
-	reportsWaits bool                // it can report lock waits
+	reportsWaits bool
 	queues       [hotRows][]branchID // by row; the first branch holds the lock
 	requests     []*lockRequest      // in order of arrival
 }
@@ -57,8 +55,8 @@ func (w *world) resource(name string) *resource {
 
 var errCut = errors.New("cut")
 
-// send carries a call to a participant and its answer back. Either may be lost, late
-// or doubled. back is called at most once.
+// send delivers a call to a participant and returns its response through back, at most once. Either may be
+// lost, and the call may be delayed or duplicated.
 func (w *world) send(r *resource, op txn.WorkKind, b participants.Branch, back func(participants.Vote, error)) {
 	if w.chance(20) {
 		return
@@ -80,12 +78,12 @@ func (w *world) send(r *resource, op txn.WorkKind, b participants.Branch, back f
 	}
 }
 
-// handle carries out a call that has arrived.
+// handle executes a call that has arrived.
 func (r *resource) handle(op txn.WorkKind, b participants.Branch) (vote participants.Vote, err error) {
 	fence, err := r.fence.Admit(b)
 	if err != nil {
 		if b.Epoch == r.w.cluster.Epoch {
-			r.w.violate("R15: %s refuses epoch %d, in which the cluster is: it has heard of %d", r.name, b.Epoch, r.fence.Epoch)
+			r.w.violate("R15: %s rejects the current epoch %d, because it has seen %d", r.name, b.Epoch, r.fence.Epoch)
 		}
 		return vote, err
 	}
@@ -114,12 +112,12 @@ func (r *resource) handle(op txn.WorkKind, b participants.Branch) (vote particip
 		r.w.logf("%s: %s branch=%d %s -> %s", r.name, r.w.name(b.TxID), b.Number, before.Status, after)
 	}
 	if damage, ok := errors.AsType[*participants.Heuristic](err); ok && !r.endedManually[k] && !r.w.restoreExplains(k, damage) {
-		r.w.violate("R9: nobody meddled, and %s of %s ended in damage: %s", r.name, r.w.name(b.TxID), damage.Detail)
+		r.w.violate("R9: %s reports damage for %s without manual interference: %s", r.name, r.w.name(b.TxID), damage.Detail)
 	}
 	return vote, err
 }
 
-// forget drops what lies before the horizon and is not prepared (rule R11).
+// forget drops the records before the horizon, except those of prepared branches (R11).
 func (r *resource) forget(f participants.Fence) {
 	for k, record := range r.records {
 		if f.Expired(k.txid) && record.Status != participants.StatusPrepared {
@@ -128,8 +126,8 @@ func (r *resource) forget(f participants.Fence) {
 	}
 }
 
-// endManually ends a prepared branch by hand, as an operator of the resource might: rolled
-// back without a trace, or committed.
+// endManually ends a prepared branch as a database administrator might: it commits it, or rolls it back without
+// leaving a record.
 func (r *resource) endManually() {
 	if len(r.prepared) == 0 {
 		return
@@ -152,7 +150,7 @@ func (r *resource) prepare(k branchID, b participants.Branch) participants.Vote 
 		return r.run(k, b)
 	case known:
 		return v
-	case b.Digest[0] < 16, r.w.reusesTxids && b.Digest[0] < 64: // it only reads, whenever it is asked, and nothing of it is kept
+	case b.Digest[0] < 16, r.w.reusesTxids && b.Digest[0] < 64: // this content is always read-only, and leaves no record
 		v := participants.ReadOnly()
 		v.Result = r.newResult(k, b)
 		return v
@@ -168,7 +166,7 @@ func (r *resource) prepare(k branchID, b participants.Branch) participants.Vote 
 	}
 }
 
-// run is the work of a branch that is prepared then.
+// run executes a branch's work and leaves it prepared.
 func (r *resource) run(k branchID, b participants.Branch) participants.Vote {
 	record := b.Prepared()
 	record.Result = r.newResult(k, b)
@@ -177,7 +175,7 @@ func (r *resource) run(k branchID, b participants.Branch) participants.Vote {
 	return participants.Vote{Kind: txn.VoteCommit, Result: record.Result}
 }
 
-// newResult is the result of a run, where the content has one; no other run has the same.
+// newResult returns a result that is unique to this run, or "" if the content has none.
 func (r *resource) newResult(k branchID, b participants.Branch) (result string) {
 	if b.Digest[1]%2 == 0 {
 		result = fmt.Sprintf("run %d of branch %d of %s at %s", len(r.results[k])+1, k.number, r.w.name(k.txid), r.name)
@@ -186,8 +184,8 @@ func (r *resource) newResult(k branchID, b participants.Branch) (result string) 
 	return result
 }
 
-// returned reports whether a result may be told of a branch: it is that of the run that took effect,
-// or of any that only read.
+// returned reports whether a client may receive this result for a branch. It must come from the run that took
+// effect or, for a read-only branch, from any run.
 func (r *resource) returned(k branchID, result string, readOnly bool) bool {
 	runs := r.results[k]
 	if !readOnly && len(runs) > 0 {

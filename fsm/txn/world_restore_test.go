@@ -1,11 +1,9 @@
 package txn_test
 
-// The simulator's disasters (rule R15). In a perilous world a copy of the state is saved
-// now and then, and now and then every node is lost and the cluster begins again from
-// the copy, as "decree snapshot restore" has it. What that has lost the judge remembers,
-// and nobody else: the participants have done what they have done, clients have been
-// told what they were told, and messages from before still arrive. Or it begins again
-// from what a node has that led and was cut off, as "decree cluster recover" has it.
+// The simulator's disaster recovery (R15). Some worlds take periodic backups, and sometimes lose every node.
+// They restart from a backup, like "decree snapshot restore", or from a failed leader's log, like "decree
+// cluster recover". Only the oracle remembers what the cluster lost. Participants keep their state, clients
+// keep their answers, and earlier messages still arrive.
 
 import (
 	"maps"
@@ -18,11 +16,11 @@ import (
 
 const (
 	saveInterval       = 300 * time.Millisecond
-	maxClusterLifetime = time.Second           // of a perilous cluster, at most
-	restoreSkew        = 20 * time.Millisecond // what a restore allows clients' clocks
+	maxClusterLifetime = time.Second           // in a world with restores
+	restoreSkew        = 20 * time.Millisecond // the client clock skew that a restore allows for
 )
 
-// backup is the replicated state at one entry, with what the judge knew of it.
+// backup is the replicated state at one index, with the oracle's record of expired transactions.
 type backup struct {
 	cluster      txn.Cluster
 	index        uint64
@@ -34,7 +32,7 @@ func (w *world) copyState() backup {
 	return backup{w.cluster, w.index, maps.Clone(w.states), maps.Clone(w.last), slices.Clone(w.open)}
 }
 
-// save is decree snapshot save.
+// save models decree snapshot save.
 func (w *world) save() {
 	if w.faultsOff {
 		return
@@ -46,7 +44,7 @@ func (w *world) save() {
 	w.after(w.upTo(saveInterval), w.save)
 }
 
-// loseCluster loses every node, and begins again from one of the last copies.
+// loseCluster destroys every node and restores one of the latest backups.
 func (w *world) loseCluster() {
 	switch {
 	case w.faultsOff:
@@ -61,7 +59,7 @@ func (w *world) loseCluster() {
 	if w.leader != nil {
 		nodes = append(nodes, w.leader)
 		w.leader, w.failAtStep = nil, ""
-		w.after(w.latency(), w.elect) // else there is an election to come
+		w.after(w.latency(), w.elect) // otherwise an election is already scheduled
 	}
 	w.deposed, w.inherited = nil, nil
 	for _, l := range nodes {
@@ -72,11 +70,11 @@ func (w *world) loseCluster() {
 	}
 	i := max(0, len(w.saved)-1-w.rng.IntN(3))
 	w.restore(w.saved[i])
-	w.saved = w.saved[:i+1] // what was saved later is of a life that is over
+	w.saved = w.saved[:i+1] // later backups belong to the abandoned history
 }
 
-// recoveredState is the state of the node that led, by a log whose last entries others may
-// overrule: decree cluster recover takes back what they decide.
+// recoveredState returns what decree cluster recover would make of a failed leader's log. Its last entries may
+// be uncommitted, so their decisions are reverted to in doubt.
 func (w *world) recoveredState(l *leader) backup {
 	b := w.copyState()
 	proven := b.index
@@ -117,7 +115,7 @@ func (b *backup) keep(id txn.TxID, tx *txn.Transaction) {
 	}
 }
 
-// restore has the cluster begin again from a copy.
+// restore restarts the cluster from a backup.
 func (w *world) restore(b backup) {
 	w.stats.restores++
 	for id, tx := range w.last {
@@ -125,7 +123,7 @@ func (w *world) restore(b backup) {
 	}
 	for id, tx := range b.states {
 		if !tx.State.Decided() && w.lost[id] == nil {
-			w.lost[id] = tx // of entries that nobody ever committed
+			w.lost[id] = tx // it came from entries that were never committed
 		}
 	}
 	w.cluster, w.index, w.states, w.last, w.open = w.reopen(b.cluster), b.index, maps.Clone(b.states), maps.Clone(b.last), slices.Clone(b.open)
@@ -133,8 +131,8 @@ func (w *world) restore(b backup) {
 	w.logf("--- restored as of entry %d, in epoch %d: %d unfinished", w.index, w.term, len(w.open))
 }
 
-// reopen gives the state a new life, in the epoch that decree snapshot restore takes: the
-// time in milliseconds. A hasty operator tries the one that the copy is of.
+// reopen marks the state as restored. Like decree snapshot restore, it uses the time in milliseconds as the
+// epoch. Sometimes a careless operator first tries the backup's own epoch.
 func (w *world) reopen(c txn.Cluster) txn.Cluster {
 	until := w.now.Add(restoreSkew)
 	if w.chance(200) {
@@ -149,8 +147,7 @@ func (w *world) reopen(c txn.Cluster) txn.Cluster {
 	return again
 }
 
-// recordLost has the judge remember a transaction that the copy does not have, or not decided:
-// by its content and decision, where it had them.
+// recordLost records in the oracle a transaction that is missing or undecided in the backup.
 func (w *world) recordLost(tx, copied *txn.Transaction) {
 	if copied != nil && copied.State.Decided() {
 		if copied.Decision() != tx.Decision() {
@@ -166,9 +163,8 @@ func (w *world) recordLost(tx, copied *txn.Transaction) {
 	}
 }
 
-// checkAfterRestore holds what a restored cluster may do about a transaction that it has lost, or
-// has undecided since before: nothing, until an operator decides. An operator decides
-// nothing else, and does not contradict what anybody has seen.
+// checkAfterRestore checks that a restored cluster neither runs nor decides a transaction in doubt. An operator
+// decides only such transactions, and never contradicts a decision that was observed.
 func (w *world) checkAfterRestore(prev, next *txn.Transaction, c txn.Command) {
 	id := next.ID
 	was, inDoubt := w.lost[id]
@@ -186,18 +182,17 @@ func (w *world) checkAfterRestore(prev, next *txn.Transaction, c txn.Command) {
 	case !byOperator:
 		return
 	case !inDoubt && !unknown:
-		w.violate("R15: an operator decides %s, of which nothing is lost: it was %s", w.name(id), stateOf(prev))
+		w.violate("R15: an operator decides %s, which is not in doubt: it was %s", w.name(id), stateOf(prev))
 	case inDoubt && was.State.Decided() && was.Decision() == next.Decision():
-		return // and the judge still knows the content
+		return // keep the oracle's record, which has the content
 	case inDoubt && w.seen(was) && !w.reusedTxids[id]:
-		w.violate("R15: an operator decides %s of %s, and somebody has seen that it was %s", next.Decision(), w.name(id), was.State)
+		w.violate("R15: an operator decides %s of %s, but it was observed to be %s", next.Decision(), w.name(id), was.State)
 	}
 	w.stats.arbitrations++
 	w.lost[id] = next
 }
 
-// seen reports whether anybody has seen a decision: a client, or a participant that did
-// what it says.
+// seen reports whether a client received the decision, or a participant committed because of it.
 func (w *world) seen(tx *txn.Transaction) bool {
 	if w.reported[tx.ID] != txn.Undecided {
 		return true
@@ -207,8 +202,8 @@ func (w *world) seen(tx *txn.Transaction) bool {
 	})
 }
 
-// actualOutcome is what became of a transaction: as the log has it, or as it was where the log
-// has nothing but its decision, or has forgotten it.
+// actualOutcome returns a transaction's state from the log, or from before a restore if the log has at most a
+// matching tombstone.
 func (w *world) actualOutcome(id txn.TxID) *txn.Transaction {
 	tx, was := w.last[id], w.lost[id]
 	if was != nil && was.State.Decided() && (tx == nil || tx.Tombstone() && tx.Decision() == was.Decision()) {
@@ -217,17 +212,17 @@ func (w *world) actualOutcome(id txn.TxID) *txn.Transaction {
 	return tx
 }
 
-// ambiguous reports whether a txid was used with several contents, and lost: what is left
-// of them at the participants cannot be told apart.
+// ambiguous reports whether a txid was used with different contents and then lost, so that its branches at the
+// participants cannot be attributed to either.
 func (w *world) ambiguous(id txn.TxID) bool { return w.reusedTxids[id] && w.lost[id] != nil }
 
-// restoreExplains reports whether damage is no more than what a restore makes of what is lost: a
-// commit reaches a branch that only read, which is lost.
+// restoreExplains reports whether a restore accounts for damage: the txid is ambiguous, or a commit reached a
+// branch whose read-only vote was lost.
 func (w *world) restoreExplains(k branchID, damage *participants.Heuristic) bool {
 	return w.ambiguous(k.txid) || damage.Receipt == txn.HeuristicAbort && w.onlyRead(k)
 }
 
-// onlyRead reports whether a branch had nothing to commit by a decision that was lost.
+// onlyRead reports whether a branch was read-only in a commit that a restore lost.
 func (w *world) onlyRead(k branchID) bool {
 	was := w.lost[k.txid]
 	return was != nil && was.Decision() == txn.Commit && k.number <= len(was.Branches) && was.Branches[k.number-1].Vote == txn.VoteReadOnly

@@ -1,8 +1,7 @@
 package txn_test
 
-// The world of the failover simulator: one clock, one queue of events, one source of
-// chance. Everything happens on one goroutine, in an order that the seed alone
-// decides.
+// A world of the failover simulator has one virtual clock, one event queue and one random source. Everything
+// runs on one goroutine, in an order that depends only on the seed.
 
 import (
 	"container/heap"
@@ -15,9 +14,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// The paces of the world. Only their proportions matter: a message takes some
-// milliseconds, an entry of the log too, and a transaction some of both, so that a
-// leader which falls every fifty milliseconds or so falls into the middle of them.
+// Only the proportions of these durations matter. Messages and log entries take a few milliseconds and a
+// transaction needs several of each, so a leader that fails about every 50 ms interrupts transactions.
 const (
 	thinkTime       = 40 * time.Millisecond // between a client's transactions
 	requestTimeout  = 400 * time.Millisecond
@@ -27,23 +25,20 @@ const (
 	partialAfter    = 200 * time.Millisecond
 	orphanGrace     = 50 * time.Millisecond
 	scanInterval    = 300 * time.Millisecond
-	maxMessageDelay = 2 * time.Second // how late the latest message arrives
+	maxMessageDelay = 2 * time.Second
 	clients         = 3
 	resources       = 3
 
-	// shortRetention is that of a world in which finished transactions are forgotten
-	// while others run; late messages still find their tombstones.
+	// shortRetention lets finished transactions expire during a run, while late messages still find their
+	// tombstones.
 	shortRetention = maxMessageDelay + time.Second
 
-	// settleTime is long enough for everything to come to rest once nothing fails any
-	// more: the latest message, and some scans behind it.
+	// settleTime is long enough for all work to finish once faults stop: the latest message plus several scans.
 	settleTime = maxMessageDelay + 5*scanInterval + 5*backoffCap
 )
 
-// world is a cluster, its clients and its participants. There is one log: Raft is
-// taken for what it promises. What the log holds at most at one moment is what the
-// leader has proposed and not seen committed; when it falls, a beginning of that,
-// chosen by chance, turns out to be committed.
+// world is a cluster with its clients and participants. Raft is modelled as a single log. When a leader fails,
+// a random prefix of its uncommitted entries turns out to be committed.
 type world struct {
 	rng    *rand.Rand
 	now    txn.Time
@@ -56,41 +51,40 @@ type world struct {
 	cluster txn.Cluster
 	index   uint64
 	states  map[txn.TxID]*txn.Transaction
-	open    []txn.TxID                    // unfinished, in order
-	last    map[txn.TxID]*txn.Transaction // forgotten ones too
+	open    []txn.TxID                    // unfinished, sorted
+	last    map[txn.TxID]*txn.Transaction // includes expired transactions
 
 	term      uint64
 	opened    uint64    // the last term whose epoch was opened
-	leader    *leader   // nil between two
-	deposed   []*leader // that have not noticed
-	inherited []*entry  // of the leader that fell: to be committed before the next one's
+	leader    *leader   // nil during an election
+	deposed   []*leader // former leaders that still believe they lead
+	inherited []*entry  // the failed leader's entries that commit before the next leader's
 
 	resources     []*resource
 	txClients     []*txClient
 	keyedRequests []*keyedRequest
 
-	// What was saved, and what the judge knows of what was lost (rule R15).
+	// Backups, and the oracle's record of what restores have lost (R15).
 	saved       []backup
-	restored    txn.Time                      // when the last life began
-	lost        map[txn.TxID]*txn.Transaction // as they were, of what a restore has lost or left undecided
-	reported    map[txn.TxID]txn.Decision     // what somebody was told
+	restored    txn.Time                      // the time of the last restore
+	lost        map[txn.TxID]*txn.Transaction // last state of each transaction that a restore lost or left undecided
+	reported    map[txn.TxID]txn.Decision     // the decisions that clients received
 	reusedTxids map[txn.TxID]bool             // used with several contents
 
-	// What this world is like, besides.
-	expiresHistory bool // finished transactions are forgotten soon
-	manualEnds     bool // somebody ends prepared branches by hand
-	hasRestores    bool // all nodes are lost now and then, and a backup restored
-	// contested: txids are often used twice, with other content for the same
-	// participants; branches often only read, messages are often late, and entries not
-	// taken.
+	// The features of this world, chosen at random.
+	expiresHistory bool // finished transactions expire after shortRetention
+	manualEnds     bool // administrators end prepared branches by hand
+	hasRestores    bool // all nodes are sometimes lost, and a backup is restored
+	// With reusesTxids, a txid is often submitted twice with different content. Read-only branches, late
+	// messages and unwritten entries are more common too.
 	reusesTxids bool
 
 	// lockTimeout is how long a prepare waits for a hot row. It is zero in a world without locks.
 	lockTimeout time.Duration
 	waited      map[txn.TxID]bool // transactions that have waited for a lock
 
-	failAtStep string // the step at which the leader falls next; empty where time decides
-	faultsOff  bool   // nothing fails any more
+	failAtStep string // the step at which the leader fails next; empty if a timer decides
+	faultsOff  bool
 	stats      stats
 }
 
@@ -99,13 +93,13 @@ type stats struct {
 	failovers, transactions              int
 	committed, aborted                   int
 	answers, unknown, late, staleEntries int
-	finalAnswers, runs                   int // answers for good to requests with a key, and what was run for them
+	finalAnswers, runs                   int // final answers to requests with a key, and the runs started for them
 	refused, forgotten, damaged          int
 	unwritten                            int
 	deadlocks, sequential, lockTimeouts  int
-	restores, lost, arbitrations         int            // decisions lost by restores, and of operators
-	leftPrepared                         int            // prepared branches that an operator has to end: older than the horizon
-	failuresByStep                       map[string]int // by step
+	restores, lost, arbitrations         int // restores, the decisions that they lost, and operators' decisions
+	leftPrepared                         int // prepared branches that only an operator can end
+	failuresByStep                       map[string]int
 }
 
 func (s *stats) add(o stats) {
@@ -135,7 +129,7 @@ func (s *stats) add(o stats) {
 	}
 }
 
-// violation is what a world stops with.
+// violation is the panic value for a broken invariant.
 type violation struct{ text string }
 
 func newWorld(seed uint64, trace io.Writer) *world {
@@ -156,7 +150,7 @@ func newWorld(seed uint64, trace io.Writer) *world {
 	for i := range resources {
 		w.resources = append(w.resources, newResource(w, []string{"bank", "shop", "hotel"}[i]))
 	}
-	if seed%4 == 0 { // This draws nothing in other worlds, so that the seeds of regression tests keep their stories.
+	if seed%4 == 0 { // Other worlds draw no random numbers here, so regression seeds stay valid.
 		w.lockTimeout = shortLockTimeout
 		for _, r := range w.resources {
 			r.reportsWaits = w.rng.IntN(5) > 0
@@ -170,8 +164,7 @@ func (w *world) violate(format string, args ...any) {
 	panic(violation{fmt.Sprintf(format, args...)})
 }
 
-// run plays a number of failovers, lets everything come to rest, and audits. It
-// panics with a violation.
+// run simulates a number of failovers, lets the cluster settle, and audits it. It panics on a violation.
 func (w *world) run(failovers int) {
 	w.elect()
 	for range clients {
@@ -197,58 +190,58 @@ func (w *world) run(failovers int) {
 
 func (w *world) stopFaults() {
 	w.faultsOff, w.failAtStep = true, ""
-	w.logf("--- nothing fails any more")
+	w.logf("--- faults stop")
 	for _, l := range slices.Clone(w.deposed) {
 		l.stepDown()
 	}
 }
 
-// step plays the next event.
+// step runs the next event.
 func (w *world) step() {
 	e := heap.Pop(&w.events).(event)
 	w.now = e.at
 	e.do()
 }
 
-// after has something happen later.
+// after schedules do to run after d.
 func (w *world) after(d time.Duration, do func()) {
 	w.seq++
 	heap.Push(&w.events, event{w.now.Add(d), w.seq, do})
 }
 
-// chance is true in so many of a thousand cases, while things fail.
+// chance returns true with the given probability in thousandths, and always false once faults are off.
 func (w *world) chance(permille int) bool {
 	return !w.faultsOff && w.rng.IntN(1000) < permille
 }
 
-// chanceEither is one chance, and another in a contested world.
-func (w *world) chanceEither(permille, contested int) bool {
+// chanceEither is like chance, but uses the second probability in a world that reuses txids.
+func (w *world) chanceEither(permille, ifReused int) bool {
 	if w.reusesTxids {
-		permille = contested
+		permille = ifReused
 	}
 	return w.chance(permille)
 }
 
-// upTo is a duration of at most d.
+// upTo returns a random duration of at most d.
 func (w *world) upTo(d time.Duration) time.Duration {
 	return time.Duration(w.rng.Int64N(int64(d))) + 1
 }
 
-// latency is the time that a message or an entry takes.
+// latency returns the usual duration of a message or a log entry.
 func (w *world) latency() time.Duration { return time.Millisecond + w.upTo(3*time.Millisecond) }
 
-// longDelay is the time of one that comes late: by some milliseconds or by seconds, each
-// order of magnitude as often as the next.
+// longDelay returns a delay between milliseconds and seconds, with each order of magnitude about equally
+// likely.
 func (w *world) longDelay() time.Duration { return w.upTo(maxMessageDelay >> w.rng.IntN(9)) }
 
-// logf adds a line to the story.
+// logf adds a line to the trace.
 func (w *world) logf(format string, args ...any) {
 	if w.trace != nil {
 		fmt.Fprintf(w.trace, "%9.3fs  %s\n", w.now.Sub(beginning).Seconds(), fmt.Sprintf(format, args...))
 	}
 }
 
-// name is what the story calls a transaction.
+// name returns a transaction's name in the trace.
 func (w *world) name(id txn.TxID) string { return w.names[id] }
 
 type event struct {
@@ -257,7 +250,7 @@ type event struct {
 	do  func()
 }
 
-// events is a queue by time, then by arrival.
+// events is a priority queue, sorted by time and then by insertion.
 type events []event
 
 func (q events) Len() int { return len(q) }
