@@ -414,27 +414,6 @@ func (d *Drive) RequestAbort(why Reason) Acts {
 	return Acts{Propose: d.consider()}
 }
 
-// OnReceipt records a branch's response in phase two, and reports whether it was the first. The caller chooses
-// when to propose [Drive.Receipts].
-func (d *Drive) OnReceipt(branch int, r Receipt) bool {
-	if d.stopped || d.receipts[branch-1] != ReceiptNone {
-		return false
-	}
-	d.receipts[branch-1] = r
-	return true
-}
-
-// Receipts returns the command that logs the receipts not yet replicated. The transaction must be decided.
-func (d *Drive) Receipts() Acknowledge {
-	c := Acknowledge{ID: d.id}
-	for i, b := range d.tx.Branches {
-		if b.Owed() && d.receipts[i] != ReceiptNone {
-			c.Receipts = append(c.Receipts, BranchReceipt{Branch: i + 1, Receipt: d.receipts[i]})
-		}
-	}
-	return c
-}
-
 // Wants reports whether a queued call is still needed. A prepare is needed until the decision, and a commit or
 // abort unless an operator has resolved the branch. A stopped drive needs no calls.
 func (d *Drive) Wants(w Work) bool {
@@ -487,37 +466,6 @@ func (d *Drive) Run() *Transaction {
 // Decided reports whether the decision has been applied. Only then may it be sent to participants or clients
 // (R2).
 func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
-
-// HasAllReceipts reports whether every branch has responded in phase two.
-func (d *Drive) HasAllReceipts() bool {
-	for _, r := range d.receipts {
-		if r == ReceiptNone {
-			return false
-		}
-	}
-	return true
-}
-
-// Delivered reports whether the transaction is decided and no branch owes a receipt (see [Drive.Owes]).
-func (d *Drive) Delivered() bool {
-	if !d.Decided() || !d.HasAllReceipts() {
-		return false
-	}
-	for i := range d.receipts {
-		if d.Owes(i + 1) {
-			return false
-		}
-	}
-	return true
-}
-
-// Owes reports whether a branch of a decided transaction must still be reported to clients as pending. A
-// receipt that reports damage counts only once it is replicated. Clients read damage from the applied state, so
-// they would otherwise see the delivery as complete and undamaged.
-func (d *Drive) Owes(branch int) bool {
-	r := d.receipts[branch-1]
-	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
-}
 
 // precedes reports whether a is an earlier state of the same transaction than b. Branches, votes and receipts
 // only accumulate, and State only moves forward. The exception is a tombstone that adopts branches and goes
