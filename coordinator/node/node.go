@@ -20,6 +20,7 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -171,7 +172,7 @@ func (n *Node) openEpoch(ctx context.Context, term uint64) bool {
 			return at == term
 		}
 		n.logger.Warn("cannot start a new epoch", "epoch", term, "error", err)
-		sleep(ctx, epochRetryDelay) // Raft rejects entries immediately during a leadership transfer
+		async.Sleep(ctx, epochRetryDelay) // Raft rejects entries immediately during a leadership transfer
 	}
 	return false
 }
