@@ -71,8 +71,8 @@ func (b *Ballot) missingVoters(branches []Branch) string {
 	return strings.Join(names, ", ")
 }
 
-// Verdict returns the decision that the leader may propose, or false if it must wait. A commit needs a yes or
-// read-only vote from every branch. A single no vote or abort request is enough for an abort.
+// Verdict returns the decision that the leader may propose, or false if it must wait. A commit needs a yes vote
+// or a read-only vote from every branch. A single no vote or abort request is enough for an abort.
 //
 // A commit may be proposed before the Stage entry is applied: it follows that entry in the log (R4), and the
 // state machine rejects a commit of a transaction that is not staged. An abort must wait, because the state

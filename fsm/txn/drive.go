@@ -482,23 +482,3 @@ func precedes(a, b *Transaction) bool {
 		return countOwed(a) > countOwed(b) || countResolved(a) < countResolved(b)
 	}
 }
-
-func countResolved(t *Transaction) int {
-	n := 0
-	for i := range t.Branches {
-		if t.Branches[i].Resolved != Undecided {
-			n++
-		}
-	}
-	return n
-}
-
-func countOwed(t *Transaction) int {
-	n := 0
-	for _, b := range t.Branches {
-		if b.Owed() {
-			n++
-		}
-	}
-	return n
-}

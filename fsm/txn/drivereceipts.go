@@ -51,3 +51,23 @@ func (d *Drive) Owes(branch int) bool {
 	r := d.receipts[branch-1]
 	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
 }
+
+func countResolved(t *Transaction) int {
+	n := 0
+	for i := range t.Branches {
+		if t.Branches[i].Resolved != Undecided {
+			n++
+		}
+	}
+	return n
+}
+
+func countOwed(t *Transaction) int {
+	n := 0
+	for _, b := range t.Branches {
+		if b.Owed() {
+			n++
+		}
+	}
+	return n
+}
