@@ -69,12 +69,12 @@ func Inspect(from io.Reader) (*Machine, map[txn.State]int, error) {
 func InspectBackup(from io.Reader) (Inspection, error) {
 	var check HistoryCheck
 	counts := map[txn.State]int{}
-	var t txn.Transaction
 	var last txn.TxID
 	s, err := readSnapshot(from, func(s *state, r io.Reader) error {
 		stream, err := history.Scan(r, history.Contents{}, func(records []history.Record) error {
 			for _, record := range records {
-				if !readTransaction(record.Data, nil, &t) || checkTransaction(&t) != nil || t.ID != record.ID {
+				t, err := decodeTransaction(record.ID, record.Data)
+				if err != nil || t.Check() != nil {
 					return fmt.Errorf("cannot decode the record of transaction %s", record.ID)
 				}
 				if record.Expires < s.cluster.Forgotten {
@@ -98,7 +98,7 @@ func InspectBackup(from io.Reader) (Inspection, error) {
 		return Inspection{}, fmt.Errorf("read snapshot: %w", err)
 	}
 	for i := range s.transactions.ascend() {
-		counts[i.transaction(s.participants).State]++
+		counts[i.transaction().State]++
 	}
 	s.stored = storedSummary{}
 	m := New(Options{})

@@ -17,19 +17,9 @@ import (
 // binary's.
 var errNewer = errors.New("this node's binary is too old")
 
-// decode reads an entry strictly. A field that this binary does not know is an error: to
-// skip it might be to do something else than the nodes that know it. Branches share the
-// names of registered participants.
-func decode(b []byte, registered names) (Entry, error) {
-	if e, ok := readEntry(b, registered); ok {
-		return e, nil
-	}
-	return decodeAny(b)
-}
-
-// decodeAny is decode for an entry that this binary would have written differently. It says
-// what is wrong, if anything is.
-func decodeAny(b []byte) (Entry, error) {
+// decode reads an entry strictly. An unknown field is an error, because a node that skipped it could
+// apply the entry differently from the nodes that know the field. The result shares no memory with b.
+func decode(b []byte) (Entry, error) {
 	var pb fsmpb.Entry
 	if err := proto.Unmarshal(b, &pb); err != nil {
 		return Entry{}, err

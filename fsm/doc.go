@@ -15,8 +15,7 @@
 // # What a transaction costs
 //
 // Finished transactions are kept for those who ask again, as encoded records in a store on
-// disk (history.go). The commands that make up nearly all of the log, and the records, are
-// read and written by hand (wire.go), to the byte as the generated types would.
+// disk (history.go).
 //
 // # Who may call what
 //

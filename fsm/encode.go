@@ -21,7 +21,7 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 			Owner: c.Owner.String(), Key: c.Key, Secret: c.Secret, Abort: reasonToProto(c.Abort),
 		}}}, nil
 	case txn.Enlist:
-		return &fsmpb.Command{Kind: &fsmpb.Command_Enlist{Enlist: &fsmpb.Enlist{Txid: c.ID[:], Branch: branchToProto(c.Branch)}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_Enlist{Enlist: &fsmpb.Enlist{Txid: c.ID[:], Branch: branchToProto(&c.Branch)}}}, nil
 	case txn.Prepare:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Prepare{Prepare: &fsmpb.Prepare{Txid: c.ID[:], Votes: votesToProto(c.Votes), Value: c.Value}}}, nil
 	case txn.RecordVote:
@@ -80,12 +80,18 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 func decideToProto(c txn.Decide) *fsmpb.Decide {
 	pb := &fsmpb.Decide{
 		Txid: c.ID[:], Decision: uint32(c.Decision), Reason: reasonToProto(c.Reason), Branches: branchesToProto(c.Branches),
+		Results: resultsToProto(c.Results),
 	}
 	for _, n := range c.ReadOnly {
 		pb.ReadOnly = append(pb.ReadOnly, number(n))
 	}
-	for _, r := range c.Results {
-		pb.Results = append(pb.Results, &fsmpb.BranchResult{Branch: number(r.Branch), Result: r.Result})
+	return pb
+}
+
+func resultsToProto(results []txn.BranchResult) []*fsmpb.BranchResult {
+	var pb []*fsmpb.BranchResult
+	for _, r := range results {
+		pb = append(pb, &fsmpb.BranchResult{Branch: number(r.Branch), Result: r.Result})
 	}
 	return pb
 }
@@ -121,13 +127,13 @@ func branchesToProto(branches []txn.Branch) []*fsmpb.Branch {
 		return nil
 	}
 	pb := make([]*fsmpb.Branch, len(branches))
-	for i, b := range branches {
-		pb[i] = branchToProto(b)
+	for i := range branches {
+		pb[i] = branchToProto(&branches[i])
 	}
 	return pb
 }
 
-func branchToProto(b txn.Branch) *fsmpb.Branch {
+func branchToProto(b *txn.Branch) *fsmpb.Branch {
 	return &fsmpb.Branch{
 		Participant: b.Participant,
 		Payload:     b.Payload,
@@ -163,6 +169,37 @@ func clipDetail(s string) string {
 		end--
 	}
 	return s[:end]
+}
+
+// transactionRecord converts a transaction to the record that snapshots and the history store hold.
+func transactionRecord(t *txn.Transaction) *fsmpb.Record {
+	pb := &fsmpb.Transaction{
+		Txid:        t.ID[:],
+		State:       uint32(t.State),
+		Interactive: t.Interactive,
+		Branches:    branchesToProto(t.Branches),
+		Timeout:     int64(t.Timeout),
+		Reason:      reasonToProto(t.Reason),
+		Staged:      stampToProto(t.Staged),
+		Decided:     stampToProto(t.Decided),
+		Finished:    stampToProto(t.Finished),
+		Owner:       t.Owner.String(),
+		Key:         t.Key(),
+		Results:     resultsToProto(t.Results()),
+		Secret:      t.Secret(),
+		Value:       t.Value(),
+	}
+	if !t.Tombstone() {
+		pb.Fingerprint = t.Fingerprint[:]
+	}
+	return &fsmpb.Record{Kind: &fsmpb.Record_Transaction{Transaction: pb}}
+}
+
+func stampToProto(s txn.Stamp) *fsmpb.Stamp {
+	if s == (txn.Stamp{}) {
+		return nil
+	}
+	return &fsmpb.Stamp{Index: s.Index, Epoch: s.Epoch, Time: int64(s.At)}
 }
 
 func participantToProto(p Participant) *fsmpb.Participant {

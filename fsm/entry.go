@@ -6,8 +6,10 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -113,36 +115,27 @@ type Participant struct {
 // The detail of an abort's reason is for people and comes from outside; it is cut
 // to txn.MaxReasonDetail bytes of UTF-8 rather than refused.
 func Encode(e Entry) ([]byte, error) {
-	room := HeaderBytes
-	for _, c := range e.Commands {
-		room += frequentBytes(c)
+	pb := &fsmpb.Entry{
+		Version: uint32(entryLevel(e.Commands)), Epoch: e.Header.Epoch, Time: int64(e.Header.Time), Horizon: int64(e.Header.Horizon),
+		Commands: make([]*fsmpb.Command, len(e.Commands)),
 	}
-	b := appendHeader(make([]byte, 0, room), entryLevel(e.Commands), e.Header)
 	for i, c := range e.Commands {
 		var err error
-		if b, err = appendCommand(b, c); err != nil {
+		if pb.Commands[i], err = commandToProto(c); err != nil {
 			return nil, fmt.Errorf("%w: command %d: %w", ErrInvalidEntry, i+1, err)
 		}
+	}
+	b, err := marshal.Marshal(pb)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrInvalidEntry, err)
 	}
 	if len(b) > MaxEntryBytes {
 		return nil, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrInvalidEntry, len(b), MaxEntryBytes)
 	}
-	if _, err := decode(b, nil); err != nil {
+	if _, err := decode(b); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalidEntry, err)
 	}
 	return b, nil
-}
-
-// appendCommand writes one of Entry.commands.
-func appendCommand(b []byte, c Command) ([]byte, error) {
-	if n, ok := frequentSize(c); ok {
-		return appendFrequent(appendLength(b, tagCommand, n), c), nil
-	}
-	pb, err := commandToProto(c)
-	if err != nil {
-		return b, err
-	}
-	return marshal.MarshalAppend(appendLength(b, tagCommand, proto.Size(pb)), pb)
 }
 
 // HeaderBytes is more than an entry's header can take; the rest of MaxEntryBytes
@@ -152,23 +145,11 @@ const HeaderBytes = 64
 // Size is how many bytes a command takes in an encoded entry; 0 for what is no
 // command.
 func Size(c Command) int {
-	if n := frequentBytes(c); n > 0 {
-		return n
-	}
 	pb, err := commandToProto(c)
 	if err != nil {
 		return 0
 	}
-	return sizeMessage(proto.Size(pb))
-}
-
-// frequentBytes is Size for frequent commands, and 0 for others.
-func frequentBytes(c Command) int {
-	n, ok := frequentSize(c)
-	if !ok {
-		return 0
-	}
-	return sizeMessage(n)
+	return 1 + protowire.SizeBytes(proto.Size(pb)) // The tag of Entry.commands takes one byte.
 }
 
 // marshal gives the same bytes for the same message, always.

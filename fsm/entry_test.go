@@ -85,7 +85,7 @@ func TestEntriesAreReadAsTheyWereWritten(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := decode(b, nil)
+		got, err := decode(b)
 		if err != nil || !reflect.DeepEqual(got, e) {
 			t.Errorf("%v\n got %+v\nwant %+v", err, got, e)
 		}
@@ -247,7 +247,7 @@ func TestAReasonIsCutAndNotRefused(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%q: %v", detail, err)
 		}
-		e, err := decode(b, nil)
+		e, err := decode(b)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -287,7 +287,7 @@ func TestUnknownFieldsAreRefused(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := decode(bad, nil); err == nil || !strings.Contains(err.Error(), "unknown fields in "+string(m.Descriptor().Name())) {
+			if _, err := decode(bad); err == nil || !strings.Contains(err.Error(), "unknown fields in "+string(m.Descriptor().Name())) {
 				t.Errorf("in %s: %v", m.Descriptor().Name(), err)
 			}
 		})
@@ -345,11 +345,11 @@ func TestMalformedEntriesAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := decode(b, nil); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := decode(b); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 	}
-	if _, err := decode([]byte("no protobuf"), nil); err == nil {
+	if _, err := decode([]byte("no protobuf")); err == nil {
 		t.Error("what is no protobuf was read")
 	}
 }

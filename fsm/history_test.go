@@ -149,7 +149,7 @@ func sameTransactions(t tester, what string, got, want []*txn.Transaction) {
 	t.Helper()
 	encode := func(list []*txn.Transaction) (records []string) {
 		for _, tx := range list {
-			records = append(records, fmt.Sprintf("%s %s %x", tx.ID, tx.State, appendTransaction(nil, tx)))
+			records = append(records, fmt.Sprintf("%s %s %x", tx.ID, tx.State, appendRecord(nil, transactionRecord(tx))))
 		}
 		return records
 	}

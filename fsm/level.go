@@ -21,9 +21,10 @@ import (
 // of a newer one, it stops at the first entry or snapshot that it can't read, and says so.
 // A new node that is too old is not admitted.
 //
-// To add a command, a field or another meaning: add a level to the end of the list
-// here, make Newest it, and let [NeededLevel] say what needs it. Bytes of
-// what there was before stay as they are. Where the proposer can do without, it asks
+// To add a command or a field, add it to fsm.proto, run make generate, and convert it in encode.go and
+// decode.go (records.go for a field of a transaction). Then append a level to the list below, set Newest to
+// it, and return it from [NeededLevel] for the commands that need it. A change of meaning needs a level too.
+// Existing values must keep their encoding. A proposer that can do without the feature checks
 // [Machine.Level] first.
 type Level uint32
 

@@ -33,8 +33,8 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 	if got, err := Encode(Entry{Header: someHeader, Commands: first}); err != nil || !bytes.Equal(got, entry) {
 		t.Errorf("%v\n got %x\nwant %x", err, got, entry)
 	}
-	if _, ok := readEntry(entry, nil); !ok {
-		t.Error("the hand does not read the entry")
+	if e, err := decode(entry); err != nil || len(e.Commands) != len(first) {
+		t.Errorf("decoded %d commands, want %d: %v", len(e.Commands), len(first), err)
 	}
 	snapshot, err := os.ReadFile("testdata/level1/snapshot")
 	if err != nil {
@@ -74,7 +74,7 @@ func TestEntriesSayWhatTheyNeed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := decode(other, nil); err == nil {
+			if _, err := decode(other); err == nil {
 				t.Errorf("%T was read from an entry of version %d", c, v)
 			}
 		}

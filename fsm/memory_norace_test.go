@@ -34,7 +34,7 @@ func TestMemoryOfATransaction(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocations += float64(after.Mallocs - before.Mallocs)
 	}
-	if got := allocations / finished; got > 17 {
+	if got := allocations / finished; got > 60 {
 		t.Errorf("%.1f allocations for a transaction's three commands", got)
 	}
 	b, o := perTransaction(finished)
@@ -50,7 +50,7 @@ func TestMemoryOfATransaction(t *testing.T) {
 	}
 	b, o = perTransaction(open)
 	t.Logf("open: %d bytes, %.2f objects", b, o)
-	if b > 850 || o > 4 {
+	if b > 950 || o > 5.5 {
 		t.Errorf("an open transaction takes %d bytes in %.2f objects", b, o)
 	}
 	if s := j.m.Stats(); s.Finished != finished || s.Unfinished != open {

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"fmt"
 	"iter"
 	"slices"
 
@@ -16,7 +15,6 @@ import (
 // state's, and need the state's lock unless they are cloned. Reading the disk needs no lock,
 // because the view does not change.
 type reader struct {
-	registered   names
 	transactions transactionTable
 	damaged      *btree.BTreeG[txn.TxID]
 	keyed        *btree.BTreeG[txn.TxID]
@@ -27,7 +25,7 @@ type reader struct {
 
 func (s *state) reader() reader {
 	return reader{
-		registered: s.participants, transactions: s.transactions, damaged: s.damaged, keyed: s.keyed,
+		transactions: s.transactions, damaged: s.damaged, keyed: s.keyed,
 		store: s.store, view: history.View{Index: s.stored.index, Forgotten: s.cluster.Forgotten},
 	}
 }
@@ -51,11 +49,7 @@ func (r reader) resolve(i item) (_ *txn.Transaction, err error) {
 	if i.record == nil {
 		return nil, err
 	}
-	t := new(txn.Transaction)
-	if !readTransaction(i.record, r.registered, t) || t.ID != i.id {
-		return nil, fmt.Errorf("cannot decode the record of transaction %s", i.id)
-	}
-	return t, nil
+	return decodeTransaction(i.id, i.record)
 }
 
 // descendStored yields the transactions on disk up to an id, from the greatest, and sets *err when

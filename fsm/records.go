@@ -3,7 +3,6 @@ package fsm
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -82,6 +81,19 @@ func cutShort(err error) error {
 	return err
 }
 
+// decodeTransaction reads the record of the transaction with this id.
+func decodeTransaction(id txn.TxID, b []byte) (*txn.Transaction, error) {
+	record, err := recordFromProto(b)
+	if err == nil && bytes.Equal(record.GetTransaction().GetTxid(), id[:]) {
+		if t, err := transactionFromProto(record.GetTransaction()); err == nil {
+			return t, nil
+		}
+	}
+	return nil, fmt.Errorf("cannot decode the record of transaction %s", id)
+}
+
+// transactionFromProto checks each field on its own. A caller that reads a snapshot or a backup must
+// also call Transaction.Check, which checks that the fields are consistent.
 func transactionFromProto(pb *fsmpb.Transaction) (*txn.Transaction, error) {
 	id, err := idFromProto(pb.Txid)
 	if err != nil {
@@ -92,11 +104,6 @@ func transactionFromProto(pb *fsmpb.Transaction) (*txn.Transaction, error) {
 		return nil, fmt.Errorf("transaction %s: %w", id, err)
 	}
 	return t, nil
-}
-
-// checkTransaction checks a transaction that was read by hand as fillTransaction does.
-func checkTransaction(t *txn.Transaction) error {
-	return cmp.Or(t.ID.Validate(), checkTimeout(t.Timeout), t.Check())
 }
 
 func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
@@ -122,6 +129,11 @@ func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
 	if t.Owner, err = ownerFromProto(pb.Owner); err != nil {
 		return err
 	}
+	if pb.Secret != "" {
+		if err := txn.CheckSecret(pb.Secret); err != nil {
+			return err
+		}
+	}
 	if pb.Key != "" || len(pb.Results) > 0 || pb.Secret != "" || len(pb.Value) > 0 {
 		t.Extra = &txn.Extra{Secret: pb.Secret}
 		if t.Extra.Value, err = valueFromProto(pb.Value); err != nil {
@@ -142,7 +154,7 @@ func fillTransaction(t *txn.Transaction, pb *fsmpb.Transaction) (err error) {
 			return err
 		}
 	}
-	return t.Check()
+	return nil
 }
 
 func stampFromProto(pb *fsmpb.Stamp) (txn.Stamp, error) {

@@ -43,7 +43,7 @@ func (m *Machine) Doubt(after uint64) (decisions int) {
 	again := *old
 	again.transactions, again.unfinished, again.damaged, again.retention, again.openAt, again.keyed = fresh.transactions, fresh.unfinished, fresh.damaged, fresh.retention, fresh.openAt, fresh.keyed
 	for i := range old.transactions.ascend() {
-		t := i.transaction(old.participants)
+		t := i.transaction()
 		if t.Decided.Index > after {
 			decisions++
 			t = t.InDoubt()

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/decree-tx/decree/fsm/fsmpb"
 	"github.com/decree-tx/decree/fsm/internal/history"
@@ -84,20 +83,9 @@ func readRecords(r *recordReader) (_ *state, historyFollows bool, _ error) {
 	if err := s.restoreHeader(first.GetHeader()); err != nil {
 		return nil, false, err
 	}
-	var scratch txn.Transaction
 	for n := 2; ; n++ {
 		sum := r.crc // of all before this record, as the trailer has it
-		b, err := r.bytes()
-		if err != nil {
-			return nil, false, fmt.Errorf("record %d: %w", n, err)
-		}
-		if readTransaction(b, s.participants, &scratch) && checkTransaction(&scratch) == nil {
-			if err := s.restoreTransaction(&scratch); err != nil {
-				return nil, false, fmt.Errorf("record %d: %w", n, err)
-			}
-			continue
-		}
-		record, err := recordFromProto(b)
+		record, err := r.record()
 		if err != nil {
 			return nil, false, fmt.Errorf("record %d: %w", n, err)
 		}
@@ -107,10 +95,7 @@ func readRecords(r *recordReader) (_ *state, historyFollows bool, _ error) {
 		case *fsmpb.Record_Audit:
 			err = s.restoreAudit(kind.Audit)
 		case *fsmpb.Record_Transaction:
-			var t *txn.Transaction
-			if t, err = transactionFromProto(kind.Transaction); err == nil {
-				err = s.restoreTransaction(t)
-			}
+			err = s.restoreTransaction(kind.Transaction)
 		case *fsmpb.Record_History:
 			err = s.restoreSummary(kind.History)
 		case *fsmpb.Record_Trailer:
@@ -210,16 +195,16 @@ func (s *state) restoreAudit(pb *fsmpb.Audit) error {
 	return s.audits.restore(pb)
 }
 
-// restoreTransaction takes a transaction over; t may be overwritten afterwards.
-func (s *state) restoreTransaction(t *txn.Transaction) error {
+func (s *state) restoreTransaction(pb *fsmpb.Transaction) error {
+	t, err := transactionFromProto(pb)
+	if err != nil {
+		return err
+	}
+	if err := t.Check(); err != nil {
+		return fmt.Errorf("transaction %s: %w", t.ID, err)
+	}
 	if last := s.transactions.max(); !last.Before(t.ID) {
 		return fmt.Errorf("transaction %s comes after %s", t.ID, last)
-	}
-	if !expires(t) {
-		own := *t
-		own.Branches = slices.Clone(t.Branches)
-		ownPayloads(own.Branches)
-		t = &own
 	}
 	s.put(nil, t)
 	return nil

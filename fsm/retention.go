@@ -68,7 +68,7 @@ func (s *state) remove(e expiry) {
 // evict takes the finished transaction with an id out of memory, if there is one.
 func (s *state) evict(id txn.TxID) {
 	if found, ok := s.transactions.finished.Get(item{id: id}); ok {
-		s.remove(expiryOf(found.transaction(s.participants)))
+		s.remove(expiryOf(found.transaction()))
 	}
 }
 

@@ -149,7 +149,7 @@ func TestCollectAgainstAModel(t *testing.T) {
 		horizon := max(j.m.Cluster().Horizon, j.now.Add(-time.Duration(rapid.Int64Range(0, int64(5*time.Minute)).Draw(t, "retention"))))
 		var want []txn.TxID
 		j.m.state.transactions.ascend()(func(i item) bool {
-			tx := i.transaction(nil)
+			tx := i.transaction()
 			if tx.State.Finished() && !tx.Troubled() && i.id.Time() < horizon && tx.Finished.At < horizon {
 				want = append(want, i.id)
 			}

@@ -152,13 +152,13 @@ func (w *recordWriter) record(r *fsmpb.Record) {
 	w.end()
 }
 
-// transaction writes a record. Most are kept in that form.
+// transaction writes an item's record. A finished transaction is already encoded.
 func (w *recordWriter) transaction(i item) {
 	if i.live != nil {
-		w.buf = appendTransaction(w.begin(), i.live)
-	} else {
-		w.buf = append(w.begin(), i.record...)
+		w.record(transactionRecord(i.live))
+		return
 	}
+	w.buf = append(w.begin(), i.record...)
 	w.end()
 }
 

@@ -86,7 +86,7 @@ func checkIndices(t tester, m *Machine) {
 	})
 	open := map[string]int{}
 	m.state.transactions.ascend()(func(i item) bool {
-		tx := i.transaction(m.state.participants)
+		tx := i.transaction()
 		if (i.live == nil) != expires(tx) {
 			t.Fatalf("%s is %s, and kept as a record: %t", i.id, tx.State, i.live == nil)
 		}

@@ -19,13 +19,13 @@ type item struct {
 }
 
 // transaction returns the transaction of an item in memory, nil for no item.
-func (i item) transaction(registered names) *txn.Transaction {
+func (i item) transaction() *txn.Transaction {
 	if i.live != nil || i.record == nil {
 		return i.live
 	}
-	t := new(txn.Transaction)
-	if !readTransaction(i.record, registered, t) {
-		panic(fmt.Sprintf("fsm: cannot decode the record of transaction %s", i.id))
+	t, err := decodeTransaction(i.id, i.record)
+	if err != nil {
+		panic("fsm: " + err.Error())
 	}
 	return t
 }
@@ -68,7 +68,10 @@ func (c transactionTable) put(t *txn.Transaction) {
 		return
 	}
 	c.live.Delete(item{id: t.ID})
-	record := appendTransaction(make([]byte, 0, sizeMessage(transactionSize(t))), t)
+	record, err := marshal.Marshal(transactionRecord(t))
+	if err != nil { // Only invalid UTF-8 can fail, and every string in t has passed the decoder.
+		panic(fmt.Sprintf("fsm: cannot encode transaction %s: %v", t.ID, err))
+	}
 	c.finished.ReplaceOrInsert(item{id: t.ID, record: record, expiry: expiryOf(t).at})
 }
 

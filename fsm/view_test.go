@@ -59,7 +59,7 @@ func TestListAgainstAModel(t *testing.T) {
 		}
 		var want []*txn.Transaction
 		j.m.state.transactions.descend(greatestID())(func(i item) bool {
-			if tx := i.transaction(nil); q.selects(tx) {
+			if tx := i.transaction(); q.selects(tx) {
 				want = append(want, tx)
 			}
 			return true

@@ -148,7 +148,7 @@ func TestNextWaits(t *testing.T) {
 				answers <- answer{tx, err}
 			}()
 			synctest.Wait()
-			if j.m.state.transactions.get(id).transaction(nil) == nil {
+			if j.m.state.transactions.get(id).transaction() == nil {
 				j.must(txn.Presume{ID: id})
 				if a := <-answers; a.err != nil || a.tx.State != txn.Aborted {
 					t.Errorf("%+v, %v", a.tx, a.err)
