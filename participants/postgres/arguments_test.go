@@ -122,7 +122,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 		}
 	}
 	b.exec(schema)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "catalogue": entries, "max_connections": 2}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "catalogue": entries, "max_connections": 2}))
 	conn := b.connect()
 	const rounds = 5 // more than the connections, so that checked forms run too
 	for i, c := range types {
@@ -151,7 +151,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 				t.Fatal(err)
 			}
 			commitPayload(t, p, raw)
-			commitPayload(t, p, one(fmt.Sprint("t", i), args...))
+			commitPayload(t, p, named(fmt.Sprint("t", i), args...))
 			var rows, distinct int
 			var stored string
 			compare := fmt.Sprintf("SELECT count(*), count(DISTINCT t::text), string_agg(t::text, ' ') FROM t%d t WHERE round = $1", i)
@@ -165,7 +165,7 @@ func TestValuesSurviveARoundTrip(t *testing.T) {
 func TestArgumentsDependOnTheParameterType(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE DOMAIN blob AS bytea; CREATE DOMAIN blobs AS blob[]; CREATE DOMAIN album AS blobs`)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	returnBinary(t, p)
 	for _, tt := range []struct{ column, arg, types, want, refusal string }{
 		{column: "int[]", arg: `[[1,2],[3,null]]`, want: `{{1,2},{3,NULL}}`},
@@ -196,7 +196,7 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 			continue
 		}
 		commitPayload(t, p, request)
-		if got := b.ask("SELECT v::text FROM v"); got != tt.want {
+		if got := b.query("SELECT v::text FROM v"); got != tt.want {
 			t.Errorf("%s as %s: stored %s, want %s", tt.arg, tt.column, got, tt.want)
 		}
 		b.exec("DROP TABLE v")
@@ -209,7 +209,7 @@ func TestArgumentsDependOnTheParameterType(t *testing.T) {
 func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE v (v text)")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2,
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2,
 		"catalogue": json.RawMessage(`{"put": {"sql": "INSERT INTO v VALUES ($1)", "params": ["value"]}}`)}))
 	returnBinary(t, p)
 	for _, tt := range []struct {
@@ -223,12 +223,12 @@ func TestArgumentsFollowAnAlteredColumn(t *testing.T) {
 		b.exec("TRUNCATE v; ALTER TABLE v ALTER v TYPE " + tt.column + " USING NULL")
 		for range 5 {
 			if tt.want == "" {
-				mustRefuse(t, p, branchOf(one("put", tt.arg)), `"types": {"value": "bytes"}`)
+				mustRefuse(t, p, branchOf(named("put", tt.arg)), `"types": {"value": "bytes"}`)
 				continue
 			}
-			commitPayload(t, p, one("put", tt.arg))
+			commitPayload(t, p, named("put", tt.arg))
 		}
-		if got := b.ask("SELECT coalesce(string_agg(DISTINCT v::text, ' '), '') FROM v"); got != tt.want {
+		if got := b.query("SELECT coalesce(string_agg(DISTINCT v::text, ' '), '') FROM v"); got != tt.want {
 			t.Errorf("%v as %s: stored %q, want %q", tt.arg, tt.column, got, tt.want)
 		}
 	}
@@ -246,13 +246,13 @@ func TestRecognizingABinaryResultDoesNotChangeAVote(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE v (v bytea)")
 	r := b.registered(map[string]any{"raw_sql": true})
-	br := branchOf(sqlOf("INSERT INTO v VALUES ($1)", "AP8Q"))
-	mustPrepare(t, opened(t, r), br)
-	next := opened(t, r)
+	br := branchOf(rawSQL("INSERT INTO v VALUES ($1)", "AP8Q"))
+	mustPrepare(t, mustOpen(t, r), br)
+	next := mustOpen(t, r)
 	returnBinary(t, next)
 	mustPrepare(t, next, br)
 	mustCommit(t, next, br)
-	if got := b.ask("SELECT encode(v, 'escape') FROM v"); got != "AP8Q" {
+	if got := b.query("SELECT encode(v, 'escape') FROM v"); got != "AP8Q" {
 		t.Errorf("stored %s", got)
 	}
 }
@@ -262,7 +262,7 @@ func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
 	b.exec("CREATE DOMAIN digest AS bytea; CREATE TABLE v (name text, photo bytea, sum digest, typed bytea)")
 	r := registrationOf(b, b.server.DSN(b.database), map[string]any{"catalogue": json.RawMessage(
 		`{"put": {"sql": "INSERT INTO v VALUES ($1, $2, $3, $4)", "params": ["name", "photo", "sum", "typed"], "types": {"typed": "text"}}}`)})
-	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, hclog.NewNullLogger())
+	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
 	warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "binary parameter") })
 	if want := []string{statements.UntypedBinaryWarning("put", "photo"), statements.UntypedBinaryWarning("put", "sum")}; err != nil || !slices.Equal(warnings, want) {
 		t.Errorf("got %q, %v; want %q", warnings, err, want)
@@ -271,12 +271,12 @@ func TestRegistrationWarnsAboutUntypedBinaryParameters(t *testing.T) {
 
 func TestGuardsTakeNoRoundTrip(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
-	list := sqlOf("DELETE FROM counter WHERE n = ANY($1)", []int{7, 8})
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	list := rawSQL("DELETE FROM counter WHERE n = ANY($1)", []int{7, 8})
 	commitPayload(t, p, list) // the participant learns that the parameter is an array
 	returnBinary(t, p)
 	trips := countRoundTrips(t, p)
-	for _, request := range [][]byte{list, sqlOf("INSERT INTO counter VALUES ($1, 1)", "AP8Q"), one("add_quietly", "AP8Q"), one("add_quietly", "AP8Q"), one("add_quietly", "AP8Q")} {
+	for _, request := range [][]byte{list, rawSQL("INSERT INTO counter VALUES ($1, 1)", "AP8Q"), named("add_quietly", "AP8Q"), named("add_quietly", "AP8Q"), named("add_quietly", "AP8Q")} {
 		br := branchOf(request)
 		trips()
 		mustPrepare(t, p, br)

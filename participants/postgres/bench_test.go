@@ -23,13 +23,13 @@ import (
 func BenchmarkBranch(b *testing.B) {
 	bank := sharedDatabase(b)
 	bank.exec("INSERT INTO counter SELECT 'a' || g, 1000000000 FROM generate_series(1, 100000) g; VACUUM ANALYZE counter")
-	p := opened(b, bank.registered(nil))
-	fit(b, p)
+	p := mustOpen(b, bank.registered(nil))
+	waitUsable(b, p)
 	plain := plainClient(b, bank)
 	var next atomic.Int64
 	counter := func() string { return "a" + strconv.FormatInt(next.Add(1)%100000+1, 10) }
 	driver := func(ctx context.Context) error {
-		br := branchOf(one("take", counter(), 1))
+		br := branchOf(named("take", counter(), 1))
 		v, err := p.Prepare(ctx, br)
 		if err == nil && v.Kind != txn.VoteCommit {
 			err = errors.New(v.Reason)
@@ -47,7 +47,7 @@ func BenchmarkBranch(b *testing.B) {
 			for left := b.N; left > 0; left -= turn {
 				for i, call := range calls {
 					before := bank.server.ProcessorTime()
-					took[i] += crowdOf(b, callers, min(left, turn), call)
+					took[i] += runConcurrently(b, callers, min(left, turn), call)
 					server[i] += bank.server.ProcessorTime() - before
 				}
 			}
@@ -60,8 +60,8 @@ func BenchmarkBranch(b *testing.B) {
 	}
 }
 
-// crowdOf has so many callers do n calls between them.
-func crowdOf(b testing.TB, callers, n int, call func(context.Context) error) time.Duration {
+// runConcurrently has so many callers do n calls between them.
+func runConcurrently(b testing.TB, callers, n int, call func(context.Context) error) time.Duration {
 	var left atomic.Int64
 	left.Store(int64(n))
 	start := time.Now()

@@ -24,20 +24,20 @@ const (
 	// checkedForm runs a statement and fails with checkMark, and with how many rows it has
 	// touched: no number begins like that. What is in WITH runs when its rows are asked for,
 	// or at the end.
-	checkedForm = "WITH touched AS (\n%s\nRETURNING 1) SELECT ('" + checkMark + "' || CASE WHEN 'now'::timestamptz = now() THEN '" + parsedAnew + "'%s END || ']')::int"
-	checkedRows = " WHEN (SELECT count(*) FROM touched) <> %d THEN (SELECT count(*) FROM touched)::text"
-	checkMark   = "touched ["
-	parsedAnew  = "?"
+	checkedForm  = "WITH touched AS (\n%s\nRETURNING 1) SELECT ('" + checkMark + "' || CASE WHEN 'now'::timestamptz = now() THEN '" + reparsedMark + "'%s END || ']')::int"
+	checkedRows  = " WHEN (SELECT count(*) FROM touched) <> %d THEN (SELECT count(*) FROM touched)::text"
+	checkMark    = "touched ["
+	reparsedMark = "?"
 
 	// maxParsed bounds what a connection keeps parsed of a large catalogue: each statement
 	// takes some ten kilobytes of the server's memory.
 	maxParsed = 100
 )
 
-// readsTheSame reports whether the literals of a statement mean the same in each branch. What
+// literalsAreStable reports whether the literals of a statement mean the same in each branch. What
 // reads as a time is read when the statement is parsed: in the time zone of that moment, and
 // 'today' as that day.
-func readsTheSame(sql string) bool {
+func literalsAreStable(sql string) bool {
 	parts := strings.Split(betweenLiterals.ReplaceAllString(sql, ""), "'")
 	if len(parts) > 1 && hidesLiterals.MatchString(sql) {
 		return false
@@ -67,7 +67,7 @@ func checkedStatements(catalogue map[string]statements.Entry) map[string]string 
 		default:
 			continue
 		}
-		if entry.Returns != "" || !readsTheSame(entry.SQL) {
+		if entry.Returns != "" || !literalsAreStable(entry.SQL) {
 			continue
 		}
 		rows := ""
@@ -88,10 +88,10 @@ func touchedRows(e *pgconn.PgError) (rows int64, miscounted bool) {
 	return rows, marked && err == nil && e.Code == invalidText
 }
 
-// mayBeOutdated reports whether the error of a checked form may come from a table that has
+// mayBeStale reports whether the error of a checked form may come from a table that has
 // changed since it was parsed: it says so, or a value does not fit its parameter's type, or
 // something is not there or not allowed.
-func mayBeOutdated(e *pgconn.PgError) bool {
+func mayBeStale(e *pgconn.PgError) bool {
 	switch e.Code[:min(len(e.Code), 2)] {
 	case "0A", "22", "42":
 		return true

@@ -7,7 +7,7 @@ import "testing"
 
 // repeated prepares and commits a branch so often that each of two connections has met its
 // statements, and runs what it has kept of them.
-func repeated(t *testing.T, p *participant, payload []byte) {
+func commitRepeatedly(t *testing.T, p *participant, payload []byte) {
 	t.Helper()
 	for range 4 {
 		br := branchOf(payload)
@@ -17,65 +17,65 @@ func repeated(t *testing.T, p *participant, payload []byte) {
 }
 
 // A value that fits the column's old type as well as the new one is read as the new one.
-func TestColumnChangesBetweenBranches(t *testing.T) {
+func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamp)")
-	p := opened(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
 		"visit":         map[string]any{"sql": "INSERT INTO visit VALUES ($1)", "params": []string{"at"}},
 		"visit_counted": map[string]any{"sql": "INSERT INTO visit VALUES ($1)", "params": []string{"at"}, "expect_rows": 1},
 	}}))
 	const at = "2026-06-01T12:00:00+05:00"
 	both := payload(call{"visit", []any{at}}, call{"visit_counted", []any{at}})
-	repeated(t, p, both)
+	commitRepeatedly(t, p, both)
 	b.exec("DELETE FROM visit; ALTER TABLE visit ALTER at TYPE timestamptz")
-	repeated(t, p, both)
-	if n := b.ask("SELECT count(*) FROM visit WHERE at = '2026-06-01 07:00:00+00'"); n != "8" {
-		t.Errorf("%s visits are as they were sent, want 8: %s", n, b.ask("TABLE visit"))
+	commitRepeatedly(t, p, both)
+	if n := b.query("SELECT count(*) FROM visit WHERE at = '2026-06-01 07:00:00+00'"); n != "8" {
+		t.Errorf("%s visits are as they were sent, want 8: %s", n, b.query("TABLE visit"))
 	}
 }
 
 // A value that only the column's old type refuses is not refused.
-func TestColumnLosesItsDomain(t *testing.T) {
+func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN few AS int CHECK (VALUE < 10); CREATE TABLE guests (n few)")
-	p := opened(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
 		"invite": map[string]any{"sql": "INSERT INTO guests VALUES ($1)", "params": []string{"n"}, "expect_rows": 1},
 	}}))
-	repeated(t, p, one("invite", 9))
-	mustRefuse(t, p, branchOf(one("invite", 50)), "23514")
-	repeated(t, p, one("invite", 9))
+	commitRepeatedly(t, p, named("invite", 9))
+	mustRefuse(t, p, branchOf(named("invite", 50)), "23514")
+	commitRepeatedly(t, p, named("invite", 9))
 	b.exec("ALTER TABLE guests ALTER n TYPE int")
-	repeated(t, p, one("invite", 50))
+	commitRepeatedly(t, p, named("invite", 50))
 }
 
 // 'now' is the time of the branch.
-func TestTimesInQuotes(t *testing.T) {
+func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamptz)")
-	p := opened(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
 		"visit": map[string]any{"sql": "INSERT INTO visit VALUES ('now')", "expect_rows": 1},
 	}}))
-	repeated(t, p, one("visit"))
-	if n := b.ask("SELECT count(DISTINCT at) FROM visit"); n != "4" {
+	commitRepeatedly(t, p, named("visit"))
+	if n := b.query("SELECT count(DISTINCT at) FROM visit"); n != "4" {
 		t.Errorf("4 branches have met %s times", n)
 	}
 }
 
 // A statement that cannot be asked for its rows runs as it always did, and one that can says
 // how many they were.
-func TestRowsAreCounted(t *testing.T) {
+func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE VIEW counters AS SELECT name FROM counter;
 		CREATE RULE make AS ON INSERT TO counters DO INSTEAD INSERT INTO counter VALUES (NEW.name, 1) ON CONFLICT (name) DO UPDATE SET n = counter.n + 1`)
-	p := opened(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2, "catalogue": map[string]any{
 		"make": map[string]any{"sql": "INSERT INTO counters VALUES ($1)", "params": []string{"name"}, "expect_rows": 1},
 		"add":  map[string]any{"sql": "UPDATE counter SET n = n + 1 WHERE name = $1 OR name = $2 -- both", "params": []string{"a", "b"}, "expect_rows": 2},
 	}}))
-	repeated(t, p, one("make", "x"))
-	repeated(t, p, one("make", "y"))
-	repeated(t, p, one("add", "x", "y"))
+	commitRepeatedly(t, p, named("make", "x"))
+	commitRepeatedly(t, p, named("make", "y"))
+	commitRepeatedly(t, p, named("add", "x", "y"))
 	for range 3 {
-		mustRefuse(t, p, branchOf(one("add", "x", "z")), `statement "add" touched 1 rows, expected 2`)
+		mustRefuse(t, p, branchOf(named("add", "x", "z")), `statement "add" touched 1 rows, expected 2`)
 		mustRefuse(t, p, branchOf(payload(call{"add", []any{"x", "y"}}, call{"add", []any{"", ""}})), "touched 0 rows, expected 2")
 	}
 	if x, y := b.count("x"), b.count("y"); x != 8 || y != 8 {
@@ -84,12 +84,12 @@ func TestRowsAreCounted(t *testing.T) {
 }
 
 // A literal that may be a time is read in each branch anew.
-func TestLiteralsThatReadTheSame(t *testing.T) {
+func TestTimeLiteralsAreNotStable(t *testing.T) {
 	for _, sql := range []string{
 		"UPDATE t SET n = n + 1 WHERE id = $1 -- at 10", "UPDATE t SET state = 'paid', n = 2 WHERE id = $1",
 		"INSERT INTO t VALUES ('unknown', '', 'it''s', 5)",
 	} {
-		if !readsTheSame(sql) {
+		if !literalsAreStable(sql) {
 			t.Errorf("%s: reads the same in each branch", sql)
 		}
 	}
@@ -98,7 +98,7 @@ func TestLiteralsThatReadTheSame(t *testing.T) {
 		`INSERT INTO t VALUES (E'no\x77')`, "INSERT INTO t VALUES ($$today$$)", "INSERT INTO t VALUES ('''', ' _today')",
 		"INSERT INTO t /* it's */ VALUES ('now')",
 	} {
-		if readsTheSame(sql) {
+		if literalsAreStable(sql) {
 			t.Errorf("%s: may differ from branch to branch", sql)
 		}
 	}

@@ -61,18 +61,18 @@ func (p *participant) readEvidence(ctx context.Context, s *session, branches []b
 	batch.query(p.sql.States, `{"`+strings.Join(keys, `","`)+`"}`)
 	batch.endPart()
 	batch.query(p.sql.Look, marker.RestoredKey, branches[0].Cluster)
-	answers, err := sendAll(batch)
+	responses, err := sendAll(batch)
 	if err != nil {
 		return evidence{}, err
 	}
 	seen := evidence{prepared: map[string]bool{}, states: map[string]string{}}
-	for _, r := range answers[0].rows {
+	for _, r := range responses[0].rows {
 		seen.prepared[r.text(0)] = true
 	}
-	for _, r := range answers[1].rows {
+	for _, r := range responses[1].rows {
 		seen.states[r.text(0)] = r.text(1)
 	}
-	look := answers[2].rows[0]
+	look := responses[2].rows[0]
 	restored, err := look.number(2)
 	if err != nil {
 		return evidence{}, err

@@ -100,15 +100,15 @@ func parseConfig(raw []byte) (Config, error) {
 // Validate reports every problem with c.
 func (c Config) Validate() error {
 	var problems []error
-	note := func(what string, err error) {
+	add := func(what string, err error) {
 		if err != nil {
 			problems = append(problems, fmt.Errorf("%s: %w", what, err))
 		}
 	}
-	note("dsn", c.DSN.Validate())
-	note("statements", c.Set.Validate())
+	add("dsn", c.DSN.Validate())
+	add("statements", c.Set.Validate())
 	for _, name := range slices.Sorted(maps.Keys(c.Catalogue)) {
-		note(fmt.Sprintf("catalogue %q", name), checkStatement(c.Catalogue[name].SQL))
+		add(fmt.Sprintf("catalogue %q", name), checkStatement(c.Catalogue[name].SQL))
 	}
 	if _, err := marker.NewPostgres(c.Schema); err != nil {
 		problems = append(problems, err)
@@ -121,16 +121,16 @@ func (c Config) Validate() error {
 	if c.MaxConnections < minConnections || c.MaxConnections > maxConnections {
 		problems = append(problems, fmt.Errorf("max_connections: %d is out of range; it must be %d to %d", c.MaxConnections, minConnections, maxConnections))
 	}
-	note("lock_timeout", within(c.LockTimeout, maxLockTimeout))
-	note("statement_timeout", within(c.StatementTimeout, maxStatementTimeout))
+	add("lock_timeout", checkTimeout(c.LockTimeout, maxLockTimeout))
+	add("statement_timeout", checkTimeout(c.StatementTimeout, maxStatementTimeout))
 	return errors.Join(problems...)
 }
 
 // within holds a timeout against its bounds. The server counts milliseconds, and
 // takes 0 for no bound at all.
-func within(d Duration, most time.Duration) error {
-	if time.Duration(d) < time.Millisecond || time.Duration(d) > most {
-		return fmt.Errorf("%s is out of range; it must be 1ms to %s", time.Duration(d), most)
+func checkTimeout(d Duration, limit time.Duration) error {
+	if time.Duration(d) < time.Millisecond || time.Duration(d) > limit {
+		return fmt.Errorf("%s is out of range; it must be 1ms to %s", time.Duration(d), limit)
 	}
 	return nil
 }

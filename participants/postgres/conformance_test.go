@@ -22,7 +22,7 @@ func TestConformance(t *testing.T) {
 	registered := b.registered(shortLocks())
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		b := &testDatabase{TB: t, server: b.server, database: b.database}
-		open := func(t *testing.T) participants.Participant { return fit(t, opened(t, registered)) }
+		open := func(t *testing.T) participants.Participant { return waitUsable(t, mustOpen(t, registered)) }
 		first := open(t)
 		return &participanttest.Subject{
 			Participant: first,
@@ -33,11 +33,11 @@ func TestConformance(t *testing.T) {
 				first = open(t)
 				return first
 			},
-			Effect:     func(counter string) []byte { return one("add", counter) },
-			WithResult: func(counter string) []byte { return one("add_with_id", counter) },
+			Effect:     func(counter string) []byte { return named("add", counter) },
+			WithResult: func(counter string) []byte { return named("add_with_id", counter) },
 			Count:      func(_ *testing.T, counter string) int { return b.count(counter) },
-			Refused:    func() []byte { return one("take", "nobody", 1) },
-			ReadOnly:   func() []byte { return one("read", "nobody") },
+			Refused:    func() []byte { return named("take", "nobody", 1) },
+			ReadOnly:   func() []byte { return named("read", "nobody") },
 			Conflicts:  true,
 			Both: func(x, y string) []byte {
 				return payload(call{"add", []any{x}}, call{"add", []any{y}})
@@ -60,7 +60,7 @@ func TestConformance(t *testing.T) {
 				return open(t)
 			},
 			Cut: func(t *testing.T, arrives bool) participants.Participant {
-				return b.cut(registered, "PREPARE TRANSACTION", arrives)
+				return b.openWithCut(registered, "PREPARE TRANSACTION", arrives)
 			},
 			Meddle: func(_ *testing.T, br participants.Branch, end participanttest.Op) {
 				how := "ROLLBACK PREPARED"
@@ -69,13 +69,13 @@ func TestConformance(t *testing.T) {
 				}
 				b.exec(how + " '" + gid(br) + "'")
 			},
-			Foreign: func(t *testing.T) func() { return b.foreign() },
+			Foreign: func(t *testing.T) func() { return b.prepareForeign() },
 		}
 	}})
 }
 
 // fit waits until a participant knows that its database is fit.
-func fit(t testing.TB, p *participant) *participant {
+func waitUsable(t testing.TB, p *participant) *participant {
 	t.Helper()
 	poll.Until(t, "the database to be fit", p.Recovers)
 	return p
@@ -105,18 +105,18 @@ func (b *testDatabase) block(counter string) (release func()) {
 }
 
 // cut opens a registration over a wire that is cut once the driver says the words.
-func (b *testDatabase) cut(r participants.Registration, words string, arrives bool) *participant {
+func (b *testDatabase) openWithCut(r participants.Registration, words string, arrives bool) *participant {
 	b.Helper()
 	wire := participanttest.NewProxy(b, "unix", filepath.Join(b.server.Dir(), ".s.PGSQL.5432"))
 	wired := registrationOf(b, strings.ReplaceAll(b.server.DSN(b.database), b.server.Dir(), filepath.Dir(wire.Addr())), nil)
 	wired.Identity = r.Identity
-	p := fit(b, opened(b, wired))
+	p := waitUsable(b, mustOpen(b, wired))
 	wire.CutAt(words, arrives)
 	return p
 }
 
 // foreign prepares what is not decree's, under names that look like it.
-func (b *testDatabase) foreign() (check func()) {
+func (b *testDatabase) prepareForeign() (check func()) {
 	b.Helper()
 	names := []string{"citus_0_12_1_2", "decree_", "decree_elsewhere", "decree_c_01890a5d-ac96-774b-bcce-b302099a8057_0"}
 	for _, name := range names {
@@ -133,7 +133,7 @@ func (b *testDatabase) foreign() (check func()) {
 	return func() {
 		b.Helper()
 		for _, name := range names {
-			if n := b.ask("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + name + "'"); n != "1" {
+			if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + name + "'"); n != "1" {
 				b.Fatalf("the stranger's %s is no longer prepared", name)
 			}
 		}

@@ -36,7 +36,7 @@ const (
 // dial describes a connection for a registration: what its secret says now, and
 // what every session of ours has. Errors do not show the secret, nor what was read
 // out of it: a password with a character out of place ends up in any part of it.
-func dial(r participants.Registration, c Config) (*pgx.ConnConfig, error) {
+func connConfig(r participants.Registration, c Config) (*pgx.ConnConfig, error) {
 	secret, err := c.DSN.Resolve()
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func dial(r participants.Registration, c Config) (*pgx.ConnConfig, error) {
 	if cc.ConnectTimeout == 0 {
 		cc.ConnectTimeout = connectTimeout
 	}
-	cc.OnNotice = notice
+	cc.OnNotice = onNotice
 	// These are set while connecting, and so go before what is set for the role,
 	// for the database and in the server's configuration.
 	for name, value := range map[string]string{
@@ -76,7 +76,7 @@ const serverQuery = `SELECT 'postgresql:' || system_identifier || '/' || current
 // configure describes a connection to the current primary. Each host of the DSN is tried in turn
 // until setUp accepts one, which makes target_session_attrs unnecessary.
 func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
-	cc, err := dial(p.registration, p.cfg)
+	cc, err := connConfig(p.registration, p.cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func (p *participant) setUp(ctx context.Context, conn *pgconn.PgConn) error {
 	s.lockTimeout, s.statementTimeout = p.cfg.LockTimeout, p.cfg.StatementTimeout
 	info, err := s.identify(ctx, p.cfg.Isolation)
 	if err != nil {
-		return s.controlRights(ctx, err)
+		return s.explainIdentityDenied(ctx, err)
 	}
 	if err := info.check(p.registration.Identity); err != nil {
 		return fmt.Errorf("%w: %w", errWrongServer, err)
@@ -172,17 +172,17 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	b := s.batch(ctx)
 	b.query(serverQuery)
 	b.query(applySettings)
-	answers, err := b.send()
-	for _, a := range answers {
+	responses, err := b.send()
+	for _, a := range responses {
 		err = errors.Join(err, a.err)
 	}
 	if err != nil {
 		return serverInfo{}, fmt.Errorf("identify the server: %w", err)
 	}
-	if len(answers[0].rows) != 1 {
-		return serverInfo{}, fmt.Errorf("identify the server: got %d rows, expected 1", len(answers[0].rows))
+	if len(responses[0].rows) != 1 {
+		return serverInfo{}, fmt.Errorf("identify the server: got %d rows, expected 1", len(responses[0].rows))
 	}
-	r := answers[0].rows[0]
+	r := responses[0].rows[0]
 	if isolation == "" {
 		isolation = r.text(3)
 	}
@@ -192,7 +192,7 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 		s.begin += " ISOLATION LEVEL " + isolation
 	}
 	// A deferrable one could wait for others to end before it begins.
-	s.beginReading = "BEGIN ISOLATION LEVEL " + isolation + " READ ONLY NOT DEFERRABLE"
+	s.beginReadOnly = "BEGIN ISOLATION LEVEL " + isolation + " READ ONLY NOT DEFERRABLE"
 	s.serializable = isolation == "serializable"
 	return serverInfo{
 		identity: r.text(0),

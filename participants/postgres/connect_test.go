@@ -28,17 +28,17 @@ import (
 
 // steerable is a registration whose DSN can be changed, as an operator changes a
 // file.
-type steerable struct {
+type mutableDSN struct {
 	participants.Registration
 	path string
 }
 
-func (b *testDatabase) steerable() steerable {
+func (b *testDatabase) withMutableDSN() mutableDSN {
 	b.Helper()
 	r := b.registered(nil)
 	path := secretFile(b, b.server.DSN(b.database))
 	r.Config = bytes.Replace(r.Config, fieldOf(b, r.Config, "dsn"), []byte(`"`+path+`"`), 1)
-	return steerable{r, strings.TrimPrefix(path, "file:")}
+	return mutableDSN{r, strings.TrimPrefix(path, "file:")}
 }
 
 // fieldOf finds the value of a string field of a JSON object, with its quotes.
@@ -52,7 +52,7 @@ func fieldOf(t testing.TB, object []byte, name string) []byte {
 	return append(append([]byte{'"'}, after[:end]...), '"')
 }
 
-func (s steerable) steer(t testing.TB, dsn string) {
+func (s mutableDSN) setDSN(t testing.TB, dsn string) {
 	t.Helper()
 	if err := os.WriteFile(s.path, []byte(dsn), 0o600); err != nil {
 		t.Fatal(err)
@@ -60,9 +60,9 @@ func (s steerable) steer(t testing.TB, dsn string) {
 }
 
 // loud opens a registration and returns what it logs.
-func loud(t testing.TB, r participants.Registration) (*participant, *journal) {
+func openWithLog(t testing.TB, r participants.Registration) (*participant, *logBuffer) {
 	t.Helper()
-	j := &journal{}
+	j := &logBuffer{}
 	p, err := Driver{}.Open(t.Context(), r, hclog.New(&hclog.LoggerOptions{Output: j}))
 	if err != nil {
 		t.Fatal(err)
@@ -72,27 +72,27 @@ func loud(t testing.TB, r participants.Registration) (*participant, *journal) {
 }
 
 // journal is a log that a test reads.
-type journal struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (j *journal) Write(p []byte) (int, error) {
+func (j *logBuffer) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.Write(p)
 }
 
-func (j *journal) String() string {
+func (j *logBuffer) String() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.String()
 }
 
-// nothingConcluded wants errors from every call that are no heuristics.
-func nothingConcluded(t testing.TB, p participants.Participant, b participants.Branch, where string) {
+// wantNoOutcome wants errors from every call that are no heuristics.
+func wantNoOutcome(t testing.TB, p participants.Participant, b participants.Branch, where string) {
 	t.Helper()
-	ctx := withinPatience(t)
+	ctx := callContext(t)
 	_, voted := p.Prepare(ctx, b)
 	_, listed := p.Recover(ctx, b.Cluster)
 	_, told := p.(participants.StatusReporter).Status(ctx, b)
@@ -108,16 +108,16 @@ func nothingConcluded(t testing.TB, p participants.Participant, b participants.B
 
 // R9: another database, on the same server or on another, is empty of our branches
 // and proves nothing.
-func TestAnotherDatabaseProvesNothing(t *testing.T) {
+func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 	b, twin := sharedDatabase(t), sharedDatabase(t)
 	twin.registered(nil) // it has marker tables, and they are empty
-	s := b.steerable()
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, s.Registration), br)
+	s := b.withMutableDSN()
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, s.Registration), br)
 
-	s.steer(t, twin.server.DSN(twin.database))
-	p, j := loud(t, s.Registration)
-	nothingConcluded(t, p, br, "at another database")
+	s.setDSN(t, twin.server.DSN(twin.database))
+	p, j := openWithLog(t, s.Registration)
+	wantNoOutcome(t, p, br, "at another database")
 	if p.Recovers() {
 		t.Error("the participant says that it recovers what it cannot see")
 	}
@@ -125,9 +125,9 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 		t.Errorf("no alarm in the log: %s", j)
 	}
 
-	s.steer(t, b.server.DSN(b.database))
+	s.setDSN(t, b.server.DSN(b.database))
 	mustCommit(t, p, br)
-	fit(t, p)
+	waitUsable(t, p)
 	if n := b.count("x"); n != 1 {
 		t.Errorf("counter x is %d after the commit, want 1", n)
 	}
@@ -135,12 +135,12 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 
 // R9: the same for a standby, which may not have the branch yet, and whose
 // identity is the primary's.
-func TestStandbyProvesNothing(t *testing.T) {
+func TestStandbyReportsNoOutcome(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"hot_standby": "on"}})
 	b := newTestDatabase(t, server)
 	r := b.registered(nil)
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, r), br)
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, r), br)
 	if err := server.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -151,8 +151,8 @@ func TestStandbyProvesNothing(t *testing.T) {
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p, j := loud(t, r)
-	nothingConcluded(t, p, br, "at a standby")
+	p, j := openWithLog(t, r)
+	wantNoOutcome(t, p, br, "at a standby")
 	if !strings.Contains(j.String(), "standby") {
 		t.Errorf("no alarm in the log: %s", j)
 	}
@@ -169,15 +169,15 @@ func TestStandbyProvesNothing(t *testing.T) {
 }
 
 // A database that takes no writes for a while is asked again.
-func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
+func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	br, gone := branchOf(one("add", "x")), branchOf(one("add", "y"))
-	mustPrepare(t, opened(t, r), br)
+	br, gone := branchOf(named("add", "x")), branchOf(named("add", "y"))
+	mustPrepare(t, mustOpen(t, r), br)
 	b.exec("ALTER DATABASE " + b.database + " SET default_transaction_read_only = on")
-	p, j := loud(t, r)
-	nothingConcluded(t, p, br, "at a read-only database")
-	nothingConcluded(t, p, gone, "at a read-only database")
+	p, j := openWithLog(t, r)
+	wantNoOutcome(t, p, br, "at a read-only database")
+	wantNoOutcome(t, p, gone, "at a read-only database")
 	if !strings.Contains(j.String(), "default_transaction_read_only") {
 		t.Errorf("no alarm in the log: %s", j)
 	}
@@ -187,58 +187,58 @@ func TestReadOnlyDatabaseProvesNothing(t *testing.T) {
 
 // A database that is gone for a moment costs errors and no decision, and the
 // participant needs nobody's help to find it again.
-func TestServerThatReturnsIsFound(t *testing.T) {
+func TestReconnectsAfterAServerCrash(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
-	p := opened(t, b.registered(nil))
+	p := mustOpen(t, b.registered(nil))
 	var waiting []participants.Branch
 	for i := range 8 {
-		br := branchOf(one("add", fmt.Sprint("x", i)))
+		br := branchOf(named("add", fmt.Sprint("x", i)))
 		mustPrepare(t, p, br)
 		waiting = append(waiting, br)
 	}
 	if err := server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	nothingConcluded(t, p, waiting[0], "at a dead server")
+	wantNoOutcome(t, p, waiting[0], "at a dead server")
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for _, br := range waiting {
 		mustCommit(t, p, br)
 	}
-	mustPrepare(t, p, branchOf(one("add", "y")))
+	mustPrepare(t, p, branchOf(named("add", "y")))
 }
 
 // R9: a role that may not finish a branch is told which may, and the branch waits.
-func TestAnotherRoleIsToldWhich(t *testing.T) {
+func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + " LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO " + role)
 	r := b.registered(nil)
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, r), br)
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, r), br)
 	b.exec("GRANT SELECT, INSERT, UPDATE, DELETE ON decree_branch, decree_fence, decree_schema TO " + role)
 	other := registrationOf(t, strings.Replace(b.server.DSN(b.database), "user=postgres", "user="+role, 1), nil)
-	p, j := loud(t, other)
-	for what, err := range map[string]error{"commit": p.Commit(withinPatience(t), phaseTwo(br)), "abort": p.Abort(withinPatience(t), phaseTwo(br))} {
+	p, j := openWithLog(t, other)
+	for what, err := range map[string]error{"commit": p.Commit(callContext(t), phaseTwo(br)), "abort": p.Abort(callContext(t), phaseTwo(br))} {
 		var h *participants.Heuristic
 		if err == nil || errors.As(err, &h) || !strings.Contains(err.Error(), "use the role that prepared it") {
 			t.Errorf("%s by another role: %v", what, err)
 		}
 	}
-	fit(t, p)
+	waitUsable(t, p)
 	poll.Until(t, "the preflight to warn of it", func() bool { return strings.Contains(j.String(), "another role has prepared branches") })
-	mustCommit(t, opened(t, r), br)
+	mustCommit(t, mustOpen(t, r), br)
 }
 
 // What was read out of a secret is in no error and in no line of the log, whatever
 // is wrong with it.
-func TestSecretsStaySecret(t *testing.T) {
+func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'hunter2'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
-	wantsPasswords(b)
+	requirePasswords(b)
 	socket := server.Dir()
 	found, err := probe(t.Context(), registrationOf(t, server.DSN(b.database), nil), "", mustConfig(t, registrationOf(t, server.DSN(b.database), nil)), hclog.NewNullLogger())
 	if err != nil {
@@ -262,21 +262,21 @@ func TestSecretsStaySecret(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := registrationOf(t, dsn, nil)
 			r.Identity = found.identity
-			p, j := loud(t, r)
-			br := branchOf(one("add", "x"))
-			_, prepared := p.Prepare(withinPatience(t), br)
-			_, probed := Driver{}.Probe(withinPatience(t), r, hclog.New(&hclog.LoggerOptions{Output: j}))
+			p, j := openWithLog(t, r)
+			br := branchOf(named("add", "x"))
+			_, prepared := p.Prepare(callContext(t), br)
+			_, probed := Driver{}.Probe(callContext(t), r, hclog.New(&hclog.LoggerOptions{Output: j}))
 			if !errors.Is(probed, participants.ErrUnfit) {
 				t.Errorf("probe: %v, want ErrUnfit", probed)
 			}
 			poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "not usable as a participant") })
-			said := fmt.Sprintf("%v\n%+v\n%v\n%#v\n%v\n%v", prepared, prepared, probed, probed.Error(), p.Commit(withinPatience(t), phaseTwo(br)), j)
+			message := fmt.Sprintf("%v\n%+v\n%v\n%#v\n%v\n%v", prepared, prepared, probed, probed.Error(), p.Commit(callContext(t), phaseTwo(br)), j)
 			for _, secret := range []string{"marlin7", "lin7", "hunter2", "mar/", "mar%"} {
-				if strings.Contains(said, secret) {
-					t.Errorf("%q is in\n%s", secret, said)
+				if strings.Contains(message, secret) {
+					t.Errorf("%q is in\n%s", secret, message)
 				}
 			}
-			if prepared == nil || !strings.Contains(said, "file:") {
+			if prepared == nil || !strings.Contains(message, "file:") {
 				t.Errorf("prepare: %v; want an error, and the reference named", prepared)
 			}
 		})
@@ -292,8 +292,8 @@ func mustConfig(t testing.TB, r participants.Registration) Config {
 	return c
 }
 
-// wantsPasswords makes the server ask everybody but its superuser for one.
-func wantsPasswords(b *testDatabase) {
+// requirePasswords makes the server ask everybody but its superuser for one.
+func requirePasswords(b *testDatabase) {
 	b.Helper()
 	hba := filepath.Join(b.server.Dir(), "data", "pg_hba.conf")
 	lines := "local all postgres trust\nlocal all all scram-sha-256\n"
@@ -304,35 +304,35 @@ func wantsPasswords(b *testDatabase) {
 }
 
 // A password that is changed is read again, without a restart of anything.
-func TestPasswordMayChange(t *testing.T) {
+func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	b.exec("CREATE ROLE app LOGIN PASSWORD 'first'; GRANT ALL ON ALL TABLES IN SCHEMA public TO app; GRANT ALL ON SCHEMA public TO app")
-	wantsPasswords(b)
+	requirePasswords(b)
 	dsn := func(password string) string {
 		return "host='" + server.Dir() + "' user=app password=" + password + " dbname=" + b.database
 	}
-	s := b.steerable()
-	s.steer(t, dsn("first"))
-	p := opened(t, s.Registration)
+	s := b.withMutableDSN()
+	s.setDSN(t, dsn("first"))
+	p := mustOpen(t, s.Registration)
 	b.exec("GRANT ALL ON ALL TABLES IN SCHEMA public TO app")
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	b.exec("ALTER ROLE app PASSWORD 'second'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
-	if err := p.Commit(withinPatience(t), phaseTwo(br)); err == nil {
+	if err := p.Commit(callContext(t), phaseTwo(br)); err == nil {
 		t.Error("a commit went through with the old password")
 	}
-	s.steer(t, dsn("second"))
+	s.setDSN(t, dsn("second"))
 	mustCommit(t, p, br)
 }
 
 // A pooler between the node and the server would hand a branch's transaction to
 // others. It shows by the number of the server's process.
-func TestPoolerIsFoundOut(t *testing.T) {
+func TestPoolerIsRejected(t *testing.T) {
 	b := sharedDatabase(t)
-	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), passOn, renumber)
+	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), forward, rewriteBackendPID)
 	r := registrationOf(t, strings.ReplaceAll(b.server.DSN(b.database), b.server.Dir(), dir), nil)
-	nothingConcluded(t, opened(t, r), branchOf(one("add", "x")), "through a pooler")
+	wantNoOutcome(t, mustOpen(t, r), branchOf(named("add", "x")), "through a pooler")
 	_, err := Driver{}.Probe(t.Context(), r, hclog.NewNullLogger())
 	if !errors.Is(err, participants.ErrUnfit) || !strings.Contains(err.Error(), "pooler") {
 		t.Errorf("probe through a pooler: %v", err)
@@ -341,23 +341,23 @@ func TestPoolerIsFoundOut(t *testing.T) {
 
 // R10 and R14: a server that falls silent while connections are being made does not
 // keep their places in the pool. Once it speaks again, what was held up is delivered.
-func TestSilentServerKeepsNoPlace(t *testing.T) {
+func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	var speaks atomic.Bool
+	var responsive atomic.Bool
 	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), func(server io.Writer, client io.Reader) {
-		if speaks.Load() {
-			passOn(server, client)
+		if responsive.Load() {
+			forward(server, client)
 		} else {
 			loginOnly(server, client)
 		}
-	}, passOn)
+	}, forward)
 	silent := registrationOf(t, strings.ReplaceAll(b.server.DSN(b.database), b.server.Dir(), dir)+" connect_timeout=1",
 		map[string]any{"max_connections": minConnections})
 	silent.Identity = r.Identity
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, r), br)
-	p := opened(t, silent)
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, r), br)
+	p := mustOpen(t, silent)
 	for range minConnections {
 		// Each leaves a connection behind that the pool goes on making.
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -368,8 +368,8 @@ func TestSilentServerKeepsNoPlace(t *testing.T) {
 			t.Fatalf("commit: %v, want an error that asks to try again", err)
 		}
 	}
-	speaks.Store(true)
-	poll.Until(t, "the commit to be delivered", func() bool { return p.Commit(withinPatience(t), phaseTwo(br)) == nil })
+	responsive.Store(true)
+	poll.Until(t, "the commit to be delivered", func() bool { return p.Commit(callContext(t), phaseTwo(br)) == nil })
 	if n := b.count("x"); n != 1 {
 		t.Errorf("counter x is %d, want 1", n)
 	}
@@ -378,11 +378,11 @@ func TestSilentServerKeepsNoPlace(t *testing.T) {
 // R9: a copy of a database, restored in its place, is another resource, and tells what
 // became of the branches that the lost one was owed. The marker rows came with the copy:
 // one that had committed is proven, one that had not is damage, and an abort is done.
-func TestRestoredDatabaseTellsWhatItHas(t *testing.T) {
+func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
 	b := sharedDatabase(t)
 	lost := b.registered(nil)
-	p := opened(t, lost)
-	committed, prepared, aborted := branchOf(one("add", "x")), branchOf(one("add", "y")), branchOf(one("add", "z"))
+	p := mustOpen(t, lost)
+	committed, prepared, aborted := branchOf(named("add", "x")), branchOf(named("add", "y")), branchOf(named("add", "z"))
 	mustPrepare(t, p, committed)
 	mustCommit(t, p, committed)
 	if err := p.Close(); err != nil { // a copy is taken of a quiet database
@@ -390,12 +390,12 @@ func TestRestoredDatabaseTellsWhatItHas(t *testing.T) {
 	}
 	copied := &testDatabase{TB: t, server: b.server, database: b.database + "_restored"}
 	poll.Until(t, "the database to be quiet", func() bool {
-		return b.ask(fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE datname = '%s' AND pid <> pg_backend_pid()", b.database)) == "0"
+		return b.query(fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE datname = '%s' AND pid <> pg_backend_pid()", b.database)) == "0"
 	})
 	if err := b.server.Exec(t.Context(), "postgres", fmt.Sprintf("CREATE DATABASE %q TEMPLATE %q", copied.database, b.database)); err != nil {
 		t.Fatal(err)
 	}
-	p = opened(t, lost)
+	p = mustOpen(t, lost)
 	mustPrepare(t, p, prepared)
 	mustPrepare(t, p, aborted)
 
@@ -403,16 +403,16 @@ func TestRestoredDatabaseTellsWhatItHas(t *testing.T) {
 	if restored.Identity == lost.Identity {
 		t.Fatalf("both are %s", lost.Identity)
 	}
-	q := opened(t, restored)
+	q := mustOpen(t, restored)
 	mustCommit(t, q, committed)
 	var damage *participants.Heuristic
-	if err := q.Commit(withinPatience(t), phaseTwo(prepared)); err == nil || errors.As(err, &damage) {
+	if err := q.Commit(callContext(t), phaseTwo(prepared)); err == nil || errors.As(err, &damage) {
 		t.Errorf("the commit of a branch that the server still holds, for the database that is not gone: %v", err)
 	}
 	mustAbort(t, p, prepared)
 	mustAbort(t, p, aborted)
 
-	if err := q.Commit(withinPatience(t), phaseTwo(prepared)); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
+	if err := q.Commit(callContext(t), phaseTwo(prepared)); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
 		t.Errorf("the commit of a branch that is not in the copy: %v", err)
 	}
 	mustAbort(t, q, aborted)

@@ -69,10 +69,10 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	if err != nil {
 		return nil, err
 	}
-	p.work.Go(func() { sqldriver.UntilFit(p.ctx, log, p.inspect) })
-	p.work.Go(p.housekeep)
-	p.work.Go(p.watchHosts)
-	p.work.Go(p.watchStandbys)
+	p.background.Go(func() { sqldriver.UntilFit(p.ctx, log, p.inspect) })
+	p.background.Go(p.housekeep)
+	p.background.Go(p.watchHosts)
+	p.background.Go(p.watchStandbys)
 	return p, nil
 }
 
@@ -99,12 +99,12 @@ type participant struct {
 	standbysSuspected chan struct{}      // wakes watchStandbys
 	stop              context.CancelFunc
 	ctx               context.Context // until Close
-	work              sync.WaitGroup  // background work
+	background        sync.WaitGroup  // background work
 
 	prepares  sqldriver.Prepares
 	open      atomic.Int64 // connections in the pool
 	preparing atomic.Int64 // those of them that run a branch's statements
-	fit       atomic.Bool  // the database was seen to be fit once
+	usable    atomic.Bool  // the database was seen to be fit once
 
 	primary      atomic.Pointer[primary] // never nil
 	severalHosts atomic.Bool             // the DSN listed several hosts when it was last read
@@ -153,13 +153,13 @@ func reserved(connections int) int { return max(1, connections/8) }
 
 // Recovers implements participants.Participant: true once the database was seen to
 // be fit. Its list of prepared transactions is complete by nature.
-func (p *participant) Recovers() bool { return p.fit.Load() }
+func (p *participant) Recovers() bool { return p.usable.Load() }
 
 // Close implements participants.Participant. It waits for what goes on in the
 // background, and a second for the connections.
 func (p *participant) Close() error {
 	p.stop()
-	p.work.Wait()
+	p.background.Wait()
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)

@@ -32,9 +32,9 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 	}
 	pc, err := pgxpool.ParseConfig(secret) // which knows the parameters of pgx's pool as well
 	if err != nil {
-		for _, known := range unparsed {
-			if strings.Contains(err.Error(), known.said) {
-				return nil, errors.New(known.means)
+		for _, known := range parseErrors {
+			if strings.Contains(err.Error(), known.pgxText) {
+				return nil, errors.New(known.message)
 			}
 		}
 		return nil, errors.New("invalid PostgreSQL connection string: " + want)
@@ -52,7 +52,7 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 var settingName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.]*$`)
 
 // unparsed is what pgx says of values that it refuses.
-var unparsed = []struct{ said, means string }{
+var parseErrors = []struct{ pgxText, message string }{
 	{"failed to configure TLS", "cannot use sslmode, sslrootcert, sslcert, sslkey or sslpassword: check that the files exist and are readable on this node"},
 	{"failed to read service", "parameter service: not defined in this node's service file"},
 	{"invalid port", "parameter port: invalid port number"},
@@ -85,36 +85,36 @@ var parameters = map[string]func(*connection, string) error{
 	// They say nothing that matters here: our connections have a name of their own, no
 	// server compresses TLS any more, only one host takes writes, and pgx needs no
 	// library for Kerberos.
-	"fallback_application_name": only("", "*"),
-	"sslcompression":            only("", "*"),
-	"load_balance_hosts":        only("must be disable or random", "disable", "random"),
-	"gsslib":                    only("", "*"),
+	"fallback_application_name": allowOnly("", "*"),
+	"sslcompression":            allowOnly("", "*"),
+	"load_balance_hosts":        allowOnly("must be disable or random", "disable", "random"),
+	"gsslib":                    allowOnly("", "*"),
 
-	"gssencmode":          only("GSSAPI encryption is not supported: set it to disable, and use sslmode=require or stricter", "disable", "prefer"),
-	"gssdelegation":       only("credential delegation is not supported: remove the parameter", "0"),
-	"requiressl":          only("use sslmode=require instead", "0"),
-	"replication":         only("branches need an ordinary connection: remove the parameter", "false", "off", "no", "0"),
-	"requirepeer":         only(unsupported),
-	"sslcrl":              only(unsupported),
-	"sslcrldir":           only(unsupported),
-	"sslkeylogfile":       only(unsupported),
-	"scram_client_key":    only(unsupported + "; use password instead"),
-	"scram_server_key":    only(unsupported + "; use password instead"),
-	"oauth_issuer":        only(unsupported),
-	"oauth_client_id":     only(unsupported),
-	"oauth_client_secret": only(unsupported),
-	"oauth_scope":         only(unsupported),
+	"gssencmode":          allowOnly("GSSAPI encryption is not supported: set it to disable, and use sslmode=require or stricter", "disable", "prefer"),
+	"gssdelegation":       allowOnly("credential delegation is not supported: remove the parameter", "0"),
+	"requiressl":          allowOnly("use sslmode=require instead", "0"),
+	"replication":         allowOnly("branches need an ordinary connection: remove the parameter", "false", "off", "no", "0"),
+	"requirepeer":         allowOnly(unsupported),
+	"sslcrl":              allowOnly(unsupported),
+	"sslcrldir":           allowOnly(unsupported),
+	"sslkeylogfile":       allowOnly(unsupported),
+	"scram_client_key":    allowOnly(unsupported + "; use password instead"),
+	"scram_server_key":    allowOnly(unsupported + "; use password instead"),
+	"oauth_issuer":        allowOnly(unsupported),
+	"oauth_client_id":     allowOnly(unsupported),
+	"oauth_client_secret": allowOnly(unsupported),
+	"oauth_scope":         allowOnly(unsupported),
 }
 
 const unsupported = "not supported"
 
 // only refuses all values but some, "*" for any. An empty one is as good as none.
-func only(otherwise string, fine ...string) func(*connection, string) error {
+func allowOnly(problem string, allowed ...string) func(*connection, string) error {
 	return func(_ *connection, value string) error {
-		if value == "" || slices.Contains(fine, value) || slices.Contains(fine, "*") {
+		if value == "" || slices.Contains(allowed, value) || slices.Contains(allowed, "*") {
 			return nil
 		}
-		return errors.New(otherwise)
+		return errors.New(problem)
 	}
 }
 

@@ -35,7 +35,7 @@ var libpq = []struct{ name, value, refused string }{
 	{"service", "hunter2", "service file"}, {"port", "hunter2", "number"},
 }
 
-func TestParametersOfLibpq(t *testing.T) {
+func TestLibpqParametersWorkOrAreRejectedByName(t *testing.T) {
 	b := sharedDatabase(t)
 	for _, p := range libpq {
 		dsn := b.server.DSN(b.database)
@@ -49,21 +49,21 @@ func TestParametersOfLibpq(t *testing.T) {
 			}
 			continue
 		}
-		if said := mustBeUnfit(t, r, "parameter "+p.name, p.refused); strings.Contains(said, "hunter2") {
-			t.Errorf("%s: the secret is in %q", p.name, said)
+		if message := mustBeUnfit(t, r, "parameter "+p.name, p.refused); strings.Contains(message, "hunter2") {
+			t.Errorf("%s: the secret is in %q", p.name, message)
 		}
 	}
 }
 
 // What is no connection string of libpq's never leads to a server.
-func TestConnectionStringsOfOthers(t *testing.T) {
+func TestNonLibpqConnectionStringsAreRejected(t *testing.T) {
 	b := sharedDatabase(t)
 	for _, dsn := range []string{
 		"jdbc:postgresql://db/orders?user=bob&password=hunter2", "postgresql+psycopg2://bob:hunter2@db/orders?sslmode=disable",
 		"Host=db;Username=bob;Password=hunter2;Database=orders", "bob:hunter2@tcp(db:3306)/orders?parseTime=true", "mysql://bob:hunter2@db/orders",
 	} {
-		if said := mustBeUnfit(t, registrationOf(b, dsn, nil), "postgres://USER:PASSWORD@HOST"); strings.Contains(said, "hunter2") {
-			t.Errorf("the secret is in %q", said)
+		if message := mustBeUnfit(t, registrationOf(b, dsn, nil), "postgres://USER:PASSWORD@HOST"); strings.Contains(message, "hunter2") {
+			t.Errorf("the secret is in %q", message)
 		}
 	}
 	mustBeUnfit(t, registrationOf(b, b.server.DSN(b.database)+" keepalive_idle=3", nil), "neither libpq nor the server recognizes")
@@ -73,7 +73,7 @@ func TestConnectionStringsOfOthers(t *testing.T) {
 	}
 }
 
-func TestParametersOfTheNetwork(t *testing.T) {
+func TestHostaddrAndTLSParametersAreApplied(t *testing.T) {
 	cc, err := parseDSN("postgres://bob@db.example:7,other.example/orders?hostaddr=127.0.0.1,127.0.0.2&ssl_min_protocol_version=TLSv1.3&sslmode=verify-full")
 	if err != nil {
 		t.Fatal(err)

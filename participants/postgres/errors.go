@@ -21,21 +21,21 @@ import (
 
 // The SQLSTATEs that are told apart from others of their class.
 const (
-	undefinedObject     = "42704" // no prepared transaction of that name
-	undefinedTable      = "42P01"
-	undefinedFunction   = "42883"
-	internalError       = "XX000"
-	undefinedSchema     = "3F000"
-	notReady            = "55000" // prepared transactions are disabled, or this one is busy
-	readOnlyTransaction = "25006"
-	notInEncoding       = "22P05"
-	notPermitted        = "42501"
-	invalidText         = "22P02" // of a value, such as a number
-	tooManyConnections  = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
-	featureNotSupported = "0A000"
-	invalidStatement    = "26000" // no statement of that name in this session
-	duplicateStatement  = "42P05"
-	adminShutdown       = "57P01" // by pg_terminate_backend, or with the server
+	undefinedObject         = "42704" // no prepared transaction of that name
+	undefinedTable          = "42P01"
+	undefinedFunction       = "42883"
+	internalError           = "XX000"
+	undefinedSchema         = "3F000"
+	wrongObjectState        = "55000" // prepared transactions are disabled, or this one is busy
+	readOnlyTransaction     = "25006"
+	untranslatableCharacter = "22P05"
+	permissionDenied        = "42501"
+	invalidText             = "22P02" // of a value, such as a number
+	tooManyConnections      = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
+	featureNotSupported     = "0A000"
+	invalidStatement        = "26000" // no statement of that name in this session
+	duplicateStatement      = "42P05"
+	adminShutdown           = "57P01" // by pg_terminate_backend, or with the server
 )
 
 // endsSession reports whether the server has ended the session with this error.
@@ -58,18 +58,18 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// outOfStep reports whether session and server disagree on which statements are
+// statementsOutOfSync reports whether session and server disagree on which statements are
 // parsed, as they do where a pooler hands one session's messages to another's. It
 // says nothing about the statement: the connection is of no use.
-func outOfStep(err error) bool {
+func statementsOutOfSync(err error) bool {
 	code := pgerr.Code(err)
 	return code == invalidStatement || code == duplicateStatement
 }
 
 // refusal is the vote for a statement that failed: the kind of failure, the
 // SQLSTATE and what the server says.
-func refusal(what string, e *pgconn.PgError) participants.Vote {
-	reason := fmt.Sprintf("%s: %s (SQLSTATE %s): %s", what, kindOf(e), e.Code, e.Message)
+func abortVote(what string, e *pgconn.PgError) participants.Vote {
+	reason := fmt.Sprintf("%s: %s (SQLSTATE %s): %s", what, describeFailure(e), e.Code, e.Message)
 	if advice := alternatives[e.Routine]; e.Code == featureNotSupported && advice != "" {
 		reason += ": " + advice
 	}
@@ -81,8 +81,8 @@ func refusal(what string, e *pgconn.PgError) participants.Vote {
 	return vote
 }
 
-// metLimit names the limit of the registration that a statement has met, where it is one.
-func (s *session) metLimit(e *pgconn.PgError) string {
+// exceededTimeout names the limit of the registration that a statement has met, where it is one.
+func (s *session) exceededTimeout(e *pgconn.PgError) string {
 	switch {
 	case e.Routine != "ProcessInterrupts": // such as NOWAIT
 		return ""
@@ -104,7 +104,7 @@ var alternatives = map[string]string{
 	"pgfdw_xact_callback": "register the other database as a participant and give it its own branch",
 }
 
-func kindOf(e *pgconn.PgError) string {
+func describeFailure(e *pgconn.PgError) string {
 	switch e.Code {
 	case pgerr.LockNotAvailable:
 		return "lock timeout"
@@ -114,11 +114,11 @@ func kindOf(e *pgconn.PgError) string {
 		return "serialization failure"
 	case pgerr.QueryCanceled:
 		return "statement timeout"
-	case notPermitted:
+	case permissionDenied:
 		return "insufficient privilege"
 	case pgerr.OutOfMemory:
 		return "out of memory"
-	case notReady:
+	case wrongObjectState:
 		return "object not in prerequisite state; if prepared transactions are disabled, set max_prepared_transactions in postgresql.conf and restart"
 	case featureNotSupported:
 		return "not supported in a branch"
@@ -140,7 +140,7 @@ func kindOf(e *pgconn.PgError) string {
 // has to change something before it can succeed.
 func explainFinish(gid string, err error) error {
 	switch pgerr.Code(err) {
-	case notPermitted:
+	case permissionDenied:
 		return fmt.Errorf("this role is not allowed to finish %s: if the role that prepared it was dropped, use a superuser in the DSN until it has finished: %w", gid, err)
 	case featureNotSupported:
 		return fmt.Errorf("%s was prepared in a different database on this server than the one in the DSN: %w", gid, err)
@@ -175,7 +175,7 @@ func explainConnect(dsn participants.Reference, err error) error {
 
 func connectFailure(err error) string {
 	var (
-		refused *pgconn.PgError
+		pgErr   *pgconn.PgError
 		name    *net.DNSError
 		unknown x509.UnknownAuthorityError
 		host    x509.HostnameError
@@ -184,8 +184,8 @@ func connectFailure(err error) string {
 		errno   syscall.Errno
 	)
 	switch {
-	case errors.As(err, &refused):
-		return refusedConnection(refused)
+	case errors.As(err, &pgErr):
+		return connectRejection(pgErr)
 	case errors.As(err, &name):
 		return "cannot resolve the host name"
 	case errors.As(err, &unknown):
@@ -207,9 +207,9 @@ func connectFailure(err error) string {
 	}
 }
 
-// refusedConnection names the cause of a refusal. The server's own words quote the
+// connectRejection names the cause of a refusal. The server's own words quote the
 // user and the database, and so the DSN.
-func refusedConnection(e *pgconn.PgError) string {
+func connectRejection(e *pgconn.PgError) string {
 	why := "the server refused the connection"
 	switch e.Code {
 	case "28P01", "28000":

@@ -56,21 +56,21 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 	batch := s.batch(ctx)
 	batch.query(p.sql.Confirm, gid, b.name.PostgresLock())
 	batch.query(p.sql.Look, gid, b.Cluster)
-	answers, err := sendAll(batch)
+	responses, err := sendAll(batch)
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	ended, err := parseRecord(answers[1].rows[0], 0)
+	ended, err := parseRecord(responses[1].rows[0], 0)
 	switch {
 	case err != nil:
 		return participants.Vote{}, err
 	case ended.Status != participants.StatusUnknown:
 		return sqldriver.AlreadyEnded(ended.Status), nil
-	case len(answers[0].rows) == 0:
+	case len(responses[0].rows) == 0:
 		return participants.No("the branch is not prepared in the registered database. If the application caught an SQL error," +
 			" PostgreSQL rolled back at PREPARE TRANSACTION without reporting it. Otherwise, the application did not prepare, or its pool points at another server"), nil
 	}
-	r := answers[0].rows[0]
+	r := responses[0].rows[0]
 	database, here, owner, mayEnd, role, marked := r.text(0), r.bool(1), r.text(2), r.bool(3), r.text(4), r.bool(5)
 	switch {
 	case !here:
@@ -105,12 +105,12 @@ func (p *participant) commitWithoutMarker(ctx context.Context, s *session, b bra
 	batch := s.batch(ctx)
 	batch.query(p.sql.NotedStatus, b.name.PostgresNoteKey())
 	batch.query(p.sql.RestoredAt)
-	answers, err := sendAll(batch)
+	responses, err := sendAll(batch)
 	if err != nil {
 		return false, false, err
 	}
 	var hazard error
-	if note, restored := answers[0].rows, answers[1].rows; len(note) > 0 {
+	if note, restored := responses[0].rows, responses[1].rows; len(note) > 0 {
 		switch note[0].text(0) {
 		case "committed":
 			return true, true, p.awaitStandbys(ctx, s, b.Cluster)
@@ -137,10 +137,10 @@ func (p *participant) commitWithoutMarker(ctx context.Context, s *session, b bra
 }
 
 // sendAll sends a batch in which every statement must succeed.
-func sendAll(b *batch) ([]answer, error) {
-	answers, err := b.send()
-	for _, a := range answers {
+func sendAll(b *batch) ([]response, error) {
+	responses, err := b.send()
+	for _, a := range responses {
 		err = cmp.Or(err, a.err)
 	}
-	return answers, err
+	return responses, err
 }

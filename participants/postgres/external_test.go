@@ -19,7 +19,7 @@ const insertTea = "INSERT INTO counter VALUES ('tea', 1)"
 func runAll(t *testing.T, conn *pgx.Conn, statements ...string) error {
 	t.Helper()
 	for _, statement := range statements {
-		if _, err := conn.PgConn().ExecParams(withinPatience(t), statement, nil, nil, nil, nil).Close(); err != nil {
+		if _, err := conn.PgConn().ExecParams(callContext(t), statement, nil, nil, nil, nil).Close(); err != nil {
 			return err
 		}
 	}
@@ -53,7 +53,7 @@ func applicationBranch(t *testing.T, p *participant) (participants.Branch, parti
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.
 func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words string) {
 	t.Helper()
-	v, err := p.ConfirmPrepared(withinPatience(t), b)
+	v, err := p.ConfirmPrepared(callContext(t), b)
 	if err != nil || (v.Kind == txn.VoteCommit) != (words == "") || !strings.Contains(v.Reason, words) {
 		t.Fatalf("confirm: %s %q, %v; want %q", v.Kind, v.Reason, err, words)
 	}
@@ -71,14 +71,14 @@ func prepareUnmarked(t *testing.T, conn *pgx.Conn, statement string) (participan
 func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 	db := sharedDatabase(t)
 	db.exec(`CREATE SCHEMA "Books"`)
-	p := opened(t, db.registered(map[string]any{"schema": "Books", "lock_timeout": "7s", "max_connections": 2}))
+	p := mustOpen(t, db.registered(map[string]any{"schema": "Books", "lock_timeout": "7s", "max_connections": 2}))
 	b, sql := applicationBranch(t, p)
 	conn := db.connect()
 	wantSettings := func(want string) {
 		t.Helper()
 		var got string
-		const ask = `SELECT concat_ws(' ', current_setting('lock_timeout'), current_setting('transaction_read_only'), current_setting('synchronous_commit'))`
-		if err := conn.QueryRow(t.Context(), ask).Scan(&got); err != nil || got != want {
+		const query = `SELECT concat_ws(' ', current_setting('lock_timeout'), current_setting('transaction_read_only'), current_setting('synchronous_commit'))`
+		if err := conn.QueryRow(t.Context(), query).Scan(&got); err != nil || got != want {
 			t.Fatalf("settings: %q, %v; want %q", got, err, want)
 		}
 	}
@@ -95,7 +95,7 @@ func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 	wantConfirmation(t, p, b, "")
 	mustCommit(t, p, b)
 	mustCommit(t, p, b)
-	if got := db.ask(`SELECT string_agg(state, ' ') FROM "Books".decree_branch`); got != marker.Prepared || db.count("tea") != 1 {
+	if got := db.query(`SELECT string_agg(state, ' ') FROM "Books".decree_branch`); got != marker.Prepared || db.count("tea") != 1 {
 		t.Fatalf("marker rows %q and count %d, want one marker and 1", got, db.count("tea"))
 	}
 }
@@ -147,7 +147,7 @@ func TestConfirmRejectsABranchOfAnotherRole(t *testing.T) {
 	db.exec("CREATE ROLE " + role + " LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO " + role)
 	limited := registrationOf(t, strings.Replace(db.server.DSN(db.database), "user=postgres", "user="+role, 1), nil)
 	limited.Identity = r.Identity
-	p := opened(t, limited)
+	p := mustOpen(t, limited)
 	b, gid := prepareUnmarked(t, db.connect(), insertTea)
 	defer db.exec("ROLLBACK PREPARED " + gid)
 	wantConfirmation(t, p, b, "cannot end it")
@@ -165,7 +165,7 @@ func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
 	wantDamage := func(b participants.Branch, want txn.Receipt) {
 		t.Helper()
 		var damage *participants.Heuristic
-		if err := next.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != want {
+		if err := next.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != want {
 			t.Fatalf("commit: %v, want %s", err, want)
 		}
 	}
@@ -187,7 +187,7 @@ func TestBranchWithoutMarkerIsNeverMistakenForRolledBack(t *testing.T) {
 
 func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 	db := sharedDatabase(t)
-	p := opened(t, db.registered(nil))
+	p := mustOpen(t, db.registered(nil))
 	b, sql := applicationBranch(t, p)
 	conn := db.connect()
 	mustRun(t, conn, "BEGIN")
@@ -195,8 +195,8 @@ func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 
 	// This is a try within the grace period.
 	name := marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number}
-	err := p.withSession(withinPatience(t), func(s *session) error {
-		done, err := p.tryAbort(withinPatience(t), s, branch{b, name}, p.sql.EndOwn)
+	err := p.withSession(callContext(t), func(s *session) error {
+		done, err := p.tryAbort(callContext(t), s, branch{b, name}, p.sql.EndOwn)
 		if done {
 			t.Error("the abort finished although the branch is still open")
 		}
@@ -208,7 +208,7 @@ func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 	mustRun(t, conn, insertTea)
 
 	// An application that never rolls back must not keep its locks.
-	if err := p.Abort(withinPatience(t), b); err != nil {
+	if err := p.Abort(callContext(t), b); err != nil {
 		t.Fatal(err)
 	}
 	if runAll(t, conn, "SELECT 1") == nil {

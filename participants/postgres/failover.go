@@ -41,13 +41,13 @@ var timelineQueries = []string{
 
 // readTimeline sets the timeline of a session on a primary. It stays 0 if the server does not reveal it.
 func (s *session) readTimeline(ctx context.Context) error {
-	for _, ask := range timelineQueries {
-		a, err := s.query(ctx, ask)
+	for _, query := range timelineQueries {
+		a, err := s.query(ctx, query)
 		if err == nil {
 			s.timeline, err = strconv.ParseUint(a.rows[0].text(0), 16, 32)
 			return err
 		}
-		if !slices.Contains([]string{notPermitted, featureNotSupported, notReady, undefinedFunction, internalError}, pgerr.Code(err)) || s.conn.IsClosed() {
+		if !slices.Contains([]string{permissionDenied, featureNotSupported, wrongObjectState, undefinedFunction, internalError}, pgerr.Code(err)) || s.conn.IsClosed() {
 			return fmt.Errorf("read the server's timeline: %w", err)
 		}
 	}
@@ -128,7 +128,7 @@ func (p *participant) adoptNewest(ctx context.Context) {
 	if !p.severalHosts.Load() {
 		return
 	}
-	cc, err := dial(p.registration, p.cfg)
+	cc, err := connConfig(p.registration, p.cfg)
 	if err != nil {
 		return // the next connection reports it
 	}

@@ -76,7 +76,7 @@ func must(t testing.TB, err error) {
 
 func wantCommits(t *testing.T, p *participant, branches []participants.Branch, want ...participants.Status) {
 	t.Helper()
-	if got, err := p.CheckCommits(withinPatience(t), branches); err != nil || !slices.Equal(got, want) {
+	if got, err := p.CheckCommits(callContext(t), branches); err != nil || !slices.Equal(got, want) {
 		t.Fatalf("check commits: %v, %v; want %v", got, err, want)
 	}
 }
@@ -88,10 +88,10 @@ func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
 	open := func(dsn string, lineage participants.Lineage) *participant {
 		r := registrationOf(t, dsn, nil)
 		r.Lineage = lineage
-		return opened(t, r)
+		return mustOpen(t, r)
 	}
 	p := open(both, lineage)
-	kept, prepared, lost := branchOf(one("add", "kept")), branchOf(one("add", "prepared")), branchOf(one("add", "lost"))
+	kept, prepared, lost := branchOf(named("add", "kept")), branchOf(named("add", "prepared")), branchOf(named("add", "lost"))
 	lost.Epoch = 2
 	mustPrepare(t, p, kept)
 	mustCommit(t, p, kept)
@@ -114,11 +114,11 @@ func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
 
 	// The same participant and the next leader's both skip the old primary, which is listed first.
 	for _, p := range []*participant{p, open(both, lineage)} {
-		b := branchOf(one("add", "after"))
+		b := branchOf(named("add", "after"))
 		b.Epoch = 2
 		mustPrepare(t, p, b)
 		mustCommit(t, p, b)
-		if epoch := next.ask("SELECT epoch FROM decree_fence"); epoch != "2" {
+		if epoch := next.query("SELECT epoch FROM decree_fence"); epoch != "2" {
 			t.Errorf("the new primary's fence has epoch %s, want 2", epoch)
 		}
 	}
@@ -127,8 +127,8 @@ func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
 	}
 
 	stale := open(asLogin(old.server.DSN(old.database), "app"), lineage)
-	nothingConcluded(t, stale, lost, "at a former primary")
-	if err := stale.CheckResource(withinPatience(t)); !errors.Is(err, sqldriver.ErrFormerPrimary) {
+	wantNoOutcome(t, stale, lost, "at a former primary")
+	if err := stale.CheckResource(callContext(t)); !errors.Is(err, sqldriver.ErrFormerPrimary) {
 		t.Errorf("check of a former primary: %v", err)
 	}
 	if n := lineage.count(); n != 1 {
@@ -141,7 +141,7 @@ func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
 	}
 
 	next.exec("DROP TABLE decree_branch")
-	err := open(asLogin(next.server.DSN(next.database), "app"), lineage).CheckResource(withinPatience(t))
+	err := open(asLogin(next.server.DSN(next.database), "app"), lineage).CheckResource(callContext(t))
 	if err == nil || !strings.Contains(err.Error(), "marker tables are missing (decree_branch)") {
 		t.Errorf("check without the marker table: %v", err)
 	}
@@ -161,13 +161,13 @@ func TestTimelineWithoutTheWALFunctions(t *testing.T) {
 		if got := warningsOf(t, r); strings.Contains(got, "cannot detect a failover") != step.warns {
 			t.Errorf("without %s, the warnings are %q", step.revoked, got)
 		}
-		mustAbort(t, opened(t, r), branchOf(nil))
+		mustAbort(t, mustOpen(t, r), branchOf(nil))
 	}
 }
 
 func warningsOf(t *testing.T, r participants.Registration) string {
 	t.Helper()
-	_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, hclog.NewNullLogger())
+	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
 	must(t, err)
 	return strings.Join(warnings, "\n")
 }
@@ -184,7 +184,7 @@ func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
 	wantCommits(t, p, []participants.Branch{noted("a", "COMMIT"), noted("b", "ROLLBACK")},
 		participants.StatusCommitted, participants.StatusAborted)
 
-	forgotten := branchOf(one("add", "x"))
+	forgotten := branchOf(named("add", "x"))
 	mustPrepare(t, p, forgotten)
 	mustCommit(t, p, forgotten)
 	horizon := forgotten.TxID.Time() + 1
@@ -211,20 +211,20 @@ func TestCheckCommitsDuringTheCommits(t *testing.T) {
 	p := sharedDatabase(t).participant()
 	var branches []participants.Branch
 	for i := range 16 {
-		branches = append(branches, branchOf(one("add", string(rune('a'+i)))))
+		branches = append(branches, branchOf(named("add", string(rune('a'+i)))))
 		mustPrepare(t, p, branches[i])
 	}
 	var commits sync.WaitGroup
 	defer commits.Wait()
 	commits.Go(func() {
 		for _, b := range branches {
-			if err := p.Commit(withinPatience(t), phaseTwo(b)); err != nil {
+			if err := p.Commit(callContext(t), phaseTwo(b)); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 	for !t.Failed() {
-		got, err := p.CheckCommits(withinPatience(t), branches)
+		got, err := p.CheckCommits(callContext(t), branches)
 		if err != nil || slices.Contains(got, participants.StatusAborted) || slices.Contains(got, participants.StatusUnknown) {
 			t.Fatalf("check commits: %v, %v", got, err)
 		}
@@ -237,8 +237,8 @@ func TestCheckCommitsDuringTheCommits(t *testing.T) {
 func TestReplicationProblemsAreNamed(t *testing.T) {
 	db, standby := replicatedDatabase(t)
 	r := registrationOf(t, asLogin(db.server.DSN(db.database), "app"), map[string]any{"max_connections": minConnections})
-	p := opened(t, r)
-	checked, err := p.CheckReplication(withinPatience(t))
+	p := mustOpen(t, r)
+	checked, err := p.CheckReplication(callContext(t))
 	for _, got := range []string{warningsOf(t, r), strings.Join(checked, "\n")} {
 		if err != nil || !strings.Contains(got, "synchronous_standby_names is empty") {
 			t.Errorf("with an asynchronous standby: %q, %v", got, err)
@@ -253,7 +253,7 @@ func TestReplicationProblemsAreNamed(t *testing.T) {
 		t.Errorf("with synchronous_commit = local: %q", got)
 	}
 	mustAbort(t, p, branchOf(nil))
-	must(t, p.CheckResource(withinPatience(t)))
+	must(t, p.CheckResource(callContext(t)))
 
 	must(t, standby.server.StopReceiving(t.Context()))
 	var aborts sync.WaitGroup
@@ -266,22 +266,22 @@ func TestReplicationProblemsAreNamed(t *testing.T) {
 		})
 	}
 	poll.Until(t, "the whole pool to wait for the standby", func() bool {
-		return db.ask("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'") == "2"
+		return db.query("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'") == "2"
 	})
-	poll.Until(t, "the check to name the standby", func() bool { return errors.Is(p.CheckResource(withinPatience(t)), errNoStandby) })
+	poll.Until(t, "the check to name the standby", func() bool { return errors.Is(p.CheckResource(callContext(t)), errNoStandby) })
 	poll.Until(t, "prepares to fail with that reason", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		if err := p.Abort(ctx, branchOf(nil)); err == nil {
 			t.Fatal("an abort succeeded without the standby")
 		}
-		_, err := p.Prepare(ctx, branchOf(one("add", "x")))
+		_, err := p.Prepare(ctx, branchOf(named("add", "x")))
 		return errors.Is(err, errNoStandby)
 	})
 
 	must(t, standby.server.Follow(t.Context(), db.server))
 	poll.Until(t, "prepares to succeed again", func() bool {
-		vote, _ := p.Prepare(withinPatience(t), branchOf(one("add", "x")))
+		vote, _ := p.Prepare(callContext(t), branchOf(named("add", "x")))
 		return vote.Kind == txn.VoteCommit
 	})
 	aborts.Wait()

@@ -10,16 +10,16 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// forgetPause is between two rounds of forgetting. A prepare that is under way may
+// forgetInterval is between two rounds of forgetting. A prepare that is under way may
 // have read the fence before the last round, and still wait for its row: it must find
 // it, or have failed. The lock timeout bounds that wait, and is a minute at most.
-const forgetPause = 2 * time.Minute
+const forgetInterval = 2 * time.Minute
 
 // housekeep forgets what lies before the horizon (rule R11) and closes the idle connections of
 // consistent reads, until Close.
 func (p *participant) housekeep() {
 	var due map[string]txn.Time
-	for async.Sleep(p.ctx, forgetPause) {
+	for async.Sleep(p.ctx, forgetInterval) {
 		p.readers.closeIdle()
 		due = p.fences.Forget(p.ctx, due, p.forget)
 	}
@@ -46,9 +46,9 @@ func (p *participant) forget(ctx context.Context, cluster string, before txn.Tim
 }
 
 // raiseFence stores what was heard of a cluster, and returns what is stored then.
-func (p *participant) raiseFence(ctx context.Context, cluster string, heard participants.Fence) (stored participants.Fence, err error) {
+func (p *participant) raiseFence(ctx context.Context, cluster string, received participants.Fence) (stored participants.Fence, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		a, err := s.query(ctx, p.sql.RaiseFence, cluster, int64(heard.Epoch), int64(heard.Horizon)) //nolint:gosec // a Raft term
+		a, err := s.query(ctx, p.sql.RaiseFence, cluster, int64(received.Epoch), int64(received.Horizon)) //nolint:gosec // a Raft term
 		if err == nil {
 			stored, err = parseFence(a.rows[0], 0)
 		}

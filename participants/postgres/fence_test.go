@@ -14,15 +14,15 @@ import (
 // R11: what lies before the horizon is forgotten, in batches, once the horizon was in
 // the database for a round; nothing younger is, nothing of another cluster, and never
 // what is still prepared. What was forgotten stays closed.
-func TestForgetting(t *testing.T) {
+func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	p := opened(t, r)
+	p := mustOpen(t, r)
 
 	past, horizon := aged(2*time.Hour), aged(time.Hour)
 	var ended []participants.Branch
 	for i := range 10 {
-		br := branchAt(past, one("add", fmt.Sprint("old", i)))
+		br := branchAt(past, named("add", fmt.Sprint("old", i)))
 		mustPrepare(t, p, br)
 		if i%2 == 0 {
 			mustCommit(t, p, br)
@@ -31,7 +31,7 @@ func TestForgetting(t *testing.T) {
 		}
 		ended = append(ended, br)
 	}
-	waiting, young, elsewhere := branchAt(past, one("add", "waiting")), branchOf(one("add", "young")), branchAt(past, one("add", "elsewhere"))
+	waiting, young, elsewhere := branchAt(past, named("add", "waiting")), branchOf(named("add", "young")), branchAt(past, named("add", "elsewhere"))
 	elsewhere.Cluster = cluster + "x"
 	mustPrepare(t, p, waiting)
 	mustPrepare(t, p, young)
@@ -39,23 +39,23 @@ func TestForgetting(t *testing.T) {
 	mustPrepare(t, p, elsewhere)
 	mustCommit(t, p, elsewhere)
 
-	messenger := branchOf(nil)
-	messenger.Horizon = horizon
-	mustAbort(t, p, messenger)
+	withHorizon := branchOf(nil)
+	withHorizon.Horizon = horizon
+	mustAbort(t, p, withHorizon)
 	// More rows than one statement deletes.
 	b.exec("INSERT INTO decree_branch (gid, state) SELECT 'decree_" + cluster + "_00000000-0000-7000-8000-' || lpad(n::text, 12, '0') || '_1', 'aborted' FROM generate_series(1, 1200) n")
 	stored := p.fences.Forget(t.Context(), nil, p.forget)
-	if n := b.ask("SELECT count(*) FROM decree_branch"); n != "1213" {
+	if n := b.query("SELECT count(*) FROM decree_branch"); n != "1213" {
 		t.Errorf("%s rows in the horizon's first round, want all 1213", n)
 	}
 	p.fences.Forget(t.Context(), stored, p.forget)
-	if n := b.ask("SELECT count(*) FROM decree_branch"); n != "3" {
+	if n := b.query("SELECT count(*) FROM decree_branch"); n != "3" {
 		t.Errorf("%s rows are left, want 3", n)
 	}
 
 	for _, br := range ended {
 		mustRefuse(t, p, br, "older than the retention horizon")
-		mustRefuse(t, opened(t, r), br, "older than the retention horizon")
+		mustRefuse(t, mustOpen(t, r), br, "older than the retention horizon")
 	}
 	mustCommit(t, p, young)
 	mustCommit(t, p, elsewhere)
@@ -77,17 +77,17 @@ func branchAt(at txn.Time, payload []byte) participants.Branch {
 
 // R8 and R11: the fence is in the database: a node whose memory is behind is
 // refused all the same, by the insert itself.
-func TestFenceIsInTheDatabase(t *testing.T) {
+func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	old, next := opened(t, r), opened(t, r)
-	held := branchOf(one("add", "x"))
+	old, next := mustOpen(t, r), mustOpen(t, r)
+	held := branchOf(named("add", "x"))
 	mustPrepare(t, old, held) // it has told the database of epoch 1
 	abort := phaseTwo(branchOf(nil))
 	abort.Epoch = 7
 	mustAbort(t, next, abort)
-	for _, br := range []participants.Branch{branchOf(one("add", "y")), branchOf(one("read", "y"))} {
-		if v, err := old.Prepare(withinPatience(t), br); !errors.Is(err, participants.ErrStaleEpoch) {
+	for _, br := range []participants.Branch{branchOf(named("add", "y")), branchOf(named("read", "y"))} {
+		if v, err := old.Prepare(callContext(t), br); !errors.Is(err, participants.ErrStaleEpoch) {
 			t.Errorf("prepare of epoch 1 after 7: %s, %v; want ErrStaleEpoch", v.Kind, err)
 		}
 	}

@@ -69,7 +69,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool, error) {
 	s.unreplicated = false
 	tag, err := s.command(ctx, "COMMIT PREPARED '"+b.name.GID()+"'")
-	if pgerr.Code(err) == notPermitted {
+	if pgerr.Code(err) == permissionDenied {
 		tag, err = s.finishAsOwner(ctx, "COMMIT PREPARED", b.name.GID())
 	}
 	switch {
@@ -90,14 +90,14 @@ func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool
 	// it was not committed either, and that it never will be; it also keeps out the
 	// prepares that are still under way, so that what is reported stays true.
 	rec, damage := participants.Record{}.Commit(participants.Fence{}, b.Branch)
-	closed, err := p.writeTombstone(ctx, s, b, rec.Reason)
+	written, err := p.writeTombstone(ctx, s, b, rec.Reason)
 	switch {
 	case err != nil:
 		return false, err
-	case closed:
+	case written:
 		return false, damage
 	}
-	seen, ended, err := p.readEnd(ctx, s, b)
+	seen, ended, err := p.readOutcome(ctx, s, b)
 	if err != nil || !ended {
 		return false, err
 	}
@@ -119,33 +119,33 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	batch.exec(p.sql.Tombstone, tombstoneArgs(b, nil)...)
 	batch.endPart()
 	batch.query(p.sql.Look, b.name.GID(), b.Cluster) // the branch may have voted no, which left a tombstone
-	answers, err := batch.send()
+	responses, err := batch.send()
 	if err != nil {
 		return false, err
 	}
-	if pgerr.Code(answers[0].err) == notPermitted {
+	if pgerr.Code(responses[0].err) == permissionDenied {
 		if _, err := s.finishAsOwner(ctx, "ROLLBACK PREPARED", b.name.GID()); !notPrepared(err) {
 			return false, err
 		}
 		return false, nil // the next try writes the tombstone
 	}
-	if err := answers[0].err; err != nil && !notPrepared(err) {
+	if err := responses[0].err; err != nil && !notPrepared(err) {
 		return false, err
 	}
-	if closed, err := tombstoneWritten(answers[1]); closed || err != nil {
-		return closed, err
+	if written, err := tombstoneWritten(responses[1]); written || err != nil {
+		return written, err
 	}
-	if look := answers[2]; look.err == nil && len(look.rows) == 1 && look.rows[0].text(0) == marker.Aborted {
+	if look := responses[2]; look.err == nil && len(look.rows) == 1 && look.rows[0].text(0) == marker.Aborted {
 		return true, nil
 	}
-	seen, ended, err := p.readEnd(ctx, s, b)
+	seen, ended, err := p.readOutcome(ctx, s, b)
 	switch {
 	case err != nil:
 		return false, err
 	case !ended && seen.worker:
 		// A prepare that is still at its work would hold the abort up until its locks
 		// come free, and then be in the way.
-		return false, explainKill(p.endWorker(ctx, s, b, end))
+		return false, explainKill(p.terminateWorker(ctx, s, b, end))
 	case !ended:
 		return false, nil
 	}
@@ -153,21 +153,21 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	return damage == nil, damage
 }
 
-// endWorker terminates the session that is at work on a branch. A session that has changed its role
+// terminateWorker terminates the session that is at work on a branch. A session that has changed its role
 // may signal the other sessions of its login only as that login.
-func (p *participant) endWorker(ctx context.Context, s *session, b branch, end string) error {
+func (p *participant) terminateWorker(ctx context.Context, s *session, b branch, end string) error {
 	_, err := s.query(ctx, end, b.name.PostgresLock())
-	if pgerr.Code(err) != notPermitted || s.role == "none" {
+	if pgerr.Code(err) != permissionDenied || s.role == "none" {
 		return err
 	}
 	batch := s.batch(ctx)
 	batch.exec(`SELECT set_config('role', 'none', true)`)
 	batch.query(end, b.name.PostgresLock())
-	answers, err := batch.send()
+	responses, err := batch.send()
 	if err != nil {
 		return err
 	}
-	return answers[1].err
+	return responses[1].err
 }
 
 // writeTombstone reports whether it wrote one: there is none where the branch has a row,
@@ -182,16 +182,16 @@ func tombstoneArgs(b branch, reason any) []any {
 	return []any{b.name.GID(), reason, b.name.PostgresLock(), b.Cluster, int64(b.Epoch), int64(b.TxID.Time())} //nolint:gosec // a Raft term
 }
 
-func tombstoneWritten(a answer) (bool, error) {
+func tombstoneWritten(a response) (bool, error) {
 	if pgerr.Code(a.err) == pgerr.LockNotAvailable {
 		return false, nil // somebody has a row of the branch, and no lock on its name
 	}
 	return a.err == nil && a.tag.RowsAffected() == 1, a.err
 }
 
-// readEnd asks what became of a branch that could neither be ended nor get a tombstone.
+// readOutcome asks what became of a branch that could neither be ended nor get a tombstone.
 // False means that it has not ended yet, or that this can't be seen yet.
-func (p *participant) readEnd(ctx context.Context, s *session, b branch) (branchState, bool, error) {
+func (p *participant) readOutcome(ctx context.Context, s *session, b branch) (branchState, bool, error) {
 	seen, err := p.readState(ctx, s, b)
 	if err != nil {
 		return seen, false, err
@@ -210,12 +210,12 @@ func (p *participant) readEnd(ctx context.Context, s *session, b branch) (branch
 // about to end it.
 func notPrepared(err error) bool {
 	code := pgerr.Code(err)
-	return code == undefinedObject || code == notReady
+	return code == undefinedObject || code == wrongObjectState
 }
 
 // explainKill says who can end a session that this role may not.
 func explainKill(err error) error {
-	if pgerr.Code(err) == notPermitted {
+	if pgerr.Code(err) == permissionDenied {
 		return fmt.Errorf("a session of another role is working on the branch, and this role cannot terminate it: GRANT pg_signal_backend TO this role, or wait: %w", err)
 	}
 	return err

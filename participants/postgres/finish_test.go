@@ -10,17 +10,17 @@ import (
 
 // R8: an abort that meets its branch's prepare at work ends that session, on
 // whatever node, and does not wait for its locks.
-func TestAbortEndsAPrepareAtWork(t *testing.T) {
+func TestAbortTerminatesARunningPrepare(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	old, next := opened(t, r), opened(t, r)
+	old, next := mustOpen(t, r), mustOpen(t, r)
 	release := b.block("x")
 	defer release()
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if v, err := old.Prepare(withinPatience(t), br); err == nil && v.Kind != txn.VoteAbort {
+		if v, err := old.Prepare(callContext(t), br); err == nil && v.Kind != txn.VoteAbort {
 			t.Errorf("the prepare that was aborted votes %s", v.Kind)
 		}
 	}()
@@ -29,25 +29,25 @@ func TestAbortEndsAPrepareAtWork(t *testing.T) {
 	later.Epoch = 2
 	mustAbort(t, next, later)
 	<-done
-	if n := b.ask("SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()"); n != "0" {
+	if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()"); n != "0" {
 		t.Errorf("%s branches are prepared after the abort", n)
 	}
 	mustRefuse(t, next, later)
 }
 
 // Prepares that wait for locks leave connections to the deliveries that free them.
-func TestDeliveriesHaveRoom(t *testing.T) {
+func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"lock_timeout": "60s", "max_connections": 4}))
-	holder := branchOf(one("add", "x"))
+	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "max_connections": 4}))
+	holder := branchOf(named("add", "x"))
 	mustPrepare(t, p, holder)
 	votes := make(chan participants.Vote, 12)
 	for range cap(votes) {
 		go func() {
-			br := branchOf(one("add", "x"))
-			v, err := p.Prepare(withinPatience(t), br)
+			br := branchOf(named("add", "x"))
+			v, err := p.Prepare(callContext(t), br)
 			if err == nil && v.Kind == txn.VoteCommit {
-				err = p.Commit(withinPatience(t), phaseTwo(br))
+				err = p.Commit(callContext(t), phaseTwo(br))
 			}
 			if err != nil {
 				t.Error(err)
@@ -69,7 +69,7 @@ func TestDeliveriesHaveRoom(t *testing.T) {
 
 // R9 and R13: an answer that is lost with its connection is asked for again, and
 // the call is done once, whichever message was cut and on which side of the server.
-func TestLostAnswersAreAskedForAgain(t *testing.T) {
+func TestCallsAreRetriedAfterALostConnection(t *testing.T) {
 	for _, arrives := range []bool{false, true} {
 		for words, call := range map[string]func(t *testing.T, p *participant, br participants.Branch){
 			"COMMIT PREPARED":   func(t *testing.T, p *participant, br participants.Branch) { mustCommit(t, p, br) },
@@ -78,9 +78,9 @@ func TestLostAnswersAreAskedForAgain(t *testing.T) {
 			t.Run(words, func(t *testing.T) {
 				b := sharedDatabase(t)
 				r := b.registered(nil)
-				br := branchOf(one("add", "x"))
-				mustPrepare(t, opened(t, r), br)
-				p := b.cut(r, words, arrives)
+				br := branchOf(named("add", "x"))
+				mustPrepare(t, mustOpen(t, r), br)
+				p := b.openWithCut(r, words, arrives)
 				call(t, p, br)
 				call(t, p, br)
 				want := strings.Count(words, "COMMIT")
@@ -91,8 +91,8 @@ func TestLostAnswersAreAskedForAgain(t *testing.T) {
 		}
 		t.Run("PREPARE TRANSACTION in one trip", func(t *testing.T) {
 			b := sharedDatabase(t)
-			p := b.cut(b.registered(nil), "PREPARE TRANSACTION", arrives)
-			br := branchOf(one("add_quietly", "x"))
+			p := b.openWithCut(b.registered(nil), "PREPARE TRANSACTION", arrives)
+			br := branchOf(named("add_quietly", "x"))
 			mustPrepare(t, p, br)
 			mustCommit(t, p, br)
 			if n := b.count("x"); n != 1 {

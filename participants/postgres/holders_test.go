@@ -9,10 +9,10 @@ import (
 // What is proven here: a session of somebody else that keeps a branch waiting is named, with
 // the statement that ends it; those that wait, or are decree's own, are not.
 
-func TestHolders(t *testing.T) {
+func TestHoldersListsBlockingSessions(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(shortLocks()))
-	ours := branchOf(one("add", "x"))
+	p := mustOpen(t, b.registered(shortLocks()))
+	ours := branchOf(named("add", "x"))
 	mustPrepare(t, p, ours)
 
 	holder, reader := b.connect(), b.connect()
@@ -26,33 +26,33 @@ func TestHolders(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	mustRefuse(t, p, branchOf(one("add", "y")), "lock timeout")
+	mustRefuse(t, p, branchOf(named("add", "y")), "lock timeout")
 
-	found, err := p.Holders(withinPatience(t))
+	found, err := p.Holders(callContext(t))
 	if err != nil || len(found) != 1 || !strings.HasSuffix(found[0].Who, ", psql") || found[0].Open < time.Second {
 		t.Fatalf("found %+v, %v", found, err)
 	}
 	b.exec(found[0].End)
-	mustPrepare(t, p, branchOf(one("add", "y")))
-	if found, err := p.Holders(withinPatience(t)); err != nil || len(found) != 0 {
+	mustPrepare(t, p, branchOf(named("add", "y")))
+	if found, err := p.Holders(callContext(t)); err != nil || len(found) != 0 {
 		t.Errorf("after that: %+v, %v", found, err)
 	}
 }
 
-// TestHoldersThatARoleMayNotSee are named all the same, without a time.
-func TestHoldersThatARoleMayNotSee(t *testing.T) {
+// TestHoldersListsSessionsOfOtherRolesWithoutTheirAge are named all the same, without a time.
+func TestHoldersListsSessionsOfOtherRolesWithoutTheirAge(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	role := "plain_" + b.database
 	b.exec("CREATE ROLE " + role + " LOGIN; GRANT ALL ON SCHEMA public TO " + role + "; GRANT ALL ON ALL TABLES IN SCHEMA public TO " + role)
 	r.Config = registrationOf(t, strings.Replace(b.server.DSN(b.database), "user=postgres", "user="+role, 1), nil).Config
-	p := opened(t, r)
+	p := mustOpen(t, r)
 
 	holder := b.connect()
 	if _, err := holder.Exec(t.Context(), "BEGIN; INSERT INTO counter VALUES ('y', 1)"); err != nil {
 		t.Fatal(err)
 	}
-	found, err := p.Holders(withinPatience(t))
+	found, err := p.Holders(callContext(t))
 	if err != nil || len(found) != 1 || found[0].Who != "postgres" || found[0].Open != 0 {
 		t.Errorf("found %+v, %v", found, err)
 	}

@@ -34,14 +34,14 @@ const (
 // LockWaits implements participants.LockReporter.
 func (p *participant) LockWaits(ctx context.Context) ([]participants.LockWait, error) {
 	snapshot := p.prepares.Snapshot()
-	var answered answer
+	var waits response
 	if len(snapshot.Sessions) > 0 {
 		err := p.withSession(ctx, func(s *session) (err error) {
-			ask := waitsByActivity
+			query := waitsByActivity
 			if s.role != "none" {
-				ask = waitsByLocks
+				query = waitsByLocks
 			}
-			answered, err = s.query(ctx, ask, intArray(snapshot.Sessions), intArray(snapshot.Waited))
+			waits, err = s.query(ctx, query, intArray(snapshot.Sessions), intArray(snapshot.Waited))
 			return err
 		})
 		if err != nil {
@@ -49,7 +49,7 @@ func (p *participant) LockWaits(ctx context.Context) ([]participants.LockWait, e
 		}
 	}
 	waiting := map[uint64][]uint64{}
-	for _, r := range answered.rows {
+	for _, r := range waits.rows {
 		var pids []uint64
 		for field := range strings.FieldsSeq(r.text(0) + " " + r.text(1)) {
 			pid, err := strconv.ParseUint(field, 10, 32)
@@ -121,7 +121,7 @@ func (p *participant) awaitSlot(ctx context.Context, w work) error {
 // branch waits here, no order of prepares helps, and one of those transactions must give up.
 func (p *participant) refuseWithoutSlot(ctx context.Context, s *session, w work) (participants.Vote, error) {
 	const advice = "raise max_prepared_transactions in postgresql.conf and restart the server"
-	if timeout := time.Duration(p.cfg.LockTimeout); !w.slotWanted.IsZero() && time.Since(w.slotWanted) >= timeout {
+	if timeout := time.Duration(p.cfg.LockTimeout); !w.slotWaitStart.IsZero() && time.Since(w.slotWaitStart) >= timeout {
 		return participants.Conflict("prepare: no prepared-transaction slot became free within the lock_timeout of %s (SQLSTATE %s): %s",
 			timeout, pgerr.OutOfMemory, advice), nil
 	}

@@ -33,7 +33,7 @@ func startPrepare(ctx context.Context, p *participant, b participants.Branch) <-
 
 func lockWaits(t testing.TB, p *participant) []participants.LockWait {
 	t.Helper()
-	waits, err := p.LockWaits(withinPatience(t))
+	waits, err := p.LockWaits(callContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,21 +67,21 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := sharedDatabase(t)
-			p := opened(t, b.asNewRole(setup))
-			holder := branchOf(one("add", "x"))
+			p := mustOpen(t, b.asNewRole(setup))
+			holder := branchOf(named("add", "x"))
 			mustPrepare(t, p, holder)
 
 			// There are more waiters than connections, so some wait in the driver.
-			ctx, cancel := context.WithCancel(withinPatience(t))
+			ctx, cancel := context.WithCancel(callContext(t))
 			defer cancel()
 			var aborted sync.WaitGroup
 			for range 60 {
-				waiter := branchOf(one("add", "x"))
+				waiter := branchOf(named("add", "x"))
 				aborted.Go(func() {
 					if vote := <-startPrepare(ctx, p, waiter); ctx.Err() == nil {
 						t.Errorf("a waiter voted %s %q", vote.Kind, vote.Reason)
 					}
-					if err := p.Abort(withinPatience(t), phaseTwo(waiter)); err != nil {
+					if err := p.Abort(callContext(t), phaseTwo(waiter)); err != nil {
 						t.Error(err)
 					}
 				})
@@ -89,7 +89,7 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 			awaitLockWaits(t, p, 60)
 			cancel()
 			aborted.Wait()
-			if n := b.ask("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"); n != "0" {
+			if n := b.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"); n != "0" {
 				t.Errorf("%s sessions still wait after the aborts", n)
 			}
 			awaitLockWaits(t, p, 0)
@@ -100,12 +100,12 @@ func TestLockWaitsAreReportedAndEndWithAbort(t *testing.T) {
 
 func TestSlowPrepareIsNotALockWait(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
-	ctx, cancel := context.WithCancel(withinPatience(t))
-	first, second := startPrepare(ctx, p, branchOf(sqlOf("SELECT pg_sleep(60)"))), startPrepare(ctx, p, branchOf(sqlOf("SELECT pg_sleep(60)")))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	ctx, cancel := context.WithCancel(callContext(t))
+	first, second := startPrepare(ctx, p, branchOf(rawSQL("SELECT pg_sleep(60)"))), startPrepare(ctx, p, branchOf(rawSQL("SELECT pg_sleep(60)")))
 	poll.Until(t, "one sleeping and one queued prepare", func() bool {
 		return len(p.prepares.Stalled()) == 1 &&
-			b.ask("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'") == "1"
+			b.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'") == "1"
 	})
 	if waits := lockWaits(t, p); len(waits) != 0 {
 		t.Errorf("reported %v", waits)
@@ -118,14 +118,14 @@ func TestSlowPrepareIsNotALockWait(t *testing.T) {
 func TestLockWaitsNameTheBlockersOfADeadlock(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("ALTER DATABASE " + b.database + " SET deadlock_timeout = '1min'")
-	p := opened(t, b.registered(map[string]any{"lock_timeout": "1m"}))
+	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "1m"}))
 	add := func(name string) call { return call{"add", []any{name}} }
 	holder := branchOf(payload(add("a"), add("b")))
 	mustPrepare(t, p, holder)
 	xy, yx := branchOf(payload(add("x"), add("a"), add("y"))), branchOf(payload(add("y"), add("b"), add("x")))
-	ctx, cancel := context.WithCancel(withinPatience(t))
+	ctx, cancel := context.WithCancel(callContext(t))
 	defer cancel()
-	survivor, victim := startPrepare(withinPatience(t), p, xy), startPrepare(ctx, p, yx)
+	survivor, victim := startPrepare(callContext(t), p, xy), startPrepare(ctx, p, yx)
 	awaitLockWaits(t, p, 2)
 	mustCommit(t, p, holder)
 	other := map[txn.TxID]txn.TxID{xy.TxID: yx.TxID, yx.TxID: xy.TxID}
@@ -151,20 +151,20 @@ func TestBranchesWaitForConnections(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b := sharedDatabase(t)
 			r := b.asNewRole(setup)
-			_, warnings, err := Driver{}.ProbeWarnings(withinPatience(t), r, hclog.NewNullLogger())
+			_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
 			if err != nil || !strings.Contains(strings.Join(warnings, "\n"), "CONNECTION LIMIT of the "+name) {
 				t.Errorf("registration warned %q, %v", warnings, err)
 			}
-			p := opened(t, r)
+			p := mustOpen(t, r)
 			var clients sync.WaitGroup
 			for range 12 {
 				clients.Go(func() {
 					for range 5 {
 						// All update one row, and a result needs a second connection.
-						branch := branchOf(one("add_with_id", "x"))
-						if vote := <-startPrepare(withinPatience(t), p, branch); vote.Kind != txn.VoteCommit {
+						branch := branchOf(named("add_with_id", "x"))
+						if vote := <-startPrepare(callContext(t), p, branch); vote.Kind != txn.VoteCommit {
 							t.Errorf("voted %s %q", vote.Kind, vote.Reason)
-						} else if err := p.Commit(withinPatience(t), phaseTwo(branch)); err != nil {
+						} else if err := p.Commit(callContext(t), phaseTwo(branch)); err != nil {
 							t.Error(err)
 						}
 					}
@@ -178,10 +178,10 @@ func TestBranchesWaitForConnections(t *testing.T) {
 
 func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
-	p := opened(t, newTestDatabase(t, server).registered(map[string]any{"lock_timeout": "1m"}))
-	first, second := branchOf(one("add", "x")), branchOf(one("add", "y"))
+	p := mustOpen(t, newTestDatabase(t, server).registered(map[string]any{"lock_timeout": "1m"}))
+	first, second := branchOf(named("add", "x")), branchOf(named("add", "y"))
 	mustPrepare(t, p, first)
-	voted := startPrepare(withinPatience(t), p, second)
+	voted := startPrepare(callContext(t), p, second)
 	if waits := awaitLockWaits(t, p, 1); waits[0].TxID != second.TxID {
 		t.Errorf("reported %v", waits)
 	}
@@ -191,7 +191,7 @@ func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
 	}
 
 	// A transaction that holds the only slot would wait for itself.
-	sibling := branchOf(one("add", "z"))
+	sibling := branchOf(named("add", "z"))
 	sibling.TxID, sibling.Number = second.TxID, 2
 	if vote := voteOf(t, p, sibling); !vote.Retry || !strings.HasPrefix(vote.Reason, txn.DeadlockDetail) {
 		t.Errorf("voted %s %q", vote.Kind, vote.Reason)
@@ -199,7 +199,7 @@ func TestBranchesWaitForPreparedTransactionSlots(t *testing.T) {
 	mustAbort(t, p, second)
 }
 
-func TestEarlyRefusalLeavesATurnForCommits(t *testing.T) {
+func TestConnectionLimitBeforeAnyConnectionReservesOneForCommits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := registrationOf(t, "host="+t.TempDir(), nil)
 		cfg, err := parseConfig(r.Config)
@@ -221,17 +221,17 @@ func TestEarlyRefusalLeavesATurnForCommits(t *testing.T) {
 
 func TestCancelledPrepareLeavesTheLockQueueBeforeItsAbort(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"lock_timeout": "1m"}))
-	holder, waiter := branchOf(one("add", "x")), branchOf(one("add", "x"))
+	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "1m"}))
+	holder, waiter := branchOf(named("add", "x")), branchOf(named("add", "x"))
 	mustPrepare(t, p, holder)
-	beforeLockTimeout := withinPatience(t) // poll.Until would wait until the lock timeout ends the statement.
+	beforeLockTimeout := callContext(t) // poll.Until would wait until the lock timeout ends the statement.
 	ctx, cancel := context.WithCancel(beforeLockTimeout)
 	voted := startPrepare(ctx, p, waiter)
 	awaitLockWaits(t, p, 1)
 	cancel()
 	<-voted
 	if err := poll.Wait(beforeLockTimeout, "the server to stop the statement", func() (bool, error) {
-		return b.ask("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'") == "0", nil
+		return b.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'") == "0", nil
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
 // patience bounds a call. It must be shorter than the tests' lock timeout, which is the longest that
 // the driver accepts: otherwise a call that wrongly waits for a lock could still pass.
-const patience = 55 * time.Second
+const callTimeout = 55 * time.Second
 
 // testDatabase is a database with the tables that tests work on.
 type testDatabase struct {
@@ -74,7 +74,7 @@ func (b *testDatabase) exec(sql string) {
 }
 
 // ask runs a query as the superuser and returns its text.
-func (b *testDatabase) ask(sql string) string {
+func (b *testDatabase) query(sql string) string {
 	b.Helper()
 	out, err := b.server.Query(b.Context(), b.database, sql)
 	if err != nil {
@@ -136,7 +136,7 @@ func (b *testDatabase) registered(more map[string]any) participants.Registration
 }
 
 // opened opens a registration until the test ends.
-func opened(t testing.TB, r participants.Registration) *participant {
+func mustOpen(t testing.TB, r participants.Registration) *participant {
 	t.Helper()
 	p, err := Driver{}.Open(t.Context(), r, hclog.NewNullLogger())
 	if err != nil {
@@ -149,7 +149,7 @@ func opened(t testing.TB, r participants.Registration) *participant {
 // participant opens the database.
 func (b *testDatabase) participant() *participant {
 	b.Helper()
-	return opened(b, b.registered(nil))
+	return mustOpen(b, b.registered(nil))
 }
 
 func (b *testDatabase) count(counter string) (n int) {
@@ -167,7 +167,7 @@ func (b *testDatabase) count(counter string) (n int) {
 }
 
 // one is the payload of one named statement.
-func one(name string, args ...any) []byte { return payload(call{name, args}) }
+func named(name string, args ...any) []byte { return payload(call{name, args}) }
 
 type call struct {
 	Name string `json:"name"`
@@ -182,8 +182,8 @@ func payload(calls ...call) []byte {
 	return raw
 }
 
-// sqlOf is the payload of a statement that the request carries itself.
-func sqlOf(sql string, args ...any) []byte {
+// rawSQL is the payload of a statement that the request carries itself.
+func rawSQL(sql string, args ...any) []byte {
 	raw, err := json.Marshal(map[string]any{"statements": []any{map[string]any{"sql": sql, "args": append([]any{}, args...)}}})
 	if err != nil {
 		panic(err)
@@ -212,8 +212,8 @@ func phaseTwo(b participants.Branch) participants.Branch {
 	return b
 }
 
-func withinPatience(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+func callContext(t testing.TB) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -221,7 +221,7 @@ func withinPatience(t testing.TB) context.Context {
 // voteOf prepares a branch, which must give a certain answer.
 func voteOf(t testing.TB, p participants.Participant, b participants.Branch) participants.Vote {
 	t.Helper()
-	v, err := p.Prepare(withinPatience(t), b)
+	v, err := p.Prepare(callContext(t), b)
 	if err != nil {
 		t.Fatalf("prepare: %v, want a vote", err)
 	}
@@ -251,14 +251,14 @@ func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch,
 
 func mustCommit(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
-	if err := p.Commit(withinPatience(t), phaseTwo(b)); err != nil {
+	if err := p.Commit(callContext(t), phaseTwo(b)); err != nil {
 		t.Fatalf("commit: %v", err)
 	}
 }
 
 func mustAbort(t testing.TB, p participants.Participant, b participants.Branch) {
 	t.Helper()
-	if err := p.Abort(withinPatience(t), phaseTwo(b)); err != nil {
+	if err := p.Abort(callContext(t), phaseTwo(b)); err != nil {
 		t.Fatalf("abort: %v", err)
 	}
 }

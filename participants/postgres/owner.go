@@ -30,7 +30,7 @@ func (s *session) finishAsOwner(ctx context.Context, command, gid string) (strin
 		return s.command(ctx, finish)
 	}
 	owner := a.rows[0]
-	if _, err := s.query(ctx, setRole, owner.text(0)); pgerr.Code(err) == notPermitted {
+	if _, err := s.query(ctx, setRole, owner.text(0)); pgerr.Code(err) == permissionDenied {
 		return "", fmt.Errorf("role %s prepared the branch, and the login %s cannot SET ROLE to it: %s", owner.text(1), owner.text(2), ownerAdvice(owner))
 	} else if err != nil {
 		return "", err

@@ -22,15 +22,15 @@ func TestRotatedLoginFinishesBranches(t *testing.T) {
 			db.exec(roles("CREATE ROLE @group; GRANT ALL ON ALL TABLES IN SCHEMA public TO @group;" +
 				"CREATE ROLE @old LOGIN IN ROLE @group; CREATE ROLE @new LOGIN IN ROLE @group; " + c.setUp))
 			open := func(login string) *participant {
-				return opened(t, registrationOf(t, asLogin(db.server.DSN(db.database), roles(login)), nil))
+				return mustOpen(t, registrationOf(t, asLogin(db.server.DSN(db.database), roles(login)), nil))
 			}
 			before, after := open("@old"), open("@new")
-			committed, aborted := branchOf(one("add", "x")), branchOf(one("add", "y"))
+			committed, aborted := branchOf(named("add", "x")), branchOf(named("add", "y"))
 			mustPrepare(t, before, committed)
 			mustPrepare(t, before, aborted)
 			if c.advice != "" {
 				wantConfirmation(t, after, committed, "cannot end it")
-				err := after.Commit(withinPatience(t), phaseTwo(committed))
+				err := after.Commit(callContext(t), phaseTwo(committed))
 				if err == nil || !strings.Contains(err.Error(), roles(c.advice)) {
 					t.Fatalf("commit: %v, want the advice %q", err, roles(c.advice))
 				}

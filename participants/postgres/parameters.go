@@ -110,7 +110,7 @@ func (b *batch) plain(st statement) {
 	}
 	k, args := st.expected()
 	name := b.parse(parseOnceStep, st.SQL) // the guard cannot see an unnamed statement
-	b.s.forgotten = append(b.s.forgotten, name)
+	b.s.toDeallocate = append(b.s.toDeallocate, name)
 	b.guard(name, step{kind: guardStep, kinds: k})
 	b.pipeline.SendQueryPrepared(name, texts(args), nil, nil)
 	b.steps = append(b.steps, step{kind: execStep})
@@ -144,14 +144,14 @@ func foundKinds(e *pgconn.PgError) (kinds, bool) {
 }
 
 // learn records the real kinds of the statement. It returns a no vote if the arguments do not fit
-// them, and otherwise errOutdated, so that the branch runs again.
+// them, and otherwise errStaleStatement, so that the branch runs again.
 func (st *statement) learn(k kinds) (participants.Vote, error) {
 	st.kinds = k
 	st.hints.put(st.SQL, k)
 	if _, err := st.encode(k); err != nil {
 		return participants.No("%v", err), nil
 	}
-	return participants.Vote{}, errOutdated
+	return participants.Vote{}, errStaleStatement
 }
 
 // jsonAdvice explains how to store a JSON string, if the server could not read an argument as JSON.

@@ -81,7 +81,7 @@ var errFailedOver = errors.New("the database failed over during the call")
 // acquire takes a connection, which release gives back. If the server allows no more connections,
 // it waits for one of those that are open.
 func (p *participant) acquire(ctx context.Context) (*pgxpool.Conn, error) {
-	var refusal error
+	var limitErr error
 	for retry := backoff(0); p.sessionGate.Enter(ctx); {
 		conn, err := p.pool.Acquire(ctx)
 		if err == nil {
@@ -90,16 +90,16 @@ func (p *participant) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 		atLimit := p.noteLimit(err)
 		p.sessionGate.Leave()
 		if atLimit {
-			refusal = p.connectError(err)
-		} else if refusal == nil || ctx.Err() == nil {
+			limitErr = p.connectError(err)
+		} else if limitErr == nil || ctx.Err() == nil {
 			return nil, p.connectError(err)
 		}
 		if !retry.wait(ctx) {
 			break
 		}
 	}
-	if refusal != nil {
-		return nil, fmt.Errorf("%w: %w", refusal, context.Cause(ctx))
+	if limitErr != nil {
+		return nil, fmt.Errorf("%w: %w", limitErr, context.Cause(ctx))
 	}
 	return nil, fmt.Errorf("no connection is free: %w", context.Cause(ctx))
 }

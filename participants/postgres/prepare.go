@@ -20,19 +20,19 @@ import (
 
 // What stands in the way of a try to prepare.
 var (
-	errKnown    = errors.New("the branch already exists or is fenced")
-	errWrites   = errors.New("the branch is not read-only")
-	errOutdated = errors.New("a statement has to be parsed again")
+	errExistsOrFenced = errors.New("the branch already exists or is fenced")
+	errNotReadOnly    = errors.New("the branch is not read-only")
+	errStaleStatement = errors.New("a statement has to be parsed again")
 )
 
 // work is a branch that is to be prepared.
 type work struct {
 	branch
-	statements []statement
-	parseAnew  bool   // what a connection has parsed before is out of date
-	result     string // of the try under way
-	tracked    *sqldriver.Prepare
-	slotWanted time.Time // when it first found max_prepared_transactions reached
+	statements    []statement
+	reparse       bool   // what a connection has parsed before is out of date
+	result        string // of the try under way
+	tracked       *sqldriver.Prepare
+	slotWaitStart time.Time // when it first found max_prepared_transactions reached
 }
 
 // statement is one of a branch's statements.
@@ -46,9 +46,9 @@ type statement struct {
 	params []string // their names in the catalogue
 }
 
-// carriesSQL reports whether a statement is the request's own, which nobody has
+// hasRawSQL reports whether a statement is the request's own, which nobody has
 // looked at before.
-func (w work) carriesSQL() bool {
+func (w work) hasRawSQL() bool {
 	return slices.ContainsFunc(w.statements, func(st statement) bool { return st.Name == "" })
 }
 
@@ -64,7 +64,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	w := work{branch: branch{b, name}, tracked: p.prepares.Begin(b)}
 	defer w.tracked.End()
 	for retry := backoff(0); ; {
-		vote, err := p.voteInTurn(ctx, w)
+		vote, err := p.queueAndVote(ctx, w)
 		if err == nil {
 			return vote, nil
 		}
@@ -74,7 +74,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 	}
 }
 
-func (p *participant) voteInTurn(ctx context.Context, w work) (participants.Vote, error) {
+func (p *participant) queueAndVote(ctx context.Context, w work) (participants.Vote, error) {
 	w.tracked.Queued()
 	entered := p.prepareGate.Enter(ctx)
 	w.tracked.Working()
@@ -89,33 +89,33 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 	if _, err := p.fences.Admit(ctx, w.Branch); err != nil {
 		return participants.Vote{}, err
 	}
-	run := p.stage
+	run := p.runAndPrepare
 	if parsed, err := p.parse(w.Payload); err != nil {
 		run = func(context.Context, *session, work) (participants.Vote, error) {
 			return participants.No("%s", err.Error()), nil
 		}
-	} else if w.statements = parsed; allRead(parsed) {
+	} else if w.statements = parsed; allLookReadOnly(parsed) {
 		run = p.readOnly
 	}
 	for retry := backoff(0); ; {
-		vote, err := p.try(ctx, w, run)
+		vote, err := p.tryPrepare(ctx, w, run)
 		switch {
-		case errors.Is(err, errWrites):
-			run = p.stage
+		case errors.Is(err, errNotReadOnly):
+			run = p.runAndPrepare
 			continue
-		case errors.Is(err, errOutdated):
-			w.parseAnew = true
+		case errors.Is(err, errStaleStatement):
+			w.reparse = true
 			continue
 		case errors.Is(err, errNoSlot):
-			if w.slotWanted.IsZero() {
-				w.slotWanted = time.Now()
+			if w.slotWaitStart.IsZero() {
+				w.slotWaitStart = time.Now()
 			}
 			if err := p.awaitSlot(ctx, w); err != nil {
 				return participants.Vote{}, err
 			}
 			continue
-		case errors.Is(err, errKnown):
-			vote, known, err := p.knownVote(ctx, w)
+		case errors.Is(err, errExistsOrFenced):
+			vote, known, err := p.recordedVote(ctx, w)
 			if known || err != nil {
 				return vote, err
 			}
@@ -148,7 +148,7 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 }
 
 // try runs a branch in one session.
-func (p *participant) try(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
+func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
 	err = p.withSession(ctx, func(s *session) (err error) {
 		defer p.preparing.Add(-1)
 		if err := p.keepSpare(ctx, p.preparing.Add(1)); err != nil {
@@ -184,25 +184,25 @@ func (p *participant) voteNo(ctx context.Context, s *session, b branch, no parti
 		batch.endPart()
 	}
 	batch.exec(p.sql.Tombstone, tombstoneArgs(b, reason)...)
-	answers, err := batch.send()
+	responses, err := batch.send()
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	switch closed, err := tombstoneWritten(answers[len(answers)-1]); {
-	case pgerr.Code(err) == notInEncoding && !isASCII(no.Reason):
+	switch written, err := tombstoneWritten(responses[len(responses)-1]); {
+	case pgerr.Code(err) == untranslatableCharacter && !isASCII(no.Reason):
 		no.Reason = toASCII(no.Reason)
 		return p.voteNo(ctx, s, b, no)
 	case err != nil:
 		return participants.Vote{}, err
-	case !closed:
-		return participants.Vote{}, errKnown
+	case !written:
+		return participants.Vote{}, errExistsOrFenced
 	}
 	return no, nil
 }
 
-// knownVote answers from what the database knows of the branch; false means that it
+// recordedVote answers from what the database knows of the branch; false means that it
 // knows nothing, or will in a moment.
-func (p *participant) knownVote(ctx context.Context, w work) (vote participants.Vote, known bool, err error) {
+func (p *participant) recordedVote(ctx context.Context, w work) (vote participants.Vote, known bool, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		vote, known = participants.Vote{}, false // an earlier try may have asked another server
 		seen, err := p.readState(ctx, s, w.branch)
@@ -216,7 +216,7 @@ func (p *participant) knownVote(ctx context.Context, w work) (vote participants.
 		if !settled {
 			return nil
 		}
-		if rec.Result, err = p.keptResult(ctx, s, w, rec.Status); err != nil {
+		if rec.Result, err = p.storedResult(ctx, s, w, rec.Status); err != nil {
 			return err
 		}
 		vote, known = rec.Prepare(seen.fence, w.Branch)
@@ -230,7 +230,7 @@ func (p *participant) knownVote(ctx context.Context, w work) (vote participants.
 
 // stage runs the branch's work and prepares it: in one round trip, or in two where rows
 // have to be looked at here before anything is prepared.
-func (p *participant) stage(ctx context.Context, s *session, w work) (participants.Vote, error) {
+func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (participants.Vote, error) {
 	epoch := int64(w.Epoch) //nolint:gosec // a Raft term
 	prepare := "PREPARE TRANSACTION '" + w.name.GID() + "'"
 
@@ -238,12 +238,12 @@ func (p *participant) stage(ctx context.Context, s *session, w work) (participan
 	b := s.batch(ctx)
 	b.exec(s.begin)
 	b.exec(p.sql.Insert, w.name.PostgresArgs(w.Digest, &epoch)...)
-	atOnce := b.statements(w)
+	oneRoundTrip := b.statements(w)
 	checks := b.finalChecks(w)
-	if atOnce {
+	if oneRoundTrip {
 		b.execOnce(prepare)
 	}
-	answers, err := b.send()
+	responses, err := b.send()
 	if err != nil {
 		return participants.Vote{}, err
 	}
@@ -251,97 +251,97 @@ func (p *participant) stage(ctx context.Context, s *session, w work) (participan
 	if err != nil {
 		return participants.No("%v", err), nil
 	}
-	worked := 2 + len(w.statements)
-	if vote, err := s.checkAnswers(answers[:2], answers[2:worked], w.statements); err != nil || vote.Kind != txn.VoteNone {
+	firstCheck := 2 + len(w.statements)
+	if vote, err := s.checkResponses(responses[:2], responses[2:firstCheck], w.statements); err != nil || vote.Kind != txn.VoteNone {
 		return vote, err
 	}
-	for _, a := range answers[worked : worked+checks] {
-		var refused *pgconn.PgError
+	for _, a := range responses[firstCheck : firstCheck+checks] {
+		var pgErr *pgconn.PgError
 		switch {
-		case errors.As(a.err, &refused):
-			return refusedCheck(refused), nil
+		case errors.As(a.err, &pgErr):
+			return finalCheckVote(pgErr), nil
 		case a.err != nil: // as above
-			return participants.Vote{}, errOutdated
+			return participants.Vote{}, errStaleStatement
 		}
 	}
-	clean := answers[worked+checks-1].isClean()
-	if !atOnce {
-		if err := p.keepResult(ctx, w); err != nil {
+	clean := responses[firstCheck+checks-1].isClean()
+	if !oneRoundTrip {
+		if err := p.storeResult(ctx, w); err != nil {
 			return participants.Vote{}, err
 		}
 		b := s.batch(ctx)
-		b.holdResult(p.sql, w)
+		b.lockResult(p.sql, w)
 		b.execOnce(prepare)
-		if answers, err = b.send(); err != nil {
+		if responses, err = b.send(); err != nil {
 			return participants.Vote{}, err
 		}
 	}
-	last := answers[len(answers)-1]
+	last := responses[len(responses)-1]
 	s.used = !clean || last.err != nil
-	return p.voteOf(ctx, s, w, last.tag.String(), last.err)
+	return p.voteFromPrepare(ctx, s, w, last.tag.String(), last.err)
 }
 
 // statements adds a branch's statements, and reports whether the server stops by itself
 // where their rows are other than expected. What has no checked form that the session knows
 // is parsed in the branch's own transaction: then the server has locked its tables, and the
 // types that it finds for the parameters are those of the columns that are written.
-func (b *batch) statements(w work) (stops bool) {
-	b.s.used, stops = true, true
+func (b *batch) statements(w work) (serverChecksRows bool) {
+	b.s.used, serverChecksRows = true, true
 	for _, st := range w.statements {
-		name, met := b.s.parsed[st.checked]
-		if name != "" && !w.parseAnew {
+		name, tried := b.s.parsed[st.checked]
+		if name != "" && !w.reparse {
 			b.checked(name, st)
 			continue
 		}
 		b.plain(st)
 		b.returns(st.Statement)
-		stops = stops && st.ExpectRows == nil && st.Returns == ""
-		if !met && !w.parseAnew && st.checked != "" && len(b.s.parsed) < maxParsed {
-			b.keep(st.checked)
+		serverChecksRows = serverChecksRows && st.ExpectRows == nil && st.Returns == ""
+		if !tried && !w.reparse && st.checked != "" && len(b.s.parsed) < maxParsed {
+			b.cacheChecked(st.checked)
 		}
 	}
-	return stops
+	return serverChecksRows
 }
 
-// checkAnswers looks at the answers to a branch's beginning, whose second is that to
+// checkResponses looks at the answers to a branch's beginning, whose second is that to
 // its marker row or guard, and to its statements: a no, an error, or no vote yet.
 // Nothing is prepared at that time.
-func (s *session) checkAnswers(begin, worked []answer, work []statement) (participants.Vote, error) {
+func (s *session) checkResponses(begin, executed []response, work []statement) (participants.Vote, error) {
 	for i, a := range begin {
-		var refused *pgconn.PgError
+		var pgErr *pgconn.PgError
 		switch {
 		case a.err == nil:
-		case !errors.As(a.err, &refused) || i != 1:
+		case !errors.As(a.err, &pgErr) || i != 1:
 			return participants.Vote{}, a.err
-		case marker.PostgresRefused(refused.Code, refused.TableName), refused.Code == pgerr.LockNotAvailable:
-			return participants.Vote{}, errKnown
+		case marker.PostgresRefused(pgErr.Code, pgErr.TableName), pgErr.Code == pgerr.LockNotAvailable:
+			return participants.Vote{}, errExistsOrFenced
 		default:
-			return refusal("the marker row", refused), nil
+			return abortVote("the marker row", pgErr), nil
 		}
 	}
-	for i, a := range worked {
-		var refused *pgconn.PgError
+	for i, a := range executed {
+		var pgErr *pgconn.PgError
 		switch {
 		case a.err == nil:
 			if why := work[i].Unexpected(a.tag.RowsAffected()); why != "" && !a.checked {
 				return participants.No("%s", why), nil
 			}
-		case !errors.As(a.err, &refused):
-			return participants.Vote{}, errOutdated // only a parse can have failed before it
+		case !errors.As(a.err, &pgErr):
+			return participants.Vote{}, errStaleStatement // only a parse can have failed before it
 		case a.checked:
-			if rows, miscounted := touchedRows(refused); miscounted {
+			if rows, miscounted := touchedRows(pgErr); miscounted {
 				return participants.No("%s", work[i].Unexpected(rows)), nil
 			}
-			if mayBeOutdated(refused) {
-				s.forget(work[i].checked)
-				return participants.Vote{}, errOutdated
+			if mayBeStale(pgErr) {
+				s.deallocate(work[i].checked)
+				return participants.Vote{}, errStaleStatement
 			}
 			fallthrough
 		default:
-			if found, ok := foundKinds(refused); ok && a.guard {
+			if found, ok := foundKinds(pgErr); ok && a.guard {
 				return work[i].learn(found)
 			}
-			return refusal(work[i].String()+s.metLimit(refused)+jsonAdvice(refused), refused), nil
+			return abortVote(work[i].String()+s.exceededTimeout(pgErr)+jsonAdvice(pgErr), pgErr), nil
 		}
 	}
 	return participants.Vote{}, nil
@@ -352,14 +352,14 @@ func (s *session) checkAnswers(begin, worked []answer, work []statement) (partic
 // The vote's point of no return is the server's flush of the prepared transaction:
 // a crash of anybody before it leaves nothing, a crash after it leaves the branch
 // in pg_prepared_xacts until it is decided.
-func (p *participant) voteOf(ctx context.Context, s *session, w work, tag string, err error) (participants.Vote, error) {
-	var refused *pgconn.PgError
+func (p *participant) voteFromPrepare(ctx context.Context, s *session, w work, tag string, err error) (participants.Vote, error) {
+	var pgErr *pgconn.PgError
 	switch {
-	case errors.As(err, &refused) && pgerr.ProvesRollback(refused):
-		if pgerr.NoSlot(refused) {
+	case errors.As(err, &pgErr) && pgerr.ProvesRollback(pgErr):
+		if pgerr.NoSlot(pgErr) {
 			return p.refuseWithoutSlot(ctx, s, w)
 		}
-		return refusal("prepare", refused), nil
+		return abortVote("prepare", pgErr), nil
 	case err != nil:
 		return participants.Vote{}, err
 	case tag == "ROLLBACK":

@@ -23,18 +23,18 @@ func shortLocks() map[string]any { return map[string]any{"lock_timeout": "250ms"
 
 // R8 and R13: a branch prepared again is recognized by its digest, although its
 // row is invisible, and its own lock holds nobody up.
-func TestPreparedAgainAnswersAtOnce(t *testing.T) {
+func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(nil))
-	br := branchOf(one("add", "x"))
+	p := mustOpen(t, b.registered(nil))
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustPrepare(t, p, br)
 	other := br
-	other.Payload = one("add", "y")
+	other.Payload = named("add", "y")
 	other.Digest = txn.NewBranch("orders", other.Payload).Digest
 	mustRefuse(t, p, other, "different payload")
 	reading := br
-	reading.Payload = one("read", "x")
+	reading.Payload = named("read", "x")
 	reading.Digest = txn.NewBranch("orders", reading.Payload).Digest
 	mustRefuse(t, p, reading, "different payload")
 	mustPrepare(t, p, br) // the refusals have left it as it was
@@ -51,15 +51,15 @@ func TestDigestSurvivesCrash(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	r := b.registered(nil)
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, r), br)
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, r), br)
 	if err := server.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p := opened(t, r)
+	p := mustOpen(t, r)
 	other := br
 	other.Digest[0]++
 	mustRefuse(t, p, other, "different payload")
@@ -69,7 +69,7 @@ func TestDigestSurvivesCrash(t *testing.T) {
 
 // R13: a copy of a prepare that another node is still working on waits for that,
 // and then says the same.
-func TestCopyWaitsForTheFirst(t *testing.T) {
+func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		first func(release func(), cancel context.CancelFunc)
@@ -80,9 +80,9 @@ func TestCopyWaitsForTheFirst(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			b := sharedDatabase(t)
 			r := b.registered(nil)
-			first, second := opened(t, r), opened(t, r)
+			first, second := mustOpen(t, r), mustOpen(t, r)
 			release := b.block("x")
-			br := branchOf(one("add", "x"))
+			br := branchOf(named("add", "x"))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			gone := make(chan struct{})
@@ -93,7 +93,7 @@ func TestCopyWaitsForTheFirst(t *testing.T) {
 			b.awaitWaiting("INSERT INTO counter%")
 			votes := make(chan participants.Vote, 1)
 			go func() {
-				v, err := second.Prepare(withinPatience(t), br)
+				v, err := second.Prepare(callContext(t), br)
 				if err != nil {
 					t.Error(err)
 				}
@@ -116,13 +116,13 @@ func TestCopyWaitsForTheFirst(t *testing.T) {
 func (b *testDatabase) awaitWaiting(like string) {
 	b.Helper()
 	poll.Until(b, "somebody to wait for a lock", func() bool {
-		return b.ask("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '"+like+"'") != "0"
+		return b.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '"+like+"'") != "0"
 	})
 }
 
 // A no is certain, and stays one, although its reason has characters that the
 // database's encoding has not.
-func TestReasonThatTheDatabaseCannotWrite(t *testing.T) {
+func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
 	shared := sharedDatabase(t)
 	b := &testDatabase{TB: t, server: shared.server, database: "latin1_" + shared.database}
 	shared.exec("CREATE DATABASE " + b.database + " ENCODING 'LATIN1' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0")
@@ -134,37 +134,37 @@ func TestReasonThatTheDatabaseCannotWrite(t *testing.T) {
 	})
 	b.exec(tables)
 	p := b.participant()
-	br := branchOf(one("銀行"))
+	br := branchOf(named("銀行"))
 	for range 2 {
 		mustRefuse(t, p, br, "is not in the catalogue")
 	}
-	if row := b.ask("SELECT state FROM decree_branch WHERE gid = '" + gid(br) + "'"); row != "aborted" {
+	if row := b.query("SELECT state FROM decree_branch WHERE gid = '" + gid(br) + "'"); row != "aborted" {
 		t.Errorf("the row is %q, want a tombstone", row)
 	}
 }
 
 // Requests to a participant with a catalogue carry no SQL, and what a no says
 // names the statement, the kind of failure and the SQLSTATE.
-func TestReasons(t *testing.T) {
+func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
 	b.exec(`CREATE FUNCTION slow() RETURNS int LANGUAGE sql AS 'SELECT 1 FROM pg_sleep(60)'`)
-	p := opened(t, b.registered(nil))
-	mustRefuse(t, p, branchOf(sqlOf("DELETE FROM counter")), "raw SQL is disabled")
-	mustRefuse(t, p, branchOf(one("erase")), `"erase" is not in the catalogue`)
+	p := mustOpen(t, b.registered(nil))
+	mustRefuse(t, p, branchOf(rawSQL("DELETE FROM counter")), "raw SQL is disabled")
+	mustRefuse(t, p, branchOf(named("erase")), `"erase" is not in the catalogue`)
 	mustRefuse(t, p, branchOf([]byte(`{`)), "payload")
-	mustRefuse(t, p, branchOf(one("take", "x", 6)), `statement "take"`, "constraint violated", "23514")
-	mustRefuse(t, p, branchOf(one("take", "y", 1)), `statement "take" touched 0 rows, expected 1`)
-	mustRefuse(t, p, branchOf(one("make", "x")), "constraint violated", "23505")
-	mustRefuse(t, p, branchOf(one("owe", "nobody")), "prepare: constraint violated", "23503")
+	mustRefuse(t, p, branchOf(named("take", "x", 6)), `statement "take"`, "constraint violated", "23514")
+	mustRefuse(t, p, branchOf(named("take", "y", 1)), `statement "take" touched 0 rows, expected 1`)
+	mustRefuse(t, p, branchOf(named("make", "x")), "constraint violated", "23505")
+	mustRefuse(t, p, branchOf(named("owe", "nobody")), "prepare: constraint violated", "23503")
 	release := b.block("y")
-	mustRefuse(t, opened(t, b.registered(shortLocks())), branchOf(one("add", "y")), "lock timeout", "55P03", "lock_timeout of ")
+	mustRefuse(t, mustOpen(t, b.registered(shortLocks())), branchOf(named("add", "y")), "lock timeout", "55P03", "lock_timeout of ")
 	release()
-	impatient := opened(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1s"}))
-	mustRefuse(t, impatient, branchOf(sqlOf("DELETE FROM counter WHERE n = slow()")), "statement timeout", "57014", "statement_timeout of 1s")
+	shortTimeout := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1s"}))
+	mustRefuse(t, shortTimeout, branchOf(rawSQL("DELETE FROM counter WHERE n = slow()")), "statement timeout", "57014", "statement_timeout of 1s")
 	own := strings.Repeat("Konto überzogen\n", 25)
 	b.exec(`CREATE FUNCTION refuse(why text) RETURNS int LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ''%'', why USING ERRCODE = ''BANK1''; END'`)
-	if vote, err := impatient.Prepare(t.Context(), branchOf(sqlOf("UPDATE counter SET n = refuse('"+own+"')"))); err != nil || !strings.HasPrefix(vote.Reason, own) {
+	if vote, err := shortTimeout.Prepare(t.Context(), branchOf(rawSQL("UPDATE counter SET n = refuse('"+own+"')"))); err != nil || !strings.HasPrefix(vote.Reason, own) {
 		t.Errorf("the application's own reason is %q (%v)", vote.Reason, err)
 	}
 	if n := b.count("x"); n != 5 {
@@ -173,18 +173,18 @@ func TestReasons(t *testing.T) {
 }
 
 // A conflict that only serializable transactions have is a no like any other.
-func TestSerializationFailureIsANo(t *testing.T) {
+func TestSerializationFailureVotesNo(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5), ('y', 5)")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "isolation": "serializable"}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "isolation": "serializable"}))
 	skew := func(from, to string) participants.Branch {
-		return branchOf(sqlOf("UPDATE counter SET n = n + (SELECT n FROM counter WHERE name = $1) WHERE name = $2", from, to))
+		return branchOf(rawSQL("UPDATE counter SET n = n + (SELECT n FROM counter WHERE name = $1) WHERE name = $2", from, to))
 	}
 	first, second := skew("x", "y"), skew("y", "x")
 	mustPrepare(t, p, first)
 	mustRefuse(t, p, second, "serialization failure", "40001")
 	mustCommit(t, p, first)
-	reader := branchOf(sqlOf("SELECT sum(n) FROM counter"))
+	reader := branchOf(rawSQL("SELECT sum(n) FROM counter"))
 	if v := voteOf(t, p, reader); v.Kind != txn.VoteReadOnly {
 		t.Errorf("a serializable reader votes %s %q", v.Kind, v.Reason)
 	}
@@ -192,56 +192,56 @@ func TestSerializationFailureIsANo(t *testing.T) {
 
 // A server without room for another prepared transaction is a no that names the
 // setting, and room that comes back is used.
-func TestNoRoomForPrepared(t *testing.T) {
+func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	b := newTestDatabase(t, server)
-	p := opened(t, b.registered(shortLocks())) // The lock timeout also bounds the wait for a slot.
-	first, second := branchOf(one("add", "x")), branchOf(one("add", "y"))
+	p := mustOpen(t, b.registered(shortLocks())) // The lock timeout also bounds the wait for a slot.
+	first, second := branchOf(named("add", "x")), branchOf(named("add", "y"))
 	mustPrepare(t, p, first)
 	mustRefuse(t, p, second, "max_prepared_transactions", "53200")
 	mustCommit(t, p, first)
-	third := branchOf(one("add", "z"))
+	third := branchOf(named("add", "z"))
 	mustPrepare(t, p, third)
 	mustAbort(t, p, third)
 }
 
 // What was promised stays promised when the catalogue changes; only then is the
 // statement that is gone a no.
-func TestChangedCatalogueKeepsPromises(t *testing.T) {
+func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
-	br := branchOf(one("add", "x"))
-	mustPrepare(t, opened(t, r), br)
+	br := branchOf(named("add", "x"))
+	mustPrepare(t, mustOpen(t, r), br)
 	fewer := map[string]any{"catalogue": map[string]any{"nothing": map[string]any{"sql": "SELECT 1"}}}
-	p := opened(t, b.registered(fewer))
+	p := mustOpen(t, b.registered(fewer))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	mustPrepare(t, p, br)
-	mustRefuse(t, p, branchOf(one("add", "x")), `"add" is not in the catalogue`)
+	mustRefuse(t, p, branchOf(named("add", "x")), `"add" is not in the catalogue`)
 }
 
 // Two transactions that wait for each other in two databases, where neither
 // database sees it, end by the lock timeout of at least one.
-func TestDeadlockAcrossDatabases(t *testing.T) {
+func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 	left, right := sharedDatabase(t), sharedDatabase(t)
-	p, q := opened(t, left.registered(shortLocks())), opened(t, right.registered(shortLocks()))
-	one1, two1 := branchOf(one("add", "x")), branchOf(one("add", "x"))
+	p, q := mustOpen(t, left.registered(shortLocks())), mustOpen(t, right.registered(shortLocks()))
+	one1, two1 := branchOf(named("add", "x")), branchOf(named("add", "x"))
 	mustPrepare(t, p, one1)
 	mustPrepare(t, q, two1)
 	one2, two2 := one1, two1
 	one2.Number, two2.Number = 2, 2
-	noes := make(chan participants.Vote, 2)
+	votes := make(chan participants.Vote, 2)
 	for at, br := range map[*participant]participants.Branch{q: one2, p: two2} {
 		go func() {
-			v, err := at.Prepare(withinPatience(t), br)
+			v, err := at.Prepare(callContext(t), br)
 			if err != nil {
 				t.Error(err)
 			}
-			noes <- v
+			votes <- v
 		}()
 	}
 	for range 2 {
-		if v := <-noes; v.Kind != txn.VoteAbort || !strings.Contains(v.Reason, "lock timeout") {
+		if v := <-votes; v.Kind != txn.VoteAbort || !strings.Contains(v.Reason, "lock timeout") {
 			t.Errorf("crossed: %s %q, want a no for the lock timeout", v.Kind, v.Reason)
 		}
 	}
@@ -252,12 +252,12 @@ func TestDeadlockAcrossDatabases(t *testing.T) {
 }
 
 // A context that ends is no vote, and what follows is certain again.
-func TestEndOfContextIsAmbiguous(t *testing.T) {
+func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(nil))
+	p := mustOpen(t, b.registered(nil))
 	release := b.block("x")
 	defer release()
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if v, err := p.Prepare(ctx, br); !errors.Is(err, context.DeadlineExceeded) {
@@ -274,26 +274,26 @@ func TestYesWaitsForStandbys(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	p := b.participant()
-	warm := branchOf(one("add", "y"))
+	warm := branchOf(named("add", "y"))
 	mustPrepare(t, p, warm)
 	mustCommit(t, p, warm)
 
-	b.standbys("nobody")
+	b.setStandbyNames("nobody")
 	stop := b.cancelWaits()
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	for range 2 {
-		if v, err := p.Prepare(withinPatience(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
+		if v, err := p.Prepare(callContext(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
 			t.Fatalf("prepare: %s, %v; no standby has it", v.Kind, err)
 		}
 	}
-	if n := b.ask("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
+	if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
 		t.Fatalf("%s branches are prepared, want 1: the test has not met what it is about", n)
 	}
-	if err := p.Commit(withinPatience(t), phaseTwo(br)); err == nil || !strings.Contains(err.Error(), "standbys") {
+	if err := p.Commit(callContext(t), phaseTwo(br)); err == nil || !strings.Contains(err.Error(), "standbys") {
 		t.Fatalf("commit: %v; no standby has it", err)
 	}
 	stop()
-	b.standbys("")
+	b.setStandbyNames("")
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	if n := b.count("x"); n != 1 {
@@ -303,21 +303,21 @@ func TestYesWaitsForStandbys(t *testing.T) {
 
 // R7: SQL that a request carries cannot make its yes worth less, by not waiting for
 // the standbys or by not hearing that nobody waited.
-func TestRequestCannotWeakenAYes(t *testing.T) {
+func TestRawSQLCannotSkipTheWaitForStandbys(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))
 	mustAbort(t, p, branchOf(nil)) // the fence is stored by now
-	b.standbys("nobody")
+	b.setStandbyNames("nobody")
 	defer b.cancelWaits()()
 	for _, setting := range []string{
 		"'synchronous_commit', 'off', true", "'synchronous_commit', 'local', false",
 		"'client_min_messages', 'error', true", "'client_min_messages', 'error', false",
 	} {
-		br := branchOf(sqlOf("INSERT INTO counter VALUES ($1, 1) RETURNING set_config("+setting+")", setting))
-		if v, err := p.Prepare(withinPatience(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
+		br := branchOf(rawSQL("INSERT INTO counter VALUES ($1, 1) RETURNING set_config("+setting+")", setting))
+		if v, err := p.Prepare(callContext(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
 			t.Errorf("%s: %s, %v; no standby has it", setting, v.Kind, err)
 		}
-		if n := b.ask("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
+		if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
 			t.Errorf("%s: %s branches are prepared, want 1: the test has not met what it is about", setting, n)
 		}
 	}
@@ -325,10 +325,10 @@ func TestRequestCannotWeakenAYes(t *testing.T) {
 
 // standbys names whom the server waits for. Sessions learn from the checkpointer whether
 // there are any, so that it must have read the setting too.
-func (b *testDatabase) standbys(names string) {
+func (b *testDatabase) setStandbyNames(names string) {
 	b.Helper()
 	b.exec("ALTER SYSTEM SET synchronous_standby_names = '" + names + "'; SELECT pg_reload_conf()")
-	poll.Until(b, "the setting to be in force", func() bool { return b.ask("SHOW synchronous_standby_names") == names })
+	poll.Until(b, "the setting to be in force", func() bool { return b.query("SHOW synchronous_standby_names") == names })
 	b.exec("CHECKPOINT")
 }
 

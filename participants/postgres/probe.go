@@ -56,7 +56,7 @@ type findings struct {
 // probe looks at the database over a connection of its own. Its error is all that
 // keeps the database from taking part, such as an identity other than the required one.
 func probe(ctx context.Context, r participants.Registration, required string, cfg Config, log hclog.Logger) (findings, error) {
-	cc, err := dial(r, cfg)
+	cc, err := connConfig(r, cfg)
 	if err != nil {
 		return findings{}, err
 	}
@@ -98,7 +98,7 @@ func (p *participant) inspect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.fit.Store(true)
+	p.usable.Store(true)
 	if found.badStatements != nil {
 		p.log.Error("some catalogue statements cannot run; branches that use them will vote no", "error", found.badStatements)
 	}
@@ -134,16 +134,16 @@ func (i *inspection) warn(format string, args ...any) {
 func (i *inspection) run(ctx context.Context, registered string) error {
 	info, err := i.identify(ctx, i.cfg.Isolation)
 	if err != nil {
-		return i.controlRights(ctx, err)
+		return i.explainIdentityDenied(ctx, err)
 	}
 	i.identity = info.identity
-	misled := info.check(registered)
-	if misled != nil {
-		i.problems = append(i.problems, misled)
+	wrongServer := info.check(registered)
+	if wrongServer != nil {
+		i.problems = append(i.problems, wrongServer)
 	}
-	steps := []func(context.Context) error{i.settings, i.connectionLimits, i.otherRoles}
-	if misled == nil {
-		steps = append(steps, i.failover, i.catalogue, i.tables) // whose SQL, to be run by hand, is the last word
+	steps := []func(context.Context) error{i.checkSettings, i.checkConnectionLimits, i.checkOtherRoles}
+	if wrongServer == nil {
+		steps = append(steps, i.checkFailover, i.checkCatalogue, i.checkTables) // whose SQL, to be run by hand, is the last word
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -153,24 +153,24 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	return errors.Join(i.problems...)
 }
 
-// controlRights says what to change where the server does not tell the role what
+// explainIdentityDenied says what to change where the server does not tell the role what
 // it is.
-func (s *session) controlRights(ctx context.Context, err error) error {
-	if pgerr.Code(err) != notPermitted {
+func (s *session) explainIdentityDenied(ctx context.Context, err error) error {
+	if pgerr.Code(err) != permissionDenied {
 		return err
 	}
-	a, unnamed := s.query(ctx, "SELECT quote_ident(current_user)")
-	if unnamed != nil {
-		return unnamed
+	a, queryErr := s.query(ctx, "SELECT quote_ident(current_user)")
+	if queryErr != nil {
+		return queryErr
 	}
 	return fmt.Errorf("the role is not allowed to read the server's identity (%w): run as superuser: GRANT EXECUTE ON FUNCTION pg_control_system() TO %s;", err, a.rows[0].text(0))
 }
 
-// settings looks at the server's settings.
-func (i *inspection) settings(ctx context.Context) error {
-	const ask = `SELECT current_setting('server_version_num'), current_setting('server_version'),` +
+// checkSettings looks at the server's settings.
+func (i *inspection) checkSettings(ctx context.Context) error {
+	const query = `SELECT current_setting('server_version_num'), current_setting('server_version'),` +
 		` current_setting('max_prepared_transactions'), current_setting('fsync'), current_setting('full_page_writes'), quote_ident(current_user)`
-	a, err := i.query(ctx, ask)
+	a, err := i.query(ctx, query)
 	if err != nil {
 		return fmt.Errorf("reading the server's settings: %w", err)
 	}
@@ -178,13 +178,13 @@ func (i *inspection) settings(ctx context.Context) error {
 	if version, err := r.number(0); err != nil || version < oldestServer {
 		i.problem("the server is PostgreSQL %s: version %d or later is needed", r.text(1), oldestServer/10000)
 	}
-	switch room, err := r.number(2); {
+	switch slots, err := r.number(2); {
 	case err != nil:
 		return err
-	case room == 0:
+	case slots == 0:
 		i.problem("max_prepared_transactions = 0 disables prepared transactions: set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", 2*i.cfg.MaxConnections)
-	case room < int64(i.cfg.MaxConnections):
-		i.warn("the server allows %d prepared transactions, so additional branches will have to wait: set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", room, 2*i.cfg.MaxConnections)
+	case slots < int64(i.cfg.MaxConnections):
+		i.warn("the server allows %d prepared transactions, so additional branches will have to wait: set max_prepared_transactions = %d (or more) in postgresql.conf and restart the server", slots, 2*i.cfg.MaxConnections)
 	}
 	if r.text(3) != "on" {
 		i.problem("fsync = off, so a crash of the database host can lose prepared branches: set fsync = on in postgresql.conf")
@@ -196,8 +196,8 @@ func (i *inspection) settings(ctx context.Context) error {
 	return nil
 }
 
-// failover warns if a failover can lose commits or go unnoticed, or if a standby blocks commits now.
-func (i *inspection) failover(ctx context.Context) error {
+// checkFailover warns if a failover can lose commits or go unnoticed, or if a standby blocks commits now.
+func (i *inspection) checkFailover(ctx context.Context) error {
 	if err := i.readTimeline(ctx); err != nil {
 		return err
 	}
@@ -212,16 +212,16 @@ func (i *inspection) failover(ctx context.Context) error {
 	return err
 }
 
-// connectionLimits warns if the pool is larger than the lowest limit that applies to the role.
+// checkConnectionLimits warns if the pool is larger than the lowest limit that applies to the role.
 // Superusers are exempt from CONNECTION LIMIT, and may use the connections that are reserved.
-func (i *inspection) connectionLimits(ctx context.Context) error {
-	const ask = `SELECT n, name FROM pg_roles r, pg_database d, LATERAL (VALUES` +
+func (i *inspection) checkConnectionLimits(ctx context.Context) error {
+	const query = `SELECT n, name FROM pg_roles r, pg_database d, LATERAL (VALUES` +
 		` (CASE WHEN NOT rolsuper THEN rolconnlimit END, 'the CONNECTION LIMIT of the role'),` +
 		` (CASE WHEN NOT rolsuper THEN datconnlimit END, 'the CONNECTION LIMIT of the database'),` +
 		` (current_setting('max_connections')::int - CASE WHEN rolsuper THEN 0 ELSE current_setting('superuser_reserved_connections')::int END,` +
 		` 'max_connections in postgresql.conf')) l (n, name)` +
 		` WHERE rolname = session_user AND datname = current_database() AND n >= 0 AND n < $1 ORDER BY n LIMIT 1`
-	a, err := i.query(ctx, ask, i.cfg.MaxConnections)
+	a, err := i.query(ctx, query, i.cfg.MaxConnections)
 	if err != nil {
 		return fmt.Errorf("reading the connection limits: %w", err)
 	}
@@ -231,9 +231,9 @@ func (i *inspection) connectionLimits(ctx context.Context) error {
 	return nil
 }
 
-// catalogue has the server parse the catalogue, each statement in a transaction of
+// checkCatalogue has the server parse the catalogue, each statement in a transaction of
 // its own, whose locks then tell which tables it writes.
-func (i *inspection) catalogue(ctx context.Context) error {
+func (i *inspection) checkCatalogue(ctx context.Context) error {
 	names := slices.Sorted(maps.Keys(i.cfg.Catalogue))
 	b := i.batch(ctx)
 	for _, name := range names {
@@ -244,7 +244,7 @@ func (i *inspection) catalogue(ctx context.Context) error {
 		b.exec("ROLLBACK")
 		b.endPart()
 	}
-	answers, err := b.send()
+	responses, err := b.send()
 	if err != nil {
 		return fmt.Errorf("checking the catalogue: %w", err)
 	}
@@ -254,18 +254,18 @@ func (i *inspection) catalogue(ctx context.Context) error {
 	}
 	var problems []error
 	for n, name := range names {
-		parsed, written := answers[4*n+1], answers[4*n+2]
+		parsed, written := responses[4*n+1], responses[4*n+2]
 		entry := i.cfg.Catalogue[name]
-		var refused *pgconn.PgError
+		var pgErr *pgconn.PgError
 		switch want := len(entry.Params); {
-		case errors.As(parsed.err, &refused):
-			problems = append(problems, fmt.Errorf("catalogue %q: %s (SQLSTATE %s)", name, refused.Message, refused.Code))
+		case errors.As(parsed.err, &pgErr):
+			problems = append(problems, fmt.Errorf("catalogue %q: %s (SQLSTATE %s)", name, pgErr.Message, pgErr.Code))
 		case errors.Join(parsed.err, written.err) != nil:
 			return fmt.Errorf("checking the catalogue: %q: %w", name, errors.Join(parsed.err, written.err))
 		case len(parsed.described.ParamOIDs) != want:
 			problems = append(problems, fmt.Errorf(`catalogue %q: the statement has %d parameters, but "params" has %d names`, name, len(parsed.described.ParamOIDs), want))
 		case written.rows[0][0] != nil:
-			problems = append(problems, fmt.Errorf("catalogue %q: %s: %s", name, written.rows[0].text(0), losesRows))
+			problems = append(problems, fmt.Errorf("catalogue %q: %s: %s", name, written.rows[0].text(0), unloggedAdvice))
 		default:
 			if err := statements.CheckColumns(entry.Returns, namesOf(parsed.described.Fields)); err != nil && entry.Returns != "" {
 				problems = append(problems, fmt.Errorf("catalogue %q: %w", name, err))
@@ -298,9 +298,9 @@ func (i *inspection) binaryTypes(ctx context.Context) (map[int64]bool, error) {
 	return oids, nil
 }
 
-// tables makes the marker tables where they are missing, and looks at the rights
+// checkTables makes the marker tables where they are missing, and looks at the rights
 // that the role has on them.
-func (i *inspection) tables(ctx context.Context) error {
+func (i *inspection) checkTables(ctx context.Context) error {
 	missing, err := missingTables(ctx, i.session, i.cfg.Schema)
 	if err != nil {
 		return err
@@ -313,18 +313,18 @@ func (i *inspection) tables(ctx context.Context) error {
 		}
 		i.log.Info("created the marker tables", "schema", i.cfg.Schema)
 	}
-	if err := i.unloggedTables(ctx); err != nil {
+	if err := i.checkTablesLogged(ctx); err != nil {
 		return err
 	}
-	return i.rights(ctx)
+	return i.checkPrivileges(ctx)
 }
 
-// unloggedTables looks whether a crash of the server would empty the marker tables, and
+// checkTablesLogged looks whether a crash of the server would empty the marker tables, and
 // leave commits without their proof.
-func (i *inspection) unloggedTables(ctx context.Context) error {
-	const ask = `SELECT format('ALTER TABLE %I.%I SET LOGGED', nspname, relname) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace` +
+func (i *inspection) checkTablesLogged(ctx context.Context) error {
+	const query = `SELECT format('ALTER TABLE %I.%I SET LOGGED', nspname, relname) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace` +
 		` WHERE nspname = $1 AND relname IN ('decree_branch', 'decree_fence', 'decree_schema') AND relpersistence <> 'p' ORDER BY 1`
-	a, err := i.query(ctx, ask, i.cfg.Schema)
+	a, err := i.query(ctx, query, i.cfg.Schema)
 	if err != nil {
 		return fmt.Errorf("inspecting the marker tables: %w", err)
 	}
@@ -378,9 +378,9 @@ func (i *inspection) makeTables(ctx context.Context, rowsLost bool) error {
 	return err
 }
 
-// rights looks at the role's rights, and at the version of the tables.
-func (i *inspection) rights(ctx context.Context) error {
-	const ask = `WITH needed (relation, privilege) AS (VALUES` +
+// checkPrivileges looks at the role's rights, and at the version of the tables.
+func (i *inspection) checkPrivileges(ctx context.Context) error {
+	const query = `WITH needed (relation, privilege) AS (VALUES` +
 		` ('decree_branch', 'SELECT'), ('decree_branch', 'INSERT'), ('decree_branch', 'DELETE'),` +
 		` ('decree_fence', 'SELECT'), ('decree_fence', 'INSERT'), ('decree_fence', 'UPDATE'), ('decree_schema', 'SELECT'))` +
 		` SELECT format('GRANT USAGE ON SCHEMA %I TO %I', nspname, current_user)` +
@@ -388,7 +388,7 @@ func (i *inspection) rights(ctx context.Context) error {
 		` UNION ALL SELECT format('GRANT %s ON %I.%I TO %I', string_agg(privilege, ', ' ORDER BY privilege), nspname, relation, current_user)` +
 		` FROM needed JOIN pg_class c ON relname = relation JOIN pg_namespace n ON n.oid = relnamespace` +
 		` WHERE nspname = $1 AND NOT has_table_privilege(c.oid, privilege) GROUP BY nspname, relation`
-	a, err := i.query(ctx, ask, i.cfg.Schema)
+	a, err := i.query(ctx, query, i.cfg.Schema)
 	if err != nil {
 		return fmt.Errorf("checking privileges on the marker tables: %w", err)
 	}
@@ -396,10 +396,10 @@ func (i *inspection) rights(ctx context.Context) error {
 		i.problem("the role lacks privileges on the marker tables: run as their owner: %s;", script(a.rows))
 		return nil
 	}
-	return i.version(ctx)
+	return i.checkVersion(ctx)
 }
 
-func (i *inspection) version(ctx context.Context) error {
+func (i *inspection) checkVersion(ctx context.Context) error {
 	a, err := i.query(ctx, i.sql.Version)
 	if err != nil {
 		return fmt.Errorf("reading the version of the marker tables: %w", err)
@@ -415,11 +415,11 @@ func (i *inspection) version(ctx context.Context) error {
 	return err
 }
 
-// otherRoles warns of branches that were prepared by another role, which this one
+// checkOtherRoles warns of branches that were prepared by another role, which this one
 // cannot end.
-func (i *inspection) otherRoles(ctx context.Context) error {
-	const ask = `SELECT min(gid), count(*) FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_') GROUP BY owner`
-	a, err := i.query(ctx, ask)
+func (i *inspection) checkOtherRoles(ctx context.Context) error {
+	const query = `SELECT min(gid), count(*) FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_') GROUP BY owner`
+	a, err := i.query(ctx, query)
 	if err != nil {
 		return fmt.Errorf("reading pg_prepared_xacts: %w", err)
 	}

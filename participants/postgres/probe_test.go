@@ -20,7 +20,7 @@ import (
 
 func probeOf(t testing.TB, r participants.Registration) (string, error) {
 	t.Helper()
-	return Driver{}.Probe(withinPatience(t), r, hclog.NewNullLogger())
+	return Driver{}.Probe(callContext(t), r, hclog.NewNullLogger())
 }
 
 func mustBeUnfit(t testing.TB, r participants.Registration, words ...string) string {
@@ -39,7 +39,7 @@ func mustBeUnfit(t testing.TB, r participants.Registration, words ...string) str
 
 // The identity is the database's own, whatever name or role leads to it, and no
 // two have the same.
-func TestIdentity(t *testing.T) {
+func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 	b, other := sharedDatabase(t), sharedDatabase(t)
 	first, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil))
 	if err != nil {
@@ -53,14 +53,14 @@ func TestIdentity(t *testing.T) {
 	if err != nil || twin == first {
 		t.Errorf("another database: %s, %v; want another identity", twin, err)
 	}
-	system := b.ask("SELECT system_identifier FROM pg_control_system()")
+	system := b.query("SELECT system_identifier FROM pg_control_system()")
 	if want := "postgresql:" + system + "/" + b.database; first != want {
 		t.Errorf("the identity is %s, want %s", first, want)
 	}
 }
 
 // Nodes that probe at once make the tables once.
-func TestProbesAtOnce(t *testing.T) {
+func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
 	b := sharedDatabase(t)
 	var all sync.WaitGroup
 	for range 8 {
@@ -71,12 +71,12 @@ func TestProbesAtOnce(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if n := b.ask("SELECT count(*) FROM decree_schema"); n != "1" {
+	if n := b.query("SELECT count(*) FROM decree_schema"); n != "1" {
 		t.Errorf("decree_schema has %s rows", n)
 	}
 }
 
-func TestServersThatAreUnfit(t *testing.T) {
+func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{
 		Settings: map[string]string{"max_prepared_transactions": "0", "fsync": "off"},
 	})
@@ -87,21 +87,21 @@ func TestServersThatAreUnfit(t *testing.T) {
 
 // All that is wrong is said at once: here the tables are missing, and the role may
 // not make them; the SQL that helps is in the error, and helps.
-func TestMissingTablesAndRights(t *testing.T) {
+func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + " LOGIN; REVOKE ALL ON SCHEMA public FROM PUBLIC; GRANT USAGE ON SCHEMA public TO " + role)
 	b.exec("GRANT SELECT, INSERT, UPDATE ON counter TO " + role)
 	r := registrationOf(t, strings.Replace(b.server.DSN(b.database), "user=postgres", "user="+role, 1), nil)
 
-	said := mustBeUnfit(t, r, "decree_branch, decree_fence, decree_schema are missing", "run as the schema's owner: ")
-	_, sql, _ := strings.Cut(said, "run as the schema's owner: ")
+	message := mustBeUnfit(t, r, "decree_branch, decree_fence, decree_schema are missing", "run as the schema's owner: ")
+	_, sql, _ := strings.Cut(message, "run as the schema's owner: ")
 	b.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
 		t.Fatalf("after the SQL that the error gave: %v", err)
 	}
-	p := opened(t, r)
-	br := branchOf(one("add", "x"))
+	p := mustOpen(t, r)
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	mustAbort(t, p, branchOf(nil))
@@ -110,8 +110,8 @@ func TestMissingTablesAndRights(t *testing.T) {
 	}
 
 	b.exec("REVOKE INSERT, DELETE ON decree_branch FROM " + role + "; REVOKE UPDATE ON decree_fence FROM " + role)
-	said = mustBeUnfit(t, r, "run as their owner: ", "GRANT DELETE, INSERT ON public.decree_branch TO "+role)
-	_, sql, _ = strings.Cut(said, "run as their owner: ")
+	message = mustBeUnfit(t, r, "run as their owner: ", "GRANT DELETE, INSERT ON public.decree_branch TO "+role)
+	_, sql, _ = strings.Cut(message, "run as their owner: ")
 	b.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
 		t.Fatalf("after the SQL that the error gave: %v", err)
@@ -124,7 +124,7 @@ func TestMissingTablesAndRights(t *testing.T) {
 
 // What can't run is said when it is registered, all of it at once and each with its
 // name. A participant that is open has other statements to go on with.
-func TestCatalogueIsTried(t *testing.T) {
+func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE UNLOGGED TABLE journal (line text); CREATE VIEW lines AS SELECT line FROM journal")
 	entry := func(sql string, params ...string) map[string]any { return map[string]any{"sql": sql, "params": params} }
@@ -142,44 +142,44 @@ func TestCatalogueIsTried(t *testing.T) {
 		"rowless": map[string]any{"sql": "UPDATE counter SET n = 1", "returns": "counters"},
 		"twins":   map[string]any{"sql": "UPDATE counter SET n = 1 RETURNING n, n", "returns": "counters"},
 	}}
-	said := mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), bad),
+	message := mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), bad),
 		`"typo": syntax error`, `"gone": relation "nowhere" does not exist`, `"column": column "m"`,
 		`"few": the statement has 2 parameters, but "params" has 1`, `"many": the statement has 1 parameters, but "params" has 2`,
 		`"two": cannot insert multiple commands`, `"fleeing": journal: the table is UNLOGGED`, `"view": journal: the table is UNLOGGED`,
 		`the statement produces no result set to return as "counters"`, `duplicate column name "n"`)
-	if strings.Contains(said, `"add"`) || strings.Contains(said, `"reads"`) {
-		t.Errorf("a good statement is refused: %s", said)
+	if strings.Contains(message, `"add"`) || strings.Contains(message, `"reads"`) {
+		t.Errorf("a good statement is refused: %s", message)
 	}
 	r := registrationOf(t, b.server.DSN(b.database), bad)
 	r.Identity, _ = probeOf(t, registrationOf(t, b.server.DSN(b.database), nil)) //nolint:errcheck // the prepare would fail
-	p, j := loud(t, r)
-	fit(t, p)
+	p, j := openWithLog(t, r)
+	waitUsable(t, p)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "nowhere") })
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 }
 
 // Tables may have a schema of their own, and a search_path leads nobody astray.
-func TestSchema(t *testing.T) {
+func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 	b := sharedDatabase(t)
 	mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), map[string]any{"schema": "books"}), `CREATE SCHEMA IF NOT EXISTS "books"`)
 	b.exec("CREATE SCHEMA books")
 	r := b.registered(map[string]any{"schema": "books"})
 	b.exec("CREATE SCHEMA astray; CREATE TABLE astray.decree_branch (); ALTER DATABASE " + b.database + " SET search_path = astray, public")
-	p := opened(t, r)
-	br := branchOf(one("add", "x"))
+	p := mustOpen(t, r)
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	mustCommit(t, p, br)
-	if n := b.ask("SELECT count(*) FROM books.decree_branch"); n != "1" {
+	if n := b.query("SELECT count(*) FROM books.decree_branch"); n != "1" {
 		t.Errorf("the schema's table has %s rows, want 1", n)
 	}
 }
 
 // Marker tables that a crash would empty prove nothing, and the SQL that mends them is
 // in the error.
-func TestMarkerTablesThatDoNotLast(t *testing.T) {
+func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	b.exec("ALTER TABLE decree_branch SET UNLOGGED")
@@ -191,7 +191,7 @@ func TestMarkerTablesThatDoNotLast(t *testing.T) {
 }
 
 // Tables of a later release are left alone.
-func TestLaterTablesAreLeftAlone(t *testing.T) {
+func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	b.exec("UPDATE decree_schema SET version = 2")
@@ -202,14 +202,14 @@ func TestLaterTablesAreLeftAlone(t *testing.T) {
 
 // Open waits for nothing, tells in the log what is wrong, and knows that the
 // database recovers once it was seen to be fit.
-func TestOpenLooksInTheBackground(t *testing.T) {
+func TestOpenInspectsTheDatabaseInTheBackground(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
 	r := registrationOf(t, server.DSN(b.database), nil)
 	if err := server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	p, j := loud(t, r)
+	p, j := openWithLog(t, r)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "not usable as a participant") })
 	if p.Recovers() {
 		t.Error("a database that nobody has seen recovers")
@@ -217,14 +217,14 @@ func TestOpenLooksInTheBackground(t *testing.T) {
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	fit(t, p)
+	waitUsable(t, p)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "usable again") })
-	br := branchOf(one("add", "x")) // the look has made the tables
+	br := branchOf(named("add", "x")) // the look has made the tables
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 }
 
-func TestConfigSaysEverythingThatIsWrong(t *testing.T) {
+func TestCheckReportsEveryConfigProblem(t *testing.T) {
 	err := Driver{}.Check([]byte(`{"dsn": "postgres://bob:hunter2@db/orders", "catalogue": {"a b": {"sql": "COMMIT"}},
 		"schema": "a\"b", "isolation": "none", "max_connections": 1, "lock_timeout": "1h", "statement_timeout": "0s"}`))
 	for _, word := range []string{

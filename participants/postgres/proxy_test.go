@@ -49,13 +49,13 @@ func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Read
 	return dir
 }
 
-func passOn(to io.Writer, from io.Reader) {
+func forward(to io.Writer, from io.Reader) {
 	io.Copy(to, from) //nolint:errcheck // it ends with the connection
 }
 
 // renumber passes on a server's messages and gives each client the number of another
 // process than the server's, as poolers do.
-func renumber(client io.Writer, server io.Reader) {
+func rewriteBackendPID(client io.Writer, server io.Reader) {
 	header := make([]byte, 5)
 	for {
 		if _, err := io.ReadFull(server, header); err != nil {
@@ -79,5 +79,5 @@ func loginOnly(server io.Writer, client io.Reader) {
 	startup := make([]byte, 8192)
 	n, _ := client.Read(startup) //nolint:errcheck // nothing was read then
 	server.Write(startup[:n])    //nolint:errcheck // the client sees nothing, as ever
-	passOn(io.Discard, client)
+	forward(io.Discard, client)
 }

@@ -22,10 +22,10 @@ import (
 // know of each other, with copies of every message, calls that are given up and
 // sessions that are killed at random. At the end each branch has had the effect of
 // its decision, once or not at all, the table says so, and nothing is prepared.
-func TestManyBranchesThroughManyAccidents(t *testing.T) {
+func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"max_connections": 16, "lock_timeout": "5s"})
-	nodes := []*participant{fit(t, opened(t, r)), fit(t, opened(t, r))}
+	nodes := []*participant{waitUsable(t, mustOpen(t, r)), waitUsable(t, mustOpen(t, r))}
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 
@@ -34,10 +34,10 @@ func TestManyBranchesThroughManyAccidents(t *testing.T) {
 	if testing.Short() {
 		each = 4
 	}
-	ctx, stop := context.WithCancel(withinPatience(t))
-	accidents := make(chan struct{})
+	ctx, stop := context.WithCancel(callContext(t))
+	killerDone := make(chan struct{})
 	go func() {
-		defer close(accidents)
+		defer close(killerDone)
 		killSessions(ctx, b)
 	}()
 	decisions := make([][]participants.Branch, 2) // aborted, committed
@@ -51,14 +51,14 @@ func TestManyBranchesThroughManyAccidents(t *testing.T) {
 	var all sync.WaitGroup
 	for d := range drivers {
 		all.Go(func() {
-			luck := rand.New(rand.NewPCG(seed, uint64(d))) //nolint:gosec // a test's luck
+			rng := rand.New(rand.NewPCG(seed, uint64(d))) //nolint:gosec // a test's luck
 			for i := 0; i < each || oneSided() && ctx.Err() == nil; i++ {
-				calls := []call{{"add", []any{fmt.Sprintf("own %d %d", d, i)}}, {"add", []any{"shared " + strconv.Itoa(luck.IntN(8))}}}
-				if luck.IntN(2) == 0 {
+				calls := []call{{"add", []any{fmt.Sprintf("own %d %d", d, i)}}, {"add", []any{"shared " + strconv.Itoa(rng.IntN(8))}}}
+				if rng.IntN(2) == 0 {
 					calls[0].Name = "add_with_id"
 				}
 				br := branchOf(payload(calls...))
-				committed := drive(t, luck, nodes, br)
+				committed := drive(t, rng, nodes, br)
 				mu.Lock()
 				decisions[committed] = append(decisions[committed], br)
 				mu.Unlock()
@@ -67,19 +67,19 @@ func TestManyBranchesThroughManyAccidents(t *testing.T) {
 	}
 	all.Wait()
 	stop()
-	<-accidents
+	<-killerDone
 	audit(t, b, nodes[0], decisions[1], decisions[0])
 }
 
 // drive takes a branch through the protocol with copies and given up calls, and
 // returns 1 where it was committed, 0 where it was aborted.
-func drive(t *testing.T, luck *rand.Rand, nodes []*participant, br participants.Branch) int {
-	copies := 1 + luck.IntN(3)
-	patiences := make([]time.Duration, copies)
-	for i := range patiences {
-		patiences[i] = patience
-		if luck.IntN(4) == 0 {
-			patiences[i] = time.Duration(luck.IntN(8)) * time.Millisecond
+func drive(t *testing.T, rng *rand.Rand, nodes []*participant, br participants.Branch) int {
+	copies := 1 + rng.IntN(3)
+	timeouts := make([]time.Duration, copies)
+	for i := range timeouts {
+		timeouts[i] = callTimeout
+		if rng.IntN(4) == 0 {
+			timeouts[i] = time.Duration(rng.IntN(8)) * time.Millisecond
 		}
 	}
 	var mu sync.Mutex
@@ -87,9 +87,9 @@ func drive(t *testing.T, luck *rand.Rand, nodes []*participant, br participants.
 	results := map[string]bool{}
 	var all sync.WaitGroup
 	for i := range copies {
-		node := nodes[(i+luck.IntN(2))%2]
+		node := nodes[(i+rng.IntN(2))%2]
 		all.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), patiences[i])
+			ctx, cancel := context.WithTimeout(t.Context(), timeouts[i])
 			defer cancel()
 			v, err := node.Prepare(ctx, br)
 			mu.Lock()
@@ -104,16 +104,16 @@ func drive(t *testing.T, luck *rand.Rand, nodes []*participant, br participants.
 			}
 		})
 	}
-	hasty := luck.IntN(5) == 0
-	if !hasty {
+	abortEarly := rng.IntN(5) == 0
+	if !abortEarly {
 		all.Wait()
 	}
 	mu.Lock()
-	if !hasty && len(results) > 1 {
+	if !abortEarly && len(results) > 1 {
 		t.Errorf("branch %s was answered with all of %v", br.Name(), slices.Collect(maps.Keys(results)))
 	}
-	commit := yes > 0 && no == 0 && luck.IntN(4) != 0 && !hasty
-	if yes > 0 && no > 0 && !hasty {
+	commit := yes > 0 && no == 0 && rng.IntN(4) != 0 && !abortEarly
+	if yes > 0 && no > 0 && !abortEarly {
 		t.Errorf("branch %s was voted yes %d times and no %d times", br.Name(), yes, no)
 	}
 	mu.Unlock()
@@ -134,7 +134,7 @@ func deliver(t *testing.T, nodes []*participant, br participants.Branch, commit 
 			call = node.Commit
 		}
 		all.Go(func() {
-			ctx := withinPatience(t)
+			ctx := callContext(t)
 			var last error
 			_ = poll.Wait(ctx, "the delivery", func() (bool, error) { // The call's own error says more.
 				last = call(ctx, phaseTwo(br))
@@ -163,7 +163,7 @@ func audit(t *testing.T, b *testDatabase, p *participant, committed, aborted []p
 	if len(committed) == 0 || len(aborted) == 0 {
 		t.Errorf("%d committed and %d aborted: want some of each", len(committed), len(aborted))
 	}
-	if n := b.ask("SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()"); n != "0" {
+	if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()"); n != "0" {
 		t.Errorf("%s branches are still prepared", n)
 	}
 	want := strconv.Itoa(len(committed))
@@ -174,7 +174,7 @@ func audit(t *testing.T, b *testDatabase, p *participant, committed, aborted []p
 		"rows that prove commits":     `SELECT count(*) FROM decree_branch WHERE state = 'prepared'`,
 		"advisory locks (want extra)": `SELECT count(*) + ` + want + ` FROM pg_locks WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`,
 	} {
-		if got := b.ask(sql); got != want {
+		if got := b.query(sql); got != want {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}
@@ -183,7 +183,7 @@ func audit(t *testing.T, b *testDatabase, p *participant, committed, aborted []p
 		want     participants.Status
 	}{{committed, participants.StatusCommitted}, {aborted, participants.StatusAborted}} {
 		for _, br := range list.branches {
-			if got, err := p.Status(withinPatience(t), phaseTwo(br)); err != nil || got != list.want {
+			if got, err := p.Status(callContext(t), phaseTwo(br)); err != nil || got != list.want {
 				t.Errorf("status of %s: %s, %v; want %s", br.Name(), got, err, list.want)
 			}
 		}

@@ -16,44 +16,44 @@ import (
 // that a transaction has only once it writes something (a large object, before
 // PostgreSQL 16), or by what the server says when it is given a notification.
 const (
-	hearNotifications = `SELECT set_config('trace_notify', 'on', true), set_config('client_min_messages', 'debug1', true)`
-	hasWritten        = `SELECT txid_current_if_assigned() IS NOT NULL`
+	traceNotifications = `SELECT set_config('trace_notify', 'on', true), set_config('client_min_messages', 'debug1', true)`
+	hasWritten         = `SELECT txid_current_if_assigned() IS NOT NULL`
 )
 
 // readOnly runs a branch that only reads. It leaves nothing behind: where it would,
-// errWrites sends it the other way.
+// errNotReadOnly sends it the other way.
 func (p *participant) readOnly(ctx context.Context, s *session, w work) (participants.Vote, error) {
 	s.notified = false
 	b := s.batch(ctx)
-	b.exec(s.beginReading)
+	b.exec(s.beginReadOnly)
 	b.query(p.sql.Guard, w.name.GID(), w.name.PostgresLock(), w.Cluster)
-	b.exec(hearNotifications)
+	b.exec(traceNotifications)
 	b.statements(w)
 	b.query(hasWritten)
 	if !s.serializable {
 		b.endPart() // a rollback comes after an error, too
 		b.exec("ROLLBACK")
-		b.reset()
+		b.resetSession()
 	}
-	answers, err := b.send()
+	responses, err := b.send()
 	if err != nil {
 		return participants.Vote{}, err
 	}
 	if !s.serializable {
-		s.used = !answers[len(answers)-1].isClean()
+		s.used = !responses[len(responses)-1].isClean()
 	}
-	worked := 3 + len(w.statements)
-	switch written := answers[worked]; {
-	case answers[1].err == nil && !free(answers[1].rows, w.Branch):
-		return participants.Vote{}, errKnown
-	case writes(answers), s.notified, written.err == nil && written.rows[0].bool(0):
-		return participants.Vote{}, errWrites
+	afterWork := 3 + len(w.statements)
+	switch written := responses[afterWork]; {
+	case responses[1].err == nil && !guardAllows(responses[1].rows, w.Branch):
+		return participants.Vote{}, errExistsOrFenced
+	case triedToWrite(responses), s.notified, written.err == nil && written.rows[0].bool(0):
+		return participants.Vote{}, errNotReadOnly
 	}
-	result, unfit := b.returned.result()
-	if unfit != nil {
-		return participants.No("%v", unfit), nil
+	result, resultErr := b.returned.result()
+	if resultErr != nil {
+		return participants.No("%v", resultErr), nil
 	}
-	if vote, err := s.checkAnswers(answers[:3], answers[3:worked], w.statements); err != nil || vote.Kind != txn.VoteNone {
+	if vote, err := s.checkResponses(responses[:3], responses[3:afterWork], w.statements); err != nil || vote.Kind != txn.VoteNone {
 		return vote, err
 	}
 	vote := participants.ReadOnly().With(result)
@@ -63,10 +63,10 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 	// A reader that is serializable has seen a consistent state only once it has
 	// committed. It has nothing to send and nothing to keep, or it would not be here.
 	_, err = s.command(ctx, "COMMIT")
-	var refused *pgconn.PgError
+	var pgErr *pgconn.PgError
 	switch {
-	case errors.As(err, &refused) && !endsSession(refused):
-		return refusal("the end of the read-only transaction", refused), nil
+	case errors.As(err, &pgErr) && !endsSession(pgErr):
+		return abortVote("the end of the read-only transaction", pgErr), nil
 	case err != nil:
 		return participants.Vote{}, err
 	}
@@ -75,8 +75,8 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 
 // writes reports whether the server found a branch writing that looked as if it
 // only read.
-func writes(answers []answer) bool {
-	for _, a := range answers {
+func triedToWrite(responses []response) bool {
+	for _, a := range responses {
 		if pgerr.Code(a.err) == readOnlyTransaction {
 			return true
 		}
@@ -85,7 +85,7 @@ func writes(answers []answer) bool {
 }
 
 // free reports whether the guard's answer lets a branch begin.
-func free(rows []row, b participants.Branch) bool {
+func guardAllows(rows []row, b participants.Branch) bool {
 	if len(rows) != 1 || !rows[0].bool(0) || rows[0][1] != nil {
 		return false
 	}

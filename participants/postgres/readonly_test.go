@@ -8,39 +8,39 @@ import (
 
 // A branch that only reads votes so, and leaves neither a prepared transaction nor
 // a row; one that looks so and writes is found out by the server.
-func TestReading(t *testing.T) {
+func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7); CREATE SEQUENCE numbers")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	for _, sql := range []string{
 		"SELECT n FROM counter", "/* one /* two */ */ -- three\n (SELECT 1)", "VALUES (1)", "TABLE counter", "SHOW work_mem",
 		"WITH c AS (SELECT n FROM counter) SELECT * FROM c",
 	} {
-		if v := voteOf(t, p, branchOf(sqlOf(sql))); v.Kind != txn.VoteReadOnly {
+		if v := voteOf(t, p, branchOf(rawSQL(sql))); v.Kind != txn.VoteReadOnly {
 			t.Errorf("%s: %s %q, want read-only", sql, v.Kind, v.Reason)
 		}
 	}
-	if n := b.ask("SELECT count(*) FROM decree_branch"); n != "0" {
+	if n := b.query("SELECT count(*) FROM decree_branch"); n != "0" {
 		t.Errorf("reading has left %s marker rows", n)
 	}
 	for _, sql := range []string{
 		"SELECT n FROM counter FOR UPDATE", "SELECT nextval('numbers')", "SELECT n INTO copies FROM counter",
 		"WITH c AS (DELETE FROM counter RETURNING n) SELECT * FROM c",
 	} {
-		br := branchOf(sqlOf(sql))
+		br := branchOf(rawSQL(sql))
 		mustPrepare(t, p, br)
 		mustPrepare(t, p, br)
 		mustAbort(t, p, br)
 		mustRefuse(t, p, br)
 	}
-	mustRefuse(t, p, branchOf(sqlOf("SELECT 1 / 0")), "22012")
-	mustRefuse(t, p, branchOf(sqlOf("SELECT 1 / (n - 7) FROM counter")), "22012") // after its row description
+	mustRefuse(t, p, branchOf(rawSQL("SELECT 1 / 0")), "22012")
+	mustRefuse(t, p, branchOf(rawSQL("SELECT 1 / (n - 7) FROM counter")), "22012") // after its row description
 	mustRefuse(t, p, branchOf([]byte(`{"statements": [{"sql": "SELECT 1", "expect_rows": 0}]}`)), "touched 1 rows, expected 0")
 }
 
 // What a query does beside reading is no less the branch's work than an update. It
 // waits for the decision, or is refused where PostgreSQL can't have it wait.
-func TestReadingWithEffects(t *testing.T) {
+func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE FUNCTION wake() RETURNS int LANGUAGE sql AS $$SELECT pg_notify('news', 'early'); SELECT 1$$;
 		CREATE VIEW waking AS SELECT wake()`)
@@ -49,30 +49,30 @@ func TestReadingWithEffects(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, isolation := range []string{"read committed", "serializable"} {
-		p := opened(t, b.registered(map[string]any{"raw_sql": true, "isolation": isolation, "catalogue": map[string]any{
+		p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "isolation": isolation, "catalogue": map[string]any{
 			"wake": map[string]any{"sql": "SELECT wake()"},
 		}}))
-		for _, payload := range [][]byte{sqlOf("SELECT pg_notify('news', 'early')"), sqlOf("TABLE waking"), one("wake")} {
+		for _, payload := range [][]byte{rawSQL("SELECT pg_notify('news', 'early')"), rawSQL("TABLE waking"), named("wake")} {
 			mustRefuse(t, p, branchOf(payload), "NOTIFY", "after the transaction commits")
 		}
-		object := branchOf(sqlOf("SELECT lo_from_bytea(4711, 'kept')"))
+		object := branchOf(rawSQL("SELECT lo_from_bytea(4711, 'kept')"))
 		mustPrepare(t, p, object)
-		if n := b.ask("SELECT count(*) FROM pg_largeobject_metadata"); n != "0" {
+		if n := b.query("SELECT count(*) FROM pg_largeobject_metadata"); n != "0" {
 			t.Error("a large object is there before the decision")
 		}
 		mustCommit(t, p, object)
-		if text := b.ask("SELECT convert_from(lo_get(4711), 'UTF8'), lo_unlink(4711)"); text != "kept\t1" {
+		if text := b.query("SELECT convert_from(lo_get(4711), 'UTF8'), lo_unlink(4711)"); text != "kept\t1" {
 			t.Errorf("the large object is %q after the commit", text)
 		}
-		lock := branchOf(sqlOf("SELECT pg_advisory_xact_lock(4711)"))
+		lock := branchOf(rawSQL("SELECT pg_advisory_xact_lock(4711)"))
 		mustPrepare(t, p, lock)
-		if free := b.ask("SELECT pg_try_advisory_xact_lock(4711)"); free != "f" {
+		if free := b.query("SELECT pg_try_advisory_xact_lock(4711)"); free != "f" {
 			t.Error("the branch has let go of its lock before the decision")
 		}
 		mustAbort(t, p, lock)
 	}
 	b.exec("NOTIFY news, 'the test'")
-	n, err := conn.WaitForNotification(withinPatience(t))
+	n, err := conn.WaitForNotification(callContext(t))
 	if err != nil || n.Payload != "the test" {
 		t.Fatalf("heard %v, %v; want only the test's own", n, err)
 	}

@@ -43,7 +43,7 @@ PREPARE TRANSACTION 'decree_c1_0190a2b4-5c6d-7e8f-9a0b-000000000004_1'`
 
 // What is proven here: the marker tables of an earlier release are as good as new. Each of its
 // branches has the answer that it had, and new ones return rows.
-func TestReleasedTables(t *testing.T) {
+func TestMarkerTablesOfAnEarlierReleaseStillWork(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(released)
 	p := b.participant()
@@ -56,14 +56,14 @@ func TestReleasedTables(t *testing.T) {
 		br.TxID, br.Epoch = id, 2
 		return br
 	}
-	committed, prepared := old(1, one("add", "x")), old(4, one("add", "y"))
+	committed, prepared := old(1, named("add", "x")), old(4, named("add", "y"))
 	for _, tt := range []struct {
 		br   participants.Branch
 		want participants.Vote
 	}{
 		{committed, participants.Yes()},
-		{old(2, one("take", "nobody", 1)), participants.No(`statement "take" touched 0 rows, expected 1`)},
-		{old(3, one("add", "x")), participants.Conflict("the branch was already aborted")},
+		{old(2, named("take", "nobody", 1)), participants.No(`statement "take" touched 0 rows, expected 1`)},
+		{old(3, named("add", "x")), participants.Conflict("the branch was already aborted")},
 		{prepared, participants.Yes()},
 	} {
 		if v := voteOf(t, p, tt.br); v != tt.want {
@@ -72,7 +72,7 @@ func TestReleasedTables(t *testing.T) {
 	}
 	mustCommit(t, p, committed)
 	mustCommit(t, p, prepared)
-	fresh := branchOf(one("add_with_id", "x"))
+	fresh := branchOf(named("add_with_id", "x"))
 	fresh.Epoch = 2
 	first := voteOf(t, p, fresh)
 	if again := voteOf(t, p, fresh); first.Kind != txn.VoteCommit || first.Result == "" || again != first {

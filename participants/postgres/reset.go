@@ -16,16 +16,16 @@ import (
 // transaction more would cost more than all the rest.
 
 const (
-	// confirmCommits makes a session wait for its own commits, on synchronous standbys too
+	// forceSyncCommit makes a session wait for its own commits, on synchronous standbys too
 	// where there are any; more than "on" is left as it is. Looking costs less than setting.
-	confirmCommits = `CASE WHEN current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')` +
+	forceSyncCommit = `CASE WHEN current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')` +
 		` THEN set_config('synchronous_commit', 'on', false) END`
 
-	// sessionSettings are for every session. Without confirmCommits, a tombstone could be
+	// sessionSettings are for every session. Without forceSyncCommit, a tombstone could be
 	// gone after a crash. And our own statements are read committed, whatever the level
 	// of branches: under a higher one they would fail beside each other.
 	sessionSettings = `CASE WHEN current_setting('default_transaction_isolation') <> 'read committed'` +
-		` THEN set_config('default_transaction_isolation', 'read committed', false) END, ` + confirmCommits
+		` THEN set_config('default_transaction_isolation', 'read committed', false) END, ` + forceSyncCommit
 	applySettings = `SELECT ` + sessionSettings
 
 	// runDeferred runs the deferred constraints and triggers, so that nothing but the
@@ -62,16 +62,16 @@ const resetTimeout = time.Second
 // statements that takes.
 func (b *batch) finalChecks(w work) int {
 	b.exec(runDeferred)
-	if !w.carriesSQL() {
-		return 1 + b.reset()
+	if !w.hasRawSQL() {
+		return 1 + b.resetSession()
 	}
 	b.exec(refuseUnlogged)
-	return 2 + b.reset()
+	return 2 + b.resetSession()
 }
 
 // reset adds what makes a session as new after a rollback or before a prepare, which
 // refuses whatever else resetAll is for. It returns how many statements that takes.
-func (b *batch) reset() int {
+func (b *batch) resetSession() int {
 	b.exec("RESET ALL")
 	b.exec("DISCARD SEQUENCES")
 	b.query(resetRest+", "+restoreRole, b.s.user, b.s.role)
@@ -80,19 +80,19 @@ func (b *batch) reset() int {
 
 // isClean reports whether the answer to the last statement of reset says that the session is
 // as new.
-func (a answer) isClean() bool { return a.err == nil && !a.rows[0].bool(0) }
+func (a response) isClean() bool { return a.err == nil && !a.rows[0].bool(0) }
 
-// refusedCheck is the vote for a transaction that has failed one of the final checks.
-func refusedCheck(e *pgconn.PgError) participants.Vote {
+// finalCheckVote is the vote for a transaction that has failed one of the final checks.
+func finalCheckVote(e *pgconn.PgError) participants.Vote {
 	if _, tables, ok := strings.Cut(e.Message, unloggedMark); ok {
 		tables, _, _ = strings.Cut(tables, "]")
-		return participants.No("%s", tables+": "+losesRows)
+		return participants.No("%s", tables+": "+unloggedAdvice)
 	}
-	return refusal("prepare", e)
+	return abortVote("prepare", e)
 }
 
-// losesRows says what is wrong with an unlogged table.
-const losesRows = "the table is UNLOGGED, so a server crash would empty it even after the branch voted yes: run ALTER TABLE ... SET LOGGED"
+// unloggedAdvice says what is wrong with an unlogged table.
+const unloggedAdvice = "the table is UNLOGGED, so a server crash would empty it even after the branch voted yes: run ALTER TABLE ... SET LOGGED"
 
 // idle is a session that is in no transaction, as the server says it.
 const idle = 'I'

@@ -13,9 +13,9 @@ import (
 // it, do to the session, the branch is prepared as the participant's own and nothing
 // of it is there for the next.
 
-// sessionsOf visits both connections of a participant that has two, which are clean
+// sessionStates visits both connections of a participant that has two, which are clean
 // by then, and returns what tells their sessions from new ones.
-func (b *testDatabase) sessionsOf(p *participant) (states [2]string) {
+func (b *testDatabase) sessionStates(p *participant) (states [2]string) {
 	b.Helper()
 	look := func(state *string, s *session) error {
 		a, err := s.query(b.Context(), `SELECT string_agg(name || '=' || setting, ' ' ORDER BY name), current_user, session_user,`+
@@ -58,7 +58,7 @@ func difference(clean, after [2]string) (more []string) {
 	return more
 }
 
-func TestSessionsAreAsNew(t *testing.T) {
+func TestSessionsAreResetAfterEachBranch(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec(`CREATE ROLE ` + role + `; CREATE SEQUENCE numbers; CREATE SCHEMA astray; CREATE TABLE watched (n int);
@@ -75,42 +75,42 @@ func TestSessionsAreAsNew(t *testing.T) {
 		CREATE TRIGGER mess AFTER INSERT ON watched FOR EACH ROW EXECUTE FUNCTION mess_too();
 		CREATE CONSTRAINT TRIGGER mess_late AFTER UPDATE ON watched DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION mess_too();
 		GRANT ALL ON watched, numbers TO ` + role)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2, "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2, "catalogue": map[string]any{
 		"call":    map[string]any{"sql": "SELECT mess()"},
 		"trigger": map[string]any{"sql": "INSERT INTO watched VALUES (1)", "expect_rows": 1},
 		"late":    map[string]any{"sql": "UPDATE watched SET n = 2"},
 	}}))
-	fit(t, p)
-	clean := b.sessionsOf(p)
+	waitUsable(t, p)
+	clean := b.sessionStates(p)
 	for _, payload := range [][]byte{
-		one("call"), one("trigger"), one("late"), sqlOf("SELECT mess() / 0"), sqlOf("INSERT INTO watched VALUES (1)"),
+		named("call"), named("trigger"), named("late"), rawSQL("SELECT mess() / 0"), rawSQL("INSERT INTO watched VALUES (1)"),
 	} {
 		br := branchOf(payload)
 		if vote := voteOf(t, p, br); vote.Kind == txn.VoteCommit {
-			if owner := b.ask("SELECT owner FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); owner != "postgres" {
+			if owner := b.query("SELECT owner FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); owner != "postgres" {
 				t.Errorf("%s: the branch belongs to %s", payload, owner)
 			}
 			mustCommit(t, p, br)
 		} else if !strings.Contains(vote.Reason, "22012") {
 			t.Errorf("%s: %s %q", payload, vote.Kind, vote.Reason)
 		}
-		if after := b.sessionsOf(p); after != clean {
+		if after := b.sessionStates(p); after != clean {
 			t.Errorf("%s leaves behind %q", payload, difference(clean, after))
 		}
 	}
 }
 
 // A role whose sessions take on another one by themselves ends what it has prepared.
-func TestRoleThatIsSetForTheRole(t *testing.T) {
+func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
 	b := sharedDatabase(t)
 	role, keeper := "role_"+b.database, "keeper_"+b.database
 	b.registered(nil) // makes the marker tables
 	b.exec("CREATE ROLE " + keeper + "; CREATE ROLE " + role + " LOGIN IN ROLE " + keeper + "; ALTER ROLE " + role + " SET role = " + keeper +
 		"; GRANT ALL ON ALL TABLES IN SCHEMA public TO " + keeper)
 	r := registrationOf(t, strings.Replace(b.server.DSN(b.database), "user=postgres", "user="+role, 1), map[string]any{"raw_sql": true})
-	p := opened(t, r)
+	p := mustOpen(t, r)
 	for range 3 {
-		br := branchOf(sqlOf("INSERT INTO counter AS c VALUES ('x', 1) ON CONFLICT (name) DO UPDATE SET n = c.n + 1"))
+		br := branchOf(rawSQL("INSERT INTO counter AS c VALUES ('x', 1) ON CONFLICT (name) DO UPDATE SET n = c.n + 1"))
 		mustPrepare(t, p, br)
 		mustCommit(t, p, br)
 	}
@@ -126,24 +126,24 @@ func TestUnloggedTablesAreRefused(t *testing.T) {
 		CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO journal VALUES (NEW.name); RETURN NEW; END$$;
 		CREATE CONSTRAINT TRIGGER note AFTER INSERT ON counter DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note()`)
 	for _, isolation := range []string{"read committed", "serializable"} {
-		p := opened(t, b.registered(map[string]any{"raw_sql": true, "isolation": isolation}))
+		p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "isolation": isolation}))
 		for _, sql := range []string{
 			"INSERT INTO journal VALUES ('x')", "INSERT INTO counter VALUES ('x', 1)", "CREATE UNLOGGED TABLE journal_too AS SELECT 1",
 			"WITH gone AS (DELETE FROM journal RETURNING line) INSERT INTO owed SELECT line FROM gone",
 		} {
-			mustRefuse(t, p, branchOf(sqlOf(sql)), "journal", "UNLOGGED")
+			mustRefuse(t, p, branchOf(rawSQL(sql)), "journal", "UNLOGGED")
 		}
 		mustRefuse(t, p, branchOf([]byte(`{"sql": "INSERT INTO journal VALUES ('x')", "expect_rows": 1}`)), "journal", "UNLOGGED")
-		reading := branchOf(sqlOf("INSERT INTO owed SELECT line FROM journal"))
+		reading := branchOf(rawSQL("INSERT INTO owed SELECT line FROM journal"))
 		mustPrepare(t, p, reading)
 		mustAbort(t, p, reading)
 	}
 	b.exec("ALTER TABLE journal SET LOGGED")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
-	br := branchOf(sqlOf("INSERT INTO counter VALUES ('x', 1)"))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
+	br := branchOf(rawSQL("INSERT INTO counter VALUES ('x', 1)"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
-	if n := b.ask("SELECT count(*) FROM journal"); n != "1" {
+	if n := b.query("SELECT count(*) FROM journal"); n != "1" {
 		t.Errorf("the journal has %s lines, want 1", n)
 	}
 }
@@ -154,21 +154,21 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
 	b.exec("CREATE ROLE " + role + "; CREATE SCHEMA astray; CREATE TABLE astray.counter (LIKE counter INCLUDING ALL)")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	for _, sql := range []string{
 		"SELECT set_config('search_path', 'astray', false), set_config('synchronous_commit', 'off', false), pg_advisory_lock(1)",
 		"INSERT INTO counter VALUES ('evil', 1) RETURNING set_config('role', '" + role + "', false)",
 		"WITH gone AS (DELETE FROM counter) SELECT set_config('search_path', 'astray', false), set_config('lock_timeout', '0', false)",
 	} {
-		evil := branchOf(sqlOf(sql))
+		evil := branchOf(rawSQL(sql))
 		if v := voteOf(t, p, evil); v.Kind == txn.VoteAbort {
 			t.Fatalf("%s: %s %q", sql, v.Kind, v.Reason)
 		}
-		if owner := b.ask("SELECT owner FROM pg_prepared_xacts WHERE gid = '" + gid(evil) + "'"); owner == role {
+		if owner := b.query("SELECT owner FROM pg_prepared_xacts WHERE gid = '" + gid(evil) + "'"); owner == role {
 			t.Errorf("%s: the branch belongs to %s", sql, owner)
 		}
 		mustAbort(t, p, evil)
-		br := branchOf(one("add", "x"))
+		br := branchOf(named("add", "x"))
 		mustPrepare(t, p, br)
 		mustCommit(t, p, br)
 		err := p.withSession(t.Context(), func(s *session) error {
@@ -186,7 +186,7 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 	if n := b.count("x"); n != 3 {
 		t.Errorf("counter x is %d, want 3", n)
 	}
-	if n := b.ask("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 1"); n != "0" {
+	if n := b.query("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 1"); n != "0" {
 		t.Errorf("a session-level lock has stayed")
 	}
 }
@@ -194,7 +194,7 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 // Our own statements work beside each other although the role's transactions are
 // serializable, read what they need in whatever form the role has bytes shown, hear
 // the server's warnings, and are durable although the role's are not.
-func TestRoleSettingsDoNotMatter(t *testing.T) {
+func TestDriverOverridesDatabaseSettings(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_isolation = 'serializable'`)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_deferrable = on`)
@@ -202,7 +202,7 @@ func TestRoleSettingsDoNotMatter(t *testing.T) {
 	b.exec(`ALTER DATABASE ` + b.database + ` SET lock_timeout = '1h'`)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET bytea_output = 'escape'`)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET client_min_messages = 'error'`)
-	p := opened(t, b.registered(nil))
+	p := mustOpen(t, b.registered(nil))
 	err := p.withSession(t.Context(), func(s *session) error {
 		for setting, want := range map[string]string{
 			"synchronous_commit": "on", "default_transaction_isolation": "read committed", "lock_timeout": "1min",
@@ -225,12 +225,12 @@ func TestRoleSettingsDoNotMatter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	br := branchOf(one("add", "x"))
+	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	mustCommit(t, p, br)  // read from the marker row, digest and all (R9)
 	mustPrepare(t, p, br) // the same
-	if v := voteOf(t, p, branchOf(one("read", "x"))); v.Kind != txn.VoteReadOnly {
+	if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 		t.Errorf("reading: %s %q", v.Kind, v.Reason)
 	}
 }

@@ -21,8 +21,8 @@ import (
 // session. The branch then takes a lock that names its result: an earlier try, which was
 // lost on the way to its prepare, may have stored another.
 
-// keepResult stores what a branch is about to answer with; nothing where that is empty.
-func (p *participant) keepResult(ctx context.Context, w work) error {
+// storeResult stores what a branch is about to answer with; nothing where that is empty.
+func (p *participant) storeResult(ctx context.Context, w work) error {
 	if w.result == "" {
 		return nil
 	}
@@ -32,15 +32,15 @@ func (p *participant) keepResult(ctx context.Context, w work) error {
 	})
 }
 
-// holdResult adds the branch's lock on its result.
-func (b *batch) holdResult(sql marker.Postgres, w work) {
+// lockResult adds the branch's lock on its result.
+func (b *batch) lockResult(sql marker.Postgres, w work) {
 	if w.result != "" {
 		b.exec(sql.HoldResult, w.name.PostgresResultLock(w.result))
 	}
 }
 
-// keptResult is what a prepared branch has answered with.
-func (p *participant) keptResult(ctx context.Context, s *session, w work, status participants.Status) (string, error) {
+// storedResult is what a prepared branch has answered with.
+func (p *participant) storedResult(ctx context.Context, s *session, w work, status participants.Status) (string, error) {
 	if status != participants.StatusPrepared || !p.cfg.MayReturn(w.Payload) {
 		return "", nil
 	}
@@ -56,7 +56,7 @@ func (p *participant) keptResult(ctx context.Context, s *session, w work, status
 type returned struct {
 	statements []statements.Statement // whose rows are still to come
 	results    statements.Results
-	unfit      error // why some rows cannot be returned
+	err        error // why some rows cannot be returned
 }
 
 // returns notes that the rows of the statement just added are for the client, where they are.
@@ -76,7 +76,7 @@ func (r *returned) result() (string, error) {
 	if r == nil {
 		return "", nil
 	}
-	return r.results.String(), r.unfit
+	return r.results.String(), r.err
 }
 
 // returnRows reads the rows of the next statement that returns them. Where they do not fit, it
@@ -85,20 +85,20 @@ func (b *batch) returnRows(rows *pgconn.ResultReader) {
 	r, fields := b.returned, rows.FieldDescriptions()
 	st := r.statements[0]
 	r.statements = r.statements[1:]
-	if r.unfit == nil {
-		r.unfit = r.results.Begin(st, namesOf(fields))
+	if r.err == nil {
+		r.err = r.results.Begin(st, namesOf(fields))
 	}
-	if r.unfit == nil {
-		r.unfit = b.s.readable(st, fields)
+	if r.err == nil {
+		r.err = b.s.checkDateStyle(st, fields)
 	}
 	values := make([]any, len(fields))
-	for r.unfit == nil && rows.NextRow() {
+	for r.err == nil && rows.NextRow() {
 		for i, text := range rows.Values() {
 			values[i] = valueOf(fields[i].DataTypeOID, text)
 		}
-		r.unfit = r.results.Add(values)
+		r.err = r.results.Add(values)
 	}
-	if r.unfit != nil && rows.NextRow() {
+	if r.err != nil && rows.NextRow() {
 		b.s.conn.CancelRequest(b.ctx) //nolint:errcheck // then the rows are read to their end
 	}
 }
@@ -112,7 +112,7 @@ func namesOf(fields []pgconn.FieldDescription) []string {
 }
 
 // readable refuses times that are written as nobody else reads them.
-func (s *session) readable(st statements.Statement, fields []pgconn.FieldDescription) error {
+func (s *session) checkDateStyle(st statements.Statement, fields []pgconn.FieldDescription) error {
 	style := s.conn.ParameterStatus("DateStyle")
 	if strings.HasPrefix(style, "ISO") {
 		return nil

@@ -25,10 +25,10 @@ func returning(sql string, args ...any) []byte {
 	return raw
 }
 
-func TestReturnedValues(t *testing.T) {
+func TestReturnedValuesAreEncodedWithoutLoss(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE TYPE mood AS ENUM ('glad'); CREATE DOMAIN small AS int`)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	for sql, want := range map[string]string{
 		"9223372036854775807::int8 a, 1::small b, -2::int2 c":                                   `{"a":"9223372036854775807","b":1,"c":-2}`,
 		"12345678901234567890.10::numeric a, 'NaN'::numeric b":                                  `{"a":"12345678901234567890.10","b":"NaN"}`,
@@ -52,22 +52,22 @@ func TestReturnedValues(t *testing.T) {
 	set("SET bytea_output = 'escape'")
 	set("SET timezone = 'Asia/Kolkata'")
 	set("SET datestyle = 'German'")
-	p = opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p = mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	if v := voteOf(t, p, branchOf(returning(`SELECT '\x00ff5c41'::bytea a`))); v.Result != `{"r":[{"a":"AP9cQQ=="}]}` {
 		t.Errorf("bytea_output = escape: %+v", v)
 	}
 	mustRefuse(t, p, branchOf(returning("SELECT now()")), "DateStyle is German")
 	set("RESET datestyle")
-	p = opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p = mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	if v := voteOf(t, p, branchOf(returning(`SELECT '2026-12-24 18:00:00Z'::timestamptz a, '2026-12-24 18:00:00-05'::timestamptz b`))); v.Result != `{"r":[{"a":"2026-12-24T23:30:00+05:30","b":"2026-12-25T04:30:00+05:30"}]}` {
 		t.Errorf("times with a zone: %+v", v)
 	}
 }
 
-func TestReturnedRows(t *testing.T) {
+func TestVoteCarriesTheReturnedRows(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7)")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	const two = `{"statements": [
 		{"sql": "INSERT INTO counter VALUES ('a', 1), ('b', 2) RETURNING *", "returns": "made", "expect_rows": 2},
 		{"sql": "UPDATE counter SET n = n + 1 WHERE name = 'x' RETURNING n", "returns": "x"},
@@ -88,10 +88,10 @@ func TestReturnedRows(t *testing.T) {
 
 // A statement that would return more than a result holds is stopped: this one would go on
 // for hours.
-func TestReturningTooMuch(t *testing.T) {
+func TestOversizedResultCancelsTheStatement(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE numbers")
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
 	for _, sql := range []string{
 		"SELECT generate_series(1, 1e12)",
 		"SELECT generate_series(1, 1e12), nextval('numbers')", // it writes
@@ -103,15 +103,15 @@ func TestReturningTooMuch(t *testing.T) {
 		mustRefuse(t, p, br, "limit of 4096 bytes", "return fewer rows")
 		mustRefuse(t, p, br, "limit of 4096 bytes")
 	}
-	mustPrepare(t, p, branchOf(one("add", "x"))) // nobody holds the row
+	mustPrepare(t, p, branchOf(named("add", "x"))) // nobody holds the row
 }
 
 // The sequence gives another number to each run, so a result that stays the same was kept.
-func TestPreparedAgainReturnsTheSame(t *testing.T) {
+func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	b.exec("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
 	r := b.registered(map[string]any{"raw_sql": true})
-	first, second := opened(t, r), opened(t, r)
+	first, second := mustOpen(t, r), mustOpen(t, r)
 	br := branchOf(returning("INSERT INTO orders (item) VALUES ('tea') RETURNING id"))
 	// An earlier try was lost after it had stored what it would have answered.
 	for _, lost := range []string{`{"r":[{"id":-1}]}`, `{"r":[{"id":-2}]}`} {
@@ -119,7 +119,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := first.keepResult(t.Context(), work{branch: branch{br, name}, result: lost}); err != nil {
+		if err := first.storeResult(t.Context(), work{branch: branch{br, name}, result: lost}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -145,7 +145,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	}
 	again("after the server was killed", second)
 	mustCommit(t, second, br)
-	if n := b.ask("SELECT count(*) FROM orders"); n != "1" {
+	if n := b.query("SELECT count(*) FROM orders"); n != "1" {
 		t.Errorf("%s orders", n)
 	}
 	if v := voteOf(t, second, br); v.Kind != txn.VoteCommit {
@@ -153,12 +153,12 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	}
 }
 
-func TestConflictsMayBeTriedAgain(t *testing.T) {
+func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "lock_timeout": "100ms"}))
-	holder := branchOf(one("add", "x"))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "lock_timeout": "100ms"}))
+	holder := branchOf(named("add", "x"))
 	mustPrepare(t, p, holder)
-	aborted := branchOf(one("add", "y"))
+	aborted := branchOf(named("add", "y"))
 	mustAbort(t, p, aborted)
 	long := strings.Repeat("é", 400)
 	for _, tt := range []struct {
@@ -166,14 +166,14 @@ func TestConflictsMayBeTriedAgain(t *testing.T) {
 		retry bool
 		br    participants.Branch
 	}{
-		{"a lock timeout", true, branchOf(one("add", "x"))},
-		{"a cancelled statement, which has the code of one that timed out", true, branchOf(sqlOf("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(10)"))},
+		{"a lock timeout", true, branchOf(named("add", "x"))},
+		{"a cancelled statement, which has the code of one that timed out", true, branchOf(rawSQL("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(10)"))},
 		{"an abort that came first", true, aborted},
-		{"a serialization failure with a long story", true, branchOf(sqlOf("DO $$BEGIN RAISE SQLSTATE '40001' USING MESSAGE = '" + long + "'; END$$"))},
-		{"a long rule", false, branchOf(sqlOf("DO $$BEGIN RAISE '" + long + "'; END$$"))},
-		{"a constraint", false, branchOf(sqlOf("INSERT INTO counter VALUES ('z', -1)"))},
-		{"an expectation", false, branchOf(one("take", "nobody", 1))},
-		{"bad SQL", false, branchOf(sqlOf("SELEC"))},
+		{"a serialization failure with a long story", true, branchOf(rawSQL("DO $$BEGIN RAISE SQLSTATE '40001' USING MESSAGE = '" + long + "'; END$$"))},
+		{"a long rule", false, branchOf(rawSQL("DO $$BEGIN RAISE '" + long + "'; END$$"))},
+		{"a constraint", false, branchOf(rawSQL("INSERT INTO counter VALUES ('z', -1)"))},
+		{"an expectation", false, branchOf(named("take", "nobody", 1))},
+		{"bad SQL", false, branchOf(rawSQL("SELEC"))},
 	} {
 		first := voteOf(t, p, tt.br)
 		if first.Kind != txn.VoteAbort || first.Retry != tt.retry {

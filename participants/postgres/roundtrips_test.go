@@ -15,9 +15,9 @@ import (
 // What is proven here: how often a call goes to the server and waits for it. On a
 // network that, and not the server's work, is most of a branch's time. The cleaning
 // of a session waits, too, but its branch's caller does not.
-func TestRoundTrips(t *testing.T) {
+func TestRoundTripsPerCall(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"max_connections": 2}))
+	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2}))
 	connections := make(chan *pgxpool.Conn, 2)
 	take := func() {
 		conn, err := p.pool.Acquire(t.Context())
@@ -33,15 +33,15 @@ func TestRoundTrips(t *testing.T) {
 		warm := branchOf(payload(call{"add", []any{"x"}}, call{"add_quietly", []any{"x"}}, call{"take", []any{"x", 1}}))
 		mustPrepare(t, p, warm)
 		mustCommit(t, p, warm)
-		mustAbort(t, p, branchOf(one("add", "x")))
-		voteOf(t, p, branchOf(one("read", "x")))
+		mustAbort(t, p, branchOf(named("add", "x")))
+		voteOf(t, p, branchOf(named("read", "x")))
 		take()
 	}
 	(<-connections).Release()
 	(<-connections).Release()
 	trips := countRoundTrips(t, p)
 
-	strict, quiet, gone := branchOf(one("add", "x")), branchOf(one("add_quietly", "y")), branchOf(one("add", "z"))
+	strict, quiet, gone := branchOf(named("add", "x")), branchOf(named("add_quietly", "y")), branchOf(named("add", "z"))
 	for _, step := range []struct {
 		name string
 		want int
@@ -54,9 +54,9 @@ func TestRoundTrips(t *testing.T) {
 		{"abort", 1, func() { mustAbort(t, p, quiet) }},
 		{"a second abort", 1, func() { mustAbort(t, p, quiet) }},
 		{"abort of an unknown branch", 1, func() { mustAbort(t, p, gone) }},
-		{"a no", 2, func() { mustRefuse(t, p, branchOf(one("take", "x", 1000))) }},
+		{"a no", 2, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
 		{"a branch that reads", 1, func() {
-			if v := voteOf(t, p, branchOf(one("read", "x"))); v.Kind != txn.VoteReadOnly {
+			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 				t.Errorf("reading: %s", v.Kind)
 			}
 		}},

@@ -20,15 +20,15 @@ type session struct {
 
 	// parsed holds the names under which the server has parsed statements of our own, and
 	// checked forms, by their SQL. The name of a form is empty where it could not.
-	parsed    map[string]string
-	named     int      // given so far; a name is never given twice
-	forgotten []string // names that the server still knows
+	parsed       map[string]string
+	nameCount    int      // given so far; a name is never given twice
+	toDeallocate []string // names that the server still knows
 	// guarded has the kinds that a guard has confirmed for checked forms, by their names.
 	guarded map[string]kinds
 	// How branches begin, and as whom they run; set by identify.
-	begin, beginReading string
-	serializable        bool
-	user, role          string
+	begin, beginReadOnly string
+	serializable         bool
+	user, role           string
 	// The registration's, for whoever meets them; set by identify.
 	lockTimeout, statementTimeout Duration
 	// The server's timeline, and the period in which it is the primary; set by setUp.
@@ -63,7 +63,7 @@ func (s *session) close(ctx context.Context) {
 }
 
 // notice hears what the server says beside its answers.
-func notice(conn *pgconn.PgConn, n *pgconn.Notice) {
+func onNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 	s := sessionOf(conn)
 	switch {
 	case s == nil:
@@ -85,17 +85,17 @@ func (s *session) command(ctx context.Context, sql string) (string, error) {
 }
 
 // query runs one statement of our own by itself.
-func (s *session) query(ctx context.Context, sql string, args ...any) (answer, error) {
+func (s *session) query(ctx context.Context, sql string, args ...any) (response, error) {
 	b := s.batch(ctx)
 	b.query(sql, args...)
-	answers, err := b.send()
+	responses, err := b.send()
 	if err == nil {
-		err = answers[0].err
+		err = responses[0].err
 	}
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
-	return answers[0], nil
+	return responses[0], nil
 }
 
 // batch is what is sent to the server in one go. Its parts are transactions of
@@ -111,17 +111,17 @@ type batch struct {
 type stepKind uint8
 
 const (
-	queryStep     stepKind = iota // keeps its rows
-	execStep                      // drops them
-	returnStep                    // has them for the client
-	checkedStep                   // runs a checked form
-	parseStep                     // of the query or exec that follows
-	parseOnceStep                 // the same, for this batch only
-	guardStep                     // checks the parameter types of the statement that follows
-	keepStep                      // parses for another batch
-	forgetStep                    // the opposite
-	describeStep                  // counts its parameters
-	endPartStep                   // what follows is a part of its own
+	queryStep      stepKind = iota // keeps its rows
+	execStep                       // drops them
+	returnStep                     // has them for the client
+	checkedStep                    // runs a checked form
+	parseStep                      // of the query or exec that follows
+	parseOnceStep                  // the same, for this batch only
+	guardStep                      // checks the parameter types of the statement that follows
+	cacheStep                      // parses for another batch
+	deallocateStep                 // the opposite
+	describeStep                   // counts its parameters
+	endPartStep                    // what follows is a part of its own
 )
 
 type step struct {
@@ -132,7 +132,7 @@ type step struct {
 }
 
 // answer is what the server answers to one statement of a batch.
-type answer struct {
+type response struct {
 	rows []row
 	tag  pgconn.CommandTag
 	err  error // a *pgconn.PgError, or errSkipped
@@ -150,17 +150,17 @@ var errSkipped = errors.New("skipped because an earlier statement failed")
 
 func (s *session) batch(ctx context.Context) *batch {
 	b := &batch{s: s, ctx: ctx, pipeline: s.conn.StartPipeline(ctx)}
-	for _, name := range s.forgotten {
+	for _, name := range s.toDeallocate {
 		b.pipeline.SendDeallocate(name)
-		b.steps = append(b.steps, step{kind: forgetStep})
+		b.steps = append(b.steps, step{kind: deallocateStep})
 	}
-	s.forgotten = nil
+	s.toDeallocate = nil
 	return b
 }
 
 // forget has the server forget a parsed statement with the next batch.
-func (s *session) forget(sql string) {
-	s.forgotten = append(s.forgotten, s.parsed[sql])
+func (s *session) deallocate(sql string) {
+	s.toDeallocate = append(s.toDeallocate, s.parsed[sql])
 	delete(s.guarded, s.parsed[sql])
 	delete(s.parsed, sql)
 }
@@ -182,14 +182,14 @@ func (b *batch) cached(kind stepKind, sql string, args []any) {
 }
 
 // keep has the server parse a checked form, for other batches.
-func (b *batch) keep(form string) {
-	b.parse(keepStep, form)
+func (b *batch) cacheChecked(form string) {
+	b.parse(cacheStep, form)
 	b.s.parsed[form] = ""
 }
 
 func (b *batch) parse(kind stepKind, sql string) (name string) {
-	b.s.named++
-	name = "decree_" + strconv.Itoa(b.s.named)
+	b.s.nameCount++
+	name = "decree_" + strconv.Itoa(b.s.nameCount)
 	b.pipeline.SendPrepare(name, sql, nil)
 	b.steps = append(b.steps, step{kind: kind, sql: sql, name: name})
 	return name
@@ -215,33 +215,33 @@ func (b *batch) endPart() {
 
 // send sends what was added and waits for all answers. The error is that of the
 // connection, which is closed then.
-func (b *batch) send() ([]answer, error) {
+func (b *batch) send() ([]response, error) {
 	b.endPart()
 	err := b.pipeline.Flush()
-	var answers []answer
+	var responses []response
 	if err == nil {
-		answers, err = b.answers()
+		responses, err = b.readResponses()
 	}
-	closed := b.pipeline.Close()
-	if outOfStep(err) {
+	closeErr := b.pipeline.Close()
+	if statementsOutOfSync(err) {
 		b.s.conn.Close(b.ctx) //nolint:errcheck // it is of no use any more
 		return nil, err
 	}
 	if err == nil {
-		var refused *pgconn.PgError // was met in the answers
-		if !errors.As(closed, &refused) {
-			err = closed
+		var pgErr *pgconn.PgError // was met in the answers
+		if !errors.As(closeErr, &pgErr) {
+			err = closeErr
 		}
 	}
-	return answers, err
+	return responses, err
 }
 
-func (b *batch) answers() ([]answer, error) {
+func (b *batch) readResponses() ([]response, error) {
 	var (
-		answers []answer
-		failure error // of the part that is being read
-		unheard bool  // it is of a parse, and not yet in the answers
-		guard   bool  // the unheard failure is of a guard
+		responses  []response
+		failure    error // of the part that is being read
+		unreported bool  // it is of a parse, and not yet in the answers
+		guard      bool  // the unheard failure is of a guard
 	)
 	for _, st := range b.steps {
 		switch {
@@ -249,40 +249,40 @@ func (b *batch) answers() ([]answer, error) {
 			if _, err := b.pipeline.GetResults(); err != nil {
 				return nil, err
 			}
-			failure, unheard = nil, false
-		case failure != nil && st.kind == keepStep:
+			failure, unreported = nil, false
+		case failure != nil && st.kind == cacheStep:
 			delete(b.s.parsed, st.sql)
 		case failure != nil && (st.kind == parseStep || st.kind == parseOnceStep || st.kind == guardStep):
-		case failure != nil && unheard:
-			answers, unheard = append(answers, answer{err: failure, guard: guard, checked: st.kind == checkedStep}), false
+		case failure != nil && unreported:
+			responses, unreported = append(responses, response{err: failure, guard: guard, checked: st.kind == checkedStep}), false
 		case failure != nil:
-			answers = append(answers, answer{err: errSkipped})
+			responses = append(responses, response{err: errSkipped})
 		default:
-			a, err := b.answer(st)
+			a, err := b.readResponse(st)
 			if err != nil {
 				return nil, err
 			}
 			switch st.kind {
 			case parseStep, parseOnceStep, guardStep:
-				failure, unheard, guard = a.err, a.err != nil, st.kind == guardStep
+				failure, unreported, guard = a.err, a.err != nil, st.kind == guardStep
 				continue
-			case keepStep:
+			case cacheStep:
 				failure = a.err
 				continue
-			case forgetStep:
+			case deallocateStep:
 				continue
 			}
-			answers, failure = append(answers, a), a.err
+			responses, failure = append(responses, a), a.err
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
 // answer reads what one step came to. An error that is not the server's word about
 // the statement, or its last word, is the connection's.
-func (b *batch) answer(st step) (answer, error) {
+func (b *batch) readResponse(st step) (response, error) {
 	result, err := b.pipeline.GetResults()
-	a := answer{checked: st.kind == checkedStep}
+	a := response{checked: st.kind == checkedStep}
 	if d, ok := result.(*pgconn.StatementDescription); err == nil && ok {
 		a.described = d
 	}
@@ -295,19 +295,19 @@ func (b *batch) answer(st step) (answer, error) {
 		}
 		a.tag, err = r.Close()
 	}
-	var refused *pgconn.PgError
+	var pgErr *pgconn.PgError
 	switch {
 	case err == nil:
-		if st.kind == parseStep || st.kind == keepStep {
+		if st.kind == parseStep || st.kind == cacheStep {
 			b.s.parsed[st.sql] = st.name
 		}
 		if st.kind == guardStep && st.name != "" {
 			b.s.guarded[st.name] = st.kinds
 		}
-	case errors.As(err, &refused) && !endsSession(refused) && !outOfStep(refused):
-		a.err = refused
+	case errors.As(err, &pgErr) && !endsSession(pgErr) && !statementsOutOfSync(pgErr):
+		a.err = pgErr
 	default:
-		return answer{}, err
+		return response{}, err
 	}
 	return a, nil
 }

@@ -25,7 +25,7 @@ const (
 	// BEGIN alone takes no snapshot. The first SELECT after it does.
 	beginSnapshot = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; `
 	// The savepoint lets the statements run again in the same snapshot.
-	openRead    = beginSnapshot + hearNotifications + `; SAVEPOINT decree_read`
+	openRead    = beginSnapshot + traceNotifications + `; SAVEPOINT decree_read`
 	restartRead = `ROLLBACK TO SAVEPOINT decree_read`
 	// An export outlasts transaction_timeout, which exists since PostgreSQL 17. The idle timeout
 	// stays in force, so that the server frees the snapshot of a leader that has vanished.
@@ -135,7 +135,7 @@ func (r *reader) Snapshot(ctx context.Context) error {
 	switch code := pgerr.Code(err); {
 	case !r.p.servers.Current(r.s.generation):
 		return errFailedOver
-	case code == notPermitted, code == featureNotSupported:
+	case code == permissionDenied, code == featureNotSupported:
 		return rejectRead("cannot take a snapshot: %v", err)
 	case err != nil:
 		return fmt.Errorf("take a snapshot: %w", err)
@@ -154,14 +154,14 @@ func (r *reader) Run(ctx context.Context) (string, error) {
 	// Each try can correct the parameter types of one statement.
 	for range len(r.statements) + maxTries {
 		result, err := r.try(ctx)
-		if !errors.Is(err, errOutdated) {
+		if !errors.Is(err, errStaleStatement) {
 			return result, err
 		}
 		if _, err := r.s.command(ctx, restartRead); err != nil {
 			return "", fmt.Errorf("restart the statements: %w", err)
 		}
 	}
-	return "", errOutdated
+	return "", errStaleStatement
 }
 
 // try runs the statements in one round trip.
@@ -175,23 +175,23 @@ func (r *reader) try(ctx context.Context) (string, error) {
 		b.returns(st.Statement)
 	}
 	b.query(findEffects)
-	answers, err := b.send()
+	responses, err := b.send()
 	if err != nil {
 		return "", fmt.Errorf("run the statements: %w", err)
 	}
-	worked, effects := answers[:len(r.statements)], answers[len(r.statements)]
-	for i, a := range worked {
-		var refused *pgconn.PgError
-		if errors.As(a.err, &refused) && refused.Code == readOnlyTransaction {
-			return "", rejectRead("%s: %s (SQLSTATE %s): %s", r.statements[i], mustOnlyRead, refused.Code, refused.Message)
+	executed, effects := responses[:len(r.statements)], responses[len(r.statements)]
+	for i, a := range executed {
+		var pgErr *pgconn.PgError
+		if errors.As(a.err, &pgErr) && pgErr.Code == readOnlyTransaction {
+			return "", rejectRead("%s: %s (SQLSTATE %s): %s", r.statements[i], mustOnlyRead, pgErr.Code, pgErr.Message)
 		}
 	}
-	result, unfit := b.returned.result()
-	if unfit != nil {
+	result, resultErr := b.returned.result()
+	if resultErr != nil {
 		s.close(ctx) // a cancel request may still be on its way, and must not hit the next read
-		return "", rejectRead("%v", unfit)
+		return "", rejectRead("%v", resultErr)
 	}
-	switch vote, err := s.checkAnswers(nil, worked, r.statements); {
+	switch vote, err := s.checkResponses(nil, executed, r.statements); {
 	case err != nil:
 		return "", err
 	case vote.Retry:

@@ -34,15 +34,15 @@ func readOf(args []any, sql ...string) participants.ReadRequest {
 }
 
 func readingParticipant(b *testDatabase) *participant {
-	return opened(b, b.registered(map[string]any{"raw_sql": true}))
+	return mustOpen(b, b.registered(map[string]any{"raw_sql": true}))
 }
 
 // snapshotOf begins a read and takes its snapshot. The caller closes it.
 func snapshotOf(t *testing.T, p *participant, request participants.ReadRequest) *reader {
 	t.Helper()
-	r, err := p.BeginRead(withinPatience(t), request)
+	r, err := p.BeginRead(callContext(t), request)
 	must(t, err)
-	must(t, r.Snapshot(withinPatience(t)))
+	must(t, r.Snapshot(callContext(t)))
 	return r.(*reader)
 }
 
@@ -60,7 +60,7 @@ func readOnce(ctx context.Context, p *participant, request participants.ReadRequ
 
 func wantSum(t *testing.T, p *participant, want int) {
 	t.Helper()
-	got, err := readOnce(withinPatience(t), p, readOf(nil, sumCounters))
+	got, err := readOnce(callContext(t), p, readOf(nil, sumCounters))
 	if err != nil || got != fmt.Sprintf(`{"r":[{"n":%d}]}`, want) {
 		t.Fatalf("read: %s, %v; want the sum %d", got, err, want)
 	}
@@ -76,7 +76,7 @@ func wantRetryable(t *testing.T, err error, words string) {
 
 func addOne(t *testing.T, p *participant, name string) {
 	t.Helper()
-	b := branchOf(one("add", name))
+	b := branchOf(named("add", name))
 	mustPrepare(t, p, b)
 	mustCommit(t, p, b)
 }
@@ -90,20 +90,20 @@ func TestSnapshotHidesLaterCommits(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := readingParticipant(sharedDatabase(t))
 			addOne(t, p, "before")
-			prepared := branchOf(one("add", "prepared"))
+			prepared := branchOf(named("add", "prepared"))
 			mustPrepare(t, p, prepared)
-			r, err := p.BeginRead(withinPatience(t), request)
+			r, err := p.BeginRead(callContext(t), request)
 			must(t, err)
 			addOne(t, p, "begun")
-			must(t, r.Snapshot(withinPatience(t)))
+			must(t, r.Snapshot(callContext(t)))
 			mustCommit(t, p, prepared)
-			if got, err := r.Run(withinPatience(t)); err != nil || got != `{"r":[{"n":2}]}` {
+			if got, err := r.Run(callContext(t)); err != nil || got != `{"r":[{"n":2}]}` {
 				t.Errorf("read: %s, %v; want the two commits that came before the snapshot", got, err)
 			}
 			r.Close()
 			next := snapshotOf(t, p, request)
 			defer next.Close()
-			if got, err := next.Run(withinPatience(t)); err != nil || got != `{"r":[{"n":3}]}` {
+			if got, err := next.Run(callContext(t)); err != nil || got != `{"r":[{"n":3}]}` {
 				t.Errorf("next read: %s, %v; want all three commits", got, err)
 			}
 		})
@@ -115,7 +115,7 @@ func TestReadsReuseTheirConnection(t *testing.T) {
 	var last string
 	// On a busy machine, a connection that is slow to reset is closed instead.
 	poll.Until(t, "two reads in a row on one connection", func() bool {
-		pid, err := readOnce(withinPatience(t), p, readOf(nil, "SELECT pg_backend_pid()"))
+		pid, err := readOnce(callContext(t), p, readOf(nil, "SELECT pg_backend_pid()"))
 		must(t, err)
 		same := pid == last
 		last = pid
@@ -132,7 +132,7 @@ CREATE FUNCTION hold() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(1)'
 	reject := func(request participants.ReadRequest, want string) {
 		t.Helper()
 		var rejected *participants.ReadRejected
-		if _, err := readOnce(withinPatience(t), p, request); !errors.As(err, &rejected) || !strings.Contains(rejected.Reason, want) {
+		if _, err := readOnce(callContext(t), p, request); !errors.As(err, &rejected) || !strings.Contains(rejected.Reason, want) {
 			t.Errorf("%s: %v, want a rejection with %q", request.Payload, err, want)
 		}
 	}
@@ -158,16 +158,16 @@ CREATE FUNCTION hold() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(1)'
 		reject(readOf(nil, sql, sumCounters), want)
 	}
 	reject(readOf(nil, "SELECT repeat('x', 1000) FROM generate_series(1, 5000)"), "limit of 1048576 bytes")
-	reject(participants.ReadRequest{Payload: one("read", "x")}, `no statement has "returns"`)
+	reject(participants.ReadRequest{Payload: named("read", "x")}, `no statement has "returns"`)
 	reject(participants.ReadRequest{Payload: []byte(`{"sql":"TABLE counter","returns":"r","expect_rows":2}`)}, "expected 2")
 	returnBinary(t, p)
 	reject(readOf([]any{"AP8Q"}, "SELECT $1::bytea"), "ambiguous for bytea")
 
 	const left = `SELECT (SELECT count(*) FROM pg_largeobject_metadata) + (SELECT is_called::int FROM ids) + (SELECT count(*) FROM pg_locks
 WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))`
-	poll.Until(t, "no large object, sequence value or lock to be left", func() bool { return b.ask(left) == "0" })
+	poll.Until(t, "no large object, sequence value or lock to be left", func() bool { return b.query(left) == "0" })
 	// A read may return more than a branch, and its settings do not reach the next one.
-	got, err := readOnce(withinPatience(t), p, readOf(nil, "SET LOCAL search_path = ''", "SELECT repeat('x', 100000)"))
+	got, err := readOnce(callContext(t), p, readOf(nil, "SET LOCAL search_path = ''", "SELECT repeat('x', 100000)"))
 	if err != nil || len(got) < 100000 {
 		t.Errorf("a large result: %d bytes, %v", len(got), err)
 	}
@@ -180,12 +180,12 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 	terminate := func(r *reader) {
 		b.exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", r.s.conn.PID()))
 		poll.Until(t, "the session to end", func() bool {
-			return b.ask(fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE pid = %d", r.s.conn.PID())) == "0"
+			return b.query(fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE pid = %d", r.s.conn.PID())) == "0"
 		})
 	}
 	r := snapshotOf(t, p, readOf(nil, sumCounters))
 	terminate(r)
-	_, err := r.Run(withinPatience(t))
+	_, err := r.Run(callContext(t))
 	wantRetryable(t, err, "run the statements")
 	r.Close()
 
@@ -196,13 +196,13 @@ func TestReadFailuresThatAreRetryable(t *testing.T) {
 
 	_, err = b.connect().Exec(t.Context(), "BEGIN; LOCK TABLE counter")
 	must(t, err)
-	_, err = readOnce(withinPatience(t), p, readOf(nil, "SET LOCAL lock_timeout = 10", sumCounters))
+	_, err = readOnce(callContext(t), p, readOf(nil, "SET LOCAL lock_timeout = 10", sumCounters))
 	wantRetryable(t, err, pgerr.LockNotAvailable)
 }
 
 func TestCanceledReadStopsItsQuery(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "statement_timeout": "1h"}))
 	r := snapshotOf(t, p, readOf(nil, "SELECT pg_sleep(3600)"))
 	sleeping := fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE pid = %d AND wait_event = 'PgSleep'", r.s.conn.PID())
 	ctx, cancel := context.WithCancel(t.Context())
@@ -213,10 +213,10 @@ func TestCanceledReadStopsItsQuery(t *testing.T) {
 		r.Close()
 		failed <- err
 	}()
-	poll.Until(t, "the query to start", func() bool { return b.ask(sleeping) == "1" })
+	poll.Until(t, "the query to start", func() bool { return b.query(sleeping) == "1" })
 	cancel()
 	wantRetryable(t, <-failed, "canceled")
-	poll.Until(t, "the query to stop", func() bool { return b.ask(sleeping) == "0" })
+	poll.Until(t, "the query to stop", func() bool { return b.query(sleeping) == "0" })
 }
 
 func TestExportedSnapshotCanBeImported(t *testing.T) {
@@ -225,13 +225,13 @@ func TestExportedSnapshotCanBeImported(t *testing.T) {
 	addOne(t, p, "before")
 	r := snapshotOf(t, p, participants.ReadRequest{Export: true})
 	lastActive := fmt.Sprintf("SELECT state_change FROM pg_stat_activity WHERE pid = %d", r.s.conn.PID())
-	before := b.ask(lastActive)
+	before := b.query(lastActive)
 	ctx, cancel := context.WithCancel(t.Context())
 	id, err := r.Run(ctx)
 	cancel() // the export outlives the call
 	must(t, err)
 	addOne(t, p, "after")
-	poll.Until(t, "a heartbeat", func() bool { return b.ask(lastActive) != before })
+	poll.Until(t, "a heartbeat", func() bool { return b.query(lastActive) != before })
 	importSum := func() (n int, err error) {
 		conn := b.connect()
 		if _, err = conn.Exec(t.Context(), beginSnapshot+"SET TRANSACTION SNAPSHOT '"+id+"'"); err == nil {
@@ -255,7 +255,7 @@ func TestBrokenExportIsReported(t *testing.T) {
 	r := snapshotOf(t, readingParticipant(b), participants.ReadRequest{Export: true, Lost: func(err error) { lost <- err }})
 	defer r.Close()
 	pid := r.s.conn.PID()
-	_, err := r.Run(withinPatience(t))
+	_, err := r.Run(callContext(t))
 	must(t, err)
 	b.exec(fmt.Sprintf("SELECT pg_terminate_backend(%d)", pid))
 	poll.Until(t, "the loss to be reported", func() bool { return len(lost) > 0 })
@@ -277,7 +277,7 @@ EXECUTE format('ALTER DATABASE %I SET transaction_timeout = ''1h''', current_dat
 }
 
 func TestExportsAndReadsHaveSeparateBounds(t *testing.T) {
-	p := opened(t, sharedDatabase(t).registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	p := mustOpen(t, sharedDatabase(t).registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	for limit, request := range map[int]participants.ReadRequest{maxExports: {Export: true}, maxReaders: readOf(nil, sumCounters)} {
@@ -304,7 +304,7 @@ func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
 	defer p.Close() //nolint:errcheck // the test is over
 
 	export := snapshotOf(t, p, participants.ReadRequest{Export: true})
-	if _, err := p.tryReaderSession(withinPatience(t)); err == nil {
+	if _, err := p.tryReaderSession(callContext(t)); err == nil {
 		t.Fatal("a second reader took one of the last two connections of writers")
 	}
 	addOne(t, p, "x")
@@ -313,7 +313,7 @@ func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
 	// The idle reader gives way when writers want all three connections.
 	var held []*pgxpool.Conn
 	for range 3 {
-		conn, err := p.acquire(withinPatience(t))
+		conn, err := p.acquire(callContext(t))
 		must(t, err)
 		held = append(held, conn)
 	}
@@ -328,13 +328,13 @@ func TestSnapshotFailsOnAReplacedPrimary(t *testing.T) {
 	lineage := new(sharedLineage)
 	registration := registrationOf(t, databases.MultiHostDSN(old.database, old.server, next.server), map[string]any{"raw_sql": true})
 	registration.Lineage = lineage
-	p := opened(t, registration)
-	r, err := p.BeginRead(withinPatience(t), readOf(nil, sumCounters))
+	p := mustOpen(t, registration)
+	r, err := p.BeginRead(callContext(t), readOf(nil, sumCounters))
 	must(t, err)
 	must(t, next.server.CatchUp(t.Context(), old.server))
 	must(t, next.server.Promote(t.Context()))
 	poll.Until(t, "the participant to notice the promotion", func() bool { return lineage.count() == 1 })
-	wantRetryable(t, r.Snapshot(withinPatience(t)), "failed over")
+	wantRetryable(t, r.Snapshot(callContext(t)), "failed over")
 	r.Close()
 	next.exec("INSERT INTO counter VALUES ('x', 7)")
 	wantSum(t, p, 7)

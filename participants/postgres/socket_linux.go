@@ -14,10 +14,10 @@ func userTimeout(ms int) func(network, address string, c syscall.RawConn) error 
 		if !strings.HasPrefix(network, "tcp") {
 			return nil
 		}
-		var refused error
+		var setErr error
 		err := c.Control(func(fd uintptr) {
-			refused = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, ms) //nolint:gosec // as the system gave it
+			setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, ms) //nolint:gosec // as the system gave it
 		})
-		return errors.Join(err, refused)
+		return errors.Join(err, setErr)
 	}
 }

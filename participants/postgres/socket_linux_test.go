@@ -8,7 +8,7 @@ import (
 )
 
 // What the DSN says of keepalives is what the system is told of the connection.
-func TestKeepalives(t *testing.T) {
+func TestKeepaliveParametersReachTheSocket(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

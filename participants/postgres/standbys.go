@@ -33,16 +33,16 @@ func (s *session) readReplication(ctx context.Context) (replication, error) {
 		` FROM pg_settings WHERE name = 'synchronous_commit'`)
 	b.query(`SELECT r.application_name, coalesce(r.state, 'streaming') IN ('streaming', 'stopping'), a.datid IS NULL` +
 		` FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE r.application_name <> 'pg_basebackup'`)
-	answers, err := sendAll(b)
-	if pgerr.Code(err) == notPermitted {
+	responses, err := sendAll(b)
+	if pgerr.Code(err) == permissionDenied {
 		return replication{}, nil // an administrator has revoked access to the views
 	}
 	if err != nil {
 		return replication{}, fmt.Errorf("read the state of replication: %w", err)
 	}
-	settings := answers[0].rows[0]
+	settings := responses[0].rows[0]
 	found := replication{names: settings.text(0), commit: settings.text(1), stalled: settings.bool(2)}
-	for _, r := range answers[1].rows {
+	for _, r := range responses[1].rows {
 		if r.bool(1) {
 			found.connected = append(found.connected, r.text(0))
 		}
@@ -121,9 +121,9 @@ func (r replication) check() error {
 const (
 	// standbyPause is the time between two checks while a synchronous standby is missing.
 	standbyPause = 500 * time.Millisecond
-	// suspicionLasts bounds how long prepares fail after one timeout. A service that hides its
+	// suspicionTimeout bounds how long prepares fail after one timeout. A service that hides its
 	// standbys from the role must not be blocked permanently.
-	suspicionLasts = 15 * time.Second
+	suspicionTimeout = 15 * time.Second
 )
 
 // suspectStandbys reports that a call may have timed out waiting for a standby. It does not block.
@@ -143,7 +143,7 @@ func (p *participant) watchStandbys() {
 		case <-p.ctx.Done():
 			return
 		}
-		for missing, end := true, time.Now().Add(suspicionLasts); missing; {
+		for missing, end := true, time.Now().Add(suspicionTimeout); missing; {
 			ctx, cancel := context.WithTimeout(p.ctx, connectTimeout)
 			err := p.CheckResource(ctx)
 			cancel()

@@ -21,10 +21,10 @@ type branch struct {
 
 // branchState is what the database shows of a branch.
 type branchState struct {
-	prepared bool // it is in the list of prepared transactions
-	held     bool // somebody is at work on it, or it is prepared
-	worker   bool // it is a session that is at work, and could be ended
-	same     bool // what is held has the content that was asked for
+	prepared   bool // it is in the list of prepared transactions
+	held       bool // somebody is at work on it, or it is prepared
+	worker     bool // it is a session that is at work, and could be ended
+	sameDigest bool // what is held has the content that was asked for
 
 	row   participants.Record // StatusUnknown: there is no row that can be seen
 	fence participants.Fence
@@ -38,11 +38,11 @@ func (p *participant) readState(ctx context.Context, s *session, b branch) (bran
 	batch.query(p.sql.Holders, b.name.GID(), b.name.PostgresLock(), b.name.PostgresContentLock(b.Digest))
 	batch.endPart()
 	batch.query(p.sql.Look, b.name.GID(), b.Cluster)
-	answers, err := batch.send()
+	responses, err := batch.send()
 	if err != nil {
 		return branchState{}, err
 	}
-	for _, a := range answers {
+	for _, a := range responses {
 		if a.err != nil {
 			return branchState{}, a.err
 		}
@@ -50,12 +50,12 @@ func (p *participant) readState(ctx context.Context, s *session, b branch) (bran
 			return branchState{}, fmt.Errorf("unexpected number of rows from the marker tables: %d", len(a.rows))
 		}
 	}
-	holders, look := answers[0].rows[0], answers[1].rows[0]
+	holders, look := responses[0].rows[0], responses[1].rows[0]
 	seen := branchState{
-		prepared: holders.bool(0),
-		held:     holders.bool(1),
-		worker:   holders.text(2) != "0",
-		same:     holders.bool(3),
+		prepared:   holders.bool(0),
+		held:       holders.bool(1),
+		worker:     holders.text(2) != "0",
+		sameDigest: holders.bool(3),
 	}
 	if seen.row, err = parseRecord(look, 0); err != nil {
 		return branchState{}, err
@@ -97,7 +97,7 @@ func (v branchState) record(digest txn.Digest) (participants.Record, bool) {
 	switch {
 	case v.row.Status != participants.StatusUnknown:
 		return v.row, true
-	case v.prepared && v.held && v.same:
+	case v.prepared && v.held && v.sameDigest:
 		return participants.Record{Status: participants.StatusPrepared, Digest: digest}, true
 	case v.prepared && v.held:
 		return participants.Record{Status: participants.StatusPrepared}, true // of other content

@@ -40,27 +40,27 @@ func checkSet(rest string) error {
 	return nil
 }
 
-// allRead reports whether all statements look as if they only read. It is a guess
+// allLookReadOnly reports whether all statements look as if they only read. It is a guess
 // that saves a prepare: read finds out what they do.
-func allRead(work []statement) bool {
+func allLookReadOnly(work []statement) bool {
 	for _, s := range work {
 		// An advisory lock is held until the decision, like any other.
-		if !reads(s.SQL) || strings.Contains(strings.ToLower(s.SQL), "advisory") {
+		if !looksReadOnly(s.SQL) || strings.Contains(strings.ToLower(s.SQL), "advisory") {
 			return false
 		}
 	}
 	return true
 }
 
-func reads(sql string) bool {
+func looksReadOnly(sql string) bool {
 	switch first, rest := firstWord(sql); first {
 	case "SELECT", "VALUES", "TABLE", "SHOW":
 		return true
 	case "WITH":
 		// A query that writes in its WITH would be asked twice each time.
 		rest = strings.ToUpper(rest)
-		for _, writes := range []string{"INSERT", "UPDATE", "DELETE", "MERGE"} {
-			if strings.Contains(rest, writes) {
+		for _, keyword := range []string{"INSERT", "UPDATE", "DELETE", "MERGE"} {
+			if strings.Contains(rest, keyword) {
 				return false
 			}
 		}

@@ -10,9 +10,9 @@ import (
 // Whatever would end or bend the branch's transaction, or stay in the connection,
 // is a no, in a catalogue a mistake of the configuration, and the connection is
 // good afterwards.
-func TestStatementsThatAreNotForBranches(t *testing.T) {
+func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 	b := sharedDatabase(t)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
 	for sql, word := range map[string]string{
 		"COMMIT":                      "COMMIT",
 		"-- x\rcommit -- \nselect 1":  "COMMIT",
@@ -37,14 +37,14 @@ func TestStatementsThatAreNotForBranches(t *testing.T) {
 		"DO $$BEGIN COMMIT; END$$":    "2D000",
 		"VACUUM counter":              "25001",
 	} {
-		mustRefuse(t, p, branchOf(sqlOf(sql)), word)
+		mustRefuse(t, p, branchOf(rawSQL(sql)), word)
 		entry := map[string]any{"catalogue": map[string]any{"bad": map[string]any{"sql": sql}}}
 		err := Driver{}.Check(registrationOf(t, "", entry).Config)
-		if beyondWords := strings.ContainsAny(word, "0123456789"); (err == nil) != beyondWords {
+		if foundByServer := strings.ContainsAny(word, "0123456789"); (err == nil) != foundByServer {
 			t.Errorf("a catalogue with %q: %v", sql, err)
 		}
 	}
-	after := branchOf(one("add", "x"))
+	after := branchOf(named("add", "x"))
 	mustPrepare(t, p, after)
 	mustCommit(t, p, after)
 	for _, fine := range []string{"SET LOCAL work_mem = '1MB'", "SET CONSTRAINTS ALL IMMEDIATE", "CREATE TABLE made ()", "CALL nothing()", "LOCK TABLE counter"} {
@@ -56,65 +56,65 @@ func TestStatementsThatAreNotForBranches(t *testing.T) {
 
 // Parameters are what the server reads in their text, whatever type JSON has for
 // them; they are never part of the SQL.
-func TestParameters(t *testing.T) {
+func TestArgumentsAreSentAsTextParameters(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE TABLE thing (i int, big numeric, f float8, t text, b boolean, j jsonb, d date, a int[])`)
-	p := opened(t, b.registered(map[string]any{"raw_sql": true}))
+	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true}))
 	br := branchOf([]byte(`{"statements": [{"sql": "INSERT INTO thing VALUES ($1, $2, $3, $4, $5, $6, $7, $8)",
 		"args": [42, 12345678901234567890.125, 1e3, "it's; DROP TABLE thing --", true, {"k": [1, null]}, "2026-02-28", "{1,2}"]}]}`))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	const want = "42\t12345678901234567890.125\t1000\tit's; DROP TABLE thing --\tt\t{\"k\": [1, null]}\t2026-02-28\t{1,2}"
-	if got := b.ask("SELECT * FROM thing"); got != want {
+	if got := b.query("SELECT * FROM thing"); got != want {
 		t.Errorf("the row is\n%s, want\n%s", got, want)
 	}
 	nulls := branchOf([]byte(`{"sql": "INSERT INTO thing (i, t) VALUES ($1, $2)", "args": [null, 17]}`))
 	mustPrepare(t, p, nulls)
 	mustCommit(t, p, nulls)
-	if got := b.ask("SELECT count(*) FROM thing WHERE i IS NULL AND t = '17'"); got != "1" {
+	if got := b.query("SELECT count(*) FROM thing WHERE i IS NULL AND t = '17'"); got != "1" {
 		t.Errorf("%s rows with a null and a number as text, want 1", got)
 	}
-	mustRefuse(t, p, branchOf(sqlOf("INSERT INTO thing (i) VALUES ($1)", "many")), "bad value", "22P02")
-	mustRefuse(t, p, branchOf(sqlOf("INSERT INTO thing (t) VALUES ($1)", "a\x00b")), "22021")
+	mustRefuse(t, p, branchOf(rawSQL("INSERT INTO thing (i) VALUES ($1)", "many")), "bad value", "22P02")
+	mustRefuse(t, p, branchOf(rawSQL("INSERT INTO thing (t) VALUES ($1)", "a\x00b")), "22021")
 }
 
 // A table that changes under a statement which a connection has parsed is no
 // reason to refuse anybody.
-func TestStatementIsParsedAgain(t *testing.T) {
+func TestStatementsSurviveAnAddedColumn(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
 	star := map[string]any{"catalogue": map[string]any{
 		"all":  map[string]any{"sql": "SELECT * FROM counter"},
 		"keep": map[string]any{"sql": "UPDATE counter SET n = n RETURNING *"},
 	}}
-	p := opened(t, b.registered(star))
+	p := mustOpen(t, b.registered(star))
 	for _, column := range []string{"a", "b"} {
-		if v := voteOf(t, p, branchOf(one("all"))); v.Kind != txn.VoteReadOnly {
+		if v := voteOf(t, p, branchOf(named("all"))); v.Kind != txn.VoteReadOnly {
 			t.Fatalf("before column %s: %s %q", column, v.Kind, v.Reason)
 		}
-		br := branchOf(one("keep"))
+		br := branchOf(named("keep"))
 		mustPrepare(t, p, br)
 		mustCommit(t, p, br)
 		b.exec("ALTER TABLE counter ADD " + column + " int")
 	}
-	br := branchOf(one("keep"))
+	br := branchOf(named("keep"))
 	mustPrepare(t, p, br)
 	mustAbort(t, p, br)
 }
 
 // What a column is when a branch writes it decides how its value is read, and not what
 // the column was when some connection met the statement for the first time.
-func TestColumnsThatChangeTheirTypes(t *testing.T) {
+func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (id int, at timestamp)")
-	p := opened(t, b.registered(map[string]any{"lock_timeout": "60s", "catalogue": map[string]any{
+	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "catalogue": map[string]any{
 		"visit":         map[string]any{"sql": "INSERT INTO visit VALUES ($1, $2)", "params": []string{"id", "at"}},
 		"visit_counted": map[string]any{"sql": "INSERT INTO visit VALUES ($1, $2)", "params": []string{"id", "at"}, "expect_rows": 1},
 	}}))
 	visit := func(id int) {
 		t.Helper()
 		for _, name := range []string{"visit", "visit_counted"} {
-			br := branchOf(one(name, id, "2026-06-01T12:00:00+05:00"))
+			br := branchOf(named(name, id, "2026-06-01T12:00:00+05:00"))
 			mustPrepare(t, p, br)
 			mustCommit(t, p, br)
 		}
@@ -141,7 +141,7 @@ func TestColumnsThatChangeTheirTypes(t *testing.T) {
 	}
 	<-done
 	visit(3_000_000_001)
-	if n := b.ask("SELECT count(*) FROM visit WHERE id >= 3000000000 AND at = '2026-06-01 07:00:00+00'"); n != "4" {
-		t.Errorf("%s visits are as they were sent, want 4: %s", n, b.ask("TABLE visit"))
+	if n := b.query("SELECT count(*) FROM visit WHERE id >= 3000000000 AND at = '2026-06-01 07:00:00+00'"); n != "4" {
+		t.Errorf("%s visits are as they were sent, want 4: %s", n, b.query("TABLE visit"))
 	}
 }

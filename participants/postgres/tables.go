@@ -52,9 +52,9 @@ func (p *participant) explainTables(ctx context.Context, s *session, err error) 
 
 // missingTables returns the names of the marker tables that do not exist.
 func missingTables(ctx context.Context, s *session, schema string) ([]string, error) {
-	const ask = `SELECT name FROM unnest($1::text[]) name WHERE NOT EXISTS (SELECT FROM pg_class c` +
+	const query = `SELECT name FROM unnest($1::text[]) name WHERE NOT EXISTS (SELECT FROM pg_class c` +
 		` JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $2 AND c.relname = name) ORDER BY 1`
-	a, err := s.query(ctx, ask, "{decree_branch,decree_fence,decree_schema}", schema)
+	a, err := s.query(ctx, query, "{decree_branch,decree_fence,decree_schema}", schema)
 	if err != nil {
 		return nil, fmt.Errorf("looking for the marker tables: %w", err)
 	}

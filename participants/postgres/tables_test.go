@@ -18,28 +18,28 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 	db := sharedDatabase(t)
 	p := db.participant()
 	poll.Until(t, "the first inspection", p.Recovers)
-	b := branchOf(one("add", "tea"))
+	b := branchOf(named("add", "tea"))
 	mustPrepare(t, p, b)
 	mustCommit(t, p, b)
 
 	db.exec("DROP TABLE decree_branch, decree_fence")
-	for _, err := range []error{p.CheckResource(withinPatience(t)), p.Commit(withinPatience(t), b)} {
+	for _, err := range []error{p.CheckResource(callContext(t)), p.Commit(callContext(t), b)} {
 		if err == nil || !strings.Contains(err.Error(), "missing (decree_branch, decree_fence)") {
 			t.Fatalf("got %v, want the names of the missing tables", err)
 		}
 	}
-	if _, err := (Driver{}).Probe(withinPatience(t), p.registration, hclog.NewNullLogger()); err != nil {
+	if _, err := (Driver{}).Probe(callContext(t), p.registration, hclog.NewNullLogger()); err != nil {
 		t.Fatal(err)
 	}
 	later := b
 	later.TxID = participanttest.NewTxID(txn.Time(time.Now().Add(time.Second).UnixNano()))
 	for want, b := range map[txn.Receipt]participants.Branch{txn.HeuristicHazard: b, txn.HeuristicAbort: later} {
 		var damage *participants.Heuristic
-		if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != want {
+		if err := p.Commit(callContext(t), b); !errors.As(err, &damage) || damage.Receipt != want {
 			t.Errorf("commit: %v, want %s", err, want)
 		}
 	}
-	if epoch := db.ask("SELECT epoch FROM decree_fence"); epoch != "1" {
+	if epoch := db.query("SELECT epoch FROM decree_fence"); epoch != "1" {
 		t.Errorf("the restored fence has epoch %q, want 1", epoch)
 	}
 }
