@@ -12,8 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// dependsOnKinds reports whether the meaning of an argument depends on its parameter's type.
-// That is so only for a list and for a binary result that is passed back, unless they have a type.
+// dependsOnKinds reports whether the meaning of an argument depends on its parameter's type. This applies only
+// to two kinds of untyped argument: a list, and a binary result that the client passes back.
 func (st statement) dependsOnKinds() bool {
 	for i, arg := range st.Args {
 		if st.TypeOf(i) == "" && isList(arg) || st.IsBinaryResult(i) {

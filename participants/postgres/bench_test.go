@@ -16,10 +16,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// BenchmarkBranch measures what a branch of one statement with an expectation
-// costs from prepare to commit: through the driver, and by a client that runs the
-// same statement with PREPARE TRANSACTION and COMMIT PREPARED and keeps no books.
-// The two take turns in one run, so that their ratio holds on a busy machine.
+// BenchmarkBranch measures a one-statement branch from prepare to commit, through the driver and through a
+// plain client that uses two-phase commit without marker rows. The two alternate, so that their ratio is
+// meaningful on a busy machine.
 func BenchmarkBranch(b *testing.B) {
 	bank := sharedDatabase(b)
 	bank.exec("INSERT INTO counter SELECT 'a' || g, 1000000000 FROM generate_series(1, 100000) g; VACUUM ANALYZE counter")
@@ -41,7 +40,7 @@ func BenchmarkBranch(b *testing.B) {
 	}
 	for _, callers := range []int{1, 16, 64} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {
-			const turn = 250 // calls: short, so that both meet the same noise
+			const turn = 250 // calls per turn; short turns expose both to the same noise
 			var took, server [2]time.Duration
 			calls := [2]func(context.Context) error{driver, func(ctx context.Context) error { return plain(ctx, counter()) }}
 			for left := b.N; left > 0; left -= turn {
@@ -60,7 +59,7 @@ func BenchmarkBranch(b *testing.B) {
 	}
 }
 
-// runConcurrently has so many callers do n calls between them.
+// runConcurrently makes n calls in total from the given number of goroutines, and returns the elapsed time.
 func runConcurrently(b testing.TB, callers, n int, call func(context.Context) error) time.Duration {
 	var left atomic.Int64
 	left.Store(int64(n))
@@ -80,8 +79,7 @@ func runConcurrently(b testing.TB, callers, n int, call func(context.Context) er
 	return time.Since(start)
 }
 
-// plainClient is a careful client without a coordinator: a statement a trip, rows
-// and tags checked, statements parsed once for each connection.
+// plainClient runs two-phase commit without a coordinator, with one round trip for each statement.
 func plainClient(b testing.TB, bank *testDatabase) func(ctx context.Context, counter string) error {
 	pc, err := pgxpool.ParseConfig(bank.server.DSN(bank.database))
 	if err != nil {

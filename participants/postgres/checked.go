@@ -11,32 +11,28 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// A statement of the catalogue that writes is checked by the server itself, once a
-// connection has met it: then the branch is prepared in the trip that does its work. And
-// such a statement is parsed once for each connection.
+// A catalogue statement that writes has a "checked form", which makes the server fail if the row count differs
+// from expect_rows. The driver can then send PREPARE TRANSACTION in the same round trip as the statement. Each
+// connection parses the checked form once and reuses it.
 //
-// The server parses it again by itself where its tables have changed, but keeps the types
-// that its parameters had. This shows: 'now' in quotes is the beginning of the transaction
-// in which the statement was parsed. So it fails before it has done anything, and the
-// branch is run again with statements that are parsed anew.
+// When a table changes, the server parses a cached statement again but keeps its old parameter types, which
+// could misread an argument. The checked form detects this, because the literal 'now' equals now() only in the
+// transaction that parsed it. It then fails, and the driver reruns the branch with freshly parsed statements.
 
 const (
-	// checkedForm runs a statement and fails with checkMark, and with how many rows it has
-	// touched: no number begins like that. What is in WITH runs when its rows are asked for,
-	// or at the end.
+	// checkedForm wraps a statement. To fail, it casts a string that starts with checkMark to int, so the error
+	// message carries the row count or reparsedMark. The statement in WITH runs even if nothing reads its rows.
 	checkedForm  = "WITH touched AS (\n%s\nRETURNING 1) SELECT ('" + checkMark + "' || CASE WHEN 'now'::timestamptz = now() THEN '" + reparsedMark + "'%s END || ']')::int"
 	checkedRows  = " WHEN (SELECT count(*) FROM touched) <> %d THEN (SELECT count(*) FROM touched)::text"
 	checkMark    = "touched ["
 	reparsedMark = "?"
 
-	// maxParsed bounds what a connection keeps parsed of a large catalogue: each statement
-	// takes some ten kilobytes of the server's memory.
+	// maxParsed limits the statements that one connection caches. Each takes about ten kilobytes on the server.
 	maxParsed = 100
 )
 
-// literalsAreStable reports whether the literals of a statement mean the same in each branch. What
-// reads as a time is read when the statement is parsed: in the time zone of that moment, and
-// 'today' as that day.
+// literalsAreStable reports whether the statement's literals mean the same in every branch. Date and time
+// literals do not: the server evaluates them at parse time, with that moment's date and time zone.
 func literalsAreStable(sql string) bool {
 	parts := strings.Split(betweenLiterals.ReplaceAllString(sql, ""), "'")
 	if len(parts) > 1 && hidesLiterals.MatchString(sql) {
@@ -51,14 +47,14 @@ func literalsAreStable(sql string) bool {
 }
 
 var (
-	betweenLiterals = regexp.MustCompile(`'\s*'`) // a quote in a literal, or the end of its line
+	betweenLiterals = regexp.MustCompile(`'\s*'`) // an escaped quote, or a literal continued on the next line
 	hidesLiterals   = regexp.MustCompile(`["\\]|--|/\*`)
 	dollarQuote     = regexp.MustCompile(`\$[^0-9]`)
 	timeLiteral     = regexp.MustCompile(`(?i)[0-9]|(^|[^a-z])(now|today|tomorrow|yesterday)($|[^a-z])`)
 )
 
-// checkedStatements has the checked form of each statement in a catalogue that may have
-// one. Whether it does, the server says when it parses it: none has RETURNING.
+// checkedStatements returns the checked forms of a catalogue's statements, by name. The server may still reject
+// a form when it parses it, for example if the statement already has RETURNING.
 func checkedStatements(catalogue map[string]statements.Entry) map[string]string {
 	all := map[string]string{}
 	for name, entry := range catalogue {
@@ -79,8 +75,7 @@ func checkedStatements(catalogue map[string]statements.Entry) map[string]string 
 	return all
 }
 
-// touchedRows reads how many rows a statement has touched out of the error of its checked
-// form, where that is the reason.
+// touchedRows extracts the row count from the error of a checked form that failed because of that count.
 func touchedRows(e *pgconn.PgError) (rows int64, miscounted bool) {
 	_, after, marked := strings.Cut(e.Message, checkMark)
 	number, _, _ := strings.Cut(after, "]")
@@ -88,15 +83,14 @@ func touchedRows(e *pgconn.PgError) (rows int64, miscounted bool) {
 	return rows, marked && err == nil && e.Code == invalidText
 }
 
-// mayBeStale reports whether the error of a checked form may come from a table that has
-// changed since it was parsed: it says so, or a value does not fit its parameter's type, or
-// something is not there or not allowed.
+// mayBeStale reports whether a checked form may have failed because a table changed after it was parsed. That
+// includes the form's own check, an argument that does not fit its type, and a missing object or privilege.
 func mayBeStale(e *pgconn.PgError) bool {
 	switch e.Code[:min(len(e.Code), 2)] {
 	case "0A", "22", "42":
 		return true
 	case "23":
-		return e.TableName == "" // a domain's rule
+		return e.TableName == "" // a domain constraint
 	}
 	return false
 }

@@ -2,11 +2,9 @@ package postgres
 
 import "testing"
 
-// What is proven here: what a connection keeps parsed of a catalogue says the same as what
-// is parsed for each branch.
+// These tests check that a cached statement behaves like one that is parsed for each branch.
 
-// repeated prepares and commits a branch so often that each of two connections has met its
-// statements, and runs what it has kept of them.
+// commitRepeatedly commits the payload often enough for both connections to cache its statements and use them.
 func commitRepeatedly(t *testing.T, p *participant, payload []byte) {
 	t.Helper()
 	for range 4 {
@@ -16,7 +14,7 @@ func commitRepeatedly(t *testing.T, p *participant, payload []byte) {
 	}
 }
 
-// A value that fits the column's old type as well as the new one is read as the new one.
+// The value is valid for both the old and the new type, but means something different for each.
 func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamp)")
@@ -30,11 +28,10 @@ func TestCachedStatementUsesTheNewColumnType(t *testing.T) {
 	b.exec("DELETE FROM visit; ALTER TABLE visit ALTER at TYPE timestamptz")
 	commitRepeatedly(t, p, both)
 	if n := b.query("SELECT count(*) FROM visit WHERE at = '2026-06-01 07:00:00+00'"); n != "8" {
-		t.Errorf("%s visits are as they were sent, want 8: %s", n, b.query("TABLE visit"))
+		t.Errorf("%s visits have the time that was sent, want 8: %s", n, b.query("TABLE visit"))
 	}
 }
 
-// A value that only the column's old type refuses is not refused.
 func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE DOMAIN few AS int CHECK (VALUE < 10); CREATE TABLE guests (n few)")
@@ -48,7 +45,6 @@ func TestCachedStatementDropsTheOldDomainCheck(t *testing.T) {
 	commitRepeatedly(t, p, named("invite", 50))
 }
 
-// 'now' is the time of the branch.
 func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (at timestamptz)")
@@ -57,12 +53,11 @@ func TestNowLiteralIsEvaluatedForEachBranch(t *testing.T) {
 	}}))
 	commitRepeatedly(t, p, named("visit"))
 	if n := b.query("SELECT count(DISTINCT at) FROM visit"); n != "4" {
-		t.Errorf("4 branches have met %s times", n)
+		t.Errorf("4 branches stored %s distinct times, want 4", n)
 	}
 }
 
-// A statement that cannot be asked for its rows runs as it always did, and one that can says
-// how many they were.
+// "make" has no checked form, because its rule does not support RETURNING. "add" has one.
 func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE VIEW counters AS SELECT name FROM counter;
@@ -83,14 +78,13 @@ func TestExpectRowsIsEnforcedWithAndWithoutACheckedForm(t *testing.T) {
 	}
 }
 
-// A literal that may be a time is read in each branch anew.
 func TestTimeLiteralsAreNotStable(t *testing.T) {
 	for _, sql := range []string{
 		"UPDATE t SET n = n + 1 WHERE id = $1 -- at 10", "UPDATE t SET state = 'paid', n = 2 WHERE id = $1",
 		"INSERT INTO t VALUES ('unknown', '', 'it''s', 5)",
 	} {
 		if !literalsAreStable(sql) {
-			t.Errorf("%s: reads the same in each branch", sql)
+			t.Errorf("%s: want stable literals", sql)
 		}
 	}
 	for _, sql := range []string{
@@ -99,7 +93,7 @@ func TestTimeLiteralsAreNotStable(t *testing.T) {
 		"INSERT INTO t /* it's */ VALUES ('now')",
 	} {
 		if literalsAreStable(sql) {
-			t.Errorf("%s: may differ from branch to branch", sql)
+			t.Errorf("%s: want unstable literals", sql)
 		}
 	}
 }

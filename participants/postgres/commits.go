@@ -40,16 +40,16 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 	return statuses, nil
 }
 
-// evidence is what the database shows of a batch of branches.
+// evidence is what the database records about a batch of branches.
 type evidence struct {
 	prepared map[string]bool   // by gid
 	states   map[string]string // of marker rows and notes, by key
 	complete txn.Time          // rows of transactions before this time may have been deleted
 }
 
-// readEvidence uses three snapshots, and their order keeps it from missing a commit. A branch
-// becomes visible before it leaves pg_prepared_xacts, so the rows are read after that list. A row
-// is deleted only after the horizon that allows it was stored, so the horizon is read last.
+// readEvidence reads three snapshots, in a sequence that cannot miss a commit. A branch's row becomes visible
+// before the branch leaves pg_prepared_xacts, so the rows are read after that view. A row is deleted only after
+// the horizon that allows it was stored, so the horizon is read last.
 func (p *participant) readEvidence(ctx context.Context, s *session, branches []branch) (evidence, error) {
 	keys := make([]string, 0, 2*len(branches))
 	for _, b := range branches {

@@ -14,21 +14,20 @@ import (
 )
 
 const (
-	// defaultConnections lets a server of a few cores share one flush of its log
-	// among many branches; more of them only wait for each other.
+	// defaultConnections lets many branches share each WAL flush. On a server with a few cores, more
+	// connections only add contention.
 	defaultConnections = 32
-	// minConnections keeps one for prepares and one for deliveries, which free the
-	// locks that prepares wait for.
+	// minConnections allows one for prepares and one for commits and aborts, which free the locks that prepares
+	// wait for.
 	minConnections = 2
-	// maxConnections is beyond what one server takes well from one client.
+	// maxConnections is more than one client can usefully open to one server.
 	maxConnections = 1000
 
-	// defaultLockTimeout is well within the ten seconds that a coordinator gives to
-	// a prepare: two transactions that wait for each other in two databases, where
-	// neither database sees it, end by this and nothing else.
+	// defaultLockTimeout is well below the ten seconds that the coordinator allows for a prepare. It is the
+	// last resort against a deadlock across databases, which neither database can detect.
 	defaultLockTimeout = 2 * time.Second
 	maxLockTimeout     = time.Minute
-	// defaultStatementTimeout ends what a node that is gone has left running.
+	// defaultStatementTimeout stops statements that a failed node left running.
 	defaultStatementTimeout = 30 * time.Second
 	maxStatementTimeout     = time.Hour
 )
@@ -81,9 +80,8 @@ type Config struct {
 // "2s".
 type Duration = input.Duration
 
-// parseConfig reads a configuration strictly: unknown fields and anything after
-// the object are mistakes. Its error names every problem. What is absent has its
-// default afterwards.
+// parseConfig parses and validates a configuration, and fills in defaults. It rejects unknown fields and
+// trailing data.
 func parseConfig(raw []byte) (Config, error) {
 	c := Config{
 		Schema:           marker.PostgresSchema,
@@ -126,8 +124,7 @@ func (c Config) Validate() error {
 	return errors.Join(problems...)
 }
 
-// within holds a timeout against its bounds. The server counts milliseconds, and
-// takes 0 for no bound at all.
+// checkTimeout requires at least 1ms, because the server counts in milliseconds and treats 0 as no limit.
 func checkTimeout(d Duration, limit time.Duration) error {
 	if time.Duration(d) < time.Millisecond || time.Duration(d) > limit {
 		return fmt.Errorf("%s is out of range; it must be 1ms to %s", time.Duration(d), limit)

@@ -13,10 +13,6 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: the driver keeps every promise of the contract, on a real
-// server that is killed and started again, through connections that are cut, beside
-// other nodes, other clusters and strangers.
-
 func TestConformance(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	registered := b.registered(shortLocks())
@@ -74,10 +70,10 @@ func TestConformance(t *testing.T) {
 	}})
 }
 
-// fit waits until a participant knows that its database is fit.
+// waitUsable waits until the participant's first inspection has succeeded.
 func waitUsable(t testing.TB, p *participant) *participant {
 	t.Helper()
-	poll.Until(t, "the database to be fit", p.Recovers)
+	poll.Until(t, "the first inspection", p.Recovers)
 	return p
 }
 
@@ -104,7 +100,8 @@ func (b *testDatabase) block(counter string) (release func()) {
 	}
 }
 
-// cut opens a registration over a wire that is cut once the driver says the words.
+// openWithCut opens a participant through a proxy that drops the connection when the driver sends words. If
+// arrives is true, the server still receives them.
 func (b *testDatabase) openWithCut(r participants.Registration, words string, arrives bool) *participant {
 	b.Helper()
 	wire := participanttest.NewProxy(b, "unix", filepath.Join(b.server.Dir(), ".s.PGSQL.5432"))
@@ -115,7 +112,7 @@ func (b *testDatabase) openWithCut(r participants.Registration, words string, ar
 	return p
 }
 
-// foreign prepares what is not decree's, under names that look like it.
+// prepareForeign prepares other clients' transactions, some with gids that resemble decree's.
 func (b *testDatabase) prepareForeign() (check func()) {
 	b.Helper()
 	names := []string{"citus_0_12_1_2", "decree_", "decree_elsewhere", "decree_c_01890a5d-ac96-774b-bcce-b302099a8057_0"}
@@ -124,7 +121,7 @@ func (b *testDatabase) prepareForeign() (check func()) {
 	}
 	b.Cleanup(func() {
 		for _, name := range names {
-			// The test's own context is over by now.
+			// The test's context is already cancelled.
 			if err := b.server.Exec(context.Background(), b.database, "ROLLBACK PREPARED '"+name+"'"); err != nil {
 				b.Error(err)
 			}
@@ -134,7 +131,7 @@ func (b *testDatabase) prepareForeign() (check func()) {
 		b.Helper()
 		for _, name := range names {
 			if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + name + "'"); n != "1" {
-				b.Fatalf("the stranger's %s is no longer prepared", name)
+				b.Fatalf("the other client's transaction %s is no longer prepared", name)
 			}
 		}
 	}

@@ -18,24 +18,21 @@ import (
 )
 
 const (
-	// connectTimeout bounds the making of a connection, unless the DSN says
-	// otherwise: well below the time of a call.
+	// connectTimeout applies unless the DSN sets connect_timeout. It is well below the timeout of a call.
 	connectTimeout = 3 * time.Second
-	// idleInTransaction ends the transaction of a node that was paused between the
-	// two round trips of a prepare, and its locks with it. Nothing is prepared then.
+	// idleInTransaction makes the server roll back, and release the locks, if a node stalls between the two
+	// round trips of a prepare.
 	idleInTransaction = 10 * time.Second
-	// pingTimeout bounds the question whether a connection that was idle for a while
-	// is alive.
+	// pingTimeout limits the liveness check of an idle connection.
 	pingTimeout = 2 * time.Second
-	// idleConnections are given back to the server, and all of them now and then,
-	// so that what changed on the way to it is noticed.
+	// Idle connections are closed, and every connection is replaced eventually, so that the driver notices
+	// changes to the DSN or the network.
 	idleConnection     = 5 * time.Minute
 	connectionLifetime = time.Hour
 )
 
-// dial describes a connection for a registration: what its secret says now, and
-// what every session of ours has. Errors do not show the secret, nor what was read
-// out of it: a password with a character out of place ends up in any part of it.
+// connConfig builds the connection settings from the current value of the DSN secret. Its errors never quote
+// any part of the DSN, because one misplaced character can make the password parse as any other field.
 func connConfig(r participants.Registration, c Config) (*pgx.ConnConfig, error) {
 	secret, err := c.DSN.Resolve()
 	if err != nil {
@@ -49,16 +46,15 @@ func connConfig(r participants.Registration, c Config) (*pgx.ConnConfig, error) 
 		cc.ConnectTimeout = connectTimeout
 	}
 	cc.OnNotice = onNotice
-	// These are set while connecting, and so go before what is set for the role,
-	// for the database and in the server's configuration.
+	// Startup parameters take precedence over the settings of the role, the database and the server.
 	for name, value := range map[string]string{
 		"application_name":                    "decree/" + r.Name,
 		"client_encoding":                     "UTF8",
 		"lock_timeout":                        milliseconds(time.Duration(c.LockTimeout)),
 		"statement_timeout":                   milliseconds(time.Duration(c.StatementTimeout)),
 		"idle_in_transaction_session_timeout": milliseconds(idleInTransaction),
-		"bytea_output":                        "hex",     // what parseRecord reads
-		"client_min_messages":                 "warning", // what notice waits for is one
+		"bytea_output":                        "hex",     // for parseRecord
+		"client_min_messages":                 "warning", // onNotice needs warnings
 	} {
 		cc.RuntimeParams[name] = value
 	}
@@ -67,14 +63,14 @@ func connConfig(r participants.Registration, c Config) (*pgx.ConnConfig, error) 
 
 func milliseconds(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
 
-// serverQuery asks a server what it is.
+// serverQuery returns the server's identity and state, and the session's defaults.
 const serverQuery = `SELECT 'postgresql:' || system_identifier || '/' || current_database(),` +
 	` pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',` +
 	` current_setting('default_transaction_isolation'), pg_backend_pid(),` +
 	` session_user, current_setting('role') FROM pg_control_system()`
 
-// configure describes a connection to the current primary. Each host of the DSN is tried in turn
-// until setUp accepts one, which makes target_session_attrs unnecessary.
+// configure returns the settings for a connection to the current primary. pgx tries each host of the DSN until
+// setUp accepts one, which makes target_session_attrs unnecessary.
 func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
 	cc, err := connConfig(p.registration, p.cfg)
 	if err != nil {
@@ -85,8 +81,8 @@ func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
 	if several {
 		p.awaitSurvey(ctx)
 	}
-	// This runs within the connect timeout, so a server that falls silent after the login does not
-	// keep the connection's place in the pool.
+	// This runs within the connect timeout, so a server that hangs after the login does not keep a pool slot
+	// occupied.
 	cc.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		switch err := p.setUp(ctx, conn); {
 		case err == nil:
@@ -111,9 +107,8 @@ func (e formerPrimaryError) Unwrap() error { return e.error }
 
 var errWrongServer = errors.New("connected to the wrong database or server")
 
-// setUp takes a new connection into service, or refuses it: a standby, a former
-// primary or another database may know nothing of our branches, and its ignorance
-// must not be taken for proof.
+// setUp accepts a new connection only if it leads to the current primary of the registered database. On a
+// standby, a former primary or another database, a missing branch would prove nothing.
 func (p *participant) setUp(ctx context.Context, conn *pgconn.PgConn) error {
 	s := newSession(conn)
 	s.lockTimeout, s.statementTimeout = p.cfg.LockTimeout, p.cfg.StatementTimeout
@@ -158,16 +153,15 @@ func (p *participant) withOwnSession(ctx context.Context, call func(*session) er
 	return call(s)
 }
 
-// serverInfo is what a server says that it is.
+// serverInfo is the result of serverQuery.
 type serverInfo struct {
 	identity string
 	recovery bool
 	readOnly bool
-	pooled   bool // another process answers than the one that the connection was given
+	pooled   bool // the backend's process ID differs from the one announced at login
 }
 
-// identify asks the server what it is, and settles how the session's branches begin
-// and end.
+// identify runs serverQuery, applies sessionSettings, and sets the session's BEGIN statements, user and role.
 func (s *session) identify(ctx context.Context, isolation string) (serverInfo, error) {
 	b := s.batch(ctx)
 	b.query(serverQuery)
@@ -188,10 +182,10 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	}
 	s.user, s.role = r.text(5), r.text(6)
 	s.begin = "BEGIN"
-	if isolation != "read committed" { // the session's, and saying so costs the server more than it seems
+	if isolation != "read committed" { // the session's default, and naming it costs the server time
 		s.begin += " ISOLATION LEVEL " + isolation
 	}
-	// A deferrable one could wait for others to end before it begins.
+	// A DEFERRABLE transaction could block until others end.
 	s.beginReadOnly = "BEGIN ISOLATION LEVEL " + isolation + " READ ONLY NOT DEFERRABLE"
 	s.serializable = isolation == "serializable"
 	return serverInfo{
@@ -202,8 +196,8 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	}, nil
 }
 
-// check refuses a server that cannot be worked with, or is not the registered one. An
-// empty identity is not known yet.
+// check returns an error if the server is unusable or is not the registered one. An empty identity matches any
+// server.
 func (i serverInfo) check(registered string) error {
 	switch {
 	case registered != "" && i.identity != registered:
@@ -218,14 +212,15 @@ func (i serverInfo) check(registered string) error {
 	return nil
 }
 
-// alarmEvery is how often the same alarm is raised: each call meets its cause.
+// alarmEvery is the minimum interval between identical alarms.
 const alarmEvery = time.Minute
 
-// alarm logs what an operator has to change, and not for each call again.
+// alarm logs problems that need an operator. It suppresses repeats, because every call runs into the same
+// problem.
 type alarm struct {
 	log hclog.Logger // set once
 
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards the fields below
 	last string
 	at   time.Time
 }

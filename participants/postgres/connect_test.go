@@ -22,12 +22,10 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a connection that leads to the wrong place means "ask
-// again" and an alarm, never a heuristic (rule R9); a connection that is refused
-// says why and shows nothing of its secret; and a secret may change under traffic.
+// These tests check that a connection to the wrong server causes a retryable error and an alarm, never a
+// heuristic outcome (R9), and that the DSN stays secret and can be rotated.
 
-// steerable is a registration whose DSN can be changed, as an operator changes a
-// file.
+// mutableDSN is a registration whose DSN file the test can rewrite.
 type mutableDSN struct {
 	participants.Registration
 	path string
@@ -59,7 +57,7 @@ func (s mutableDSN) setDSN(t testing.TB, dsn string) {
 	}
 }
 
-// loud opens a registration and returns what it logs.
+// openWithLog opens a participant and captures its log.
 func openWithLog(t testing.TB, r participants.Registration) (*participant, *logBuffer) {
 	t.Helper()
 	j := &logBuffer{}
@@ -67,11 +65,11 @@ func openWithLog(t testing.TB, r participants.Registration) (*participant, *logB
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.Close() }) //nolint:errcheck // the test is over
+	t.Cleanup(func() { p.Close() })
 	return p.(*participant), j
 }
 
-// journal is a log that a test reads.
+// logBuffer is a buffer that is safe for concurrent use.
 type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -89,7 +87,7 @@ func (j *logBuffer) String() string {
 	return j.text.String()
 }
 
-// wantNoOutcome wants errors from every call that are no heuristics.
+// wantNoOutcome checks that every call fails with a retryable error, not a heuristic outcome.
 func wantNoOutcome(t testing.TB, p participants.Participant, b participants.Branch, where string) {
 	t.Helper()
 	ctx := callContext(t)
@@ -101,13 +99,12 @@ func wantNoOutcome(t testing.TB, p participants.Participant, b participants.Bran
 	} {
 		var h *participants.Heuristic
 		if err == nil || errors.As(err, &h) {
-			t.Errorf("%s %s: %v, want an error that asks to try again", call, where, err)
+			t.Errorf("%s %s: %v, want a retryable error", call, where, err)
 		}
 	}
 }
 
-// R9: another database, on the same server or on another, is empty of our branches
-// and proves nothing.
+// A branch that is missing from another database says nothing about its outcome (R9).
 func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 	b, twin := sharedDatabase(t), sharedDatabase(t)
 	twin.registered(nil) // it has marker tables, and they are empty
@@ -119,7 +116,7 @@ func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 	p, j := openWithLog(t, s.Registration)
 	wantNoOutcome(t, p, br, "at another database")
 	if p.Recovers() {
-		t.Error("the participant says that it recovers what it cannot see")
+		t.Error("Recovers is true although the DSN leads to the wrong database")
 	}
 	if !strings.Contains(j.String(), "wrong database") || !strings.Contains(j.String(), "/"+twin.database) {
 		t.Errorf("no alarm in the log: %s", j)
@@ -133,8 +130,7 @@ func TestWrongDatabaseReportsNoOutcome(t *testing.T) {
 	}
 }
 
-// R9: the same for a standby, which may not have the branch yet, and whose
-// identity is the primary's.
+// A standby has the primary's identity but may not have the branch yet, so it proves nothing either (R9).
 func TestStandbyReportsNoOutcome(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"hot_standby": "on"}})
 	b := newTestDatabase(t, server)
@@ -145,7 +141,7 @@ func TestStandbyReportsNoOutcome(t *testing.T) {
 		t.Fatal(err)
 	}
 	signal := filepath.Join(server.Dir(), "data", "standby.signal")
-	if err := os.WriteFile(signal, nil, 0o644); err != nil { //nolint:gosec // the server's user reads it
+	if err := os.WriteFile(signal, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if err := server.Restart(t.Context()); err != nil {
@@ -168,7 +164,6 @@ func TestStandbyReportsNoOutcome(t *testing.T) {
 	mustCommit(t, p, br)
 }
 
-// A database that takes no writes for a while is asked again.
 func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -185,8 +180,6 @@ func TestReadOnlyDatabaseReportsNoOutcome(t *testing.T) {
 	mustCommit(t, p, br)
 }
 
-// A database that is gone for a moment costs errors and no decision, and the
-// participant needs nobody's help to find it again.
 func TestReconnectsAfterAServerCrash(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -210,7 +203,7 @@ func TestReconnectsAfterAServerCrash(t *testing.T) {
 	mustPrepare(t, p, branchOf(named("add", "y")))
 }
 
-// R9: a role that may not finish a branch is told which may, and the branch waits.
+// The branch stays prepared, and the error names the fix.
 func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -228,12 +221,10 @@ func TestFinishingAsTheWrongRoleExplainsTheFix(t *testing.T) {
 		}
 	}
 	waitUsable(t, p)
-	poll.Until(t, "the preflight to warn of it", func() bool { return strings.Contains(j.String(), "another role has prepared branches") })
+	poll.Until(t, "the inspection's warning", func() bool { return strings.Contains(j.String(), "another role has prepared branches") })
 	mustCommit(t, mustOpen(t, r), br)
 }
 
-// What was read out of a secret is in no error and in no line of the log, whatever
-// is wrong with it.
 func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -245,19 +236,19 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, dsn := range map[string]string{
-		"wrong password":  "host='" + socket + "' user=app password=marlin7 dbname=" + b.database,
-		"wrong role":      "host='" + socket + "' user=marlin7 password=x dbname=" + b.database,
-		"wrong database":  "host='" + socket + "' user=app password=hunter2 dbname=marlin7",
-		"wrong host":      "postgres://app:p@marlin7.invalid:5432/orders",
-		"slash in it":     "postgres://app:mar/lin7@localhost:1/orders",
-		"wrong socket":    "host=/nowhere/marlin7 user=app password=marlin7",
-		"nobody listens":  "postgres://app:marlin7@127.0.0.1:1/marlin7?sslmode=disable",
-		"no DSN":          "marlin7",
-		"bad URL":         "postgres://app:mar%zzlin7@db/orders",
-		"bad key":         "host=db marlin7=x password=marlin7",
-		"bad port":        "host=db port=marlin7 password=marlin7",
-		"TLS without any": "postgres://app:marlin7@127.0.0.1:1/orders?sslmode=require",
-		"bad certificate": "host=db sslmode=verify-full sslrootcert=/nowhere/marlin7 password=marlin7",
+		"wrong password":        "host='" + socket + "' user=app password=marlin7 dbname=" + b.database,
+		"wrong role":            "host='" + socket + "' user=marlin7 password=x dbname=" + b.database,
+		"wrong database":        "host='" + socket + "' user=app password=hunter2 dbname=marlin7",
+		"wrong host":            "postgres://app:p@marlin7.invalid:5432/orders",
+		"slash in the password": "postgres://app:mar/lin7@localhost:1/orders",
+		"wrong socket":          "host=/nowhere/marlin7 user=app password=marlin7",
+		"connection refused":    "postgres://app:marlin7@127.0.0.1:1/marlin7?sslmode=disable",
+		"no DSN":                "marlin7",
+		"bad URL":               "postgres://app:mar%zzlin7@db/orders",
+		"bad key":               "host=db marlin7=x password=marlin7",
+		"bad port":              "host=db port=marlin7 password=marlin7",
+		"TLS required":          "postgres://app:marlin7@127.0.0.1:1/orders?sslmode=require",
+		"bad certificate":       "host=db sslmode=verify-full sslrootcert=/nowhere/marlin7 password=marlin7",
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := registrationOf(t, dsn, nil)
@@ -277,7 +268,7 @@ func TestErrorsAndLogsNeverQuoteTheDSN(t *testing.T) {
 				}
 			}
 			if prepared == nil || !strings.Contains(message, "file:") {
-				t.Errorf("prepare: %v; want an error, and the reference named", prepared)
+				t.Errorf("prepare: %v; want an error that names the secret reference", prepared)
 			}
 		})
 	}
@@ -292,7 +283,7 @@ func mustConfig(t testing.TB, r participants.Registration) Config {
 	return c
 }
 
-// requirePasswords makes the server ask everybody but its superuser for one.
+// requirePasswords makes the server require a password from every role except the superuser.
 func requirePasswords(b *testDatabase) {
 	b.Helper()
 	hba := filepath.Join(b.server.Dir(), "data", "pg_hba.conf")
@@ -303,7 +294,6 @@ func requirePasswords(b *testDatabase) {
 	b.exec("SELECT pg_reload_conf()")
 }
 
-// A password that is changed is read again, without a restart of anything.
 func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -320,14 +310,14 @@ func TestRotatedPasswordIsUsedWithoutARestart(t *testing.T) {
 	mustPrepare(t, p, br)
 	b.exec("ALTER ROLE app PASSWORD 'second'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
 	if err := p.Commit(callContext(t), phaseTwo(br)); err == nil {
-		t.Error("a commit went through with the old password")
+		t.Error("a commit succeeded with the old password")
 	}
 	s.setDSN(t, dsn("second"))
 	mustCommit(t, p, br)
 }
 
-// A pooler between the node and the server would hand a branch's transaction to
-// others. It shows by the number of the server's process.
+// A pooler could hand a branch's transaction to another client. The driver detects it by the backend process
+// ID.
 func TestPoolerIsRejected(t *testing.T) {
 	b := sharedDatabase(t)
 	dir := proxy(t, filepath.Join(b.server.Dir(), ".s.PGSQL.5432"), forward, rewriteBackendPID)
@@ -339,8 +329,8 @@ func TestPoolerIsRejected(t *testing.T) {
 	}
 }
 
-// R10 and R14: a server that falls silent while connections are being made does not
-// keep their places in the pool. Once it speaks again, what was held up is delivered.
+// Connection attempts that hang must time out and free their pool slots, so that the commit is delivered once
+// the server responds again (R10, R14).
 func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -359,13 +349,13 @@ func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 	mustPrepare(t, mustOpen(t, r), br)
 	p := mustOpen(t, silent)
 	for range minConnections {
-		// Each leaves a connection behind that the pool goes on making.
+		// The pool continues each connection attempt after the call has timed out.
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		err := p.Commit(ctx, phaseTwo(br))
 		cancel()
 		var h *participants.Heuristic
 		if err == nil || errors.As(err, &h) {
-			t.Fatalf("commit: %v, want an error that asks to try again", err)
+			t.Fatalf("commit: %v, want a retryable error", err)
 		}
 	}
 	responsive.Store(true)
@@ -375,9 +365,8 @@ func TestHungConnectsDoNotExhaustThePool(t *testing.T) {
 	}
 }
 
-// R9: a copy of a database, restored in its place, is another resource, and tells what
-// became of the branches that the lost one was owed. The marker rows came with the copy:
-// one that had committed is proven, one that had not is damage, and an abort is done.
+// A restored copy has a new identity but keeps the marker rows. A commit that is in the copy succeeds, one that
+// is missing is a heuristic abort (R9), and an abort succeeds.
 func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
 	b := sharedDatabase(t)
 	lost := b.registered(nil)
@@ -385,11 +374,11 @@ func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
 	committed, prepared, aborted := branchOf(named("add", "x")), branchOf(named("add", "y")), branchOf(named("add", "z"))
 	mustPrepare(t, p, committed)
 	mustCommit(t, p, committed)
-	if err := p.Close(); err != nil { // a copy is taken of a quiet database
+	if err := p.Close(); err != nil { // CREATE DATABASE needs a template without connections
 		t.Fatal(err)
 	}
 	copied := &testDatabase{TB: t, server: b.server, database: b.database + "_restored"}
-	poll.Until(t, "the database to be quiet", func() bool {
+	poll.Until(t, "the database to have no connections", func() bool {
 		return b.query(fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE datname = '%s' AND pid <> pg_backend_pid()", b.database)) == "0"
 	})
 	if err := b.server.Exec(t.Context(), "postgres", fmt.Sprintf("CREATE DATABASE %q TEMPLATE %q", copied.database, b.database)); err != nil {
@@ -401,22 +390,22 @@ func TestRestoredDatabaseReportsOutcomesFromItsMarkerRows(t *testing.T) {
 
 	restored := copied.registered(nil)
 	if restored.Identity == lost.Identity {
-		t.Fatalf("both are %s", lost.Identity)
+		t.Fatalf("the original and the copy both have the identity %s", lost.Identity)
 	}
 	q := mustOpen(t, restored)
 	mustCommit(t, q, committed)
 	var damage *participants.Heuristic
 	if err := q.Commit(callContext(t), phaseTwo(prepared)); err == nil || errors.As(err, &damage) {
-		t.Errorf("the commit of a branch that the server still holds, for the database that is not gone: %v", err)
+		t.Errorf("commit of a branch that is still prepared in the original database: %v, want a retryable error", err)
 	}
 	mustAbort(t, p, prepared)
 	mustAbort(t, p, aborted)
 
 	if err := q.Commit(callContext(t), phaseTwo(prepared)); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
-		t.Errorf("the commit of a branch that is not in the copy: %v", err)
+		t.Errorf("commit of a branch that is not in the copy: %v, want a heuristic abort", err)
 	}
 	mustAbort(t, q, aborted)
 	if x, y := copied.count("x"), copied.count("y"); x != 1 || y != 0 {
-		t.Errorf("the copy counts x %d and y %d", x, y)
+		t.Errorf("in the copy, x is %d and y is %d, want 1 and 0", x, y)
 	}
 }

@@ -16,9 +16,8 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// closeTimeout bounds how long Close waits for the server to take leave of its
-// connections: a node that gives up leadership must not wait for a server that
-// hangs.
+// closeTimeout limits how long Close waits for connections to close. A node that is giving up leadership must
+// not wait for a hung server.
 const closeTimeout = time.Second
 
 // Driver opens PostgreSQL databases as participants. Its configuration is a
@@ -76,21 +75,20 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	return p, nil
 }
 
-// participant is one open database. All its methods may be called from many
-// goroutines at once.
+// participant is one open database. It is safe for concurrent use.
 type participant struct {
 	// set once
 	registration participants.Registration
 	cfg          Config
 	sql          marker.Postgres
-	checked      map[string]string // forms of the catalogue's statements, by their names
+	checked      map[string]string // checked forms, by statement name
 	log          hclog.Logger
 	alarm        *alarm
 	pool         *pgxpool.Pool
 	readers      *readerPool
-	sessionGate  *sqldriver.Gate // bounds all callers to the connections that the server allows
-	// prepareGate bounds the connections of prepares: what they leave is for commits and
-	// aborts, which free the locks that prepares wait for.
+	sessionGate  *sqldriver.Gate // limits callers to the connections that the server allows
+	// prepareGate limits the connections that prepares use. The rest are for commits and aborts, which free the
+	// locks that prepares wait for.
 	prepareGate       *sqldriver.Gate
 	slotFreed         chan struct{} // wakes one branch that waits for a prepared-transaction slot
 	fences            *sqldriver.Fences
@@ -98,19 +96,19 @@ type participant struct {
 	surveyWanted      chan chan struct{} // watchHosts closes each request after a survey
 	standbysSuspected chan struct{}      // wakes watchStandbys
 	stop              context.CancelFunc
-	ctx               context.Context // until Close
-	background        sync.WaitGroup  // background work
+	ctx               context.Context // cancelled by Close
+	background        sync.WaitGroup  // the goroutines that Open starts
 
 	prepares  sqldriver.Prepares
 	open      atomic.Int64 // connections in the pool
-	preparing atomic.Int64 // those of them that run a branch's statements
-	usable    atomic.Bool  // the database was seen to be fit once
+	preparing atomic.Int64 // connections that are running a branch
+	usable    atomic.Bool  // an inspection has succeeded
 
 	primary      atomic.Pointer[primary] // never nil
 	severalHosts atomic.Bool             // the DSN listed several hosts when it was last read
 	noStandby    atomic.Pointer[error]   // set while a synchronous standby is known to be missing
 
-	hints kindHints // of the types of parameters
+	hints kindHints
 }
 
 var _ interface {
@@ -146,17 +144,16 @@ func newParticipant(r participants.Registration, cfg Config, log hclog.Logger) (
 	return p, err
 }
 
-// reserved is how many of so many connections prepares leave to commits and aborts,
-// which take any other that is free as well. They wait for nobody's locks, so that few
-// do for all.
+// reserved returns how many connections are kept for commits and aborts, which may also use any other free
+// connection. A few are enough, because they do not wait for the application's locks.
 func reserved(connections int) int { return max(1, connections/8) }
 
-// Recovers implements participants.Participant: true once the database was seen to
-// be fit. Its list of prepared transactions is complete by nature.
+// Recovers implements participants.Participant. It is true once an inspection has succeeded, because
+// pg_prepared_xacts always lists every prepared branch.
 func (p *participant) Recovers() bool { return p.usable.Load() }
 
-// Close implements participants.Participant. It waits for what goes on in the
-// background, and a second for the connections.
+// Close implements participants.Participant. It waits for the background goroutines, and then up to
+// closeTimeout for the connections.
 func (p *participant) Close() error {
 	p.stop()
 	p.background.Wait()

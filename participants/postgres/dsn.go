@@ -19,9 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// parseDSN reads a connection string as libpq does. Its errors name what they can
-// without showing anything that was read: a password with a character out of place
-// ends up in any part of it, in the names of parameters too.
+// parseDSN parses a libpq connection string. Its errors never quote the input, because one misplaced character
+// can make the password parse as any other field, even as a parameter name.
 func parseDSN(secret string) (*pgx.ConnConfig, error) {
 	const want = "expected " + participants.PostgresDSN + ", or the libpq form host=HOST user=USER"
 	if err := participants.CheckBareDSN(secret); err != nil {
@@ -30,7 +29,7 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 	if tool := participants.ForeignDSN(secret); tool != "" {
 		return nil, fmt.Errorf("the DSN is %s: %s", tool, want)
 	}
-	pc, err := pgxpool.ParseConfig(secret) // which knows the parameters of pgx's pool as well
+	pc, err := pgxpool.ParseConfig(secret) // this also accepts pgx's pool parameters
 	if err != nil {
 		for _, known := range parseErrors {
 			if strings.Contains(err.Error(), known.pgxText) {
@@ -48,10 +47,10 @@ func parseDSN(secret string) (*pgx.ConnConfig, error) {
 	return cc, applyParameters(cc)
 }
 
-// settingName is what the name of a server's setting looks like.
+// settingName matches the name of a server setting.
 var settingName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.]*$`)
 
-// unparsed is what pgx says of values that it refuses.
+// parseErrors maps pgx's errors, which can quote the DSN, to messages that do not.
 var parseErrors = []struct{ pgxText, message string }{
 	{"failed to configure TLS", "cannot use sslmode, sslrootcert, sslcert, sslkey or sslpassword: check that the files exist and are readable on this node"},
 	{"failed to read service", "parameter service: not defined in this node's service file"},
@@ -65,8 +64,8 @@ var parseErrors = []struct{ pgxText, message string }{
 	{"protocol_version", "unsupported min_protocol_version or max_protocol_version"},
 }
 
-// parameters are those of libpq that pgx takes for settings of the server, which
-// knows none of them. The list is that of PostgreSQL 18.
+// parameters implements the libpq parameters (as of PostgreSQL 18) that pgx does not know. pgx would send them
+// to the server as settings, and the server would reject them.
 var parameters = map[string]func(*connection, string) error{
 	"keepalives":          (*connection).keepalives,
 	"keepalives_idle":     func(c *connection, v string) error { return seconds(&c.dialer.KeepAliveConfig.Idle, v) },
@@ -82,9 +81,8 @@ var parameters = map[string]func(*connection, string) error{
 		return c.tls(v, func(t *tls.Config, v uint16) { t.MaxVersion = v })
 	},
 
-	// They say nothing that matters here: our connections have a name of their own, no
-	// server compresses TLS any more, only one host takes writes, and pgx needs no
-	// library for Kerberos.
+	// These have no effect: the driver sets its own application name, TLS compression is obsolete, only one
+	// host accepts writes, and pgx uses no GSS library.
 	"fallback_application_name": allowOnly("", "*"),
 	"sslcompression":            allowOnly("", "*"),
 	"load_balance_hosts":        allowOnly("must be disable or random", "disable", "random"),
@@ -108,7 +106,7 @@ var parameters = map[string]func(*connection, string) error{
 
 const unsupported = "not supported"
 
-// only refuses all values but some, "*" for any. An empty one is as good as none.
+// allowOnly accepts the empty value and the allowed ones. "*" allows any value.
 func allowOnly(problem string, allowed ...string) func(*connection, string) error {
 	return func(_ *connection, value string) error {
 		if value == "" || slices.Contains(allowed, value) || slices.Contains(allowed, "*") {
@@ -118,7 +116,7 @@ func allowOnly(problem string, allowed ...string) func(*connection, string) erro
 	}
 }
 
-// applyParameters does what those parameters say, and names all that it cannot.
+// applyParameters applies the parameters above and reports every one that is invalid or unsupported.
 func applyParameters(cc *pgx.ConnConfig) error {
 	c := &connection{ConnConfig: cc, dialer: net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true}}}
 	var problems []error
@@ -136,7 +134,7 @@ func applyParameters(cc *pgx.ConnConfig) error {
 	return errors.Join(problems...)
 }
 
-// connection is one that is being described.
+// connection holds the settings that applyParameters builds.
 type connection struct {
 	*pgx.ConnConfig
 	dialer net.Dialer
@@ -146,7 +144,7 @@ func (c *connection) keepalives(value string) error {
 	n, err := number(value)
 	if n == 0 && err == nil {
 		c.dialer.KeepAliveConfig.Enable = false
-		c.dialer.KeepAlive = -1 // Go's word for it
+		c.dialer.KeepAlive = -1 // disabled
 	}
 	return err
 }
@@ -154,7 +152,7 @@ func (c *connection) keepalives(value string) error {
 func (c *connection) keepalivesCount(value string) (err error) {
 	c.dialer.KeepAliveConfig.Count, err = number(value)
 	if c.dialer.KeepAliveConfig.Count == 0 {
-		c.dialer.KeepAliveConfig.Count = -1 // the system's
+		c.dialer.KeepAliveConfig.Count = -1 // the system default
 	}
 	return err
 }
@@ -163,7 +161,7 @@ func seconds(into *time.Duration, value string) error {
 	n, err := number(value)
 	*into = time.Duration(n) * time.Second
 	if n == 0 {
-		*into = -1 // the system's
+		*into = -1 // the system default
 	}
 	return err
 }
@@ -184,8 +182,8 @@ func number(value string) (int, error) {
 	return max(0, int(n)), nil
 }
 
-// hostaddr connects to addresses without asking for the names of host, which remain
-// those that certificates are held against.
+// hostaddr connects to the given addresses without a DNS lookup. Certificates are still verified against the
+// names in host.
 func (c *connection) hostaddr(value string) error {
 	if value == "" {
 		return nil
@@ -211,7 +209,7 @@ func (c *connection) hostaddr(value string) error {
 	return nil
 }
 
-// tls sets a version of the protocol for each way to connect that encrypts.
+// tls sets a protocol version on the main TLS configuration and on those of all fallbacks.
 func (c *connection) tls(value string, set func(*tls.Config, uint16)) error {
 	if value == "" {
 		return nil

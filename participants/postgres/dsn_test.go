@@ -6,11 +6,10 @@ import (
 	"testing"
 )
 
-// What is proven here: a connection string that psql takes works, or is refused with
-// the name of the parameter that does not.
+// These tests check that a connection string that psql accepts either works or is rejected with the parameter's
+// name.
 
-// libpq has the parameters of PostgreSQL 18 with a value that is common, or else the
-// one that matters; "" in the place of what works here.
+// libpq lists the parameters of PostgreSQL 18, each with a typical value and the expected error, if any.
 var libpq = []struct{ name, value, refused string }{
 	{"host", "", ""}, {"port", "5432", ""}, {"dbname", "", ""}, {"user", "postgres", ""}, {"password", "hunter2", ""},
 	{"passfile", "/nowhere/hunter2", ""}, {"require_auth", "none", ""}, {"channel_binding", "prefer", ""},
@@ -55,7 +54,6 @@ func TestLibpqParametersWorkOrAreRejectedByName(t *testing.T) {
 	}
 }
 
-// What is no connection string of libpq's never leads to a server.
 func TestNonLibpqConnectionStringsAreRejected(t *testing.T) {
 	b := sharedDatabase(t)
 	for _, dsn := range []string{
@@ -67,9 +65,9 @@ func TestNonLibpqConnectionStringsAreRejected(t *testing.T) {
 		}
 	}
 	mustBeUnfit(t, registrationOf(b, b.server.DSN(b.database)+" keepalive_idle=3", nil), "neither libpq nor the server recognizes")
-	pooled := b.server.DSN(b.database) + " pool_max_conns=7 search_path=public" // for pgx, which many applications use
+	pooled := b.server.DSN(b.database) + " pool_max_conns=7 search_path=public" // applications that use pgx often have these
 	if _, err := probeOf(t, registrationOf(b, pooled, nil)); err != nil {
-		t.Errorf("with a parameter of pgx's: %v", err)
+		t.Errorf("with a pgx parameter: %v", err)
 	}
 }
 
@@ -79,14 +77,14 @@ func TestHostaddrAndTLSParametersAreApplied(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := cc.LookupFunc(t.Context(), "other.example"); err != nil || len(got) != 1 || got[0] != "127.0.0.2" {
-		t.Errorf("other.example is looked for at %v, %v", got, err)
+		t.Errorf("other.example resolves to %v, %v", got, err)
 	}
 	for _, config := range []*tls.Config{cc.TLSConfig, cc.Fallbacks[0].TLSConfig} {
 		if config.MinVersion != tls.VersionTLS13 {
-			t.Errorf("TLS begins with version %x, want 1.3", config.MinVersion)
+			t.Errorf("the minimum TLS version is %x, want 1.3", config.MinVersion)
 		}
 	}
 	if cc.TLSConfig.ServerName != "db.example" {
-		t.Errorf("the certificate is to be for %q", cc.TLSConfig.ServerName)
+		t.Errorf("the TLS server name is %q, want db.example", cc.TLSConfig.ServerName)
 	}
 }

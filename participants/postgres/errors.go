@@ -19,9 +19,9 @@ import (
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
-// The SQLSTATEs that are told apart from others of their class.
+// SQLSTATEs that the driver tests for, in addition to those in pgerr.
 const (
-	undefinedObject         = "42704" // no prepared transaction of that name
+	undefinedObject         = "42704" // no such prepared transaction
 	undefinedTable          = "42P01"
 	undefinedFunction       = "42883"
 	internalError           = "XX000"
@@ -30,12 +30,12 @@ const (
 	readOnlyTransaction     = "25006"
 	untranslatableCharacter = "22P05"
 	permissionDenied        = "42501"
-	invalidText             = "22P02" // of a value, such as a number
+	invalidText             = "22P02" // for example, a malformed number
 	tooManyConnections      = "53300" // max_connections, or the CONNECTION LIMIT of a role or database
 	featureNotSupported     = "0A000"
-	invalidStatement        = "26000" // no statement of that name in this session
+	invalidStatement        = "26000" // no such prepared statement
 	duplicateStatement      = "42P05"
-	adminShutdown           = "57P01" // by pg_terminate_backend, or with the server
+	adminShutdown           = "57P01" // pg_terminate_backend or a server shutdown
 )
 
 // endsSession reports whether the server has ended the session with this error.
@@ -43,12 +43,11 @@ func endsSession(e *pgconn.PgError) bool {
 	return e.SeverityUnlocalized != "ERROR" && (e.SeverityUnlocalized != "" || e.Severity != "ERROR")
 }
 
-// isASCII reports whether every encoding has the characters of a text.
 func isASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r >= utf8.RuneSelf })
 }
 
-// toASCII writes a text so that every encoding has it.
+// toASCII replaces non-ASCII characters, so that any database encoding can store the text.
 func toASCII(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= utf8.RuneSelf {
@@ -58,22 +57,21 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// statementsOutOfSync reports whether session and server disagree on which statements are
-// parsed, as they do where a pooler hands one session's messages to another's. It
-// says nothing about the statement: the connection is of no use.
+// statementsOutOfSync reports whether the driver and the server disagree about which statements are parsed.
+// That happens when a pooler mixes sessions. The connection is unusable, and the statement is not at fault.
 func statementsOutOfSync(err error) bool {
 	code := pgerr.Code(err)
 	return code == invalidStatement || code == duplicateStatement
 }
 
-// refusal is the vote for a statement that failed: the kind of failure, the
-// SQLSTATE and what the server says.
+// abortVote returns the vote for a failed statement. Its reason has the kind of failure, the SQLSTATE and the
+// server's message.
 func abortVote(what string, e *pgconn.PgError) participants.Vote {
 	reason := fmt.Sprintf("%s: %s (SQLSTATE %s): %s", what, describeFailure(e), e.Code, e.Message)
 	if advice := alternatives[e.Routine]; e.Code == featureNotSupported && advice != "" {
 		reason += ": " + advice
 	}
-	if e.Routine == "exec_stmt_raise" { // the application's words come first, to be kept whole
+	if e.Routine == "exec_stmt_raise" { // the application's message goes first, so that truncation spares it
 		reason = fmt.Sprintf("%s (raised by %s, SQLSTATE %s)", e.Message, what, e.Code)
 	}
 	vote := participants.No("%s", reason)
@@ -81,7 +79,7 @@ func abortVote(what string, e *pgconn.PgError) participants.Vote {
 	return vote
 }
 
-// exceededTimeout names the limit of the registration that a statement has met, where it is one.
+// exceededTimeout names the configured timeout that caused e, or returns "".
 func (s *session) exceededTimeout(e *pgconn.PgError) string {
 	switch {
 	case e.Routine != "ProcessInterrupts": // such as NOWAIT
@@ -94,8 +92,8 @@ func (s *session) exceededTimeout(e *pgconn.PgError) string {
 	return ""
 }
 
-// alternatives are what to do where PostgreSQL cannot prepare a transaction, by the place
-// in the server that finds it out.
+// alternatives has advice for transactions that PostgreSQL cannot prepare, by the server routine that rejects
+// them.
 var alternatives = map[string]string{
 	"AtPrepare_Notify":    "send the notification from the application after the transaction commits",
 	"PrepareTransaction":  "use an ordinary table or a WITH query instead of a temporary table",
@@ -136,8 +134,7 @@ func describeFailure(e *pgconn.PgError) string {
 	return "failed"
 }
 
-// explainFinish puts a failed COMMIT PREPARED or ROLLBACK PREPARED in words, for whoever
-// has to change something before it can succeed.
+// explainFinish adds advice to an error from COMMIT PREPARED or ROLLBACK PREPARED that needs an operator.
 func explainFinish(gid string, err error) error {
 	switch pgerr.Code(err) {
 	case permissionDenied:
@@ -148,19 +145,18 @@ func explainFinish(gid string, err error) error {
 	return err
 }
 
-// explainConnect says why there is no connection, without anything that was read out
-// of the secret.
+// explainConnect explains a failed connection attempt without quoting any part of the DSN.
 func explainConnect(dsn participants.Reference, err error) error {
 	var connecting *pgconn.ConnectError
 	if !errors.As(err, &connecting) {
-		return err // ours, or the context's
+		return err // the driver's own error, or the context's
 	}
 	var (
 		former formerPrimaryError
 		own    setUpError
 	)
 	switch {
-	case pgerr.Code(err) == tooManyConnections: // another host's refusal is beside the point
+	case pgerr.Code(err) == tooManyConnections: // takes precedence over the errors of other hosts
 	case errors.As(err, &former):
 		return former.error
 	case errors.As(err, &own):
@@ -207,8 +203,8 @@ func connectFailure(err error) string {
 	}
 }
 
-// connectRejection names the cause of a refusal. The server's own words quote the
-// user and the database, and so the DSN.
+// connectRejection explains why the server rejected a connection. It omits the server's message, which quotes
+// the user and database from the DSN.
 func connectRejection(e *pgconn.PgError) string {
 	why := "the server refused the connection"
 	switch e.Code {

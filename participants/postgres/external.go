@@ -115,7 +115,7 @@ func (p *participant) commitWithoutMarker(ctx context.Context, s *session, b bra
 		case "committed":
 			return true, true, p.awaitStandbys(ctx, s, b.Cluster)
 		case "in progress":
-			return true, false, nil // another session is ending it
+			return true, false, nil // another session is finishing it
 		case "aborted":
 			return false, false, nil // the tombstone records it
 		}

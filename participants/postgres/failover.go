@@ -54,7 +54,7 @@ func (s *session) readTimeline(ctx context.Context) error {
 	return nil
 }
 
-// primary is the server that admitted a connection last.
+// primary is the server of the most recently admitted connection.
 type primary struct {
 	address  string
 	timeline uint64

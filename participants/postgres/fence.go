@@ -10,13 +10,13 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 )
 
-// forgetInterval is between two rounds of forgetting. A prepare that is under way may
-// have read the fence before the last round, and still wait for its row: it must find
-// it, or have failed. The lock timeout bounds that wait, and is a minute at most.
+// forgetInterval is the time between storing a horizon and deleting the rows before it. A running prepare may
+// have read the older fence and still be waiting to insert its marker row, so an existing row must stay until
+// that insert has failed. The lock timeout limits that wait to one minute.
 const forgetInterval = 2 * time.Minute
 
-// housekeep forgets what lies before the horizon (rule R11) and closes the idle connections of
-// consistent reads, until Close.
+// housekeep periodically deletes marker rows that are older than the horizon and closes idle reader
+// connections, until Close. Deleting is safe because the fence rejects any prepare that old (R11).
 func (p *participant) housekeep() {
 	var due map[string]txn.Time
 	for async.Sleep(p.ctx, forgetInterval) {
@@ -25,8 +25,8 @@ func (p *participant) housekeep() {
 	}
 }
 
-// forget deletes some rows of a cluster's branches before the horizon. It sees only
-// those of branches that have ended.
+// forget deletes up to limit rows of a cluster's branches before the horizon. The row of a branch that is still
+// prepared is invisible, so it stays.
 func (p *participant) forget(ctx context.Context, cluster string, before txn.Time, limit int) (deleted int, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		// A promoted standby may not have this horizon yet, and a missing row would then
@@ -45,10 +45,10 @@ func (p *participant) forget(ctx context.Context, cluster string, before txn.Tim
 	return deleted, err
 }
 
-// raiseFence stores what was heard of a cluster, and returns what is stored then.
+// raiseFence raises the cluster's stored fence to at least the received one, and returns the stored fence.
 func (p *participant) raiseFence(ctx context.Context, cluster string, received participants.Fence) (stored participants.Fence, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		a, err := s.query(ctx, p.sql.RaiseFence, cluster, int64(received.Epoch), int64(received.Horizon)) //nolint:gosec // a Raft term
+		a, err := s.query(ctx, p.sql.RaiseFence, cluster, int64(received.Epoch), int64(received.Horizon))
 		if err == nil {
 			stored, err = parseFence(a.rows[0], 0)
 		}
@@ -60,12 +60,12 @@ func (p *participant) raiseFence(ctx context.Context, cluster string, received p
 	return stored, err
 }
 
-// parseFence reads epoch and horizon in two columns of a row.
+// parseFence reads the epoch and the horizon from two consecutive columns.
 func parseFence(r row, column int) (participants.Fence, error) {
 	epoch, err := r.number(column)
 	if err != nil {
 		return participants.Fence{}, err
 	}
 	horizon, err := r.number(column + 1)
-	return participants.Fence{Epoch: uint64(epoch), Horizon: txn.Time(horizon)}, err //nolint:gosec // as it was stored
+	return participants.Fence{Epoch: uint64(epoch), Horizon: txn.Time(horizon)}, err
 }

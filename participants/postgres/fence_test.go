@@ -11,9 +11,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// R11: what lies before the horizon is forgotten, in batches, once the horizon was in
-// the database for a round; nothing younger is, nothing of another cluster, and never
-// what is still prepared. What was forgotten stays closed.
+// Rows before the horizon are deleted in batches, one round after the horizon was stored. Newer rows, other
+// clusters' rows and prepared branches stay. A branch whose row was deleted still cannot be prepared again
+// (R11).
 func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -46,7 +46,7 @@ func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	b.exec("INSERT INTO decree_branch (gid, state) SELECT 'decree_" + cluster + "_00000000-0000-7000-8000-' || lpad(n::text, 12, '0') || '_1', 'aborted' FROM generate_series(1, 1200) n")
 	stored := p.fences.Forget(t.Context(), nil, p.forget)
 	if n := b.query("SELECT count(*) FROM decree_branch"); n != "1213" {
-		t.Errorf("%s rows in the horizon's first round, want all 1213", n)
+		t.Errorf("%s rows after the first round, want all 1213", n)
 	}
 	p.fences.Forget(t.Context(), stored, p.forget)
 	if n := b.query("SELECT count(*) FROM decree_branch"); n != "3" {
@@ -63,7 +63,7 @@ func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	mustCommit(t, p, waiting)
 	mustCommit(t, p, waiting)
 	if n := b.count("waiting"); n != 1 {
-		t.Errorf("what was prepared before the horizon counts %d, want 1", n)
+		t.Errorf("the counter of the branch prepared before the horizon is %d, want 1", n)
 	}
 }
 
@@ -75,14 +75,13 @@ func branchAt(at txn.Time, payload []byte) participants.Branch {
 	return br
 }
 
-// R8 and R11: the fence is in the database: a node whose memory is behind is
-// refused all the same, by the insert itself.
+// The marker insert checks the stored fence, so it also rejects a node whose cached fence is out of date.
 func TestStoredFenceRejectsAStaleEpoch(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
 	old, next := mustOpen(t, r), mustOpen(t, r)
 	held := branchOf(named("add", "x"))
-	mustPrepare(t, old, held) // it has told the database of epoch 1
+	mustPrepare(t, old, held) // stores epoch 1
 	abort := phaseTwo(branchOf(nil))
 	abort.Epoch = 7
 	mustAbort(t, next, abort)

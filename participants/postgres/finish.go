@@ -28,8 +28,7 @@ func (p *participant) Abort(ctx context.Context, b participants.Branch) error {
 	})
 }
 
-// deliver tries to end a branch until it has ended, or its end is known, or the
-// context's end comes first.
+// deliver calls try until the branch has finished, an error or heuristic outcome occurs, or ctx is done.
 func (p *participant) deliver(ctx context.Context, what string, b participants.Branch, try func(context.Context, *session, branch) (bool, error)) error {
 	name, err := sqldriver.NameOf(b)
 	if err != nil {
@@ -65,7 +64,7 @@ func (p *participant) deliver(ctx context.Context, what string, b participants.B
 	}
 }
 
-// tryCommit makes one try. False means that more will be known in a moment.
+// tryCommit makes one attempt to commit. It returns false and no error if the caller should try again shortly.
 func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool, error) {
 	s.unreplicated = false
 	tag, err := s.command(ctx, "COMMIT PREPARED '"+b.name.GID()+"'")
@@ -86,9 +85,8 @@ func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool
 	if applies, done, err := p.commitWithoutMarker(ctx, s, b); applies || err != nil {
 		return done, err
 	}
-	// Nothing of that name is prepared. A tombstone that can be written proves that
-	// it was not committed either, and that it never will be; it also keeps out the
-	// prepares that are still under way, so that what is reported stays true.
+	// The branch is not prepared. If a tombstone can be written, there is no marker row, so the branch did not
+	// commit. The tombstone also blocks any prepare that is still in flight, so the reported outcome is final.
 	rec, damage := participants.Record{}.Commit(participants.Fence{}, b.Branch)
 	written, err := p.writeTombstone(ctx, s, b, rec.Reason)
 	switch {
@@ -107,11 +105,10 @@ func (p *participant) tryCommit(ctx context.Context, s *session, b branch) (bool
 	return true, p.awaitStandbys(ctx, s, b.Cluster)
 }
 
-// tryAbort makes one try. False means that more will be known in a moment. The statement end
-// terminates a session that is still at work on the branch.
+// tryAbort makes one attempt to abort. It returns false and no error if the caller should try again shortly.
+// end is the SQL that terminates a session that is still running the branch.
 //
-// A branch that was prepared needs its tombstone as much as one that was not: a
-// copy of its prepare may still be under way.
+// Even a branch that was rolled back needs a tombstone, because a duplicate of its prepare may be in flight.
 func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end string) (bool, error) {
 	batch := s.batch(ctx)
 	batch.execOnce("ROLLBACK PREPARED '" + b.name.GID() + "'")
@@ -143,8 +140,8 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	case err != nil:
 		return false, err
 	case !ended && seen.worker:
-		// A prepare that is still at its work would hold the abort up until its locks
-		// come free, and then be in the way.
+		// A prepare is still running. It could wait for locks for a long time, and would then have to be rolled
+		// back anyway.
 		return false, explainKill(p.terminateWorker(ctx, s, b, end))
 	case !ended:
 		return false, nil
@@ -153,8 +150,8 @@ func (p *participant) tryAbort(ctx context.Context, s *session, b branch, end st
 	return damage == nil, damage
 }
 
-// terminateWorker terminates the session that is at work on a branch. A session that has changed its role
-// may signal the other sessions of its login only as that login.
+// terminateWorker terminates the session that is running a branch. A session that has changed its role must
+// switch back to its login role to signal that login's other sessions.
 func (p *participant) terminateWorker(ctx context.Context, s *session, b branch, end string) error {
 	_, err := s.query(ctx, end, b.name.PostgresLock())
 	if pgerr.Code(err) != permissionDenied || s.role == "none" {
@@ -170,8 +167,8 @@ func (p *participant) terminateWorker(ctx context.Context, s *session, b branch,
 	return responses[1].err
 }
 
-// writeTombstone reports whether it wrote one: there is none where the branch has a row,
-// or a holder, or lies behind the fence.
+// writeTombstone reports whether it wrote a tombstone. It does not if the branch already has a row, another
+// session holds the branch, or the fence rejects the call.
 func (p *participant) writeTombstone(ctx context.Context, s *session, b branch, reason string) (bool, error) {
 	a, err := s.query(ctx, p.sql.Tombstone, tombstoneArgs(b, reason)...)
 	a.err = err
@@ -179,18 +176,18 @@ func (p *participant) writeTombstone(ctx context.Context, s *session, b branch, 
 }
 
 func tombstoneArgs(b branch, reason any) []any {
-	return []any{b.name.GID(), reason, b.name.PostgresLock(), b.Cluster, int64(b.Epoch), int64(b.TxID.Time())} //nolint:gosec // a Raft term
+	return []any{b.name.GID(), reason, b.name.PostgresLock(), b.Cluster, int64(b.Epoch), int64(b.TxID.Time())}
 }
 
 func tombstoneWritten(a response) (bool, error) {
 	if pgerr.Code(a.err) == pgerr.LockNotAvailable {
-		return false, nil // somebody has a row of the branch, and no lock on its name
+		return false, nil // another session has an uncommitted row, without the lock on the branch's name
 	}
 	return a.err == nil && a.tag.RowsAffected() == 1, a.err
 }
 
-// readOutcome asks what became of a branch that could neither be ended nor get a tombstone.
-// False means that it has not ended yet, or that this can't be seen yet.
+// readOutcome reads the state of a branch that could be neither finished nor given a tombstone. It returns
+// false if the outcome is not visible yet.
 func (p *participant) readOutcome(ctx context.Context, s *session, b branch) (branchState, bool, error) {
 	seen, err := p.readState(ctx, s, b)
 	if err != nil {
@@ -202,18 +199,17 @@ func (p *participant) readOutcome(ctx context.Context, s *session, b branch) (br
 	if seen.row.Status != participants.StatusUnknown {
 		return seen, true, nil
 	}
-	// What lies before the horizon has no tombstone, and needs none.
+	// A branch older than the horizon needs no tombstone, because the fence rejects its prepares.
 	return seen, !seen.prepared && !seen.held && seen.fence.Expired(b.TxID), nil
 }
 
-// notPrepared reports whether nothing of that name is prepared, or somebody else is
-// about to end it.
+// notPrepared reports whether err means that the gid is not prepared, or that another session is finishing it.
 func notPrepared(err error) bool {
 	code := pgerr.Code(err)
 	return code == undefinedObject || code == wrongObjectState
 }
 
-// explainKill says who can end a session that this role may not.
+// explainKill adds advice if the role lacks the privilege to terminate a session.
 func explainKill(err error) error {
 	if pgerr.Code(err) == permissionDenied {
 		return fmt.Errorf("a session of another role is working on the branch, and this role cannot terminate it: GRANT pg_signal_backend TO this role, or wait: %w", err)

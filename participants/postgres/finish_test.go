@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// R8: an abort that meets its branch's prepare at work ends that session, on
-// whatever node, and does not wait for its locks.
+// An abort terminates a prepare that is blocked on a lock, even one from another node, and no prepare succeeds
+// afterwards (R8).
 func TestAbortTerminatesARunningPrepare(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -21,7 +21,7 @@ func TestAbortTerminatesARunningPrepare(t *testing.T) {
 	go func() {
 		defer close(done)
 		if v, err := old.Prepare(callContext(t), br); err == nil && v.Kind != txn.VoteAbort {
-			t.Errorf("the prepare that was aborted votes %s", v.Kind)
+			t.Errorf("the aborted prepare voted %s", v.Kind)
 		}
 	}()
 	b.awaitWaiting("INSERT INTO counter%")
@@ -35,7 +35,6 @@ func TestAbortTerminatesARunningPrepare(t *testing.T) {
 	mustRefuse(t, next, later)
 }
 
-// Prepares that wait for locks leave connections to the deliveries that free them.
 func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"lock_timeout": "60s", "max_connections": 4}))
@@ -67,8 +66,8 @@ func TestBlockedPreparesLeaveConnectionsForCommits(t *testing.T) {
 	}
 }
 
-// R9 and R13: an answer that is lost with its connection is asked for again, and
-// the call is done once, whichever message was cut and on which side of the server.
+// Each call takes effect exactly once, whether the connection is cut before or after the server receives the
+// statement.
 func TestCallsAreRetriedAfterALostConnection(t *testing.T) {
 	for _, arrives := range []bool{false, true} {
 		for words, call := range map[string]func(t *testing.T, p *participant, br participants.Branch){

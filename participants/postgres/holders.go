@@ -11,8 +11,8 @@ import (
 
 var _ participants.HolderLister = (*participant)(nil)
 
-// holders asks for sessions with locks on tables that can be in a writer's way, which do not
-// wait for a lock themselves. What the role may not see of others is NULL.
+// holders lists other clients' sessions that hold a table lock which can block a writer, and are not waiting
+// for a lock themselves. Columns that the role may not see are NULL.
 const holders = `SELECT pid, concat_ws(', ', usename, nullif(application_name, ''), host(client_addr)),` +
 	` ceil(extract(epoch FROM clock_timestamp() - xact_start))::bigint FROM pg_stat_activity` +
 	` WHERE pid <> pg_backend_pid() AND usename IS NOT NULL AND NOT starts_with(application_name, 'decree/')` +
@@ -29,7 +29,7 @@ func (p *participant) Holders(ctx context.Context) (found []participants.Holder,
 		a, err := s.query(ctx, holders, time.Duration(p.cfg.LockTimeout).String(), participants.HoldersTold)
 		found = nil
 		for _, r := range a.rows {
-			seconds, _ := r.number(2) // ours
+			seconds, _ := r.number(2) // the query casts it to bigint
 			found = append(found, participants.Holder{
 				Session: r.text(0), Who: strings.ReplaceAll(r.text(1), ". ", " "), Open: time.Duration(seconds) * time.Second,
 				End: "SELECT pg_terminate_backend(" + r.text(0) + ")",

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// What is proven here: a session of somebody else that keeps a branch waiting is named, with
-// the statement that ends it; those that wait, or are decree's own, are not.
+// Holders lists another client's session that blocks a branch, with the statement that terminates it. It omits
+// readers and decree's own sessions.
 
 func TestHoldersListsBlockingSessions(t *testing.T) {
 	b := sharedDatabase(t)
@@ -39,7 +39,6 @@ func TestHoldersListsBlockingSessions(t *testing.T) {
 	}
 }
 
-// TestHoldersListsSessionsOfOtherRolesWithoutTheirAge are named all the same, without a time.
 func TestHoldersListsSessionsOfOtherRolesWithoutTheirAge(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)

@@ -17,9 +17,9 @@ import (
 
 var _ participants.LockReporter = (*participant)(nil)
 
-// The queries for those of the sessions in $1 that wait for a lock. pg_blocking_pids briefly stops
-// the whole lock manager, so it is called only for the sessions in $2. The locks that are left out
-// are not held until a transaction ends: a session that waits for one is merely slow.
+// These queries find the sessions in $1 that are waiting for a lock. pg_blocking_pids briefly stops the whole
+// lock manager, so it is called only for the sessions in $2. briefLocks are released before the transaction
+// ends, so a session that waits for one is merely slow.
 const (
 	selectWaits = `SELECT pid, CASE WHEN pid = ANY ($2::int[]) THEN array_to_string(pg_blocking_pids(pid), ' ') END`
 	briefLocks  = `('extend', 'page', 'frozenid')`
@@ -88,12 +88,12 @@ func (p *participant) runBranch(ctx context.Context, s *session, w work, run fun
 		})
 	}, run)
 	if err != nil {
-		s.conn.Close(ctx) //nolint:errcheck // the server notices in any case
+		s.conn.Close(ctx)
 	}
 	return interrupted
 }
 
-// errNoSlot says that the server rolled a branch back because max_prepared_transactions is reached.
+// errNoSlot means that the server rolled a branch back because max_prepared_transactions is reached.
 var errNoSlot = errors.New("max_prepared_transactions limit reached")
 
 // slotPause is how long a branch waits before it tries again for a prepared-transaction slot that
@@ -114,11 +114,11 @@ func (p *participant) awaitSlot(ctx context.Context, w work) error {
 	return nil
 }
 
-// refuseWithoutSlot returns errNoSlot if a branch that found no slot should wait for one, and
-// otherwise its vote.
+// refuseWithoutSlot returns errNoSlot if a branch that found no prepared-transaction slot should wait for one,
+// and otherwise its vote.
 //
-// All databases of a server share the slots. If every slot belongs to a transaction whose next
-// branch waits here, no order of prepares helps, and one of those transactions must give up.
+// All databases of a server share the slots. If every slot belongs to a transaction that is waiting here for
+// another one, they are deadlocked and one of them must abort.
 func (p *participant) refuseWithoutSlot(ctx context.Context, s *session, w work) (participants.Vote, error) {
 	const advice = "raise max_prepared_transactions in postgresql.conf and restart the server"
 	if timeout := time.Duration(p.cfg.LockTimeout); !w.slotWaitStart.IsZero() && time.Since(w.slotWaitStart) >= timeout {

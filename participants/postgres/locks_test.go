@@ -171,7 +171,7 @@ func TestBranchesWaitForConnections(t *testing.T) {
 				})
 			}
 			clients.Wait()
-			poll.Until(t, "the database to be seen to be fit", p.Recovers)
+			poll.Until(t, "the first inspection", p.Recovers)
 		})
 	}
 }
@@ -210,7 +210,7 @@ func TestConnectionLimitBeforeAnyConnectionReservesOneForCommits(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer p.Close() //nolint:errcheck // it has no connections
+		defer p.Close()
 		p.noteLimit(&pgconn.PgError{Code: tooManyConnections})
 		_, sessions := p.sessionGate.Load()
 		if _, prepares := p.prepareGate.Load(); prepares >= sessions {

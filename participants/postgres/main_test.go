@@ -21,8 +21,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
-// patience bounds a call. It must be shorter than the tests' lock timeout, which is the longest that
-// the driver accepts: otherwise a call that wrongly waits for a lock could still pass.
+// callTimeout must be shorter than the tests' lock timeout, which is the longest that the driver accepts.
+// Otherwise a call that wrongly waits for a lock could still pass.
 const callTimeout = 55 * time.Second
 
 // testDatabase is a database with the tables that tests work on.
@@ -32,17 +32,15 @@ type testDatabase struct {
 	database string
 
 	mu     sync.Mutex
-	counts *pgx.Conn // of count, guarded by mu
+	counts *pgx.Conn // used by count; guarded by mu
 }
 
-// tables of the tests. A counter's name is its key; what is owed must be to a
-// counter that exists, which is looked at only when the transaction ends.
+// tables is the test schema. The foreign key of owed is deferred, so it is checked only at prepare.
 const tables = `
 CREATE TABLE counter (name text PRIMARY KEY, n int NOT NULL CHECK (n >= 0));
 CREATE TABLE owed (name text REFERENCES counter DEFERRABLE INITIALLY DEFERRED);
 `
 
-// catalogue of the tests.
 const catalogue = `{
 	"add": {"sql": "INSERT INTO counter AS c VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET n = c.n + 1", "params": ["name"], "expect_rows": 1},
 	"add_quietly": {"sql": "INSERT INTO counter AS c VALUES ($1, 1) ON CONFLICT (name) DO UPDATE SET n = c.n + 1", "params": ["name"]},
@@ -73,7 +71,7 @@ func (b *testDatabase) exec(sql string) {
 	}
 }
 
-// ask runs a query as the superuser and returns its text.
+// query runs a query as the superuser and returns its output.
 func (b *testDatabase) query(sql string) string {
 	b.Helper()
 	out, err := b.server.Query(b.Context(), b.database, sql)
@@ -83,18 +81,18 @@ func (b *testDatabase) query(sql string) string {
 	return strings.TrimSpace(out)
 }
 
-// connect opens a connection that the test talks over itself.
+// connect opens a direct connection for the test.
 func (b *testDatabase) connect() *pgx.Conn {
 	b.Helper()
 	conn, err := pgx.Connect(b.Context(), b.server.DSN(b.database))
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { conn.Close(context.Background()) }) //nolint:errcheck // the test is over
+	b.Cleanup(func() { conn.Close(context.Background()) })
 	return conn
 }
 
-// secretFile keeps a secret as an operator would.
+// secretFile writes a secret to a file and returns a reference to it.
 func secretFile(t testing.TB, secret string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "dsn")
@@ -104,8 +102,7 @@ func secretFile(t testing.TB, secret string) string {
 	return "file:" + path
 }
 
-// registrationOf describes a participant on a DSN; more goes into its
-// configuration.
+// registrationOf returns a registration for a DSN. The entries of more are added to its configuration.
 func registrationOf(t testing.TB, dsn string, more map[string]any) participants.Registration {
 	t.Helper()
 	config := map[string]any{
@@ -123,8 +120,7 @@ func registrationOf(t testing.TB, dsn string, more map[string]any) participants.
 	return participants.Registration{Name: "orders", Driver: "postgres", Config: raw, Revision: 1}
 }
 
-// registered is a registration of the database, as it stands after its
-// probe.
+// registered probes the database and returns its registration, including the identity.
 func (b *testDatabase) registered(more map[string]any) participants.Registration {
 	b.Helper()
 	r := registrationOf(b, b.server.DSN(b.database), more)
@@ -135,18 +131,18 @@ func (b *testDatabase) registered(more map[string]any) participants.Registration
 	return r
 }
 
-// opened opens a registration until the test ends.
+// mustOpen opens a participant and closes it when the test ends.
 func mustOpen(t testing.TB, r participants.Registration) *participant {
 	t.Helper()
 	p, err := Driver{}.Open(t.Context(), r, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.Close() }) //nolint:errcheck // the test is over
+	t.Cleanup(func() { p.Close() })
 	return p.(*participant)
 }
 
-// participant opens the database.
+// participant opens the database with the default configuration.
 func (b *testDatabase) participant() *participant {
 	b.Helper()
 	return mustOpen(b, b.registered(nil))
@@ -166,7 +162,7 @@ func (b *testDatabase) count(counter string) (n int) {
 	return n
 }
 
-// one is the payload of one named statement.
+// named returns the payload for one catalogue statement.
 func named(name string, args ...any) []byte { return payload(call{name, args}) }
 
 type call struct {
@@ -182,7 +178,7 @@ func payload(calls ...call) []byte {
 	return raw
 }
 
-// rawSQL is the payload of a statement that the request carries itself.
+// rawSQL returns the payload for one statement that is not in the catalogue.
 func rawSQL(sql string, args ...any) []byte {
 	raw, err := json.Marshal(map[string]any{"statements": []any{map[string]any{"sql": sql, "args": append([]any{}, args...)}}})
 	if err != nil {
@@ -191,10 +187,9 @@ func rawSQL(sql string, args ...any) []byte {
 	return raw
 }
 
-// cluster of the tests that need only one.
 const cluster = "c1"
 
-// branchOf is a new branch with a payload.
+// branchOf returns a branch with a new txid.
 func branchOf(payload []byte) participants.Branch {
 	return participants.Branch{
 		Cluster: cluster,
@@ -206,7 +201,7 @@ func branchOf(payload []byte) participants.Branch {
 	}
 }
 
-// phaseTwo is a branch as commit and abort carry it.
+// phaseTwo removes the digest and payload, which commits and aborts do not carry.
 func phaseTwo(b participants.Branch) participants.Branch {
 	b.Digest, b.Payload = txn.Digest{}, nil
 	return b
@@ -218,7 +213,7 @@ func callContext(t testing.TB) context.Context {
 	return ctx
 }
 
-// voteOf prepares a branch, which must give a certain answer.
+// voteOf prepares a branch and fails the test on an error.
 func voteOf(t testing.TB, p participants.Participant, b participants.Branch) participants.Vote {
 	t.Helper()
 	v, err := p.Prepare(callContext(t), b)
@@ -235,7 +230,7 @@ func mustPrepare(t testing.TB, p participants.Participant, b participants.Branch
 	}
 }
 
-// mustRefuse wants a no that says these words.
+// mustRefuse expects a no vote whose reason contains all of words.
 func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch, words ...string) {
 	t.Helper()
 	v := voteOf(t, p, b)
@@ -244,7 +239,7 @@ func mustRefuse(t testing.TB, p participants.Participant, b participants.Branch,
 	}
 	for _, word := range words {
 		if !strings.Contains(v.Reason, word) {
-			t.Fatalf("the no says %q, want %q in it", v.Reason, word)
+			t.Fatalf("the reason is %q, want it to contain %q", v.Reason, word)
 		}
 	}
 }

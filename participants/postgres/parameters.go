@@ -60,7 +60,7 @@ FROM unnest((SELECT parameter_types FROM pg_catalog.pg_prepared_statements WHERE
 OFFSET 0) k WHERE found <> $2`
 )
 
-// maxHints bounds the memory that requests with ever new SQL can take.
+// maxHints limits the memory used when requests keep sending new SQL.
 const maxHints = 4096
 
 // kindHints remembers the kinds that statements had when they last ran. A wrong or missing hint

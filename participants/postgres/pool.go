@@ -13,16 +13,14 @@ import (
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
-// newPool makes the pool of a participant. No connection is made before the first
-// is needed.
+// newPool creates the participant's pool, which connects on demand.
 func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
-	// The pool insists on a connection string to begin with; each connection then
-	// takes what dial says.
+	// pgxpool requires a connection string. BeforeConnect replaces this placeholder for every connection.
 	pc, err := pgxpool.ParseConfig("host=localhost user=decree dbname=decree sslmode=disable")
 	if err != nil {
 		return nil, errors.New("invalid PG* environment variables in this process")
 	}
-	pc.MaxConns = int32(p.cfg.MaxConnections) //nolint:gosec // Validate bounds it
+	pc.MaxConns = int32(p.cfg.MaxConnections)
 	pc.MaxConnIdleTime = idleConnection
 	pc.MaxConnLifetime = connectionLifetime
 	pc.MaxConnLifetimeJitter = connectionLifetime / 4
@@ -46,11 +44,10 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(ctx, pc)
 }
 
-// withSession lends a session to a call, which may be made again on another where its
-// connection is lost: the server was started again, or somebody ended a session
-// that was working on another branch a moment ago. That every call can be repeated
-// is the contract's; it turns an outcome that nobody would know into a certain one.
-// A connection that does not come back idle is closed.
+// withSession runs call on a pooled session. If the connection is lost or the primary is replaced, it runs call
+// again on another one, so call must be idempotent. The retry turns an unknown outcome into a known one. A
+// connection can be lost in a server restart, or because an abort terminated it for the branch that it ran
+// before. A connection that is still in a transaction afterwards is closed.
 func (p *participant) withSession(ctx context.Context, call func(*session) error) error {
 	for try := 1; ; try++ {
 		conn, err := p.acquire(ctx)
@@ -71,7 +68,7 @@ func (p *participant) withSession(ctx context.Context, call func(*session) error
 			return err
 		}
 		if !replaced && pgerr.Code(err) != adminShutdown {
-			p.pool.Reset() // it is likely that all connections are lost
+			p.pool.Reset() // the other connections are probably dead too
 		}
 	}
 }
@@ -126,8 +123,8 @@ func (p *participant) admitOpen() {
 	p.prepareGate.AtLeast(open - reserved(open))
 }
 
-// errLastConnection says that a prepare must queue again, because it had the last connection that
-// was left for commits and aborts.
+// errLastConnection means that a prepare must queue again, because it took the last connection left for commits
+// and aborts.
 var errLastConnection = errors.New("the server's connection limit is reached")
 
 // keepSpare makes sure that one connection is open beyond the given number that prepares use.
@@ -153,8 +150,8 @@ func (p *participant) keepSpare(ctx context.Context, preparing int64) error {
 	return nil
 }
 
-// release gives a session back. Where a branch's SQL has left it changed, nobody waits
-// until it is as new.
+// release returns a connection to the pool. A session that ran a branch's SQL is reset first, in the
+// background.
 func (p *participant) release(conn *pgxpool.Conn) {
 	s := sessionOf(conn.Conn().PgConn())
 	if !s.used || s.conn.IsClosed() || s.conn.TxStatus() != idle {
@@ -164,26 +161,24 @@ func (p *participant) release(conn *pgxpool.Conn) {
 	}
 	go func() {
 		if !s.reset() {
-			s.conn.Close(context.Background()) //nolint:errcheck // the server notices in any case
+			s.conn.Close(context.Background())
 		}
 		conn.Release()
 		p.sessionGate.Leave()
 	}()
 }
 
-// maxTries bounds the connections that one call may lose.
+// maxTries limits how many connections one call may try.
 const maxTries = 3
 
-// The pace at which something is tried again whose outcome only needs a moment:
-// another copy of a prepare that is at its work, a commit that somebody else is
-// about to finish.
+// The range of delays while waiting for another session, such as one that is preparing or committing the same
+// branch.
 const (
 	minBackoff = 2 * time.Millisecond
 	maxBackoff = 100 * time.Millisecond
 )
 
-// backoff waits before the next try, each time longer; false means that the context
-// has ended.
+// backoff is an exponentially growing delay. Its wait method returns false if the context is done.
 type backoff time.Duration
 
 func (b *backoff) wait(ctx context.Context) bool {

@@ -18,19 +18,19 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// What stands in the way of a try to prepare.
+// Errors that make vote take another attempt or another path.
 var (
 	errExistsOrFenced = errors.New("the branch already exists or is fenced")
 	errNotReadOnly    = errors.New("the branch is not read-only")
 	errStaleStatement = errors.New("a statement has to be parsed again")
 )
 
-// work is a branch that is to be prepared.
+// work is the state of one Prepare call.
 type work struct {
 	branch
 	statements    []statement
-	reparse       bool   // what a connection has parsed before is out of date
-	result        string // of the try under way
+	reparse       bool   // the connection's cached statements are stale
+	result        string // the result of the current attempt
 	tracked       *sqldriver.Prepare
 	slotWaitStart time.Time // when it first found max_prepared_transactions reached
 }
@@ -38,16 +38,15 @@ type work struct {
 // statement is one of a branch's statements.
 type statement struct {
 	statements.Statement
-	checked string // its checked form, empty for none
+	checked string // its checked form, if it has one; see checked.go
 
 	// These are set only if the meaning of an argument depends on its parameter's type.
 	hints  *kindHints
-	kinds  kinds    // that the parameters are expected to have
-	params []string // their names in the catalogue
+	kinds  kinds    // the expected kinds of the parameters
+	params []string // the parameters' names in the catalogue
 }
 
-// hasRawSQL reports whether a statement is the request's own, which nobody has
-// looked at before.
+// hasRawSQL reports whether any statement is not from the catalogue, and so was not checked at registration.
 func (w work) hasRawSQL() bool {
 	return slices.ContainsFunc(w.statements, func(st statement) bool { return st.Name == "" })
 }
@@ -128,7 +127,7 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 	}
 }
 
-// parse reads a payload, and refuses what no branch may say.
+// parse decodes a payload and rejects statements that are not allowed in a branch.
 func (p *participant) parse(payload []byte) ([]statement, error) {
 	parsed, err := p.cfg.Parse(payload)
 	if err != nil {
@@ -147,7 +146,7 @@ func (p *participant) parse(payload []byte) ([]statement, error) {
 	return work, nil
 }
 
-// try runs a branch in one session.
+// tryPrepare makes one attempt to run a branch, and records the vote if it is no.
 func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.Context, *session, work) (participants.Vote, error)) (vote participants.Vote, err error) {
 	err = p.withSession(ctx, func(s *session) (err error) {
 		defer p.preparing.Add(-1)
@@ -159,7 +158,7 @@ func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.C
 			if s.unreplicated {
 				p.suspectStandbys()
 			}
-			return context.Cause(ctx) // the branch may be prepared all the same; its abort finds it
+			return context.Cause(ctx) // the branch may be prepared anyway; the abort will find it
 		}
 		if err == nil && vote.Kind == txn.VoteAbort {
 			if strings.Contains(vote.Reason, "(SQLSTATE "+pgerr.LockNotAvailable+")") {
@@ -173,9 +172,9 @@ func (p *participant) tryPrepare(ctx context.Context, w work, run func(context.C
 	return vote, err
 }
 
-// voteNo makes a no the answer for ever: prepared again, the branch might be done by
-// now, and has been promised not to be (rule R8). A branch that has a row already is
-// answered by it: what was promised before the catalogue changed, say, stays promised.
+// voteNo writes a tombstone, so that a repeated prepare also votes no even if the statements would now succeed
+// (R8). If the branch already exists, it returns errExistsOrFenced and the earlier vote stands, even if the
+// catalogue has changed since.
 func (p *participant) voteNo(ctx context.Context, s *session, b branch, no participants.Vote) (participants.Vote, error) {
 	no, reason := sqldriver.Refused(no)
 	batch := s.batch(ctx)
@@ -200,11 +199,11 @@ func (p *participant) voteNo(ctx context.Context, s *session, b branch, no parti
 	return no, nil
 }
 
-// recordedVote answers from what the database knows of the branch; false means that it
-// knows nothing, or will in a moment.
+// recordedVote returns the vote that the database has recorded for the branch. It returns false if there is
+// none, or if the branch is still changing state.
 func (p *participant) recordedVote(ctx context.Context, w work) (vote participants.Vote, known bool, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		vote, known = participants.Vote{}, false // an earlier try may have asked another server
+		vote, known = participants.Vote{}, false // an earlier attempt may have reached another server
 		seen, err := p.readState(ctx, s, w.branch)
 		if err != nil {
 			return err
@@ -228,10 +227,10 @@ func (p *participant) recordedVote(ctx context.Context, w work) (vote participan
 	return vote, known, err
 }
 
-// stage runs the branch's work and prepares it: in one round trip, or in two where rows
-// have to be looked at here before anything is prepared.
+// runAndPrepare runs the branch's statements and prepares it. That takes one round trip, or two if the driver
+// must first check a row count or store a result.
 func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (participants.Vote, error) {
-	epoch := int64(w.Epoch) //nolint:gosec // a Raft term
+	epoch := int64(w.Epoch)
 	prepare := "PREPARE TRANSACTION '" + w.name.GID() + "'"
 
 	s.unreplicated = false
@@ -260,7 +259,7 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 		switch {
 		case errors.As(a.err, &pgErr):
 			return finalCheckVote(pgErr), nil
-		case a.err != nil: // as above
+		case a.err != nil: // skipped, because parsing a checked form failed
 			return participants.Vote{}, errStaleStatement
 		}
 	}
@@ -281,10 +280,9 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 	return p.voteFromPrepare(ctx, s, w, last.tag.String(), last.err)
 }
 
-// statements adds a branch's statements, and reports whether the server stops by itself
-// where their rows are other than expected. What has no checked form that the session knows
-// is parsed in the branch's own transaction: then the server has locked its tables, and the
-// types that it finds for the parameters are those of the columns that are written.
+// statements adds a branch's statements, and reports whether the prepare can follow in the same batch because
+// the driver has no rows to check. A statement without a cached checked form is parsed in the branch's own
+// transaction. Parsing locks its tables, so the parameter types cannot change before it runs.
 func (b *batch) statements(w work) (serverChecksRows bool) {
 	b.s.used, serverChecksRows = true, true
 	for _, st := range w.statements {
@@ -303,9 +301,9 @@ func (b *batch) statements(w work) (serverChecksRows bool) {
 	return serverChecksRows
 }
 
-// checkResponses looks at the answers to a branch's beginning, whose second is that to
-// its marker row or guard, and to its statements: a no, an error, or no vote yet.
-// Nothing is prepared at that time.
+// checkResponses checks the responses to the statements that begin a branch (the second is the marker insert or
+// the read-only guard) and to the branch's own statements. It returns a no vote, an error, or the zero vote if
+// all succeeded.
 func (s *session) checkResponses(begin, executed []response, work []statement) (participants.Vote, error) {
 	for i, a := range begin {
 		var pgErr *pgconn.PgError
@@ -327,7 +325,7 @@ func (s *session) checkResponses(begin, executed []response, work []statement) (
 				return participants.No("%s", why), nil
 			}
 		case !errors.As(a.err, &pgErr):
-			return participants.Vote{}, errStaleStatement // only a parse can have failed before it
+			return participants.Vote{}, errStaleStatement // skipped, because parsing a checked form failed
 		case a.checked:
 			if rows, miscounted := touchedRows(pgErr); miscounted {
 				return participants.No("%s", work[i].Unexpected(rows)), nil
@@ -347,11 +345,10 @@ func (s *session) checkResponses(begin, executed []response, work []statement) (
 	return participants.Vote{}, nil
 }
 
-// voteOf makes a vote of the answer to PREPARE TRANSACTION.
+// voteFromPrepare converts the response to PREPARE TRANSACTION into a vote.
 //
-// The vote's point of no return is the server's flush of the prepared transaction:
-// a crash of anybody before it leaves nothing, a crash after it leaves the branch
-// in pg_prepared_xacts until it is decided.
+// The commit point is the server's WAL flush of the prepared transaction. A server crash before it leaves
+// nothing. After it, the branch survives any crash and stays in pg_prepared_xacts until it is finished.
 func (p *participant) voteFromPrepare(ctx context.Context, s *session, w work, tag string, err error) (participants.Vote, error) {
 	var pgErr *pgconn.PgError
 	switch {

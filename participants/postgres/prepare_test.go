@@ -14,15 +14,13 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: what a prepare answers beyond what every participant
-// promises, and that neither a copy of a branch nor its abort ever waits for the
-// branch's locks. The tests' default lock timeout is longer than their patience.
+// These tests cover Prepare beyond the conformance suite. The default lock timeout is longer than callTimeout,
+// so a call that wrongly waits for a lock fails.
 
 // shortLocks is the configuration for a test that expects a lock timeout.
 func shortLocks() map[string]any { return map[string]any{"lock_timeout": "250ms"} }
 
-// R8 and R13: a branch prepared again is recognized by its digest, although its
-// row is invisible, and its own lock holds nobody up.
+// A prepared branch's row is invisible, so a repeated prepare recognizes the branch by the lock on its digest.
 func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
@@ -37,7 +35,7 @@ func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 	reading.Payload = named("read", "x")
 	reading.Digest = txn.NewBranch("orders", reading.Payload).Digest
 	mustRefuse(t, p, reading, "different payload")
-	mustPrepare(t, p, br) // the refusals have left it as it was
+	mustPrepare(t, p, br) // the no votes did not affect it
 	mustCommit(t, p, br)
 	if n := b.count("x"); n != 1 {
 		t.Errorf("counter x is %d after the commit, want 1", n)
@@ -45,8 +43,7 @@ func TestRepeatedPrepareDoesNotWaitForItsOwnLocks(t *testing.T) {
 	mustRefuse(t, p, other, "different payload")
 }
 
-// R8: what is remembered of a branch survives a crash of the server and a driver
-// that begins with nothing: the digest of one that is still prepared, too.
+// A new driver still recognizes the digest of a prepared branch after a server crash.
 func TestDigestSurvivesCrash(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -67,15 +64,14 @@ func TestDigestSurvivesCrash(t *testing.T) {
 	mustCommit(t, p, br)
 }
 
-// R13: a copy of a prepare that another node is still working on waits for that,
-// and then says the same.
+// A duplicate of a prepare that another node is still running waits for it. The statements take effect once.
 func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		first func(release func(), cancel context.CancelFunc)
 	}{
-		{"which becomes prepared", func(release func(), _ context.CancelFunc) { release() }},
-		{"which is given up", func(release func(), cancel context.CancelFunc) { cancel(); release() }},
+		{"the first is prepared", func(release func(), _ context.CancelFunc) { release() }},
+		{"the first is cancelled", func(release func(), cancel context.CancelFunc) { cancel(); release() }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			b := sharedDatabase(t)
@@ -88,7 +84,7 @@ func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 			gone := make(chan struct{})
 			go func() {
 				defer close(gone)
-				first.Prepare(ctx, br) //nolint:errcheck // it may be given up
+				first.Prepare(ctx, br)
 			}()
 			b.awaitWaiting("INSERT INTO counter%")
 			votes := make(chan participants.Vote, 1)
@@ -101,12 +97,12 @@ func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 			}()
 			tc.first(release, cancel)
 			if v := <-votes; v.Kind != txn.VoteCommit {
-				t.Errorf("the copy votes %s %q, want a yes", v.Kind, v.Reason)
+				t.Errorf("the duplicate voted %s %q, want a yes", v.Kind, v.Reason)
 			}
 			<-gone
 			mustCommit(t, second, br)
 			if n := b.count("x"); n != 1 {
-				t.Errorf("counter x is %d after two copies and a commit, want 1", n)
+				t.Errorf("counter x is %d after two prepares and a commit, want 1", n)
 			}
 		})
 	}
@@ -115,19 +111,17 @@ func TestConcurrentDuplicatePrepareWaitsForTheFirst(t *testing.T) {
 // awaitWaiting waits until a statement waits for a lock.
 func (b *testDatabase) awaitWaiting(like string) {
 	b.Helper()
-	poll.Until(b, "somebody to wait for a lock", func() bool {
+	poll.Until(b, "a statement to wait for a lock", func() bool {
 		return b.query("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '"+like+"'") != "0"
 	})
 }
 
-// A no is certain, and stays one, although its reason has characters that the
-// database's encoding has not.
 func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
 	shared := sharedDatabase(t)
 	b := &testDatabase{TB: t, server: shared.server, database: "latin1_" + shared.database}
 	shared.exec("CREATE DATABASE " + b.database + " ENCODING 'LATIN1' LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0")
 	t.Cleanup(func() {
-		// The test's own context is over by now.
+		// The test's context is already cancelled.
 		if err := b.server.Exec(context.Background(), shared.database, "DROP DATABASE "+b.database+" WITH (FORCE)"); err != nil {
 			t.Error(err)
 		}
@@ -143,8 +137,6 @@ func TestAbortReasonOutsideTheDatabaseEncodingIsRecorded(t *testing.T) {
 	}
 }
 
-// Requests to a participant with a catalogue carry no SQL, and what a no says
-// names the statement, the kind of failure and the SQLSTATE.
 func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
@@ -168,11 +160,10 @@ func TestAbortReasonsNameTheStatementAndSQLState(t *testing.T) {
 		t.Errorf("the application's own reason is %q (%v)", vote.Reason, err)
 	}
 	if n := b.count("x"); n != 5 {
-		t.Errorf("counter x is %d after many noes, want 5", n)
+		t.Errorf("counter x is %d after the no votes, want 5", n)
 	}
 }
 
-// A conflict that only serializable transactions have is a no like any other.
 func TestSerializationFailureVotesNo(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5), ('y', 5)")
@@ -190,8 +181,7 @@ func TestSerializationFailureVotesNo(t *testing.T) {
 	}
 }
 
-// A server without room for another prepared transaction is a no that names the
-// setting, and room that comes back is used.
+// The reason names the setting, and a later branch can use the slot once it is free.
 func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"max_prepared_transactions": "1"}})
 	b := newTestDatabase(t, server)
@@ -205,8 +195,8 @@ func TestMaxPreparedTransactionsReachedVotesNo(t *testing.T) {
 	mustAbort(t, p, third)
 }
 
-// What was promised stays promised when the catalogue changes; only then is the
-// statement that is gone a no.
+// A prepared branch still votes yes after its statement is removed from the catalogue. Only new branches vote
+// no.
 func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -220,8 +210,6 @@ func TestCatalogueChangeDoesNotChangeAVote(t *testing.T) {
 	mustRefuse(t, p, branchOf(named("add", "x")), `"add" is not in the catalogue`)
 }
 
-// Two transactions that wait for each other in two databases, where neither
-// database sees it, end by the lock timeout of at least one.
 func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 	left, right := sharedDatabase(t), sharedDatabase(t)
 	p, q := mustOpen(t, left.registered(shortLocks())), mustOpen(t, right.registered(shortLocks()))
@@ -242,7 +230,7 @@ func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 	}
 	for range 2 {
 		if v := <-votes; v.Kind != txn.VoteAbort || !strings.Contains(v.Reason, "lock timeout") {
-			t.Errorf("crossed: %s %q, want a no for the lock timeout", v.Kind, v.Reason)
+			t.Errorf("deadlocked branch: %s %q, want a no for the lock timeout", v.Kind, v.Reason)
 		}
 	}
 	mustAbort(t, p, one1)
@@ -251,7 +239,6 @@ func TestLockTimeoutEndsADeadlockAcrossDatabases(t *testing.T) {
 	mustAbort(t, p, two2)
 }
 
-// A context that ends is no vote, and what follows is certain again.
 func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(nil))
@@ -267,9 +254,8 @@ func TestExpiredPrepareReturnsAnErrorInsteadOfAVote(t *testing.T) {
 	mustRefuse(t, p, br)
 }
 
-// R7: where the server waits for synchronous standbys, a branch that only the
-// server itself has is no yes: a failover would lose it. That holds for a copy,
-// too, which finds the branch in the list.
+// A branch that only the primary has must not vote yes, because a failover would lose it (R7). That also
+// applies to a repeated prepare, which finds the branch in pg_prepared_xacts.
 func TestYesWaitsForStandbys(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -283,14 +269,14 @@ func TestYesWaitsForStandbys(t *testing.T) {
 	br := branchOf(named("add", "x"))
 	for range 2 {
 		if v, err := p.Prepare(callContext(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
-			t.Fatalf("prepare: %s, %v; no standby has it", v.Kind, err)
+			t.Fatalf("prepare: %s, %v; want an error about the standbys", v.Kind, err)
 		}
 	}
 	if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
-		t.Fatalf("%s branches are prepared, want 1: the test has not met what it is about", n)
+		t.Fatalf("%s branches are prepared, want 1; the prepare did not reach the wait for standbys", n)
 	}
 	if err := p.Commit(callContext(t), phaseTwo(br)); err == nil || !strings.Contains(err.Error(), "standbys") {
-		t.Fatalf("commit: %v; no standby has it", err)
+		t.Fatalf("commit: %v; want an error about the standbys", err)
 	}
 	stop()
 	b.setStandbyNames("")
@@ -301,12 +287,11 @@ func TestYesWaitsForStandbys(t *testing.T) {
 	}
 }
 
-// R7: SQL that a request carries cannot make its yes worth less, by not waiting for
-// the standbys or by not hearing that nobody waited.
+// Raw SQL can neither turn off the wait for standbys nor hide the warning that the wait was cancelled (R7).
 func TestRawSQLCannotSkipTheWaitForStandbys(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": minConnections}))
-	mustAbort(t, p, branchOf(nil)) // the fence is stored by now
+	mustAbort(t, p, branchOf(nil)) // stores the fence
 	b.setStandbyNames("nobody")
 	defer b.cancelWaits()()
 	for _, setting := range []string{
@@ -315,25 +300,24 @@ func TestRawSQLCannotSkipTheWaitForStandbys(t *testing.T) {
 	} {
 		br := branchOf(rawSQL("INSERT INTO counter VALUES ($1, 1) RETURNING set_config("+setting+")", setting))
 		if v, err := p.Prepare(callContext(t), br); err == nil || !strings.Contains(err.Error(), "standbys") {
-			t.Errorf("%s: %s, %v; no standby has it", setting, v.Kind, err)
+			t.Errorf("%s: %s, %v; want an error about the standbys", setting, v.Kind, err)
 		}
 		if n := b.query("SELECT count(*) FROM pg_prepared_xacts WHERE gid = '" + gid(br) + "'"); n != "1" {
-			t.Errorf("%s: %s branches are prepared, want 1: the test has not met what it is about", setting, n)
+			t.Errorf("%s: %s branches are prepared, want 1; the prepare did not reach the wait for standbys", setting, n)
 		}
 	}
 }
 
-// standbys names whom the server waits for. Sessions learn from the checkpointer whether
-// there are any, so that it must have read the setting too.
+// setStandbyNames sets synchronous_standby_names. Sessions learn from the checkpointer whether it is set, so
+// the checkpointer must have reloaded it too.
 func (b *testDatabase) setStandbyNames(names string) {
 	b.Helper()
 	b.exec("ALTER SYSTEM SET synchronous_standby_names = '" + names + "'; SELECT pg_reload_conf()")
-	poll.Until(b, "the setting to be in force", func() bool { return b.query("SHOW synchronous_standby_names") == names })
+	poll.Until(b, "the setting to take effect", func() bool { return b.query("SHOW synchronous_standby_names") == names })
 	b.exec("CHECKPOINT")
 }
 
-// cancelWaits has an operator cancel whatever waits for a standby. The server then
-// goes on, with a warning beside the answer.
+// cancelWaits keeps cancelling every wait for a standby. The server then reports success with a warning.
 func (b *testDatabase) cancelWaits() (stop func()) {
 	b.Helper()
 	conn := b.connect()
@@ -342,7 +326,7 @@ func (b *testDatabase) cancelWaits() (stop func()) {
 	go func() {
 		defer close(done)
 		for async.Sleep(ctx, 10*time.Millisecond) {
-			conn.Exec(ctx, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'") //nolint:errcheck // it ends with ctx
+			conn.Exec(ctx, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 		}
 	}()
 	return func() {

@@ -18,8 +18,8 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// oldestServer is the oldest version that is taken. All that is used here came
-// with 11; nobody repairs what is older than this, and nothing older was tried.
+// oldestServer is the oldest supported version. The features that the driver uses exist since 11, but older
+// versions are unmaintained and untested.
 const oldestServer = 12_00_00
 
 // Probe implements participants.Prober.
@@ -45,16 +45,15 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	return found.identity, found.warnings, nil
 }
 
-// findings are what a look at a database has found, beside what keeps it from taking
-// part.
+// findings are the results of an inspection, apart from the problems that make the database unusable.
 type findings struct {
 	identity      string
-	badStatements error // of statements that cannot run, which hurts nobody else's branches
+	badStatements error // catalogue statements that cannot run; other branches are unaffected
 	warnings      []string
 }
 
-// probe looks at the database over a connection of its own. Its error is all that
-// keeps the database from taking part, such as an identity other than the required one.
+// probe inspects the database on a dedicated connection. Its error lists every problem that makes the database
+// unusable, such as an identity other than the required one.
 func probe(ctx context.Context, r participants.Registration, required string, cfg Config, log hclog.Logger) (findings, error) {
 	cc, err := connConfig(r, cfg)
 	if err != nil {
@@ -66,7 +65,7 @@ func probe(ctx context.Context, r participants.Registration, required string, cf
 	if several {
 		sessions = survey(ctx, cc, required)
 	}
-	if len(sessions) == 0 { // the inspection says what is wrong with the first host that answers
+	if len(sessions) == 0 { // inspect the first host that responds, to report its problems
 		conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
 		if err != nil {
 			return findings{}, explainConnect(cfg.DSN, err)
@@ -87,8 +86,8 @@ func probeSession(ctx context.Context, s *session, r participants.Registration, 
 	return i.findings, err
 }
 
-// inspect looks at the registered database again, which may have changed since, and logs
-// what an operator should know.
+// inspect checks the registered database again, because it may have changed since registration, and logs any
+// warnings.
 func (p *participant) inspect(ctx context.Context) error {
 	var found findings
 	err := p.withOwnSession(ctx, func(s *session) (err error) {
@@ -108,15 +107,15 @@ func (p *participant) inspect(ctx context.Context) error {
 	return nil
 }
 
-// inspection looks for all that keeps a database from taking part.
+// inspection collects a database's problems and warnings.
 type inspection struct {
 	*session
 	cfg          Config
 	sql          marker.Postgres
 	log          hclog.Logger
 	previous     string // the identity of the existing registration, if there is one
-	role         string // as SQL writes it
-	severalHosts bool   // in the DSN
+	role         string // quoted as an identifier
+	severalHosts bool   // the DSN lists several hosts
 	problems     []error
 	findings
 }
@@ -129,8 +128,8 @@ func (i *inspection) warn(format string, args ...any) {
 	i.warnings = append(i.warnings, fmt.Sprintf(format, args...))
 }
 
-// run inspects, and looks at tables, and makes them, only in the place that was
-// registered.
+// run performs all checks. It reads or creates tables only if the server is the primary of the registered
+// database.
 func (i *inspection) run(ctx context.Context, registered string) error {
 	info, err := i.identify(ctx, i.cfg.Isolation)
 	if err != nil {
@@ -143,7 +142,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	}
 	steps := []func(context.Context) error{i.checkSettings, i.checkConnectionLimits, i.checkOtherRoles}
 	if wrongServer == nil {
-		steps = append(steps, i.checkFailover, i.checkCatalogue, i.checkTables) // whose SQL, to be run by hand, is the last word
+		steps = append(steps, i.checkFailover, i.checkCatalogue, i.checkTables) // tables last, so that their SQL ends the message
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -153,8 +152,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	return errors.Join(i.problems...)
 }
 
-// explainIdentityDenied says what to change where the server does not tell the role what
-// it is.
+// explainIdentityDenied adds advice if the role may not read the server's identity.
 func (s *session) explainIdentityDenied(ctx context.Context, err error) error {
 	if pgerr.Code(err) != permissionDenied {
 		return err
@@ -166,7 +164,6 @@ func (s *session) explainIdentityDenied(ctx context.Context, err error) error {
 	return fmt.Errorf("the role is not allowed to read the server's identity (%w): run as superuser: GRANT EXECUTE ON FUNCTION pg_control_system() TO %s;", err, a.rows[0].text(0))
 }
 
-// checkSettings looks at the server's settings.
 func (i *inspection) checkSettings(ctx context.Context) error {
 	const query = `SELECT current_setting('server_version_num'), current_setting('server_version'),` +
 		` current_setting('max_prepared_transactions'), current_setting('fsync'), current_setting('full_page_writes'), quote_ident(current_user)`
@@ -231,8 +228,8 @@ func (i *inspection) checkConnectionLimits(ctx context.Context) error {
 	return nil
 }
 
-// checkCatalogue has the server parse the catalogue, each statement in a transaction of
-// its own, whose locks then tell which tables it writes.
+// checkCatalogue parses each catalogue statement in its own transaction, whose locks then show which tables the
+// statement writes.
 func (i *inspection) checkCatalogue(ctx context.Context) error {
 	names := slices.Sorted(maps.Keys(i.cfg.Catalogue))
 	b := i.batch(ctx)
@@ -298,8 +295,7 @@ func (i *inspection) binaryTypes(ctx context.Context) (map[int64]bool, error) {
 	return oids, nil
 }
 
-// checkTables makes the marker tables where they are missing, and looks at the rights
-// that the role has on them.
+// checkTables creates any missing marker tables and checks that the role can use them.
 func (i *inspection) checkTables(ctx context.Context) error {
 	missing, err := missingTables(ctx, i.session, i.cfg.Schema)
 	if err != nil {
@@ -319,8 +315,8 @@ func (i *inspection) checkTables(ctx context.Context) error {
 	return i.checkPrivileges(ctx)
 }
 
-// checkTablesLogged looks whether a crash of the server would empty the marker tables, and
-// leave commits without their proof.
+// checkTablesLogged rejects unlogged marker tables. A server crash would empty them and lose the proof of
+// commits.
 func (i *inspection) checkTablesLogged(ctx context.Context) error {
 	const query = `SELECT format('ALTER TABLE %I.%I SET LOGGED', nspname, relname) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace` +
 		` WHERE nspname = $1 AND relname IN ('decree_branch', 'decree_fence', 'decree_schema') AND relpersistence <> 'p' ORDER BY 1`
@@ -334,7 +330,7 @@ func (i *inspection) checkTablesLogged(ctx context.Context) error {
 	return nil
 }
 
-// script joins statements that the server has written, one a row.
+// script joins rows of generated SQL into one line.
 func script(rows []row) string {
 	var all []string
 	for _, r := range rows {
@@ -343,8 +339,8 @@ func script(rows []row) string {
 	return strings.Join(all, "; ")
 }
 
-// setupSQL is the SQL that makes the tables for this role, on one line: it can be copied
-// from a log, which writes line ends in its own way.
+// setupSQL returns the SQL that creates the tables for this role. It is one line, so that it can be copied from
+// a log that escapes newlines.
 func (i *inspection) setupSQL() string {
 	var sql []string
 	if i.cfg.Schema != marker.PostgresSchema {
@@ -360,8 +356,8 @@ func (i *inspection) setupSQL() string {
 	return strings.NewReplacer("\n  ", " ", "\n", " ").Replace(strings.Join(sql, "; ")) + ";"
 }
 
-// makeTables makes what is missing, once, however many nodes do so at a time. If the
-// marker rows of earlier branches are lost, it records that in the same transaction.
+// makeTables creates the missing tables under a lock, because several nodes may try at once. If the marker rows
+// of earlier branches are lost, it records that in the same transaction.
 func (i *inspection) makeTables(ctx context.Context, rowsLost bool) error {
 	b := i.batch(ctx)
 	b.execOnce("BEGIN")
@@ -378,7 +374,7 @@ func (i *inspection) makeTables(ctx context.Context, rowsLost bool) error {
 	return err
 }
 
-// checkPrivileges looks at the role's rights, and at the version of the tables.
+// checkPrivileges checks the role's privileges on the marker tables, and then their version.
 func (i *inspection) checkPrivileges(ctx context.Context) error {
 	const query = `WITH needed (relation, privilege) AS (VALUES` +
 		` ('decree_branch', 'SELECT'), ('decree_branch', 'INSERT'), ('decree_branch', 'DELETE'),` +
@@ -415,8 +411,7 @@ func (i *inspection) checkVersion(ctx context.Context) error {
 	return err
 }
 
-// checkOtherRoles warns of branches that were prepared by another role, which this one
-// cannot end.
+// checkOtherRoles warns about prepared branches that belong to another role and that this login cannot finish.
 func (i *inspection) checkOtherRoles(ctx context.Context) error {
 	const query = `SELECT min(gid), count(*) FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_') GROUP BY owner`
 	a, err := i.query(ctx, query)

@@ -14,9 +14,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: whatever keeps a database from taking part is found when it
-// is registered, all of it at once, with the line to change; and what is found in
-// one that is open already is logged, until it is gone.
+// These tests check that registration reports every problem at once, each with its fix, and that an open
+// participant logs its problems until they are fixed.
 
 func probeOf(t testing.TB, r participants.Registration) (string, error) {
 	t.Helper()
@@ -31,14 +30,12 @@ func mustBeUnfit(t testing.TB, r participants.Registration, words ...string) str
 	}
 	for _, word := range words {
 		if !strings.Contains(err.Error(), word) {
-			t.Errorf("the probe says %q, want %q in it", err, word)
+			t.Errorf("the probe's error is %q, want it to contain %q", err, word)
 		}
 	}
 	return err.Error()
 }
 
-// The identity is the database's own, whatever name or role leads to it, and no
-// two have the same.
 func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 	b, other := sharedDatabase(t), sharedDatabase(t)
 	first, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil))
@@ -59,7 +56,6 @@ func TestIdentityIsStableAndUniquePerDatabase(t *testing.T) {
 	}
 }
 
-// Nodes that probe at once make the tables once.
 func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
 	b := sharedDatabase(t)
 	var all sync.WaitGroup
@@ -85,8 +81,7 @@ func TestProbeRejectsUnsafeServerSettings(t *testing.T) {
 		"set max_prepared_transactions = 64", "restart the server", "set fsync = on")
 }
 
-// All that is wrong is said at once: here the tables are missing, and the role may
-// not make them; the SQL that helps is in the error, and helps.
+// The test runs the SQL that each error suggests, and checks that it fixes the problem.
 func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -98,7 +93,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	_, sql, _ := strings.Cut(message, "run as the schema's owner: ")
 	b.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
-		t.Fatalf("after the SQL that the error gave: %v", err)
+		t.Fatalf("after running the suggested SQL: %v", err)
 	}
 	p := mustOpen(t, r)
 	br := branchOf(named("add", "x"))
@@ -106,7 +101,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	mustCommit(t, p, br)
 	mustAbort(t, p, branchOf(nil))
 	if _, err := p.forget(t.Context(), cluster, 1, 1); err != nil {
-		t.Errorf("forgetting with those rights: %v", err)
+		t.Errorf("deleting old rows with those privileges: %v", err)
 	}
 
 	b.exec("REVOKE INSERT, DELETE ON decree_branch FROM " + role + "; REVOKE UPDATE ON decree_fence FROM " + role)
@@ -114,7 +109,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	_, sql, _ = strings.Cut(message, "run as their owner: ")
 	b.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
-		t.Fatalf("after the SQL that the error gave: %v", err)
+		t.Fatalf("after running the suggested SQL: %v", err)
 	}
 
 	b.exec("REVOKE EXECUTE ON FUNCTION pg_control_system() FROM PUBLIC")
@@ -122,8 +117,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	b.exec("GRANT EXECUTE ON FUNCTION pg_control_system() TO PUBLIC")
 }
 
-// What can't run is said when it is registered, all of it at once and each with its
-// name. A participant that is open has other statements to go on with.
+// Registration names every invalid statement. A participant that is already open logs them and runs the others.
 func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE UNLOGGED TABLE journal (line text); CREATE VIEW lines AS SELECT line FROM journal")
@@ -148,10 +142,10 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 		`"two": cannot insert multiple commands`, `"fleeing": journal: the table is UNLOGGED`, `"view": journal: the table is UNLOGGED`,
 		`the statement produces no result set to return as "counters"`, `duplicate column name "n"`)
 	if strings.Contains(message, `"add"`) || strings.Contains(message, `"reads"`) {
-		t.Errorf("a good statement is refused: %s", message)
+		t.Errorf("a valid statement was rejected: %s", message)
 	}
 	r := registrationOf(t, b.server.DSN(b.database), bad)
-	r.Identity, _ = probeOf(t, registrationOf(t, b.server.DSN(b.database), nil)) //nolint:errcheck // the prepare would fail
+	r.Identity, _ = probeOf(t, registrationOf(t, b.server.DSN(b.database), nil))
 	p, j := openWithLog(t, r)
 	waitUsable(t, p)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "nowhere") })
@@ -160,7 +154,6 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 	mustCommit(t, p, br)
 }
 
-// Tables may have a schema of their own, and a search_path leads nobody astray.
 func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 	b := sharedDatabase(t)
 	mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), map[string]any{"schema": "books"}), `CREATE SCHEMA IF NOT EXISTS "books"`)
@@ -177,8 +170,6 @@ func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 	}
 }
 
-// Marker tables that a crash would empty prove nothing, and the SQL that mends them is
-// in the error.
 func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -186,11 +177,10 @@ func TestProbeRejectsUnloggedMarkerTables(t *testing.T) {
 	_, sql, _ := strings.Cut(mustBeUnfit(t, r, "crash"), "run as their owner: ")
 	b.exec(sql)
 	if _, err := probeOf(t, r); err != nil {
-		t.Fatalf("after the SQL that the error gave: %v", err)
+		t.Fatalf("after running the suggested SQL: %v", err)
 	}
 }
 
-// Tables of a later release are left alone.
 func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(nil)
@@ -200,8 +190,8 @@ func TestProbeRejectsAnUnknownTableVersion(t *testing.T) {
 	mustBeUnfit(t, r, "0 rows")
 }
 
-// Open waits for nothing, tells in the log what is wrong, and knows that the
-// database recovers once it was seen to be fit.
+// Open succeeds while the server is down and logs the problem. Recovers becomes true after the first
+// inspection.
 func TestOpenInspectsTheDatabaseInTheBackground(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	b := newTestDatabase(t, server)
@@ -212,14 +202,14 @@ func TestOpenInspectsTheDatabaseInTheBackground(t *testing.T) {
 	p, j := openWithLog(t, r)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "not usable as a participant") })
 	if p.Recovers() {
-		t.Error("a database that nobody has seen recovers")
+		t.Error("Recovers is true before any inspection has succeeded")
 	}
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	waitUsable(t, p)
 	poll.Until(t, "the log message", func() bool { return strings.Contains(j.String(), "usable again") })
-	br := branchOf(named("add", "x")) // the look has made the tables
+	br := branchOf(named("add", "x")) // the inspection created the tables
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 }
@@ -240,13 +230,13 @@ func TestCheckReportsEveryConfigProblem(t *testing.T) {
 	for name, config := range map[string]string{
 		"empty":         ``,
 		"unknown field": `{"dsn": "env:X", "raw_sql": true, "host": "db"}`,
-		"a tail":        `{"dsn": "env:X", "raw_sql": true} {}`,
+		"trailing data": `{"dsn": "env:X", "raw_sql": true} {}`,
 		"no statements": `{"dsn": "env:X"}`,
 		"no DSN":        `{"raw_sql": true}`,
 		"a number":      `{"dsn": "env:X", "raw_sql": true, "lock_timeout": 2}`,
 	} {
 		if (Driver{}).Check([]byte(config)) == nil {
-			t.Errorf("%s: %s passes", name, config)
+			t.Errorf("%s: %s was accepted", name, config)
 		}
 	}
 	good := []byte(`{"dsn": "env:ORDERS_DSN", "raw_sql": true}`)
@@ -259,6 +249,6 @@ func TestCheckReportsEveryConfigProblem(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d, err := parseConfig(again); err != nil || d.LockTimeout != c.LockTimeout || d.MaxConnections != defaultConnections {
-		t.Errorf("written and read again: %+v, %v; want %+v", d, err, c)
+		t.Errorf("after a JSON round trip: %+v, %v; want %+v", d, err, c)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// proxy stands before a server's socket and returns the directory of its own. For each
-// client it begins both ways of passing on what is said; each ends with its connection.
+// proxy listens on a new Unix socket in front of the server's, and returns the new socket's directory. For each
+// client it runs up and down, which copy the two directions until the connection closes.
 func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Reader)) (dir string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "proxy-") // t.TempDir is too long for a socket's path
@@ -22,8 +22,8 @@ func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Read
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		listener.Close()  //nolint:errcheck // the test is over
-		os.RemoveAll(dir) //nolint:errcheck // nothing follows from it
+		listener.Close()
+		os.RemoveAll(dir)
 	})
 	go func() {
 		for {
@@ -33,16 +33,16 @@ func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Read
 			}
 			upstream, err := net.Dial("unix", server)
 			if err != nil {
-				client.Close() //nolint:errcheck // the client sees that nobody is there
+				client.Close()
 				continue
 			}
 			go func() {
 				up(upstream, client)
-				upstream.Close() //nolint:errcheck // nothing was lost
+				upstream.Close()
 			}()
 			go func() {
 				down(client, upstream)
-				client.Close() //nolint:errcheck // the same
+				client.Close()
 			}()
 		}
 	}()
@@ -50,11 +50,10 @@ func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Read
 }
 
 func forward(to io.Writer, from io.Reader) {
-	io.Copy(to, from) //nolint:errcheck // it ends with the connection
+	io.Copy(to, from)
 }
 
-// renumber passes on a server's messages and gives each client the number of another
-// process than the server's, as poolers do.
+// rewriteBackendPID forwards the server's messages but announces a different process ID, as poolers do.
 func rewriteBackendPID(client io.Writer, server io.Reader) {
 	header := make([]byte, 5)
 	for {
@@ -74,10 +73,10 @@ func rewriteBackendPID(client io.Writer, server io.Reader) {
 	}
 }
 
-// loginOnly lets a client log in and nothing more: it is neither answered nor refused.
+// loginOnly forwards the startup message and discards the rest, so the server appears to hang after the login.
 func loginOnly(server io.Writer, client io.Reader) {
 	startup := make([]byte, 8192)
-	n, _ := client.Read(startup) //nolint:errcheck // nothing was read then
-	server.Write(startup[:n])    //nolint:errcheck // the client sees nothing, as ever
+	n, _ := client.Read(startup)
+	server.Write(startup[:n])
 	forward(io.Discard, client)
 }

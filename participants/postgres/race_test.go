@@ -18,10 +18,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// R1, R7, R8 and R9 at once: many branches, each driven by two nodes that do not
-// know of each other, with copies of every message, calls that are given up and
-// sessions that are killed at random. At the end each branch has had the effect of
-// its decision, once or not at all, the table says so, and nothing is prepared.
+// Two independent nodes drive many branches, with duplicated messages, cancelled calls and randomly terminated
+// sessions. In the end, each committed branch has taken effect exactly once, no aborted branch has, the marker
+// rows agree, and nothing is still prepared.
 func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	b := sharedDatabase(t)
 	r := b.registered(map[string]any{"max_connections": 16, "lock_timeout": "5s"})
@@ -42,7 +41,7 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	}()
 	decisions := make([][]participants.Branch, 2) // aborted, committed
 	var mu sync.Mutex
-	// The audit needs both outcomes, so the drivers go on until each has happened.
+	// The audit needs both outcomes, so the drivers continue until each has happened.
 	oneSided := func() bool {
 		mu.Lock()
 		defer mu.Unlock()
@@ -51,7 +50,7 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	var all sync.WaitGroup
 	for d := range drivers {
 		all.Go(func() {
-			rng := rand.New(rand.NewPCG(seed, uint64(d))) //nolint:gosec // a test's luck
+			rng := rand.New(rand.NewPCG(seed, uint64(d)))
 			for i := 0; i < each || oneSided() && ctx.Err() == nil; i++ {
 				calls := []call{{"add", []any{fmt.Sprintf("own %d %d", d, i)}}, {"add", []any{"shared " + strconv.Itoa(rng.IntN(8))}}}
 				if rng.IntN(2) == 0 {
@@ -71,8 +70,8 @@ func TestDecisionsHoldUnderRandomFaults(t *testing.T) {
 	audit(t, b, nodes[0], decisions[1], decisions[0])
 }
 
-// drive takes a branch through the protocol with copies and given up calls, and
-// returns 1 where it was committed, 0 where it was aborted.
+// drive runs two-phase commit for a branch, with duplicated and cancelled prepares. It returns 1 if the branch
+// committed and 0 if it aborted.
 func drive(t *testing.T, rng *rand.Rand, nodes []*participant, br participants.Branch) int {
 	copies := 1 + rng.IntN(3)
 	timeouts := make([]time.Duration, copies)
@@ -95,7 +94,7 @@ func drive(t *testing.T, rng *rand.Rand, nodes []*participant, br participants.B
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
-			case err != nil: // ambiguous
+			case err != nil: // no vote
 			case v.Kind == txn.VoteCommit:
 				yes++
 				results[v.Result] = true
@@ -110,11 +109,11 @@ func drive(t *testing.T, rng *rand.Rand, nodes []*participant, br participants.B
 	}
 	mu.Lock()
 	if !abortEarly && len(results) > 1 {
-		t.Errorf("branch %s was answered with all of %v", br.Name(), slices.Collect(maps.Keys(results)))
+		t.Errorf("branch %s returned different results: %v", br.Name(), slices.Collect(maps.Keys(results)))
 	}
 	commit := yes > 0 && no == 0 && rng.IntN(4) != 0 && !abortEarly
 	if yes > 0 && no > 0 && !abortEarly {
-		t.Errorf("branch %s was voted yes %d times and no %d times", br.Name(), yes, no)
+		t.Errorf("branch %s voted yes %d times and no %d times", br.Name(), yes, no)
 	}
 	mu.Unlock()
 	deliver(t, nodes, br, commit)
@@ -125,7 +124,7 @@ func drive(t *testing.T, rng *rand.Rand, nodes []*participant, br participants.B
 	return 0
 }
 
-// deliver tells both nodes, until both have said that it is done.
+// deliver sends the decision through both nodes until each acknowledges it.
 func deliver(t *testing.T, nodes []*participant, br participants.Branch, commit bool) {
 	var all sync.WaitGroup
 	for _, node := range nodes {
@@ -148,16 +147,16 @@ func deliver(t *testing.T, nodes []*participant, br participants.Branch, commit 
 	all.Wait()
 }
 
-// killSessions ends sessions of the participants' at random.
+// killSessions terminates the participants' sessions at random.
 func killSessions(ctx context.Context, b *testDatabase) {
 	conn := b.connect()
 	for async.Sleep(ctx, 15*time.Millisecond) {
-		conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM (SELECT pid FROM pg_stat_activity`+ //nolint:errcheck // it ends with ctx
+		conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM (SELECT pid FROM pg_stat_activity`+
 			` WHERE datname = current_database() AND application_name = 'decree/orders' AND state <> 'idle' ORDER BY random() LIMIT 1) one`)
 	}
 }
 
-// audit holds the tables against the decisions.
+// audit checks that the tables match the decisions.
 func audit(t *testing.T, b *testDatabase, p *participant, committed, aborted []participants.Branch) {
 	t.Helper()
 	if len(committed) == 0 || len(aborted) == 0 {

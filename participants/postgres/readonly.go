@@ -11,17 +11,16 @@ import (
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 )
 
-// A branch reads only if it leaves no effect, whatever its SQL looks like. Most of
-// what writes is refused in a read-only transaction. What is not shows by the number
-// that a transaction has only once it writes something (a large object, before
-// PostgreSQL 16), or by what the server says when it is given a notification.
+// A branch is read-only if it has no effects, whatever its SQL looks like. A read-only transaction rejects most
+// writes. These queries detect the rest: a write assigns a transaction ID (large objects can be written before
+// PostgreSQL 16), and trace_notify makes the server report each NOTIFY.
 const (
 	traceNotifications = `SELECT set_config('trace_notify', 'on', true), set_config('client_min_messages', 'debug1', true)`
 	hasWritten         = `SELECT txid_current_if_assigned() IS NOT NULL`
 )
 
-// readOnly runs a branch that only reads. It leaves nothing behind: where it would,
-// errNotReadOnly sends it the other way.
+// readOnly runs a branch in a read-only transaction. If the branch turns out to have effects, they are rolled
+// back and it returns errNotReadOnly, so that the caller prepares it normally.
 func (p *participant) readOnly(ctx context.Context, s *session, w work) (participants.Vote, error) {
 	s.notified = false
 	b := s.batch(ctx)
@@ -31,7 +30,7 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 	b.statements(w)
 	b.query(hasWritten)
 	if !s.serializable {
-		b.endPart() // a rollback comes after an error, too
+		b.endPart() // so that ROLLBACK runs even after an error
 		b.exec("ROLLBACK")
 		b.resetSession()
 	}
@@ -60,8 +59,8 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 	if !s.serializable {
 		return vote, nil
 	}
-	// A reader that is serializable has seen a consistent state only once it has
-	// committed. It has nothing to send and nothing to keep, or it would not be here.
+	// A serializable transaction's reads are valid only if it commits. Committing is safe, because the checks
+	// above found no writes or notifications.
 	_, err = s.command(ctx, "COMMIT")
 	var pgErr *pgconn.PgError
 	switch {
@@ -73,8 +72,7 @@ func (p *participant) readOnly(ctx context.Context, s *session, w work) (partici
 	return vote, nil
 }
 
-// writes reports whether the server found a branch writing that looked as if it
-// only read.
+// triedToWrite reports whether the server rejected a statement because the transaction is read-only.
 func triedToWrite(responses []response) bool {
 	for _, a := range responses {
 		if pgerr.Code(a.err) == readOnlyTransaction {
@@ -84,7 +82,8 @@ func triedToWrite(responses []response) bool {
 	return false
 }
 
-// free reports whether the guard's answer lets a branch begin.
+// guardAllows reports whether a read-only branch may run: it is not locked, it has no row, and the fence admits
+// it.
 func guardAllows(rows []row, b participants.Branch) bool {
 	if len(rows) != 1 || !rows[0].bool(0) || rows[0][1] != nil {
 		return false

@@ -6,8 +6,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// A branch that only reads votes so, and leaves neither a prepared transaction nor
-// a row; one that looks so and writes is found out by the server.
+// A read-only branch leaves no prepared transaction or marker row. A query that writes is prepared normally.
 func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 7); CREATE SEQUENCE numbers")
@@ -21,7 +20,7 @@ func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 		}
 	}
 	if n := b.query("SELECT count(*) FROM decree_branch"); n != "0" {
-		t.Errorf("reading has left %s marker rows", n)
+		t.Errorf("read-only branches left %s marker rows", n)
 	}
 	for _, sql := range []string{
 		"SELECT n FROM counter FOR UPDATE", "SELECT nextval('numbers')", "SELECT n INTO copies FROM counter",
@@ -38,8 +37,7 @@ func TestOnlyBranchesThatDoNotWriteVoteReadOnly(t *testing.T) {
 	mustRefuse(t, p, branchOf([]byte(`{"statements": [{"sql": "SELECT 1", "expect_rows": 0}]}`)), "touched 1 rows, expected 0")
 }
 
-// What a query does beside reading is no less the branch's work than an update. It
-// waits for the decision, or is refused where PostgreSQL can't have it wait.
+// A query's side effects are held until the decision. If PostgreSQL cannot prepare them, the branch votes no.
 func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE FUNCTION wake() RETURNS int LANGUAGE sql AS $$SELECT pg_notify('news', 'early'); SELECT 1$$;
@@ -58,7 +56,7 @@ func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
 		object := branchOf(rawSQL("SELECT lo_from_bytea(4711, 'kept')"))
 		mustPrepare(t, p, object)
 		if n := b.query("SELECT count(*) FROM pg_largeobject_metadata"); n != "0" {
-			t.Error("a large object is there before the decision")
+			t.Error("a large object is visible before the decision")
 		}
 		mustCommit(t, p, object)
 		if text := b.query("SELECT convert_from(lo_get(4711), 'UTF8'), lo_unlink(4711)"); text != "kept\t1" {
@@ -67,13 +65,13 @@ func TestQuerySideEffectsWaitForTheDecision(t *testing.T) {
 		lock := branchOf(rawSQL("SELECT pg_advisory_xact_lock(4711)"))
 		mustPrepare(t, p, lock)
 		if free := b.query("SELECT pg_try_advisory_xact_lock(4711)"); free != "f" {
-			t.Error("the branch has let go of its lock before the decision")
+			t.Error("the branch released its lock before the decision")
 		}
 		mustAbort(t, p, lock)
 	}
 	b.exec("NOTIFY news, 'the test'")
 	n, err := conn.WaitForNotification(callContext(t))
 	if err != nil || n.Payload != "the test" {
-		t.Fatalf("heard %v, %v; want only the test's own", n, err)
+		t.Fatalf("received %v, %v; want only the test's own notification", n, err)
 	}
 }

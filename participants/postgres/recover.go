@@ -48,8 +48,8 @@ func leftovers(ctx context.Context, s *session, cluster string) (found []partici
 	return found, nil
 }
 
-// suspectLeftovers says of a lock timeout that branches of another cluster are prepared
-// here: their locks are those that nobody lets go of.
+// suspectLeftovers returns a hint for a lock timeout if another cluster has prepared branches here. If that
+// cluster is gone, nothing will ever release their locks.
 func suspectLeftovers(ctx context.Context, s *session, cluster string) string {
 	found, err := leftovers(ctx, s, cluster)
 	if err != nil {
@@ -60,7 +60,7 @@ func suspectLeftovers(ctx context.Context, s *session, cluster string) string {
 
 const preparedHere = `SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND starts_with(gid, 'decree_')`
 
-// listPrepared lists what is prepared in this database by the clusters that are wanted.
+// listPrepared returns this database's prepared branches that belong to the wanted clusters.
 func listPrepared(ctx context.Context, s *session, wanted func(cluster string) bool) (found []marker.Branch, err error) {
 	a, err := s.query(ctx, preparedHere)
 	for _, r := range a.rows {

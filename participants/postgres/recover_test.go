@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// What is proven here: what a cluster that is gone has left prepared is told to the next
-// one, also where it stands in a branch's way, and ends by the statement that is told.
+// Leftovers lists another cluster's prepared branches with the statement that rolls each back, and a lock
+// timeout mentions them.
 
 func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
 	b := sharedDatabase(t)
@@ -19,12 +19,12 @@ func TestLeftoversOfAnotherClusterAreListed(t *testing.T) {
 	mustRefuse(t, p, branchOf(named("add", "x")), "prepared branches of another cluster", "lock timeout")
 	found, err := p.Leftovers(callContext(t), cluster)
 	if err != nil || len(found) != 1 || found[0].Cluster != "gone" || found[0].TxID != left.TxID || found[0].Number != left.Number {
-		t.Fatalf("found %+v, %v; want %s of the cluster that is gone", found, err, left.Name())
+		t.Fatalf("found %+v, %v; want %s of the other cluster", found, err, left.Name())
 	}
 	b.exec(found[0].Rollback)
 	mustPrepare(t, p, branchOf(named("add", "x")))
 	if v := voteOf(t, p, branchOf(named("add", "x"))); !strings.HasPrefix(v.Reason, `statement "add"`) {
-		t.Errorf("behind a branch of its own it says %q", v.Reason)
+		t.Errorf("blocked by its own cluster's branch, the reason is %q", v.Reason)
 	}
 	if found, err := p.Leftovers(callContext(t), cluster); err != nil || len(found) != 0 {
 		t.Errorf("after that: %+v, %v", found, err)

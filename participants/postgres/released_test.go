@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// released is what commit e6cbbd0 left in a database, to the last byte: branches that were
-// committed, refused, aborted before they came, and prepared.
+// released reproduces exactly what release e6cbbd0 left in a database: one branch each that committed, voted
+// no, was aborted before its prepare, and is still prepared.
 const released = `
 CREATE TABLE decree_branch (
   gid text COLLATE "C" PRIMARY KEY,
@@ -41,8 +41,7 @@ INSERT INTO decree_branch (gid, state, digest) VALUES
 INSERT INTO counter VALUES ('y', 1);
 PREPARE TRANSACTION 'decree_c1_0190a2b4-5c6d-7e8f-9a0b-000000000004_1'`
 
-// What is proven here: the marker tables of an earlier release are as good as new. Each of its
-// branches has the answer that it had, and new ones return rows.
+// Each old branch keeps its vote, and new branches can store results in the old tables.
 func TestMarkerTablesOfAnEarlierReleaseStillWork(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(released)

@@ -10,56 +10,51 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// A branch's SQL, and whatever functions, triggers and procedures are behind it, can
-// change the session that it runs in. This file takes such changes back. Most of it goes
-// before the prepare, in the branch's own transaction: some would weaken its yes, and a
-// transaction more would cost more than all the rest.
+// A branch's SQL, including the functions and triggers that it calls, can change its session. This file undoes
+// those changes. Most of the reset runs inside the branch's transaction, before the prepare, because some
+// settings would weaken a yes vote and a separate transaction would cost more than the reset itself.
 
 const (
-	// forceSyncCommit makes a session wait for its own commits, on synchronous standbys too
-	// where there are any; more than "on" is left as it is. Looking costs less than setting.
+	// forceSyncCommit raises synchronous_commit to "on", so that commits wait for the disk and for any
+	// synchronous standbys. It keeps a stronger setting. Reading the setting first is cheaper than always
+	// setting it.
 	forceSyncCommit = `CASE WHEN current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')` +
 		` THEN set_config('synchronous_commit', 'on', false) END`
 
-	// sessionSettings are for every session. Without forceSyncCommit, a tombstone could be
-	// gone after a crash. And our own statements are read committed, whatever the level
-	// of branches: under a higher one they would fail beside each other.
+	// sessionSettings apply to every session. Without forceSyncCommit, a crash could lose a tombstone. The
+	// driver's own statements always use READ COMMITTED, because at a higher level they would fail with
+	// serialization errors.
 	sessionSettings = `CASE WHEN current_setting('default_transaction_isolation') <> 'read committed'` +
 		` THEN set_config('default_transaction_isolation', 'read committed', false) END, ` + forceSyncCommit
 	applySettings = `SELECT ` + sessionSettings
 
-	// runDeferred runs the deferred constraints and triggers, so that nothing but the
-	// prepare comes after what follows here.
+	// runDeferred runs deferred constraints and triggers now, so that no user code runs between the reset and
+	// the prepare.
 	runDeferred = `SET CONSTRAINTS ALL IMMEDIATE`
 
-	// resetRest takes back what outlives a transaction, after RESET ALL. It answers whether
-	// SQL has left parsed statements of its own, which no statement takes back.
+	// resetRest undoes what RESET ALL does not. Its first column is true if the SQL left prepared statements
+	// behind. Those cannot be dropped in bulk without dropping the driver's own, so the connection is closed.
 	resetRest = `SELECT EXISTS (SELECT FROM pg_prepared_statement() WHERE from_sql), pg_advisory_unlock_all(), ` + sessionSettings
-	// restoreRole gives a session its user and role again, because only the role that
-	// prepares a branch may end it.
+	// restoreRole restores the session's user and role, because only the role that prepared a branch may finish
+	// it.
 	restoreRole = `CASE WHEN session_user <> $1 OR current_setting('role') <> $2 THEN` +
 		` set_config('session_authorization', $1, false) || set_config('role', $2, false) END`
-	// resetAll makes a session as new, except for what DISCARD ALL would not reset either,
-	// and for our own parsed statements.
+	// resetAll is like DISCARD ALL, but keeps the driver's cached statements.
 	resetAll = `CLOSE ALL; RESET SESSION AUTHORIZATION; RESET ROLE; UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; RESET ALL; ` + resetRest
 
-	// unloggedWritten names the tables that the transaction has locked for writing and that
-	// a crash of the server empties.
+	// unloggedWritten lists the unlogged tables that the transaction has locked for writing.
 	unloggedWritten = `SELECT string_agg(relation::regclass::text, ', ') FROM pg_locks` +
 		` WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')` +
 		` AND (SELECT relpersistence = 'u' AND relkind = 'r' FROM pg_class WHERE oid = relation)`
-	// refuseUnlogged fails where there are any, with their names in its message: no
-	// number begins like that.
+	// refuseUnlogged fails if there are any. It casts their names to int, which puts them in the error message.
 	refuseUnlogged = `SELECT ('` + unloggedMark + `' || (` + unloggedWritten + `) || ']')::int`
 	unloggedMark   = `unlogged tables [`
 )
 
-// resetTimeout bounds a rollback, or the cleaning of a session, that no caller
-// waits for. After it the connection is closed, which does both.
+// resetTimeout limits a rollback or reset that no caller waits for. After it, the connection is closed instead.
 const resetTimeout = time.Second
 
-// finalChecks adds what makes a transaction fit to be prepared, and returns how many
-// statements that takes.
+// finalChecks adds the statements that must run just before the prepare, and returns their number.
 func (b *batch) finalChecks(w work) int {
 	b.exec(runDeferred)
 	if !w.hasRawSQL() {
@@ -69,8 +64,9 @@ func (b *batch) finalChecks(w work) int {
 	return 2 + b.resetSession()
 }
 
-// reset adds what makes a session as new after a rollback or before a prepare, which
-// refuses whatever else resetAll is for. It returns how many statements that takes.
+// resetSession adds the statements that reset a session after a rollback or before a prepare, and returns their
+// number. It can do less than resetAll, because a rollback undoes cursors, LISTEN and temporary tables, and a
+// prepare rejects them.
 func (b *batch) resetSession() int {
 	b.exec("RESET ALL")
 	b.exec("DISCARD SEQUENCES")
@@ -78,8 +74,7 @@ func (b *batch) resetSession() int {
 	return 3
 }
 
-// isClean reports whether the answer to the last statement of reset says that the session is
-// as new.
+// isClean reports whether the reset succeeded, given the response to the last statement of resetSession.
 func (a response) isClean() bool { return a.err == nil && !a.rows[0].bool(0) }
 
 // finalCheckVote is the vote for a transaction that has failed one of the final checks.
@@ -91,25 +86,23 @@ func finalCheckVote(e *pgconn.PgError) participants.Vote {
 	return abortVote("prepare", e)
 }
 
-// unloggedAdvice says what is wrong with an unlogged table.
 const unloggedAdvice = "the table is UNLOGGED, so a server crash would empty it even after the branch voted yes: run ALTER TABLE ... SET LOGGED"
 
-// idle is a session that is in no transaction, as the server says it.
+// idle is the server's status for a session that is not in a transaction.
 const idle = 'I'
 
-// rollback ends a transaction that has not prepared. Where it cannot, the
-// connection is closed and the server does.
+// rollback rolls back the session's open transaction, if any. If that fails, the connection is closed later and
+// the server rolls back.
 func (s *session) rollback(ctx context.Context) {
 	if s.conn.IsClosed() || s.conn.TxStatus() == idle {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resetTimeout)
 	defer cancel()
-	s.command(ctx, "ROLLBACK") //nolint:errcheck // see above
+	s.command(ctx, "ROLLBACK")
 }
 
-// reset makes a session as new where a branch's SQL has run in it. False means that
-// that failed, and the session is to be closed.
+// reset resets a session that has run a branch's SQL. If it returns false, the caller must close the session.
 func (s *session) reset() bool {
 	if !s.used {
 		return true

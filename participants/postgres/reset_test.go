@@ -9,26 +9,25 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: whatever a branch's SQL, and the functions and triggers behind
-// it, do to the session, the branch is prepared as the participant's own and nothing
-// of it is there for the next.
+// These tests check that a branch is prepared under the participant's role and leaves no session state for the
+// next one, whatever its SQL, functions and triggers change.
 
-// sessionStates visits both connections of a participant that has two, which are clean
-// by then, and returns what tells their sessions from new ones.
+// sessionStates returns the settings, roles, locks and other state of both sessions of a participant with two
+// connections.
 func (b *testDatabase) sessionStates(p *participant) (states [2]string) {
 	b.Helper()
 	look := func(state *string, s *session) error {
 		a, err := s.query(b.Context(), `SELECT string_agg(name || '=' || setting, ' ' ORDER BY name), current_user, session_user,`+
 			` (SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'advisory'),`+
 			` (SELECT count(*) FROM pg_prepared_statements WHERE from_sql), (SELECT count(*) FROM pg_listening_channels())`+
-			` FROM pg_settings WHERE name NOT LIKE 'plpgsql.%'`) // they come with the library
+			` FROM pg_settings WHERE name NOT LIKE 'plpgsql.%'`) // these appear when PL/pgSQL is loaded
 		if err == nil {
 			for _, value := range a.rows[0] {
 				*state += string(value) + "\n"
 			}
 			_, err = s.query(b.Context(), "SELECT lastval()")
 			if err == nil || !strings.Contains(err.Error(), "55000") {
-				b.Errorf("the session remembers a number of a sequence: %v", err)
+				b.Errorf("the session still has a lastval: %v", err)
 			}
 			err = nil
 		}
@@ -46,7 +45,7 @@ func (b *testDatabase) sessionStates(p *participant) (states [2]string) {
 	return states
 }
 
-// difference is what the states of sessions have that clean ones have not.
+// difference returns the fields that are in after but not in clean.
 func difference(clean, after [2]string) (more []string) {
 	for i, state := range after {
 		for _, field := range strings.Fields(state) {
@@ -100,7 +99,6 @@ func TestSessionsAreResetAfterEachBranch(t *testing.T) {
 	}
 }
 
-// A role whose sessions take on another one by themselves ends what it has prepared.
 func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
 	b := sharedDatabase(t)
 	role, keeper := "role_"+b.database, "keeper_"+b.database
@@ -119,7 +117,7 @@ func TestLoginWithADefaultRoleCommitsItsBranches(t *testing.T) {
 	}
 }
 
-// A crash empties unlogged tables: a yes would promise what the server does not keep.
+// A crash empties unlogged tables, so a yes vote for a write to one would not be durable.
 func TestUnloggedTablesAreRefused(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE UNLOGGED TABLE journal (line text);
@@ -148,8 +146,6 @@ func TestUnloggedTablesAreRefused(t *testing.T) {
 	}
 }
 
-// SQL that a request carries can leave nothing in the session for the next branch,
-// and a role that it takes on does not own what others prepare.
 func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 	b := sharedDatabase(t)
 	role := "role_" + b.database
@@ -187,13 +183,12 @@ func TestRawSQLLeavesTheSessionClean(t *testing.T) {
 		t.Errorf("counter x is %d, want 3", n)
 	}
 	if n := b.query("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 1"); n != "0" {
-		t.Errorf("a session-level lock has stayed")
+		t.Errorf("a session-level lock was not released")
 	}
 }
 
-// Our own statements work beside each other although the role's transactions are
-// serializable, read what they need in whatever form the role has bytes shown, hear
-// the server's warnings, and are durable although the role's are not.
+// The database's defaults must not affect the isolation, durability, bytea format or warnings of the driver's
+// own statements.
 func TestDriverOverridesDatabaseSettings(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`ALTER DATABASE ` + b.database + ` SET default_transaction_isolation = 'serializable'`)
@@ -228,8 +223,8 @@ func TestDriverOverridesDatabaseSettings(t *testing.T) {
 	br := branchOf(named("add", "x"))
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
-	mustCommit(t, p, br)  // read from the marker row, digest and all (R9)
-	mustPrepare(t, p, br) // the same
+	mustCommit(t, p, br)  // reads the marker row, including its digest
+	mustPrepare(t, p, br) // so does this
 	if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {
 		t.Errorf("reading: %s %q", v.Kind, v.Reason)
 	}

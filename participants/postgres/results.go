@@ -16,12 +16,11 @@ import (
 	"github.com/decree-tx/decree/participants/statements"
 )
 
-// The next leader prepares a branch again and must hear what it has answered with, but the
-// server shows nothing of a prepared transaction. So the result is stored first, by another
-// session. The branch then takes a lock that names its result: an earlier try, which was
-// lost on the way to its prepare, may have stored another.
+// A repeated prepare, such as a new leader's, must return the same result, but no session can read what a
+// prepared transaction wrote. So another session commits the result first. The branch then takes an advisory
+// lock that identifies its result, because an earlier failed attempt may have stored a different one.
 
-// storeResult stores what a branch is about to answer with; nothing where that is empty.
+// storeResult commits the branch's result, if it has one, on another session.
 func (p *participant) storeResult(ctx context.Context, w work) error {
 	if w.result == "" {
 		return nil
@@ -39,7 +38,7 @@ func (b *batch) lockResult(sql marker.Postgres, w work) {
 	}
 }
 
-// storedResult is what a prepared branch has answered with.
+// storedResult returns the result of a prepared branch.
 func (p *participant) storedResult(ctx context.Context, s *session, w work, status participants.Status) (string, error) {
 	if status != participants.StatusPrepared || !p.cfg.MayReturn(w.Payload) {
 		return "", nil
@@ -52,14 +51,14 @@ func (p *participant) storedResult(ctx context.Context, s *session, w work, stat
 	return a.rows[0].text(0), nil
 }
 
-// returned is what a batch's statements return to the client.
+// returned collects the rows that a batch returns to the client.
 type returned struct {
-	statements []statements.Statement // whose rows are still to come
+	statements []statements.Statement // statements whose rows have not been read yet
 	results    statements.Results
-	err        error // why some rows cannot be returned
+	err        error // why the rows cannot be returned
 }
 
-// returns notes that the rows of the statement just added are for the client, where they are.
+// returns marks the statement just added as one whose rows go to the client, if it has "returns".
 func (b *batch) returns(st statements.Statement) {
 	if st.Returns == "" {
 		return
@@ -71,7 +70,7 @@ func (b *batch) returns(st statements.Statement) {
 	b.steps[len(b.steps)-1].kind = returnStep
 }
 
-// result is the branch's, empty where nothing returns any. Its error is a reason to vote no.
+// result returns the encoded rows, or "" if no statement returns any. An error is a reason to vote no.
 func (r *returned) result() (string, error) {
 	if r == nil {
 		return "", nil
@@ -79,8 +78,8 @@ func (r *returned) result() (string, error) {
 	return r.results.String(), r.err
 }
 
-// returnRows reads the rows of the next statement that returns them. Where they do not fit, it
-// has the server stop: nobody reads a million rows to refuse them.
+// returnRows reads the rows of the next statement that returns them. If they cannot be returned, it cancels the
+// statement instead of reading what may be millions of rows.
 func (b *batch) returnRows(rows *pgconn.ResultReader) {
 	r, fields := b.returned, rows.FieldDescriptions()
 	st := r.statements[0]
@@ -99,7 +98,7 @@ func (b *batch) returnRows(rows *pgconn.ResultReader) {
 		r.err = r.results.Add(values)
 	}
 	if r.err != nil && rows.NextRow() {
-		b.s.conn.CancelRequest(b.ctx) //nolint:errcheck // then the rows are read to their end
+		b.s.conn.CancelRequest(b.ctx) // if this fails, the remaining rows are read and dropped
 	}
 }
 
@@ -111,7 +110,7 @@ func namesOf(fields []pgconn.FieldDescription) []string {
 	return names
 }
 
-// readable refuses times that are written as nobody else reads them.
+// checkDateStyle rejects date and time columns unless the server formats them as ISO 8601.
 func (s *session) checkDateStyle(st statements.Statement, fields []pgconn.FieldDescription) error {
 	style := s.conn.ParameterStatus("DateStyle")
 	if strings.HasPrefix(style, "ISO") {
@@ -126,8 +125,8 @@ func (s *session) checkDateStyle(st statements.Statement, fields []pgconn.FieldD
 	return nil
 }
 
-// valueOf is what the server's text for a value stands for. A numeric stays text, whose digits
-// no reader of JSON rounds.
+// valueOf converts a value from the server's text format. A numeric stays a string, so that JSON parsers do not
+// round it.
 func valueOf(oid uint32, text []byte) any {
 	if text == nil {
 		return nil
@@ -152,10 +151,10 @@ func valueOf(oid uint32, text []byte) any {
 	return string(text)
 }
 
-// bytesOf reads a bytea in either of the forms that a role may have set (bytea_output).
+// bytesOf decodes a bytea in hex or escape format, depending on bytea_output.
 func bytesOf(text string) []byte {
 	if digits, ok := strings.CutPrefix(text, `\x`); ok {
-		raw, _ := hex.DecodeString(digits) //nolint:errcheck // the server wrote it
+		raw, _ := hex.DecodeString(digits) // the server's output is well formed
 		return raw
 	}
 	var raw []byte
@@ -163,7 +162,7 @@ func bytesOf(text string) []byte {
 		c := text[i]
 		if c == '\\' && i+1 < len(text) {
 			if i++; text[i] != '\\' { // three octal digits
-				n, _ := strconv.ParseUint(text[i:min(i+3, len(text))], 8, 8) //nolint:errcheck // the same
+				n, _ := strconv.ParseUint(text[i:min(i+3, len(text))], 8, 8)
 				c, i = byte(n), i+2
 			}
 		}

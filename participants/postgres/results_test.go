@@ -12,11 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
-// What is proven here: the rows of a statement reach the client as JSON without a digit lost;
-// whoever prepares the branch again gets the same, over any crash; what does not fit is refused
-// without being read; and a no says whether the same may succeed another time.
-
-// returning is the payload of one statement that returns its rows as "r".
+// returning returns the payload for one statement whose rows are returned as "r".
 func returning(sql string, args ...any) []byte {
 	raw, err := json.Marshal(map[string]any{"sql": sql, "args": append([]any{}, args...), "returns": "r"})
 	if err != nil {
@@ -86,8 +82,7 @@ func TestVoteCarriesTheReturnedRows(t *testing.T) {
 	}
 }
 
-// A statement that would return more than a result holds is stopped: this one would go on
-// for hours.
+// Some of these statements would run for hours unless they are cancelled.
 func TestOversizedResultCancelsTheStatement(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 1); CREATE SEQUENCE numbers")
@@ -103,17 +98,17 @@ func TestOversizedResultCancelsTheStatement(t *testing.T) {
 		mustRefuse(t, p, br, "limit of 4096 bytes", "return fewer rows")
 		mustRefuse(t, p, br, "limit of 4096 bytes")
 	}
-	mustPrepare(t, p, branchOf(named("add", "x"))) // nobody holds the row
+	mustPrepare(t, p, branchOf(named("add", "x"))) // the row is not locked
 }
 
-// The sequence gives another number to each run, so a result that stays the same was kept.
+// The sequence gives each run a new ID, so an unchanged result must have been stored.
 func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 	b := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{}))
 	b.exec("CREATE TABLE orders (id serial PRIMARY KEY, item text)")
 	r := b.registered(map[string]any{"raw_sql": true})
 	first, second := mustOpen(t, r), mustOpen(t, r)
 	br := branchOf(returning("INSERT INTO orders (item) VALUES ('tea') RETURNING id"))
-	// An earlier try was lost after it had stored what it would have answered.
+	// Earlier attempts stored their results and failed before the prepare.
 	for _, lost := range []string{`{"r":[{"id":-1}]}`, `{"r":[{"id":-2}]}`} {
 		name, err := sqldriver.NameOf(br)
 		if err != nil {
@@ -135,8 +130,8 @@ func TestRepeatedPrepareReturnsTheSameResult(t *testing.T) {
 		}
 	}
 	again("by the same node", first)
-	first.Close() //nolint:errcheck // as a crash
-	again("after the driver has ended", second)
+	first.Close() // simulates a node failure
+	again("after the first driver was closed", second)
 	if err := b.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -169,10 +164,10 @@ func TestOnlyTransientFailuresAreRetryable(t *testing.T) {
 		{"a lock timeout", true, branchOf(named("add", "x"))},
 		{"a cancelled statement, which has the code of one that timed out", true, branchOf(rawSQL("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(10)"))},
 		{"an abort that came first", true, aborted},
-		{"a serialization failure with a long story", true, branchOf(rawSQL("DO $$BEGIN RAISE SQLSTATE '40001' USING MESSAGE = '" + long + "'; END$$"))},
-		{"a long rule", false, branchOf(rawSQL("DO $$BEGIN RAISE '" + long + "'; END$$"))},
+		{"a serialization failure with a long message", true, branchOf(rawSQL("DO $$BEGIN RAISE SQLSTATE '40001' USING MESSAGE = '" + long + "'; END$$"))},
+		{"an exception with a long message", false, branchOf(rawSQL("DO $$BEGIN RAISE '" + long + "'; END$$"))},
 		{"a constraint", false, branchOf(rawSQL("INSERT INTO counter VALUES ('z', -1)"))},
-		{"an expectation", false, branchOf(named("take", "nobody", 1))},
+		{"an unexpected row count", false, branchOf(named("take", "nobody", 1))},
 		{"bad SQL", false, branchOf(rawSQL("SELEC"))},
 	} {
 		first := voteOf(t, p, tt.br)

@@ -12,9 +12,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: how often a call goes to the server and waits for it. On a
-// network that, and not the server's work, is most of a branch's time. The cleaning
-// of a session waits, too, but its branch's caller does not.
+// Over a network, round trips account for most of a branch's latency. Session resets are not counted, because
+// no caller waits for them.
 func TestRoundTripsPerCall(t *testing.T) {
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"max_connections": 2}))
@@ -47,8 +46,8 @@ func TestRoundTripsPerCall(t *testing.T) {
 		want int
 		call func()
 	}{
-		{"prepare with an expectation", 1, func() { mustPrepare(t, p, strict) }},
-		{"prepare without", 1, func() { mustPrepare(t, p, quiet) }},
+		{"prepare with expect_rows", 1, func() { mustPrepare(t, p, strict) }},
+		{"prepare without expect_rows", 1, func() { mustPrepare(t, p, quiet) }},
 		{"commit", 1, func() { mustCommit(t, p, strict) }},
 		{"a second commit", 5, func() { mustCommit(t, p, strict) }},
 		{"abort", 1, func() { mustAbort(t, p, quiet) }},
@@ -61,7 +60,7 @@ func TestRoundTripsPerCall(t *testing.T) {
 			}
 		}},
 	} {
-		trips() // forget what was before
+		trips() // resets the count
 		step.call()
 		if n := trips(); n != step.want {
 			t.Errorf("%s takes %d round trips, want %d", step.name, n, step.want)
@@ -69,8 +68,8 @@ func TestRoundTripsPerCall(t *testing.T) {
 	}
 }
 
-// countRoundTrips counts the round trips of a participant that has two connections: each time,
-// those since the last.
+// countRoundTrips traces a participant with two connections. The returned function reports the round trips
+// since its last call.
 func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 	t.Helper()
 	var logs [2]*bytes.Buffer
@@ -97,7 +96,7 @@ func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 			asking := false
 			for lines := bufio.NewScanner(log); lines.Scan(); {
 				if !strings.HasPrefix(lines.Text(), "F\t") && !strings.HasPrefix(lines.Text(), "B\t") {
-					continue // it goes on with a statement
+					continue // the continuation of a multi-line statement
 				}
 				fromUs := strings.HasPrefix(lines.Text(), "F")
 				unasked := strings.Contains(lines.Text(), resetAll) || strings.Contains(lines.Text(), "-- ping")
@@ -112,7 +111,7 @@ func countRoundTrips(t *testing.T, p *participant) (trips func() int) {
 	}
 	return func() (n int) {
 		t.Helper()
-		// Whoever has both connections knows that they have been cleaned.
+		// Holding both connections ensures that their background resets have finished.
 		err := p.withSession(t.Context(), func(*session) error {
 			return p.withSession(t.Context(), func(*session) error {
 				n = count()

@@ -18,33 +18,32 @@ import (
 type session struct {
 	conn *pgconn.PgConn // set once
 
-	// parsed holds the names under which the server has parsed statements of our own, and
-	// checked forms, by their SQL. The name of a form is empty where it could not.
+	// parsed maps SQL to the name of its cached statement on the server, for the driver's own statements and
+	// for checked forms. The name is empty if the server could not parse a checked form.
 	parsed       map[string]string
-	nameCount    int      // given so far; a name is never given twice
-	toDeallocate []string // names that the server still knows
-	// guarded has the kinds that a guard has confirmed for checked forms, by their names.
+	nameCount    int      // statement names are never reused
+	toDeallocate []string // statements to drop with the next batch
+	// guarded has the parameter kinds that a guard has confirmed, by the name of the checked form.
 	guarded map[string]kinds
-	// How branches begin, and as whom they run; set by identify.
+	// The statements that begin a branch, and the user and role that it runs as; set by identify.
 	begin, beginReadOnly string
 	serializable         bool
 	user, role           string
-	// The registration's, for whoever meets them; set by identify.
+	// The configured timeouts, for error messages; set by setUp.
 	lockTimeout, statementTimeout Duration
 	// The server's timeline, and the period in which it is the primary; set by setUp.
 	timeline   uint64
 	generation sqldriver.Generation
-	// used says that a branch's SQL has run here.
+	// used is true if a branch's SQL has run since the last successful reset.
 	used bool
-	// notified is set when the server says that it has been given a notification to
-	// send.
+	// notified is set when the server reports a NOTIFY; see traceNotifications.
 	notified bool
-	// unreplicated is set when the server says that it has made something durable
-	// that its synchronous standbys have not confirmed.
+	// unreplicated is set when the server warns that it stopped waiting for its synchronous standbys, so a
+	// write is durable only locally.
 	unreplicated bool
 }
 
-// sessionKey is where a connection keeps its session.
+// sessionKey is the key of the session in a connection's CustomData.
 const sessionKey = "decree"
 
 func newSession(conn *pgconn.PgConn) *session {
@@ -59,10 +58,10 @@ func sessionOf(conn *pgconn.PgConn) *session {
 }
 
 func (s *session) close(ctx context.Context) {
-	s.conn.Close(context.WithoutCancel(ctx)) //nolint:errcheck // the server notices in any case
+	s.conn.Close(context.WithoutCancel(ctx))
 }
 
-// notice hears what the server says beside its answers.
+// onNotice records the server notices that affect a vote.
 func onNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 	s := sessionOf(conn)
 	switch {
@@ -74,8 +73,7 @@ func onNotice(conn *pgconn.PgConn, n *pgconn.Notice) {
 	}
 }
 
-// command runs one statement by the simple protocol, which those that end
-// prepared transactions need, and returns its tag.
+// command runs one statement with the simple query protocol and returns its command tag.
 func (s *session) command(ctx context.Context, sql string) (string, error) {
 	results, err := s.conn.Exec(ctx, sql).ReadAll()
 	if err != nil || len(results) == 0 {
@@ -84,7 +82,7 @@ func (s *session) command(ctx context.Context, sql string) (string, error) {
 	return results[0].CommandTag.String(), nil
 }
 
-// query runs one statement of our own by itself.
+// query runs one of the driver's own statements in its own round trip.
 func (s *session) query(ctx context.Context, sql string, args ...any) (response, error) {
 	b := s.batch(ctx)
 	b.query(sql, args...)
@@ -98,48 +96,48 @@ func (s *session) query(ctx context.Context, sql string, args ...any) (response,
 	return responses[0], nil
 }
 
-// batch is what is sent to the server in one go. Its parts are transactions of
-// their own unless they say BEGIN: an error skips the rest of its part.
+// batch is a pipeline of statements that takes one round trip. Sync messages divide it into parts. Each part is
+// an implicit transaction unless it has a BEGIN, and an error skips the rest of its part.
 type batch struct {
 	s        *session
 	ctx      context.Context
 	pipeline *pgconn.Pipeline
 	steps    []step
-	returned *returned // nil where no statement returns its rows
+	returned *returned // nil if no statement returns rows to the client
 }
 
 type stepKind uint8
 
 const (
-	queryStep      stepKind = iota // keeps its rows
-	execStep                       // drops them
-	returnStep                     // has them for the client
+	queryStep      stepKind = iota // runs a statement and keeps its rows
+	execStep                       // runs a statement and discards its rows
+	returnStep                     // runs a statement whose rows go to the client
 	checkedStep                    // runs a checked form
-	parseStep                      // of the query or exec that follows
-	parseOnceStep                  // the same, for this batch only
+	parseStep                      // parses and caches the statement that follows
+	parseOnceStep                  // parses the statement that follows, without caching it
 	guardStep                      // checks the parameter types of the statement that follows
-	cacheStep                      // parses for another batch
-	deallocateStep                 // the opposite
-	describeStep                   // counts its parameters
-	endPartStep                    // what follows is a part of its own
+	cacheStep                      // parses a checked form for later batches
+	deallocateStep                 // drops a cached statement
+	describeStep                   // describes a statement without running it
+	endPartStep                    // ends a part with a Sync message
 )
 
 type step struct {
 	kind  stepKind
 	sql   string
-	name  string // of a parse, or of the checked form that is guarded
-	kinds kinds  // that a guard expects
+	name  string // the statement that is parsed, or the checked form that is guarded
+	kinds kinds  // what a guard expects
 }
 
-// answer is what the server answers to one statement of a batch.
+// response is the server's response to one statement of a batch.
 type response struct {
 	rows []row
 	tag  pgconn.CommandTag
 	err  error // a *pgconn.PgError, or errSkipped
 
-	checked   bool                         // by the server, for its rows
+	checked   bool                         // the statement was a checked form
 	guard     bool                         // err comes from the statement's guard
-	described *pgconn.StatementDescription // of a statement that was described
+	described *pgconn.StatementDescription // set by a describeStep
 }
 
 // row has the text of each value, nil for NULL.
@@ -158,30 +156,29 @@ func (s *session) batch(ctx context.Context) *batch {
 	return b
 }
 
-// forget has the server forget a parsed statement with the next batch.
+// deallocate removes a statement from the cache. The next batch drops it on the server.
 func (s *session) deallocate(sql string) {
 	s.toDeallocate = append(s.toDeallocate, s.parsed[sql])
 	delete(s.guarded, s.parsed[sql])
 	delete(s.parsed, sql)
 }
 
-// query adds a statement whose rows matter. The server parses it once for each
-// connection.
+// query adds a statement and keeps its rows. Each connection parses it only once.
 func (b *batch) query(sql string, args ...any) { b.cached(queryStep, sql, args) }
 
-// exec adds a statement whose rows do not.
+// exec is like query, but discards the rows.
 func (b *batch) exec(sql string, args ...any) { b.cached(execStep, sql, args) }
 
 func (b *batch) cached(kind stepKind, sql string, args []any) {
 	name, ok := b.s.parsed[sql]
 	if !ok {
-		name = b.parse(parseStep, sql) // twice in one batch, twice: the first may fail
+		name = b.parse(parseStep, sql) // repeated for each use in this batch, because an earlier one may be skipped
 	}
 	b.pipeline.SendQueryPrepared(name, texts(args), nil, nil)
 	b.steps = append(b.steps, step{kind: kind})
 }
 
-// keep has the server parse a checked form, for other batches.
+// cacheChecked parses a checked form for later batches.
 func (b *batch) cacheChecked(form string) {
 	b.parse(cacheStep, form)
 	b.s.parsed[form] = ""
@@ -195,7 +192,7 @@ func (b *batch) parse(kind stepKind, sql string) (name string) {
 	return name
 }
 
-// execOnce adds a statement whose parsing is not kept, and whose rows do not matter.
+// execOnce is like exec, but does not cache the statement.
 func (b *batch) execOnce(sql string, args ...any) {
 	b.pipeline.SendQueryParams(sql, texts(args), nil, nil, nil)
 	b.steps = append(b.steps, step{kind: execStep})
@@ -207,14 +204,14 @@ func (b *batch) describe(sql string) {
 	b.steps = append(b.steps, step{kind: describeStep})
 }
 
-// endPart ends a transaction.
+// endPart sends a Sync message, which commits an implicit transaction and stops the skipping after an error.
 func (b *batch) endPart() {
 	b.pipeline.SendPipelineSync()
 	b.steps = append(b.steps, step{kind: endPartStep})
 }
 
-// send sends what was added and waits for all answers. The error is that of the
-// connection, which is closed then.
+// send sends the batch and returns one response for each statement. An error means that the connection failed
+// and is closed.
 func (b *batch) send() ([]response, error) {
 	b.endPart()
 	err := b.pipeline.Flush()
@@ -224,11 +221,11 @@ func (b *batch) send() ([]response, error) {
 	}
 	closeErr := b.pipeline.Close()
 	if statementsOutOfSync(err) {
-		b.s.conn.Close(b.ctx) //nolint:errcheck // it is of no use any more
+		b.s.conn.Close(b.ctx)
 		return nil, err
 	}
 	if err == nil {
-		var pgErr *pgconn.PgError // was met in the answers
+		var pgErr *pgconn.PgError // already reported in the responses
 		if !errors.As(closeErr, &pgErr) {
 			err = closeErr
 		}
@@ -239,9 +236,9 @@ func (b *batch) send() ([]response, error) {
 func (b *batch) readResponses() ([]response, error) {
 	var (
 		responses  []response
-		failure    error // of the part that is being read
-		unreported bool  // it is of a parse, and not yet in the answers
-		guard      bool  // the unheard failure is of a guard
+		failure    error // the error in the current part
+		unreported bool  // failure came from a parse or guard, and belongs to the next statement
+		guard      bool  // the unreported failure came from a guard
 	)
 	for _, st := range b.steps {
 		switch {
@@ -278,8 +275,8 @@ func (b *batch) readResponses() ([]response, error) {
 	return responses, nil
 }
 
-// answer reads what one step came to. An error that is not the server's word about
-// the statement, or its last word, is the connection's.
+// readResponse reads the result of one step. An ordinary SQL error goes in the response. Any other error,
+// including a FATAL one, is returned and fails the whole batch.
 func (b *batch) readResponse(st step) (response, error) {
 	result, err := b.pipeline.GetResults()
 	a := response{checked: st.kind == checkedStep}
@@ -312,7 +309,7 @@ func (b *batch) readResponse(st step) (response, error) {
 	return a, nil
 }
 
-// copyRow takes a row out of the connection's buffer.
+// copyRow copies a row out of the connection's buffer.
 func copyRow(values [][]byte) row {
 	r := make(row, len(values))
 	for i, v := range values {
@@ -321,8 +318,7 @@ func copyRow(values [][]byte) row {
 	return r
 }
 
-// texts are arguments as the server reads them: what an argument is, the
-// statement says.
+// texts encodes arguments in text format. The server infers their types from the statement.
 func texts(args []any) [][]byte {
 	values := make([][]byte, len(args))
 	for i, a := range args {

@@ -87,7 +87,7 @@ func rejectRead(format string, args ...any) error {
 	return &participants.ReadRejected{Reason: fmt.Sprintf(format, args...)}
 }
 
-// parseRead parses a payload, and refuses what can be seen not to be a read.
+// parseRead parses a payload and rejects statements that are evidently not reads.
 func (p *participant) parseRead(payload []byte) ([]statement, error) {
 	parsed, err := p.parse(payload)
 	if err != nil {

@@ -301,7 +301,7 @@ func TestWritersComeFirstAtTheConnectionLimit(t *testing.T) {
 	// Without Open, no background work competes for the three connections.
 	p, err := newParticipant(r, cfg, hclog.NewNullLogger())
 	must(t, err)
-	defer p.Close() //nolint:errcheck // the test is over
+	defer p.Close()
 
 	export := snapshotOf(t, p, participants.ReadRequest{Export: true})
 	if _, err := p.tryReaderSession(callContext(t)); err == nil {

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// userTimeout bounds how long what was sent may go unacknowledged, in milliseconds.
+// userTimeout sets TCP_USER_TIMEOUT, which limits how long sent data may stay unacknowledged.
 func userTimeout(ms int) func(network, address string, c syscall.RawConn) error {
 	return func(network, _ string, c syscall.RawConn) error {
 		if !strings.HasPrefix(network, "tcp") {
@@ -16,7 +16,7 @@ func userTimeout(ms int) func(network, address string, c syscall.RawConn) error 
 		}
 		var setErr error
 		err := c.Control(func(fd uintptr) {
-			setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, ms) //nolint:gosec // as the system gave it
+			setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, ms)
 		})
 		return errors.Join(err, setErr)
 	}

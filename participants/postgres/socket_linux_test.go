@@ -7,13 +7,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What the DSN says of keepalives is what the system is told of the connection.
 func TestKeepaliveParametersReachTheSocket(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer listener.Close() //nolint:errcheck // the test is over
+	defer listener.Close()
 	options := func(parameters string) (values [5]int) {
 		t.Helper()
 		cc, err := parseDSN("host=127.0.0.1 user=bob " + parameters)
@@ -24,15 +23,15 @@ func TestKeepaliveParametersReachTheSocket(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer conn.Close() //nolint:errcheck // nothing was sent
+		defer conn.Close()
 		raw, err := conn.(*net.TCPConn).SyscallConn()
 		if err != nil {
 			t.Fatal(err)
 		}
 		err = raw.Control(func(fd uintptr) {
-			values[0], _ = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE) //nolint:errcheck // 0 is not what is wanted
+			values[0], _ = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE)
 			for i, option := range []int{unix.TCP_KEEPIDLE, unix.TCP_KEEPINTVL, unix.TCP_KEEPCNT, unix.TCP_USER_TIMEOUT} {
-				values[i+1], _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, option) //nolint:errcheck // the same
+				values[i+1], _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, option)
 			}
 		})
 		if err != nil {
@@ -44,6 +43,6 @@ func TestKeepaliveParametersReachTheSocket(t *testing.T) {
 		t.Errorf("the connection has %v, want %v", got, want)
 	}
 	if got := options("keepalives=0"); got[0] != 0 {
-		t.Error("the connection has keepalives although the DSN says not")
+		t.Error("keepalives=0 did not turn off keepalives")
 	}
 }

@@ -4,5 +4,5 @@ package postgres
 
 import "syscall"
 
-// userTimeout is nothing where the system knows no such bound, as with libpq.
+// userTimeout does nothing on systems without TCP_USER_TIMEOUT, as in libpq.
 func userTimeout(int) func(network, address string, c syscall.RawConn) error { return nil }

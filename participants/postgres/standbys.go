@@ -69,7 +69,7 @@ func (p *participant) CheckReplication(ctx context.Context) (warnings []string, 
 	return warnings, err
 }
 
-// warnings says which commits a failover can lose.
+// warnings describes the commits that a failover can lose.
 func (r replication) warnings(severalHosts bool) []string {
 	switch {
 	case r.standbys == 0 && !severalHosts:

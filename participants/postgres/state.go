@@ -19,20 +19,19 @@ type branch struct {
 	name marker.Branch
 }
 
-// branchState is what the database shows of a branch.
+// branchState is the state of a branch in the database.
 type branchState struct {
-	prepared   bool // it is in the list of prepared transactions
-	held       bool // somebody is at work on it, or it is prepared
-	worker     bool // it is a session that is at work, and could be ended
-	sameDigest bool // what is held has the content that was asked for
+	prepared   bool // it is in pg_prepared_xacts
+	held       bool // a session or a prepared transaction holds the lock on its name
+	worker     bool // the holder is a running session, which can be terminated
+	sameDigest bool // the holder has the caller's digest
 
-	row   participants.Record // StatusUnknown: there is no row that can be seen
+	row   participants.Record // StatusUnknown if no row is visible
 	fence participants.Fence
 }
 
-// readState asks what the database shows of a branch. It does so in two transactions:
-// a branch that commits becomes visible before it lets go, so that one which is
-// neither held in the first nor visible in the second was not there in between.
+// readState reads the branch's locks, and then its marker row in a second transaction. A committing branch
+// makes its row visible before it releases its locks, so this sequence cannot miss a commit.
 func (p *participant) readState(ctx context.Context, s *session, b branch) (branchState, error) {
 	batch := s.batch(ctx)
 	batch.query(p.sql.Holders, b.name.GID(), b.name.PostgresLock(), b.name.PostgresContentLock(b.Digest))
@@ -67,14 +66,14 @@ func (p *participant) readState(ctx context.Context, s *session, b branch) (bran
 	return seen, nil
 }
 
-// parseRecord reads state, digest and reason in three columns of a row.
+// parseRecord reads the state, digest and reason from three consecutive columns.
 func parseRecord(r row, column int) (participants.Record, error) {
 	var rec participants.Record
 	switch state := r.text(column); state {
 	case "":
 		return rec, nil
 	case marker.Prepared:
-		rec.Status = participants.StatusCommitted // or nobody could see it
+		rec.Status = participants.StatusCommitted // the row is visible only after the commit
 	case marker.Aborted:
 		rec = sqldriver.Tombstone(r.text(column + 2))
 	default:
@@ -90,9 +89,8 @@ func parseRecord(r row, column int) (participants.Record, error) {
 	return rec, nil
 }
 
-// record is what is known of the branch by now. False means that a moment later
-// more will be: it is on its way, into the list of prepared transactions or out of
-// it.
+// record returns the branch's record. It returns false if the branch is being prepared or finished right now,
+// so the caller should read it again.
 func (v branchState) record(digest txn.Digest) (participants.Record, bool) {
 	switch {
 	case v.row.Status != participants.StatusUnknown:
@@ -100,7 +98,7 @@ func (v branchState) record(digest txn.Digest) (participants.Record, bool) {
 	case v.prepared && v.held && v.sameDigest:
 		return participants.Record{Status: participants.StatusPrepared, Digest: digest}, true
 	case v.prepared && v.held:
-		return participants.Record{Status: participants.StatusPrepared}, true // of other content
+		return participants.Record{Status: participants.StatusPrepared}, true // with a different digest
 	default:
 		return participants.Record{}, !v.prepared && !v.held
 	}
@@ -108,8 +106,8 @@ func (v branchState) record(digest txn.Digest) (participants.Record, bool) {
 
 var errUnreplicated = errors.New("the synchronous standbys have not confirmed the write")
 
-// awaitStandbys makes sure that what was seen is as durable as the server makes a commit. A
-// branch is in the list before the synchronous standbys have it.
+// awaitStandbys commits a dummy write, and so waits until the synchronous standbys have everything that the
+// session has seen. A branch appears in pg_prepared_xacts before they have it.
 func (p *participant) awaitStandbys(ctx context.Context, s *session, cluster string) error {
 	s.unreplicated = false
 	if _, err := s.query(ctx, p.sql.Sync, cluster); err != nil {

@@ -6,10 +6,9 @@ import (
 	"strings"
 )
 
-// checkStatement refuses the statements that would end or bend the transaction that the
-// branch is, or leave something behind in the connection that the next branch
-// would find. It reads words, not SQL: what gets past it meets the tag that PREPARE
-// TRANSACTION must answer with, and the server takes one statement at a time.
+// checkStatement rejects statements that would end the branch's transaction, change its role, or leave state in
+// the connection. It looks only at the leading keywords. Two more defences catch the rest: the extended
+// protocol accepts only one statement at a time, and the driver checks the command tag of PREPARE TRANSACTION.
 func checkStatement(sql string) error {
 	first, rest := firstWord(sql)
 	switch first {
@@ -34,14 +33,13 @@ func checkSet(rest string) error {
 	case scope != "LOCAL":
 		return errors.New("SET would outlive the branch: use SET LOCAL")
 	case what == "ROLE" || what == "SESSION":
-		// Only the role that is set while it prepares may finish the branch.
+		// Only the role that prepares a branch may finish it.
 		return errors.New("changing the role is not allowed in a branch: it must run as the participant's role")
 	}
 	return nil
 }
 
-// allLookReadOnly reports whether all statements look as if they only read. It is a guess
-// that saves a prepare: read finds out what they do.
+// allLookReadOnly guesses whether a branch only reads, which would save a prepare. readOnly verifies the guess.
 func allLookReadOnly(work []statement) bool {
 	for _, s := range work {
 		// An advisory lock is held until the decision, like any other.
@@ -57,7 +55,7 @@ func looksReadOnly(sql string) bool {
 	case "SELECT", "VALUES", "TABLE", "SHOW":
 		return true
 	case "WITH":
-		// A query that writes in its WITH would be asked twice each time.
+		// A data-modifying WITH would always fail as read-only and run a second time.
 		rest = strings.ToUpper(rest)
 		for _, keyword := range []string{"INSERT", "UPDATE", "DELETE", "MERGE"} {
 			if strings.Contains(rest, keyword) {
@@ -69,8 +67,8 @@ func looksReadOnly(sql string) bool {
 	return false
 }
 
-// firstWord is the first word of some SQL, in capitals, and what follows it. Spaces,
-// comments and opening parentheses before it do not count.
+// firstWord returns the first word of sql in upper case, and the rest. It skips leading whitespace, comments,
+// semicolons and opening parentheses.
 func firstWord(sql string) (first, rest string) {
 	sql = skipToWord(sql)
 	end := strings.IndexFunc(sql, func(r rune) bool {
@@ -82,7 +80,6 @@ func firstWord(sql string) (first, rest string) {
 	return strings.ToUpper(sql[:end]), sql[end:]
 }
 
-// skipToWord passes over what may stand before a statement.
 func skipToWord(sql string) string {
 	for {
 		sql = strings.TrimLeft(sql, " \t\r\n\f\v(;")
@@ -101,7 +98,7 @@ func skipToWord(sql string) string {
 	}
 }
 
-// skipComment passes over a comment that has begun; PostgreSQL's may hold others.
+// skipComment skips to the end of a block comment. In PostgreSQL they can be nested.
 func skipComment(sql string) string {
 	for depth := 1; depth > 0; {
 		next := strings.IndexAny(sql, "/*")

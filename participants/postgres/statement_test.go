@@ -7,9 +7,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Whatever would end or bend the branch's transaction, or stay in the connection,
-// is a no, in a catalogue a mistake of the configuration, and the connection is
-// good afterwards.
+// Such a statement is a no vote in a request and a configuration error in a catalogue, unless only the server
+// can detect it. The connection stays usable.
 func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 	b := sharedDatabase(t)
 	p := mustOpen(t, b.registered(map[string]any{"raw_sql": true, "max_connections": 2}))
@@ -54,8 +53,7 @@ func TestTransactionAndSessionCommandsAreRejected(t *testing.T) {
 	}
 }
 
-// Parameters are what the server reads in their text, whatever type JSON has for
-// them; they are never part of the SQL.
+// The server parses each argument from text, whatever its JSON type. Arguments are never spliced into the SQL.
 func TestArgumentsAreSentAsTextParameters(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec(`CREATE TABLE thing (i int, big numeric, f float8, t text, b boolean, j jsonb, d date, a int[])`)
@@ -78,8 +76,6 @@ func TestArgumentsAreSentAsTextParameters(t *testing.T) {
 	mustRefuse(t, p, branchOf(rawSQL("INSERT INTO thing (t) VALUES ($1)", "a\x00b")), "22021")
 }
 
-// A table that changes under a statement which a connection has parsed is no
-// reason to refuse anybody.
 func TestStatementsSurviveAnAddedColumn(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("INSERT INTO counter VALUES ('x', 5)")
@@ -102,8 +98,6 @@ func TestStatementsSurviveAnAddedColumn(t *testing.T) {
 	mustAbort(t, p, br)
 }
 
-// What a column is when a branch writes it decides how its value is read, and not what
-// the column was when some connection met the statement for the first time.
 func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
 	b := sharedDatabase(t)
 	b.exec("CREATE TABLE visit (id int, at timestamp)")
@@ -131,7 +125,7 @@ func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
 		t.Fatal(err)
 	}
 	done := make(chan struct{})
-	go func() { // it meets the change while that is being made
+	go func() { // runs while the ALTER is uncommitted
 		defer close(done)
 		visit(3_000_000_000)
 	}()
@@ -142,6 +136,6 @@ func TestArgumentsUseTheColumnTypeAfterAConcurrentAlter(t *testing.T) {
 	<-done
 	visit(3_000_000_001)
 	if n := b.query("SELECT count(*) FROM visit WHERE id >= 3000000000 AND at = '2026-06-01 07:00:00+00'"); n != "4" {
-		t.Errorf("%s visits are as they were sent, want 4: %s", n, b.query("TABLE visit"))
+		t.Errorf("%s visits have the time that was sent, want 4: %s", n, b.query("TABLE visit"))
 	}
 }
