@@ -231,7 +231,7 @@ func (s statement) inlined(mode string) string {
 	var sql strings.Builder
 	rest := s.args
 	l := lexer{sql: s.text}
-	l.scan() //nolint:errcheck // compile has accepted the statement, and literals change nothing
+	l.scan() // compile has accepted the statement, and literals change nothing
 	for i, part := range l.parts {
 		sql.WriteString(part + "'" + escape.Replace(rest[i].(string)) + "'")
 	}

@@ -35,7 +35,7 @@ func conform(t *testing.T, server *databases.Server) {
 		r := b.registered(t, server.DSN(b.database), shortLocks)
 		current := openAs(t, r)
 		reopen := func(t *testing.T) participants.Participant {
-			current.Close() //nolint:errcheck // it never fails
+			current.Close() // cannot fail
 			current = openAs(t, r)
 			return current
 		}
@@ -92,7 +92,7 @@ func (b *testDatabase) block(t *testing.T, counter string) (release func()) {
 	if _, err := tx.Exec("INSERT INTO counter VALUES (?, 100) ON DUPLICATE KEY UPDATE n = n", counter); err != nil {
 		t.Fatal(err)
 	}
-	return func() { tx.Rollback() } //nolint:errcheck // the test sees the lock
+	return func() { tx.Rollback() }
 }
 
 // foreign leaves two transactions prepared: one that is nothing like ours, and one
@@ -105,8 +105,8 @@ func (b *testDatabase) foreign(t *testing.T) (check func()) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		conn.ExecContext(context.Background(), "XA ROLLBACK "+stranger) //nolint:errcheck // check has looked at it
-		conn.Close()                                                    //nolint:errcheck // the same
+		conn.ExecContext(context.Background(), "XA ROLLBACK "+stranger)
+		conn.Close()
 	})
 	for _, sql := range []string{"XA START " + stranger, "INSERT INTO account VALUES ('stranger', 7)", "XA END " + stranger, "XA PREPARE " + stranger} {
 		if _, err := conn.ExecContext(context.Background(), sql); err != nil {

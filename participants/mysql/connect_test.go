@@ -36,14 +36,14 @@ func TestAnotherDatabaseProvesNothing(t *testing.T) {
 		if err := os.WriteFile(dsn, []byte(server.DSN(database)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		p.Close() //nolint:errcheck // it never fails
+		p.Close() // cannot fail
 		var log bytes.Buffer
 		opened, err := (Driver{}).Open(t.Context(), r, hclog.New(&hclog.LoggerOptions{Output: hclogSink{&log}}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		p = opened.(*participant)
-		t.Cleanup(func() { p.Close() }) //nolint:errcheck // it never fails
+		t.Cleanup(func() { p.Close() }) // cannot fail
 	}
 	waits := func(want error) {
 		t.Helper()
@@ -139,7 +139,7 @@ func TestSecretsStaySecret(t *testing.T) {
 		if _, err = opened.Recover(withinPatience(t), cluster); err == nil || strings.Contains(err.Error(), secret) {
 			t.Errorf("%s: recover: %v", what, err)
 		}
-		opened.Close() //nolint:errcheck // it never fails
+		opened.Close() // cannot fail
 		if strings.Contains(log.String(), secret) {
 			t.Errorf("%s: the log says %s", what, log.String())
 		}

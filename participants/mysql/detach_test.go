@@ -78,7 +78,7 @@ func disturb(closing *sync.WaitGroup, owner, other *participant, b participants.
 		name, _ := sqldriver.NameOf(b)
 		seen, _ := other.readState(context.Background(), name)
 		connection, _, _ := strings.Cut(seen.owner, " ")
-		other.withSession(context.Background(), func(s *session) error { //nolint:errcheck // it is the point
+		other.withSession(context.Background(), func(s *session) error {
 			_, err := s.exec(context.Background(), "KILL "+connection)
 			return err
 		})
@@ -121,7 +121,7 @@ func audit(t *testing.T, b *testDatabase, committed int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer dirty.Rollback() //nolint:errcheck // it only reads
+	defer dirty.Rollback()
 	n := 0
 	if err := dirty.QueryRow("SELECT COALESCE(SUM(n), 0) FROM counter").Scan(&n); err != nil || n != committed {
 		t.Errorf("the counters' sum is %d with what is uncommitted, want %d (%v)", n, committed, err)
@@ -157,7 +157,7 @@ func TestIdsOfAnEarlierRun(t *testing.T) {
 		if err != nil {
 			continue // the pool has old connections
 		}
-		t.Cleanup(func() { conn.Close() }) //nolint:errcheck // nothing follows from it
+		t.Cleanup(func() { conn.Close() })
 		var id uint64
 		if err := conn.QueryRowContext(withinPatience(t), "SELECT CONNECTION_ID()").Scan(&id); err != nil {
 			t.Fatal(err)
@@ -202,7 +202,7 @@ func TestBranchThatTheServerHasLost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer holder.Close() //nolint:errcheck // the server was killed under it
+	defer holder.Close() // the server was killed under it
 	exec := func(statement string, args ...any) {
 		t.Helper()
 		if _, err := holder.ExecContext(withinPatience(t), statement, args...); err != nil {

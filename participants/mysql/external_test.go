@@ -25,7 +25,7 @@ func (b *testDatabase) application(t *testing.T) application {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { conn.Close() }) //nolint:errcheck // the test is over
+	t.Cleanup(func() { conn.Close() })
 	return application{t, conn}
 }
 

@@ -209,7 +209,7 @@ func TestMovedConnectionIsReplaced(t *testing.T) {
 	must(t, err)
 	p, err := newParticipant(r, c, logger()) // without background work, which would share the pool
 	must(t, err)
-	defer p.Close() //nolint:errcheck // it never fails
+	defer p.Close() // cannot fail
 	must(t, p.withSession(withinPatience(t), func(s *session) error { s.serverID = "another server"; return nil }))
 	if _, err := p.Recover(withinPatience(t), cluster); !errors.Is(err, errMoved) {
 		t.Errorf("Recover on a moved connection returned %v", err)

@@ -22,7 +22,7 @@ func TestHolders(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer holder.Rollback() //nolint:errcheck // its session is ended
+	defer holder.Rollback()
 	if _, err := holder.Exec("INSERT INTO counter VALUES ('y', 1)"); err != nil {
 		t.Fatal(err)
 	}

@@ -133,7 +133,7 @@ func (p *participant) runInterruptibly(ctx context.Context, s *session, w *work,
 		// An interrupt that came too late for the branch is for this statement.
 		grace, cancel := context.WithTimeout(p.ctx, sqldriver.InterruptGrace)
 		defer cancel()
-		s.exec(grace, "DO 0") //nolint:errcheck // a lost connection marks the session as dead
+		s.exec(grace, "DO 0") // a lost connection marks the session as dead
 	}
 }
 

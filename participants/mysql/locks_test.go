@@ -109,11 +109,11 @@ func TestMetadataLockIsALockWaitAndSlownessIsNot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer holder.Close() //nolint:errcheck // the test is over
+	defer holder.Close()
 	if _, err := holder.ExecContext(t.Context(), "LOCK TABLES counter WRITE"); err != nil {
 		t.Fatal(err)
 	}
-	defer holder.ExecContext(t.Context(), "UNLOCK TABLES") //nolint:errcheck // the test is over
+	defer holder.ExecContext(t.Context(), "UNLOCK TABLES")
 	ctx, cancel := context.WithCancel(withinPatience(t))
 	defer cancel()
 	slow, waiter := branchOf(raw("SELECT SLEEP(60)")), branchOf(add("x"))

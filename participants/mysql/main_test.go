@@ -38,7 +38,7 @@ func newTestDatabase(t testing.TB, server *databases.Server) *testDatabase {
 	if b.db, err = sql.Open("mysql", server.DSN(b.database)); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { b.db.Close() }) //nolint:errcheck // nothing follows from it
+	t.Cleanup(func() { b.db.Close() })
 	b.exec(t, "CREATE TABLE counter (name VARCHAR(64) PRIMARY KEY, n INT NOT NULL) ENGINE=InnoDB")
 	b.exec(t, "CREATE TABLE account (id VARCHAR(64) PRIMARY KEY, balance DECIMAL(20,2) NOT NULL) ENGINE=InnoDB")
 	b.exec(t, "CREATE TABLE taken (name VARCHAR(64) PRIMARY KEY) ENGINE=InnoDB")
@@ -148,7 +148,7 @@ func openAs(t testing.TB, r participants.Registration) *participant {
 		t.Fatal(err)
 	}
 	p := opened.(*participant)
-	t.Cleanup(func() { p.Close() }) //nolint:errcheck // it never fails
+	t.Cleanup(func() { p.Close() }) // cannot fail
 	poll.Until(t, "the driver to have looked at the database", p.Recovers)
 	return p
 }

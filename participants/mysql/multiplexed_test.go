@@ -25,7 +25,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.Close() //nolint:errcheck // it never fails
+	defer p.Close() // cannot fail
 	select {
 	case line := <-said:
 		if !strings.Contains(line, "a proxy spreads") {

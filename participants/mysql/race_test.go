@@ -46,7 +46,7 @@ func TestManyBranchesThroughManyAccidents(t *testing.T) {
 		all.Go(func() {
 			for j := range *manyBranches / callers {
 				if n := begun.Add(1); n%branchesOfOneRun == int64(min(*manyBranches, branchesOfOneRun)/2) {
-					server.Kill() //nolint:errcheck // it may have crashed by itself just now
+					server.Kill()
 				}
 				n, err := drive(t, nodes, random, fmt.Sprintf("n%d-%d", i, j))
 				if err != nil {
@@ -90,7 +90,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	}
 	if early {
 		p := node()
-		calls.Go(func() { p.Abort(withinPatience(t), branch) }) //nolint:errcheck // it comes again below
+		calls.Go(func() { p.Abort(withinPatience(t), branch) })
 	}
 	calls.Wait()
 	close(votes)
@@ -108,7 +108,7 @@ func drive(t *testing.T, nodes []*participant, random *rand.Rand, counter string
 	}
 	for range 1 + random.IntN(2) {
 		p := node()
-		calls.Go(func() { end(p, withinPatience(t), branch) }) //nolint:errcheck // the one that counts comes below
+		calls.Go(func() { end(p, withinPatience(t), branch) })
 	}
 	calls.Wait()
 	return effects, persist(t, verb, func() error { return end(node(), withinPatience(t), branch) })
@@ -131,7 +131,7 @@ func persist(t *testing.T, what string, call func() error) error {
 // again that has crashed: MySQL 8.0.33 does so by itself at one KILL in some thousands.
 func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan struct{}) {
 	for {
-		b.server.Restart(withinPatience(t)) //nolint:errcheck // it refuses where the server runs
+		b.server.Restart(withinPatience(t))
 		select {
 		case <-stop:
 			return
@@ -139,7 +139,7 @@ func killAtRandom(t *testing.T, b *testDatabase, random *rand.Rand, stop chan st
 		}
 		id := b.lookup("SELECT id FROM /*M! information_schema.processlist */ /*!80000 performance_schema.processlist */ WHERE db = DATABASE() AND id <> CONNECTION_ID() ORDER BY RAND(?) LIMIT 1", random.Int64())
 		if id != 0 {
-			b.db.Exec(fmt.Sprintf("KILL %d", id)) //nolint:errcheck // it may be gone
+			b.db.Exec(fmt.Sprintf("KILL %d", id))
 		}
 		async.Sleep(t.Context(), takenPause)
 	}

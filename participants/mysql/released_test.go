@@ -57,7 +57,7 @@ func TestReleasedTables(t *testing.T) {
 			t.Fatalf("%s: %v", statement, err)
 		}
 	}
-	session.Close()         //nolint:errcheck // the next step shows it
+	session.Close()
 	b.db.SetMaxIdleConns(0) // the release's session has ended
 	p := b.open(t, "")
 	old := func(number int, payload string) participants.Branch {

@@ -97,7 +97,7 @@ func TestSessionsAreAsNew(t *testing.T) {
 			}
 			p.branchPool.put(next)
 		}
-		p.Close() //nolint:errcheck // it never fails
+		p.Close() // cannot fail
 	}
 	// What init_connect says is said to new connections only, and not to superusers.
 	b.exec(t, "SET GLOBAL init_connect = 'SET @actor = 1'")
@@ -126,7 +126,7 @@ func TestResetsThatAreRefused(t *testing.T) {
 			if n, err := server.Read(command); err != nil || command[n-1] != comResetConnection {
 				t.Errorf("the server is told % x, %v", command[:n], err)
 			}
-			server.Write(append(header, "\xff\x17\x04#08S01"...)) //nolint:errcheck // the reader would tell
+			server.Write(append(header, "\xff\x17\x04#08S01"...))
 		}()
 		if err := w.sendReset(); err != nil {
 			t.Fatal(err)
@@ -157,13 +157,13 @@ func certificate(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // it is temporary
+	t.Cleanup(func() { os.RemoveAll(dir) })
 	path := filepath.Join(dir, "server.pem")
 	text := append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
-	if err := os.WriteFile(path, text, 0o644); err != nil { //nolint:gosec // as above
+	if err := os.WriteFile(path, text, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // as above
+	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	return map[string]string{"ssl_cert": path, "ssl_key": path}
@@ -204,7 +204,7 @@ func TestStatementsMeanWhatTheServerSays(t *testing.T) {
 		if strings.Contains(mode, "ESCAPES") {
 			mustRefuse(t, p, branchOf(raw(`UPDATE note SET text = 'it\'s'`)), "double the quote")
 		}
-		p.Close() //nolint:errcheck // it never fails
+		p.Close() // cannot fail
 	}
 }
 

@@ -136,7 +136,7 @@ func TestPreparedAgainReturnsTheSame(t *testing.T) {
 	}
 	again("by the same node", first)
 	again("by another", second)
-	first.Close() //nolint:errcheck // as a crash
+	first.Close()
 	again("after the driver has ended", second)
 	if err := b.server.Kill(); err != nil {
 		t.Fatal(err)

@@ -189,7 +189,7 @@ func (s *session) ping(ctx context.Context) error {
 
 func (s *session) close() {
 	s.dead = true
-	s.conn.Close() //nolint:errcheck // the server notices in any case
+	s.conn.Close()
 }
 
 func named(args []any) []driver.NamedValue {

@@ -266,7 +266,7 @@ func TestTemporaryReadFailuresAreRetryable(t *testing.T) {
 
 	locker, err := b.db.Conn(t.Context())
 	must(t, err)
-	defer locker.Close() //nolint:errcheck // nothing follows from it
+	defer locker.Close()
 	_, err = locker.ExecContext(t.Context(), "LOCK TABLES counter WRITE")
 	must(t, err)
 	_, timedOut := readOnce(withinPatience(t), p, countRows)

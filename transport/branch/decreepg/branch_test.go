@@ -51,7 +51,7 @@ func TestNoLeavesNothing(t *testing.T) {
 			return err
 		}, "temporary"},
 		"the function rolls back": {func(ctx context.Context, tx pgx.Tx) error {
-			defer tx.Rollback(ctx) //nolint:errcheck // a habit
+			defer tx.Rollback(ctx)
 			return kit.Sell("b")(ctx, tx)
 		}, "rolled its transaction back"},
 		"the function commits": {func(ctx context.Context, tx pgx.Tx) error {

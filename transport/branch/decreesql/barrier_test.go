@@ -104,7 +104,7 @@ func TestFirstCallsMeet(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer first.Rollback() //nolint:errcheck // after the commit it does nothing
+	defer first.Rollback() // does nothing after a commit
 	if _, err := first.Exec("INSERT INTO decree_tcc_fence VALUES ('c1', 1, 0)"); err != nil {
 		t.Fatal(err)
 	}

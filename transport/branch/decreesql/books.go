@@ -42,7 +42,7 @@ ON DUPLICATE KEY UPDATE
 		if err != nil {
 			return err
 		}
-		defer tx.Rollback() //nolint:errcheck // after a commit it does nothing
+		defer tx.Rollback() // does nothing after a commit
 		if _, err := tx.ExecContext(ctx, raise, cluster, heard.Epoch, heard.Horizon, cluster, most); err != nil {
 			return err
 		}

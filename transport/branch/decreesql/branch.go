@@ -193,7 +193,7 @@ func (b *Branch) checkFenceApart(ctx context.Context, text marker.MySQL, name ma
 	if err != nil {
 		return refusal(err)
 	}
-	defer tx.Rollback() //nolint:errcheck // it only reads
+	defer tx.Rollback()
 	if err := checkFence(ctx, tx, text, name); err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ func checkFence(ctx context.Context, in interface {
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return refusal(err)
 	}
-	if uint64(name.TxID.Time()) < horizon { //nolint:gosec // times are not before 1970
+	if uint64(name.TxID.Time()) < horizon { // times are not before 1970
 		return fmt.Errorf("%w: its transaction is older than the retention horizon", ErrAborted)
 	}
 	return nil
@@ -268,7 +268,7 @@ func Read(ctx context.Context, db *sql.DB, f func(context.Context, *sql.Tx) erro
 	if err != nil {
 		return branch.Vote{}, fmt.Errorf("begin the branch: %w", err)
 	}
-	defer tx.Rollback() //nolint:errcheck // nothing was written
+	defer tx.Rollback()
 	if err := f(ctx, tx); err != nil {
 		return no(err.Error(), err), nil
 	}
@@ -357,7 +357,7 @@ func (b *Branch) Rollback(ctx context.Context) error {
 		return nil
 	}
 	if b.session != nil {
-		b.session.finish() //nolint:errcheck // whatever failed is given up with the rest
+		b.session.finish()
 	}
 	if b.started {
 		// Of the errors of XA END the rollback tells those that matter: a transaction

@@ -34,7 +34,7 @@ func TestMarkerNamesTheSession(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer work.Rollback(context.Background()) //nolint:errcheck // the test is over
+	defer work.Rollback(context.Background())
 	var id uint64
 	if err := work.Tx().QueryRowContext(t.Context(), "SELECT CONNECTION_ID()").Scan(&id); err != nil {
 		t.Fatal(err)
@@ -44,7 +44,7 @@ func TestMarkerNamesTheSession(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer tx.Rollback() //nolint:errcheck // it only reads
+	defer tx.Rollback()
 	if err := tx.QueryRowContext(t.Context(), "SELECT owner FROM decree_branch WHERE gid = ?", name.GID()).Scan(&written); err != nil {
 		t.Fatal(err)
 	}
@@ -293,7 +293,7 @@ func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer hangs.Rollback(context.Background()) //nolint:errcheck // its session has ended
+	defer hangs.Rollback(context.Background())
 	if err := decree.Abort(t.Context(), branchtest.Asked(name)); err == nil || !strings.Contains(err.Error(), "GRANT "+killRight) {
 		t.Fatalf("abort without the right: %v, want a word about it", err)
 	}

@@ -70,7 +70,7 @@ func hold(ctx context.Context, tx *sql.Tx, counter, holder string) (branch.Vote,
 	if _, err := tx.ExecContext(ctx, "SET innodb_lock_wait_timeout = 1"); err != nil {
 		return branch.Vote{}, err
 	}
-	defer tx.ExecContext(ctx, "SET innodb_lock_wait_timeout = DEFAULT") //nolint:errcheck // the connection is lost
+	defer tx.ExecContext(ctx, "SET innodb_lock_wait_timeout = DEFAULT")
 	result, err := tx.ExecContext(ctx, `INSERT INTO counter (name, holder) VALUES (?, ?) ON DUPLICATE KEY UPDATE holder = IF(holder IS NULL, VALUES(holder), holder)`, counter, holder)
 	var answer *mysqldriver.MySQLError
 	if errors.As(err, &answer) && answer.Number == lockWaitTimeout {

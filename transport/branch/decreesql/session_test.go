@@ -54,7 +54,7 @@ func TestNoLeavesNothing(t *testing.T) {
 			return nil
 		}, "unsupported type"},
 		"the function rolls back": {func(ctx context.Context, tx *sql.Tx) error {
-			defer tx.Rollback() //nolint:errcheck // a habit
+			defer tx.Rollback()
 			return kit.Sell("b")(ctx, tx)
 		}, "rolled its transaction back"},
 		"the function commits": {func(ctx context.Context, tx *sql.Tx) error {
