@@ -9,19 +9,18 @@ import (
 	"sync"
 )
 
-// Nodes that get new addresses keep the old ones as names.
+// A node that moves to a new address keeps its original address in the Raft configuration.
 //
-// Raft knows a member by its address as well as by its id: a vote that was given is for an
-// address. So a new one can't simply take the old one's place, least of all where that has
-// become another member's. And nobody could write it into the configuration before there is
-// a leader. Instead a node whose Peers has other addresses than those that the first members
-// agreed on goes on under the old one, and dials the others where they are now.
+// Raft identifies a member by its address as well as its id, and records a vote as the candidate's address.
+// Replacing an address is therefore unsafe, especially if another member now has the old one. The
+// configuration also cannot change before there is a leader. So if Peers differs from the addresses that the
+// founders agreed on, a node still advertises its original address, and translates the others' when it dials.
 //
-// What answers there must be that node, with the very disk that was agreed on. Another member
-// would be asked for a second vote otherwise (rule R15).
+// The node that responds must have the expected id and incarnation. Otherwise one member could be asked in
+// place of another, and its vote would count twice (R15).
 
-// useOriginalAddress has this node go on under the address that the first members agreed on. Call it
-// before anybody is answered.
+// useOriginalAddress makes this node advertise the address that the founders agreed on. Call it before the
+// mux accepts connections.
 func (n *Node) useOriginalAddress() {
 	founders := n.disk.identity().Founders
 	self, ok := n.cfg.self()
@@ -32,11 +31,12 @@ func (n *Node) useOriginalAddress() {
 	n.mux.lookUpPeer = n.lookUpPeer
 }
 
-// errNotRunning is why nobody is dialled for a Raft whose members are not known yet.
+// errNotRunning means that Raft has not started, so the members are not known yet.
 var errNotRunning = errors.New("the node is still starting")
 
-// lookUpPeer returns which member the cluster knows by an address, and where it is by this
-// node's list of peers. The incarnation is empty where the member was added later.
+// lookUpPeer finds the member that has the known address in the Raft configuration. If Config.Peers lists it
+// elsewhere, it returns the member with that address. The incarnation is empty unless the member is a
+// founder.
 func (n *Node) lookUpPeer(known string) (peer founder, moved bool, err error) {
 	if n.startedRaft() == nil {
 		return peer, false, errNotRunning
@@ -55,7 +55,8 @@ func (n *Node) lookUpPeer(known string) (peer founder, moved bool, err error) {
 	return peer, true, nil
 }
 
-// locate returns where a member is now: it may not have moved yet.
+// locate returns a member's current address. It tries both addresses, because the member may not have moved
+// yet.
 func (m *mux) locate(ctx context.Context, known string) (string, error) {
 	if m.lookUpPeer == nil {
 		return known, nil
@@ -94,12 +95,12 @@ func (m *mux) locate(ctx context.Context, known string) (string, error) {
 	return "", errors.Join(problems...)
 }
 
-// dial opens a connection to a member, or to whoever is at an address, that closes with the
-// mux.
+// dial connects to the member with this address, or to the address itself if no member has it. The connection
+// closes with the mux.
 func (m *mux) dial(ctx context.Context, to string) (net.Conn, error) {
 	at, err := m.locate(ctx, to)
 	if errors.Is(err, errNotRunning) {
-		at, err = to, nil // a question to a peer, by which a node finds out whether it may run
+		at, err = to, nil // the node is asking its peers whether it may join
 	}
 	if err != nil {
 		return nil, err

@@ -10,14 +10,13 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// All nodes of a cluster are at new addresses, two of them at those that others had. They
-// find each other by the list of peers alone, with all that they hold; a disk that is empty
-// is as little let in as ever (R15), nor is a node asked in another's place.
+// All nodes move to new addresses, two of them to addresses that other members had. They find each other from
+// the peer list alone and keep their data. A wiped node is still rejected (R15).
 func TestNodesFindEachOtherAtNewAddresses(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
 		hosts := map[string]string{"n1": "n1", "n2": "n2", "n3": "n3", "n4": "n4"}
-		n4HasPeers := false // n4 has a list of peers too
+		n4HasPeers := false
 		var c *clustertest.Cluster
 		c = clustertest.Prepare(t, clustertest.Options{LogStore: logStore, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			cfg.Network, cfg.Bind = c.Network.Host(hosts[cfg.ID]), clustertest.Address(hosts[cfg.ID])

@@ -9,20 +9,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// enqueueTimeout bounds how long a proposal waits for Raft's main loop, which may
-// be inside an fsync. Past it the proposal has failed for certain.
+// enqueueTimeout limits how long a proposal waits for Raft's main loop, which may be in an fsync. A proposal
+// that times out here has definitely failed.
 const enqueueTimeout = 2 * time.Second
 
-// Pending is a proposed entry. Its Wait may be called any number of times, by
-// several goroutines.
+// Pending is a proposed entry. Several goroutines may call Wait, any number of times.
 type Pending struct {
 	n *Node
 	p *proposal
 }
 
-// proposal is something that Raft answers through a future. The future's Error
-// blocks without a context and may not be called twice at once, so that one
-// goroutine waits for it.
+// proposal holds the result of a Raft future. Future.Error takes no context and must not be called
+// concurrently, so one goroutine waits for it and publishes the result here.
 type proposal struct {
 	done     chan struct{}
 	index    uint64 // these are set before done is closed
@@ -30,23 +28,21 @@ type proposal struct {
 	err      error
 }
 
-// Apply proposes an entry. It never waits for the result; it may wait up to two
-// seconds for Raft to take the entry while its disk is busy. Entries that one
-// goroutine proposes are appended in its order.
+// Apply proposes an entry without waiting for the result. If the disk is busy, it may block for up to two
+// seconds until Raft accepts the entry. Entries from one goroutine are appended in the order of its calls.
 func (n *Node) Apply(data []byte) Pending {
 	return n.propose(func() raft.Future { return n.raft.Apply(data, enqueueTimeout) })
 }
 
-// Wait returns the entry's index and the state machine's answer, once the entry is applied
-// on this node.
+// Wait returns the entry's index and the state machine's response once this node has applied the entry.
 //
-// The error is nil, wraps [ErrNotLeader], which is definite, or wraps [ErrUnknown]: the
-// entry may still be applied then, also when ctx has ended.
+// An error wraps [ErrNotLeader] if the entry was definitely not appended. Otherwise it wraps [ErrUnknown],
+// and the entry may still be applied. That includes the case in which ctx is done.
 func (p Pending) Wait(ctx context.Context) (index uint64, response any, err error) {
 	select {
 	case <-p.p.done:
 	case <-ctx.Done():
-		// Raft may never answer while the node closes.
+		// Raft may never complete the future if the node is closing.
 		return 0, nil, fmt.Errorf("%w: %w", ErrUnknown, ctx.Err())
 	}
 	if p.p.err != nil {
@@ -56,11 +52,11 @@ func (p Pending) Wait(ctx context.Context) (index uint64, response any, err erro
 	return p.p.index, p.p.response, nil
 }
 
-// Done is closed when Wait would answer at once. That may never happen while the node
+// Done returns a channel that is closed when the result is available. That may never happen if the node
 // closes.
 func (p Pending) Done() <-chan struct{} { return p.p.done }
 
-// propose starts something that Raft answers through a future.
+// propose starts a Raft operation and collects its result in the background.
 func (n *Node) propose(start func() raft.Future) Pending {
 	p := &proposal{done: make(chan struct{})}
 	if !n.beginProposal() {
@@ -83,7 +79,7 @@ func (n *Node) propose(start func() raft.Future) Pending {
 	return Pending{n, p}
 }
 
-// beginProposal counts a proposal that Close has to wait for; false once it closes.
+// beginProposal registers a proposal for Close to wait for. It returns false if Raft is not running.
 func (n *Node) beginProposal() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -94,17 +90,15 @@ func (n *Node) beginProposal() bool {
 	return true
 }
 
-// Barrier returns once everything that was committed before the call is applied
-// on this node, which led at some moment after the call began. Callers that wait
-// at the same time share one round.
+// Barrier returns once this node has applied everything that was committed before the call. Success proves
+// that the node was the leader at some point after the call began. Concurrent callers share one round.
 //
-// It is Raft's Barrier, an entry in the log, and not VerifyLeader, which counts
-// answers to heartbeats that were sent before the call. The error wraps
-// [ErrNotLeader] or [ErrUnknown].
+// It uses Raft's Barrier, which is a log entry. VerifyLeader would not do, because it counts responses to
+// heartbeats that were sent before the call. The error wraps [ErrNotLeader] or [ErrUnknown].
 func (n *Node) Barrier(ctx context.Context) error { return n.barriers.wait(ctx) }
 
-// sharedRounds runs one barrier, or one look at the leader, at a time for all who wait. A caller
-// joins only a round that starts after its call.
+// sharedRounds runs an operation, such as a barrier or a readiness check, once for a batch of callers. One
+// round runs at a time. A caller only joins a round that starts after its call, so the result is never stale.
 type sharedRounds struct {
 	do func() error
 
@@ -149,7 +143,7 @@ func (b *sharedRounds) join() (*round, error) {
 	return b.next, nil
 }
 
-// run passes rounds until nobody waits.
+// run runs rounds until no caller is waiting.
 func (b *sharedRounds) run() {
 	for {
 		b.mu.Lock()
@@ -165,7 +159,7 @@ func (b *sharedRounds) run() {
 	}
 }
 
-// close refuses new callers and waits for the rounds under way.
+// close rejects new callers and waits for the remaining rounds.
 func (b *sharedRounds) close() {
 	b.mu.Lock()
 	b.closed = true
@@ -173,7 +167,7 @@ func (b *sharedRounds) close() {
 	b.wg.Wait()
 }
 
-// runBarrier is one round. It ends with the node at the latest.
+// runBarrier proposes one barrier and waits for it, or until the node stops.
 func (n *Node) runBarrier() error {
 	_, _, err := n.propose(func() raft.Future { return n.raft.Barrier(enqueueTimeout) }).Wait(n.ctx)
 	return err

@@ -9,21 +9,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// asyncLeaderLog has a leader's disk write entries while its followers write them too. Raft sends
-// entries once StoreLogs has returned, and counts this node among those that have them. Here
-// StoreLogs returns at once, and [asyncLeaderTransport] keeps what followers acknowledge from Raft
-// until this node's disk has it too. So nothing is committed that this node could still lose.
+// asyncLeaderLog lets a leader write entries to its disk while it replicates them. Raft sends entries only
+// after StoreLogs returns, and from then on counts the leader toward their majority. On a leader, StoreLogs
+// therefore returns immediately, and [asyncLeaderTransport] withholds the followers' acknowledgements from
+// Raft until the write is durable. As a result, no entry is committed while the leader could still lose it.
 //
-// One write is under way at a time. Unless this node leads, all that Raft reads and changes
-// waits for it: what the log answers with is then on the disk, as Raft takes for granted.
+// At most one write is in flight. Appends and deletions wait for it. Once the node is no longer the leader,
+// reads of the in-flight entries wait too, because Raft acknowledges any entry that it can read.
 type asyncLeaderLog struct {
-	raft.LogStore                             // which ends the goroutine of a write that fails
-	needsFollowers func() bool                // this node leads, and commits nothing by itself
-	run            func(func())               // runs a write, which Close waits for
-	inFlight       atomic.Pointer[asyncWrite] // nil where all is on the disk; one that has failed stays
+	raft.LogStore                             // ends the goroutine if a write fails; see failStop
+	needsFollowers func() bool                // see Node.needsFollowers
+	run            func(func())               // runs a write on a goroutine that Close waits for
+	inFlight       atomic.Pointer[asyncWrite] // nil if all entries are durable; stays set after a failed write
 }
 
-// asyncWrite is entries on their way to the disk.
+// asyncWrite is a batch of entries that is being written.
 type asyncWrite struct {
 	entries []*raft.Log
 	done    chan struct{}
@@ -32,8 +32,8 @@ type asyncWrite struct {
 // StoreLog implements [raft.LogStore].
 func (b *asyncLeaderLog) StoreLog(l *raft.Log) error { return b.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements [raft.LogStore]. A change of the members may leave this node the only
-// voter, whose own word commits.
+// StoreLogs implements [raft.LogStore]. It writes configuration changes synchronously, because one may make
+// this node the only voter, which commits without any acknowledgement.
 func (b *asyncLeaderLog) StoreLogs(ls []*raft.Log) error {
 	b.awaitDurable(math.MaxUint64)
 	if !b.needsFollowers() || slices.ContainsFunc(ls, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
@@ -50,7 +50,7 @@ func (b *asyncLeaderLog) StoreLogs(ls []*raft.Log) error {
 	return nil
 }
 
-// awaitDurable returns once the disk has the entries up to an index.
+// awaitDurable blocks until the entries up to index are on disk.
 func (b *asyncLeaderLog) awaitDurable(index uint64) {
 	w := b.inFlight.Load()
 	if w == nil || index < w.entries[0].Index {
@@ -58,7 +58,7 @@ func (b *asyncLeaderLog) awaitDurable(index uint64) {
 	}
 	<-w.done
 	if b.inFlight.Load() == w {
-		runtime.Goexit() // it has failed, and with it the node; see failStop
+		runtime.Goexit() // the write failed and the node is stopping; see failStop
 	}
 }
 
@@ -88,13 +88,13 @@ func (b *asyncLeaderLog) DeleteRange(from, to uint64) error {
 	return b.LogStore.DeleteRange(from, to)
 }
 
-// asyncLeaderTransport is the transport of a leader that sends what its disk still writes.
+// asyncLeaderTransport delays each follower's acknowledgement until the entries are on the leader's disk.
 type asyncLeaderTransport struct {
 	transport
 	log *asyncLeaderLog
 }
 
-// AppendEntries implements [raft.Transport]. Raft counts the follower once it returns.
+// AppendEntries implements [raft.Transport]. Raft counts the follower's acknowledgement when it returns.
 func (t asyncLeaderTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	err := t.transport.AppendEntries(id, to, m, resp)
 	if n := len(m.Entries); n > 0 && err == nil && resp.Success {
@@ -103,13 +103,13 @@ func (t asyncLeaderTransport) AppendEntries(id raft.ServerID, to raft.ServerAddr
 	return err
 }
 
-// AppendEntriesPipeline implements [raft.Transport]: acknowledgments do not come that way.
+// AppendEntriesPipeline disables pipelining, which would bypass the wait in AppendEntries.
 func (asyncLeaderTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// needsFollowers reports whether this node leads, and commits only with another voter. It is
-// exact on Raft's main loop, which alone changes both.
+// needsFollowers reports whether this node is the leader and there is another voter, so that it cannot commit
+// alone. The result is exact on Raft's main loop, which is the only goroutine that changes either fact.
 func (n *Node) needsFollowers() bool {
 	r := n.startedRaft()
 	return r != nil && r.State() == raft.Leader &&

@@ -1,7 +1,7 @@
 package cluster_test
 
-// What is proven: a leader's disk and its followers' write an entry side by side, and nobody
-// relies on an entry that the leader's disk lacks.
+// These tests check that a leader writes in parallel with its followers, and that nothing relies on an entry
+// before it is on the leader's disk.
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 )
 
-// blockingLog writes nothing until it may.
+// blockingLog blocks each append until it receives from unblock.
 type blockingLog struct {
 	*raft.InmemStore
 	unblock chan struct{}
@@ -28,7 +28,7 @@ func (h blockingLog) StoreLogs(ls []*raft.Log) error {
 	return h.InmemStore.StoreLogs(ls)
 }
 
-// A leader's disk writes entry 1. What is done meanwhile waits for that, or does not.
+// Each case runs while the write of entry 1 is in flight, and counts the writes that it waits for.
 func TestLogOperationsWaitForInFlightWrite(t *testing.T) {
 	get := func(l raft.LogStore) error { return l.GetLog(1, new(raft.Log)) }
 	store := func(l raft.LogStore) error { return l.StoreLogs([]*raft.Log{{Index: 2}}) }
@@ -37,16 +37,16 @@ func TestLogOperationsWaitForInFlightWrite(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		do             func(raft.LogStore) error
-		needsFollowers bool // still
-		writes         int  // that it waits for
+		needsFollowers bool // while the operation runs
+		writes         int  // how many writes the operation waits for
 	}{
-		"a leader sends the entry":          {get, true, 0},
-		"a leader appends":                  {store, true, 1},
-		"a leader appends a change":         {members, true, 2},
-		"a leader without others appends":   {store, false, 2},
-		"a follower has the entry":          {get, false, 1},
-		"a follower drops what conflicts":   {func(l raft.LogStore) error { return l.DeleteRange(1, 1) }, false, 1},
-		"a snapshot stands for the entries": {func(l raft.LogStore) error { return l.DeleteRange(1, 1) }, true, 1},
+		"a leader sends the entry":         {get, true, 0},
+		"a leader appends":                 {store, true, 1},
+		"a leader appends a configuration": {members, true, 2},
+		"a sole voter appends":             {store, false, 2},
+		"a follower reads the entry":       {get, false, 1},
+		"a follower deletes a conflict":    {func(l raft.LogStore) error { return l.DeleteRange(1, 1) }, false, 1},
+		"a leader compacts its log":        {func(l raft.LogStore) error { return l.DeleteRange(1, 1) }, true, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -71,8 +71,8 @@ func TestLogOperationsWaitForInFlightWrite(t *testing.T) {
 	}
 }
 
-// A deposed leader gets an entry that it logged itself, and that its disk still writes. It says
-// that it has it when that is so: its successor counts it.
+// The new leader sends a deposed leader an entry that the latter is still writing. The acknowledgement counts
+// toward a majority, so it must wait for the write.
 func TestDeposedLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
@@ -110,11 +110,11 @@ func TestDeposedLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 			answered <- err == nil && answer.Success
 		}()
 		if synctest.Wait(); len(answered) > 0 {
-			t.Error("it has the entry, it says, and its disk does not")
+			t.Error("the node acknowledged an entry that is not on its disk")
 		}
 		close(disk.unblock)
 		if !<-answered {
-			t.Error("it does not take its own entry")
+			t.Error("the node rejected its own entry")
 		}
 		transport.(raft.WithClose).Close()
 		r.Shutdown().Error()
@@ -122,8 +122,8 @@ func TestDeposedLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	})
 }
 
-// The leader's disk hangs, and another node has the entry on its own. Nobody applies it: it
-// would be lost if the leader crashed and led on without that node.
+// The leader's disk hangs while both followers have stored the entry. No node may apply it until the leader's
+// write completes.
 func TestCommitWaitsForLeaderDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		js := new(journals)
@@ -145,7 +145,7 @@ func TestCommitWaitsForLeaderDisk(t *testing.T) {
 		}
 		select {
 		case <-pending.Done():
-			t.Error("it is answered")
+			t.Error("the proposal completed before the leader's write")
 		default:
 		}
 		disk.Repair()
@@ -155,8 +155,8 @@ func TestCommitWaitsForLeaderDisk(t *testing.T) {
 	})
 }
 
-// The leader's disk hangs while it becomes the only voter, and after that. Nobody else's word
-// commits, and its own does not either.
+// The leader's disk hangs during the change that makes it the only voter, and again during a later entry.
+// Neither may commit before it is on disk.
 func TestSoleVoterWritesSynchronously(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.New(t, clustertest.Options{Nodes: 2, FSM: new(journals).make, Memory: true})
@@ -185,7 +185,8 @@ func TestSoleVoterWritesSynchronously(t *testing.T) {
 	})
 }
 
-// A write is two syncs with bbolt, and one with the wal.
+// An entry waits for one write's latency. A configuration change waits for two, because the leader writes it
+// first.
 func TestLeaderAndFollowersWriteInParallel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.New(t, clustertest.Options{FSM: new(journals).make, Memory: true})
@@ -195,7 +196,7 @@ func TestLeaderAndFollowersWriteInParallel(t *testing.T) {
 			c.Disk(id).Slow(write, write)
 		}
 		writes := func(wait func() error) time.Duration {
-			time.Sleep(time.Second) // until nothing else is under way
+			time.Sleep(time.Second) // let other writes finish
 			began := time.Now()
 			if err := wait(); err != nil {
 				t.Fatal(err)
@@ -210,7 +211,7 @@ func TestLeaderAndFollowersWriteInParallel(t *testing.T) {
 			removed = "n2"
 		}
 		if n := writes(func() error { return leader.RemoveNode(context.Background(), removed) }); n != 2 {
-			t.Errorf("a change of the members, which the leader writes first, waits for %d writes", n)
+			t.Errorf("a configuration change waits for %d writes, want 2", n)
 		}
 		c.WaitExit(removed)
 	})

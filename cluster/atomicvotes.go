@@ -6,16 +6,16 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// atomicVotes is a store in which a crash leaves a whole vote or none.
+// atomicVotes reorders the two writes of a vote, so that a crash between them cannot produce a false vote.
 //
-// Raft stores a vote's term first and its candidate after that. A crash in between would
-// leave the last candidate with a vote in the new term, which Raft then repeats to it
-// without a look at its log: it could be elected without entries that are committed. Here
-// the candidate is stored first, beside the older term, in which nobody is elected any more:
-// Raft has stored the new one as its current term before it votes.
+// Raft stores a vote's term first and its candidate second. A crash in between would pair the previous
+// candidate with the new term. Raft would then repeat that vote without checking the candidate's log, and
+// could elect a node that lacks committed entries. atomicVotes stores the candidate first. A crash then pairs
+// it with the old term, which is harmless: Raft has already stored the new current term, so it rejects vote
+// requests for the old one.
 type atomicVotes struct {
 	stores
-	term []byte // of the vote whose candidate comes next; only Raft's main loop votes
+	term []byte // term of the vote in progress; used only by Raft's main loop
 }
 
 // SetUint64 implements [raft.StableStore].

@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// crashingStore is a store that takes so many writes of term and vote, and loses the others.
+// crashingStore accepts a number of term and vote writes, and silently drops the rest.
 type crashingStore struct {
 	*raft.InmemStore
 	writes int
@@ -33,19 +33,19 @@ func (d *crashingStore) SetUint64(key []byte, value uint64) error {
 	return d.InmemStore.SetUint64(key, value)
 }
 
-// A node has entries that n2 lacks, and voted for n2 before they came. Wherever it crashes
-// while it votes for n3, it does not vote for n2 after that: n2 would lead without them.
+// n1 voted for n2 in an earlier term, and has since received entries that n2 lacks. It crashes at each point
+// of voting for n3. It must not vote for n2 afterwards, because n2 would lead without those entries.
 func TestCrashWhileVotingGrantsNoStaleVote(t *testing.T) {
 	for name, c := range map[string]struct {
 		wrap  func(stores) stores
-		votes int // for n2, over all crashes
+		votes int // votes for n2, summed over all crash points
 	}{
 		"library": {func(s stores) stores { return s }, 1},
 		"ours":    {func(s stores) stores { return &atomicVotes{stores: s} }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			votes := 0
-			for writes := range 4 { // the current term, and the vote's two
+			for writes := range 4 { // one write for the current term and two for the vote
 				disk := &crashingStore{raft.NewInmemStore(), 1 << 30}
 				must(t, disk.SetUint64(storage.KeyCurrentTerm, 6), disk.SetUint64(storage.KeyLastVoteTerm, 5), disk.Set(storage.KeyLastVoteCand, []byte("n2")),
 					disk.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(
@@ -65,8 +65,7 @@ func TestCrashWhileVotingGrantsNoStaleVote(t *testing.T) {
 	}
 }
 
-// requestVote runs a node for as long as it is asked for its vote in term 7, by a candidate
-// whose log ends at an index.
+// requestVote starts a node and asks for its vote in term 7, for a candidate whose log ends at last.
 func requestVote(t *testing.T, disk stores, candidate string, last uint64) bool {
 	t.Helper()
 	_, mine := raft.NewInmemTransport("n1")

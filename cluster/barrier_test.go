@@ -1,8 +1,5 @@
 package cluster
 
-// Concurrent barriers share rounds, one at a time, and a caller never joins a round
-// that began before its call: it would miss what was committed in between.
-
 import (
 	"context"
 	"errors"
@@ -12,7 +9,8 @@ import (
 	"testing/synctest"
 )
 
-// R6: whom a shared barrier answers, it answers for a moment after the call.
+// Concurrent barriers share rounds. A caller never joins a round that started before its call, because it
+// would miss entries that were committed in between (R6).
 func TestBarriersShareRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var rounds atomic.Int64
@@ -28,19 +26,19 @@ func TestBarriersShareRounds(t *testing.T) {
 		}
 		first, second := errors.New("first round"), errors.New("second round")
 		call(first)
-		synctest.Wait() // its round is under way
+		synctest.Wait() // the first round is running
 		for range 100 {
 			call(second)
 		}
 		synctest.Wait()
 		if got := rounds.Load(); got != 1 {
-			t.Fatalf("%d rounds at a time", got)
+			t.Fatalf("%d rounds are running at once, want 1", got)
 		}
 		result <- first
 		result <- second
 		wg.Wait()
 		if got := rounds.Load(); got != 2 {
-			t.Errorf("%d rounds for one caller and a hundred behind it, want 2", got)
+			t.Errorf("%d rounds for one caller followed by 100 more, want 2", got)
 		}
 		b.close()
 		if err := b.wait(context.Background()); !errors.Is(err, ErrNotLeader) {
@@ -49,7 +47,7 @@ func TestBarriersShareRounds(t *testing.T) {
 	})
 }
 
-// A caller that gives up leaves the round to the others.
+// A caller whose context is canceled returns while the round is still running.
 func TestBarrierReturnsWhenContextIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		result := make(chan error)

@@ -1,9 +1,7 @@
 package cluster_test
 
-// Rule R15: nothing comes back from the dead. These stories prove that first
-// members found one cluster however they start, that a disk which was wiped is
-// never let in while one node remembers it, and that a node which forgets what it
-// promised does not start.
+// These tests check that the founders form one cluster in any start order, and that a node that has lost its
+// log or vote never takes part (R15).
 
 import (
 	"context"
@@ -48,8 +46,7 @@ func TestSingleNodeBootstrapsAndRestarts(t *testing.T) {
 	})
 }
 
-// A node that is not there yet holds up the founding, for it might be one that
-// remembers another cluster. Nobody leads, and nobody has started Raft.
+// The bootstrap waits for every peer, because a missing one might remember an earlier cluster.
 func TestBootstrapWaitsForAllPeers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -66,7 +63,7 @@ func TestBootstrapWaitsForAllPeers(t *testing.T) {
 		synctest.Wait()
 		select {
 		case id := <-opened:
-			t.Fatalf("%s started without having heard of n3", id)
+			t.Fatalf("%s started before n3 responded", id)
 		default:
 		}
 		c.Start("n3")
@@ -75,7 +72,6 @@ func TestBootstrapWaitsForAllPeers(t *testing.T) {
 	})
 }
 
-// A node that gives up waiting leaves nothing that a later attempt could trip over.
 func TestBootstrapSucceedsAfterCanceledAttempt(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -88,13 +84,15 @@ func TestBootstrapSucceedsAfterCanceledAttempt(t *testing.T) {
 	})
 }
 
-// inboundOnly is a network on which a node can be called, but can call nobody.
+// inboundOnly is a network on which a node accepts connections but cannot dial.
 type inboundOnly struct{ cluster.Network }
 
-func (inboundOnly) Dial(context.Context, string) (net.Conn, error) { return nil, errors.New("deaf") }
+func (inboundOnly) Dial(context.Context, string) (net.Conn, error) {
+	return nil, errors.New("dialing is disabled")
+}
 
-// n3 said that it is empty, and crashed before it heard the others say so. They have
-// founded the cluster meanwhile, and vouch for the disk that they heard of.
+// n3 reports that it is empty, but crashes before it hears from the others. They bootstrap with its
+// incarnation in their list, so it can join after a restart.
 func TestFounderJoinsAfterCrashBeforeAgreement(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -122,9 +120,8 @@ func TestFounderJoinsAfterCrashBeforeAgreement(t *testing.T) {
 	})
 }
 
-// n3 comes late. Meanwhile n2 was wiped, and tells n3 that it is empty; n1 tells n3
-// of the disk that n2 had. n3 keeps to that, so that n2 finds nobody who lets it in,
-// n1 or no n1.
+// n3 joins late, after n2 was wiped. n2 reports that it is empty, and n1 reports n2's old incarnation. n3
+// must adopt n1's list, so that it rejects n2 even after n1 has crashed.
 func TestLateFounderRejectsWipedPeer(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -163,8 +160,7 @@ func TestLateFounderRejectsWipedPeer(t *testing.T) {
 	})
 }
 
-// One of three is wiped: it neither votes nor starts, whoever else is up, and its
-// error says what to do. The two others go on, and hold nothing of a fourth life.
+// A wiped node does not start or vote, regardless of which peers are up. The other two nodes keep working.
 func TestWipedNodeNeverVotes(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -177,8 +173,7 @@ func TestWipedNodeNeverVotes(t *testing.T) {
 		}
 		c.Apply([]byte("b"))
 
-		// Its vote would now be the majority: one node that remembers, one that does
-		// not. There must be no leader.
+		// The wiped node's vote would now complete a majority, so there must be no leader.
 		leader := c.WaitLeader().Status().ID
 		c.Crash(leader)
 		if _, err := c.OpenContext(within(t, time.Minute), wiped); !errors.Is(err, cluster.ErrEmptyDisk) {
@@ -193,7 +188,7 @@ func TestWipedNodeNeverVotes(t *testing.T) {
 	})
 }
 
-// A wiped node that reaches nobody waits: silence is not "I am empty too".
+// A wiped node must not take its peers' silence to mean that they are empty too.
 func TestWipedNodeWaitsWhilePeersAreDown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -207,8 +202,7 @@ func TestWipedNodeWaitsWhilePeersAreDown(t *testing.T) {
 	})
 }
 
-// Two of three are wiped and start together with each other: the majority is empty,
-// and the one that remembers keeps both out.
+// Two wiped nodes would be a majority, but the third remembers their old disks, so neither starts.
 func TestTwoWipedNodesDoNotBootstrap(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -235,8 +229,7 @@ func TestTwoWipedNodesDoNotBootstrap(t *testing.T) {
 	})
 }
 
-// R15: only the log is lost, and the node's identity is not: it knows that it has
-// promised something, and does not start.
+// If only the log is lost, the identity still shows that the node was a member and may have voted (R15).
 func TestNodeWithLostLogDoesNotStart(t *testing.T) {
 	for name, lose := range map[string]func(path string) error{
 		"removed": os.RemoveAll,
@@ -258,23 +251,22 @@ func TestNodeWithLostLogDoesNotStart(t *testing.T) {
 				}
 				want := cluster.ErrDataLost
 				if logStore == cluster.WAL && name == "truncated" {
-					want = cluster.ErrCorruptDir // The directory lacks its list of files.
+					want = cluster.ErrCorruptDir // The directory has no segment list.
 				}
 				if _, err := c.Open("n2"); !errors.Is(err, want) {
 					t.Fatalf("got %v, want %v", err, want)
 				}
 				if info, err := os.Stat(path); err == nil && !info.IsDir() && info.Size() > 0 {
-					t.Error("the refused start has written a new log")
+					t.Error("the failed start wrote a new log")
 				}
 				if files, _ := os.ReadDir(path); len(files) > 0 {
-					t.Errorf("the refused start has written %v", files)
+					t.Errorf("the failed start wrote %v", files)
 				}
 			})
 		})
 	}
 }
 
-// The nodes were given different lists: nobody founds anything with half of them.
 func TestDifferentPeerListsDoNotBootstrap(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -308,8 +300,7 @@ func TestDifferentPeerListsDoNotBootstrap(t *testing.T) {
 	})
 }
 
-// A node outside of a running cluster that is given its members as peers is told to
-// be added instead.
+// A new node that lists members of a running cluster as its peers must be added with AddNode instead.
 func TestNonMemberGetsErrNotInvited(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)

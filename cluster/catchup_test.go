@@ -1,8 +1,6 @@
 package cluster_test
 
-// A follower that is behind, or slow, costs the cluster nothing (R10): it comes up with the
-// others over any link that carries 0.4 Mbit/s, as soon as it is back, and neither a leader
-// that stops in the middle of a snapshot nor a disk that stalls leaves it without one.
+// These tests check that a lagging or slow follower catches up without disrupting the cluster (R10).
 
 import (
 	"errors"
@@ -19,10 +17,10 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// largeEntry is an entry of so many bytes.
+// largeEntry returns an entry of the given size.
 func largeEntry(bytes int) []byte { return []byte(strings.Repeat("x", bytes)) }
 
-// frequentSnapshots makes a cluster whose logs keep next to nothing behind a snapshot.
+// frequentSnapshots starts a cluster that snapshots often and keeps almost no log behind a snapshot.
 func frequentSnapshots(t *testing.T) (*clustertest.Cluster, *journals) {
 	return frequentSnapshotsIn(t, t.TempDir())
 }
@@ -34,8 +32,8 @@ func frequentSnapshotsIn(t *testing.T, dir string) (*clustertest.Cluster, *journ
 	}}), js
 }
 
-// A leader's machine vanishes while it sends a snapshot. The follower has half of it, votes,
-// gets another from the next leader, and keeps nothing of the first.
+// The leader is cut off halfway through sending a snapshot. The follower still votes, receives a snapshot
+// from the new leader, and deletes the partial one.
 func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		dir := t.TempDir()
@@ -56,29 +54,29 @@ func TestFollowerRecoversFromInterruptedSnapshot(t *testing.T) {
 			}
 			return found
 		}
-		poll.Until(t, "a snapshot is on its way", func() bool { return len(partial()) > 0 })
+		poll.Until(t, "the snapshot transfer starts", func() bool { return len(partial()) > 0 })
 		time.Sleep(time.Second)
 		if js.of(behind).has(string(largeEntry(100 << 10))) {
-			t.Fatal("the snapshot is there already: the story proves nothing")
+			t.Fatal("the snapshot transfer finished before it could be interrupted")
 		}
 		c.Isolate(id)
 		began := time.Now()
 		c.WaitLeaderExcept(id)
 		if took := time.Since(began); took > 2*time.Second {
-			t.Errorf("the others have a leader after %s", took)
+			t.Errorf("electing a new leader took %s", took)
 		}
 		c.Apply([]byte("after"))
 		poll.Until(t, behind+" has caught up", func() bool { return js.of(behind).has("after") })
-		time.Sleep(cluster.DefaultRPCTimeout) // whoever still reads from the lost leader gives up
+		time.Sleep(cluster.DefaultRPCTimeout) // the read from the old leader times out
 		synctest.Wait()
 		if left := partial(); len(left) > 0 {
-			t.Errorf("of the half snapshot there is left: %q", left)
+			t.Errorf("the partial snapshot was not deleted: %q", left)
 		}
 	})
 }
 
-// The link is as narrow as it may be. There are entries that no RPCTimeout is enough for,
-// more of them than go at once, and then a snapshot.
+// The link is close to the slowest supported speed. The follower needs a backlog that takes several batches,
+// including an entry that takes longer than RPCTimeout, or else a snapshot.
 func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 	const bandwidth = 60 << 10 // 0.5 Mbit/s
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
@@ -104,18 +102,18 @@ func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 				began := time.Now()
 				poll.Until(t, behind+" has caught up", func() bool { return js.of(behind).has("last") })
 				if took, least := time.Since(began), 1700*time.Second*(1<<10)/bandwidth; took > 3*least/2 {
-					t.Errorf("it took %s, and the link is wide enough for %s", took, least)
+					t.Errorf("catching up took %s, but the link allows %s", took, least)
 				}
 				if now := c.WaitLeader().Status().ID; now != id {
-					t.Errorf("%s leads, and no longer %s", now, id)
+					t.Errorf("the leader is %s, want %s", now, id)
 				}
 			})
 		})
 	}
 }
 
-// A follower was away for as long as makes Raft wait ten seconds before it tries again. It
-// gets its entries at once, or a snapshot, and the next node may be stopped.
+// The follower is down long enough for Raft's backoff to reach ten seconds. After its restart it must receive
+// its entries or a snapshot immediately.
 func TestRestartedFollowerCatchesUpWithoutBackoff(t *testing.T) {
 	for name, prepare := range map[string]func(*testing.T) (*clustertest.Cluster, *journals){
 		"entries": threeNodes, "snapshot": frequentSnapshots,
@@ -134,15 +132,14 @@ func TestRestartedFollowerCatchesUpWithoutBackoff(t *testing.T) {
 				began := time.Now()
 				poll.Until(t, away+" has caught up", func() bool { return js.of(away).has("19") })
 				if took := time.Since(began); took > time.Second {
-					t.Errorf("it has its entries after %s", took)
+					t.Errorf("catching up took %s", took)
 				}
 			})
 		})
 	}
 }
 
-// A node that starts says that it is behind until it is good for a majority: whoever restarts
-// one node after the other waits for that.
+// A restarted node is not ready until it can take part in a majority. Rolling restarts rely on that.
 func TestFollowerIsNotReadyUntilCaughtUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -153,7 +150,7 @@ func TestFollowerIsNotReadyUntilCaughtUp(t *testing.T) {
 			c.Apply(largeEntry(100 << 10))
 		}
 		c.Apply([]byte("last"))
-		c.Network.Narrow(id, away, 200<<10) // 5 s for them
+		c.Network.Narrow(id, away, 200<<10) // 5 s for the backlog
 		n := c.Start(away)
 		poll.Until(t, away+" follows", func() bool { _, ok := n.Leader(); return ok })
 		time.Sleep(time.Second)
@@ -168,13 +165,13 @@ func TestFollowerIsNotReadyUntilCaughtUp(t *testing.T) {
 		began := time.Now()
 		c.Apply([]byte("next"))
 		if took := time.Since(began); took > time.Second || !js.of(away).has("last") {
-			t.Errorf("with the other one stopped an entry took %s", took)
+			t.Errorf("with the other follower stopped, an entry took %s", took)
 		}
 	})
 }
 
-// Nothing that waits for a follower outlives the leadership or the follower's membership, and
-// transfers to one that is away leave a leader that takes entries (upstream #696).
+// Failed transfers to an unreachable follower must not leave the leader rejecting entries (upstream #696).
+// Once the follower is removed, the leader must stop replicating to it.
 func TestUnreachableFollowerDoesNotBlockLeader(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -190,7 +187,7 @@ func TestUnreachableFollowerDoesNotBlockLeader(t *testing.T) {
 			}
 		}
 		began := time.Now()
-		poll.Until(t, "the leader takes entries", func() bool {
+		poll.Until(t, "the leader accepts entries", func() bool {
 			_, _, err := leader.Apply([]byte("b")).Wait(within(t, time.Minute))
 			return err == nil
 		})
@@ -202,15 +199,15 @@ func TestUnreachableFollowerDoesNotBlockLeader(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		c.Network.Heal()
-		// It asks about that only if it is sent no heartbeats.
+		// The follower asks about its removal only if it receives no heartbeats.
 		if err := c.WaitExit(away); !errors.Is(err, cluster.ErrRemoved) {
 			t.Errorf("exit: %v", err)
 		}
 	})
 }
 
-// The disks of both followers stall for longer than a leader's lease. Nobody is gone, and
-// the leader stays; the entry is committed once the disks go on.
+// Both followers' disks stall for longer than the leader's lease. The leader stays, and the entry commits
+// when the disks recover.
 func TestStalledFollowerDisksDoNotDeposeLeader(t *testing.T) {
 	for _, stall := range []time.Duration{600 * time.Millisecond, 3 * time.Second, 7 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -237,15 +234,15 @@ func TestStalledFollowerDisksDoNotDeposeLeader(t *testing.T) {
 	}
 }
 
-// A message says that more is committed than it has entries for. The follower holds entries
-// of an earlier leader in those places, and must not apply them (R12).
+// A message's commit index is beyond its last entry. The follower has an earlier leader's entries at those
+// indexes, and must not apply them (R12).
 func TestFollowerCommitsOnlyMatchedEntries(t *testing.T) {
 	run := func(o cluster.TransportOptions) (applied []string) {
 		runScript(t, o, func(s *script) {
 			if !s.entries(10, 2, 6, 1, 4) {
 				t.Fatal("the entries were refused")
 			}
-			if !s.entries(11, 5, 4, 10, 6) { // none, after 4
+			if !s.entries(11, 5, 4, 10, 6) { // no entries; the previous index is 4
 				t.Fatal("the message was refused")
 			}
 			applied = s.follower.fsm.all()
@@ -257,7 +254,7 @@ func TestFollowerCommitsOnlyMatchedEntries(t *testing.T) {
 	}
 	t.Run("control", func(t *testing.T) {
 		if got := run(cluster.TransportOptions{Direct: true}); len(got) != 5 {
-			t.Errorf("the library applies no more than it was sent: %q", got)
+			t.Errorf("the library no longer has this bug; it applied: %q", got)
 		}
 	})
 }

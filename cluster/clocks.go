@@ -30,7 +30,7 @@ func (n *Node) MajorityClock(ctx context.Context, tolerance time.Duration) (time
 			readings <- clockReading{clock.Add(-time.Since(began)), err}
 		})
 	}
-	var clocks []time.Time // as of began, the latest first
+	var clocks []time.Time // adjusted to the time began, latest first
 	var problems []error
 	for range voting {
 		r := <-readings

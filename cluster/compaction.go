@@ -12,38 +12,37 @@ import (
 )
 
 const (
-	// minTrailing stays behind a snapshot however large the entries are: a follower
-	// some messages behind must not be sent the whole state for them.
+	// minTrailing entries are kept behind a snapshot regardless of their size, so that a follower that lags
+	// by a few messages does not need the whole snapshot.
 	minTrailing = 64
-	// cachedEntries and cachedBytes keep what followers fetch within reach of memory:
-	// entries are seldom larger than some KiB, but they may be.
+	// cachedEntries and cachedBytes limit the cache from which followers are served. Entries are usually a
+	// few KiB at most, but can be much larger.
 	cachedEntries = 1024
 	cachedBytes   = 32 << 20
-	// deleteBatch is how much of the log one write removes behind a snapshot. While
-	// the disk does that, it takes no new entry.
+	// deleteBatch is how many entries one write deletes after a snapshot. Appends wait for that write.
 	deleteBatch = 512
 )
 
-// compaction decides by bytes when a snapshot is due and how much of the log stays behind
-// it. Raft counts entries, but an entry may hold one command or thousands.
+// compaction decides by size when a snapshot is due and how much of the log to keep behind it. Raft only
+// counts entries, but an entry may hold one command or thousands.
 type compaction struct {
 	// Set once by newCompaction.
-	limit   int64         // a snapshot is due at so many bytes since the last, at most
-	keep    int64         // bytes that stay behind a snapshot, at most
-	entries uint64        // entries that do, at most
+	limit   int64         // Config.SnapshotBytes
+	keep    int64         // Config.TrailingBytes
+	entries uint64        // Config.TrailingLogs
 	due     chan struct{} // holds a token while a snapshot is due
 
 	mu         sync.Mutex
-	sizes      []int  // guarded by mu: of the last entries, by index
-	last       uint64 // guarded by mu: the last entry that was counted
-	total      int64  // guarded by mu: bytes of all that were counted
-	covered    int64  // guarded by mu: as many of them as the newest snapshot stands for
-	begun      int64  // guarded by mu: as many as the one being written does; else covered
-	threshold  int64  // guarded by mu: a snapshot is due at so many since begun
-	unreadable bool   // guarded by mu: the newest snapshot can't be read, and another is due
+	sizes      []int  // guarded by mu: ring of the latest entries' sizes, by index
+	last       uint64 // guarded by mu: index of the last counted entry
+	total      int64  // guarded by mu: bytes of all counted entries
+	covered    int64  // guarded by mu: total when the newest complete snapshot began
+	begun      int64  // guarded by mu: total when the snapshot in progress began, or else covered
+	threshold  int64  // guarded by mu: a snapshot is due when total-begun reaches this
+	unreadable bool   // guarded by mu: the newest snapshot cannot be read, so a new one is due
 }
 
-// newCompaction counts the entries after the newest snapshot, whose index it is given.
+// newCompaction starts counting after the given index of the newest snapshot.
 func newCompaction(cfg Config, snapshot uint64) *compaction {
 	c := &compaction{
 		limit: cfg.SnapshotBytes, keep: cfg.TrailingBytes, entries: cfg.TrailingLogs,
@@ -53,8 +52,8 @@ func newCompaction(cfg Config, snapshot uint64) *compaction {
 	return c
 }
 
-// pickThreshold sets when the next snapshot is due: up to a quarter early, at random, so
-// that the nodes, which have the same log, do not all write at once. c.mu must be held.
+// pickThreshold sets the next threshold at random, up to a quarter below the limit. All nodes have the same
+// log, and would otherwise write their snapshots at the same time. c.mu must be held.
 func (c *compaction) pickThreshold() { c.threshold = c.limit - rand.Int64N(c.limit/4+1) }
 
 // appended counts new entries.
@@ -66,8 +65,8 @@ func (c *compaction) appended(ls ...*raft.Log) {
 	}
 }
 
-// read counts an entry that was in the log before this process began. As it starts, Raft
-// reads the last one, and then all after the snapshot in their order.
+// read counts an entry that was already in the log when this process started. At startup Raft reads the last
+// entry, and then every entry after the snapshot in order.
 func (c *compaction) read(l *raft.Log) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +83,7 @@ func (c *compaction) count(l *raft.Log) {
 	c.signalIfDue()
 }
 
-// signalIfDue wakes snapshotWhenDue. c.mu must be held.
+// signalIfDue wakes snapshotWhenDue if a snapshot is due. c.mu must be held.
 func (c *compaction) signalIfDue() {
 	if !c.unreadable && c.total-c.begun < c.threshold {
 		return
@@ -101,7 +100,7 @@ func (c *compaction) isDue() bool {
 	return c.unreadable || c.total-c.begun >= c.threshold
 }
 
-// markSnapshotUnreadable has another snapshot taken in the place of one that can't be read.
+// markSnapshotUnreadable requests a new snapshot to replace one that cannot be read.
 func (c *compaction) markSnapshotUnreadable() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,8 +108,8 @@ func (c *compaction) markSnapshotUnreadable() {
 	c.signalIfDue()
 }
 
-// snapshotBegins counts anew, and returns how many bytes the snapshot covers once it is
-// complete. The few entries that are not applied yet count as covered.
+// snapshotBegins restarts the count and returns how many bytes the snapshot will cover. The few entries that
+// are not applied yet count as covered.
 func (c *compaction) snapshotBegins() (covers int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,7 +117,7 @@ func (c *compaction) snapshotBegins() (covers int64) {
 	return c.total
 }
 
-// snapshotEnds counts on from the snapshot, or from the one before it if it has failed.
+// snapshotEnds continues the count from this snapshot, or from the previous one if this one failed.
 func (c *compaction) snapshotEnds(covers int64, complete bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -129,7 +128,7 @@ func (c *compaction) snapshotEnds(covers int64, complete bool) {
 	c.begun = c.covered
 }
 
-// trailing is how many entries are to stay behind a snapshot that begins now.
+// trailing returns how many entries to keep behind a snapshot that starts now.
 func (c *compaction) trailing() (n uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,8 +143,7 @@ func (c *compaction) trailing() (n uint64) {
 	return max(n, min(minTrailing, c.entries))
 }
 
-// countedSnapshots tells the compaction of every snapshot, also of those that Raft takes by
-// itself or is sent.
+// countedSnapshots reports every snapshot to compaction, including those that Raft starts itself or receives.
 type countedSnapshots struct {
 	raft.SnapshotStore
 	compaction *compaction
@@ -162,8 +160,8 @@ func (s countedSnapshots) Create(version raft.SnapshotVersion, index, term uint6
 	return &countedSink{SnapshotSink: sink, compaction: s.compaction, covers: s.compaction.snapshotBegins()}, nil
 }
 
-// Open implements [raft.SnapshotStore]. While the node runs a snapshot is read for a follower
-// that needs it, and the state is in memory.
+// Open implements [raft.SnapshotStore]. A running node opens a snapshot to send it to a follower. If that
+// fails, the state is still in memory, so the node can take a new one.
 func (s countedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, state, err := s.SnapshotStore.Open(id)
 	if err != nil {
@@ -208,8 +206,8 @@ func (n *Node) Snapshot(ctx context.Context) error {
 	return err
 }
 
-// snapshotWhenDue takes the snapshots that are due by bytes, and tries again where that
-// fails. Raft takes those that are due by entries.
+// snapshotWhenDue takes the snapshots that are due by size, and retries if one fails. Raft takes those that
+// are due by entry count.
 func (n *Node) snapshotWhenDue() {
 	for {
 		select {
@@ -220,9 +218,9 @@ func (n *Node) snapshotWhenDue() {
 		for n.compaction.isDue() {
 			err := n.Snapshot(n.ctx)
 			if err == nil {
-				break // the next entry asks again if it is still due, as where none was applied yet
+				break // if it is still due because nothing was applied, the next entry signals again
 			}
-			if n.ctx.Err() == nil && !errors.Is(err, ErrNotLeader) { // that is how closing reads
+			if n.ctx.Err() == nil && !errors.Is(err, ErrNotLeader) { // ErrNotLeader means that the node is closing
 				n.log.Warn("cannot take a scheduled snapshot", "next-try", n.cfg.SnapshotInterval, "error", err)
 			}
 			select {
@@ -234,14 +232,14 @@ func (n *Node) snapshotWhenDue() {
 	}
 }
 
-// setTrailingLogs tells Raft how many entries stay behind the snapshot that begins.
+// setTrailingLogs sets how many entries Raft keeps behind the snapshot that is starting.
 func (n *Node) setTrailingLogs() {
 	trailing := n.compaction.trailing()
 	n.mu.Lock()
 	r := n.raft
 	n.mu.Unlock()
 	if r == nil {
-		return // it is being opened
+		return // Raft is still starting
 	}
 	err := n.reloadConfig(r, func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing })
 	if err != nil {
@@ -249,8 +247,8 @@ func (n *Node) setTrailingLogs() {
 	}
 }
 
-// reloadConfig changes Raft's configuration while it runs. Raft takes it as a whole, so
-// that changes must come one after the other.
+// reloadConfig changes the configuration of a running Raft. Raft replaces it as a whole, so changes are
+// serialized.
 func (n *Node) reloadConfig(r *raft.Raft, change func(*raft.ReloadableConfig)) error {
 	n.reconfiguring.Lock()
 	defer n.reconfiguring.Unlock()

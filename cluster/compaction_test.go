@@ -13,12 +13,12 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// countingLog is a log in memory that can fail, and remembers what was deleted.
+// countingLog is an in-memory log that counts reads and records deletions.
 type countingLog struct {
 	*raft.InmemStore
 	reads   int
 	deletes [][2]uint64
-	fail    int // the deletion that fails, from 1
+	fail    int // which deletion fails, counting from 1
 }
 
 var errDisk = errors.New("the disk is broken")
@@ -42,7 +42,7 @@ func newCountingCache(keep, limit int64, entries uint64) (*logCache, *countingLo
 	return &logCache{LogStore: inner, compaction: b}, inner
 }
 
-// fill appends entries of a size, from an index to another.
+// fill appends entries of the given size for an inclusive range of indexes.
 func (c *logCache) fill(t *testing.T, from, to uint64, size int) {
 	t.Helper()
 	for i := from; i <= to; i++ {
@@ -61,8 +61,7 @@ func (c *logCache) read(t *testing.T, index uint64) *raft.Log {
 	return &l
 }
 
-// TestLogCacheIsBoundedInBytes holds R14: a thousand small entries are within reach,
-// and of large ones no more than fit.
+// The cache holds cachedEntries small entries, but only as many large ones as fit in cachedBytes (R14).
 func TestLogCacheIsBoundedInBytes(t *testing.T) {
 	c, inner := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 3000, 100)
@@ -78,10 +77,10 @@ func TestLogCacheIsBoundedInBytes(t *testing.T) {
 		c.read(t, i)
 	}
 	if inner.reads != 0 {
-		t.Errorf("%d of what is cached was read from the disk", inner.reads)
+		t.Errorf("%d cached entries were read from the disk", inner.reads)
 	}
 	if c.read(t, c.first-1); inner.reads != 1 {
-		t.Errorf("what is not cached was read %d times", inner.reads)
+		t.Errorf("an uncached entry was read %d times", inner.reads)
 	}
 	c.fill(t, 3101, 3101, cachedBytes+1)
 	if c.first != c.next || c.bytes != 0 {
@@ -89,12 +88,12 @@ func TestLogCacheIsBoundedInBytes(t *testing.T) {
 	}
 }
 
-// TestLogCacheDoesNotRetainFutures holds R14: a leader's entry is a part of Raft's future,
-// and with it the state machine's answer, and the cache lets go of both.
+// On a leader, an entry is part of Raft's future, which also holds the state machine's response. The cache
+// must not keep the future alive (R14).
 func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	type future struct {
 		log raft.Log
-		_   [1 << 10]byte // the answer
+		_   [1 << 10]byte // stands in for the response
 	}
 	c, _ := newCountingCache(1<<40, 1<<40, 4096)
 	f := &future{log: raft.Log{Index: 1, Term: 1}}
@@ -104,7 +103,7 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	var gone atomic.Bool
 	runtime.AddCleanup(f, func(struct{}) { gone.Store(true) }, struct{}{})
 	f = nil
-	c.LogStore = nil // the one in memory holds it too
+	c.LogStore = nil // the in-memory store also references the entry
 	poll.Until(t, "the future to be collected", func() bool {
 		runtime.GC()
 		return gone.Load()
@@ -112,8 +111,7 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	c.read(t, 1)
 }
 
-// TestLogCacheEvictsDeletedEntries holds that nothing is served which the log no longer
-// holds: after a conflict with a leader's log, behind a snapshot, and after a jump.
+// The cache must not serve entries that the log no longer has, after a conflict, a compaction or a gap.
 func TestLogCacheEvictsDeletedEntries(t *testing.T) {
 	c, _ := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 100, 1)
@@ -135,15 +133,14 @@ func TestLogCacheEvictsDeletedEntries(t *testing.T) {
 	if err := c.GetLog(50, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("an entry behind the snapshot: %v", err)
 	}
-	c.fill(t, 500, 510, 1) // a snapshot came instead of what lies between
+	c.fill(t, 500, 510, 1) // as if a snapshot had been installed in the gap
 	if c.first != 500 || c.next != 511 || c.bytes != 11 {
 		t.Errorf("%d to %d, %d bytes", c.first, c.next, c.bytes)
 	}
 }
 
-// TestLogPrefixIsDeletedInBatches holds that entries need not wait for a long log to be cut:
-// behind a snapshot it goes in steps, oldest first, and a conflict's end goes whole,
-// for a crash between two steps would leave a hole.
+// A prefix is deleted in batches, oldest first, so that appends do not wait long. A range that includes the
+// last entry is deleted in one write, because a crash between batches could leave a gap.
 func TestLogPrefixIsDeletedInBatches(t *testing.T) {
 	c, inner := newCountingCache(1<<40, 1<<40, 4096)
 	c.fill(t, 1, 2000, 1)
@@ -169,7 +166,7 @@ func TestLogPrefixIsDeletedInBatches(t *testing.T) {
 	}
 }
 
-// Each step would cost a wal two syncs, and new entries would wait for all of them.
+// Each batch would cost the WAL two syncs, and appends would wait for all of them.
 func TestWALPrefixIsDeletedAtOnce(t *testing.T) {
 	for steps, log := range map[int]LogStore{1: WAL, 3: BoltDB} {
 		store := openStore(t, t.TempDir(), log)
@@ -183,8 +180,8 @@ func TestWALPrefixIsDeletedAtOnce(t *testing.T) {
 	}
 }
 
-// TestTrailingLogsAreBoundedInBytes holds R14 for the disk: behind a snapshot stay so many
-// entries as fit, at least some, and no more than the configuration's.
+// The log keeps as many entries behind a snapshot as fit in TrailingBytes, but at least minTrailing and at
+// most TrailingLogs (R14).
 func TestTrailingLogsAreBoundedInBytes(t *testing.T) {
 	for name, c := range map[string]struct {
 		size, n int
@@ -209,8 +206,7 @@ func TestTrailingLogsAreBoundedInBytes(t *testing.T) {
 	}
 }
 
-// TestSnapshotIsDueAtByteThreshold holds that the log which a restart replays is bounded
-// in bytes, whatever fails or restarts in between.
+// The bytes that a restart replays stay bounded, despite failed snapshots and restarts.
 func TestSnapshotIsDueAtByteThreshold(t *testing.T) {
 	c, inner := newCountingCache(100, 1000, 4096)
 	due := func(want bool, when string) {
@@ -220,14 +216,14 @@ func TestSnapshotIsDueAtByteThreshold(t *testing.T) {
 		}
 	}
 	c.fill(t, 1, 7, 100)
-	due(false, "before three quarters of the bytes were there")
+	due(false, "below three quarters of the limit")
 	c.fill(t, 8, 10, 100)
-	due(true, "with the bytes there")
+	due(true, "at the limit")
 	covers := c.compaction.snapshotBegins()
 	due(false, "as a snapshot begins")
 	c.fill(t, 11, 11, 100)
 	c.compaction.snapshotEnds(covers, false)
-	due(true, "as it has failed")
+	due(true, "after the snapshot failed")
 	covers = c.compaction.snapshotBegins()
 	c.fill(t, 12, 13, 100)
 	c.compaction.snapshotEnds(covers, true)
@@ -243,11 +239,11 @@ func TestSnapshotIsDueAtByteThreshold(t *testing.T) {
 	}
 	due(false, "with the same entries read again")
 	c.fill(t, 19, 21, 100)
-	due(true, "with what was there before the restart")
+	due(true, "counting the entries from before the restart")
 }
 
-// A snapshot that arrives a second time, late, must not cost what was acknowledged
-// after the first: Raft deletes the whole log of a store that calls itself monotonic.
+// Raft deletes the whole log of a monotonic store when it installs a snapshot. A late duplicate would then
+// delete entries that were acknowledged after the first copy.
 func TestWALIsNotReportedAsMonotonic(t *testing.T) {
 	s := openStore(t, t.TempDir(), WAL)
 	g := &failStop{stores: s, limit: DefaultStoreTimeout, appended: func(time.Duration) {}}

@@ -17,34 +17,32 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// Defaults of [Config]. With half a second a failover takes about one, and a busy disk or
-// scheduler does not look dead. The lease is as long: what a leader without a majority does
-// meanwhile is neither applied nor told, and a shorter one deposes leaders whose followers
-// are only busy.
+// Defaults for [Config]. With timeouts of half a second, a failover takes about one second, and a busy disk
+// or scheduler is not mistaken for a dead node. The lease can be equally long because a leader without a
+// majority cannot commit anything. A shorter lease would depose leaders whose followers are merely busy.
 const (
 	DefaultHeartbeatTimeout = 500 * time.Millisecond
 	DefaultElectionTimeout  = 500 * time.Millisecond
 	DefaultLeaderLease      = 500 * time.Millisecond
 
-	// DefaultSnapshotThreshold and DefaultSnapshotInterval bound what a restart
-	// replays: NewRaft reads every entry after the snapshot.
+	// DefaultSnapshotThreshold and DefaultSnapshotInterval limit how much of the log a restart replays.
+	// NewRaft reads every entry after the snapshot.
 	DefaultSnapshotThreshold = 8192
 	DefaultSnapshotInterval  = 30 * time.Second
-	// DefaultSnapshotBytes bounds the same where entries are large: under load an
-	// entry holds many commands, and the log grows by some ten MiB a second.
+	// DefaultSnapshotBytes limits the replay when entries are large. Under load an entry holds many commands,
+	// and the log grows by roughly 10 MiB per second.
 	DefaultSnapshotBytes = 128 << 20
-	// DefaultTrailingLogs and DefaultTrailingBytes let a node that was away for some
-	// seconds catch up from the log; one that was away longer gets the snapshot.
+	// DefaultTrailingLogs and DefaultTrailingBytes let a node that was down for a few seconds catch up from
+	// the log. A node that was down for longer receives a snapshot.
 	DefaultTrailingLogs  = 4096
 	DefaultTrailingBytes = 64 << 20
 
-	// DefaultLeadGrace is far more than work needs to see its context end, and less than
-	// clients wait.
+	// DefaultLeadGrace is far more than the leader's work needs to stop, and less than clients wait.
 	DefaultLeadGrace = 10 * time.Second
-	// DefaultStoreTimeout is what no healthy disk needs for one write.
+	// DefaultStoreTimeout is longer than any write takes on a healthy disk.
 	DefaultStoreTimeout = 10 * time.Second
-	// DefaultRPCTimeout bounds one message to a peer. Where packets vanish, the peer is
-	// tried again that late, so it also bounds how long a healed link stays unused.
+	// DefaultRPCTimeout limits one RPC to a peer. If packets are dropped, the RPC is retried only after this
+	// time, so it also limits how long a repaired link stays unused.
 	DefaultRPCTimeout = 5 * time.Second
 )
 
@@ -53,60 +51,58 @@ const maxIDLength = 64
 
 var validID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
 
-// Peer is one node as the others know it.
+// Peer identifies a node to the other nodes.
 type Peer struct {
-	ID          string // unique, for all time: see [ErrEmptyDisk]
+	ID          string // unique, and not reused with another disk; see [ErrEmptyDisk]
 	RaftAddress string // host:port that the others dial
 }
 
-// Config describes one node. ID, Bind, FSM and one of Dir and Storage are required;
-// every other zero value means the default.
+// Config configures one node. ID, Bind, FSM and either Dir or Storage are required. In every other field, the
+// zero value selects the default.
 type Config struct {
 	ID         string   // this node's id: letters, digits, ".", "_", "-"; at most 64
 	Bind       string   // host:port to listen on for the other nodes
 	Advertise  string   // host:port that the others dial; default: its address in Peers, else the bound address
-	APIAddress string   // where this node serves clients; told to its peers so that a follower can forward
+	APIAddress string   // where this node serves clients; reported to peers so that followers can forward requests
 	Dir        string   // data directory; one process at a time
-	LogStore   LogStore // what holds the log in Dir; default: what does already, WAL where it is empty
+	LogStore   LogStore // log format in Dir; default: the existing format, or WAL in an empty directory
 
-	// Peers are the first members, this node among them, the same list on every
-	// node. After a node's first start it says only where they are, should that
-	// have changed. A node without Peers waits until a leader admits it (AddNode).
-	// Where this node is the only one, its address may be empty.
+	// Peers lists the initial members, including this node, and must be the same on every node. After a
+	// node's first start, it is used only to find members whose addresses have changed. A node without Peers
+	// waits until a leader admits it (AddNode). In a single-node cluster the address may be empty.
 	Peers []Peer
 
-	// Level is the newest form of the log that this node's state machine reads, told to the
-	// other nodes; 0 where there is only one. LevelInUse, where set, is the form that the
-	// cluster uses: a node that reads less is not admitted.
+	// Level is the newest log format that this node's state machine can read, or 0 if the format is not
+	// versioned. It is reported to the other nodes. LevelInUse, if set, returns the format that the cluster
+	// uses. AddNode rejects a node with a lower Level.
 	Level      uint32
 	LevelInUse func() uint32
 
-	FSM     raft.FSM     // best a raft.BatchingFSM, which must answer configuration entries too
-	History History      // of the FSM; nil if its snapshots hold the whole state
+	FSM     raft.FSM     // preferably a raft.BatchingFSM, which must also respond to configuration entries
+	History History      // the FSM's on-disk history; nil if its snapshots hold the whole state
 	Logger  hclog.Logger // default: none
 
-	HeartbeatTimeout time.Duration // a follower that hears nothing for so long asks for an election
+	HeartbeatTimeout time.Duration // a follower starts an election after this long without contact
 	ElectionTimeout  time.Duration // at least HeartbeatTimeout
-	LeaderLease      time.Duration // a leader that reaches no majority for so long steps down; at most HeartbeatTimeout
+	LeaderLease      time.Duration // a leader steps down after this long without a majority; at most HeartbeatTimeout
 
 	SnapshotThreshold uint64        // entries between snapshots
-	SnapshotInterval  time.Duration // how often the threshold is looked at
-	SnapshotBytes     int64         // bytes of entries between snapshots, whatever the threshold and interval
-	TrailingLogs      uint64        // entries that stay behind a snapshot, at most
-	TrailingBytes     int64         // bytes that do, at most, though never less than 64 entries
+	SnapshotInterval  time.Duration // how often SnapshotThreshold is checked
+	SnapshotBytes     int64         // bytes of entries that trigger a snapshot, regardless of the two fields above
+	TrailingLogs      uint64        // maximum number of entries kept behind a snapshot
+	TrailingBytes     int64         // maximum size of those entries; it never reduces them to fewer than 64
 
-	LeadGrace    time.Duration // bound for a term's work to end once its context has; past it Exit
-	StoreTimeout time.Duration // bound for one write of the log; past it Exit
-	RPCTimeout   time.Duration // bound for one message to a peer
+	LeadGrace    time.Duration // time for the leader's work to return after cancellation, before Exit is called
+	StoreTimeout time.Duration // time for one log write, before Exit is called
+	RPCTimeout   time.Duration // time for one RPC to a peer
 
-	// DiskHeadroom: with fewer free bytes the disk of Dir counts as low ([Disk]).
-	// DiskReserve is by how much the log can grow even where somebody else fills the disk.
-	// A Storage that is not [Bounded] has neither.
+	// DiskHeadroom is the number of free bytes below which the disk counts as low (see [Disk]). DiskReserve
+	// is how many bytes the log can still grow if another process fills the disk. Both apply only to a
+	// Storage that is [Bounded].
 	DiskHeadroom int64
 	DiskReserve  int64
 
-	// OnLogWrite, where set, is called with the time that each append to the log took, with
-	// its fsync. It must not block.
+	// OnLogWrite, if set, receives the duration of each log append, including its fsync. It must not block.
 	OnLogWrite func(time.Duration)
 
 	// Wall is the wall clock that this node reports to the others; nil is time.Now.
@@ -115,10 +111,9 @@ type Config struct {
 	Network Network
 	// Storage is where the node keeps its data; nil is files in Dir.
 	Storage Storage
-	// Exit ends the process. It is called at most once, when going on could break
-	// a promise: the disk failed, work outlived its term, the node was removed
-	// ([ErrRemoved]). The default prints the error and exits with status 1. Where
-	// it returns, as in tests, the node is cut off and only Close is of use.
+	// Exit ends the process. It is called at most once, when it is unsafe to continue: the disk failed, the
+	// leader's work outlived its term, or the node was removed ([ErrRemoved]). The default prints the error
+	// and exits with status 1. If Exit returns, as in tests, the node is disconnected and can only be closed.
 	Exit func(error)
 }
 
@@ -166,8 +161,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate returns every problem of the configuration, joined; nil if it can be
-// opened. Zero values that have a default are no problem.
+// Validate returns all errors in the configuration, joined. It accepts zero values that have a default.
 func (c Config) Validate() error {
 	c = c.withDefaults()
 	var problems []error
@@ -222,7 +216,7 @@ func (c Config) checkPeers() []error {
 		}
 		ids[p.ID] = true
 		if p.RaftAddress == "" && p.ID == c.ID && len(c.Peers) == 1 {
-			continue // alone: nobody dials it
+			continue // a single node is never dialed
 		}
 		if err := checkDialable(p.RaftAddress); err != nil {
 			add("peer %s: %w", p.ID, err)
@@ -244,7 +238,7 @@ func (c Config) checkPeers() []error {
 func (c Config) checkTimes() []error {
 	var problems []error
 	add := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
-	// Below this the library refuses, and scheduling jitter would depose leaders.
+	// The library rejects very short timeouts, and scheduling jitter would depose leaders.
 	const minimum = 10 * time.Millisecond
 	for _, d := range []struct {
 		name  string
@@ -281,7 +275,7 @@ func checkID(id string) error {
 	return nil
 }
 
-// checkDialable refuses what another machine could not dial.
+// checkDialable rejects an address that another machine could not dial.
 func checkDialable(address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -296,7 +290,7 @@ func checkDialable(address string) error {
 	return nil
 }
 
-// self is this node among the configured peers.
+// self returns this node's entry in Peers.
 func (c Config) self() (Peer, bool) {
 	i := slices.IndexFunc(c.Peers, func(p Peer) bool { return p.ID == c.ID })
 	if i < 0 {

@@ -17,8 +17,7 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// What changes while the node runs ends it: Raft would panic over the entry, or ask for it for
-// ever.
+// A running node exits if it reads a corrupt entry. Raft would otherwise panic, or retry the read forever.
 func TestCorruptEntryStopsRunningNode(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
 		dir := memberDir(t, log)
@@ -37,7 +36,7 @@ func TestCorruptEntryStopsRunningNode(t *testing.T) {
 		}
 		must(t, get(25))
 		if err := get(41); !errors.Is(err, raft.ErrLogNotFound) || len(exits) > 0 {
-			t.Fatalf("behind the end: %v, and %d ends", err, len(exits))
+			t.Fatalf("reading past the last entry: %v, with %d exits", err, len(exits))
 		}
 		data := entryData(25)
 		must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -55,13 +54,13 @@ func TestCorruptEntryStopsRunningNode(t *testing.T) {
 			t.Fatal("the entry was read")
 		}
 		if err := <-exits; !errors.Is(err, ErrCorruptDir) || !strings.Contains(err.Error(), "25") {
-			t.Errorf("the node ends with %v", err)
+			t.Errorf("the node exited with %v", err)
 		}
 	})
 }
 
-// A node whose snapshot is damaged does not start, and says what to do: the log before the
-// snapshot is gone.
+// The log before a snapshot is gone, so a node with a corrupt snapshot cannot start. The error says what to
+// do.
 func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	cfg, _ := singleNodeConfig(t, BoltDB)
 	cfg.FSM = fixedFSM("")
@@ -69,7 +68,7 @@ func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	corrupt, err := filepath.Glob(filepath.Join(cfg.Dir, "snapshots", "*", "state.bin"))
 	must(t, err)
 	if len(corrupt) != 1 {
-		t.Fatalf("kept are %v", corrupt)
+		t.Fatalf("got snapshots %v, want one", corrupt)
 	}
 	must(t, os.WriteFile(corrupt[0], []byte("something else"), 0o600))
 	n, err := Open(context.Background(), cfg)
@@ -81,7 +80,7 @@ func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	}
 }
 
-// notifyingFSM is a state machine that tells of each snapshot once it is complete.
+// notifyingFSM signals each time it has written a snapshot.
 type notifyingFSM struct {
 	fixedFSM
 	complete chan struct{}
@@ -95,8 +94,8 @@ func (f notifyingFSM) Persist(sink raft.SnapshotSink) error {
 	return err
 }
 
-// A leader whose snapshot is damaged has the state in memory. It takes another, so that the
-// follower that needs one gets it.
+// A running leader still has its state in memory, so it replaces a corrupt snapshot with one that it can
+// send.
 func TestRunningNodeReplacesCorruptSnapshot(t *testing.T) {
 	cfg, _ := singleNodeConfig(t, BoltDB)
 	f := notifyingFSM{"the state", make(chan struct{}, 2)}
@@ -112,7 +111,7 @@ func TestRunningNodeReplacesCorruptSnapshot(t *testing.T) {
 	corrupt := n.disk.newestSnapshot().ID
 	must(t, os.WriteFile(filepath.Join(cfg.Dir, "snapshots", corrupt, "state.bin"), []byte("something"), 0o600))
 	if _, _, err := n.disk.snapshots.Open(corrupt); err == nil {
-		t.Fatal("it was read")
+		t.Fatal("the corrupt snapshot was opened")
 	}
 	<-f.complete
 	_, state, err := n.disk.snapshots.Open(n.disk.newestSnapshot().ID)
@@ -134,7 +133,7 @@ func TestCorruptIdentityNeverChangesPhase(t *testing.T) {
 	}
 }
 
-// flip changes bits of a byte of a file.
+// flip inverts the given bits of one byte in a file.
 func flip(path string, at int64, bits byte) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

@@ -7,21 +7,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// minBytesPerTimeout is how many bytes a link must carry in Config.RPCTimeout, 0.4 Mbit/s by
-// default: on one that does, every message arrives, however large. Raft's transport
-// measures snapshots by it too.
+// minBytesPerTimeout is how much a link must carry within Config.RPCTimeout, which is 0.4 Mbit/s by default.
+// On such a link, a message of any size arrives. Raft's transport scales its snapshot deadlines by the same
+// value.
 const minBytesPerTimeout = raft.DefaultTimeoutScale
 
-// inboundConn is a connection over which a peer sends messages. It may be silent between two,
-// for as long as it likes, but not in the middle of one: the sender has stopped, or its
-// machine is gone, and nothing else would tell.
+// inboundConn is a connection on which a peer sends RPCs. It may be idle between messages indefinitely.
+// Within a message each read has a deadline, which is the only way to detect that the sender has stopped.
 type inboundConn struct {
 	net.Conn
 	timeout time.Duration
-	// Of whoever has the connection: the transport, or the receiver of a snapshot
-	// until that is answered.
-	inMessage   bool // a message has, and is not answered
-	hasDeadline bool // there is a deadline
+	// Owned by the goroutine that is reading: the transport's, or a snapshot receiver until it responds.
+	inMessage   bool // a message has started to arrive and has no response yet
+	hasDeadline bool // a read deadline is set
 }
 
 // Read implements [net.Conn].
@@ -38,20 +36,20 @@ func (c *inboundConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write implements [net.Conn]. Only answers are written.
+// Write implements [net.Conn]. Only responses are written, so a write ends the current message.
 func (c *inboundConn) Write(p []byte) (int, error) {
 	c.inMessage = false
 	return c.Conn.Write(p)
 }
 
-// outboundConn is a connection over which messages are sent to a peer. Raft's transport gives
-// each message a deadline before it writes it: the same one for entries of any size, and
-// for a large snapshot one of hours, which a peer that is gone would take up.
+// outboundConn is a connection on which this node sends RPCs. It adjusts the deadline that Raft's transport
+// sets for each message. That deadline is too short for large entries, because it ignores their size. For a
+// large snapshot it can be hours, which is too long to wait for a dead peer.
 type outboundConn struct {
 	net.Conn
 	timeout  time.Duration
-	deadline time.Time // the message's deadline, by the transport
-	sent     int       // bytes of the message
+	deadline time.Time // the transport's deadline for the current message
+	sent     int       // bytes of the current message so far
 }
 
 // SetDeadline implements [net.Conn].
@@ -60,9 +58,8 @@ func (c *outboundConn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// Write implements [net.Conn]. What is large goes in steps, each within the timeout; and
-// for the answer there is as long again, since the steps may have got no further than
-// this machine's buffers.
+// Write implements [net.Conn]. It writes a large message in chunks, each with its own timeout. The response
+// gets the same total time again, because the chunks may only have reached the local socket buffer.
 func (c *outboundConn) Write(p []byte) (written int, err error) {
 	if c.sent += len(p); c.sent <= minBytesPerTimeout {
 		return c.Conn.Write(p)

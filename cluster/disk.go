@@ -10,10 +10,9 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// disk is all that a node keeps, open: its identity, log, vote and snapshots. No other
-// process can open it meanwhile.
+// disk is a node's open storage: its identity, log, vote and snapshots. It is locked against other processes.
 type disk struct {
-	name      string // for people
+	name      string // for error messages
 	store     Store
 	snapshots raft.SnapshotStore
 
@@ -21,8 +20,8 @@ type disk struct {
 	me identity // guarded by mu
 }
 
-// openDisk opens a node's storage, and creates it on first use. Where it fails nothing has
-// changed.
+// openDisk opens a node's storage, and creates it on first use. Storage that fails the checks is left
+// unchanged.
 func openDisk(cfg Config) (*disk, error) {
 	if err := cfg.Storage.Sync(); err != nil {
 		return nil, err
@@ -52,9 +51,9 @@ func openDisk(cfg Config) (*disk, error) {
 	return d, nil
 }
 
-// InspectDir checks a data directory as Open would, for the node with this id and log store,
-// and changes nothing. It returns the disk's phase, empty where it was never used, and the errors of
-// Open, [ErrDirInUse] among them.
+// InspectDir checks a data directory as Open would for this node id and log store, but changes nothing. It
+// returns the disk's phase, or "" if the directory was never used. Its errors are those of Open, including
+// [ErrDirInUse].
 func InspectDir(dir, id string, log LogStore) (phase string, err error) {
 	found, err := storage.NewDir(dir, log).Inspect()
 	if err != nil || found.Identity == nil && !found.Used {
@@ -69,8 +68,8 @@ func InspectDir(dir, id string, log LogStore) (phase string, err error) {
 	return string(me.Phase), mayOpen(me, found, dir)
 }
 
-// mayOpen compares the identity with the log before anything is opened for writing: a log
-// that is gone must not be replaced by an empty one.
+// mayOpen checks that the identity matches the log. It runs before anything is opened for writing, because a
+// lost log must not be replaced by an empty one.
 func mayOpen(me identity, found Contents, location string) error {
 	isNew, used := found.Identity == nil, found.Used
 	switch {
@@ -90,7 +89,7 @@ func dataLost(id, location string) error {
 	return fmt.Errorf("%w: node %s was a member, but the log in %s is empty; %s", ErrDataLost, id, location, storage.ReplaceNodeAdvice)
 }
 
-// prepare completes what a crash has interrupted, and gives a new disk its identity.
+// prepare gives a new disk its identity, or finishes a phase change that a crash interrupted.
 func (d *disk) prepare(cfg Config, isNew bool) (err error) {
 	defer storage.ExplainPanic(d.name, &err)()
 	switch {
@@ -104,9 +103,9 @@ func (d *disk) prepare(cfg Config, isNew bool) (err error) {
 	return nil
 }
 
-// finishBootstrap finds out how far an interrupted bootstrap came. Raft has not run yet, so
-// this disk has promised nothing: a term without an entry is reset, and the bootstrap
-// repeated.
+// finishBootstrap checks how far an interrupted bootstrap got. If it stored the term but no entry, the term
+// is reset so that the bootstrap can be repeated. That is safe because Raft has not run, so the node has not
+// voted.
 func (d *disk) finishBootstrap() error {
 	last, err := d.store.LastIndex()
 	switch {
@@ -119,8 +118,7 @@ func (d *disk) finishBootstrap() error {
 	}
 }
 
-// markMemberIfUsed notes that the disk is in use, where a crash came between Raft's first
-// write and that note.
+// markMemberIfUsed handles a crash between Raft's first write and the change to phaseMember.
 func (d *disk) markMemberIfUsed() error {
 	used, err := raft.HasExistingState(d.store, d.store, d.snapshots)
 	if err != nil || !used {
@@ -129,7 +127,7 @@ func (d *disk) markMemberIfUsed() error {
 	return d.advance(phaseMember)
 }
 
-// identity is the disk's identity as it is on disk.
+// identity returns the stored identity.
 func (d *disk) identity() identity {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -143,7 +141,8 @@ func (d *disk) setIdentity(me identity) error {
 	return d.putIdentity(me)
 }
 
-// advance moves to a later phase, durably. It does nothing where the disk has come as far.
+// advance durably moves the disk to a later phase. It does nothing if the disk has already reached that
+// phase.
 func (d *disk) advance(to phase) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -155,7 +154,7 @@ func (d *disk) advance(to phase) error {
 	return d.putIdentity(me)
 }
 
-// putIdentity makes an identity durable; it is visible only then. d.mu must be held.
+// putIdentity makes an identity durable, and only then visible. d.mu must be held.
 func (d *disk) putIdentity(me identity) error {
 	raw, err := me.encode()
 	if err != nil {
@@ -168,8 +167,8 @@ func (d *disk) putIdentity(me identity) error {
 	return nil
 }
 
-// bootstrap gives Raft the founders as its members. They must be on disk already, so that a
-// crash repeats this with the same ones.
+// bootstrap writes Raft's initial configuration. The founders must already be on disk, so that a restart
+// after a crash uses the same ones.
 func (d *disk) bootstrap(conf *raft.Config, trans raft.Transport) error {
 	var configuration raft.Configuration
 	for _, f := range d.identity().Founders {
@@ -183,13 +182,13 @@ func (d *disk) bootstrap(conf *raft.Config, trans raft.Transport) error {
 	return d.advance(phaseMember)
 }
 
-// snapshotMembers is the configuration in the newest snapshot, empty without one.
+// snapshotMembers returns the newest snapshot's configuration and its index, or zero values if there is none.
 func (d *disk) snapshotMembers() (raft.Configuration, uint64) {
 	s := d.newestSnapshot()
 	return s.Configuration, s.ConfigurationIndex
 }
 
-// newestSnapshot is the zero value where there is none, or none can be read.
+// newestSnapshot returns the zero value if there is no snapshot or the snapshots cannot be listed.
 func (d *disk) newestSnapshot() raft.SnapshotMeta {
 	list, err := d.snapshots.List()
 	if err != nil || len(list) == 0 {
@@ -200,8 +199,8 @@ func (d *disk) newestSnapshot() raft.SnapshotMeta {
 
 func (d *disk) close() error { return d.store.Close() }
 
-// checkSnapshotState fails where the state of the newest snapshot is damaged, which Raft does not
-// report.
+// checkSnapshotState fails if the newest snapshot's data is corrupt. Raft's own error does not give the
+// cause.
 func checkSnapshotState(d *disk) error {
 	list, err := d.snapshots.List()
 	if err != nil || len(list) == 0 {

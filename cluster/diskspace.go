@@ -12,65 +12,61 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Bounds of the room on a node's disk; see [Config].
+// Disk space limits. See [Config].
 const (
-	// DefaultDiskHeadroom gives somebody time to notice, and to make room. A snapshot is
-	// a whole copy of the state, and no headroom is large enough for every one: it is
-	// given up instead (see boundedSnapshots).
+	// DefaultDiskHeadroom gives an operator time to notice and to free space. It does not have to fit a
+	// snapshot, which can be any size. A snapshot that does not fit is abandoned (see boundedSnapshots).
 	DefaultDiskHeadroom = 64 << 20
-	// DefaultDiskReserve is what the transactions under way may still write. 131,072
-	// decisions with the receipts of two branches, at some 250 bytes each, are 32 MiB, and
-	// bbolt grows its file by 16 MiB at a time.
+	// DefaultDiskReserve lets the transactions in progress finish. 131,072 decisions with two receipts, at
+	// about 250 bytes each, take 32 MiB, and bbolt grows its file by 16 MiB at a time.
 	DefaultDiskReserve = 64 << 20
 
 	// checkInterval is how often an idle disk is checked. Each write checks it too.
 	checkInterval = time.Second
 	// voterCheckInterval is how often a leader asks the other voters about their disks.
 	voterCheckInterval = 2 * time.Second
-	// maxCompactionSpace bounds what a History adds to the headroom: a quarter of its size, for
-	// the files that a compaction writes before it deletes those that they replace.
+	// maxCompactionSpace caps what a History adds to the headroom. It adds a quarter of its size, because a
+	// compaction writes new files before it deletes the old ones.
 	maxCompactionSpace = 512 << 20
 	// snapshotStep is how much of a snapshot is written between two checks.
 	snapshotStep = 1 << 20
 )
 
-// Disk is the room on the file system of a node's data directory.
+// Disk describes the space on the file system that holds a node's data directory.
 type Disk struct {
-	Free    int64 // bytes that anybody may still write; 0 where that is not known
-	Reserve int64 // bytes that only the node's log may
-	// Low asks for no new transactions: what is left is for those under way.
+	Free    int64 // bytes available to any process; 0 if unknown
+	Reserve int64 // bytes reserved for the node's log
+	// Low means that new transactions must be rejected, to leave the remaining space for those in progress.
 	Low bool
-	// MajorityLow asks the same of a leader whose own disk has room: without the voters whose disks
-	// are low, too few are left to decide.
+	// MajorityLow is set on a leader if the voters with enough space do not form a majority. New transactions
+	// must then be rejected even if the leader's own disk is not low.
 	MajorityLow bool
 	History     int64 // bytes that the History takes
-	// LowIn estimates when the History will make the disk low; 0 if that is not soon, or has happened.
+	// LowIn estimates when the History's growth will make the disk low. It is 0 if that is far off or has
+	// happened.
 	LowIn time.Duration
 }
 
 // Bounded is a [Storage] whose disk may fill up.
 type Bounded interface {
-	// Free is how many bytes anybody may still write.
+	// Free returns the bytes available to any process.
 	Free() (int64, error)
-	// Reserved is by how many bytes the log can grow even if somebody else fills the disk.
+	// Reserved returns how many bytes the log can grow even if another process fills the disk.
 	Reserved() (int64, error)
-	// Reserve makes that at least so many bytes. Its error wraps errors.ErrUnsupported
-	// where the disk can't do that.
+	// Reserve raises Reserved to at least bytes. Its error wraps errors.ErrUnsupported if the disk cannot do
+	// so.
 	Reserve(bytes int64) error
-	// Cost is how many free bytes it takes to reserve so many more.
+	// Cost returns how much free space it takes to reserve this many more bytes.
 	Cost(bytes int64) int64
 }
 
-// errNoSpace ends a snapshot.
+// errNoSpace aborts a snapshot or a history transfer.
 var errNoSpace = errors.New("the disk is nearly full and the remaining space is reserved for the log")
 
-// diskSpace watches the room on the disk, and reserves some for the log.
+// diskSpace monitors free space and reserves some for the log. It is nil if the storage is not Bounded.
 //
-// The disk becomes low when the free bytes fall below the headroom, and stays so until
-// they are a quarter above it. Room is reserved for the log only while the disk is far
-// from low.
-//
-// A nil space is that of a disk without bounds.
+// The disk becomes low when free space falls below lowThreshold, and stays low until it reaches
+// recoveryThreshold. Space is reserved only if that leaves at least recoveryThreshold free.
 type diskSpace struct {
 	// Set once by newDiskSpace.
 	storage           Bounded
@@ -78,7 +74,7 @@ type diskSpace struct {
 	history           HistorySize // may be nil
 	log               hclog.Logger
 
-	// What the last check found.
+	// Results of the last check.
 	free, reserved      atomic.Int64
 	historyBytes, lowIn atomic.Int64
 	low, majorityLow    atomic.Bool
@@ -92,7 +88,7 @@ func newDiskSpace(store Bounded, cfg Config) *diskSpace {
 	return &diskSpace{storage: store, headroom: cfg.DiskHeadroom, reserve: cfg.DiskReserve, history: cfg.History, log: cfg.Logger}
 }
 
-// disk is what the last check found.
+// disk returns the results of the last check.
 func (s *diskSpace) disk() Disk {
 	if s == nil {
 		return Disk{}
@@ -103,7 +99,7 @@ func (s *diskSpace) disk() Disk {
 	}
 }
 
-// run checks the disk until ctx ends, and calls then after each check.
+// run checks the disk periodically until ctx is done.
 func (s *diskSpace) run(ctx context.Context, afterCheck func()) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
@@ -119,8 +115,7 @@ func (s *diskSpace) run(ctx context.Context, afterCheck func()) {
 	}
 }
 
-// check measures, reserves what is missing where that leaves enough, and notes when the
-// disk is no longer low.
+// check measures free space, tops up the reserve, and clears the low flag if the disk has recovered.
 func (s *diskSpace) check() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +136,7 @@ func (s *diskSpace) check() {
 	}
 }
 
-// measureHistory notes the history's size, and when its growth will make the disk low.
+// measureHistory records the history's size and estimates when its growth will make the disk low.
 func (s *diskSpace) measureHistory() {
 	if s.history == nil {
 		return
@@ -154,7 +149,7 @@ func (s *diskSpace) measureHistory() {
 	s.lowIn.Store(int64(in))
 }
 
-// topUp reserves anew what the log has used up. s.mu must be held.
+// topUp replaces the reserved space that the log has used. s.mu must be held.
 func (s *diskSpace) topUp() error {
 	reserved, err := s.storage.Reserved()
 	if err != nil {
@@ -170,7 +165,7 @@ func (s *diskSpace) topUp() error {
 			s.log.Warn("cannot reserve disk space", "bytes", s.reserve, "error", err)
 		}
 		s.reserveFailed = true
-		return nil // the headroom is there all the same
+		return nil // the headroom works without a reserve
 	}
 	s.reserveFailed = false
 	if reserved, err = s.storage.Reserved(); err == nil {
@@ -179,7 +174,8 @@ func (s *diskSpace) topUp() error {
 	return s.measure()
 }
 
-// checkBeforeWrite measures, unless a check is under way. The next check logs what fails.
+// checkBeforeWrite measures free space unless a check is in progress. It leaves errors for the next check to
+// log.
 func (s *diskSpace) checkBeforeWrite() {
 	if s == nil || !s.mu.TryLock() {
 		return
@@ -188,7 +184,7 @@ func (s *diskSpace) checkBeforeWrite() {
 	_ = s.measure()
 }
 
-// measure finds out whether the disk is low. It is one system call. s.mu must be held.
+// measure reads the free space with one system call, and sets the low flag if necessary. s.mu must be held.
 func (s *diskSpace) measure() error {
 	free, err := s.storage.Free()
 	if err != nil {
@@ -202,10 +198,10 @@ func (s *diskSpace) measure() error {
 	return nil
 }
 
-// snapshotFloor is how far this node's own snapshots may fill the disk.
+// snapshotFloor is the free space below which snapshots are abandoned.
 func (s *diskSpace) snapshotFloor() int64 { return s.headroom / 2 }
 
-// checkSpaceForSnapshot fails if the disk is too full for a snapshot or a history that arrives.
+// checkSpaceForSnapshot fails if the disk is too full to write a snapshot or to receive history.
 func (s *diskSpace) checkSpaceForSnapshot() error {
 	if s == nil {
 		return nil
@@ -216,17 +212,16 @@ func (s *diskSpace) checkSpaceForSnapshot() error {
 	return nil
 }
 
-// lowThreshold is below how many free bytes the disk is low.
+// lowThreshold is the free space below which the disk becomes low.
 func (s *diskSpace) lowThreshold() int64 {
 	return s.headroom + min(s.historyBytes.Load()/4, maxCompactionSpace)
 }
 
-// recoveryThreshold is from how many free bytes on the disk is no longer low.
+// recoveryThreshold is the free space at which the disk stops being low.
 func (s *diskSpace) recoveryThreshold() int64 { return s.lowThreshold() + s.headroom/4 }
 
-// boundedSnapshots is a snapshot store that leaves the lower half of the headroom to the
-// log. A snapshot that is given up costs little, and Raft tries again later; a decision
-// that finds no room ends the node.
+// boundedSnapshots is a snapshot store that leaves half of the headroom for the log. An abandoned snapshot
+// costs little and is retried later, whereas a failed log write stops the node.
 type boundedSnapshots struct {
 	raft.SnapshotStore
 	space *diskSpace
@@ -242,7 +237,8 @@ func (s boundedSnapshots) Create(version raft.SnapshotVersion, index, term uint6
 	}
 	bounded := &boundedSink{SnapshotSink: sink, space: s.space, since: snapshotStep}
 	if s.space.history != nil {
-		// Such a snapshot is usually small, and expired history is only freed after one.
+		// Skip the check at the start. With a History, snapshots are usually small, and expired history is
+		// only deleted after one.
 		bounded.since = 0
 	}
 	return bounded, nil
@@ -266,7 +262,7 @@ func (s *boundedSink) Write(p []byte) (int, error) {
 	return s.SnapshotSink.Write(p)
 }
 
-// watchSpace begins to check the disk, if it has bounds.
+// watchSpace starts monitoring the disk if the storage is Bounded.
 func (n *Node) watchSpace() {
 	store, bounded := n.cfg.Storage.(Bounded)
 	if !bounded {
@@ -278,13 +274,13 @@ func (n *Node) watchSpace() {
 	n.work.Go(func() { n.space.run(n.ctx, func() { yielded = n.yieldLeadership(yielded) }) })
 }
 
-// Disk reports the room on this node's disk, as checked a second ago at most or before
-// the last write. It does not block.
+// Disk returns the result of the last space check, which runs every second and before each write. It does not
+// block.
 func (n *Node) Disk() Disk { return n.space.disk() }
 
-// yieldLeadership hands leadership to a node whose disk has room, where this one's is low:
-// the cluster then admits transactions again. It does so once while the disk stays low,
-// and reports whether it has; a leadership that comes back all the same stays.
+// yieldLeadership transfers leadership to a voter with free space if this node's disk is low, so that the
+// cluster accepts transactions again. It tries only once while the disk stays low, even if the node is
+// re-elected. The result says whether it has tried, and is passed to the next call as done.
 func (n *Node) yieldLeadership(done bool) bool {
 	if !n.Disk().Low {
 		return false

@@ -1,8 +1,6 @@
 package cluster
 
-// A real disk that is full: the reserve is the log's and nobody else's, and a node whose write finds
-// no room after all exits as for any failed write, leaves a sound directory behind,
-// and goes on from there once there is room.
+// These tests fill a real file system.
 
 import (
 	"context"
@@ -18,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage/storagetest"
 )
 
-// A spare file is larger than a small reserve. One that does not fit would fill the disk
-// at each try, and one that just fits would make the node refuse transactions.
+// A spare segment is larger than a small reserve, so it must not be created if it would not leave the
+// headroom. Each attempt would otherwise fill the disk, or make the node reject transactions.
 func TestReservingLeavesTheHeadroom(t *testing.T) {
 	const size = 4 << 20
 	for disk, reserved := range map[int]int64{32 << 20: 0, 43 << 20: 0, 48 << 20: size} {
@@ -29,24 +27,25 @@ func TestReservingLeavesTheHeadroom(t *testing.T) {
 		s := newDiskSpace(f, Config{DiskHeadroom: size, DiskReserve: size, Logger: hclog.NewNullLogger()})
 		s.check()
 		if got := s.disk(); got.Low || got.Reserve != reserved || s.reserveFailed {
-			t.Errorf("a disk of %d MiB: %+v; tried in vain: %t", disk>>20, got, s.reserveFailed)
+			t.Errorf("a disk of %d MiB: %+v; reserving failed: %t", disk>>20, got, s.reserveFailed)
 		}
 		must(t, store.Close())
 	}
 }
 
-// R10: what was acknowledged before the disk was full is there after it.
+// A node exits when a write finds the disk full. Once space is freed, it restarts with every entry that it
+// acknowledged (R10).
 func TestFullDiskStopsNodeWithoutLosingEntries(t *testing.T) { onBothLogStores(t, fullDiskStopsNode) }
 
 func fullDiskStopsNode(t *testing.T, log LogStore) {
-	// A wal goes on where there is room for a whole file.
+	// The WAL needs space for a whole segment.
 	dir := storagetest.Tmpfs(t, map[LogStore]int{BoltDB: 24 << 20, WAL: 48 << 20}[log])
 	cfg, exits := singleNodeConfig(t, log)
 	cfg.Dir = filepath.Join(dir, "n1")
 	if log == WAL {
-		cfg.Storage = unboundedStorage{storage.NewDir(cfg.Dir, WAL)} // else a spare file would be taken
+		cfg.Storage = unboundedStorage{storage.NewDir(cfg.Dir, WAL)} // otherwise it would create a spare segment
 	}
-	cfg.DiskHeadroom, cfg.DiskReserve = 1, 1 // nothing is kept for decisions
+	cfg.DiskHeadroom, cfg.DiskReserve = 1, 1 // effectively no headroom and no reserve
 	n, _ := openFaulty(t, cfg)
 	filler := filepath.Join(dir, "stranger")
 	acknowledged := uint64(0)
@@ -72,9 +71,9 @@ func fullDiskStopsNode(t *testing.T, log LogStore) {
 		t.Errorf("the log ends at %d, and %d was acknowledged", last, acknowledged)
 	}
 	if _, _, err := again.Apply(entry).Wait(context.Background()); err != nil {
-		t.Errorf("with room again: %v", err)
+		t.Errorf("after freeing space: %v", err)
 	}
 }
 
-// unboundedStorage is a storage that knows no bounds, and so has no reserve.
+// unboundedStorage hides the Bounded methods, so the node reserves no space.
 type unboundedStorage struct{ Storage }

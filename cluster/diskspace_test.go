@@ -1,9 +1,7 @@
 package cluster_test
 
-// The hazard "disk full" of one node and of three, with a disk whose bytes are
-// numbers: the disk counts as low early, and for a while longer, the log has a
-// reserve that nobody else can take, a snapshot never takes the room of the log, and
-// leadership goes where there is room. No node dies of any of it.
+// These tests simulate a full disk. They check the low-disk state, the log's reserve, the limit on snapshots
+// and the leadership transfer. No node exits in any of them.
 
 import (
 	"errors"
@@ -24,15 +22,15 @@ const (
 	reserve  = 200
 )
 
-// smallDisk is a disk in memory that somebody else fills.
+// smallDisk is an in-memory disk whose space another process can use up.
 type smallDisk struct {
 	*clustertest.Disk
 
 	mu        sync.Mutex
-	others    int64 // guarded by mu: bytes of somebody else
+	others    int64 // guarded by mu: bytes used by other processes
 	reserved  int64 // guarded by mu
-	failing   error // guarded by mu: what Free and Reserved answer
-	noReserve bool  // set before the node starts: it knows no reserve
+	failing   error // guarded by mu: returned by Free and Reserved
+	noReserve bool  // set before the node starts: Reserve is unsupported
 	open      cluster.Store
 }
 
@@ -56,7 +54,7 @@ func (d *smallDisk) Open(log hclog.Logger) (cluster.Store, error) {
 	return store, err
 }
 
-// snapshots is how many the disk has.
+// snapshots returns the number of snapshots on the disk.
 func (d *smallDisk) snapshots(t *testing.T) int {
 	t.Helper()
 	d.mu.Lock()
@@ -92,7 +90,7 @@ func (d *smallDisk) Reserve(bytes int64) error {
 	return nil
 }
 
-// grow has the log use some of what was reserved for it.
+// grow simulates the log using part of its reserve.
 func (d *smallDisk) grow(bytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -128,13 +126,13 @@ func TestLowDiskStateHasHysteresis(t *testing.T) {
 			others int64
 			want   cluster.Disk
 		}{
-			{"room for all", 0, cluster.Disk{Free: 800, Reserve: 200}},
-			{"just enough", 700, cluster.Disk{Free: 100, Reserve: 200}},
+			{"an empty disk", 0, cluster.Disk{Free: 800, Reserve: 200}},
+			{"exactly the headroom", 700, cluster.Disk{Free: 100, Reserve: 200}},
 			{"below the headroom", 701, cluster.Disk{Free: 99, Reserve: 200, Low: true}},
-			{"a little room is no room", 676, cluster.Disk{Free: 124, Reserve: 200, Low: true}},
-			{"a quarter above it is", 675, cluster.Disk{Free: 125, Reserve: 200}},
-			{"all at once: the reserve stays", 800, cluster.Disk{Free: 0, Reserve: 200, Low: true}},
-			{"and all away", 0, cluster.Disk{Free: 800, Reserve: 200}},
+			{"still low just above the headroom", 676, cluster.Disk{Free: 124, Reserve: 200, Low: true}},
+			{"recovered at a quarter above the headroom", 675, cluster.Disk{Free: 125, Reserve: 200}},
+			{"a full disk keeps its reserve", 800, cluster.Disk{Free: 0, Reserve: 200, Low: true}},
+			{"empty again", 0, cluster.Disk{Free: 800, Reserve: 200}},
 		} {
 			disks["n1"].fill(step.others)
 			time.Sleep(5 * time.Second)
@@ -146,8 +144,7 @@ func TestLowDiskStateHasHysteresis(t *testing.T) {
 	})
 }
 
-// What the log has used of its reserve is reserved again, but not at the price of the
-// headroom.
+// The reserve is replenished as the log uses it, but never at the expense of the headroom.
 func TestDiskReserveIsToppedUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
@@ -158,7 +155,7 @@ func TestDiskReserveIsToppedUp(t *testing.T) {
 			grown int64
 			want  cluster.Disk
 		}{
-			{50, cluster.Disk{Free: 125, Reserve: 200}}, // there are 50 more than enough
+			{50, cluster.Disk{Free: 125, Reserve: 200}}, // 50 spare bytes cover it
 			{1, cluster.Disk{Free: 125, Reserve: 199}},
 			{199, cluster.Disk{Free: 125}},
 		} {
@@ -171,20 +168,19 @@ func TestDiskReserveIsToppedUp(t *testing.T) {
 		d.fill(0)
 		time.Sleep(5 * time.Second)
 		if got := c.Node("n1").Disk().Reserve; got != reserve {
-			t.Errorf("with room for it, %d bytes are reserved", got)
+			t.Errorf("with enough free space, %d bytes are reserved", got)
 		}
 	})
 }
 
-// A write checks for itself: it does not find the disk full because nobody checked
-// during the last second.
+// A write measures free space itself, without waiting for the periodic check.
 func TestWriteChecksFreeSpaceFirst(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
 		time.Sleep(10 * time.Second)
 		disks["n1"].fill(800)
 		if c.Node("n1").Disk().Low {
-			t.Fatal("somebody looked already")
+			t.Fatal("the periodic check ran before the write")
 		}
 		began := time.Now()
 		c.Apply([]byte("a"))
@@ -192,13 +188,13 @@ func TestWriteChecksFreeSpaceFirst(t *testing.T) {
 			t.Errorf("after a write: %+v", got)
 		}
 		if took := time.Since(began); took != 0 {
-			t.Fatalf("virtual time passed (%s): this has shown nothing", took)
+			t.Fatalf("virtual time passed (%s), so the periodic check may have run", took)
 		}
 	})
 }
 
-// A node that starts on a full disk leads, refuses transactions from the beginning, and
-// reserves room once there is some.
+// A node that starts on a full disk reports it as low immediately, can still commit, and reserves space
+// later.
 func TestStartOnAFullDisk(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
@@ -212,13 +208,12 @@ func TestStartOnAFullDisk(t *testing.T) {
 		disks["n1"].fill(0)
 		time.Sleep(10 * time.Second)
 		if got := c.Node("n1").Disk(); got.Low || got.Reserve != reserve {
-			t.Errorf("with room: %+v", got)
+			t.Errorf("with free space: %+v", got)
 		}
 	})
 }
 
-// A snapshot that would take the log's room is given up, and nothing else; there is
-// one once there is room.
+// A snapshot that would use the log's space is abandoned, and succeeds once space is freed.
 func TestSnapshotsLeaveSpaceForTheLog(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
@@ -234,13 +229,12 @@ func TestSnapshotsLeaveSpaceForTheLog(t *testing.T) {
 		d.fill(0)
 		time.Sleep(time.Minute)
 		if n := d.snapshots(t); n == 0 {
-			t.Error("no snapshot, with all the room there is")
+			t.Error("no snapshot after space was freed")
 		}
 		c.Apply([]byte("b"))
 	})
 }
 
-// A disk that does not tell its room keeps nobody out.
 func TestUnknownFreeSpaceIsNotLow(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
@@ -249,12 +243,12 @@ func TestUnknownFreeSpaceIsNotLow(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.Apply([]byte("a"))
 		if c.Node("n1").Disk().Low {
-			t.Error("it refuses new transactions")
+			t.Error("the disk is low although its free space is unknown")
 		}
 	})
 }
 
-// A disk on which nothing can be reserved has its headroom all the same.
+// The headroom applies even if the disk does not support reserving space.
 func TestHeadroomWithoutAReserve(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 1)
@@ -275,7 +269,7 @@ func TestHeadroomWithoutAReserve(t *testing.T) {
 	})
 }
 
-// Leadership goes to a node with room, and stays where none has any.
+// Leadership moves to a node with free space, and stays where it is if there is no such node.
 func TestLeadershipMovesToNodeWithFreeSpace(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 3)
@@ -296,13 +290,13 @@ func TestLeadershipMovesToNodeWithFreeSpace(t *testing.T) {
 		disks[last].fill(capacity - reserve)
 		time.Sleep(30 * time.Second)
 		if now := leader(); now != last || c.Node(now).Status().Term != term {
-			t.Errorf("leadership went from %s to %s, in term %d, and nobody has room", last, now, c.Node(now).Status().Term)
+			t.Errorf("leadership went from %s to %s, in term %d, although all disks are low", last, now, c.Node(now).Status().Term)
 		}
 		for id := range full {
 			disks[id].fill(0)
 			time.Sleep(5 * time.Second)
 			if now := leader(); now != id {
-				t.Errorf("%s leads, and only %s has room", now, id)
+				t.Errorf("%s leads, and only %s has free space", now, id)
 			}
 			break
 		}
@@ -310,7 +304,7 @@ func TestLeadershipMovesToNodeWithFreeSpace(t *testing.T) {
 	})
 }
 
-// The history fills every disk, so a leader with room must not fill those of the majority.
+// The history fills every disk, so a leader with free space must not fill the majority's disks.
 func TestLeaderDetectsMajorityLowOnSpace(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, disks := onSmallDisks(t, 3)
@@ -330,7 +324,7 @@ func TestLeaderDetectsMajorityLowOnSpace(t *testing.T) {
 		}
 		for _, disk := range disks {
 			disk.fill(0)
-			check("a follower has room again", false)
+			check("a follower has free space again", false)
 		}
 	})
 }

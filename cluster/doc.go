@@ -1,17 +1,14 @@
-// Package cluster owns one Raft node: its stores, its connections, its place in the
-// cluster and the terms in which it leads. It knows [raft.FSM] and bytes, and
-// refuses to know what the bytes mean.
+// Package cluster runs one Raft node: its storage, its connections, its cluster membership and the terms in
+// which it is the leader. It works with a [raft.FSM] and opaque bytes, and does not interpret them.
 //
-// What it adds to hashicorp/raft v1.7.3:
+// It adds the following to hashicorp/raft v1.7.3:
 //
-//   - Leadership is a context ([Node.Lead]): work runs only inside a term that a
-//     barrier has opened, and the next term starts only after it has ended.
-//   - Errors come in two classes ([ErrNotLeader], [ErrUnknown]): never appended,
-//     or nobody can tell.
-//   - A disk that fails or hangs ends the process, so that another node leads.
-//   - A node has an identity on its disk. An empty disk neither bootstraps nor
-//     votes before every configured node has said that it is new to it, or a leader
-//     has admitted it.
-//   - The places where the library is known to go wrong are worked around. DESIGN.md
-//     lists them.
+//   - Leadership is a context ([Node.Lead]). The leader's work starts after a barrier in its term, and only
+//     after the previous term's work has returned.
+//   - A failed proposal was either definitely not appended ([ErrNotLeader]) or has an unknown outcome
+//     ([ErrUnknown]).
+//   - A disk that fails or hangs ends the process, so that another node takes over.
+//   - Each disk has an identity. A node with an empty disk does not bootstrap or vote until every configured
+//     peer has confirmed that it never knew another disk under that id, or until a leader admits it.
+//   - Known bugs in the library have workarounds, which DESIGN.md lists.
 package cluster

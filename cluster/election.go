@@ -7,14 +7,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// runElectionTimer makes a follower stand for election as soon as its leader has been
-// silent for HeartbeatTimeout. By itself Raft checks at random moments, one to two
-// timeouts apart, and with PreVote nobody is elected before a second follower has noticed:
-// a killed leader's successor would come after twice the time, on average.
+// runElectionTimer makes a follower start an election as soon as the leader has been silent for
+// HeartbeatTimeout. Raft itself checks at random intervals of one to two timeouts, and with PreVote no node
+// wins until a second follower has noticed. A failover would take twice as long on average.
 //
-// Raft checks at once when its HeartbeatTimeout is lowered; there is no other way to ask
-// it. So a follower that hears its leader has one twice as long, and Raft's own checks
-// matter only where those that are asked for fail.
+// The only way to trigger Raft's check is to lower its HeartbeatTimeout. A follower therefore runs with twice
+// the configured timeout, and lowers it when the leader is overdue. Raft's own checks remain as a fallback.
 func (n *Node) runElectionTimer() {
 	t := electionTimer{n: n, lastContact: time.Now()}
 	timer := time.NewTimer(0)
@@ -29,16 +27,15 @@ func (n *Node) runElectionTimer() {
 	}
 }
 
-// electionTimer follows how long a follower's leader has been silent.
+// electionTimer tracks how long the leader has been silent.
 type electionTimer struct {
 	n           *Node
-	lastContact time.Time // when the leader was heard last, or the timer began
-	ranked      bool      // rank was found out since
-	rank        int       // how many followers stand for election before this one
+	lastContact time.Time // last contact with the leader, or when the timer started
+	ranked      bool      // rank was computed after lastContact
+	rank        int       // see electionRank
 }
 
-// check makes Raft notice a leader that has been silent for too long, and returns when to
-// check again.
+// check triggers Raft's heartbeat check if the leader is overdue, and returns the delay until the next call.
 func (t *electionTimer) check() time.Duration {
 	limit := t.n.cfg.HeartbeatTimeout
 	relaxed := 2 * limit
@@ -63,7 +60,8 @@ func (t *electionTimer) check() time.Duration {
 	return limit / 4
 }
 
-// setHeartbeatTimeout sets Raft's; its election timeout may not be less.
+// setHeartbeatTimeout sets Raft's heartbeat timeout. Raft requires an election timeout that is at least as
+// long.
 func (n *Node) setHeartbeatTimeout(d time.Duration) {
 	err := n.reloadConfig(n.raft, func(c *raft.ReloadableConfig) {
 		c.HeartbeatTimeout, c.ElectionTimeout = d, max(d, n.cfg.ElectionTimeout)
@@ -73,14 +71,12 @@ func (n *Node) setHeartbeatTimeout(d time.Duration) {
 	}
 }
 
-// electionRank is how many followers stand for election before this one. Two that do so
-// at the same moment vote for themselves, and nobody wins; so they keep a fifth of
-// HeartbeatTimeout apart, which is the longest time between two heartbeats.
+// electionRank returns how many followers start an election before this one. Followers that start together
+// split the vote, so they start a fifth of HeartbeatTimeout apart, the longest gap between two heartbeats.
 //
-// The first to stand fails, because the others still have a leader, and the last one
-// wins, if its log is not behind. So the shortest log comes first. Followers ask each
-// other for that once the leader has been silent for a while; one that does not answer
-// in time counts as one that does not stand.
+// The first candidate loses, because the others still have a leader. The last one wins if its log is up to
+// date. The follower with the shortest log therefore goes first. A follower that does not report its last
+// index within the timeout is not counted.
 func (n *Node) electionRank(timeout time.Duration) int {
 	var others []Peer
 	for _, m := range n.Status().Members {

@@ -11,10 +11,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// A killed leader's successor comes once its silence has lasted HeartbeatTimeout and
-// both followers have looked, a fifth of that apart; by itself Raft takes up to three
-// times as long. Half of the leaders fall at rest, half right behind an entry of which
-// one follower knows more than the other: that one looks last.
+// A new leader is elected once HeartbeatTimeout has passed and both followers have checked, a fifth of that
+// apart. Raft alone takes up to three times as long. Half of the leaders crash while idle. The others crash
+// right after an entry, when one follower may have a longer log and must go last.
 func TestElectionFollowsHeartbeatTimeoutPromptly(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		js := new(journals)
@@ -31,14 +30,14 @@ func TestElectionFollowsHeartbeatTimeoutPromptly(t *testing.T) {
 			c.Crash(old)
 			c.WaitLeaderExcept(old)
 			if took := time.Since(killed); took > 13*cluster.DefaultHeartbeatTimeout/10 {
-				t.Errorf("a successor came after %s", took)
+				t.Errorf("electing a new leader took %s", took)
 			}
 			c.Start(old)
 		}
 	})
 }
 
-// applyOnAllNodes has every node apply an entry.
+// applyOnAllNodes proposes an entry and waits until every node has applied it.
 func applyOnAllNodes(t *testing.T, c *clustertest.Cluster, js *journals, entry string) {
 	t.Helper()
 	c.Apply([]byte(entry))

@@ -11,40 +11,37 @@ import (
 
 // The two ways in which a proposal can fail.
 var (
-	// ErrNotLeader is definite: the entry was never appended anywhere.
+	// ErrNotLeader is a definite failure: the entry was not appended to any log.
 	ErrNotLeader = errors.New("this node is not the leader")
-	// ErrUnknown is neither success nor failure: the entry may be committed now,
-	// later, or never.
+	// ErrUnknown means that the entry may already be committed, may commit later, or may never commit.
 	ErrUnknown = errors.New("the outcome of the log entry is unknown")
 )
 
-// Why a node does not start.
+// Errors that prevent a node from starting.
 var (
-	// ErrForeignDir: the data directory belongs to another node.
+	// ErrForeignDir means that the data directory has another node's id.
 	ErrForeignDir = errors.New("the data directory belongs to another node")
-	// ErrCorruptDir: the data directory can not be read. Nothing was overwritten.
+	// ErrCorruptDir means that the data directory cannot be read. Nothing was overwritten.
 	ErrCorruptDir = storage.ErrCorruptDir
-	// ErrLogStore: the data directory's log is of a kind that the log store does not
-	// read. Nothing was changed.
+	// ErrLogStore means that the selected log store cannot read the directory's format. Nothing was changed.
 	ErrLogStore = storage.ErrLogStore
-	// ErrDirInUse: another process holds the data directory.
+	// ErrDirInUse means that another process has locked the data directory.
 	ErrDirInUse = storage.ErrDirInUse
 	// ErrUnfinishedRebuild means that a restore or recovery of the data directory was interrupted.
 	ErrUnfinishedRebuild = storage.ErrUnfinishedRebuild
-	// ErrDataLost: this node was a member, and its log is gone.
+	// ErrDataLost means that this node was a member, but its log is gone.
 	ErrDataLost = errors.New("the node's log is missing")
-	// ErrEmptyDisk: the cluster knows the id, and it belonged to another disk.
+	// ErrEmptyDisk means that the cluster knows this node's id with a different disk.
 	ErrEmptyDisk = errors.New("the node is known to the cluster but its data directory is empty")
-	// ErrPeersDiffer: the nodes were configured with different first members.
+	// ErrPeersDiffer means that the nodes were configured with different initial members.
 	ErrPeersDiffer = errors.New("the configured peers differ")
-	// ErrNotInvited: the configured peers form a cluster that does not know this
-	// node.
+	// ErrNotInvited means that the configured peers form a cluster that does not include this node.
 	ErrNotInvited = errors.New("this node is not a member of the cluster")
-	// ErrRemoved: the node was removed from its cluster; also what Exit is told.
+	// ErrRemoved means that the node was removed from its cluster. A running node passes it to Config.Exit.
 	ErrRemoved = errors.New("the node was removed from the cluster")
 )
 
-// withAdvice adds the way out to the error of a node whose data is corrupt.
+// withAdvice adds recovery instructions to an error that reports corrupt data.
 func withAdvice(err error) error {
 	if errors.Is(err, ErrCorruptDir) {
 		return fmt.Errorf("%w; %s", err, storage.ReplaceNodeAdvice)
@@ -52,7 +49,7 @@ func withAdvice(err error) error {
 	return err
 }
 
-// Why a change of the membership is refused.
+// Errors that reject a membership change.
 var (
 	ErrAlreadyMember = errors.New("already a member")
 	ErrNotEmpty      = storage.ErrNotEmpty
@@ -65,11 +62,11 @@ var (
 	ErrTooOld        = errors.New("the node's version of decree is too old for this cluster")
 )
 
-// classify turns an error of a proposal into one of the two classes. index is the entry's,
-// 0 if it was given none.
+// classify wraps a proposal's error in ErrNotLeader or ErrUnknown. index is the entry's index, or 0 if Raft
+// did not assign one.
 //
-// Only these four are answered before the entry is appended. ErrLeadershipLost is not among
-// them: about half of such entries were applied.
+// Raft returns only these four errors before it appends the entry. ErrLeadershipLost is not one of them, and
+// the next leader often commits an entry that failed with it.
 func classify(err error, index uint64) error {
 	switch {
 	case err == nil:

@@ -9,13 +9,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RaceDetector says that everything takes several times as long.
+// RaceDetector reports whether the race detector is on.
 const RaceDetector = raceDetector
 
-// TransportOptions chooses between this package's transport and the library's, for
-// the tests that show what the difference is good for.
+// TransportOptions selects this package's transport or the library's, so that tests can compare them.
 type TransportOptions struct {
-	Direct bool // leave the library what comes in
+	Direct bool // use the library's transport, without rpcFilter
 }
 
 // NewTransport listens at an address and returns a Raft transport over it.
@@ -34,23 +33,22 @@ func NewTransport(network Network, address string, o TransportOptions) (t raft.T
 	return wrapTransport(bare, p, 5*time.Second, always), p.wait, nil
 }
 
-// Receive has a transport's messages pass through what makes up for the library's
-// faults, until ctx ends, and returns once they do no more.
+// Receive runs the transport's rpcFilter, if it has one, until ctx is done.
 func Receive(ctx context.Context, t raft.Transport, r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore) {
 	if own, ok := t.(transport); ok {
 		newRPCFilter(r, log, snapshots, own).run(ctx)
 	}
 }
 
-// NewAsyncLeaderLog is what a node's Raft takes for its log.
+// NewAsyncLeaderLog wraps a log in an asyncLeaderLog.
 func NewAsyncLeaderLog(log raft.LogStore, needsFollowers func() bool) raft.LogStore {
 	return &asyncLeaderLog{LogStore: log, needsFollowers: needsFollowers, run: func(write func()) { go write() }}
 }
 
-// AdoptingSnapshots is what Raft writes its snapshots to.
+// AdoptingSnapshots wraps a snapshot store as a Node does.
 func AdoptingSnapshots(s raft.SnapshotStore) raft.SnapshotStore { return adoptingSnapshots{s} }
 
-// withoutHeartbeats is the library's transport with nothing but their handler left out.
+// withoutHeartbeats is the library's transport without the heartbeat handler.
 type withoutHeartbeats struct{ *raft.NetworkTransport }
 
 func (withoutHeartbeats) SetHeartbeatHandler(func(raft.RPC)) {}

@@ -1,8 +1,5 @@
 package cluster_test
 
-// How long a failover takes: from the moment a leader dies to the moment the next
-// one has passed its barrier and its work begins. A figure, with no assertion on it.
-
 import (
 	"context"
 	"errors"
@@ -18,8 +15,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// Three nodes over TCP, with real disks. The leader is stopped without handing over,
-// which to the others is a process that was killed: its connections close.
+// BenchmarkFailover measures the time from a leader's death until the next leader's work starts, with three
+// nodes on TCP and real disks. The leader closes without transferring leadership, so to its peers it looks
+// like a killed process.
 func BenchmarkFailover(b *testing.B) {
 	dir := b.TempDir()
 	var peers []cluster.Peer
@@ -84,7 +82,7 @@ func BenchmarkFailover(b *testing.B) {
 		i := slices.IndexFunc(peers, func(p cluster.Peer) bool { return p.ID == leader })
 		var n *cluster.Node
 		var err error
-		poll.Until(b, leader+" has its port back", func() bool { // a connection may have it for a while
+		poll.Until(b, leader+" has its port back", func() bool { // an outgoing connection may hold the port briefly
 			n, err = start(peers[i])
 			return !errors.Is(err, syscall.EADDRINUSE)
 		})

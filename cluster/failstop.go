@@ -13,36 +13,35 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// stores is what Raft writes to: its log, its term and its vote.
+// stores holds Raft's log, term and vote.
 type stores interface {
 	raft.LogStore
 	raft.StableStore
 }
 
-// failStop stands between Raft and its disk. It ends the process when a write fails or
-// hangs, or when an entry that is read is not what was written.
+// failStop wraps Raft's stores. It ends the process if a write fails or hangs, or if a stored entry is
+// corrupt.
 //
-// Raft itself would go on. A failed fsync may have lost pages that a second one
-// reports as written, so it must not be tried again. A leader whose disk hangs
-// goes on sending heartbeats, which touch no disk, and keeps the others from
-// electing one that works (upstream #503).
+// Raft itself would keep running, which is unsafe. A failed fsync must not be retried, because the retry can
+// report success for pages that were lost. A leader whose disk hangs keeps sending heartbeats, which do not
+// touch the disk, and so prevents the election of a working leader (upstream #503).
 type failStop struct {
 	stores
 	snapshots  raft.SnapshotStore
-	name       string        // for people
-	limit      time.Duration // of one write
-	fail       func(error)   // ends the process; where it returns, the node is cut off
+	name       string        // for error messages
+	limit      time.Duration // timeout for one write
+	fail       func(error)   // ends the process, or disconnects the node in tests
 	checkSpace func()        // called before each write; nil for none
-	// markMember notes that the disk has become a member's: after the write that made it so,
-	// and before Raft can tell anybody of it. It costs nothing once that is noted.
+	// markMember moves the disk to phaseMember. It runs after an entry, term or vote is stored, and before
+	// Raft can acknowledge it. It does no I/O once the disk is in that phase.
 	markMember func() error
-	// appended is called with the time that each append took.
+	// appended receives the duration of each append.
 	appended func(time.Duration)
 	failed   atomic.Bool
 }
 
-// GetLog implements [raft.LogStore]. Raft panics over an entry that it can't apply, and asks
-// for ever for one that it can't send.
+// GetLog implements [raft.LogStore]. It stops the node if an entry is unreadable. Raft would panic if it
+// needed to apply the entry, and retry forever if it needed to send it.
 func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 	err := s.read(index, l)
 	if errors.Is(err, raft.ErrLogNotFound) && s.hasGap(index) {
@@ -52,7 +51,7 @@ func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 	if errors.Is(err, ErrCorruptDir) || errors.As(err, &system) {
 		s.failed.Store(true)
 		s.fail(fmt.Errorf("the disk failed: read the log: %w", err))
-		runtime.Goexit() // as after a write
+		runtime.Goexit() // see write
 	}
 	return err
 }
@@ -62,8 +61,8 @@ func (s *failStop) read(index uint64, l *raft.Log) (err error) {
 	return s.stores.GetLog(index, l)
 }
 
-// hasGap reports whether the log has entries before and after one that is not there, and that
-// no snapshot stands for. It is asked after a read, so that it reads again.
+// hasGap reports whether an entry is missing from the middle of the log and no snapshot covers it. It reads
+// the entry again, because the log may have changed since the caller's read.
 func (s *failStop) hasGap(index uint64) bool {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
@@ -101,8 +100,7 @@ func (s *failStop) SetUint64(key []byte, value uint64) error {
 	return s.write("store the term", store, s.markMember)
 }
 
-// write takes its steps, one after the other, under the watchdog. It returns only
-// when all of them have succeeded.
+// write runs the steps in order under a watchdog timer. It returns only if all of them succeed.
 func (s *failStop) write(what string, steps ...func() error) error {
 	watchdog := time.AfterFunc(s.limit, func() {
 		s.failed.Store(true)
@@ -122,8 +120,8 @@ func (s *failStop) write(what string, steps ...func() error) error {
 		}
 	}
 	if s.failed.Load() {
-		// Reached only where the process was not ended. No caller in Raft may go
-		// on as if the disk had answered, so its goroutine ends here.
+		// This is reached only if s.fail did not end the process. Raft must not continue after a failed
+		// write, so its goroutine ends here.
 		runtime.Goexit()
 	}
 	return nil

@@ -1,8 +1,7 @@
 package cluster
 
-// A node whose disk fails or hangs ends its process instead of going on (upstream
-// #503), it never tries a failed write again, and what crashes leave half done at
-// the first start is completed (rule R15). The stores are real.
+// These tests use real log stores. They check that a node exits if its disk fails or hangs (upstream #503),
+// never retries a failed write, and completes a bootstrap that a crash interrupted.
 
 import (
 	"context"
@@ -19,23 +18,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// noopFSM is a state machine that forgets.
+// noopFSM is a state machine that ignores its commands.
 type noopFSM struct{ raft.FSM }
 
 func (noopFSM) Apply(*raft.Log) any { return nil }
 
-// onBothLogStores runs a story with each of them.
+// onBothLogStores runs a test with each log store.
 func onBothLogStores(t *testing.T, test func(t *testing.T, log LogStore)) {
 	t.Helper()
 	for _, log := range []LogStore{BoltDB, WAL} {
 		t.Run(string(log), func(t *testing.T) {
-			t.Parallel() // much of it is waiting
+			t.Parallel() // the tests mostly wait
 			test(t, log)
 		})
 	}
 }
 
-// inVirtualTime runs a story with each log store, on a clock that ignores how busy the machine is.
+// inVirtualTime runs a test with each log store in virtual time, so that machine load does not affect it.
 func inVirtualTime(t *testing.T, test func(t *testing.T, log LogStore)) {
 	t.Helper()
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
@@ -43,8 +42,8 @@ func inVirtualTime(t *testing.T, test func(t *testing.T, log LogStore)) {
 	})
 }
 
-// singleNodeConfig is the configuration of a cluster of one, which can run in virtual time. Exits are
-// sent to the channel.
+// singleNodeConfig configures a single node that can run in virtual time. The channel receives its exit
+// error.
 func singleNodeConfig(t *testing.T, log LogStore) (Config, <-chan error) {
 	exits := make(chan error, 1)
 	return Config{
@@ -73,12 +72,12 @@ func (l idleListener) Accept() (net.Conn, error) { <-l.closed; return nil, net.E
 func (l idleListener) Close() error              { l.close(); return nil }
 func (l idleListener) Addr() net.Addr            { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 
-// faultyStore is a disk that can be told to fail or to hang.
+// faultyStore can be made to fail or to hang.
 type faultyStore struct {
 	stores
 	fail   atomic.Bool
 	hang   atomic.Pointer[chan struct{}]
-	writes atomic.Int64 // after it was told to fail
+	writes atomic.Int64 // writes attempted since fail was set
 }
 
 func (f *faultyStore) StoreLogs(ls []*raft.Log) error {
@@ -119,8 +118,8 @@ func openFaulty(t *testing.T, cfg Config) (*Node, *faultyStore) {
 	return n, disk
 }
 
-// R10: a failed write may have lost what a second try reports as written, so there
-// is none; its entry is of unknown outcome (R5).
+// A failed write is never retried, because the retry could report lost data as written (R10). The outcome of
+// its entry is unknown (R5).
 func TestFailedWriteEndsTheProcess(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, log LogStore) {
 		cfg, exits := singleNodeConfig(t, log)
@@ -138,14 +137,14 @@ func TestFailedWriteEndsTheProcess(t *testing.T) {
 		disk.fail.Store(true)
 		_, _, err := n.Apply([]byte("b")).Wait(context.Background())
 		if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNotLeader) {
-			t.Errorf("the entry that met the failure: got %v, want ErrUnknown alone", err)
+			t.Errorf("the entry whose write failed: got %v, want ErrUnknown alone", err)
 		}
 		if err := <-exits; !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "the disk failed") {
 			t.Errorf("exit: %v", err)
 		}
-		<-worked // a leader that is about to exit does not go on working
+		<-worked // the exit cancels the leader's work
 		n.Apply([]byte("c")).Wait(context.Background())
-		time.Sleep(time.Minute) // a Raft that still ran would store a term for its next election
+		time.Sleep(time.Minute) // if Raft were still running, it would store a term for its next election
 		if err := n.Close(context.Background()); err != nil {
 			t.Error(err)
 		}
@@ -155,8 +154,7 @@ func TestFailedWriteEndsTheProcess(t *testing.T) {
 	})
 }
 
-// R5: the entry inside the hung write is of unknown outcome, and the one behind it
-// has failed for certain.
+// The entry in the hung write has an unknown outcome, and the next one definitely fails (R5).
 func TestHungWriteEndsTheProcess(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, log LogStore) {
 		cfg, exits := singleNodeConfig(t, log)
@@ -175,7 +173,7 @@ func TestHungWriteEndsTheProcess(t *testing.T) {
 		if err := <-exits; !strings.Contains(err.Error(), "the disk is not responding") {
 			t.Errorf("exit: %v", err)
 		}
-		// Raft's loop is inside the write: it takes nothing more, and that is definite.
+		// Raft's main loop is stuck in the write, so it cannot have accepted this entry.
 		if _, _, err := n.Apply([]byte("b")).Wait(context.Background()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("an entry behind the one that hangs: got %v, want ErrNotLeader", err)
 		}
@@ -184,7 +182,7 @@ func TestHungWriteEndsTheProcess(t *testing.T) {
 	})
 }
 
-// The first write already fails: Open reports it, and does not panic.
+// If the very first write fails, Open returns an error instead of panicking.
 func TestOpenReportsFailedFirstWrite(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
 		cfg, exits := singleNodeConfig(t, log)
@@ -194,7 +192,7 @@ func TestOpenReportsFailedFirstWrite(t *testing.T) {
 			return f
 		}})
 		if err == nil {
-			t.Fatal("it opened")
+			t.Fatal("Open succeeded")
 		}
 		if err := <-exits; !errors.Is(err, syscall.EIO) {
 			t.Errorf("exit: %v", err)
@@ -202,8 +200,8 @@ func TestOpenReportsFailedFirstWrite(t *testing.T) {
 	})
 }
 
-// The founders are on disk, and the process died before, inside and after Raft's
-// bootstrap. Each time the next start completes it with the same founders.
+// The process dies before, during or after Raft's bootstrap, with the founders already on disk. The next
+// start completes the bootstrap with the same founders.
 func TestBootstrapResumesAfterCrash(t *testing.T) { onBothLogStores(t, crashDuringBootstrap) }
 
 func crashDuringBootstrap(t *testing.T, log LogStore) {
@@ -214,7 +212,7 @@ func crashDuringBootstrap(t *testing.T, log LogStore) {
 				t.Fatal(err)
 			}
 		},
-		"before the note of it": func(t *testing.T, d *disk) {
+		"before the phase is stored": func(t *testing.T, d *disk) {
 			conf := raft.DefaultConfig()
 			conf.LocalID = "n1"
 			err := raft.BootstrapCluster(conf, d.store, d.store, d.snapshots, nil, raft.Configuration{
@@ -251,8 +249,7 @@ func crashDuringBootstrap(t *testing.T, log LogStore) {
 	}
 }
 
-// A disk only moves forward: a write that is still under way when the node is
-// removed does not make it a member again.
+// A write that is still in flight when the node is removed must not make it a member again.
 func TestPhaseNeverGoesBack(t *testing.T) {
 	onBothLogStores(t, func(t *testing.T, log LogStore) {
 		cfg, _ := singleNodeConfig(t, log)

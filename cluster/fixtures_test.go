@@ -1,8 +1,5 @@
 package cluster_test
 
-// What the stories of this package share: a state machine that remembers what it
-// applied, and virtual time.
-
 import (
 	"bytes"
 	"context"
@@ -22,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 )
 
-// journal is a state machine that remembers every command, in order. Its answer to
-// a command is how many it has.
+// journal is a state machine that records every command in order. Its response is the number of commands so
+// far.
 type journal struct {
 	mu      sync.Mutex
 	entries []string
@@ -98,19 +95,18 @@ func (js *journals) of(id string) *journal {
 	return js.by[id]
 }
 
-// logStore is what the nodes of a story keep their log in; see onBothLogStores. No two
-// stories run at a time.
+// logStore is the log store for the current test, set by onBothLogStores. These tests do not run in parallel.
 var logStore = cluster.BoltDB
 
-// threeNodes is a cluster of three that has started, with its state machines.
+// threeNodes starts a three-node cluster and returns it with its state machines.
 func threeNodes(t *testing.T) (*clustertest.Cluster, *journals) {
 	t.Helper()
 	js := new(journals)
 	return clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make}), js
 }
 
-// onBothLogStores runs a story with each log store. Under the race detector, where that takes
-// minutes, the length of the test's name selects one of them, unless DECREE_TEST_FULL=1.
+// onBothLogStores runs a test with each log store. Under the race detector, where that takes minutes, the
+// length of the test's name selects one of them, unless DECREE_TEST_FULL=1.
 func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	stores := []cluster.LogStore{cluster.BoltDB, cluster.WAL}
@@ -123,14 +119,13 @@ func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 	}
 }
 
-// inVirtualTime runs a story, on both log stores, where time passes only while
-// everybody waits, so that nothing in it depends on how fast the machine is.
+// inVirtualTime runs a test with each log store in virtual time, so that machine load does not affect it.
 func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	onBothLogStores(t, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// logPath is where a node's log is, in its directory.
+// logPath returns the path of the log in a node's directory.
 func logPath(dir string) string {
 	if logStore == cluster.WAL {
 		return filepath.Join(dir, "wal")
@@ -138,26 +133,26 @@ func logPath(dir string) string {
 	return filepath.Join(dir, "raft.db")
 }
 
-// within is a context for something that takes at most d.
+// within returns a context with a timeout.
 func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// follower is a first member that does not lead.
+// follower returns an initial member that is not the leader.
 func follower(c *clustertest.Cluster) string {
 	leader := c.WaitLeader().Status().ID
 	i := slices.IndexFunc(c.IDs(), func(id string) bool { return id != leader })
 	return c.IDs()[i]
 }
 
-// others are the first members without id.
+// others returns the initial members except id.
 func others(c *clustertest.Cluster, id string) []string {
 	return slices.DeleteFunc(c.IDs(), func(other string) bool { return other == id })
 }
 
-// voters are the ids of the voters that a node knows of.
+// voters returns the sorted ids of the voters that a node knows.
 func voters(n *cluster.Node) []string {
 	var ids []string
 	for _, m := range n.Status().Members {

@@ -9,38 +9,38 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// followers is what a leader's transport knows of those to whom it replicates.
+// followers tracks whether each follower is responding, and how many bytes to send it in one message.
 //
-// After each call that failed Raft waits twice as long, up to ten seconds, before it sends
-// entries to a follower again. One that was away for a while would be without them for as
-// long once it is back. But heartbeats go on: so entries for a follower that does not
-// answer wait here, where that is no failure, until it has answered a heartbeat.
+// After each failed RPC, Raft doubles its delay before it sends entries again, up to ten seconds. A follower
+// that comes back would wait that long for its entries. Heartbeats continue in the meantime. So the transport
+// blocks appends to an unresponsive follower, which Raft does not count as failures, until a heartbeat
+// succeeds.
 type followers struct {
-	// replicatesTo is whether this node leads in a term, and a node is a member.
+	// replicatesTo reports whether this node is the leader of the term and id is a member.
 	replicatesTo func(id raft.ServerID, term uint64) bool
 
 	mu    sync.Mutex
 	known map[raft.ServerID]*follower // guarded by mu
-	// bypasses is guarded by mu. While it is above zero nothing waits: a transfer of
-	// leadership hangs on the goroutine that replicates; see transferWatch.
+	// bypasses is guarded by mu. While it is positive, no RPC blocks here, because a leadership transfer
+	// waits for the replication goroutine. See transferWatch.
 	bypasses int
 }
 
-// follower is guarded by the mutex of its followers.
+// follower is guarded by followers.mu.
 type follower struct {
-	failedTerm uint64        // the term in which a call failed, if no heartbeat was answered since
+	failedTerm uint64        // term of the last failed RPC; a successful heartbeat resets it to 0
 	changed    chan struct{} // closed and replaced after each heartbeat
-	batch      int           // bytes of entries to send at once
+	batch      int           // maximum bytes of entries in one message
 }
 
-// errUnresponsive is what a call fails with that waited for a follower, and is of no use any more.
+// errUnresponsive fails an RPC that waited for a follower and is now obsolete.
 var errUnresponsive = errors.New("the follower did not respond")
 
 func newFollowers(replicatesTo func(raft.ServerID, uint64) bool) *followers {
 	return &followers{replicatesTo: replicatesTo, known: make(map[raft.ServerID]*follower)}
 }
 
-// get is what is known of a follower. f.mu must be held.
+// get returns a follower's state, and creates it on first use. f.mu must be held.
 func (f *followers) get(id raft.ServerID) *follower {
 	if f.known[id] == nil {
 		f.known[id] = &follower{changed: make(chan struct{}), batch: minBatch}
@@ -48,13 +48,13 @@ func (f *followers) get(id raft.ServerID) *follower {
 	return f.known[id]
 }
 
-// wake wakes what waits for a follower. Its mutex must be held.
+// wake wakes the RPCs that are waiting for the follower. followers.mu must be held.
 func (f *follower) wake() {
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
 
-// onHeartbeat notes how a heartbeat went.
+// onHeartbeat records the result of a heartbeat.
 func (f *followers) onHeartbeat(id raft.ServerID, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,8 +65,7 @@ func (f *followers) onHeartbeat(id raft.ServerID, err error) {
 	peer.wake()
 }
 
-// mustWait is whether entries for a follower wait, and a channel that is closed when that
-// may have changed.
+// mustWait reports whether RPCs to a follower must wait. The channel is closed when that may have changed.
 func (f *followers) mustWait(id raft.ServerID, term uint64) (wait bool, changed <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -74,9 +73,9 @@ func (f *followers) mustWait(id raft.ServerID, term uint64) (wait bool, changed 
 	return peer.failedTerm == term && f.bypasses == 0, peer.changed
 }
 
-// awaitResponsive returns once entries for a follower need not wait. It fails when this node no longer
-// replicates to it, which each heartbeat is an occasion to see: Raft ends them after the
-// goroutine that waits here.
+// awaitResponsive blocks until entries may be sent to a follower. It fails if this node no longer replicates
+// to the follower, and checks that after each heartbeat. Heartbeats are a reliable wake-up, because Raft
+// stops them only after the replication goroutine, which is the caller, has returned.
 func (f *followers) awaitResponsive(ctx context.Context, id raft.ServerID, term uint64) error {
 	for waited := false; ; waited = true {
 		wait, changed := f.mustWait(id, term)
@@ -96,7 +95,7 @@ func (f *followers) awaitResponsive(ctx context.Context, id raft.ServerID, term 
 	}
 }
 
-// bypassWait lets nothing wait until the returned function is called.
+// bypassWait disables waiting until the returned function is called.
 func (f *followers) bypassWait() (done func()) {
 	f.addBypasses(1)
 	return func() { f.addBypasses(-1) }
@@ -111,23 +110,22 @@ func (f *followers) addBypasses(n int) {
 	}
 }
 
-// Bytes of entries that go in one message. The least is what a slow link carries in time.
-// With the most, what a message costs beside its bytes, a write to the disk above all, does
-// not show any more.
+// Limits for the bytes of entries in one message. The slowest supported link carries minBatch within the
+// timeout. At maxBatch, the fixed cost of a message, mainly its disk write, is negligible.
 const (
 	minBatch = minBytesPerTimeout
 	maxBatch = 4 << 20
 )
 
-// trim leaves as many entries in a message as the link has shown to carry in time. One must
-// stay: the first replaces what a follower has in its place, and all after it.
+// trim shortens a message to the follower's batch size and returns the bytes that remain. It always keeps the
+// first entry, which is what makes the follower truncate a conflicting log.
 func (f *followers) trim(id raft.ServerID, m *raft.AppendEntriesRequest) (bytes int) {
 	f.mu.Lock()
 	limit := f.get(id).batch
 	f.mu.Unlock()
 	for i, e := range m.Entries {
 		if i > 0 && bytes+len(e.Data) > limit {
-			m.Entries = m.Entries[:i] // Raft goes on behind the last one that it finds here
+			m.Entries = m.Entries[:i] // Raft continues after the last entry that remains in m
 			break
 		}
 		bytes += len(e.Data)
@@ -135,8 +133,9 @@ func (f *followers) trim(id raft.ServerID, m *raft.AppendEntriesRequest) (bytes 
 	return bytes
 }
 
-// onReplicated notes how a message with so many bytes of entries went. Where that many took a
-// sixteenth of the timeout at most, the next may have twice as many.
+// onReplicated records the result of an append or a snapshot, and adapts the batch size. The size doubles
+// after a fast batch that was more than half full, drops to a quarter after a slow one, and resets after a
+// failure.
 func (f *followers) onReplicated(id raft.ServerID, term uint64, bytes int, took, timeout time.Duration, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

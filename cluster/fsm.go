@@ -9,19 +9,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fsmObserver stands between Raft and the state machine. It notes the committed
-// configuration: Raft's GetConfiguration returns the latest, which may yet be taken back.
+// fsmObserver wraps the state machine to track the applied index and the committed configuration. Raft's
+// GetConfiguration returns the latest configuration, which may still be rolled back.
 type fsmObserver struct {
 	fsm        raft.FSM
-	batch      raft.BatchingFSM // fsm, if it takes batches
+	batch      raft.BatchingFSM // fsm, if it supports batches
 	disk       *disk
 	onSnapshot func() // called as a snapshot begins, before the state machine's Snapshot
 
-	applying atomic.Uint64 // the first entry that is being applied; 0 while none is
+	applying atomic.Uint64 // first index of the batch being applied, or 0
 
 	mu        sync.Mutex
 	committed raft.Configuration // guarded by mu
-	index     uint64             // guarded by mu: of committed
+	index     uint64             // guarded by mu: the log index of committed
 }
 
 func newFSMObserver(inner raft.FSM, d *disk, onSnapshot func()) *fsmObserver {
@@ -33,8 +33,7 @@ func newFSMObserver(inner raft.FSM, d *disk, onSnapshot func()) *fsmObserver {
 // Apply is not called by Raft, which prefers ApplyBatch.
 func (s *fsmObserver) Apply(l *raft.Log) any { return s.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch hands entries on. Only a state machine that takes batches gets configuration
-// entries.
+// ApplyBatch passes entries to the state machine. Only a raft.BatchingFSM receives configuration entries.
 func (s *fsmObserver) ApplyBatch(ls []*raft.Log) []any {
 	for _, l := range ls {
 		if l.Type == raft.LogConfiguration {
@@ -55,8 +54,8 @@ func (s *fsmObserver) ApplyBatch(ls []*raft.Log) []any {
 	return answers
 }
 
-// applied is the last entry that the state machine has applied. Raft's own index says what it
-// has handed over.
+// applied returns the last index that the state machine has applied. Raft's AppliedIndex also counts entries
+// that it has only dispatched.
 func (s *fsmObserver) applied(r *raft.Raft) uint64 {
 	applied := r.AppliedIndex()
 	if first := s.applying.Load(); first > 0 {
@@ -77,7 +76,8 @@ func (s *fsmObserver) Snapshot() (raft.FSMSnapshot, error) {
 	return s.fsm.Snapshot()
 }
 
-// Restore also takes the configuration from the snapshot, which is the newest one.
+// Restore restores the state machine and records the snapshot's configuration. Raft always restores the
+// newest snapshot.
 func (s *fsmObserver) Restore(r io.ReadCloser) error {
 	if err := s.fsm.Restore(r); err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// allocated is how many bytes f allocates, whether or not they are freed.
+// allocated returns how many bytes f allocates, including those that are freed again.
 func allocated(f func()) int {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -25,10 +25,8 @@ func frame(length uint32, body string) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, length), body...)
 }
 
-// FuzzInfo holds that whatever a stranger sends to the node, reading it takes no
-// more memory than a frame and what JSON can make of one, whatever length it claims;
-// and that what is read as a request or a response is sent and read again as the
-// same.
+// FuzzInfo checks that decoding a frame allocates memory in proportion to the bytes received, regardless of
+// the length that it claims, and that every decoded message survives a round trip.
 func FuzzInfo(f *testing.F) {
 	for _, v := range []any{
 		infoRequest{Version: 1, ID: "n1", Incarnation: "x", Admit: &admission{ID: "n2", Incarnation: "y"}},
@@ -56,8 +54,8 @@ func FuzzInfo(f *testing.F) {
 			qErr = readFrame(bytes.NewReader(sent), &q)
 			aErr = readFrame(bytes.NewReader(sent), &a)
 		})
-		// {} and a comma, three bytes, become a founder or a member of some fifty,
-		// several times over while the list grows.
+		// The three bytes "{}," decode to a founder or member of about 50 bytes, which is copied several
+		// times as the slice grows.
 		if n > 2*maxFrame+256*len(sent)+64<<10 {
 			t.Fatalf("%d bytes of memory for %d that were sent", n, len(sent))
 		}
@@ -75,7 +73,7 @@ func mustRoundTrip[T any](t *testing.T, v T) {
 	var b bytes.Buffer
 	if err := writeFrame(&b, v); err != nil {
 		if body, _ := json.Marshal(v); len(body) > maxFrame {
-			return // escapes and zero fields made it longer than it came
+			return // escapes and zero fields made it longer than the input
 		}
 		t.Fatal(err)
 	}
@@ -87,15 +85,15 @@ func mustRoundTrip[T any](t *testing.T, v T) {
 	if err := writeFrame(&b, back); err != nil || b.String() != sent {
 		t.Fatalf("%v\nsent %s\nback %s", err, sent, b.String())
 	}
-	// An empty list arrives as none.
+	// Compare two decoded copies, because an empty list decodes as nil.
 	if err := readFrame(strings.NewReader(sent), &again); err != nil || !reflect.DeepEqual(back, again) {
 		t.Fatalf("%v: %+v and %+v", err, back, again)
 	}
 }
 
-// FuzzIdentity holds that a node.json is either refused as what it is, corrupt or
-// another node's, or names this node, a disk and a phase; and that what was read is
-// written and read again as the same. A disk that is misread could vote twice (R15).
+// FuzzIdentity checks that a node.json is either rejected as corrupt or foreign, or has this node's id, an
+// incarnation and a phase, and survives a round trip. A node that misread its identity could vote twice
+// (R15).
 func FuzzIdentity(f *testing.F) {
 	for _, s := range []string{
 		`{"version":1,"id":"n1","incarnation":"x","phase":"member","founders":[{"id":"n1","raft_address":"a:1","incarnation":"x"}]}`,

@@ -17,9 +17,9 @@ import (
 // HistoryDir is where the state machine keeps its [History], inside the data directory.
 const HistoryDir = storage.HistoryDir
 
-// History is the part of the state machine's state that stays on disk. Snapshots refer to it
-// instead of holding it, so a leader sends a follower what it lacks of the history before it sends
-// a snapshot. The methods between Open and Close are called concurrently, also with the FSM's.
+// History is the part of the state machine's state that stays on disk. Snapshots only refer to it, so before
+// a leader sends a snapshot, it sends the history that the follower is missing. Between Open and Close, the
+// methods may be called concurrently with each other and with the FSM's.
 type History interface {
 	// Open is called once the node holds its storage, before Raft starts. Close is called after
 	// Raft has stopped, even if Open was not called or has failed.
@@ -41,20 +41,21 @@ type HistorySender interface {
 type HistoryReceiver interface {
 	// HistoryIndex is passed to the sender, as has.
 	HistoryIndex() uint64
-	// ReceiveHistory returns nil once what was sent is durable. It must be harmless to receive
-	// only a part, to receive it twice, or to receive it from a deposed leader.
+	// ReceiveHistory returns nil once the data is durable. It must be safe to receive a partial transfer, a
+	// duplicate, or one from a deposed leader.
 	ReceiveHistory(from io.Reader) error
 }
 
-// HistorySize says how much of the disk the history needs. Neither method may block for long.
+// HistorySize reports the history's disk usage. Neither method may block for long.
 type HistorySize interface {
 	HistoryBytes() int64
-	// FillsIn estimates when the history will have grown by so many bytes; 0 is not soon.
+	// FillsIn estimates how long the history will take to grow by this many bytes. It returns 0 if that is
+	// far off.
 	FillsIn(bytes int64) time.Duration
 }
 
-// snapshotPrefixBytes is how much of a snapshot a HistorySender sees. It holds the largest header, whose
-// checksums of the history take 64 KiB.
+// snapshotPrefixBytes is how much of a snapshot a HistorySender sees. It covers the largest header, in which
+// the history's checksums take 64 KiB.
 const snapshotPrefixBytes = 128 << 10
 
 // A transfer has a connection of its own. The leader sends a historyOffer, the follower answers
@@ -69,8 +70,8 @@ type historyReply struct {
 	Error string `json:"error,omitempty"`
 }
 
-// historyTimeout bounds each read and write of a transfer, which may wait for a peer's disk.
-// Before its first record a sender may have to open thousands of tables.
+// historyTimeout limits each read and write of a transfer. They may have to wait for the peer's disk, and a
+// sender may have to open thousands of tables before its first record.
 func (n *Node) historyTimeout() time.Duration { return 4 * (n.cfg.RPCTimeout + n.cfg.StoreTimeout) }
 
 // sendHistory makes sure that a follower has the history that a snapshot refers to. It returns a
@@ -100,7 +101,7 @@ func (n *Node) offerHistory(id, to string, snapshot []byte) error {
 	if err != nil {
 		return err
 	}
-	defer raw.Close() //nolint:errcheck // the follower's reply says whether all has arrived
+	defer raw.Close() // the follower's reply already says whether everything arrived
 	conn := &progressConn{Conn: raw, timeout: n.cfg.RPCTimeout}
 	if _, err := conn.Write([]byte{kindHistory}); err != nil {
 		return err
@@ -156,7 +157,7 @@ func (n *Node) acceptHistory(conn net.Conn) error {
 	case offer.Lineage != n.mux.currentLineage():
 		return errOtherLineage
 	case !n.receivingHistory.CompareAndSwap(false, true):
-		// A former leader's transfer may be nearly done, and is as good as this one.
+		// A former leader's transfer may be nearly done, and its data is equally valid.
 		return errors.New("another transfer is in progress")
 	}
 	defer n.receivingHistory.Store(false)
@@ -169,7 +170,7 @@ func (n *Node) acceptHistory(conn net.Conn) error {
 	return n.cfg.History.ReceiveHistory(spaceCheckedReader{conn, n.space})
 }
 
-// spaceCheckedReader reads until the disk is nearly full.
+// spaceCheckedReader fails once the disk is nearly full.
 type spaceCheckedReader struct {
 	from  io.Reader
 	space *diskSpace
@@ -182,7 +183,7 @@ func (r spaceCheckedReader) Read(p []byte) (int, error) {
 	return r.from.Read(p)
 }
 
-// progressConn lets a transfer take any time, as long as it makes progress.
+// progressConn lets a transfer take any amount of time, as long as each read or write makes progress.
 type progressConn struct {
 	net.Conn
 	timeout time.Duration

@@ -14,60 +14,58 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// phase is how far a node's disk has come. It only moves forward, in the order of
-// phases.
+// phase is the stage of a disk's life cycle. It only moves forward, in the order of the constants below.
 type phase string
 
 const (
 	phaseEmpty    phase = "empty"    // the disk has never been part of a cluster
-	phaseAgreed   phase = "agreed"   // the first members are agreed on; Raft has no state yet
+	phaseAgreed   phase = "agreed"   // the founders are agreed; Raft has no state yet
 	phaseAdmitted phase = "admitted" // a leader has admitted the disk; Raft has no state yet
-	phaseMember   phase = "member"   // Raft has state: it may have voted
-	phaseRemoved  phase = "removed"  // the cluster removed the node; the disk is spent
+	phaseMember   phase = "member"   // Raft has state, so the node may have voted
+	phaseRemoved  phase = "removed"  // the cluster removed the node; the disk cannot be used again
 )
 
-// founder is a first member with the incarnation of its disk.
+// founder is an initial member of the cluster, with the incarnation of its disk.
 type founder struct {
 	ID          string `json:"id"`
 	RaftAddress string `json:"raft_address"`
 	Incarnation string `json:"incarnation,omitempty"`
 }
 
-// identity is what node.json holds. A disk that was wiped gets another incarnation, which
-// is how the others notice (rule R15).
+// identity is the content of node.json. The incarnation is a random id for the disk. A wiped disk gets a new
+// one, so peers can detect that the node has lost its log and its vote (R15).
 type identity struct {
 	Version     int       `json:"version"`
 	ID          string    `json:"id"`
 	Incarnation string    `json:"incarnation"`
 	Phase       phase     `json:"phase"`
 	Founders    []founder `json:"founders,omitempty"`
-	// Lineage is new whenever the cluster is restored or recovered (SingleNode); empty where
-	// it never was. Nodes of different lineages do not speak Raft with each other.
+	// Lineage is a random id that changes whenever the cluster is restored or recovered (see SingleNode), and
+	// is empty until then. Nodes with different lineages reject each other's Raft connections.
 	Lineage string `json:"lineage,omitempty"`
 }
 
 const (
-	// identityVersion is the newest that this program reads. It writes version 1 where
-	// there is no lineage, and 2 otherwise, so that a program that knows no lineages
-	// refuses to start.
+	// identityVersion is the newest version that this binary reads. It writes version 2 only if there is a
+	// lineage, so that a binary without lineage support refuses to start in exactly that case.
 	identityVersion = 2
-	// incarnationBytes is enough that no two disks get the same incarnation.
+	// incarnationBytes is large enough to make collisions negligible.
 	incarnationBytes = 16
 )
 
-// newIdentity is the identity of a disk that was never used.
+// newIdentity returns the identity for an unused disk.
 func newIdentity(id string) identity {
 	return identity{Version: 1, ID: id, Incarnation: randomID(), Phase: phaseEmpty}
 }
 
-// randomID is a new incarnation or lineage.
+// randomID returns a new incarnation or lineage.
 func randomID() string {
 	var b [incarnationBytes]byte
 	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
 }
 
-// includesDisk reports whether the founders include this node with this very disk.
+// includesDisk reports whether founders lists this id with this incarnation.
 func includesDisk(founders []founder, id, incarnation string) bool {
 	return slices.ContainsFunc(founders, func(f founder) bool {
 		return f.ID == id && f.Incarnation == incarnation
@@ -103,8 +101,7 @@ func samePeers(a, b []founder) bool {
 	return true
 }
 
-// parseIdentity reads what encode wrote. The errors are ErrCorruptDir, and ErrForeignDir
-// for another node's.
+// parseIdentity decodes node.json. The error wraps ErrCorruptDir, or ErrForeignDir if the id does not match.
 func parseIdentity(raw []byte, location, id string) (identity, error) {
 	me, err := readIdentity(raw, location)
 	if err == nil && me.ID != id {
@@ -113,7 +110,7 @@ func parseIdentity(raw []byte, location, id string) (identity, error) {
 	return me, err
 }
 
-// readIdentity is parseIdentity for any node.
+// readIdentity is parseIdentity without the id check.
 func readIdentity(raw []byte, location string) (identity, error) {
 	path := filepath.Join(location, storage.IdentityFile)
 	var me identity
@@ -134,12 +131,12 @@ func readIdentity(raw []byte, location string) (identity, error) {
 	return me, nil
 }
 
-// rank is the position of a phase, -1 for an unknown one.
+// rank returns the position of a phase in the life cycle, or -1 if the phase is unknown.
 func (p phase) rank() int {
 	return slices.Index([]phase{phaseEmpty, phaseAgreed, phaseAdmitted, phaseMember, phaseRemoved}, p)
 }
 
-// encode is what parseIdentity reads.
+// encode returns the content of node.json.
 func (me identity) encode() ([]byte, error) {
 	if me.Version = 1; me.Lineage != "" {
 		me.Version = 2

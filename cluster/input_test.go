@@ -1,8 +1,7 @@
 package cluster_test
 
-// Bad input gets a clear error and leaves nothing behind: a configuration with
-// several mistakes names them all, and a data directory that is foreign, corrupt,
-// or held by another process is left as it was.
+// These tests check that bad input gives a clear error. An invalid configuration reports all of its mistakes,
+// and a data directory that is rejected is left unchanged.
 
 import (
 	"context"
@@ -19,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// singleNodeConfig is the configuration of a cluster of one, over TCP.
+// singleNodeConfig configures a single node on TCP.
 func singleNodeConfig(t *testing.T, id, dir string) cluster.Config {
 	return cluster.Config{
 		ID: id, Bind: "127.0.0.1:0", Dir: dir, FSM: &journal{},
@@ -45,7 +44,7 @@ func TestConfigReportsEveryError(t *testing.T) {
 	}
 	_, err := cluster.Open(context.Background(), cfg)
 	if err == nil {
-		t.Fatal("it opened")
+		t.Fatal("Open succeeded")
 	}
 	for _, mistake := range []string{
 		`node id "n 1"`, "data directory is missing", "state machine is missing", `bind address "7000"`, `address "0.0.0.0:7000"`,
@@ -61,7 +60,6 @@ func TestConfigReportsEveryError(t *testing.T) {
 	}
 }
 
-// A node restarts on its own directory, over TCP, and holds what it held.
 func TestRestartKeepsState(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 3 {
@@ -124,7 +122,6 @@ func TestOpenReportsPortInUse(t *testing.T) {
 	}
 }
 
-// Nobody could dial what is bound.
 func TestOpenRejectsUndialableAddress(t *testing.T) {
 	cfg := singleNodeConfig(t, "n1", t.TempDir())
 	cfg.Bind = "0.0.0.0:0"
@@ -133,22 +130,22 @@ func TestOpenRejectsUndialableAddress(t *testing.T) {
 	}
 }
 
-// A file that is damaged is reported, and not replaced.
+// A corrupt file is reported and left unchanged.
 func TestOpenRejectsCorruptDirectory(t *testing.T) {
 	for name, corrupt := range map[string]func(dir string) error{
-		"node.json is cut": func(dir string) error { return os.Truncate(filepath.Join(dir, "node.json"), 20) },
-		"node.json is of the future": func(dir string) error {
+		"node.json is truncated": func(dir string) error { return os.Truncate(filepath.Join(dir, "node.json"), 20) },
+		"node.json has a newer version": func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, "node.json"), []byte(`{"version":99,"id":"n1","incarnation":"x","phase":"member"}`), 0o600)
 		},
-		"node.json says nothing": func(dir string) error { return os.WriteFile(filepath.Join(dir, "node.json"), []byte(`{}`), 0o600) },
-		"node.json is gone":      func(dir string) error { return os.Remove(filepath.Join(dir, "node.json")) },
-		"raft.db is cut":         func(dir string) error { return os.Truncate(filepath.Join(dir, "raft.db"), 9000) },
+		"node.json has no fields": func(dir string) error { return os.WriteFile(filepath.Join(dir, "node.json"), []byte(`{}`), 0o600) },
+		"node.json is gone":       func(dir string) error { return os.Remove(filepath.Join(dir, "node.json")) },
+		"raft.db is truncated":    func(dir string) error { return os.Truncate(filepath.Join(dir, "raft.db"), 9000) },
 		"raft.db is another file": func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, "raft.db"), []byte("hello, world"), 0o600)
 		},
-		"raft.db has bad pages": func(dir string) error { return overwrite(filepath.Join(dir, "raft.db"), 2*4096, 64*4096) },
-		"raft.db has no head":   func(dir string) error { return overwrite(filepath.Join(dir, "raft.db"), 0, 2*4096) },
-		"wal has no list":       func(dir string) error { return os.Remove(filepath.Join(dir, "wal", "wal-meta.db")) },
+		"raft.db has bad pages":     func(dir string) error { return overwrite(filepath.Join(dir, "raft.db"), 2*4096, 64*4096) },
+		"raft.db has no meta pages": func(dir string) error { return overwrite(filepath.Join(dir, "raft.db"), 0, 2*4096) },
+		"wal has no segment list":   func(dir string) error { return os.Remove(filepath.Join(dir, "wal", "wal-meta.db")) },
 		"wal has bad entries": func(dir string) error {
 			paths, err := filepath.Glob(filepath.Join(dir, "wal", "*.wal"))
 			return errors.Join(err, overwrite(paths[0], 100, 200))
@@ -177,7 +174,7 @@ func TestOpenRejectsCorruptDirectory(t *testing.T) {
 	}
 }
 
-// overwrite fills a part of a file, up to its end at most, with rubbish.
+// overwrite fills a range of a file with garbage, without extending the file.
 func overwrite(path string, from, to int64) error {
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -189,7 +186,7 @@ func overwrite(path string, from, to int64) error {
 	return os.WriteFile(path, raw, 0o600)
 }
 
-// contents are a directory's files.
+// contents returns the content of every file in a directory, by path.
 func contents(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -212,7 +209,7 @@ func checkUnchanged(t *testing.T, dir string, before map[string]string) {
 	after := contents(t, dir)
 	for path, was := range before {
 		if after[path] != was {
-			t.Errorf("%s was changed by a start that was refused", filepath.Base(path))
+			t.Errorf("%s was changed by a failed start", filepath.Base(path))
 		}
 	}
 }

@@ -11,19 +11,19 @@ import (
 )
 
 const (
-	// joinPause is the time between questions to peers that are not there yet.
+	// joinPause is the delay between attempts to reach peers that have not started yet.
 	joinPause = 100 * time.Millisecond
-	// reportEvery is how often the log says whom the node waits for.
+	// reportEvery is how often the node logs which peers it is waiting for.
 	reportEvery = 10 * time.Second
 )
 
-// joinCluster returns once this disk may take part: at once if it has before, else when the
-// other first members agree or a leader admits it (rule R15).
+// joinCluster returns once this node may take part in Raft. An empty disk may have replaced one that voted,
+// so it must first agree with the other founders or be admitted by a leader (R15).
 func (n *Node) joinCluster(ctx context.Context) error {
 	me := n.disk.identity()
 	switch {
 	case me.Phase != phaseEmpty:
-		// Also where it is agreed: Raft has stored nothing on this disk since.
+		// This includes phaseAgreed: the disk was already accepted, and only the bootstrap remains.
 		return nil
 	case len(n.cfg.Peers) == 0:
 		return n.awaitAdmission(ctx)
@@ -32,12 +32,11 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	}
 }
 
-// agreeOnFounders stores the list of first members once each of them has said that its disk
-// is empty too, or that its own list has this very disk.
+// agreeOnFounders stores the list of founders once every peer has reported either that it is empty too, or
+// that its own list has this node's current incarnation.
 //
-// A peer whose list has another disk under this node's id knows a disk that is gone, and
-// that may have voted. So a wiped node never gets past this point as long as one node
-// remembers it.
+// If a peer lists a different incarnation for this id, the earlier disk is lost and may have voted. A wiped
+// node therefore never gets past this point as long as one peer remembers it.
 func (n *Node) agreeOnFounders(ctx context.Context) error {
 	report := time.Now().Add(reportEvery)
 	for {
@@ -62,12 +61,12 @@ func (n *Node) agreeOnFounders(ctx context.Context) error {
 	}
 }
 
-// askFounders asks every peer once. It returns the founders to agree on, or who did not
-// answer. An error is final.
+// askFounders queries every peer once. It returns the founders to agree on, and describes the peers that did
+// not respond. An error is permanent.
 func (n *Node) askFounders(ctx context.Context) (founders []founder, missing []string, err error) {
 	me := n.disk.identity()
 	self, _ := n.cfg.self()
-	if self.RaftAddress == "" { // alone, at whatever address it was given
+	if self.RaftAddress == "" { // a single node uses its advertised address
 		self.RaftAddress = string(n.mux.advertise)
 	}
 	others := slices.DeleteFunc(slices.Clone(n.cfg.Peers), func(p Peer) bool { return p.ID == me.ID })
@@ -91,13 +90,13 @@ func (n *Node) askFounders(ctx context.Context) (founders []founder, missing []s
 		founders = append(founders, founder{ID: p.ID, RaftAddress: p.RaftAddress, Incarnation: r.info.Incarnation})
 	}
 	if adopted != nil {
-		founders = adopted // somebody agreed first; keep to what they know
+		founders = adopted // a peer has already agreed, so use its list
 	}
 	return founders, missing, errors.Join(problems...)
 }
 
-// mayJoin returns nil if a peer's answer lets this empty disk in: the peer is empty too, or
-// its list has this disk.
+// mayJoin returns nil if a peer's response allows this empty disk to join: the peer is empty too, or it lists
+// this disk as a founder. In both cases the two nodes must have the same peers.
 func (n *Node) mayJoin(me identity, p Peer, a infoResponse) error {
 	if a.ID != p.ID {
 		return fmt.Errorf("%w: %s is configured as node %s, but node %s responds there", ErrPeersDiffer, p.RaftAddress, p.ID, a.ID)
@@ -130,13 +129,13 @@ func formatFounders(fs []founder) string {
 	return "[" + strings.Join(s, " ") + "]"
 }
 
-// reply is one peer's answer.
+// reply is the result of querying one peer.
 type reply struct {
 	info infoResponse
 	err  error
 }
 
-// askAll asks who the peers are, all at once; the replies are in their order.
+// askAll queries the peers concurrently and returns their replies in the same order.
 func (n *Node) askAll(ctx context.Context, peers []Peer) []reply {
 	replies := make([]reply, len(peers))
 	var wg sync.WaitGroup
@@ -163,8 +162,8 @@ func (n *Node) awaitAdmission(ctx context.Context) error {
 	}
 }
 
-// acceptAdmission lets a leader admit this disk. It is durable when it returns nil.
-// Raft then starts with nothing, and learns the members from that leader.
+// acceptAdmission handles a leader's request to admit this disk. If it returns nil, the admission is durable.
+// Raft then starts with an empty log and learns the members from that leader.
 func (n *Node) acceptAdmission(q infoRequest) error {
 	n.mu.Lock()
 	defer n.mu.Unlock() // one admission at a time
@@ -175,7 +174,7 @@ func (n *Node) acceptAdmission(q infoRequest) error {
 	case len(n.cfg.Peers) > 0 && me.Phase == phaseEmpty:
 		return fmt.Errorf("node %s is configured as an initial member", me.ID)
 	case me.Phase == phaseAdmitted:
-		return nil // again: the first answer was lost
+		return nil // a retry after a lost response
 	case me.Phase != phaseEmpty:
 		return fmt.Errorf("node %s already has data", me.ID)
 	}

@@ -10,23 +10,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// barrierRetry is the time between attempts at the barrier that opens a term. It fails
-// while an earlier transfer of leadership is being given up.
+// barrierRetry is the delay between attempts at a term's opening barrier. The barrier fails while an earlier
+// leadership transfer is still being canceled.
 const barrierRetry = 20 * time.Millisecond
 
-// Lead sets the work of a leader. Call it once.
+// Lead registers the function that does the leader's work. Call it once.
 //
-// In each term in which this node leads, lead runs on a goroutine of the node's, after a
-// barrier: everything that earlier leaders committed is applied here. ctx ends with the
-// leadership, and lead must return then. The next term's lead starts only after that. Past
-// Config.LeadGrace the process exits, because work that outlives its term could act beside
-// its successor (rule R3). A lead that returns early is not called again in its term.
+// In each term in which this node is the leader, lead runs on its own goroutine. It starts after a barrier,
+// so everything that earlier leaders committed is already applied. ctx is canceled when leadership ends, and
+// lead must then return. The next term's call starts only after that. If lead takes longer than
+// Config.LeadGrace to return, the process exits, because it could otherwise act concurrently with the next
+// leader (R3). If lead returns early, it is not called again in the same term.
 func (n *Node) Lead(lead func(ctx context.Context, term uint64)) { n.terms.lead <- lead }
 
 // terms runs the leader's work, one term at a time.
 type terms struct {
 	n      *Node
-	notify chan bool // from Raft: this node has begun or ceased to lead
+	notify chan bool // from Raft: true on gaining leadership, false on losing it
 	lead   chan func(context.Context, uint64)
 	quit   chan struct{} // closed by stop
 	once   sync.Once
@@ -40,20 +40,20 @@ func newTerms(n *Node) *terms {
 	}
 }
 
-// stop ends the term under way and lets no other begin.
+// stop cancels the current term's work and prevents further terms.
 func (t *terms) stop() { t.once.Do(func() { close(t.quit) }) }
 
-// wait returns once the last term's work has ended, or the node has exited over
-// it.
+// wait blocks until the last term's work has returned, or has overrun LeadGrace and made the node exit.
 func (t *terms) wait() { <-t.ended }
 
-// run reads every change of leadership, at once, and starts and ends terms.
+// run starts and cancels the leader's work as leadership changes. It reads notify promptly, so that Raft
+// never blocks.
 func (t *terms) run() {
 	defer close(t.ended)
 	var (
 		lead    func(context.Context, uint64)
 		current *term // nil while no work runs
-		due     bool  // this node leads, and the work has not begun
+		due     bool  // this node is the leader, but the work has not started
 		quit    = t.quit
 	)
 	for {
@@ -64,7 +64,7 @@ func (t *terms) run() {
 		select {
 		case lead = <-t.lead:
 		case due = <-t.notify:
-			// Whatever the event says, the running work's term is over.
+			// Either event means that the running work's term is over.
 			current.end(t.n.cfg.LeadGrace)
 			t.n.changes.notify()
 		case <-current.done():
@@ -98,11 +98,10 @@ func (t *terms) start(lead func(context.Context, uint64)) *term {
 	return c
 }
 
-// openTerm passes a barrier and returns the term it was passed in; false once ctx
-// has ended.
+// openTerm retries a barrier until it succeeds, and returns its term. It returns false once ctx is done.
 func (n *Node) openTerm(ctx context.Context) (uint64, bool) {
 	for ctx.Err() == nil {
-		// Terms only grow. Where both readings agree, the barrier's entry has that term.
+		// Terms only increase, so if both readings are equal, the barrier's entry has that term.
 		before := n.raft.CurrentTerm()
 		if n.Barrier(ctx) == nil && n.raft.CurrentTerm() == before && ctx.Err() == nil {
 			return before, true
@@ -115,14 +114,14 @@ func (n *Node) openTerm(ctx context.Context) (uint64, bool) {
 	return 0, false
 }
 
-// term is one term's work. Its methods do nothing on nil.
+// term is the leader's work in one term. end, done and overdue accept a nil receiver.
 type term struct {
 	cancel   context.CancelFunc
 	finished chan struct{} // closed when the work has returned
-	grace    *time.Timer   // runs from the first end
+	grace    *time.Timer   // started by the first call to end
 }
 
-// end ends the work's context and starts the clock for its return.
+// end cancels the work's context and starts the grace period.
 func (c *term) end(grace time.Duration) {
 	if c == nil {
 		return
@@ -153,31 +152,30 @@ func (c *term) overdue() <-chan time.Time {
 	return c.grace.C
 }
 
-// isLeader reports whether Raft says that this node leads.
+// isLeader reports whether the node is running and Raft considers it the leader.
 func (n *Node) isLeader() bool {
 	r := n.startedRaft()
 	return r != nil && n.ctx.Err() == nil && r.State() == raft.Leader
 }
 
-// replicatesTo is whether this node leads in a term, and another is a member.
+// replicatesTo reports whether this node is the leader of the term and id is a member.
 func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
 	r := n.startedRaft()
 	if r == nil {
-		return true // it leads already, and is only just being returned
+		return true // Raft became the leader before startRaft stored it
 	}
 	return r.State() == raft.Leader && r.CurrentTerm() == term &&
 		slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(m raft.Server) bool { return m.ID == id })
 }
 
-// startedRaft is Raft, nil before it has started.
+// startedRaft returns the Raft instance, or nil if it has not started.
 func (n *Node) startedRaft() *raft.Raft {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.raft
 }
 
-// Leader is the leader that this node knows of, which may have been replaced
-// already; false while it knows none.
+// Leader returns the leader that this node knows of, which may be out of date, or false if it knows none.
 func (n *Node) Leader() (Peer, bool) {
 	r := n.startedRaft()
 	if r == nil {
@@ -187,15 +185,14 @@ func (n *Node) Leader() (Peer, bool) {
 	return Peer{ID: string(id), RaftAddress: string(at)}, id != ""
 }
 
-// leaderChanges tells subscribers that the leader has changed, or may have.
+// leaderChanges notifies subscribers when the leader may have changed.
 type leaderChanges struct {
 	mu   sync.Mutex
 	subs map[chan struct{}]struct{} // guarded by mu
 }
 
-// LeaderChanges returns a channel that receives after the leader that this node knows of
-// has changed. Several changes may come as one: read the channel, then ask Leader. Call the
-// function to unsubscribe; the channel is never closed.
+// LeaderChanges returns a channel that receives a value after the known leader changes. Several changes may
+// be coalesced, so call Leader after each receive. The function unsubscribes. The channel is never closed.
 func (n *Node) LeaderChanges() (<-chan struct{}, func()) {
 	c := make(chan struct{}, 1)
 	l := &n.changes
@@ -218,13 +215,13 @@ func (l *leaderChanges) notify() {
 	for c := range l.subs {
 		select {
 		case c <- struct{}{}:
-		default: // it has not read the last one, and will see this one's result
+		default: // a notification is already pending
 		}
 	}
 }
 
-// watch subscribes to Raft at once and returns the loop that passes changes on. Raft drops
-// what does not fit into the buffer; a change is pending then anyway.
+// watch registers with Raft immediately and returns the loop that forwards its observations. Raft drops an
+// observation if the buffer is full, which is harmless because a notification is then pending anyway.
 func (l *leaderChanges) watch(n *Node) func() {
 	seen := make(chan raft.Observation, notifyBuffer)
 	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {

@@ -1,9 +1,7 @@
 package cluster_test
 
-// Rule R3: leadership is an epoch. These stories prove that a term's work begins
-// only after a barrier in that term and has ended before the node's next term
-// begins, that work which outlives its term ends the process, and that a graceful
-// stop hands the leadership over.
+// These tests check that the leader's work starts after a barrier and returns before the node's next term
+// starts (R3), that work which outlives its term ends the process, and that Close transfers leadership.
 
 import (
 	"context"
@@ -20,16 +18,16 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// termTracker watches the work of every node's terms.
+// termTracker records the leader's work on every node, and fails the test if terms overlap.
 type termTracker struct {
 	t      *testing.T
-	linger time.Duration // how long work goes on after its context has ended
+	linger time.Duration // how long the work continues after its context is canceled
 
 	mu     sync.Mutex
-	active map[string]uint64 // guarded by mu: node to the term whose work runs
-	led    map[uint64]string // guarded by mu: term to the node that led it
-	order  []uint64          // guarded by mu: terms, as they began
-	begun  chan uint64       // the newest term that began
+	active map[string]uint64 // guarded by mu: the term whose work is running, by node
+	led    map[uint64]string // guarded by mu: the leader, by term
+	order  []uint64          // guarded by mu: terms in the order in which they started
+	begun  chan uint64       // receives each term as it starts
 }
 
 func newTermTracker(t *testing.T) *termTracker {
@@ -70,7 +68,7 @@ func (e *termTracker) end(id string) {
 	delete(e.active, id)
 }
 
-// of is the term whose work runs on a node, 0 for none.
+// of returns the term whose work is running on a node, or 0.
 func (e *termTracker) of(id string) uint64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -83,8 +81,8 @@ func (e *termTracker) running() int {
 	return len(e.active)
 }
 
-// Leaders are cut off, crash and hand over, fifteen times; links heal in between.
-// Every term has one leader, whose work never overlaps its next.
+// Leadership changes 15 times, through partitions, crashes and transfers. Each term has one leader, and a
+// node's work never overlaps with its next term's.
 func TestTermsNeverOverlapOnANode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -120,7 +118,7 @@ func TestTermsNeverOverlapOnANode(t *testing.T) {
 	})
 }
 
-// A node that leads again while the work of its former term goes on waits for its end.
+// A node that is re-elected while its previous term's work is still running waits for that work to return.
 func TestNewTermWaitsForPreviousTermsWork(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -137,7 +135,7 @@ func TestNewTermWaitsForPreviousTermsWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		if at := e.of(node.Status().ID); c.WaitLeader() != node || at != before {
-			t.Fatalf("it works on term %d when it leads again, not on %d: this test proves nothing", at, before)
+			t.Fatalf("setup failed: the re-elected node is running term %d, want %d", at, before)
 		}
 		if after := <-e.begun; e.of(node.Status().ID) != after {
 			t.Errorf("term %d began elsewhere", after)
@@ -145,8 +143,7 @@ func TestNewTermWaitsForPreviousTermsWork(t *testing.T) {
 	})
 }
 
-// Between the barrier and the work nothing that was committed is missing: the new
-// leader has applied it before its work begins.
+// A new leader applies every committed entry before its work starts.
 func TestLeaderWorkStartsAfterBarrier(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -173,8 +170,7 @@ func TestLeaderWorkStartsAfterBarrier(t *testing.T) {
 	})
 }
 
-// Work that does not return is more dangerous than a dead process: past the grace
-// the node exits, and it has begun no other term.
+// If the leader's work does not return within LeadGrace, the node exits without starting another term.
 func TestWorkThatOutlivesItsTermEndsTheProcess(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -184,7 +180,7 @@ func TestWorkThatOutlivesItsTermEndsTheProcess(t *testing.T) {
 			return func(ctx context.Context, _ uint64) {
 				terms <- id
 				<-ctx.Done()
-				<-release // deaf to its context
+				<-release // ignores the cancellation
 			}
 		}
 		c := clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make, Lead: lead})
@@ -204,7 +200,7 @@ func TestWorkThatOutlivesItsTermEndsTheProcess(t *testing.T) {
 	})
 }
 
-// Work that returns early is not begun again in the same term.
+// Work that returns early is not restarted in the same term.
 func TestWorkRunsOnceInATerm(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -224,7 +220,7 @@ func TestWorkRunsOnceInATerm(t *testing.T) {
 	})
 }
 
-// Lead may come after the leadership.
+// Lead may be called after the node has become the leader.
 func TestLeadAfterTheElection(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -239,8 +235,7 @@ func TestLeadAfterTheElection(t *testing.T) {
 	})
 }
 
-// A graceful stop costs the others no election timeout, and the leader's work ends
-// before Close returns.
+// After a graceful stop, the next term starts without waiting for an election timeout.
 func TestCloseTransfersLeadership(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -260,8 +255,7 @@ func TestCloseTransfersLeadership(t *testing.T) {
 	})
 }
 
-// The last voter has nobody to hand over to, and closes all the same; a second
-// Close answers like the first.
+// Close succeeds even if no voter can take over. A second Close returns the same result.
 func TestCloseSucceedsWhileOtherVotersAreDown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -282,7 +276,6 @@ func TestCloseSucceedsWhileOtherVotersAreDown(t *testing.T) {
 	})
 }
 
-// Every node hears of every change of the leader.
 func TestLeaderChangesNotifiesSubscriber(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -295,13 +288,12 @@ func TestLeaderChangesNotifiesSubscriber(t *testing.T) {
 			select {
 			case <-changes:
 			case <-time.After(time.Minute):
-				t.Fatal("no change was told")
+				t.Fatal("no notification arrived")
 			}
 		}
 	})
 }
 
-// The leadership goes where it is sent.
 func TestTransferLeadership(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -317,8 +309,8 @@ func TestTransferLeadership(t *testing.T) {
 	})
 }
 
-// The target has just restarted, as in a rolling upgrade: the leader's idle
-// connections to it are all dead, and it gets the leadership all the same.
+// The target has just restarted, as in a rolling upgrade, so all of the leader's pooled connections to it are
+// dead.
 func TestTransferToANodeThatHasJustRestarted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)

@@ -6,13 +6,12 @@ import (
 	"strings"
 )
 
-// AtLowestLevel asks every configured node for its [Config.Level], and calls do with the
-// lowest. The membership does not change meanwhile, so that no node of a lower level can
-// come in. It runs on the leader, and waits for a change of the membership that is under
-// way.
+// AtLowestLevel asks every member for its [Config.Level] and calls do with the lowest. It must be called on
+// the leader. It waits for any membership change in progress and blocks further ones until do returns, so
+// that no node with a lower level can join in between.
 //
-// A node that does not answer may be of any level: the error then names it, and do is not
-// called. Other errors: [ErrNotLeader], and those of do.
+// If a member does not respond, its level is unknown. In that case do is not called, and the error names the
+// member. The other errors are [ErrNotLeader] and those of do.
 func (n *Node) AtLowestLevel(ctx context.Context, do func(lowest uint32) error) error {
 	return n.changeMembers(ctx, func() error {
 		lowest, err := n.lowestLevel(ctx)
@@ -43,7 +42,7 @@ func (n *Node) lowestLevel(ctx context.Context) (uint32, error) {
 	return lowest, nil
 }
 
-// checkLevel refuses a node that could not read the cluster's log.
+// checkLevel rejects a node that could not read the cluster's log.
 func (n *Node) checkLevel(a infoResponse) error {
 	if n.cfg.LevelInUse == nil {
 		return nil

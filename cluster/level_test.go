@@ -12,14 +12,13 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// Nodes of several releases. The lowest level that any of them reads is told only where
-// each of them has answered, a node that tells none included; one that reads less than
-// the cluster uses is not admitted, and is once it reads more.
+// The nodes run different releases. AtLowestLevel needs a response from every node, and counts one that
+// reports no level as 0. AddNode rejects a node below the cluster's level until it is upgraded.
 func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		var mu sync.Mutex
-		levels := map[string]uint32{"n1": 3, "n2": 2, "n4": 1} // n3 is older than levels
+		levels := map[string]uint32{"n1": 3, "n2": 2, "n4": 1} // n3 predates levels
 		inUse := uint32(0)
 		set := func(f func()) {
 			mu.Lock()
@@ -42,7 +41,7 @@ func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 			return level, err
 		}
 		if l, err := lowest(); l != 0 || err != nil {
-			t.Errorf("lowest level %d, %v; n3 tells none", l, err)
+			t.Errorf("lowest level %d, %v; n3 reports no level", l, err)
 		}
 		c.Crash("n3")
 		if l, err := lowest(); !errors.Is(err, cluster.ErrUnreachable) || !strings.Contains(err.Error(), "n3") {
@@ -67,7 +66,7 @@ func TestLowestLevelAndLevelCheckOnAddNode(t *testing.T) {
 		go func() {
 			defer close(gone)
 			if _, err := c.OpenContext(within(t, 10*time.Second), "n4"); err == nil {
-				t.Error("n4 was let in")
+				t.Error("n4 was admitted")
 			}
 		}()
 		poll.Until(t, "n4 is refused", func() bool {

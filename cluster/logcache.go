@@ -6,20 +6,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// logCache is Raft's log with its last entries in memory, like raft.LogCache, but
-// bounded in bytes too.
+// logCache keeps the latest log entries in memory. Unlike raft.LogCache, it also has a limit in bytes.
 type logCache struct {
 	raft.LogStore
 	compaction   *compaction
-	deleteAtOnce bool // the store deletes many entries as quickly as few
+	deleteAtOnce bool // deleting a large range is as fast as deleting a small one
 
 	mu          sync.RWMutex
 	ring        [cachedEntries]*raft.Log // guarded by mu: by index
-	first, next uint64                   // guarded by mu: the indices in ring; equal where there are none
+	first, next uint64                   // guarded by mu: ring holds the indexes in [first, next)
 	bytes       int                      // guarded by mu
 }
 
-// IsMonotonic implements [raft.MonotonicLogStore] for a store that does.
+// IsMonotonic implements [raft.MonotonicLogStore] by asking the underlying store.
 func (c *logCache) IsMonotonic() bool {
 	store, ok := c.LogStore.(raft.MonotonicLogStore)
 	return ok && store.IsMonotonic()
@@ -61,8 +60,8 @@ func (c *logCache) StoreLogs(ls []*raft.Log) error {
 		if c.next-c.first == cachedEntries {
 			c.evict(c.first + 1)
 		}
-		// A copy: a leader's entry is part of Raft's future, which also holds the state
-		// machine's answer, several times as large.
+		// Store a copy. On a leader, l is part of Raft's future, and keeping it would also keep the state
+		// machine's response, which is several times as large.
 		entry := *l
 		c.ring[l.Index%cachedEntries] = &entry
 		c.bytes += len(l.Data)
@@ -74,7 +73,7 @@ func (c *logCache) StoreLogs(ls []*raft.Log) error {
 	return nil
 }
 
-// evict drops what lies before an index. c.mu must be held.
+// evict drops the cached entries before an index. c.mu must be held.
 func (c *logCache) evict(before uint64) {
 	for ; c.first < min(before, c.next); c.first++ {
 		slot := &c.ring[c.first%cachedEntries]
@@ -83,15 +82,15 @@ func (c *logCache) evict(before uint64) {
 	}
 }
 
-// DeleteRange implements [raft.LogStore]. Behind a snapshot it deletes in steps, the oldest
-// first, so that a crash leaves no hole in the log. A range that ends with the last entry
-// is deleted at once, as all are with deleteAtOnce.
+// DeleteRange implements [raft.LogStore]. It deletes a prefix of the log in batches, oldest first, so that
+// appends can run in between and a crash leaves no gap. It uses a single write if the range includes the last
+// entry, or if deleteAtOnce is set.
 func (c *logCache) DeleteRange(from, to uint64) error {
 	c.mu.Lock()
 	if from <= c.first {
 		c.evict(to + 1)
 	} else if from < c.next {
-		c.evict(c.next) // what conflicts with a leader's; rare
+		c.evict(c.next) // a suffix conflicts with the leader's log, which is rare
 	}
 	c.mu.Unlock()
 	oldest, err := c.FirstIndex()

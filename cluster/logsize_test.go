@@ -16,13 +16,12 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// TestLogIsBoundedInBytes holds R14: entries that are few, and never come to the
-// threshold, but large bring snapshots too, behind which the log keeps no more bytes
-// than it is told; and nothing is lost over a restart.
+// Entries trigger snapshots by size even if they never reach the entry threshold. The log behind a snapshot
+// is limited by size too (R14), and a restart loses nothing.
 func TestLogIsBoundedInBytes(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const size, entries = 100, 500
-		const every, kept = 100, 64 // entries: a snapshot, and what stays behind it
+		const every, kept = 100, 64 // entries between snapshots, and entries kept behind one
 		var js journals
 		c := clustertest.New(t, clustertest.Options{Nodes: 1, FSM: js.make, Memory: true, Configure: func(cfg *cluster.Config) {
 			cfg.SnapshotThreshold, cfg.SnapshotBytes, cfg.TrailingBytes = 1<<40, every*size, size
@@ -44,7 +43,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// What came between a snapshot's beginning and its end stays too.
+		// Entries that were appended during a snapshot are also kept.
 		if n := last - first + 1; last < entries || n > kept+every+10 {
 			t.Errorf("%d entries in the log, from %d to %d", n, first, last)
 		}
@@ -56,7 +55,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 	})
 }
 
-// countingFSM is a state machine whose snapshots are counted, and fail while the disk is full.
+// countingFSM counts its snapshots, and fails them while full is set.
 type countingFSM struct {
 	*journal
 	full  *atomic.Bool
@@ -81,8 +80,8 @@ func (s countingSnapshot) Persist(sink raft.SnapshotSink) error {
 	return s.FSMSnapshot.Persist(sink)
 }
 
-// A snapshot is due for the bytes since the last one that was completed: restarts do not
-// begin the count anew, and one that has failed is tried again without a new entry.
+// A snapshot is due by the bytes since the last complete one. A restart does not reset the count, and a
+// failed snapshot is retried without waiting for a new entry.
 func TestSnapshotIsTakenDespiteRestartsAndFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, every = 1000, 100 // entries: a snapshot
@@ -103,15 +102,15 @@ func TestSnapshotIsTakenDespiteRestartsAndFailures(t *testing.T) {
 			c.Start("n1")
 		}
 		if write(10); taken.Load() != 1 {
-			t.Errorf("%d snapshots after three short lives", taken.Load())
+			t.Errorf("%d snapshots after three restarts, want 1", taken.Load())
 		}
 		full.Store(true)
 		if write(every + 10); taken.Load() != 1 {
-			t.Error("there was room: this shows nothing")
+			t.Error("a snapshot succeeded although the disk is full")
 		}
 		full.Store(false)
 		if time.Sleep(time.Minute); taken.Load() != 2 {
-			t.Errorf("%d snapshots a minute after there is room again, want 2", taken.Load())
+			t.Errorf("%d snapshots a minute after space was freed, want 2", taken.Load())
 		}
 	})
 }

@@ -1,8 +1,7 @@
 package cluster
 
-// What a write costs in either log store, on the disk of the temporary directory: one
-// append, and one entry through three nodes of this process over loopback TCP. Times
-// are for people; nothing is held.
+// These benchmarks measure each log store on the temporary directory's disk: one append, and one entry
+// replicated to three in-process nodes over loopback TCP.
 //
 //	go test ./cluster -run - -bench 'StoreLogs|Replicate' -benchtime 3s
 
@@ -22,7 +21,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// percentiles reports how long each of many took.
+// percentiles reports the median and the 99th percentile.
 func percentiles(b *testing.B, took []time.Duration) {
 	b.Helper()
 	slices.Sort(took)

@@ -11,10 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// catchUpPoll paces the questions to a node that is catching up.
+// catchUpPoll is how often the leader polls a node that is catching up.
 const catchUpPoll = 50 * time.Millisecond
 
-// Member is a node in the configuration that Raft uses.
+// Member is a node in Raft's latest configuration.
 type Member struct {
 	Peer
 	Voter  bool // false while it catches up
@@ -24,8 +24,8 @@ type Member struct {
 // Status is what this node knows of the cluster.
 type Status struct {
 	ID          string
-	Leader      Peer   // the zero Peer while none is known
-	Term        uint64 // the newest this node has seen
+	Leader      Peer   // the zero Peer if no leader is known
+	Term        uint64 // the highest term that this node has seen
 	CommitIndex uint64 // the last entry known to be committed
 	LastIndex   uint64 // the last entry in this node's log
 	Lag         uint64 // committed entries that this node has not applied
@@ -33,7 +33,7 @@ type Status struct {
 	Disk        Disk
 }
 
-// Status reports at once, from memory.
+// Status returns the node's view of the cluster from memory, without blocking.
 func (n *Node) Status() Status {
 	s := Status{ID: n.cfg.ID, Disk: n.Disk()}
 	r := n.startedRaft()
@@ -57,7 +57,7 @@ func memberOf(ms []Member, id string) bool {
 	return slices.ContainsFunc(ms, func(m Member) bool { return m.ID == id })
 }
 
-// others are the members besides this node.
+// others returns the members except this node.
 func (n *Node) others(ms []Member) []Peer {
 	var others []Peer
 	for _, m := range ms {
@@ -86,8 +86,8 @@ func find(ms []Member, match func(Member) bool) (Member, bool) {
 	return ms[i], true
 }
 
-// APIAddress asks the node at a Raft address where it serves clients. It dials;
-// cache the answer. The error wraps [ErrUnreachable].
+// APIAddress asks the node at a Raft address where it serves clients. Each call opens a connection, so cache
+// the result. The error wraps [ErrUnreachable].
 func (n *Node) APIAddress(ctx context.Context, raftAddress string) (string, error) {
 	if raftAddress == string(n.mux.advertise) {
 		return n.cfg.APIAddress, nil
@@ -99,7 +99,7 @@ func (n *Node) APIAddress(ctx context.Context, raftAddress string) (string, erro
 	return a.APIAddress, nil
 }
 
-// changeMembers runs one change of the membership at a time, on the leader.
+// changeMembers serializes membership changes. It fails unless this node is the leader.
 func (n *Node) changeMembers(ctx context.Context, change func() error) error {
 	select {
 	case n.membershipLock <- struct{}{}:
@@ -113,14 +113,14 @@ func (n *Node) changeMembers(ctx context.Context, change func() error) error {
 	return change()
 }
 
-// AddNode adds an empty node that waits for it, as a voter, once it has caught up.
-// It runs on the leader and blocks until then, or until ctx ends; called again, it
-// goes on where it stopped.
+// AddNode adds an empty node that is waiting to be admitted, and makes it a voter once it has caught up. It
+// must be called on the leader, and blocks until the node is a voter or ctx is done. A repeated call resumes
+// where the last one stopped.
 //
-// Errors: [ErrNotLeader], [ErrUnknown], [ErrInvalidPeer], [ErrUnreachable],
-// [ErrWrongNode], [ErrAlreadyMember], [ErrNotEmpty], [ErrTooOld] where its binary can't
-// read what the cluster writes, [ErrEmptyDisk] where the cluster knows the id and the
-// disk is a new one (rule R15).
+// It returns [ErrTooOld] if the node cannot read the cluster's log format, and [ErrEmptyDisk] if the id is a
+// member but the disk is new, because that node could vote twice in a term (R15). The other errors are
+// [ErrNotLeader], [ErrUnknown], [ErrInvalidPeer], [ErrUnreachable], [ErrWrongNode], [ErrAlreadyMember] and
+// [ErrNotEmpty].
 func (n *Node) AddNode(ctx context.Context, p Peer) error {
 	if err := errors.Join(checkID(p.ID), checkDialable(p.RaftAddress)); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalidPeer, err)
@@ -152,7 +152,7 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 		} else if err != nil {
 			return fmt.Errorf("%w: %w", ErrUnreachable, err)
 		}
-		// A voter at once would count for the majority before it holds anything.
+		// Start as a non-voter. A voter with an empty log would delay commits until it had caught up.
 		if err := n.configure(ctx, func() raft.IndexFuture {
 			return n.raft.AddNonvoter(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), 0, enqueueTimeout)
 		}); err != nil {
@@ -167,8 +167,7 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 	})
 }
 
-// mayAdd checks whether the node that answered may be added. known reports that it is a
-// member already, and still catching up.
+// mayAdd checks whether the responding node may be added. known means that it is already a non-voting member.
 func (n *Node) mayAdd(p Peer, a infoResponse) (known bool, err error) {
 	members := n.Status().Members
 	if a.ID != p.ID {
@@ -193,8 +192,8 @@ func (n *Node) mayAdd(p Peer, a infoResponse) (known bool, err error) {
 	return known, nil
 }
 
-// awaitCatchUp returns once the node is behind by one election timeout or less. A new voter
-// then delays the next commit by no more than a failover would.
+// awaitCatchUp returns once the node lags by at most one election timeout. As a voter, it then delays the
+// next commit by no more than a failover would.
 func (n *Node) awaitCatchUp(ctx context.Context, p Peer) error {
 	for {
 		began, target := time.Now(), n.raft.LastIndex()
@@ -225,11 +224,10 @@ func (n *Node) awaitIndex(ctx context.Context, p Peer, index uint64) error {
 	}
 }
 
-// RemoveNode removes a node. It runs on the leader and blocks until the removal is
-// committed. Where the leader removes itself it steps down after that, and the
-// others elect a leader; every removed node exits with [ErrRemoved] once another
-// node confirms it. Errors: [ErrNotLeader], [ErrUnknown], [ErrUnknownNode],
-// [ErrLastVoter].
+// RemoveNode removes a node. It must be called on the leader, and blocks until the removal is committed. A
+// leader that removes itself then steps down. The removed node exits with [ErrRemoved] once a leader confirms
+// the removal. The errors are [ErrNotLeader], [ErrUnknown], [ErrUnknownNode], [ErrLastVoter] and
+// [ErrNoMajority].
 func (n *Node) RemoveNode(ctx context.Context, id string) error {
 	err := n.changeMembers(ctx, func() error {
 		members := n.Status().Members
@@ -255,9 +253,9 @@ func (n *Node) RemoveNode(ctx context.Context, id string) error {
 	return nil
 }
 
-// checkMajorityWithout fails where too few of the other voters answer. Without a majority
-// nothing is committed, so that the removal could not be taken back either. A node that is
-// down never counts here, and can always be removed.
+// checkMajorityWithout fails unless a majority of the remaining voters responds. Without that majority
+// nothing could be committed, so the removal could not be undone either. It does not query the node being
+// removed, so a node that is down can be removed.
 func (n *Node) checkMajorityWithout(ctx context.Context, id string, members []Member) error {
 	remaining := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Voter || m.ID == id })
 	asked := n.others(remaining)
@@ -274,16 +272,15 @@ func (n *Node) checkMajorityWithout(ctx context.Context, id string, members []Me
 		ErrNoMajority, len(remaining), strings.Join(down, " and "))
 }
 
-// configure waits for a change of the configuration.
+// configure proposes a configuration change and waits for it.
 func (n *Node) configure(ctx context.Context, start func() raft.IndexFuture) error {
 	_, _, err := n.propose(func() raft.Future { return start() }).Wait(ctx)
 	return err
 }
 
-// TransferLeadership makes another voter the leader, "" any: the one whose log is
-// longest. It runs on the leader and blocks until this node has ceased to lead.
-// Errors: [ErrNotLeader], [ErrUnknownNode], [ErrUnknown] where the transfer was not
-// completed: whoever leads then.
+// TransferLeadership transfers leadership to the voter with this id, or to the most up-to-date voter if id is
+// empty. It must be called on the leader, and blocks until this node has stepped down. The errors are
+// [ErrNotLeader], [ErrUnknownNode] and [ErrUnknown]. After ErrUnknown, any node may be the leader.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 	if err := n.transfer(ctx, id); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
@@ -312,23 +309,22 @@ func (n *Node) transfer(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: there is no other voting member", ErrUnknownNode)
 	}
 	defer n.trans.followers.bypassWait()()
-	defer n.transfers.startProbing() // the library may go on believing in the transfer
+	defer n.transfers.startProbing() // the transfer can get stuck; see transferWatch
 	_, _, err := n.propose(start).Wait(ctx)
 	return err
 }
 
-// leaderlessTimeouts is how many election timeouts a node hears of no leader before it
-// asks whether it still belongs to the cluster. One election seldom takes more than
-// three.
+// leaderlessTimeouts is how many election timeouts a node goes without a leader before it asks whether it is
+// still a member. An election rarely takes more than three.
 const leaderlessTimeouts = 4
 
-// watchRemoval ends the node when the cluster has removed it.
+// watchRemoval stops the node once the cluster has removed it.
 //
-// Raft does not tell: the leader stops replicating to a removed node, often before that
-// learns that the removal is committed, and the others refuse to vote for it. So a node
-// without a leader, or that is not in the configuration it knows, asks the others. It
-// believes only a leader of its own or a later term, and only if neither the committed nor
-// the latest configuration has the node: an uncommitted change may be taken back.
+// Raft does not notify a removed node. The leader stops replicating to it, often before it learns that the
+// removal is committed, and the others refuse to vote for it. So a node queries its peers if it has no leader
+// or is missing from its own configuration. It trusts only a leader of the same or a later term. That leader
+// must list it in neither the committed nor the latest configuration, because an uncommitted change can be
+// rolled back.
 func (n *Node) watchRemoval() {
 	tick := time.NewTicker(n.cfg.ElectionTimeout)
 	defer tick.Stop()
@@ -354,8 +350,7 @@ func (n *Node) watchRemoval() {
 	}
 }
 
-// removedBy asks the other members, and returns the leader that no longer knows
-// this node.
+// removedBy queries the other members and returns the id of a leader that confirms this node's removal.
 func (n *Node) removedBy(members []Member) (leader string, removed bool) {
 	term := n.raft.CurrentTerm()
 	for _, r := range n.askAll(n.ctx, n.others(members)) {

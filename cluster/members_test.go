@@ -1,9 +1,7 @@
 package cluster_test
 
-// These stories prove that the membership changes one node at a time, through the
-// leader, that a node which is added has caught up before it votes, that an id the
-// cluster knows is not added with another disk (rule R15), and that a node which
-// was removed stops.
+// These tests check that membership changes go through the leader, that an added node catches up before it
+// votes, that a known id cannot return with a different disk (R15), and that a removed node stops.
 
 import (
 	"context"
@@ -48,8 +46,8 @@ func peer(id string) cluster.Peer {
 	return cluster.Peer{ID: id, RaftAddress: clustertest.Address(id)}
 }
 
-// A fourth node is added under load. It holds everything when it becomes a voter,
-// and goes on by itself after a restart.
+// A fourth node is added to a cluster with a backlog. It receives every entry, and rejoins automatically after a
+// restart.
 func TestAddNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -60,17 +58,16 @@ func TestAddNode(t *testing.T) {
 		if got := voters(c.WaitLeader()); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
 			t.Fatalf("voters %v", got)
 		}
-		poll.Until(t, "n4 applies what was there", func() bool { return len(js.of("n4").all()) == 200 })
+		poll.Until(t, "n4 applies the existing entries", func() bool { return len(js.of("n4").all()) == 200 })
 
 		c.Crash("n4")
-		c.Start("n4") // nobody has to add it again
+		c.Start("n4") // no second AddNode is needed
 		c.Apply([]byte("more"))
 		poll.Until(t, "n4 follows after its restart", func() bool { return js.of("n4").has("more") })
 	})
 }
 
-// R15: an admission is meant for one disk. One that was sent to the disk which the
-// node had before arrives at its new one, and is refused.
+// A delayed admission for a node's previous disk must not admit its new one (R15).
 func TestAdmissionForAnotherIncarnationIsRejected(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -87,11 +84,11 @@ func TestAdmissionForAnotherIncarnationIsRejected(t *testing.T) {
 			return err == nil
 		})
 		if !strings.Contains(response, "a different data directory") {
-			t.Errorf("n4 took an admission of another disk: %s", response)
+			t.Errorf("n4 accepted an admission for another disk: %s", response)
 		}
 		select {
 		case <-opened:
-			t.Error("n4 takes part, and no leader knows it")
+			t.Error("n4 started although no leader added it")
 		default:
 		}
 		poll.Until(t, "n4 is added", func() bool {
@@ -101,7 +98,7 @@ func TestAdmissionForAnotherIncarnationIsRejected(t *testing.T) {
 	})
 }
 
-// sendRequest sends a node a request, and returns the response as it came.
+// sendRequest sends a raw info request to a node and returns the raw response.
 func sendRequest(t *testing.T, c *clustertest.Cluster, to, request string) (string, error) {
 	t.Helper()
 	conn, err := c.Network.Host("stranger").Dial(within(t, time.Minute), clustertest.Address(to))
@@ -118,7 +115,7 @@ func sendRequest(t *testing.T, c *clustertest.Cluster, to, request string) (stri
 	return string(answer), err
 }
 
-// The log that the new node needs is gone: it gets the snapshot.
+// The leader has compacted the entries that the new node needs, so it sends a snapshot.
 func TestAddedNodeCatchesUpFromSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -130,14 +127,14 @@ func TestAddedNodeCatchesUpFromSnapshot(t *testing.T) {
 			time.Sleep(100 * time.Millisecond) // snapshots happen meanwhile
 		}
 		addNode(t, c, "n4")
-		poll.Until(t, "n4 applies what was there", func() bool { return len(js.of("n4").all()) == 100 })
+		poll.Until(t, "n4 applies the existing entries", func() bool { return len(js.of("n4").all()) == 100 })
 		c.Crash("n4")
 		c.Start("n4")
 		poll.Until(t, "n4 has it after its restart", func() bool { return len(js.of("n4").all()) == 100 })
 	})
 }
 
-// What can not be added is refused by name, and leaves nothing behind.
+// Each invalid request gets its own error and leaves the membership unchanged.
 func TestAddNodeRejectsInvalidRequests(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -149,7 +146,7 @@ func TestAddNodeRejectsInvalidRequests(t *testing.T) {
 		}{
 			{"no id", cluster.Peer{RaftAddress: "n4:7000"}, cluster.ErrInvalidPeer},
 			{"a bad address", cluster.Peer{ID: "n4", RaftAddress: "n4"}, cluster.ErrInvalidPeer},
-			{"nobody there", peer("n4"), cluster.ErrUnreachable},
+			{"an unreachable node", peer("n4"), cluster.ErrUnreachable},
 			{"a member", peer("n2"), cluster.ErrAlreadyMember},
 			{"another id at a member's address", cluster.Peer{ID: "n4", RaftAddress: "n2:7000"}, cluster.ErrWrongNode},
 		} {
@@ -166,8 +163,8 @@ func TestAddNodeRejectsInvalidRequests(t *testing.T) {
 	})
 }
 
-// n4 was a member, and comes back with an empty disk: its id is refused, and free
-// again only once it was removed. In between it neither votes nor follows.
+// n4 was a member and comes back with an empty disk. It does not start, and cannot be added until it is
+// removed.
 func TestAddNodeRefusesAKnownIDWithAnEmptyDisk(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -198,7 +195,7 @@ func TestAddNodeRefusesAKnownIDWithAnEmptyDisk(t *testing.T) {
 	})
 }
 
-// A node of another cluster is not empty: its disk holds somebody else's promises.
+// A member of another cluster is not empty: it has that cluster's log and votes.
 func TestAddNodeRefusesAnotherClustersNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -215,7 +212,8 @@ func TestAddNodeRefusesAnotherClustersNode(t *testing.T) {
 	})
 }
 
-// raftBlocker is a network on which nobody's Raft reaches the node while it is shut.
+// raftBlocker is a network that drops incoming Raft connections while blocked is set. Info requests still
+// work.
 type raftBlocker struct {
 	cluster.Network
 	blocked *atomic.Bool
@@ -243,14 +241,14 @@ type raftBlockerConn struct {
 
 func (c raftBlockerConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if len(p) == 1 && n == 1 && p[0] == 'R' && c.blocked.Load() { // the byte that says what it carries
+	if len(p) == 1 && n == 1 && p[0] == 'R' && c.blocked.Load() { // the connection's protocol byte
 		return 0, net.ErrClosed
 	}
 	return n, err
 }
 
-// The new node is admitted, but nothing of the log reaches it. It stays a member
-// without a vote, which holds nobody up, and AddNode goes on where it stopped.
+// The new node is admitted but receives no entries. It stays a non-voter, which does not delay commits, and a
+// second AddNode completes the change.
 func TestAddNodeResumesAfterTimeout(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -290,8 +288,8 @@ func TestAddNodeResumesAfterTimeout(t *testing.T) {
 	})
 }
 
-// The word of a node that is behind, and has not heard of n4, is not the cluster's:
-// n4 has no leader and asks, and does not stop.
+// n4 has no leader, and queries a stale follower that has never heard of it. n4 must not conclude that it was
+// removed.
 func TestStaleFollowerCannotConfirmRemoval(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -312,15 +310,14 @@ func TestStaleFollowerCannotConfirmRemoval(t *testing.T) {
 	})
 }
 
-// A removal that is not committed may be taken back, and stops nobody. Here only the
-// leader holds it, and perhaps the removed node, which hears nothing more and asks;
-// the third node, without which the removal does not count, answers, and its disk hangs.
+// An uncommitted removal can be rolled back, so it must not stop the node. Here n1 removes n3, and the change
+// cannot commit because n2's disk hangs. n3 stops receiving heartbeats and asks whether it is still a member.
 func TestUncommittedRemovalDoesNotStopNode(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
 		c := clustertest.New(t, clustertest.Options{Memory: true, FSM: js.make, Configure: func(cfg *cluster.Config) {
 			cfg.StoreTimeout = time.Minute
-			// The leader's lease outlasts several questions of the removed node.
+			// The leader's lease lasts long enough for n3 to ask several times.
 			cfg.HeartbeatTimeout, cfg.LeaderLease, cfg.ElectionTimeout = 10*time.Second, 10*time.Second, 10*time.Second
 			if cfg.ID == "n3" {
 				cfg.HeartbeatTimeout, cfg.LeaderLease, cfg.ElectionTimeout = time.Second, time.Second, time.Second
@@ -333,26 +330,26 @@ func TestUncommittedRemovalDoesNotStopNode(t *testing.T) {
 		poll.Until(t, "n1 leads", func() bool { return c.WaitLeader().Status().ID == "n1" })
 		c.Apply([]byte("b"))
 		c.Disk("n2").Hang()
-		// Raft sends the entry a moment before it stops counting n3. An answer in that
-		// moment commits it, by a majority of the three.
+		// Raft sends the entry just before it stops counting n3. An immediate response would commit it with a
+		// majority of the old configuration.
 		c.Disk("n3").Slow(time.Millisecond, time.Millisecond)
 		if err := c.Node("n1").RemoveNode(within(t, 8*time.Second), "n3"); !errors.Is(err, cluster.ErrUnknown) {
 			t.Fatalf("got %v, want ErrUnknown", err)
 		}
 		select {
 		case err := <-c.Exit("n3"):
-			t.Fatalf("n3 stopped, and was not removed: %v", err)
+			t.Fatalf("n3 stopped before its removal was committed: %v", err)
 		default:
 		}
 		if l, ok := c.Node("n1").Leader(); !ok || l.ID != "n1" {
-			t.Fatal("n1 has lost its office, and the story proves nothing")
+			t.Fatal("setup failed: n1 is no longer the leader")
 		}
 		c.Disk("n2").Repair()
 		c.WaitExit("n3") // now it is committed
 	})
 }
 
-// An admitted node that lost its log has promised something, too.
+// Like a founder, an added node may have voted, so it must not start without its log.
 func TestAddedNodeThatLostItsLogDoesNotStart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -367,7 +364,7 @@ func TestAddedNodeThatLostItsLogDoesNotStart(t *testing.T) {
 	})
 }
 
-// A removed follower stops, says why, and does not start again.
+// A removed follower exits with ErrRemoved and does not start again.
 func TestRemovedFollowerStops(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -389,7 +386,7 @@ func TestRemovedFollowerStops(t *testing.T) {
 	})
 }
 
-// A node that was away while it was removed learns of it when it comes back.
+// A node that was removed while it was down finds out when it restarts.
 func TestNodeRemovedWhileDownStops(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -405,7 +402,7 @@ func TestNodeRemovedWhileDownStops(t *testing.T) {
 	})
 }
 
-// A node that is only cut off, however long, was not removed and does not stop.
+// However long a node is isolated, it must not conclude that it was removed.
 func TestIsolatedNodeDoesNotStop(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -418,8 +415,7 @@ func TestIsolatedNodeDoesNotStop(t *testing.T) {
 	})
 }
 
-// The leader removes itself: the removal is committed when it answers, it steps
-// down and stops, and the others go on.
+// A leader that removes itself commits the change, steps down and exits. The other nodes continue.
 func TestLeaderRemovesItself(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -444,8 +440,8 @@ func TestLeaderRemovesItself(t *testing.T) {
 	})
 }
 
-// While a node is down a living one stays: without it nothing could be committed, and the
-// removal not be taken back. The one that is down can go.
+// While one of three nodes is down, removing a healthy one would leave no majority, even to undo the removal.
+// The node that is down can be removed.
 func TestRemovalLeavesAMajority(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -472,7 +468,6 @@ func TestRemovalLeavesAMajority(t *testing.T) {
 	})
 }
 
-// What can not be removed, or given the leadership, is refused by name.
 func TestRemoveAndTransferRejectInvalidRequests(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -482,9 +477,9 @@ func TestRemoveAndTransferRejectInvalidRequests(t *testing.T) {
 			got  error
 			want error
 		}{
-			{"remove a stranger", leader.RemoveNode(within(t, time.Minute), "n9"), cluster.ErrUnknownNode},
+			{"remove an unknown node", leader.RemoveNode(within(t, time.Minute), "n9"), cluster.ErrUnknownNode},
 			{"remove at a follower", other.RemoveNode(within(t, time.Minute), "n1"), cluster.ErrNotLeader},
-			{"transfer to a stranger", leader.TransferLeadership(within(t, time.Minute), "n9"), cluster.ErrUnknownNode},
+			{"transfer to an unknown node", leader.TransferLeadership(within(t, time.Minute), "n9"), cluster.ErrUnknownNode},
 			{"transfer at a follower", other.TransferLeadership(within(t, time.Minute), ""), cluster.ErrNotLeader},
 			{"transfer to itself", leader.TransferLeadership(within(t, time.Minute), leader.Status().ID), nil},
 		} {
@@ -504,12 +499,12 @@ func TestRemoveAndTransferRejectInvalidRequests(t *testing.T) {
 			t.Errorf("remove the last voter: got %v, want ErrLastVoter", err)
 		}
 		if err := leader.TransferLeadership(within(t, time.Minute), ""); !errors.Is(err, cluster.ErrUnknownNode) {
-			t.Errorf("transfer to nobody: got %v, want ErrUnknownNode", err)
+			t.Errorf("transfer without another voter: got %v, want ErrUnknownNode", err)
 		}
 	})
 }
 
-// A follower tells where the leader serves clients.
+// Every node can look up the address at which the leader serves clients.
 func TestAPIAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -523,7 +518,7 @@ func TestAPIAddress(t *testing.T) {
 			}
 		}
 		if _, err := c.Node("n1").APIAddress(within(t, time.Minute), "n9:7000"); !errors.Is(err, cluster.ErrUnreachable) {
-			t.Errorf("of nobody: %v", err)
+			t.Errorf("an unreachable address: %v", err)
 		}
 	})
 }

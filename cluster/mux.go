@@ -12,54 +12,50 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The first byte of a connection says what it carries.
+// The first byte of a connection selects its protocol.
 const (
-	kindRaft    byte = 'R' // Raft's messages, for as long as the connection lives
+	kindRaft    byte = 'R' // Raft RPCs, for the life of the connection
 	kindInfo    byte = 'H' // one infoRequest and its infoResponse
-	kindLineage byte = 'L' // as R, in a cluster that was restored: its lineage comes first
+	kindLineage byte = 'L' // like kindRaft, but the lineage of a restored cluster comes first
 	kindHistory byte = 'S' // one transfer of the state machine's history
 )
 
 const (
-	// maxConns bounds what strangers can make this node hold. A peer needs fewer than ten.
+	// maxConns limits the resources that unknown clients can tie up. A peer needs fewer than ten connections.
 	maxConns = 512
-	// handshakeTimeout bounds how long a connection may stay silent before it says
-	// what it carries, and how long an infoRequest may take.
+	// handshakeTimeout limits the wait for a connection's first byte, and the duration of an infoRequest.
 	handshakeTimeout = 5 * time.Second
-	// acceptPause is how long to wait after a failed accept: out of file
-	// descriptors, most likely.
+	// acceptPause is the delay after a failed Accept, which usually means a lack of file descriptors.
 	acceptPause = 50 * time.Millisecond
 )
 
-// mux shares the node's one address between Raft's connections and the questions of
-// other nodes (infoRequest). It owns every connection in either direction, so that
-// closing it ends them all.
+// mux multiplexes Raft RPCs, info requests and history transfers on the node's single address. It tracks
+// every inbound and outbound connection, so that closing the mux closes them all.
 type mux struct {
 	network   Network
 	listener  net.Listener
 	advertise address
-	// lookUpPeer tells which member is known by an address, and where it is; set once by useOriginalAddress.
+	// lookUpPeer is Node.lookUpPeer. It is set once by useOriginalAddress.
 	lookUpPeer    func(known string) (now founder, moved bool, err error)
 	answerInfo    func(net.Conn) // answers one infoRequest; set once by serveInfo
 	answerHistory func(net.Conn) // receives one history; set once before serveInfo
 	log           hclog.Logger
 
-	ctx    context.Context // ends with close
+	ctx    context.Context // canceled by close
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // the accept loop, and connections until they are handed on
+	wg     sync.WaitGroup // the accept loop, the RPC filter, and connections until they are passed to Raft
 
 	mu   sync.Mutex
 	raft chan net.Conn // guarded by mu; nil until Raft runs
-	// lineage is guarded by mu. A Raft connection with another one is refused. Else a node
-	// from before a restore could be followed, or elected, with a log that the cluster has
-	// given up (rule R15).
+	// lineage is guarded by mu. Raft connections with a different lineage are rejected. Otherwise a node from
+	// before a restore could become the leader and bring back a log that the cluster has abandoned (R15).
 	lineage     string
 	conns       map[*muxConn]struct{}
 	closed      bool // guarded by mu
-	refusedRaft bool // guarded by mu: a Raft peer called before Raft ran
+	refusedRaft bool // guarded by mu: a Raft peer has connected; only the first early one is logged
 }
 
-// listen takes the address. Nobody is answered before serveInfo.
+// listen binds the address. Connections are not accepted until serveInfo is called.
 func listen(cfg Config) (*mux, error) {
 	l, err := cfg.Network.Listen(cfg.Bind)
 	if err != nil {
@@ -77,13 +73,13 @@ func listen(cfg Config) (*mux, error) {
 	return m, nil
 }
 
-// serveInfo begins to answer infoRequests. Raft's connections are closed until raftStreams.
+// serveInfo starts accepting connections. Raft connections are rejected until raftStreams is called.
 func (m *mux) serveInfo(serve func(net.Conn)) {
 	m.answerInfo = serve
 	m.wg.Go(m.accept)
 }
 
-// advertised is what the others dial: the configured address, else the bound one.
+// advertised returns the address that peers dial: the configured one, or else the bound one.
 func advertised(cfg Config, bound string) (string, error) {
 	if cfg.Advertise != "" {
 		return cfg.Advertise, nil
@@ -118,7 +114,7 @@ func (m *mux) accept() {
 	}
 }
 
-// route reads what a connection carries and hands it on.
+// route reads a connection's first byte and dispatches the connection.
 func (m *mux) route(raw net.Conn) {
 	conn, err := m.track(raw)
 	if err != nil {
@@ -128,7 +124,7 @@ func (m *mux) route(raw net.Conn) {
 	var kind [1]byte
 	conn.SetDeadline(time.Now().Add(handshakeTimeout))
 	if _, err := conn.Read(kind[:]); err != nil {
-		// With TLS this is also the handshake, which fails for whoever is no node.
+		// With TLS, this read also runs the handshake, which fails unless the client is a node.
 		m.log.Debug("a connection closed before it sent its protocol header", "from", raw.RemoteAddr(), "error", err)
 		conn.Close()
 		return
@@ -157,7 +153,7 @@ func (m *mux) route(raw net.Conn) {
 // lineageBytes is the length of a lineage.
 const lineageBytes = 2 * incarnationBytes
 
-// setLineage sets the lineage, before Raft runs.
+// setLineage must be called before Raft starts.
 func (m *mux) setLineage(lineage string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -172,7 +168,7 @@ func (m *mux) currentLineage() string {
 
 var errOtherLineage = errors.New("the peer and this node are from different sides of a cluster restore: permanently stop the node from before the restore")
 
-// checkLineage refuses a Raft connection of another lineage.
+// checkLineage rejects a Raft connection from a different lineage.
 func (m *mux) checkLineage(conn net.Conn, kind byte) error {
 	var theirs string
 	if kind == kindLineage {
@@ -188,7 +184,7 @@ func (m *mux) checkLineage(conn net.Conn, kind byte) error {
 	return nil
 }
 
-// raftPreamble is what a Raft connection begins with.
+// raftPreamble returns the first bytes of a Raft connection.
 func (m *mux) raftPreamble() []byte {
 	if lineage := m.currentLineage(); lineage != "" {
 		return append([]byte{kindLineage}, lineage...)
@@ -202,7 +198,7 @@ func (m *mux) handToRaft(conn net.Conn) {
 	m.refusedRaft = true
 	m.mu.Unlock()
 	if accepted == nil {
-		// This node neither votes nor follows yet (rule R15).
+		// The node has not joined a cluster, so it must not vote or accept entries yet (R15).
 		if first {
 			m.log.Info("a Raft peer connected, but this node has not been added to a cluster yet", "from", conn.RemoteAddr())
 		}
@@ -216,7 +212,7 @@ func (m *mux) handToRaft(conn net.Conn) {
 	}
 }
 
-// raftStreams lets Raft's connections in. The timeout is that of a message.
+// raftStreams starts accepting Raft connections. timeout applies to each message.
 func (m *mux) raftStreams(timeout time.Duration) streamLayer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -232,7 +228,7 @@ func (m *mux) dialAt(ctx context.Context, to string) (net.Conn, error) {
 	}
 	conn, err := m.track(raw)
 	if err != nil {
-		return nil, err // and no connection that is nil
+		return nil, err // avoids a non-nil net.Conn that holds a nil pointer
 	}
 	return conn, nil
 }
@@ -260,7 +256,7 @@ func (m *mux) dialRaft(ctx context.Context, to string) (net.Conn, error) {
 
 var errTooManyConns = fmt.Errorf("more than %d connections", maxConns)
 
-// track takes charge of a connection, or closes it.
+// track registers a connection. If the mux is closed or full, it closes the connection instead.
 func (m *mux) track(raw net.Conn) (*muxConn, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -275,7 +271,7 @@ func (m *mux) track(raw net.Conn) (*muxConn, error) {
 	return c, nil
 }
 
-// close ends the listener and every connection. It does not wait; see wait.
+// close closes the listener and every connection. Call wait to wait for the goroutines.
 func (m *mux) close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

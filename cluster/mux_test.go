@@ -1,8 +1,7 @@
 package cluster_test
 
-// The mux: strangers, half-open connections and absurd frames cost a node nothing
-// but a connection, a node of another id is not mistaken for the one that was meant,
-// and closing leaves nothing running.
+// These tests check that malformed or idle connections do not harm a node, that a node at the wrong address
+// is detected, and that Close leaves nothing running.
 
 import (
 	"context"
@@ -26,12 +25,12 @@ func TestMalformedConnectionsAreClosed(t *testing.T) {
 		c, _ := threeNodes(t)
 		client := c.Network.Host("stranger")
 		for what, sent := range map[string][]byte{
-			"nothing":            nil,
-			"HTTP":               []byte("GET / HTTP/1.1\r\n\r\n"),
-			"a frame too long":   binary.BigEndian.AppendUint32([]byte("H"), 1<<31),
-			"a frame cut short":  binary.BigEndian.AppendUint32([]byte("H"), 100),
-			"a frame of rubbish": append(binary.BigEndian.AppendUint32([]byte("H"), 3), "{]}"...),
-			"rubbish to Raft":    []byte("R\xff\xff\xff\xff"),
+			"nothing":             nil,
+			"HTTP":                []byte("GET / HTTP/1.1\r\n\r\n"),
+			"a frame too long":    binary.BigEndian.AppendUint32([]byte("H"), 1<<31),
+			"a truncated frame":   binary.BigEndian.AppendUint32([]byte("H"), 100),
+			"invalid JSON":        append(binary.BigEndian.AppendUint32([]byte("H"), 3), "{]}"...),
+			"an invalid Raft RPC": []byte("R\xff\xff\xff\xff"),
 		} {
 			conn, err := client.Dial(within(t, time.Minute), clustertest.Address("n1"))
 			if err != nil {
@@ -48,7 +47,7 @@ func TestMalformedConnectionsAreClosed(t *testing.T) {
 	})
 }
 
-// A crowd of silent strangers is bounded, and goes away by itself.
+// The number of connections that send nothing is limited, and they time out.
 func TestIdleConnectionsAreBounded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -74,7 +73,7 @@ func TestIdleConnectionsAreBounded(t *testing.T) {
 	})
 }
 
-// The configured address of n2 belongs to n3: a mistake, named as such.
+// n1's peer list has the addresses of n2 and n3 swapped.
 func TestOpenDetectsWrongNodeAtPeerAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -82,7 +81,7 @@ func TestOpenDetectsWrongNodeAtPeerAddress(t *testing.T) {
 			if cfg.ID == "n1" {
 				cfg.Peers[1].RaftAddress, cfg.Peers[2].RaftAddress = cfg.Peers[2].RaftAddress, cfg.Peers[1].RaftAddress
 			} else {
-				cfg.Network = inboundOnly{cfg.Network} // or they would be the first to notice
+				cfg.Network = inboundOnly{cfg.Network} // otherwise they could detect the mistake first
 			}
 		}})
 		var wg sync.WaitGroup
@@ -97,7 +96,8 @@ func TestOpenDetectsWrongNodeAtPeerAddress(t *testing.T) {
 	})
 }
 
-// A member that moves where the others do not look for it is told so.
+// A member that advertises a new address without a peer list cannot be found by its peers, so it must not
+// start.
 func TestOpenRejectsChangedAdvertiseAddress(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -110,7 +110,7 @@ func TestOpenRejectsChangedAdvertiseAddress(t *testing.T) {
 	})
 }
 
-// Over TCP, in real time: after Close no goroutine of the node is left.
+// This test uses TCP and real time.
 func TestCloseLeavesNothingRunning(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for range 3 {

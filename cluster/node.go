@@ -14,12 +14,11 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// notifyBuffer has room for more changes of leadership than can happen before they are
-// read. Raft blocks when it is full.
+// notifyBuffer holds more leadership changes than can occur before they are read. Raft blocks if it is full.
 const notifyBuffer = 16
 
-// drainTimeout bounds how long Close waits for answers to proposals. Without a
-// transport a leader steps down within its lease and answers them all.
+// drainTimeout limits how long Close waits for pending proposals. Once its transport is closed, a leader
+// steps down within its lease and fails all of them.
 const drainTimeout = 5 * time.Second
 
 // Node is one Raft node. Its methods may be called concurrently.
@@ -28,7 +27,7 @@ type Node struct {
 	cfg        Config
 	log        hclog.Logger
 	disk       *disk
-	space      *diskSpace // nil where the storage has no bounds
+	space      *diskSpace // nil if the storage is not Bounded
 	mux        *mux
 	compaction *compaction
 	fsm        *fsmObserver
@@ -39,42 +38,41 @@ type Node struct {
 	transfers      *transferWatch
 	changes        leaderChanges
 	terms          *terms
-	membershipLock chan struct{} // held while the membership changes
+	membershipLock chan struct{} // held during a membership change
 	admitted       chan struct{} // closed when a leader has admitted this empty node
 
-	ctx    context.Context // ends once the node can do nothing more
+	ctx    context.Context // canceled when the node closes or exits
 	cancel context.CancelFunc
 	work   sync.WaitGroup // the node's own goroutines; they end with ctx
 
 	reconfiguring    sync.Mutex  // held while Raft's configuration is read and written back
-	receivingHistory atomic.Bool // a transfer is in progress
+	receivingHistory atomic.Bool // a history transfer is in progress
 
 	mu        sync.Mutex
 	raft      *raft.Raft     // written once by start, under mu; nil before
 	closed    bool           // guarded by mu: no new proposals
-	proposals sync.WaitGroup // added to under mu while not closed
+	proposals sync.WaitGroup // Add is called under mu, and only while closed is false
 	exitOnce  sync.Once
 	closeOnce sync.Once
 	closeDone chan struct{}
 	closeErr  error // set before closeDone is closed
 }
 
-// testHooks are what tests replace.
+// testHooks lets tests inject faults.
 type testHooks struct {
-	wrap func(stores) stores // around the disk, inside failStop
+	wrap func(stores) stores // wraps the store, underneath failStop
 }
 
-// Open starts a node and returns it once it may take part.
+// Open starts a node and returns once the node may take part in Raft.
 //
-// A node that has been a member needs nobody for that. On its first start it waits,
-// until ctx ends, for every configured peer to answer, or, without peers, for a leader
-// to admit it; meanwhile it tells the others who it is, but neither votes nor stores
-// anything of theirs (rule R15).
+// A node that is already a member starts without contacting its peers. On its first start, a node waits for
+// every configured peer to respond or, if it has no peers, for a leader to admit it. ctx limits that wait.
+// Meanwhile the node reports its identity, but does not vote or store entries, because its empty disk may
+// have replaced one that voted (R15).
 //
-// Errors that a caller may tell apart: [ErrForeignDir], [ErrCorruptDir],
-// [ErrDirInUse], [ErrLogStore], [ErrDataLost], [ErrEmptyDisk], [ErrPeersDiffer],
-// [ErrNotInvited], [ErrRemoved], and the context's. After an error nothing is left
-// running.
+// Callers can test for [ErrForeignDir], [ErrCorruptDir], [ErrDirInUse], [ErrLogStore], [ErrDataLost],
+// [ErrEmptyDisk], [ErrPeersDiffer], [ErrNotInvited], [ErrRemoved] and the context's error. After an error
+// nothing is left running.
 func Open(ctx context.Context, cfg Config) (*Node, error) { return open(ctx, cfg, testHooks{}) }
 
 func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
@@ -97,7 +95,7 @@ func open(ctx context.Context, cfg Config, s testHooks) (*Node, error) {
 	return n, nil
 }
 
-// start opens disk and network, waits until the node may take part, and starts Raft.
+// start opens the disk and the listener, waits until the node may join, and starts Raft.
 func (n *Node) start(ctx context.Context, s testHooks) error {
 	var err error
 	if n.disk, err = openDisk(n.cfg); err != nil {
@@ -141,12 +139,12 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	return nil
 }
 
-// startRaft bootstraps the cluster if that is due, and runs Raft.
+// startRaft bootstraps the cluster if necessary and starts Raft.
 func (n *Node) startRaft(s testHooks) error {
 	conf := n.raftConfig()
 	if n.disk.identity().Phase == phaseAgreed {
-		// The founders are on disk. A crash before the next line bootstraps with the
-		// same ones at the next start; a crash after it finds a member.
+		// The founders are already on disk. After a crash during the bootstrap, the next start repeats it
+		// with the same founders. After a later crash, the next start finds a member.
 		if err := n.disk.bootstrap(conf, n.trans); err != nil {
 			return err
 		}
@@ -176,11 +174,11 @@ func (n *Node) startRaft(s testHooks) error {
 	return nil
 }
 
-// newRaft runs raft.NewRaft on a goroutine of its own, which failStop may end. A crash
-// may have come between a snapshot and what it overrules in the log.
+// newRaft calls raft.NewRaft on a separate goroutine, because failStop may end that goroutine. It first
+// deletes superseded entries, in case the node crashed between installing a snapshot and deleting them.
 func newRaft(conf *raft.Config, fsm raft.FSM, logs raft.LogStore, s *failStop, d *disk, t raft.Transport) (*raft.Raft, error) {
 	var r *raft.Raft
-	err := errors.New("the disk failed") // stays where failStop ends the goroutine
+	err := errors.New("the disk failed") // returned if failStop ends the goroutine
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -200,7 +198,7 @@ func newRaft(conf *raft.Config, fsm raft.FSM, logs raft.LogStore, s *failStop, d
 	return r, nil
 }
 
-// raftConfig is what Raft runs with. PreVote is on by default.
+// raftConfig returns the library's configuration. PreVote is on by default.
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.ProtocolVersion = 3
@@ -211,13 +209,12 @@ func (n *Node) raftConfig() *raft.Config {
 	c.SnapshotThreshold = n.cfg.SnapshotThreshold
 	c.SnapshotInterval = n.cfg.SnapshotInterval
 	c.TrailingLogs = n.cfg.TrailingLogs
-	// One append carries as much as the library allows, since only one is in
-	// flight: see maxRPCsInFlight.
+	// Only one append is in flight (see maxRPCsInFlight), so each one carries a full batch.
 	c.MaxAppendEntries = 64
-	// With the batching channel 15 % of the futures were never answered after a shutdown,
-	// and a proposal could be appended after its timeout.
+	// With the batching channel, 15% of the futures never completed after a shutdown, and a proposal could be
+	// appended after its timeout.
 	c.BatchApplyCh = false
-	// A removed leader steps down and is told by watchRemoval, like any other node.
+	// A removed leader steps down, and watchRemoval then stops it like any other removed node.
 	c.ShutdownOnRemove = false
 	c.NoLegacyTelemetry = true
 	c.NotifyCh = n.terms.notify
@@ -225,7 +222,7 @@ func (n *Node) raftConfig() *raft.Config {
 	return c
 }
 
-// checkAddress fails where the cluster knows this node under another address.
+// checkAddress fails if the Raft configuration lists this node at a different address.
 func (n *Node) checkAddress() error {
 	members := n.Status().Members
 	for _, m := range members {
@@ -237,8 +234,8 @@ func (n *Node) checkAddress() error {
 	return nil
 }
 
-// exit ends the process, once. Where cfg.Exit returns, the node is cut off at
-// once, as a dead process would be.
+// exit ends the process, at most once. If cfg.Exit returns, as it does in tests, exit disconnects the node so
+// that it looks like a dead process.
 func (n *Node) exit(err error) {
 	n.exitOnce.Do(func() {
 		err := withAdvice(err)
@@ -250,10 +247,9 @@ func (n *Node) exit(err error) {
 	})
 }
 
-// Close stops the node: it hands over leadership, ends its term's work, closes its
-// connections and then Raft and the disk. ctx bounds the graceful part; one that has
-// ended already makes it an abrupt stop. Close may be called again, and then
-// waits for the first call. The node is closed whatever the error says.
+// Close stops the node. It transfers leadership, stops the leader's work, and closes the connections, Raft
+// and the disk, in that order. ctx limits the leadership transfer, which is skipped if ctx is already done.
+// Further calls wait for the first one. The node is closed even if Close returns an error.
 func (n *Node) Close(ctx context.Context) error {
 	n.closeOnce.Do(func() {
 		n.closeErr = n.close(ctx)
@@ -272,7 +268,7 @@ func (n *Node) close(ctx context.Context) error {
 	return n.closeResources()
 }
 
-// handOver gives leadership to another voter, if there is one that can take it.
+// handOver transfers leadership to another voter, if there is one.
 func (n *Node) handOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*n.cfg.ElectionTimeout)
 	defer cancel()
@@ -284,7 +280,7 @@ func (n *Node) handOver(ctx context.Context) {
 	}
 }
 
-// closeResources lets go of whatever start has opened.
+// closeResources closes everything that start has opened so far.
 func (n *Node) closeResources() error {
 	var problems []error
 	if n.raft != nil {
@@ -308,9 +304,8 @@ func (n *Node) closeResources() error {
 	return errors.Join(problems...)
 }
 
-// stopRaft closes the transport first. No peer can then reach a node that is half closed,
-// and a leader steps down and answers its proposals. Shutdown comes last: it would leave
-// them without an answer.
+// stopRaft closes the transport first, so that no peer reaches a half-closed node and a leader steps down and
+// fails its pending proposals. Shutdown comes last because it can leave their futures incomplete.
 func (n *Node) stopRaft() error {
 	n.mu.Lock()
 	n.closed = true
@@ -327,7 +322,7 @@ func (n *Node) stopRaft() error {
 	case <-drained:
 	case <-timeout.C:
 		n.log.Warn("shutting down with Raft proposals still pending")
-	case <-n.ctx.Done(): // past exit nobody waits for them
+	case <-n.ctx.Done(): // after exit, no caller waits for them
 	}
 	return errors.Join(err, n.raft.Shutdown().Error())
 }

@@ -1,8 +1,7 @@
 package cluster_test
 
-// Rule R5: unknown is an outcome. These stories prove, over links that are cut, that
-// a proposal which failed for certain was never applied, that one whose outcome is
-// unknown may have been, and that nobody is told the first where the second holds.
+// These tests cut network links. They check that an entry that failed with ErrNotLeader is never applied, and
+// that every entry that might be applied fails with ErrUnknown instead (R5).
 
 import (
 	"context"
@@ -17,16 +16,15 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// The leader's messages arrive and the answers do not. The leader loses its office
-// with an entry under way, which the others then commit: raft says "leadership
-// lost", and only unknown is true.
+// The leader's messages arrive, but the responses are lost. It steps down with an entry in flight, and the
+// next leader commits that entry. Raft's ErrLeadershipLost must therefore map to ErrUnknown.
 func TestEntryWithUnknownOutcomeCanBeCommitted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
 		leader := c.WaitLeader()
 		id := leader.Status().ID
 		c.Apply([]byte("before"))
-		synctest.Wait() // no message is under way that would wait for its answer
+		synctest.Wait() // no RPC is in flight when the links are cut
 		for _, other := range others(c, id) {
 			c.Network.Cut(other, id)
 		}
@@ -39,8 +37,8 @@ func TestEntryWithUnknownOutcomeCanBeCommitted(t *testing.T) {
 	})
 }
 
-// The leader is cut off altogether. Its entry is lost, which nobody could know;
-// after the links have healed all hold the same.
+// An isolated leader cannot know that its entry is lost. After the partition heals, all nodes have the same
+// entries.
 func TestIsolatedLeaderReturnsErrUnknown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -65,8 +63,7 @@ func TestIsolatedLeaderReturnsErrUnknown(t *testing.T) {
 	})
 }
 
-// What is refused for certain is refused before anybody has it: at a follower, while
-// the leadership is handed over, on a closed node.
+// A proposal definitely fails on a follower, during a leadership transfer, and on a closed node.
 func TestEntryRejectedWithErrNotLeaderIsNeverApplied(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -80,7 +77,7 @@ func TestEntryRejectedWithErrNotLeaderIsNeverApplied(t *testing.T) {
 		}
 		refuse("at a follower", c.Node(other))
 
-		// The transfer waits for a target that can not be reached.
+		// The transfer stays in progress because its target is unreachable.
 		c.Isolate(other)
 		transferred := make(chan error, 1)
 		go func() { transferred <- leader.TransferLeadership(within(t, time.Minute), other) }()
@@ -98,14 +95,13 @@ func TestEntryRejectedWithErrNotLeaderIsNeverApplied(t *testing.T) {
 		c.Apply([]byte("b"))
 		for _, entry := range js.of(c.WaitLeader().Status().ID).all() {
 			if entry != "a" && entry != "b" {
-				t.Errorf("%q was refused for certain, and is applied", entry)
+				t.Errorf("%q failed with ErrNotLeader but was applied", entry)
 			}
 		}
 	})
 }
 
-// A caller's context ends before the entry is committed: the answer is unknown, and
-// the entry is applied all the same.
+// If the caller's context is done before the commit, Wait returns ErrUnknown and the entry is still applied.
 func TestCanceledWaitReturnsErrUnknown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, _ := threeNodes(t)
@@ -116,16 +112,15 @@ func TestCanceledWaitReturnsErrUnknown(t *testing.T) {
 		if _, _, err := pending.Wait(ctx); err != nil && !errors.Is(err, cluster.ErrUnknown) {
 			t.Errorf("got %v, want ErrUnknown", err)
 		}
-		index, answer, err := pending.Wait(within(t, time.Minute)) // it may be asked again
+		index, answer, err := pending.Wait(within(t, time.Minute)) // Wait can be called again
 		if err != nil || index == 0 || answer != 1 {
 			t.Errorf("got index %d, answer %v, error %v", index, answer, err)
 		}
 	})
 }
 
-// Links are cut at random, one way and both, while entries are proposed at whoever
-// leads. An entry that was answered is held by all, in one order; one that was
-// refused for certain, by none.
+// Links are cut in one or both directions while entries are proposed on every node. All nodes end up with the
+// acknowledged entries in the same order, and with none that failed with ErrNotLeader.
 func TestAcknowledgedEntriesSurvivePartitions(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -157,7 +152,7 @@ func TestAcknowledgedEntriesSurvivePartitions(t *testing.T) {
 		c.Network.Heal()
 		c.Apply([]byte("end"))
 		if len(answered) == 0 || len(refused) == 0 {
-			t.Fatalf("%d answered, %d refused: the story proves nothing", len(answered), len(refused))
+			t.Fatalf("%d entries acknowledged and %d rejected, want some of each", len(answered), len(refused))
 		}
 		want := js.of(c.WaitLeader().Status().ID).all()
 		for _, id := range c.IDs() {
@@ -165,19 +160,19 @@ func TestAcknowledgedEntriesSurvivePartitions(t *testing.T) {
 		}
 		for _, entry := range answered {
 			if !slices.Contains(want, entry) {
-				t.Errorf("%q was answered, and is lost", entry)
+				t.Errorf("%q was acknowledged but is lost", entry)
 			}
 		}
 		for _, entry := range refused {
 			if slices.Contains(want, entry) {
-				t.Errorf("%q was refused for certain, and is applied", entry)
+				t.Errorf("%q failed with ErrNotLeader but was applied", entry)
 			}
 		}
 	})
 }
 
-// A follower that was away, and has asked for elections in vain, deposes nobody when
-// it comes back: it asks whether it could win before it raises the term.
+// An isolated follower fails to start elections. PreVote keeps it from raising its term, so it does not
+// depose the leader when it returns.
 func TestRejoiningFollowerDoesNotDeposeLeader(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)

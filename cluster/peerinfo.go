@@ -11,21 +11,20 @@ import (
 	"time"
 )
 
-// Nodes ask each other who they are with one request and one response on a connection
-// of its own, each a 32-bit big-endian length and that many bytes of JSON.
+// The info protocol has one request and one response per connection. Each is a 32-bit big-endian length
+// followed by that many bytes of JSON.
 const (
 	infoVersion = 1
-	// maxFrame bounds a frame. A response lists members, some hundred bytes each.
+	// maxFrame limits a frame's size. A response lists the members, at a few hundred bytes each.
 	maxFrame = 64 << 10
 )
 
-// infoRequest asks who answers, or admits it.
+// infoRequest asks a node for its identity and status, and can also admit it to a cluster.
 type infoRequest struct {
 	Version     int    `json:"version"`
-	ID          string `json:"id"`          // of the node that asks
-	Incarnation string `json:"incarnation"` // of its disk
-	// Admit asks the node to join the asker's cluster. Every disk but the named one
-	// refuses.
+	ID          string `json:"id"`          // of the sender
+	Incarnation string `json:"incarnation"` // of the sender's disk
+	// Admit asks the node to join the sender's cluster. The node refuses unless it has the named disk.
 	Admit *admission `json:"admit,omitempty"`
 }
 
@@ -33,10 +32,10 @@ type infoRequest struct {
 type admission struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
-	Lineage     string `json:"lineage,omitempty"` // of the asker's cluster
+	Lineage     string `json:"lineage,omitempty"` // of the sender's cluster
 }
 
-// infoResponse is what a node tells of itself.
+// infoResponse is a node's identity and status.
 type infoResponse struct {
 	Version     int    `json:"version"`
 	ID          string `json:"id"`
@@ -44,37 +43,35 @@ type infoResponse struct {
 	RaftAddress string `json:"raft_address"`
 	APIAddress  string `json:"api_address,omitempty"`
 	Phase       phase  `json:"phase"`
-	// Founders are the first members: while the phase is empty those that are configured,
-	// without incarnations, and later those that were agreed on. Nodes that were admitted
-	// have none.
+	// Founders are the initial members. In phaseEmpty they are the configured peers, without incarnations.
+	// Later they are the agreed list. A node that was admitted has none.
 	Founders []founder `json:"founders,omitempty"`
-	// Members is the configuration that Raft uses, empty while it does not run.
+	// Members is Raft's latest configuration, or empty if Raft is not running.
 	Members []Member `json:"members,omitempty"`
-	Leader  bool     `json:"leader,omitempty"` // by its own belief
+	Leader  bool     `json:"leader,omitempty"` // the node considers itself the leader
 	Term    uint64   `json:"term,omitempty"`
 	// LastIndex is the last entry in its log.
 	LastIndex uint64 `json:"last_index,omitempty"`
 	// CommitIndex is the last entry that it knows to be committed; 0 from older nodes.
 	CommitIndex uint64 `json:"commit_index,omitempty"`
-	// KnowsYou reports that the asker is in the committed or in the latest
-	// configuration.
+	// KnowsYou reports whether the sender is in the committed or the latest configuration.
 	KnowsYou bool `json:"knows_you,omitempty"`
 	DiskLow  bool `json:"disk_low,omitempty"`
 	// Clock is the node's wall clock, in nanoseconds since 1970. See [Node.MajorityClock].
 	Clock int64 `json:"clock,omitempty"`
-	// Level is Config.Level; 0 from nodes of before there were levels.
+	// Level is Config.Level, or 0 from releases that predate levels.
 	Level uint32 `json:"level,omitempty"`
 	Error string `json:"error,omitempty"` // why Admit was refused
 
-	// Noted by the asker, without dialling and hanging up.
+	// Measured by the sender. They exclude opening and closing the connection.
 	asked time.Time
 	took  time.Duration
 }
 
-// errRefused is wrapped where the other node has refused an admission.
+// errRefused is wrapped in the error when a peer rejects an admission or a history transfer.
 var errRefused = errors.New("refused")
 
-// ask sends a request over a new connection. The context and handshakeTimeout bound it.
+// ask sends a request over a new connection. It is limited by ctx and handshakeTimeout.
 func ask(ctx context.Context, to string, dial func(context.Context, string) (net.Conn, error), q infoRequest) (a infoResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -107,7 +104,7 @@ func ask(ctx context.Context, to string, dial func(context.Context, string) (net
 	return a, nil
 }
 
-// askPeer asks another node who it is, or admits it.
+// askPeer sends an infoRequest to another node.
 func (m *mux) askPeer(ctx context.Context, to string, q infoRequest) (infoResponse, error) {
 	return ask(ctx, to, m.dial, q)
 }
@@ -132,7 +129,7 @@ func (n *Node) answerInfoRequest(conn net.Conn) {
 	}
 }
 
-// describe is what this node tells the asker.
+// describe builds the response to q.
 func (n *Node) describe(q infoRequest) infoResponse {
 	me := n.disk.identity()
 	a := infoResponse{
@@ -178,27 +175,26 @@ func readFrame(r io.Reader, v any) error {
 	return json.Unmarshal(body, v)
 }
 
-// PeerInfo is what a node tells whoever asks at its Raft address.
+// PeerInfo is the identity and status that a node reports at its Raft address.
 type PeerInfo struct {
 	ID          string
-	RaftAddress string // at which it wants to be dialled
+	RaftAddress string // the address that it advertises
 	APIAddress  string
 	Phase       string   // empty, agreed, admitted, member or removed
-	Members     []Member // of the configuration that its Raft uses, empty while it does not run
-	Leader      bool     // by its own belief
+	Members     []Member // its latest Raft configuration; empty if Raft is not running
+	Leader      bool     // the node considers itself the leader
 	Term        uint64
 	LastIndex   uint64
 	DiskLow     bool
-	// Clock is the node's wall clock, and RoundTrip how long question and answer took: the
-	// clock was read at half of that, give or take the other half (Cristian, 1989). Clock
-	// is zero where the node does not tell it.
+	// Clock is the node's wall clock, or zero if the node does not report it. RoundTrip is the duration of
+	// the request. The clock was read at Halfway, plus or minus half of RoundTrip (Cristian, 1989).
 	Clock     time.Time
 	RoundTrip time.Duration
-	Halfway   time.Time // the asker's clock at half of RoundTrip
+	Halfway   time.Time // the caller's clock at the midpoint of the request
 }
 
-// AskPeer asks the node at a Raft address who it is; the caller need not be a node. A nil
-// network is TCP. It takes five seconds at most.
+// AskPeer queries the node at a Raft address. The caller does not have to be a node. A nil network means TCP.
+// The call takes at most five seconds.
 func AskPeer(ctx context.Context, network Network, to string) (PeerInfo, error) {
 	if network == nil {
 		network = tcp{}

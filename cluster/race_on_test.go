@@ -2,5 +2,5 @@
 
 package cluster
 
-// raceDetector says that everything takes several times as long.
+// raceDetector reports whether the race detector is on, which makes tests several times slower.
 const raceDetector = true

@@ -9,24 +9,24 @@ import (
 )
 
 const (
-	// ReadyWithin is by how much a node that is ready may be behind. A follower under load
-	// always is by a few milliseconds, and probes wait for a second or so.
+	// ReadyWithin is how far a ready node may lag. Under load a follower always lags by a few milliseconds,
+	// and readiness probes usually time out after about a second.
 	ReadyWithin = 500 * time.Millisecond
-	// readyPoll is the time between looks at what is applied.
+	// readyPoll is how often the applied index is polled.
 	readyPoll = 5 * time.Millisecond
 )
 
-// Why a node is not ready.
+// Reasons why a node is not ready.
 var (
 	ErrNoLeader   = errors.New("the node has no known leader")
 	ErrCatchingUp = errors.New("the node is catching up")
 )
 
-// Ready returns nil if this node knows the leader, and has applied within [ReadyWithin] all that
-// was committed there when it was called. Another node can then stop: this one is in its place
-// for the majority. Callers at the same time share one question to the leader.
+// Ready returns nil if this node knows the leader and, within [ReadyWithin], applies everything that the
+// leader had committed at the time of the call. It is then safe to stop another node, because this one can
+// take its place in the majority. Concurrent callers share one query to the leader.
 //
-// The error wraps [ErrNoLeader], [ErrCatchingUp] or [ErrUnreachable], or is the context's.
+// The error wraps [ErrNoLeader], [ErrCatchingUp], [ErrUnreachable] or the context's error.
 func (n *Node) Ready(ctx context.Context) error { return n.readiness.wait(ctx) }
 
 func (n *Node) checkReady() error {

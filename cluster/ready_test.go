@@ -12,9 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// One node after the other restarts, and the next goes as soon as the last is ready: writes
-// never wait for longer than a leader's fall takes, since who is ready has all that was
-// written meanwhile.
+// Each node restarts as soon as the previous one is ready. A ready node has every earlier write, so no write
+// waits for longer than a failover takes.
 func TestRollingRestartWaitsForReadiness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var js journals
@@ -45,17 +44,17 @@ func TestRollingRestartWaitsForReadiness(t *testing.T) {
 				return err
 			})
 			if !js.of(id).has(written) {
-				t.Errorf("%s is ready, and lacks what was written before it was asked", id)
+				t.Errorf("%s is ready but lacks an earlier write", id)
 			}
 		}
 		if refused == 0 {
-			t.Error("all were ready at once: this shows nothing")
+			t.Error("setup failed: every node was ready immediately")
 		}
 	})
 }
 
-// A node is ready where a call can be carried out: alone, in a new cluster, and not where the
-// leader can't be reached.
+// The nodes of a new cluster become ready, including a single node. A node that cannot reach the leader is
+// not ready.
 func TestReadyRequiresReachableLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var js journals

@@ -12,15 +12,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// receivedSnapshot is a snapshot that another node sends. Raft would read it from the
-// connection on its main loop, where it neither votes nor hears of a leader until the last
-// byte is there, and one whose sender has stopped has none. So it is written to the disk
-// first, beside Raft, and Raft is then given one that is whole.
+// receivedSnapshot is a snapshot from the leader that has already been written to disk. Raft would read a
+// snapshot from the connection on its main loop, and could not vote or process heartbeats until the last byte
+// arrived. If the sender died, that would never happen. So rpcFilter receives it first, on another goroutine.
 //
-// Raft copies what it is given into a snapshot of its own making. It reads this one, which
-// answers with itself as an error, and [adoptingSnapshots] makes it that snapshot.
+// Raft installs a snapshot by copying from a reader into a new sink. To avoid that second copy, Read returns
+// the receivedSnapshot itself as its error. [lazySink.ReadFrom] recognizes the error and adopts the existing
+// sink.
 type receivedSnapshot struct {
-	sink    raft.SnapshotSink // nil where what arrived is of no use
+	sink    raft.SnapshotSink // nil if the data was discarded
 	size    int64
 	claimed atomic.Bool
 }
@@ -31,22 +31,23 @@ func (a *receivedSnapshot) Read([]byte) (int, error) { return 0, a }
 // Error implements [error].
 func (a *receivedSnapshot) Error() string { return "the snapshot is already on disk" }
 
-// claim gives the snapshot to one caller: Raft, or who discards it.
+// claim returns true for at most one caller, which must then install or cancel the snapshot.
 func (a *receivedSnapshot) claim() bool {
 	return a.sink != nil && a.claimed.CompareAndSwap(false, true)
 }
 
-// discard removes the snapshot unless Raft has it.
+// discard deletes the snapshot unless Raft has claimed it.
 func (a *receivedSnapshot) discard() {
 	if a.claim() {
-		a.sink.Cancel() // what it leaves is removed at the next start
+		a.sink.Cancel() // if this fails, the next start removes the files
 	}
 }
 
-// errIncompleteSnapshot ends a snapshot whose sender has sent another since, or has closed.
+// errIncompleteSnapshot means that the connection closed early, or that a newer snapshot replaced the
+// transfer.
 var errIncompleteSnapshot = errors.New("the snapshot transfer was incomplete")
 
-// receiveToSink writes a snapshot to the disk; without a sink it only reads it.
+// receiveToSink copies a snapshot to the sink. If sink is nil, it reads and discards the data.
 func receiveToSink(ctx context.Context, from io.Reader, size int64, sink raft.SnapshotSink) (*receivedSnapshot, error) {
 	a := &receivedSnapshot{sink: sink, size: size}
 	to := io.Discard
@@ -64,7 +65,8 @@ func receiveToSink(ctx context.Context, from io.Reader, size int64, sink raft.Sn
 	return a, nil
 }
 
-// contextReader reads until a context ends, if not at once: a read under way has a deadline.
+// contextReader fails once its context is done. It does not interrupt a read in progress, which has a
+// deadline.
 type contextReader struct {
 	ctx  context.Context
 	from io.Reader
@@ -77,11 +79,11 @@ func (r contextReader) Read(p []byte) (int, error) {
 	return r.from.Read(p)
 }
 
-// closeAfterResponse ends a message's connection once the message is answered. What is left of a
-// snapshot would be taken for messages.
+// closeAfterResponse makes the transport close an RPC's connection once it has sent the response. Otherwise
+// the unread rest of a snapshot would be decoded as RPCs.
 func closeAfterResponse(m raft.RPC) {
 	if rest, ok := m.Reader.(*io.LimitedReader); ok {
-		if conn, ok := rest.R.(*bufio.Reader); ok { // the transport's, which waits for the answer
+		if conn, ok := rest.R.(*bufio.Reader); ok { // the transport does not read until it has the response
 			conn.Reset(strings.NewReader(""))
 			return
 		}
@@ -89,7 +91,7 @@ func closeAfterResponse(m raft.RPC) {
 	io.Copy(io.Discard, m.Reader)
 }
 
-// adoptingSnapshots is the snapshot store that Raft writes to.
+// adoptingSnapshots is the snapshot store that Raft uses. Its sinks can adopt a receivedSnapshot.
 type adoptingSnapshots struct{ raft.SnapshotStore }
 
 // Create implements [raft.SnapshotStore].
@@ -101,10 +103,10 @@ func (s adoptingSnapshots) Create(version raft.SnapshotVersion, index, term uint
 	}}, nil
 }
 
-// lazySink makes a snapshot when the first byte comes, or becomes one that has arrived.
+// lazySink creates the underlying sink on the first write, unless it adopts a receivedSnapshot's sink first.
 type lazySink struct {
 	create func() (raft.SnapshotSink, error)
-	sink   raft.SnapshotSink // nil before that
+	sink   raft.SnapshotSink // nil until it is created or adopted
 }
 
 func (s *lazySink) open() (err error) {

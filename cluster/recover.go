@@ -11,16 +11,16 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// Survivor is the data directory of a stopped node whose cluster has lost its majority,
-// opened to become a cluster of one. No node starts in it before Close.
+// Survivor is the data directory of a stopped node whose cluster has lost its majority, opened for recovery
+// as a single-node cluster. No node can start in the directory until Close is called.
 type Survivor struct {
 	ID      string
-	Members []Peer // of the last configuration in its log, committed or not
-	Term    uint64 // the last that it has seen
-	// First and Last are the entries of its log; an empty log ends where its snapshot does.
-	// Nobody can know which of them the cluster has committed.
+	Members []Peer // from the last configuration in the log, committed or not
+	Term    uint64 // the highest term that the node has seen
+	// First and Last are the indexes of the log's ends. If the log is empty, Last is the snapshot's index. It
+	// is unknown which of the entries the cluster committed.
 	First, Last uint64
-	LastTerm    uint64 // of the last, once they were replayed
+	LastTerm    uint64 // the term of entry Last; set by Replay
 
 	dir   string
 	kind  LogStore
@@ -29,9 +29,9 @@ type Survivor struct {
 	log   hclog.Logger
 }
 
-// OpenSurvivor reads and checks a data directory, and opens it. Errors: [ErrDirInUse] where
-// the node runs, [ErrCorruptDir] where the log can't be read, [ErrDataLost] where there is
-// none. done reports that it has finished a rebuild that was cut short.
+// OpenSurvivor checks and opens a data directory. It returns [ErrDirInUse] if the node is running,
+// [ErrCorruptDir] if the log cannot be read, and [ErrDataLost] if there is no log. If it finds an interrupted
+// rebuild, it finishes it and returns done instead of a Survivor.
 func OpenSurvivor(dir string, log hclog.Logger) (s *Survivor, done bool, err error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, false, fmt.Errorf("data directory: %w", err)
@@ -72,7 +72,7 @@ func survivorID(found Contents, location string) (string, error) {
 	return me.ID, err
 }
 
-// readStore reads term, log and members from the store.
+// readStore reads the term, the log's bounds and the snapshot's members.
 func (s *Survivor) readStore() (err error) {
 	defer storage.ExplainPanic(s.dir, &err)()
 	if s.Term, err = s.store.GetUint64(storage.KeyCurrentTerm); err != nil {
@@ -102,9 +102,9 @@ func (s *Survivor) setMembers(c raft.Configuration) {
 	}
 }
 
-// Replay gives a state machine the newest snapshot and every entry after it, also those
-// that may not have been committed. The error is ErrCorruptDir's where entries are missing.
-// progress, where it is not nil, is called with each entry's index.
+// Replay restores the newest snapshot into a state machine and applies every later entry, including those
+// that may not have been committed. The error wraps ErrCorruptDir if entries are missing. If progress is not
+// nil, it is called with each entry's index.
 func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err error) {
 	defer storage.ExplainPanic(s.dir, &err)()
 	next, err := s.restoreSnapshot(machine)
@@ -130,8 +130,7 @@ func (s *Survivor) Replay(machine raft.FSM, progress func(index uint64)) (err er
 	return nil
 }
 
-// restoreSnapshot loads the snapshot, if there is one, and returns the index of the first entry after
-// it.
+// restoreSnapshot loads the snapshot, if there is one, and returns the index of the first entry after it.
 func (s *Survivor) restoreSnapshot(machine raft.FSM) (next uint64, err error) {
 	list, err := s.store.Snapshots().List()
 	if err != nil || len(list) == 0 {
@@ -153,9 +152,9 @@ func (s *Survivor) Recover(node SingleNode) (replaced string, err error) {
 	return s.RecoverWith(withoutHistory(node))
 }
 
-// RecoverWith replaces the directory's content by that of a cluster of one node, and returns
-// where the old content is kept. The log store is the one that is there. The builder must also
-// close the old history, which is moved.
+// RecoverWith replaces the directory's contents with a single-node cluster that uses the same log store. It
+// returns the path to which the old contents were moved. They include the old history, so build must close
+// it.
 func (s *Survivor) RecoverWith(build Builder) (replaced string, err error) {
 	if err := s.keepLockOnly(); err != nil {
 		return "", err
@@ -171,8 +170,8 @@ func (s *Survivor) RecoverWith(build Builder) (replaced string, err error) {
 	return s.lock.Replace(checked.forStorage, s.log)
 }
 
-// keepLockOnly closes the store, which holds the lock, and takes the lock again. If a node
-// has started in between, that fails.
+// keepLockOnly closes the store, which releases the directory lock, and then takes the lock again. It fails
+// if a node has started in between.
 func (s *Survivor) keepLockOnly() (err error) {
 	if s.lock != nil {
 		return nil
@@ -184,7 +183,7 @@ func (s *Survivor) keepLockOnly() (err error) {
 	return err
 }
 
-// Close lets a node start in the directory.
+// Close unlocks the directory, so that a node can start in it.
 func (s *Survivor) Close() error {
 	var problems []error
 	if s.store != nil {

@@ -1,9 +1,5 @@
 package cluster_test
 
-// R15: the node that is left of three begins again alone, with all that it has, in a
-// later term; empty nodes join it; and nodes from before, which still run and are a
-// majority of what they know, neither reach it nor are followed by it.
-
 import (
 	"testing"
 	"time"
@@ -15,6 +11,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
+// The survivor of three nodes is recovered as a single-node cluster, with all of its entries and a higher
+// term. The other two restart and form a majority of the old cluster, but neither side affects the other
+// (R15).
 func TestRecoveredNodeIgnoresFormerPeers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c, js := threeNodes(t)
@@ -46,7 +45,7 @@ func TestRecoveredNodeIgnoresFormerPeers(t *testing.T) {
 		if term := survivor.Status().Term; term <= node.Term {
 			t.Errorf("term %d follows %d", term, node.Term)
 		}
-		old := []*cluster.Node{c.Start("n1"), c.Start("n2")} // a majority of the cluster that was
+		old := []*cluster.Node{c.Start("n1"), c.Start("n2")} // a majority of the old cluster
 		if _, _, err := survivor.Apply([]byte("new node")).Wait(within(t, time.Minute)); err != nil {
 			t.Fatal(err)
 		}

@@ -11,18 +11,18 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// SingleNode is a cluster of one node, made from a state that may be older than what the
-// nodes of the former cluster have told others (rule R15).
+// SingleNode describes a restored or recovered cluster of one node. Its state may lack decisions that the
+// former cluster has already reported (R15).
 type SingleNode struct {
-	ID          string   // of the node
-	RaftAddress string   // that the others will dial
-	LogStore    LogStore // default BoltDB, which a node opens whatever its own is
-	// Term must be above all terms that the cluster has seen. The node leads in the next
-	// one.
+	ID          string
+	RaftAddress string   // the address that other nodes will dial
+	LogStore    LogStore // default: BoltDB, which a node can open with either log store
+	// Term must be higher than every term that the cluster has seen. The node becomes the leader in the next
+	// term.
 	Term uint64
-	// Index is the last entry of the log that is in the state; more than 0.
+	// Index is the last log entry that State includes. It must be positive.
 	Index uint64
-	State raft.FSM // asked for its Snapshot, and for nothing else
+	State raft.FSM // only its Snapshot method is called
 }
 
 func (l SingleNode) validate() error {
@@ -36,8 +36,8 @@ func (l SingleNode) validate() error {
 	return errors.Join(problems...)
 }
 
-// Builder makes the content of a rebuilt data directory. It leaves the state's [History], if there
-// is one, in historyDir, calls write once, and closes the history before it returns.
+// Builder produces the contents of a rebuilt data directory. It writes the state's [History], if there is
+// one, to historyDir, calls write once, and closes the history before it returns.
 type Builder func(historyDir string, write func(SingleNode) error) error
 
 // withoutHistory is the Builder of a node whose snapshot holds its whole state.
@@ -50,9 +50,9 @@ func Restore(dir string, node SingleNode, log hclog.Logger) error {
 	return RestoreWith(dir, withoutHistory(node), log)
 }
 
-// RestoreWith makes a data directory for a cluster of one node. The directory must be empty or
-// missing, and stays so if build fails. Errors: [ErrNotEmpty], [ErrDirInUse], and those of build.
-// After a crash no node starts in it, and [OpenSurvivor] finishes it if it was complete.
+// RestoreWith creates the data directory of a single-node cluster. The directory must be empty or missing,
+// and stays so if build fails. The errors are [ErrNotEmpty], [ErrDirInUse] and those of build. After a crash,
+// no node starts in the directory. [OpenSurvivor] finishes the restore if all data had been written.
 func RestoreWith(dir string, build Builder, log hclog.Logger) error {
 	return storage.Create(dir, build.forStorage, log)
 }
@@ -75,7 +75,7 @@ func writeSingleNode(store Store, node SingleNode) error {
 	members := raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(node.ID), Address: raft.ServerAddress(node.RaftAddress),
 	}}}
-	_, peers := raft.NewInmemTransport(raft.ServerAddress(node.RaftAddress)) // for the old form of the members, which nobody reads
+	_, peers := raft.NewInmemTransport(raft.ServerAddress(node.RaftAddress)) // only encodes the legacy peer list, which is never read
 	sink, err := store.Snapshots().Create(raft.SnapshotVersionMax, node.Index, node.Term, members, node.Index, peers)
 	if err != nil {
 		return err

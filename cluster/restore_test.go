@@ -19,7 +19,7 @@ func singleNode(log LogStore) SingleNode {
 	return SingleNode{ID: "n1", RaftAddress: "n1:7000", LogStore: log, Term: 5000, Index: 40, State: fixedFSM("what there was")}
 }
 
-// checkSingleNode fails where a directory does not hold singleNode, and nothing else.
+// checkSingleNode fails unless the directory holds exactly the cluster that singleNode describes.
 func checkSingleNode(t *testing.T, dir string, log LogStore) {
 	t.Helper()
 	f := storage.NewDir(dir, log)
@@ -76,16 +76,16 @@ func TestRestoreRejectsInvalidNode(t *testing.T) {
 		broken(&node)
 		dir := filepath.Join(t.TempDir(), "n1")
 		if err := Restore(dir, node, hclog.NewNullLogger()); err == nil {
-			t.Errorf("%s: began", name)
+			t.Errorf("%s: Restore succeeded", name)
 		}
 		if _, err := os.Stat(dir); err == nil {
-			t.Errorf("%s: it has made the directory", name)
+			t.Errorf("%s: Restore created the directory", name)
 		}
 	}
 }
 
-// A survivor's directory is locked from when it is opened until it is closed, and what is
-// no survivor's is refused and left as it was.
+// A survivor's directory is locked until it is closed. A recovery with a stale term leaves it unchanged, and
+// a missing, empty or corrupt directory is rejected.
 func TestOpenSurvivorRejectsUnusableDirectories(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := hclog.NewNullLogger()
@@ -96,7 +96,7 @@ func TestOpenSurvivorRejectsUnusableDirectories(t *testing.T) {
 			t.Errorf("open twice: %v", err)
 		}
 		if _, err := s.Recover(SingleNode{ID: "n1", RaftAddress: "n1:7000", Term: 77, Index: 40, State: fixedFSM("")}); err == nil {
-			t.Error("it began in a term that the node has seen")
+			t.Error("Recover accepted a term that the node has already seen")
 		}
 		must(t, s.Close())
 		s, done, err := OpenSurvivor(dir, log)

@@ -1,9 +1,5 @@
 package cluster_test
 
-// Nodes move their logs to a wal one after the other while the cluster works: clusters
-// of both log stores are clusters, whoever leads (R10), and a node that was away gets
-// its snapshot and goes on behind it, more than once, with either store.
-
 import (
 	"fmt"
 	"slices"
@@ -16,6 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
+// The nodes migrate to the WAL one at a time while entries are committed. A cluster with mixed log stores
+// loses nothing, whichever node is the leader (R10).
 func TestRollingMigrationToWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var js journals
@@ -52,7 +50,7 @@ func TestRollingMigrationToWAL(t *testing.T) {
 	})
 }
 
-// distinct leaves out what an unknown outcome has made apply again.
+// distinct removes the duplicates that retries after an unknown outcome can cause.
 func distinct(entries []string) []string {
 	var once []string
 	for _, e := range entries {
@@ -63,7 +61,8 @@ func distinct(entries []string) []string {
 	return once
 }
 
-// R10: behind a snapshot that was installed, the log goes on with a gap.
+// After a follower installs a snapshot, its log has a gap. It must keep appending, and must be able to
+// restart (R10).
 func TestFollowerAppendsAfterInstalledSnapshot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		var js journals
@@ -77,14 +76,14 @@ func TestFollowerAppendsAfterInstalledSnapshot(t *testing.T) {
 			for range 200 {
 				c.Apply([]byte("while it is away"))
 			}
-			time.Sleep(10 * time.Second) // a snapshot is taken, and what is behind it goes
+			time.Sleep(10 * time.Second) // the leader takes a snapshot and compacts its log
 			c.Start(away)
 			for i := range 5 {
 				entry := fmt.Sprint("round ", round, " entry ", i)
 				c.Apply([]byte(entry))
 				poll.Until(t, entry, func() bool { return js.of(away).has(entry) })
 			}
-			c.Crash(away) // and reads its log again
+			c.Crash(away) // the restart reads the log with the gap
 			c.Start(away)
 		}
 	})

@@ -9,46 +9,39 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rpcFilter hands the other nodes' messages to Raft, one at a time. It keeps from Raft's main
-// loop what would hold that up for long, and corrects four mistakes that Raft makes with its
-// log.
+// rpcFilter passes incoming RPCs to Raft, one at a time. It keeps slow work off Raft's main loop. Snapshots
+// are written to disk first (see [receivedSnapshot]), and heartbeats are answered while Raft is busy, so that
+// a slow disk on the followers does not make the leader step down (see [rpcFilter.answerHeartbeat]).
 //
-// A snapshot on its way is written to the disk first; see [receivedSnapshot]. A heartbeat is answered
-// while Raft is busy with another message, perhaps with a write to a slow disk: a leader that
-// hears nothing of a majority steps down; see [rpcFilter.answerHeartbeat].
+// It also works around four bugs in Raft's handling of the log:
 //
-// A late snapshot. Raft installs any snapshot of the present term. One that was sent twice
-// can arrive seconds late, and takes the state machine back; the log may no longer have the
-// entries since then, and the node panics at the next commit. The filter answers such a
-// snapshot itself: the node has it. That can't change meanwhile, since Raft has no other
-// message.
-//
-// What a snapshot overrules. A follower may hold entries that were never committed, and
-// that an installed snapshot stands for. Raft leaves them in the log. As leader it would
-// send them to a node that holds the same ones, which would apply them. The filter deletes
-// them, as the Raft paper demands (figure 13, step 7).
-//
-// What follows a snapshot. Raft accepts entries only if its log has the one before them, or
-// ends with the snapshot. A follower whose log begins after its snapshot, with entries that
-// another leader has since overruled, would refuse all entries for ever.
-//
-// What is committed. Raft takes its whole log for the leader's, as far as the leader has
-// committed, though only what the message names is known to be the same. A message whose
-// commit index is newer than its entries would have it apply what was never committed.
+//   - Raft installs any snapshot from the current term. A duplicate that arrives seconds late rolls the state
+//     machine back, and if the log no longer has the later entries, the node panics at the next commit. The
+//     filter acknowledges such a snapshot without installing it. The check cannot race with another RPC,
+//     because Raft gets only one at a time.
+//   - Raft keeps uncommitted entries that an installed snapshot supersedes. As leader, it would send them to
+//     a node that has the same entries, and that node would apply them. The filter deletes them, as the Raft
+//     paper requires (figure 13, step 7).
+//   - Raft accepts entries only if the previous entry is in its log, or is the snapshot's last entry with
+//     nothing after it. A follower whose log starts just after its snapshot, with entries that conflict with
+//     a new leader's, would reject every append forever. See [rpcFilter.append].
+//   - Raft commits its whole log up to the leader's commit index, although only the entries up to the end of
+//     the message are known to match. It could apply entries that were never committed, so the filter caps
+//     the commit index.
 type rpcFilter struct {
 	raft      *raft.Raft
 	log       raft.LogStore
 	snapshots raft.SnapshotStore
 	trans     raft.Transport
 	toRaft    chan<- raft.RPC
-	responses chan raft.RPCResponse // to the one message that Raft has
+	responses chan raft.RPCResponse // the response to the one RPC that Raft is handling
 
 	messages <-chan raft.RPC
-	waiting  []raft.RPC // those that came while Raft had another: at most one a connection
+	waiting  []raft.RPC // RPCs that arrived while Raft was busy, at most one per connection
 
 	receivers     sync.WaitGroup
-	received      chan raft.RPC // snapshots that are on the disk; their Reader is an *receivedSnapshot
-	cancelReceive func()        // ends the snapshot that is on its way, if there is one
+	received      chan raft.RPC // snapshots that are on disk; their Reader is a *receivedSnapshot
+	cancelReceive func()        // cancels the snapshot transfer in progress, if any
 }
 
 func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport) *rpcFilter {
@@ -58,7 +51,7 @@ func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore,
 	}
 }
 
-// run receives until ctx ends, which is the mux's.
+// run handles RPCs until ctx, the mux's context, is done.
 func (r *rpcFilter) run(ctx context.Context) {
 	defer r.receivers.Wait()
 	for {
@@ -74,11 +67,11 @@ func (r *rpcFilter) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		m.RespChan <- resp // it has room for one
+		m.RespChan <- resp // buffered, so this does not block
 	}
 }
 
-// next waits for a message; false once ctx has ended.
+// next waits for an RPC. It returns false once ctx is done.
 func (r *rpcFilter) next(ctx context.Context) (m raft.RPC, ok bool) {
 	if len(r.waiting) > 0 && ctx.Err() == nil {
 		m, r.waiting = r.waiting[0], r.waiting[1:]
@@ -103,7 +96,7 @@ func (r *rpcFilter) handle(ctx context.Context, m raft.RPC) raft.RPCResponse {
 	return r.deliver(ctx, m)
 }
 
-// deliver gives Raft a message and returns its answer, which is void where ctx has ended.
+// deliver passes an RPC to Raft and returns the response, which is meaningless if ctx is done.
 func (r *rpcFilter) deliver(ctx context.Context, m raft.RPC) (resp raft.RPCResponse) {
 	m.RespChan = r.responses
 	select {
@@ -125,24 +118,22 @@ func (r *rpcFilter) deliver(ctx context.Context, m raft.RPC) (resp raft.RPCRespo
 	}
 }
 
-// answerHeartbeat answers a heartbeat that finds Raft busy, and reports whether it did.
+// answerHeartbeat responds to a heartbeat that arrives while Raft is busy, and reports whether it did. It
+// only handles heartbeats from the known leader in the current term.
 //
-// The answer says that this node's term is the leader's, which was so when the term was
-// read, and nothing of what the node holds. Raft would say the same, for in one term there
-// is one leader. Should Raft be about to raise the term, then the answer is one that was
-// still under way when that happened. Nothing of Raft's changes here, so that #695 can't
-// come about; see [transport].
+// The response only asserts that this node was in the leader's term when the term was read. Raft would
+// respond in the same way. If Raft is about to raise its term, the response is equivalent to one that was
+// delayed in the network. No Raft state changes here, so upstream #695 cannot occur (see [transport]).
 //
-// The leader infers that it has not lost this node, which keeps it in office. That its
-// entries are here it only infers from answers to those. Raft notes itself that it has
-// heard of the leader, as soon as it is done with the leader's message.
+// The leader uses the response to renew its lease, and never to count entries as replicated. Raft updates its
+// own last-contact time when it finishes the leader's RPC that it is handling.
 func (r *rpcFilter) answerHeartbeat(m raft.RPC) bool {
 	c, ok := m.Command.(*raft.AppendEntriesRequest)
 	if !ok || !isHeartbeat(c) || r.raft.State() != raft.Follower {
 		return false
 	}
 	if _, leader := r.raft.LeaderWithID(); string(leader) != string(c.ID) || r.raft.CurrentTerm() != c.Term {
-		return false // it changes something, and is Raft's
+		return false // it changes the leader or the term, so Raft must handle it
 	}
 	m.RespChan <- raft.RPCResponse{Response: &raft.AppendEntriesResponse{
 		RPCHeader: c.RPCHeader, Term: c.Term, LastLog: r.raft.LastIndex(), Success: true,
@@ -155,12 +146,12 @@ func isReceived(m raft.RPC) bool {
 	return ok
 }
 
-// receiveSnapshot begins to receive a snapshot. There is one at a time, the newest: its
-// sender has given up the last one, or leads no more.
+// receiveSnapshot starts receiving a snapshot in the background. A new transfer cancels the previous one,
+// whose sender has either abandoned it or lost leadership.
 func (r *rpcFilter) receiveSnapshot(ctx context.Context, m raft.RPC, s *raft.InstallSnapshotRequest) {
 	var sink raft.SnapshotSink
 	receiving := ctx
-	// One of no use is read too, so that its sender gets the answer.
+	// An obsolete snapshot is read and discarded, so that its sender gets a response.
 	if s.Term >= r.raft.CurrentTerm() && !r.hasAppliedBeyond(s.LastLogIndex) {
 		r.cancelReceive()
 		receiving, r.cancelReceive = context.WithCancel(ctx)
@@ -185,8 +176,8 @@ func (r *rpcFilter) receiveSnapshot(ctx context.Context, m raft.RPC, s *raft.Ins
 	})
 }
 
-// install has Raft install a snapshot that has arrived. Much may have happened since it
-// was sent.
+// install passes a received snapshot to Raft. It repeats the checks, because the node may have advanced
+// during the transfer.
 func (r *rpcFilter) install(ctx context.Context, m raft.RPC, s *raft.InstallSnapshotRequest) raft.RPCResponse {
 	a := m.Reader.(*receivedSnapshot)
 	defer a.discard()
@@ -203,17 +194,18 @@ func (r *rpcFilter) install(ctx context.Context, m raft.RPC, s *raft.InstallSnap
 	return resp
 }
 
-// hasAppliedBeyond reports whether Raft has applied more than the entries up to an index, and its log
-// shows that. The log may lag behind where a snapshot was installed while the node took one
-// of its own. The leader goes by the log, so the snapshot must then be let through.
+// hasAppliedBeyond reports whether Raft has applied entries after index, and its last index reflects that.
+// The last index can lag if a snapshot was installed while the node was taking its own. The leader relies on
+// the last index, so in that case the snapshot must be installed again.
 func (r *rpcFilter) hasAppliedBeyond(index uint64) bool {
 	applied := r.raft.AppliedIndex()
 	return index < applied && r.raft.LastIndex() >= applied
 }
 
-// append repeats entries that directly follow the snapshot as if they followed nothing. It
-// must not do so for a message without entries: Raft would then take all that it has for
-// committed, as far as the leader has committed.
+// append caps the commit index at the message's last entry and passes the message to Raft. If Raft rejects
+// entries that directly follow the snapshot, append retries with PrevLogEntry set to 0, which skips the
+// consistency check. It must not do that for a message without entries, because Raft would then commit
+// whatever it has, up to the leader's commit index.
 func (r *rpcFilter) append(ctx context.Context, m raft.RPC, c *raft.AppendEntriesRequest) raft.RPCResponse {
 	last := c.PrevLogEntry
 	if n := len(c.Entries); n > 0 {
@@ -231,15 +223,15 @@ func (r *rpcFilter) append(ctx context.Context, m raft.RPC, c *raft.AppendEntrie
 	return r.deliver(ctx, m)
 }
 
-// isSnapshotBoundary reports whether an entry is the last one of the newest snapshot.
+// isSnapshotBoundary reports whether an entry is the last one in the newest snapshot, and has been applied.
 func (r *rpcFilter) isSnapshotBoundary(index, term uint64) bool {
 	list, err := r.snapshots.List()
 	return err == nil && len(list) > 0 && list[0].Index == index && list[0].Term == term &&
 		r.raft.AppliedIndex() >= index
 }
 
-// dropSuperseded deletes the entries that the newest snapshot stands for, unless the log
-// leads up to that snapshot.
+// dropSuperseded deletes the entries up to the newest snapshot's index, unless the log has the snapshot's
+// last entry, in which case they match the snapshot.
 func dropSuperseded(log raft.LogStore, snapshots raft.SnapshotStore) error {
 	list, err := snapshots.List()
 	if err != nil || len(list) == 0 {

@@ -6,21 +6,21 @@ import (
 	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
-// Storage is where a node keeps what must outlive its process. Other log stores go here,
-// and tests crash, wipe and break disks here. One process at a time holds it open.
+// Storage holds a node's durable state. Implement it to add a log store, or to simulate disk faults in tests.
+// Only one process at a time may have it open.
 type Storage interface {
 	// Sync makes everything that Inspect and Open will read durable. A process that was killed
 	// inside a write leaves data that can be read and that a power cut would still lose. Call
 	// Sync first, so that the node never acknowledges or builds on such data. Its error wraps
 	// [ErrDirInUse] if another process has the storage open.
 	Sync() error
-	// Inspect reads what an earlier process left, and changes nothing. Its errors wrap
-	// [ErrCorruptDir] or [ErrDirInUse] where they apply.
+	// Inspect reads what an earlier process left, and changes nothing. Its error may wrap [ErrCorruptDir] or
+	// [ErrDirInUse].
 	Inspect() (Contents, error)
-	// Open opens it for writing, and creates it on first use. Call it only after Inspect
-	// has found no fault.
+	// Open opens the storage for writing, and creates it on first use. Call it only after Inspect has
+	// succeeded.
 	Open(hclog.Logger) (Store, error)
-	// String names the place in errors, for people.
+	// String describes the location for error messages.
 	String() string
 }
 

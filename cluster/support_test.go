@@ -20,7 +20,7 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-// fixedFSM is a state machine with one state.
+// fixedFSM is a state machine whose state never changes.
 type fixedFSM string
 
 func (fixedFSM) Apply(*raft.Log) any { return nil }

@@ -10,20 +10,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transferWatch ends a process whose Raft believes for ever that it is handing
-// over leadership.
+// transferWatch ends the process if Raft is stuck in a leadership transfer.
 //
-// A transfer waits for its target to catch up, on a goroutine that can be left waiting when
-// the leadership is lost meanwhile. The mark "transfer in progress" then stays, also in the
-// next term in which the node leads. Such a leader refuses every entry, while its
-// heartbeats keep it in office (upstream #696).
+// Raft waits on a goroutine for the transfer's target to catch up. If leadership is lost meanwhile, that
+// goroutine can block forever, and the "transfer in progress" flag stays set into the node's next term as
+// leader. The node then rejects every entry, while its heartbeats prevent a new election (upstream #696).
 type transferWatch struct {
-	probe func() error // proposes an entry; ends with the node
+	probe func() error // proposes an entry; returns at the latest when the node stops
 	every time.Duration
-	limit time.Duration // longer than any transfer can honestly take
+	limit time.Duration // longer than any healthy transfer takes
 	exit  func(error)
 	ctx   context.Context
-	// bypassWait has nothing wait for a follower, until the returned function is called.
+	// bypassWait is followers.bypassWait.
 	bypassWait func() func()
 
 	wg       sync.WaitGroup
@@ -35,8 +33,8 @@ func (n *Node) newTransferWatch() *transferWatch {
 	return &transferWatch{
 		probe: n.runBarrier,
 		every: n.cfg.ElectionTimeout,
-		// The target is given an election timeout to catch up and another to be
-		// elected; in between are a dial and one message.
+		// The target gets one election timeout to catch up and another to be elected. In between, the leader
+		// dials it and sends one RPC.
 		limit:      2*n.cfg.ElectionTimeout + 3*n.cfg.RPCTimeout,
 		exit:       n.exit,
 		ctx:        n.ctx,
@@ -44,14 +42,14 @@ func (n *Node) newTransferWatch() *transferWatch {
 	}
 }
 
-// onProposalError starts to probe where a proposal was refused for a transfer's sake.
+// onProposalError starts probing if a proposal was rejected because of a transfer.
 func (w *transferWatch) onProposalError(err error) {
 	if errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		w.startProbing()
 	}
 }
 
-// startProbing starts to probe, unless it does so already.
+// startProbing does nothing if a probe is already running.
 func (w *transferWatch) startProbing() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -62,7 +60,7 @@ func (w *transferWatch) startProbing() {
 	w.wg.Go(w.run)
 }
 
-// run probes until an entry is not refused for the transfer's sake.
+// run probes until Raft stops reporting a transfer in progress.
 func (w *transferWatch) run() {
 	defer w.bypassWait()()
 	defer func() {
@@ -87,10 +85,10 @@ func (w *transferWatch) run() {
 	}
 }
 
-// wait returns once the probing has ended. Call it after the node's context has.
+// wait blocks until probing has stopped. Call it after the node's context is canceled.
 func (w *transferWatch) wait() {
 	w.mu.Lock()
-	w.watching = true // nobody begins any more
+	w.watching = true // prevents new probes
 	w.mu.Unlock()
 	w.wg.Wait()
 }

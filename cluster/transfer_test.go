@@ -1,7 +1,6 @@
 package cluster
 
-// A leader that refuses every entry because of a transfer that never ends must not
-// stay in office (upstream #696).
+// A leader that rejects every entry because of a stuck transfer must exit (upstream #696).
 
 import (
 	"context"
@@ -33,7 +32,7 @@ func TestStuckTransferEndsTheProcess(t *testing.T) {
 		defer end()
 		began := time.Now()
 		w.onProposalError(errStuck)
-		w.onProposalError(errStuck) // one probe at a time
+		w.onProposalError(errStuck) // does not start a second probe
 		if err := <-exits; !strings.Contains(err.Error(), "transfer has been stuck") {
 			t.Errorf("exit: %v", err)
 		}
@@ -43,7 +42,7 @@ func TestStuckTransferEndsTheProcess(t *testing.T) {
 	})
 }
 
-// Many transfers in a row, each refusing for a while, are not one that is stuck.
+// A series of transfers that each complete must not be mistaken for one stuck transfer.
 func TestCompletedTransfersDoNotEndTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, then := range []error{nil, classify(raft.ErrNotLeader, 0), classify(raft.ErrLeadershipLost, 7)} {
@@ -68,8 +67,7 @@ func TestCompletedTransfersDoNotEndTheProcess(t *testing.T) {
 	})
 }
 
-// The two classes of errors: what counts as definite is exactly what Raft answers
-// before it appends (rule R5).
+// An error is definite only if Raft returns it before it appends the entry (R5).
 func TestErrorClasses(t *testing.T) {
 	for _, c := range []struct {
 		err      error

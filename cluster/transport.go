@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Network is how a node listens and dials: TLS goes here, and tests cut links here. Both
+// Network is how a node listens and dials. Implement it to add TLS, or to simulate partitions in tests. Both
 // methods are called concurrently.
 type Network interface {
 	Listen(address string) (net.Listener, error)
@@ -28,26 +28,23 @@ func (tcp) Dial(ctx context.Context, address string) (net.Conn, error) {
 }
 
 const (
-	// maxPool is how many idle connections Raft keeps to a peer: one replicates,
-	// one heartbeats, one votes.
+	// maxPool is how many idle connections Raft keeps to a peer: one each for replication, heartbeats and
+	// votes.
 	maxPool = 3
-	// maxRPCsInFlight is 1 because pipelined replication can deadlock. After a
-	// follower has refused one append, the goroutine that sends and the one that
-	// decodes wait for each other; heartbeats go on, so nothing heals it (upstream
-	// #612). One in flight also cures the tail latency of a loaded leader.
+	// maxRPCsInFlight is 1 because pipelined replication can deadlock. After a follower rejects an append,
+	// the sending and decoding goroutines wait for each other. Heartbeats continue, so nothing detects it
+	// (upstream #612). A limit of 1 also lowers the tail latency of a loaded leader.
 	maxRPCsInFlight = 1
 )
 
-// transport is Raft's network transport without its heartbeat path.
+// transport is Raft's network transport without the heartbeat fast path.
 //
-// NetworkTransport hands heartbeats to a handler on the connection's own goroutine. There
-// they raise the term while the main loop still believes that it leads. It then logs its
-// next entry under the new leader's term: two different entries with the same term and
-// index, and state machines that differ (upstream #695). Without a handler, heartbeats take
-// their turn in the main loop.
+// NetworkTransport passes heartbeats to a handler on the connection's goroutine. The handler can raise the
+// term while the main loop still acts as the leader. The main loop then logs its next entry under the new
+// leader's term, so two different entries have the same term and index, and the state machines diverge
+// (upstream #695). Without the handler, heartbeats go through the main loop like other RPCs.
 //
-// What comes from the other nodes passes through an [rpcFilter]. What a leader sends goes by
-// what is known of its [followers].
+// Incoming RPCs pass through an [rpcFilter]. Outgoing appends and snapshots are paced by [followers].
 type transport struct {
 	*raft.NetworkTransport
 	toRaft    chan raft.RPC
@@ -64,7 +61,7 @@ func (t transport) Consumer() <-chan raft.RPC { return t.toRaft }
 // SetHeartbeatHandler drops the handler; see [transport].
 func (transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntries sends a follower entries, or a heartbeat. To get them twice changes nothing.
+// AppendEntries sends entries or a heartbeat to a follower. Both are idempotent, so they can be retried.
 func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	send := func() error { return t.NetworkTransport.AppendEntries(id, to, m, resp) }
 	if isHeartbeat(m) {
@@ -81,7 +78,7 @@ func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raf
 	return err
 }
 
-// isHeartbeat is what Raft's transport takes for one.
+// isHeartbeat recognizes a heartbeat in the same way as Raft's transport.
 func isHeartbeat(c *raft.AppendEntriesRequest) bool {
 	return c.Term != 0 && c.PrevLogEntry == 0 && c.PrevLogTerm == 0 && len(c.Entries) == 0 && c.LeaderCommitIndex == 0
 }
@@ -89,7 +86,7 @@ func isHeartbeat(c *raft.AppendEntriesRequest) bool {
 // InstallSnapshot sends a follower a snapshot.
 func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if wait, _ := t.followers.mustWait(id, m.Term); wait {
-		// Kept open, a snapshot that has been replaced would still fill the disk.
+		// Close the file before waiting. If the snapshot is replaced meanwhile, its space can then be freed.
 		if c, ok := data.(io.Closer); ok {
 			c.Close()
 		}
@@ -108,20 +105,19 @@ func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, m *ra
 	return retryStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, to, m, resp) })
 }
 
-// RequestVote asks a peer for its vote; to be asked twice changes nothing.
+// RequestVote asks a peer for its vote. The request is idempotent, so it can be retried.
 func (t transport) RequestVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	return retryStaleConns(func() error { return t.NetworkTransport.RequestVote(id, to, m, resp) })
 }
 
-// TimeoutNow hands the leadership to a peer.
+// TimeoutNow asks the target of a leadership transfer to start an election.
 func (t transport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, m *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
 	return retryStaleConns(func() error { return t.NetworkTransport.TimeoutNow(id, to, m, resp) })
 }
 
-// retryStaleConns repeats a call that fails because an idle connection is closed: after a peer's
-// restart the pool may hold no others. Raft itself asks for no vote twice, so that a restart
-// would cost the next election a second round, and sends entries again only after a pause. A
-// peer that does not answer in time is not asked again.
+// retryStaleConns retries a failed RPC enough times to drain the pool, in which every connection may be dead
+// after a peer's restart. Raft itself never repeats a vote request, so the restart would cost the next
+// election a second round, and it resends entries only after a backoff. Timeouts are not retried.
 func retryStaleConns(call func() error) error {
 	var err error
 	for range maxPool + 1 {
@@ -145,8 +141,7 @@ func wrapTransport(bare *raft.NetworkTransport, p *mux, timeout time.Duration, f
 	}
 }
 
-// newNetworkTransport is the bare transport. It takes the number in flight so that
-// tests can show what upstream #612 does.
+// newNetworkTransport returns the library's transport on top of the mux.
 func newNetworkTransport(p *mux, inFlight int, timeout time.Duration, log hclog.Logger) *raft.NetworkTransport {
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.raftStreams(timeout),
@@ -157,11 +152,11 @@ func newNetworkTransport(p *mux, inFlight int, timeout time.Duration, log hclog.
 	})
 }
 
-// streamLayer is the mux as Raft's transport sees it.
+// streamLayer adapts the mux to [raft.StreamLayer].
 type streamLayer struct {
 	mux      *mux
 	accepted <-chan net.Conn
-	timeout  time.Duration // of a message
+	timeout  time.Duration // for each message
 }
 
 func (s streamLayer) Accept() (net.Conn, error) {
@@ -173,7 +168,7 @@ func (s streamLayer) Accept() (net.Conn, error) {
 	}
 }
 
-// Close closes the whole mux: the transport is the last to need it.
+// Close closes the whole mux, because the transport is its last user.
 func (s streamLayer) Close() error { return s.mux.close() }
 
 func (s streamLayer) Addr() net.Addr { return s.mux.advertise }
@@ -188,7 +183,7 @@ func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (ne
 	return &outboundConn{Conn: c, timeout: s.timeout}, nil
 }
 
-// address is a net.Addr that says what the others dial.
+// address is the net.Addr that this node advertises.
 type address string
 
 func (address) Network() string  { return "decree" }

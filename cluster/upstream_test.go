@@ -1,9 +1,8 @@
 package cluster_test
 
-// What hashicorp/raft v1.7.3 does without the workarounds of this package, over its
-// real network transport and real stores. Each story runs with the workaround, where
-// it must hold. Where the defect does not depend on the scheduler, a control shows it without
-// the workaround: once a control fails, the workaround can go.
+// These tests check the workarounds for hashicorp/raft v1.7.3, with its real network transport and real
+// stores. If a bug can be reproduced deterministically, a "control" subtest reproduces it without the
+// workaround. When a control fails, the library has been fixed and the workaround can be removed.
 
 import (
 	"bytes"
@@ -28,15 +27,15 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// rawNode is one node of the bare library.
+// rawNode is a hashicorp/raft node without a cluster.Node around it.
 type rawNode struct {
 	*raft.Raft
 	log      *raftboltdb.BoltStore
 	fsm      *journal
-	failNext atomic.Int64 // so many appends fail
+	failNext atomic.Int64 // number of appends that will fail
 }
 
-// StoreLogs fails as often as it was told to.
+// StoreLogs fails while failNext is positive.
 func (l *rawNode) StoreLogs(ls []*raft.Log) error {
 	if l.failNext.Load() > 0 {
 		l.failNext.Add(-1)
@@ -54,7 +53,7 @@ type rawNodeLog struct{ *rawNode }
 
 func (l rawNodeLog) LastIndex() (uint64, error) { return l.log.LastIndex() }
 
-// startRawNode runs the bare library on a network, among the voters.
+// startRawNode bootstraps and starts a rawNode with the given voters.
 func startRawNode(t *testing.T, network *clustertest.Network, id string, voters []string, o cluster.TransportOptions) *rawNode {
 	t.Helper()
 	l := &rawNode{fsm: &journal{}}
@@ -94,7 +93,7 @@ func startRawNode(t *testing.T, network *clustertest.Network, id string, voters 
 		end := l.Shutdown()
 		if t.Failed() { // A node that has deadlocked never finishes its shutdown.
 			wait()
-			return // it may write yet, and panics where its file is closed
+			return // it may still write, and would panic if its file were closed
 		}
 		end.Error()
 		wait()
@@ -103,8 +102,7 @@ func startRawNode(t *testing.T, network *clustertest.Network, id string, voters 
 	return l
 }
 
-// fakeVoter is a voter that the test plays: it votes for everybody and accepts
-// everything.
+// fakeVoter grants every vote and acknowledges every append. The test can send RPCs through its transport.
 func fakeVoter(t *testing.T, network *clustertest.Network, id string) raft.Transport {
 	t.Helper()
 	transport, wait, err := cluster.NewTransport(network.Host(id), clustertest.Address(id), cluster.TransportOptions{Direct: true})
@@ -125,7 +123,7 @@ func fakeVoter(t *testing.T, network *clustertest.Network, id string) raft.Trans
 				case *raft.AppendEntriesRequest:
 					rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: header, Term: m.Term, Success: true}, nil)
 				default:
-					rpc.Respond(nil, errors.New("not in this play"))
+					rpc.Respond(nil, errors.New("unexpected RPC"))
 				}
 			case <-done:
 				return
@@ -140,9 +138,8 @@ func fakeVoter(t *testing.T, network *clustertest.Network, id string) raft.Trans
 	return transport
 }
 
-// strayEntry plays upstream #695: a leader gets a heartbeat of the leader after it,
-// and then an entry to propose. It reports whether the entry is in its log under
-// the term of the new leader, who never sent one.
+// strayEntry runs the scenario of upstream #695: a leader receives a heartbeat from its successor, and then a
+// proposal. It reports whether the leader logged that entry under its successor's term.
 func strayEntry(t *testing.T) (stray bool) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
@@ -183,7 +180,7 @@ func strayEntry(t *testing.T) (stray bool) {
 	return stray
 }
 
-// Upstream #695, which breaks R3 and R12.
+// Upstream #695 would let a deposed leader act in the next term (R3) and make state machines diverge (R12).
 func TestDeposedLeaderLogsNothingUnderTheNextTerm(t *testing.T) {
 	for range 10 {
 		if strayEntry(t) {
@@ -192,14 +189,14 @@ func TestDeposedLeaderLogsNothingUnderTheNextTerm(t *testing.T) {
 	}
 }
 
-// script is what a leader that the test plays sends to a follower.
+// script lets a test act as the leader of one follower.
 type script struct {
 	t        *testing.T
 	follower *rawNode
 	leader   raft.Transport
 }
 
-// runScript runs a story of one follower, in virtual time, of which none passes.
+// runScript runs a test against one follower. Virtual time does not advance, so no election starts.
 func runScript(t *testing.T, o cluster.TransportOptions, test func(s *script)) {
 	synctest.Test(t, func(t *testing.T) {
 		network := clustertest.NewNetwork()
@@ -213,8 +210,8 @@ var (
 	scriptTarget = raft.ServerAddress(clustertest.Address("n1"))
 )
 
-// entries sends the entries from one index to another, after one of a term, and reports
-// whether they were taken. Their data is their index.
+// entries sends the entries in [from, to] and reports whether the follower accepted them. after is the term
+// of the previous entry. Each entry's data is its index.
 func (s *script) entries(term, from, to, after, commit uint64) bool {
 	s.t.Helper()
 	m := &raft.AppendEntriesRequest{RPCHeader: scriptHeader, Term: term, PrevLogEntry: from - 1, PrevLogTerm: after, LeaderCommitIndex: commit}
@@ -229,7 +226,7 @@ func (s *script) entries(term, from, to, after, commit uint64) bool {
 	return answer.Success
 }
 
-// snapshot sends what the entries up to an index come to.
+// snapshot sends a snapshot of the entries up to index. of is the term of the last one.
 func (s *script) snapshot(term, index, of uint64) {
 	s.t.Helper()
 	var entries []string
@@ -251,9 +248,8 @@ func (s *script) snapshot(term, index, of uint64) {
 	synctest.Wait()
 }
 
-// A snapshot that comes a second time, seconds late, takes nothing back. A state machine
-// that goes back forgets decisions (R1) until it has had the entries again, and where
-// the log has them no more the node panics.
+// A duplicate snapshot that arrives late must not roll the state machine back. The node would forget
+// decisions (R1) until it applied the entries again, and would panic if its log no longer had them.
 func TestLateSnapshotDoesNotRollBackState(t *testing.T) {
 	run := func(o cluster.TransportOptions) (applied int) {
 		runScript(t, o, func(s *script) {
@@ -270,14 +266,13 @@ func TestLateSnapshotDoesNotRollBackState(t *testing.T) {
 	}
 	t.Run("control", func(t *testing.T) {
 		if n := run(cluster.TransportOptions{Direct: true}); n != 3 {
-			t.Error("the library takes no snapshot any more that comes late")
+			t.Error("the library no longer installs a late snapshot")
 		}
 	})
 }
 
-// A follower holds entries that were never committed, and is then given a snapshot that
-// stands for others in their places. As leader it would send them to a node that holds
-// the same, which would apply them (R12).
+// A follower has uncommitted entries, and installs a snapshot that covers different entries at those indexes.
+// If it kept them, it could later send them as leader to a node that would apply them (R12).
 func TestInstalledSnapshotDeletesSupersededEntries(t *testing.T) {
 	run := func(o cluster.TransportOptions) (deleted bool) {
 		runScript(t, o, func(s *script) {
@@ -288,24 +283,23 @@ func TestInstalledSnapshotDeletesSupersededEntries(t *testing.T) {
 			var entry raft.Log
 			deleted = errors.Is(s.follower.log.GetLog(6, &entry), raft.ErrLogNotFound)
 			if !s.entries(11, 9, 10, 11, 10) || len(s.follower.fsm.all()) != 9 {
-				t.Error("what follows the snapshot was not taken")
+				t.Error("the entries after the snapshot were not applied")
 			}
 		})
 		return deleted
 	}
 	if !run(cluster.TransportOptions{}) {
-		t.Error("the log still has entries that a snapshot has overruled")
+		t.Error("the log still has entries that a snapshot supersedes")
 	}
 	t.Run("control", func(t *testing.T) {
 		if run(cluster.TransportOptions{Direct: true}) {
-			t.Error("the library deletes by itself what a snapshot overrules")
+			t.Error("the library now deletes superseded entries itself")
 		}
 	})
 }
 
-// A follower's log begins after the snapshot that it was given, with entries that the
-// next leader has overruled. It takes that leader's (R10): without it the cluster may
-// have no majority.
+// A follower's log starts just after its snapshot, with entries that conflict with the next leader's. It must
+// accept that leader's entries, or the cluster could be left without a majority (R10).
 func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
 	run := func(o cluster.TransportOptions) (taken bool) {
 		runScript(t, o, func(s *script) {
@@ -314,7 +308,7 @@ func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
 				t.Fatal("the entries after the snapshot were refused")
 			}
 			if s.entries(11, 9, 11, 9, 11) {
-				t.Error("entries were taken that follow another entry than the snapshot's last")
+				t.Error("entries were accepted although their previous term differs from the snapshot's")
 			}
 			taken = s.entries(11, 9, 11, 10, 11)
 			if all := s.follower.fsm.all(); taken && len(all) != 10 {
@@ -324,11 +318,11 @@ func TestFollowerAcceptsEntriesDirectlyAfterSnapshot(t *testing.T) {
 		return taken
 	}
 	if !run(cluster.TransportOptions{}) {
-		t.Error("a follower refuses what follows its snapshot")
+		t.Error("the follower rejected the entries after its snapshot")
 	}
 	t.Run("control", func(t *testing.T) {
 		if run(cluster.TransportOptions{Direct: true}) {
-			t.Error("the library takes by itself what follows a snapshot")
+			t.Error("the library now accepts the entries after a snapshot itself")
 		}
 	})
 }

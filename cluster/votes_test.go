@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/cluster/clustertest"
 )
 
-// voter is a node that grants every vote. Each of its lives ends by close.
+// voter is a fake node that grants every vote.
 type voter struct {
 	transport raft.Transport
 	wait      func()
@@ -55,9 +55,8 @@ func (v *voter) close(t *testing.T) {
 	v.wait()
 }
 
-// A node that was restarted hears the first request for its vote, though all idle
-// connections are to its former life: else each restart would cost the next election a
-// second round.
+// The first vote request must reach a restarted node, although all pooled connections to it are dead.
+// Otherwise each restart would cost the next election a second round.
 func TestVoteRequestReachesRestartedNode(t *testing.T) {
 	for name, o := range map[string]cluster.TransportOptions{"transport": {}, "library": {Direct: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -83,7 +82,7 @@ func TestVoteRequestReachesRestartedNode(t *testing.T) {
 					v := newVoter(t, network, "n2")
 					vote, pre := ask()
 					if reached := vote == nil && pre == nil; reached != (restarts == 0 || name == "transport") {
-						t.Errorf("life %d: vote %v, pre-vote %v", restarts, vote, pre)
+						t.Errorf("after %d restarts: vote %v, pre-vote %v", restarts, vote, pre)
 					}
 					v.close(t)
 				}
