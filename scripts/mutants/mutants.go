@@ -406,7 +406,7 @@ var mutants = []mutant{
 	{
 		name: "snapshot-without-its-history", rules: "R12", levels: "13", test: "coordinator/node.TestAFollowerThatWasAwayGetsTheHistory",
 		breaks: "A leader sends a snapshot without the history that it refers to.",
-		in:     "cluster Node.sendHistory", from: "!n.cfg.History.NeedsHistory(head)", to: "head != nil",
+		in:     "cluster Node.sendHistory", from: "!n.cfg.History.NeedsHistory(prefix)", to: "prefix != nil",
 	},
 	{
 		name: "older-log-is-accepted", rules: "R15", levels: "1", test: "coordinator/node.TestADamagedNodeRefusesOrAnswersCorrectly",
