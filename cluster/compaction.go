@@ -235,9 +235,7 @@ func (n *Node) snapshotWhenDue() {
 // setTrailingLogs sets how many entries Raft keeps behind the snapshot that is starting.
 func (n *Node) setTrailingLogs() {
 	trailing := n.compaction.trailing()
-	n.mu.Lock()
-	r := n.raft
-	n.mu.Unlock()
+	r := n.startedRaft()
 	if r == nil {
 		return // Raft is still starting
 	}

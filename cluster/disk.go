@@ -114,7 +114,7 @@ func (d *disk) finishBootstrap() error {
 	case last > 0:
 		return d.advance(phaseMember)
 	default:
-		return d.store.SetUint64([]byte("CurrentTerm"), 0)
+		return d.store.SetUint64(storage.KeyCurrentTerm, 0)
 	}
 }
 

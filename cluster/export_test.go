@@ -25,7 +25,7 @@ func NewTransport(network Network, address string, o TransportOptions) (t raft.T
 		return nil, nil, err
 	}
 	p.serveInfo(func(net.Conn) {})
-	bare := newNetworkTransport(p, maxRPCsInFlight, 5*time.Second, hclog.NewNullLogger())
+	bare := newNetworkTransport(p, 5*time.Second, hclog.NewNullLogger())
 	if o.Direct {
 		return withoutHeartbeats{bare}, p.wait, nil
 	}

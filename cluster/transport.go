@@ -130,7 +130,7 @@ func retryStaleConns(call func() error) error {
 }
 
 func newTransport(p *mux, timeout time.Duration, log hclog.Logger, f *followers) transport {
-	return wrapTransport(newNetworkTransport(p, maxRPCsInFlight, timeout, log), p, timeout, f)
+	return wrapTransport(newNetworkTransport(p, timeout, log), p, timeout, f)
 }
 
 func wrapTransport(bare *raft.NetworkTransport, p *mux, timeout time.Duration, f *followers) transport {
@@ -142,12 +142,12 @@ func wrapTransport(bare *raft.NetworkTransport, p *mux, timeout time.Duration, f
 }
 
 // newNetworkTransport returns the library's transport on top of the mux.
-func newNetworkTransport(p *mux, inFlight int, timeout time.Duration, log hclog.Logger) *raft.NetworkTransport {
+func newNetworkTransport(p *mux, timeout time.Duration, log hclog.Logger) *raft.NetworkTransport {
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.raftStreams(timeout),
 		Logger:          log,
 		MaxPool:         maxPool,
-		MaxRPCsInFlight: inFlight,
+		MaxRPCsInFlight: maxRPCsInFlight,
 		Timeout:         timeout,
 	})
 }
