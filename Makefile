@@ -22,6 +22,8 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 PROCESS := ./cmd/decree ./cmd/internal/commands/... ./cmd/internal/harness/e2e ./cmd/internal/harness/manual
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
+# This application and the tests of the web UI are separate modules, which ./... does not match.
+GOAPP   := cmd/internal/harness/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
 # and the slowest start first. The rest of the harness is tested by make test-race.
 LONGEST := ./participants/postgres ./cluster ./participants/mysql
@@ -54,7 +56,9 @@ test-short: ## run the quick tests, skipping those whose databases are not insta
 test-race: databases ## run all tests, including the long ones, with the race detector
 	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) & processes=$$!; \
 	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(OUTBOX))"); \
-	others=$$?; wait $$processes && exit $$others
+	others=$$?; \
+	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
+	wait $$processes && exit $$others
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
@@ -152,11 +156,11 @@ reads-bench: databases ## measure what ten consistent reads a second cost the wr
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh
-	$(REPORT) $(GO) test -C cmd/internal/harness/page -tags browser -json -count 1 -timeout 15m $(PAGE) .
+	$(REPORT) $(GO) test -C cmd/internal/harness/page -json -count 1 -timeout 15m $(PAGE) .
 
 screenshots: build ## take the README's screenshots of the web UI
 	scripts/chromium.sh
-	$(REPORT) $(GO) test -C cmd/internal/harness/page -tags browser -json -count 1 -timeout 15m -run '^TestScreenshots$$' . -args -screenshots $(CURDIR)/transport/web/screenshots
+	$(REPORT) $(GO) test -C cmd/internal/harness/page -json -count 1 -timeout 15m -run '^TestScreenshots$$' . -args -screenshots $(CURDIR)/transport/web/screenshots
 
 packages: ## check go install, the .deb under systemd, and the Kubernetes manifests
 	scripts/packages.sh

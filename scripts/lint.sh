@@ -20,15 +20,15 @@ formatted() {
   [ -z "$files" ] || { printf 'gofmt would change:\n%s\n' "$files"; return 1; }
 }
 
-# pinned TOOL ARGUMENT... runs a tool of scripts/lint in the current directory.
+# pinned DIRECTORY TOOL ARGUMENT... runs a tool of scripts/lint in a directory.
 pinned() {
   local path
-  path=$(go tool -C scripts/lint -n "$1") && "$path" "${@:2}"
+  path=$(go tool -C scripts/lint -n "$2") && (cd "$1" && "$path" "${@:3}")
 }
 
-# tidy fails when go.mod or go.sum is not what the imports ask for. The difference
+# tidy MODULE fails when go.mod or go.sum is not what the imports ask for. The difference
 # itself is long and says little.
-tidy() { go mod tidy -diff >/dev/null || { echo 'go.mod or go.sum is not tidy: run go mod tidy'; return 1; }; }
+tidy() { go mod tidy -C "$1" -diff >/dev/null || { echo "go.mod or go.sum is not tidy: run go mod tidy -C $1"; return 1; }; }
 
 # with PROGRAM ARGUMENT... runs a linter from the Debian package of the same name. If it cannot be
 # installed, the check fails under CI and is reported as skipped elsewhere.
@@ -62,12 +62,14 @@ in_library() {
 }
 
 check gofmt formatted
-check 'go vet' go vet ./...
-check 'go vet, build tags' go vet -tags failpoints,browser,orm ./...
-check staticcheck pinned staticcheck ./...
-check 'go mod tidy' tidy
+check 'go vet, build tags' go vet -tags failpoints,orm ./...
+for module in . cmd/internal/harness/page cmd/internal/harness/orm/goapp; do
+  check "go vet in $module" go vet -C "$module" ./...
+  check "staticcheck in $module" pinned "$module" staticcheck ./...
+  check "go mod tidy in $module" tidy "$module"
+done
 check 'shell scripts' with shellcheck .ci/run scripts/*.sh participants/participanttest/databases/guard.sh transport/examples/*.sh
-check 'GitHub workflows' pinned actionlint .github/workflows/*.yml
+check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
 check 'Python programs' python_programs
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
 check 'Node library' in_library node 'npm ci --silent --no-audit --no-fund; npm run --silent lint; npm run --silent typecheck'

@@ -1,7 +1,5 @@
-//go:build browser
-
-// Package page tests the web UI in Chromium against real nodes. Run it with make page-test. The
-// build tag keeps the tests out of go test ./..., because they need a browser and bin/decree.
+// Package page tests the web UI in Chromium against real nodes. The tests need a browser and bin/decree,
+// so run them with make page-test.
 package page
 
 import (

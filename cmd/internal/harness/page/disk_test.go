@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: a disk that is full is named in the first line of the page, until there

@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here, in a real browser and against three real processes: each screen

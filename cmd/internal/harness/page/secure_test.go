@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: where a node asks who calls, the page shows nothing until somebody

@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: whatever state the page is in, it is no wider than a phone, and axe

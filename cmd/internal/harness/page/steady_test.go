@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: updates under load take nothing out of somebody's hands. A press

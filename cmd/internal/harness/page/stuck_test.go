@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: somebody who follows a stuck transaction from the overview to its end is

@@ -1,5 +1,3 @@
-//go:build browser
-
 package page
 
 // What is proven here: whatever trouble a cluster is in, the first line of the page names the

@@ -25,13 +25,17 @@ import (
 var binary string // set once by TestMain
 
 func TestMain(m *testing.M) {
+	// The server must be built in the main module, because this one lacks its dependencies.
+	if err := os.Chdir("../../../../.."); err != nil {
+		panic(err)
+	}
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
 func TestManualShowsTheFixture(t *testing.T) {
-	fixture, err := os.ReadFile("fixture_test.go")
+	fixture, err := os.ReadFile("cmd/internal/harness/orm/goapp/fixture_test.go")
 	check(t, err)
-	page, err := os.ReadFile("../../../../../docs/build/go-sdk.md")
+	page, err := os.ReadFile("docs/build/go-sdk.md")
 	check(t, err)
 	if !strings.Contains(string(page), strings.TrimPrefix(string(fixture), "package main\n\n")) {
 		t.Error("docs/build/go-sdk.md does not contain the code of fixture_test.go")
