@@ -148,7 +148,7 @@ func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, erro
 	case !q.interrupt:
 		return run, nil, nil
 	default:
-		d.carryOut(d.Withdraw(why), nil)
+		d.carryOut(d.RequestAbort(why), nil)
 	}
 	return nil, d, nil
 }

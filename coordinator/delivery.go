@@ -183,7 +183,7 @@ const partialAfter = time.Second
 // command, and those of many transactions share an entry. Nobody waits for it: if a receipt
 // is lost with its leader, the next leader asks for it again. mu is held.
 func (d *drive) acknowledged(number int, r txn.Receipt) {
-	if !d.Heard(number, r) {
+	if !d.OnReceipt(number, r) {
 		return
 	}
 	d.branchRecording(number).heardReceipt(r, d.t.now())
@@ -191,7 +191,7 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 		d.receiptsSince = time.Now()
 	}
 	d.t.receipts[d] = struct{}{}
-	if d.AllHeard() {
+	if d.HasAllReceipts() {
 		d.t.delivered = append(d.t.delivered, d)
 	}
 	d.notifyDelivered()
@@ -221,7 +221,7 @@ func (t *term) flushReceipts() {
 	t.delivered = nil
 	now := time.Now()
 	for d := range t.receipts {
-		if d.AllHeard() || now.Sub(d.receiptsSince) >= partialAfter {
+		if d.HasAllReceipts() || now.Sub(d.receiptsSince) >= partialAfter {
 			d.writeReceipts()
 		}
 	}

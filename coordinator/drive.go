@@ -96,7 +96,7 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	for _, w := range a.Calls {
 		d.t.queue(d.Branches()[w.Branch-1].Participant).add(d, w)
 	}
-	if d.InOrder() {
+	if d.PreparedSequentially() {
 		d.noteHeldBack()
 	}
 	switch a.End {
@@ -118,7 +118,7 @@ func (d *drive) write(c txn.Command) {
 		if d.t.ended {
 			return
 		}
-		acts := d.Answered(c, fateOf(err), tx, err)
+		acts := d.OnOwnProposal(c, fateOf(err), tx, err)
 		if acts.End == txn.AwaitBarrier && fateOf(err) == txn.Refused {
 			d.t.logger.Error("the state machine refused a command", "txid", d.id, "command", fmt.Sprintf("%T", c), "error", err)
 		}
@@ -171,7 +171,7 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 	if v.Result != "" {
 		result = []byte(v.Result)
 	}
-	acts := d.Voted(number, v.Kind, result, why)
+	acts := d.OnVote(number, v.Kind, result, why)
 	if v.Kind == txn.VoteAbort {
 		d.writeHeldStaging()
 	}
@@ -329,10 +329,10 @@ const stagingHold = 20 * time.Millisecond
 // A transaction that is prepared in order queues for a lock, so its staging goes with the next
 // decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
 func (d *drive) holdStaging(a *txn.Acts) {
-	if len(a.Calls) == 0 || !d.InOrder() && !d.t.votesSoon(d.Branches()) {
+	if len(a.Calls) == 0 || !d.PreparedSequentially() && !d.t.votesSoon(d.Branches()) {
 		return
 	}
-	if d.InOrder() {
+	if d.PreparedSequentially() {
 		d.t.queued = append(d.t.queued, d)
 	}
 	d.heldStaging, a.Propose = a.Propose, nil

@@ -108,7 +108,7 @@ func (t *term) abortUndecided(why txn.Reason) {
 	defer t.mu.Unlock()
 	for _, d := range t.live {
 		if !t.ended && !d.Decided() {
-			d.carryOut(d.Withdraw(why), nil)
+			d.carryOut(d.RequestAbort(why), nil)
 		}
 	}
 }

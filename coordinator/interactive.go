@@ -255,11 +255,11 @@ func (d *drive) seal(ctx context.Context, tx *txn.Transaction, p txn.Prepare) er
 	if why.Code != txn.ReasonNone {
 		defer t.mu.Unlock()
 		if !t.ended {
-			d.carryOut(d.Withdraw(why), nil)
+			d.carryOut(d.RequestAbort(why), nil)
 		}
 		return nil
 	}
-	d.Said(p.Votes)
+	d.SetRejectionReasons(p.Votes)
 	t.mu.Unlock()
 	_, err = t.propose(ctx, p)
 	return err
@@ -283,7 +283,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 		}
 	}
 	if d != nil {
-		d.carryOut(d.Withdraw(why), nil)
+		d.carryOut(d.RequestAbort(why), nil)
 	}
 	t.mu.Unlock()
 	switch {

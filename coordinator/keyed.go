@@ -38,7 +38,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 	for _, d := range t.keyed[s.ID.KeyHash()] {
 		// A service may identify the work to undo by its payload, which all runs share. A late undo would
 		// reverse the next run's work, so the request joins the aborted run instead.
-		if !d.Owner().Foreign(s.Owner) && d.Same(fingerprint) && d.owesAny(txn.WithPayload) {
+		if !d.Owner().Foreign(s.Owner) && d.MatchesContent(fingerprint) && d.owesAny(txn.WithPayload) {
 			return admission{drive: d}, nil
 		}
 	}
@@ -242,7 +242,7 @@ func (k *keyedWait) Answered(r Result, err error) {
 	}
 	retry := errors.Is(err, txn.ErrKeyHeld) || err == nil && r.Decision() == txn.Abort && r.Transaction.Reason.MayRetry() &&
 		r.Transaction.Damage() == txn.ReceiptNone
-	if err == nil && r.Transaction != nil && r.Transaction.Overtaken() {
+	if err == nil && r.Transaction != nil && r.Transaction.AbortedBeforeStaging() {
 		r, err, retry = Result{}, ErrOutcomeUnknown, true
 	}
 	k.mu.Lock()

@@ -37,7 +37,7 @@ type lockWatch struct {
 
 // watchPrepare notes a prepare that is sent. mu is held.
 func (q *participantQueue) watchPrepare(c *call) {
-	if q.driver.hidesLocks.Load() && !q.t.contention.Ordered(q.name) {
+	if q.driver.hidesLocks.Load() && !q.t.contention.Sequential(q.name) {
 		return
 	}
 	q.locks.prepares = append(q.locks.prepares, c)
@@ -49,7 +49,7 @@ func (q *participantQueue) noteVote(c *call, vote participants.Vote, took time.D
 	q.locks.votedAt = c.sentAt.Add(took)
 	switch {
 	case vote.Kind == txn.VoteAbort && vote.Retry:
-		q.t.contention.Conflicted(q.t.log.Now(), c.d.Drive, c.work.Branch, took)
+		q.t.contention.OnConflict(q.t.log.Now(), c.d.Drive, c.work.Branch, took)
 	case vote.Kind == txn.VoteCommit && (q.locks.fastest == 0 || took < q.locks.fastest):
 		q.locks.fastest = took
 	}
@@ -154,13 +154,13 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 			victim.Reason.Code, victim.Reason.Retry = txn.ReasonUnavailable, false
 		}
 		d.writeHeldStaging() // an abort waits for its staging
-		d.carryOut(d.Withdraw(victim.Reason), nil)
+		d.carryOut(d.RequestAbort(victim.Reason), nil)
 	}
 }
 
 // advanceContention ends the orders that are no longer needed. mu is held.
 func (t *term) advanceContention() {
-	if t.contention.AnyOrdered() {
+	if t.contention.AnySequential() {
 		t.contention.Advance(t.log.Now())
 	}
 }

@@ -149,7 +149,7 @@ func (d *drive) noteDecision(tx *txn.Transaction) {
 	proposed := cmp.Or(r.deciding, r.decided) // a caller's command decides without a proposal of the drive's
 	d.t.cfg.Meter.Decided(Decided{
 		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code,
-		InOrder: d.InOrder(), Deadlock: tx.Reason.Deadlock(),
+		InOrder: d.PreparedSequentially(), Deadlock: tx.Reason.Deadlock(),
 		LockWait:  slices.ContainsFunc(r.branches, func(b branchRecording) bool { return b.lockWait != 0 }),
 		Preparing: time.Duration(proposed - cmp.Or(d.sealedAt, r.begun)), Deciding: time.Duration(r.decided - proposed),
 	})

@@ -174,7 +174,7 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	for _, b := range prepared {
-		if d, ok := s.t.live[b.TxID]; !ok || !d.Drives(participant, b.Number) {
+		if d, ok := s.t.live[b.TxID]; !ok || !d.OwnsBranch(participant, b.Number) {
 			found = append(found, orphan{branchKey: branchKey{b.TxID, b.Number}})
 		}
 	}

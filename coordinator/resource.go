@@ -176,7 +176,7 @@ func (r replacement) withdraw() (some bool) {
 		r.t.mu.Lock()
 		if !r.t.ended && !d.Decided() {
 			some = true
-			d.carryOut(d.Withdraw(why), nil)
+			d.carryOut(d.RequestAbort(why), nil)
 		}
 		r.t.mu.Unlock()
 	}

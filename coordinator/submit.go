@@ -153,7 +153,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (ad
 // its txid. A tombstone has neither, and matches every submission, which then gets its abort.
 func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint txn.Fingerprint) bool {
 	if d != nil {
-		return d.Tombstone() || d.Same(fingerprint) && !d.Owner().Foreign(by)
+		return d.Tombstone() || d.MatchesContent(fingerprint) && !d.Owner().Foreign(by)
 	}
 	return finished.Tombstone() || finished.Fingerprint == fingerprint && !finished.Owner.Foreign(by)
 }

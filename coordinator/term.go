@@ -366,7 +366,7 @@ func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, er
 		t.releaseCommand(c)
 		t.noteTombstone(c, tx, err)
 		if d := t.live[c.Transaction()]; d != nil && !t.ended {
-			d.carryOut(d.Noticed(fateOf(err), tx), err)
+			d.carryOut(d.OnOtherCommand(fateOf(err), tx), err)
 		}
 		answers <- answer{tx, err}
 	})
