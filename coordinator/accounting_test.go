@@ -27,8 +27,8 @@ func (r *rig) wantNoLeaks() {
 			len(t.live), t.bytes, t.callerCommands, len(t.receipts), len(t.stopped))
 	}
 	for name, q := range t.queues {
-		if q.unfinished.Len() != 0 || q.preparing != 0 || q.delivering != 0 {
-			r.t.Errorf("the queue of %s holds %d transactions, %d prepares, %d deliveries", name, q.unfinished.Len(), q.preparing, q.delivering)
+		if q.unfinished.Len() != 0 || q.preparing != 0 || q.deliveries.Stats().Calls+q.deliveries.Stats().Waiting != 0 {
+			r.t.Errorf("the queue of %s holds %d transactions, %d prepares, deliveries %+v", name, q.unfinished.Len(), q.preparing, q.deliveries.Stats())
 		}
 	}
 }

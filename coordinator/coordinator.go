@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -32,7 +33,7 @@ type Coordinator struct {
 
 	term       atomic.Pointer[term] // nil while this node does not lead
 	retired    atomic.Bool          // set by Retire
-	recordings recordings
+	recordings timeline.Archive
 	requests   keyedRequests
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -166,7 +167,7 @@ func TestUndeliverableMessageDoesNotDelayOthers(t *testing.T) {
 func TestClientDoesNotWaitForADeferredParticipantThatIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.mail.setDown(true)
-		for range 2 * downAfter {
+		for range 2 * delivery.DownAfter {
 			began := time.Now()
 			res := r.mustRun(transfer(r.id(), "a", "mail"), txn.Commit)
 			if took := time.Since(began); took > time.Second || len(res.Owed) != 1 || res.Owed[0] != "mail" {

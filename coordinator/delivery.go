@@ -2,64 +2,42 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"fmt"
+	"math"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// Phase two: a participant is told the decision until it acknowledges, and its receipts are
-// logged.
+// This file connects a participant's delivery.Scheduler to the drives, the clock and the driver. The
+// scheduler makes every decision about when a commit or an abort is sent. All functions require
+// term.mu unless they say otherwise.
 
-// dispatchDeliveries is dispatch for commits and aborts. mu is held.
-func (q *participantQueue) dispatchDeliveries() {
-	q.stopDeliveryTimer()
-	q.fillLanes()
-	if q.t.ended || q.deliveries.Len()+q.aside.Len() == 0 { // as after most votes
+// orderedSlots multiplies DeliveriesInFlight for a driver whose branches have keys. Its calls only wait
+// for a broker's acknowledgement, and the broker's client sends them in batches.
+const orderedSlots = 16
+
+// addDelivery gives the scheduler a commit or an abort. Every delivery that the scheduler may send has a
+// drive in term.live, because a drive suspends or removes its deliveries before it leaves.
+func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
+	if q.t.live[d.id] != d {
 		return
 	}
-	now := time.Now()
-	for {
-		from, at := q.nextDelivery(now)
-		if from == nil { // a delivery that ends dispatches again
-			return
-		}
-		if at.After(now) {
-			q.deliveryTimer = time.AfterFunc(at.Sub(now), func() {
-				q.t.mu.Lock()
-				defer q.t.mu.Unlock()
-				q.dispatchDeliveries()
-			})
-			return
-		}
-		if c := from.pop(); c.d.Wants(c.work) {
-			q.sendDelivery(c, now)
-		}
-	}
-}
-
-func (q *participantQueue) sendDelivery(c *call, now time.Time) {
-	q.countDelivering(c, 1)
-	c.sentAt = now
-	c.d.branchRecording(c.work.Branch).sentDelivery(q.t.timeOf(now))
-	failpoint("before-delivery")
-	if q.ownTimeout() > 0 || q.orderedDriver() != nil || !q.start(c) { // started calls must share one time limit
-		q.runOnWorker(c)
-	}
-}
-
-func (q *participantQueue) countDelivering(c *call, n int) {
-	q.delivering += n
-	if c.isAside() {
-		q.deliveringAside += n
-	}
-}
-
-// ownTimeout is the time limit that the participant's registration sets for a delivery, or 0.
-func (q *participantQueue) ownTimeout() time.Duration {
 	q.readRegistration()
-	return q.timeout
+	tx, branch := d.Transaction(), &d.Branches()[w.Branch-1]
+	_, preparing := q.journaledPrepares[d.id]
+	owed := delivery.Delivery{
+		ID: d.id, Work: w, Index: tx.Decided.Index,
+		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: preparing,
+	}
+	if q.keys != nil && w.Kind == txn.CommitBranch {
+		owed.Keys = q.keys(branch.Payload)
+	}
+	q.deliveries.Add(owed, time.Now())
 }
 
 // readRegistration updates what the queue knows about its driver, if the registration has changed.
@@ -68,19 +46,42 @@ func (q *participantQueue) readRegistration() {
 	if !ok || r.Revision == q.revision {
 		return
 	}
-	q.revision, q.timeout = r.Revision, 0
-	q.ordered, _ = q.t.drivers[r.Driver].(participants.OrderedDriver)
+	q.revision, q.timeout, q.keys = r.Revision, 0, nil
+	q.deliveries.Slots = q.t.cfg.DeliveriesInFlight
+	if driver, ok := q.t.drivers[r.Driver].(participants.OrderedDriver); ok {
+		q.keys, q.deliveries.MaxRun = driver.Keys, driver.MaxRun()
+		q.deliveries.Slots *= orderedSlots
+	}
 	if driver, ok := q.t.drivers[r.Driver].(participants.TimeoutDriver); ok {
 		q.timeout = driver.Timeout(r.Config)
 	}
 }
 
-// deliverySlots is how many deliveries may be in flight at once.
-func (q *participantQueue) deliverySlots() int {
-	if q.ordered != nil {
-		return q.t.cfg.DeliveriesInFlight * orderedSlots
+// dispatchDeliveries carries out what the scheduler has made due. It must follow every event.
+func (q *participantQueue) dispatchDeliveries() {
+	t := q.t
+	if t.ended {
+		return
 	}
-	return q.t.cfg.DeliveriesInFlight
+	q.sequenceCommits()
+	now := time.Now()
+	acts := q.deliveries.Dispatch(now)
+	for _, attempt := range acts.Calls {
+		q.sendDelivery(attempt, now)
+	}
+	for _, id := range acts.Stalled {
+		if d := t.live[id]; d != nil {
+			d.notifyWaiters()
+		}
+	}
+	q.stopDeliveryTimer()
+	if !acts.WakeAt.IsZero() {
+		q.deliveryTimer = time.AfterFunc(acts.WakeAt.Sub(now), func() {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			q.dispatchDeliveries()
+		})
+	}
 }
 
 func (q *participantQueue) stopDeliveryTimer() {
@@ -90,7 +91,86 @@ func (q *participantQueue) stopDeliveryTimer() {
 	}
 }
 
-// deliver tells the participant the decision, and waits for its answer. It runs on a worker.
+// removeDelivery ends a transaction's delivery, if the scheduler still has it.
+func (q *participantQueue) removeDelivery(id txn.TxID) {
+	q.deliveries.Remove(id)
+	q.dispatchDeliveries()
+}
+
+// retryAll makes all queued deliveries due.
+func (q *participantQueue) retryAll() {
+	q.deliveries.RetryAll(time.Now())
+	q.dispatchDeliveries()
+}
+
+func (q *participantQueue) deliveryStatus(id txn.TxID) delivery.Status {
+	return q.deliveries.Status(id, time.Now())
+}
+
+// expectCommit is called when a drive proposes a commit. See sequenceCommits.
+func (d *drive) expectCommit() {
+	for _, b := range d.Branches() {
+		if b.Mode != txn.Deferred {
+			continue
+		}
+		q := d.t.queue(b.Participant)
+		if q.readRegistration(); q.keys != nil {
+			q.deciding = append(q.deciding, d)
+		}
+	}
+}
+
+// sequenceCommits tells the scheduler up to which log index it has all decisions. A decision can be
+// applied before its drive learns of it, because the log reports the commands of an entry one at a time
+// and reports nothing to a stopped drive. Later commits must not overtake such a decision.
+func (q *participantQueue) sequenceCommits() {
+	reported := func(d *drive) bool { return d.Decided() || q.t.live[d.id] != d }
+	for len(q.deciding) > 0 && reported(q.deciding[0]) {
+		q.deciding[0], q.deciding = nil, q.deciding[1:]
+	}
+	if q.t.resuming || !q.deliveries.NeedsSequence() {
+		return
+	}
+	before := uint64(math.MaxUint64)
+	for _, d := range q.deciding {
+		if reported(d) {
+			continue
+		}
+		if tx, ok := q.t.view.Transaction(d.id); ok && tx.State.Decided() {
+			before = tx.Decided.Index
+			break
+		}
+	}
+	q.deliveries.Sequence(before)
+}
+
+// resumeTogether runs a function that resumes several drives, and sequences their commits only afterwards.
+func (t *term) resumeTogether(resume func()) {
+	t.resuming = true
+	resume()
+	t.resuming = false
+	for _, q := range t.queues {
+		q.dispatchDeliveries()
+	}
+}
+
+// sequenceOf returns a decision's place in the commit order, as text that sorts in that order. The epoch
+// comes first because a restore can reuse log indexes.
+func sequenceOf(tx *txn.Transaction) string {
+	return fmt.Sprintf("%010d-%015d-%s", tx.Decided.Epoch, tx.Decided.Index, tx.ID)
+}
+
+func (q *participantQueue) sendDelivery(attempt delivery.Call, now time.Time) {
+	c := &call{queue: q, d: q.t.live[attempt.ID], work: attempt.Work, sentAt: now, attempt: attempt}
+	c.d.recording.Branch(c.work.Branch).DeliverySent(q.t.clock.At(now))
+	failpoint("before-delivery")
+	// All asynchronous calls must have the same timeout, and they cannot carry a run.
+	if q.readRegistration(); q.timeout > 0 || q.keys != nil || !q.start(c) {
+		q.runOnWorker(c)
+	}
+}
+
+// deliver sends a commit or an abort, and waits for the response. It runs on a worker, without term.mu.
 func (j *workerCall) deliver() {
 	q, acknowledged := j.c.queue, 0
 	err := q.driver.call(j.ctx, func(p participants.Participant) (err error) {
@@ -98,10 +178,10 @@ func (j *workerCall) deliver() {
 		switch {
 		case j.c.work.Kind == txn.AbortBranch:
 			return p.Abort(j.ctx, j.branch)
-		case !pipelines || len(j.followers) == 0:
+		case !pipelines || len(j.commitRun) == 0:
 			return p.Commit(j.ctx, j.branch)
 		}
-		if acknowledged, err = committer.CommitRun(j.ctx, j.branches); acknowledged > 0 {
+		if acknowledged, err = committer.CommitRun(j.ctx, j.commitRun); acknowledged > 0 {
 			return nil
 		}
 		return cmp.Or(err, errors.New("the driver acknowledged no branch of the run"))
@@ -110,140 +190,95 @@ func (j *workerCall) deliver() {
 
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	if acknowledged > 1 && !q.t.ended {
-		q.followersAcknowledged(j.followers[:acknowledged-1], j.c.sentAt)
-	}
-	q.deliveryEnded(j.c, err)
+	q.deliveryEnded(j.c, max(acknowledged-1, 0), err)
 }
 
-// followersAcknowledged ends the deliveries that were committed in a run behind another. mu is held.
-func (q *participantQueue) followersAcknowledged(calls []*call, sentAt time.Time) {
-	ids := make([]txn.TxID, len(calls))
-	for i, c := range calls {
-		ids[i] = c.d.id
-		c.d.branchRecording(c.work.Branch).sentDelivery(q.t.timeOf(sentAt))
-		q.meter.Called(c.work.Kind, CallDone, time.Since(sentAt))
-		c.d.acknowledged(c.work.Branch, txn.Done)
+// deliveryContext returns the context for a delivery on a worker. cancel is nil if the context is shared.
+func (q *participantQueue) deliveryContext() (ctx context.Context, cancel context.CancelFunc) {
+	if q.timeout > 0 {
+		return context.WithTimeoutCause(q.t.ctx, q.timeout, &limitError{length: q.timeout})
 	}
-	q.endTurns(ids...)
+	return q.t.deliveryTimeout.contextAt(time.Now()), nil
 }
 
-// deliveryEnded takes a participant's answer to a commit or an abort. mu is held.
-func (q *participantQueue) deliveryEnded(c *call, err error) {
-	q.countDelivering(c, -1)
+// deliveryEnded handles the response to a commit or an abort. followers is how many later commits of
+// the same key the call has committed too.
+func (q *participantQueue) deliveryEnded(c *call, followers int, err error) {
 	if q.t.ended {
 		return
 	}
-	took := time.Since(c.sentAt)
-	switch damage := damageIn(err); {
-	case err == nil:
-		q.deliverySucceeded(c)
-		q.meter.Called(c.work.Kind, CallDone, took)
-		c.d.acknowledged(c.work.Branch, txn.Done)
-	case damage != nil:
-		q.deliverySucceeded(c)
-		q.meter.Called(c.work.Kind, CallHeuristic, took)
-		q.reportDamage(c, damage)
-		c.d.acknowledged(c.work.Branch, damage.Receipt)
-	default:
+	now, damage := time.Now(), damageIn(err)
+	took := now.Sub(c.sentAt)
+	if err != nil && damage == nil {
 		q.meter.Called(c.work.Kind, CallFailed, took)
-		q.deliveryFailed(c, err)
+		q.deliveryFailed(c, err, now)
+	} else {
+		q.deliveries.Finish(c.attempt, delivery.Result{Outcome: delivery.Acknowledged, Followers: followers}, now)
+		for _, next := range c.attempt.Followers[:followers] {
+			q.meter.Called(next.Work.Kind, CallDone, took)
+			if d := q.t.decidedDrive(next.ID); d != nil {
+				d.recording.Branch(next.Work.Branch).DeliverySent(q.t.clock.At(c.sentAt))
+				d.acknowledged(next.Work.Branch, txn.Done)
+			}
+		}
+		q.deliveryAcknowledged(c, damage, took)
 	}
-	q.noteCommit(c.d.id)
+	q.notifyWatchers(c.d.id)
 	q.dispatch()
 }
 
-// damageIn returns the damage that a delivery's error reports; nil for none.
+// decidedDrive returns a decided transaction's current drive, or nil. The drive may have been replaced or
+// have ended while a call was in flight.
+func (t *term) decidedDrive(id txn.TxID) *drive {
+	if d := t.live[id]; d != nil && d.Decided() {
+		return d
+	}
+	return nil
+}
+
+// deliveryAcknowledged passes a branch's receipt to its drive. It also reports damage to operators.
+func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.Heuristic, took time.Duration) {
+	d, result, receipt := cmp.Or(q.t.decidedDrive(c.d.id), c.d), CallDone, txn.Done
+	if damage != nil {
+		result, receipt = CallHeuristic, damage.Receipt
+		d.recording.Branch(c.work.Branch).Damaged(clip(damage.Detail))
+		q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
+			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", damage.Detail)
+		if report := q.t.cfg.OnDamage; report != nil {
+			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
+		}
+	}
+	q.meter.Called(c.work.Kind, result, took)
+	d.acknowledged(c.work.Branch, receipt)
+}
+
+// deliveryFailed classifies a driver's error for the scheduler, and logs what the scheduler concludes.
+func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
+	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: clip(err.Error())}
+	if throttled, ok := errors.AsType[*participants.Throttled](err); ok && throttled.Wait > 0 {
+		result.Outcome, result.Wait = delivery.Throttled, throttled.Wait
+	} else if _, ok := errors.AsType[*participants.Undeliverable](err); ok {
+		result.Outcome = delivery.Undeliverable
+	}
+	if d := q.t.decidedDrive(id); d != nil && d.Wants(c.work) {
+		d.recording.Branch(c.work.Branch).DeliveryFailed(result.Error, q.t.clock.At(now))
+	}
+	switch q.deliveries.Finish(c.attempt, result, now) {
+	case delivery.BlameParticipant:
+		if stats := q.deliveries.Stats(); stats.Failures == 1 || stats.Failures == delivery.DownAfter {
+			q.t.logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
+				"attempt", c.d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued, "error", err)
+		}
+	case delivery.BlameDelivery:
+		if suppressed, ok := q.asideLog.allow(now, failureLogInterval); ok {
+			q.t.logger.Warn("delivery keeps failing and was set aside; see decree delivery list", "txid", id, "participant", q.name,
+				"branch", c.work.Branch, "delivery", c.work.Kind, "error", err, "suppressed", suppressed)
+		}
+	}
+}
+
+// damageIn returns the damage that a delivery's error reports, or nil.
 func damageIn(err error) *participants.Heuristic {
-	if err == nil {
-		return nil
-	}
-	var damage *participants.Heuristic
-	errors.As(err, &damage)
+	damage, _ := errors.AsType[*participants.Heuristic](err)
 	return damage
-}
-
-// reportDamage tells people that a branch has ended against the decision: in the
-// transaction's recording, the node's log and an alarm. The replicated log has the receipt.
-func (q *participantQueue) reportDamage(c *call, h *participants.Heuristic) {
-	c.d.branchRecording(c.work.Branch).troubled().evidence = clip(h.Detail)
-	q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", c.d.id, "participant", q.name,
-		"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", h.Receipt, "evidence", h.Detail)
-	if tell := q.t.cfg.OnDamage; tell != nil {
-		tell(Damage{c.d.id, q.name, c.work.Branch, h.Receipt, h.Detail})
-	}
-}
-
-// partialAfter is how long the receipts of a transaction wait for those of its other
-// branches before they are logged without them. So a branch that is stuck does not have the
-// others told again in every term.
-const partialAfter = time.Second
-
-// acknowledged takes a branch's receipt. The receipts of a transaction are logged as one
-// command, and those of many transactions share an entry. Nobody waits for it: if a receipt
-// is lost with its leader, the next leader asks for it again. mu is held.
-func (d *drive) acknowledged(number int, r txn.Receipt) {
-	if !d.OnReceipt(number, r) {
-		return
-	}
-	d.branchRecording(number).heardReceipt(r, d.t.now())
-	if d.receiptsSince.IsZero() {
-		d.receiptsSince = time.Now()
-	}
-	d.t.receipts[d] = struct{}{}
-	if d.HasAllReceipts() {
-		d.t.delivered = append(d.t.delivered, d)
-	}
-	d.notifyDelivered()
-	d.t.scheduleFlush()
-	failpoint("between-deliveries")
-}
-
-func (t *term) scheduleFlush() {
-	if t.flushing || t.ended {
-		return
-	}
-	t.flushing = true
-	time.AfterFunc(t.cfg.ReceiptDelay, func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.flushing = false
-		t.flushReceipts()
-	})
-}
-
-// flushReceipts logs the receipts of transactions that are complete or have waited for
-// partialAfter. mu is held.
-func (t *term) flushReceipts() {
-	if t.ended {
-		return
-	}
-	t.delivered = nil
-	now := time.Now()
-	for d := range t.receipts {
-		if d.HasAllReceipts() || now.Sub(d.receiptsSince) >= partialAfter {
-			d.writeReceipts()
-		}
-	}
-	if len(t.receipts) > 0 {
-		t.scheduleFlush()
-	}
-}
-
-// joinReceipts logs the receipts of transactions that are complete behind a decision that
-// was just proposed, whose entry they share. mu is held.
-func (t *term) joinReceipts() {
-	delivered := t.delivered
-	t.delivered = nil
-	for _, d := range delivered {
-		if _, waits := t.receipts[d]; waits {
-			d.writeReceipts()
-		}
-	}
-}
-
-func (d *drive) writeReceipts() {
-	delete(d.t.receipts, d)
-	d.receiptsSince = time.Time{}
-	d.write(d.Receipts())
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -44,10 +45,9 @@ type drive struct {
 	delivered bool          // every branch has acknowledged, and a client may be told
 	failure   error         // why nothing more will be told; nil while all goes well
 
-	// For people.
-	recording recording
-	sealedAt  termTime // when an interactive transaction was sealed
-	trace     Trace    // nil where there is none
+	// For reports. No decision depends on these.
+	recording timeline.Recording
+	trace     Trace // nil where there is none
 
 	traceContext txn.TraceContext // the client's span, or the transaction's own if the tracer sampled it
 }
@@ -63,7 +63,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext) *drive {
 	s.Branches = d.withTrace(s.Branches)
 	core, acts := t.contention.Open(s, t.allRecover(s.Branches))
 	d.Drive = core
-	d.recording.begun = t.now()
+	d.recording.Begin(t.clock.Now(), false)
 	d.register()
 	d.setDeadline(s.Timeout)
 	d.holdStaging(&acts)
@@ -103,8 +103,7 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	case txn.AwaitBarrier:
 		d.halt()
 	case txn.Release:
-		d.keepRecording()
-		d.unregister()
+		d.finish()
 	}
 }
 
@@ -126,7 +125,7 @@ func (d *drive) write(c txn.Command) {
 	})
 	if decision, decides := c.(txn.Decide); decides {
 		if decision.Decision == txn.Commit {
-			d.noteDeciding()
+			d.expectCommit()
 		}
 		d.t.joinReceipts()
 		d.t.writeQueuedStagings()
@@ -155,7 +154,7 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 	}
 	if !d.Wants(txn.Work{Kind: txn.PrepareBranch, Branch: number}) {
 		if err == nil { // too late for the decision, but people may ask for it
-			d.branchRecording(number).heardVote(v.Kind, clip(v.Reason), d.t.now())
+			d.recording.Branch(number).Voted(v.Kind, clip(v.Reason), d.t.clock.Now())
 		}
 		return
 	}
@@ -166,7 +165,7 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 		why = prepareFailed(d.id, number, err)
 		d.logPrepareFailed(number, err)
 	}
-	d.branchRecording(number).heardVote(v.Kind, why.Detail, d.t.now())
+	d.recording.Branch(number).Voted(v.Kind, why.Detail, d.t.clock.Now())
 	var result []byte
 	if v.Result != "" {
 		result = []byte(v.Result)
@@ -226,7 +225,9 @@ func (d *drive) catchUp() {
 	if tx == nil || tx == d.accounted {
 		return
 	}
-	d.noteSeal(tx)
+	if d.accounted != nil && d.accounted.State == txn.Active && tx.State != txn.Active {
+		d.recording.Sealed(d.t.clock.Now())
+	}
 	d.accounted = tx
 	d.countBranches()
 	d.signalChange()
@@ -234,7 +235,7 @@ func (d *drive) catchUp() {
 		failpoint("after-stage")
 		d.staged = true
 		if tx.Staged.Epoch == d.t.epoch {
-			d.noteStaging()
+			d.recording.Staged(d.t.clock.Now())
 		}
 	}
 	if !tx.State.Decided() {
@@ -243,7 +244,9 @@ func (d *drive) catchUp() {
 	d.countOwed(tx.Branches)
 	for _, b := range tx.Branches {
 		if !b.Owed() {
-			d.t.queue(b.Participant).branchEnded(d)
+			q := d.t.queue(b.Participant)
+			q.branchEnded(d.id)
+			q.removeDelivery(d.id)
 		}
 	}
 	if !d.decided {
@@ -386,7 +389,7 @@ func (t *term) resume(tx *txn.Transaction) *drive {
 	if c := replicatedTrace(tx); c != "" {
 		d.beginTrace(c)
 	}
-	d.recording.begun, d.recording.takenOver = t.now(), tx.Staged.Epoch != t.epoch
+	d.recording.Begin(t.clock.Now(), tx.Staged.Epoch != t.epoch)
 	d.addResumed(now, acts)
 	return d
 }

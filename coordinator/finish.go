@@ -70,7 +70,7 @@ func (t *term) expediteAll() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, q := range t.queues {
-		q.expedite()
+		q.retryAll()
 	}
 }
 
@@ -91,9 +91,9 @@ func (t *term) unfinished() remaining {
 		}
 	}
 	for name, q := range t.queues {
-		switch {
-		case q.deliveries.Len()+q.aside.Len()+q.delivering == 0:
-		case q.delivering > 0 || q.deliveries.Len() > 0 && q.failures < finishTries && !q.throttled():
+		switch s := q.deliveries.Stats(); {
+		case s.Queued+s.SetAside+s.Calls == 0:
+		case s.Calls > 0 || s.Queued > 0 && s.Failures < finishTries && !time.Now().Before(s.ThrottledUntil):
 			left.reached++
 		default:
 			left.unreached = append(left.unreached, name)

@@ -66,32 +66,3 @@ func (j *journal) Save(record []byte) error {
 func (j *journal) Leadership() context.Context { return j.t.ctx }
 
 func (c *call) journaled() bool { return c.d.Branches()[c.work.Branch-1].Journaled }
-
-// park holds a call back while a prepare of the same journaled branch is in flight, and reports
-// whether it did. The abort must act on that prepare's answer. mu is held.
-func (q *participantQueue) park(c *call) bool {
-	parked, preparing := q.parked[c.d.id]
-	if preparing {
-		q.parked[c.d.id] = append(parked, c)
-	}
-	return preparing
-}
-
-// beginParking is called when a prepare leaves, and endParking when it has returned. mu is held.
-func (q *participantQueue) beginParking(prepare *call) {
-	if !prepare.journaled() {
-		return
-	}
-	if q.parked == nil {
-		q.parked = map[txn.TxID][]*call{}
-	}
-	q.parked[prepare.d.id] = nil
-}
-
-func (q *participantQueue) endParking(prepare *call) {
-	parked := q.parked[prepare.d.id]
-	delete(q.parked, prepare.d.id)
-	for _, c := range parked {
-		q.add(c.d, c.work)
-	}
-}

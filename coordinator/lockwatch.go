@@ -132,9 +132,7 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 		if d == nil || branch < 1 || branch > len(d.Branches()) || d.Branches()[branch-1].Participant != q.name {
 			return
 		}
-		if r := d.branchRecording(branch); r.voted == 0 {
-			r.lockWait.setOnce(t.now())
-		}
+		d.recording.Branch(branch).WaitsForLock(t.clock.Now())
 		waits = append(waits, txn.LockWait{Drive: d.Drive, Branch: branch, Blockers: blockers})
 	}
 	for _, r := range reported {

@@ -1,11 +1,11 @@
 package coordinator
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -108,9 +108,9 @@ func (unmetered) Called(txn.WorkKind, CallResult, time.Duration) {}
 func (d *drive) noteProposal(c txn.Command) {
 	switch c := c.(type) {
 	case txn.Stage:
-		d.recording.staging = d.t.now()
+		d.recording.StagingProposed(d.t.clock.Now())
 	case txn.Decide:
-		d.recording.deciding = d.t.now()
+		d.recording.DecisionProposed(d.t.clock.Now())
 		if c.Decision == txn.Commit {
 			failpoint("after-votes")
 		}
@@ -119,51 +119,45 @@ func (d *drive) noteProposal(c txn.Command) {
 	}
 }
 
-// noteStaging notes that a staging was applied. mu is held.
-func (d *drive) noteStaging() { d.recording.staged.setOnce(d.t.now()) }
-
 // noteHeldBack notes the prepares that wait for their turn. mu is held.
 func (d *drive) noteHeldBack() {
 	for branch := 1; branch <= len(d.Branches()); branch++ {
 		if d.HeldBack(branch) {
-			d.branchRecording(branch).heldBack.setOnce(d.t.now())
+			d.recording.Branch(branch).HeldBack(d.t.clock.Now())
 		}
 	}
 }
 
-// noteSeal notes when an interactive transaction was sealed. mu is held.
-func (d *drive) noteSeal(tx *txn.Transaction) {
-	if d.accounted != nil && d.accounted.State == txn.Active && tx.State != txn.Active {
-		d.sealedAt = cmp.Or(d.recording.deciding, d.t.now())
-	}
-}
-
-// noteDecision counts a decision, unless an earlier leader made it. mu is held.
+// noteDecision counts a decision once, unless an earlier leader made it. mu is held.
 func (d *drive) noteDecision(tx *txn.Transaction) {
-	r := &d.recording
-	if tx.Decided.Epoch != d.t.epoch || r.decided != 0 {
+	if tx.Decided.Epoch != d.t.epoch || !d.recording.Decided(d.t.clock.Now()) {
 		return
 	}
-	r.decided = d.t.now()
-	d.noteResults(tx)
-	proposed := cmp.Or(r.deciding, r.decided) // a caller's command decides without a proposal of the drive's
+	phases, prepares := d.recording.Phases(), d.recording.Prepares(make([]timeline.PrepareSummary, 0, 8))
+	d.noteResults(tx, prepares)
 	d.t.cfg.Meter.Decided(Decided{
-		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code,
+		TxID: d.id, Decision: tx.Decision(), Reason: tx.Reason.Code, Preparing: phases.Preparing, Deciding: phases.Deciding,
 		InOrder: d.PreparedSequentially(), Deadlock: tx.Reason.Deadlock(),
-		LockWait:  slices.ContainsFunc(r.branches, func(b branchRecording) bool { return b.lockWait != 0 }),
-		Preparing: time.Duration(proposed - cmp.Or(d.sealedAt, r.begun)), Deciding: time.Duration(r.decided - proposed),
+		LockWait: slices.ContainsFunc(prepares, func(p timeline.PrepareSummary) bool { return p.WaitedForLock }),
 	})
 }
 
-// noteDelivery counts the end of a transaction. mu is held.
+// noteDelivery counts the end of a transaction once, and logs the transaction if it was slow. mu is held.
 func (d *drive) noteDelivery() {
-	r := &d.recording
-	if r.delivered != 0 {
+	if !d.recording.Delivered(d.t.clock.Now()) {
 		return
 	}
-	r.delivered = d.t.now()
-	d.t.cfg.Meter.Delivered(d.id, time.Duration(r.delivered-cmp.Or(r.decided, r.begun)))
-	d.logSlow()
+	p := d.recording.Phases()
+	d.t.cfg.Meter.Delivered(d.id, p.Delivering)
+	took := p.Preparing + p.Deciding + p.Delivering
+	if d.t.cfg.SlowTransaction == 0 || took < d.t.cfg.SlowTransaction {
+		return
+	}
+	if suppressed, ok := d.t.slowLog.allow(time.Now(), slowLogInterval); ok {
+		d.t.logger.Warn("slow transaction", "txid", d.id, "decision", d.Transaction().Decision(), "took", took,
+			"preparing", p.Preparing, "deciding", p.Deciding, "delivering", p.Delivering, "taken-over", p.TakenOver,
+			"branches", d.recording.Describe(d.Branches()), "suppressed", suppressed)
+	}
 }
 
 // noteTombstone counts the abort of a transaction that nobody drives. mu is held.
@@ -201,7 +195,7 @@ type Load struct {
 }
 
 // Down reports whether the participant counts as down: one delivery at a time is tried there.
-func (l Load) Down() bool { return l.Failures >= downAfter }
+func (l Load) Down() bool { return l.Failures >= delivery.DownAfter }
 
 // Loads returns the load of each participant, in no order; nil where this node does not lead.
 func (c *Coordinator) Loads() []Load {
@@ -213,19 +207,13 @@ func (c *Coordinator) Loads() []Load {
 	defer t.mu.Unlock()
 	loads := make([]Load, 0, len(t.queues))
 	for _, q := range t.queues {
-		scan := t.orphans.found[q.name]
+		scan, s := t.orphans.found[q.name], q.deliveries.Stats()
 		l := Load{
 			Participant: q.name, Unfinished: q.unfinished.Len(),
-			Preparing: q.preparing, PreparesWaiting: q.prepares.len(),
-			Delivering: q.delivering, DeliveriesWaiting: q.deliveries.Len() + q.aside.Len() + len(q.order.turns) - q.order.released,
-			SetAside: q.aside.Len() + q.deliveringAside,
-			Failures: q.failures, Pace: time.Duration(q.prepareTime), Orphans: scan.orphans, Scanned: t.epochStart.clusterTime(scan.at),
-		}
-		if q.failures > 0 {
-			l.LastError, l.FailingSince = q.lastError, t.epochStart.clusterTime(q.failingSince)
-		}
-		if l.SetAside > 0 {
-			l.SetAsideError = q.asideError
+			Preparing: q.preparing, PreparesWaiting: q.prepares.len(), Pace: time.Duration(q.prepareTime),
+			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
+			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
+			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at),
 		}
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError = q.recent.lastError
@@ -256,47 +244,6 @@ func (l *logLimiter) allow(now time.Time, interval time.Duration) (suppressed in
 	}
 	suppressed, l.suppressed, l.next = l.suppressed, 0, now.Add(interval)
 	return suppressed, true
-}
-
-// logSlow logs a transaction that has ended and took longer than Config.SlowTransaction. mu
-// is held.
-func (d *drive) logSlow() {
-	r := &d.recording
-	begun := cmp.Or(d.sealedAt, r.begun)
-	took := time.Duration(r.delivered - begun)
-	if d.t.cfg.SlowTransaction == 0 || took < d.t.cfg.SlowTransaction {
-		return
-	}
-	suppressed, ok := d.t.slowLog.allow(time.Now(), slowLogInterval)
-	if !ok {
-		return
-	}
-	decided := cmp.Or(r.decided, begun) // zero where an earlier leader decided
-	proposed := cmp.Or(r.deciding, decided)
-	d.t.logger.Warn("slow transaction", "txid", d.id, "decision", d.Transaction().Decision(), "took", took,
-		"preparing", time.Duration(proposed-begun), "deciding", time.Duration(decided-proposed),
-		"delivering", time.Duration(r.delivered-decided), "taken-over", r.takenOver,
-		"branches", d.describeBranches(), "suppressed", suppressed)
-}
-
-// describeBranches says of each branch how long it took to vote and to acknowledge, and in
-// how many deliveries.
-func (d *drive) describeBranches() []string {
-	var all []string
-	for i, b := range d.recording.branches {
-		line := d.Branches()[i].Participant + ":"
-		if b.voted > 0 && b.prepared > 0 {
-			line += fmt.Sprintf(" voted %s in %s", b.vote, time.Duration(b.voted-b.prepared))
-		}
-		if b.answered > 0 && b.firstSent > 0 {
-			line += fmt.Sprintf(" acknowledged in %s, deliveries: %d", time.Duration(b.answered-b.firstSent), b.attempts)
-		}
-		if b.trouble != nil && b.trouble.lastError != "" {
-			line += fmt.Sprintf(", last error: %q", b.trouble.lastError)
-		}
-		all = append(all, line)
-	}
-	return all
 }
 
 // logPrepareFailed logs an ambiguous answer to a prepare. mu is held.

@@ -144,9 +144,7 @@ func TestMessagesOfAKeyArriveInTheOrderOfTheirDecisions(t *testing.T) {
 					t.Errorf("runs of %d, key %s: got %d of %d messages; missing or late: %v", maxRun, key, len(got), len(want), missing)
 				}
 			}
-			if o := &r.c.current().queueFor("events").order; len(o.turns)+len(o.lanes)+len(o.arrived)+o.released > 0 {
-				t.Errorf("the queue still holds %+v", o)
-			}
+			r.wantNoLeaks()
 		})
 	}
 }

@@ -6,7 +6,9 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -33,7 +35,7 @@ func newOrphanScanner(t *term) *orphanScanner {
 // scanResult is how many orphans a scan found, and when.
 type scanResult struct {
 	orphans int
-	at      termTime
+	at      time.Time
 }
 
 // run scans all participants again and again, until the term ends. Before that it opens them,
@@ -77,7 +79,7 @@ func (s *orphanScanner) closeUnregistered() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, q := range t.queues {
-		if _, ok := t.view.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing > 0 || q.delivering > 0 {
+		if _, ok := t.view.Participant(name); ok || q.unfinished.Len() > 0 || q.preparing > 0 || q.deliveries.Stats().Calls > 0 {
 			continue
 		}
 		q.stopDeliveryTimer()
@@ -166,7 +168,7 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 func (s *orphanScanner) note(participant string, orphans int) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	s.found[participant] = scanResult{orphans, s.t.now()}
+	s.found[participant] = scanResult{orphans, time.Now()}
 }
 
 // undriven are the branches that no transaction of the term drives.
@@ -209,7 +211,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 			failures = 0
 			continue
 		}
-		if failures++; failures == downAfter || ctx.Err() != nil {
+		if failures++; failures == delivery.DownAfter || ctx.Err() != nil {
 			return err
 		}
 		logger.Warn("cannot finish an orphaned branch", "txid", b.txid, "participant", q.name, "branch", b.number, "error", err)

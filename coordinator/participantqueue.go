@@ -7,107 +7,85 @@ import (
 
 	"github.com/google/btree"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// participantQueue holds the calls that wait for one participant, and counts those under
-// way. A participant that is slow or down delays its own transactions only: to the others it
-// costs the memory of what waits here. The calls under way are bounded, and a call that
-// waits has no goroutine (rule R14).
+// participantQueue holds the calls that wait for one participant, and counts those in flight. A
+// participant that is slow or down delays only its own transactions. The number of calls in flight is
+// bounded, and a waiting call has no goroutine (R14).
 //
-// This file has the way of a prepare, from the queue to the vote; delivery.go and retry.go
-// that of a commit or an abort. All fields are guarded by term.mu.
+// This file takes a prepare from the queue to its vote. delivery.go does the same for commits and aborts.
+// All fields are guarded by term.mu.
 type participantQueue struct {
-	// set once by newParticipantQueue
+	// Set once by newParticipantQueue.
 	t      *term
 	name   string
-	driver *driverHandle // has a lock of its own
+	driver *driverHandle // has its own lock
 	meter  ParticipantMeter
 
+	// Set by readRegistration.
+	revision uint64
+	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
+	keys     func(payload []byte) []string // nil unless commits are ordered by key
+
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
-	replacing  bool                    // the resource is being replaced: new transactions are refused
-	owedBytes  int                     // payloads that deliveries here still need
+	replacing  bool                    // the resource is being replaced, so new transactions are rejected
+	owedBytes  int                     // the size of the payloads that deliveries still need
 
 	prepares        fifo
-	preparing       int           // prepares under way
-	startedPrepares startedCalls  // those of them that have no goroutine
-	prepareTime     movingAverage // how long a prepare takes
+	preparing       int          // prepares in flight
+	startedPrepares startedCalls // the asynchronous ones among them
+	prepareTime     movingAverage
 	locks           lockWatch
 	recent          recentResults
-	parked          map[txn.TxID][]*call // see park; has an entry for each journaled prepare under way
+	// journaledPrepares has a key for each journaled branch whose prepare is in flight. No other call for
+	// that branch may be sent, because it must act on the prepare's response. The value is the prepare of
+	// a replacement drive that waits for this, or nil.
+	journaledPrepares map[txn.TxID]*call
 
-	deliveries        schedule                   // those that wait and are not set aside
-	delivering        int                        // deliveries under way
-	startedDeliveries startedCalls               // those of them that have no goroutine
-	deliveryTimer     *time.Timer                // for the next one that is due
-	failures          int                        // deliveries that have failed in a row
-	lastError         string                     // of the last of them
-	failingSince      termTime                   // when the first of them failed
-	votedSince        bool                       // it has voted since the last failure
-	pausedUntil       time.Time                  // no delivery leaves before, because it is down
-	expeditedAt       time.Time                  // when all deliveries were last made due
-	throttledUntil    time.Time                  // no delivery leaves before, because it has asked for a pause
-	successes         uint64                     // deliveries that it has acknowledged
-	timeout           time.Duration              // see ownTimeout
-	revision          uint64                     // of the registration that timeout and ordered were read from
-	ordered           participants.OrderedDriver // nil if branches have no keys
-	order             commitOrder
+	deliveries        delivery.Scheduler
+	startedDeliveries startedCalls   // the asynchronous deliveries in flight
+	deliveryTimer     *time.Timer    // for delivery.Acts.WakeAt
+	deciding          []*drive       // have proposed a commit with keys, in log order; see sequenceCommits
+	watchers          []*owedCommits // consistent reads that wait for commits here
 
-	failed           map[txn.TxID]*call // deliveries that have failed and not ended since
-	aside            schedule           // those of them that are set aside and wait
-	deliveringAside  int                // those that are set aside and under way; part of delivering
-	asideError       string             // of the last of them that failed
-	asideExpeditedAt time.Time          // when they were last made due by a success
-
-	holds    []*commitHold  // of the consistent reads in progress; all have the same position
-	watchers []*owedCommits // that wait for commits here
-
-	asideLog         logLimiter
-	failureLog       logLimiter
-	omittedResultLog logLimiter
+	asideLog, failureLog, omittedResultLog logLimiter
 }
 
-// call is one call to a participant, which prepares, commits or aborts a branch.
+// call is one prepare, commit or abort that is sent to a participant.
 type call struct {
-	queue     *participantQueue
-	d         *drive
-	work      txn.Work
-	sentAt    time.Time
-	answered  bool        // of a prepare: it has ended
-	notBefore time.Time   // when a delivery is due
-	seq       uint64      // order of arrival among deliveries that are due together
-	index     int         // in its schedule, while it waits there
-	retry     *retryState // of a delivery that has failed; nil before
+	queue    *participantQueue
+	d        *drive
+	work     txn.Work
+	sentAt   time.Time
+	answered bool          // set when a prepare has returned
+	attempt  delivery.Call // for a commit or an abort
 
-	startedCall // while it is under way without a goroutine
+	startedCall // set while an asynchronous call is in flight
 }
 
 // treeDegree of participantQueue.unfinished is small, because most queues are.
 const treeDegree = 8
 
 func newParticipantQueue(t *term, name string) *participantQueue {
-	return &participantQueue{
-		t: t, name: name, driver: newDriverHandle(t, name), unfinished: btree.NewG(treeDegree, txn.TxID.Before),
-		meter: t.cfg.Meter.Participant(name),
+	q := &participantQueue{
+		t: t, name: name, driver: newDriverHandle(t, name), meter: t.cfg.Meter.Participant(name),
+		unfinished: btree.NewG(treeDegree, txn.TxID.Before), journaledPrepares: map[txn.TxID]*call{},
 	}
+	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Backoff: t.backoffPolicy()}
+	return q
 }
 
 // add queues a call. mu is held.
 func (q *participantQueue) add(d *drive, w txn.Work) {
-	c := &call{queue: q, d: d, work: w}
-	if q.park(c) || q.keepBack(c) {
-		return
-	}
-	if w.Kind == txn.PrepareBranch {
-		q.prepares.push(c)
+	if w.Kind != txn.PrepareBranch {
+		q.addDelivery(d, w)
+	} else if _, inFlight := q.journaledPrepares[d.id]; inFlight {
+		q.journaledPrepares[d.id] = &call{queue: q, d: d, work: w}
 	} else {
-		if tx := d.Transaction(); tx != nil && tx.Decided.Epoch != q.t.epoch {
-			c.notBefore = time.Now() // an earlier leader may have tried it, so it counts as a retry
-		}
-		if !q.awaitTurn(c) {
-			q.deliveries.push(c)
-		}
+		q.prepares.push(&call{queue: q, d: d, work: w})
 	}
 	q.dispatch()
 }
@@ -125,9 +103,11 @@ func (q *participantQueue) dispatch() {
 		}
 		q.preparing++
 		c.sentAt = time.Now()
-		c.d.branchRecording(c.work.Branch).sentPrepare(q.t.timeOf(c.sentAt))
+		c.d.recording.Branch(c.work.Branch).PrepareSent(q.t.clock.At(c.sentAt))
 		q.watchPrepare(c)
-		q.beginParking(c)
+		if c.journaled() {
+			q.journaledPrepares[c.d.id] = nil
+		}
 		if !q.start(c) {
 			q.runOnWorker(c)
 		}
@@ -147,7 +127,7 @@ func (q *participantQueue) start(c *call) bool {
 	if c.journaled() { // its driver blocks on the log
 		return false
 	}
-	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: q.branchFor(c), Deadline: told}, staged, c)
+	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: q.branchFor(c.d, c.work), Deadline: told}, staged, c)
 	if started == nil {
 		return false
 	}
@@ -162,18 +142,16 @@ func (q *participantQueue) start(c *call) bool {
 
 // runOnWorker makes a call on a goroutine of the worker pool. mu is held.
 func (q *participantQueue) runOnWorker(c *call) {
-	j := &workerCall{c: c, branch: q.branchFor(c)}
+	j := &workerCall{c: c, branch: q.branchFor(c.d, c.work)}
 	if c.work.Kind == txn.PrepareBranch {
 		j.ctx = c.d.prepareContext()
-	} else if limit := q.ownTimeout(); limit > 0 {
-		j.ctx, j.cancel = context.WithTimeoutCause(q.t.ctx, limit, &limitError{length: limit})
 	} else {
-		j.ctx = q.t.deliveryTimeout.contextAt(time.Now())
+		j.ctx, j.cancel = q.deliveryContext()
 	}
-	if j.followers = q.followers(c); len(j.followers) > 0 {
-		j.branches = append(j.branches, j.branch)
-		for _, next := range j.followers {
-			j.branches = append(j.branches, q.branchFor(next))
+	if len(c.attempt.Followers) > 0 {
+		j.commitRun = append(j.commitRun, j.branch)
+		for _, next := range c.attempt.Followers {
+			j.commitRun = append(j.commitRun, q.branchFor(q.t.live[next.ID], next.Work))
 		}
 	}
 	q.t.workers.run(j)
@@ -186,8 +164,7 @@ type workerCall struct {
 	cancel context.CancelFunc // nil where ctx is shared
 	branch participants.Branch
 
-	followers []*call               // may be committed in one run with c
-	branches  []participants.Branch // of c and its followers; nil without followers
+	commitRun []participants.Branch // branch and its followers; nil if it has none
 }
 
 func (j *workerCall) run() {
@@ -255,7 +232,7 @@ func (q *participantQueue) startAgain(c *call) {
 	case c.work.Kind == txn.PrepareBranch:
 		q.preparing--
 	default:
-		q.countDelivering(c, -1)
+		q.deliveries.Finish(c.attempt, delivery.Result{Outcome: delivery.NotSent}, time.Now())
 	}
 	q.dispatch()
 }
@@ -265,7 +242,7 @@ func (q *participantQueue) callEnded(c *call, vote participants.Vote, err error)
 	if c.work.Kind == txn.PrepareBranch {
 		q.prepareEnded(c, vote, err)
 	} else {
-		q.deliveryEnded(c, err)
+		q.deliveryEnded(c, 0, err)
 	}
 }
 
@@ -274,8 +251,10 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	if err == nil && (vote.Kind < txn.VoteCommit || vote.Kind > txn.VoteAbort) {
 		err = errors.New("the driver returned no vote")
 	}
-	if err == nil && !q.votedSince { // the participant is back: what it is owed need not wait
-		q.votedSince, q.pausedUntil = true, time.Time{}
+	if err == nil {
+		q.deliveries.PrepareEnded(c.d.id, vote.Kind)
+	} else {
+		q.deliveries.PrepareEnded(c.d.id, txn.VoteNone)
 	}
 	took := time.Since(c.sentAt)
 	q.prepareTime.add(took)
@@ -284,24 +263,28 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	q.meter.Called(c.work.Kind, prepareResult(vote, err), took)
 	c.d.voted(c.work.Branch, vote, err)
 	q.preparing--
-	q.endParking(c)
+	if next := q.journaledPrepares[c.d.id]; next != nil {
+		q.prepares.push(next)
+	}
+	delete(q.journaledPrepares, c.d.id)
 	q.dispatch()
 }
 
 // branchFor is the branch as a call tells it to the participant.
-func (q *participantQueue) branchFor(c *call) participants.Branch {
-	b := q.branch(c.d.id, c.work.Branch, c.d.Branches()[c.work.Branch-1])
-	b.Journal = q.t.journalOf(c.d.id, c.work.Branch, c.journaled())
-	b.Traceparent, b.Tracestate = c.d.traceHeaders(c.work.Kind, c.work.Branch)
-	if of := &c.d.Branches()[c.work.Branch-1]; c.work.Kind != txn.PrepareBranch {
-		if of.Mode == txn.Prepared {
+func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
+	stored := &d.Branches()[w.Branch-1]
+	b := q.branch(d.id, w.Branch, *stored)
+	b.Journal = q.t.journalOf(d.id, w.Branch, stored.Journaled)
+	b.Traceparent, b.Tracestate = d.traceHeaders(w.Kind, w.Branch)
+	if w.Kind != txn.PrepareBranch {
+		if stored.Mode == txn.Prepared {
 			b.Payload = nil
 		}
-		if q.ordered != nil {
-			b.Sequence = sequenceOf(c.d.Transaction())
+		if q.keys != nil {
+			b.Sequence = sequenceOf(d.Transaction())
 		}
-		if tx := c.d.Transaction(); tx.Extra != nil {
-			b.Result = string(tx.Result(c.work.Branch))
+		if tx := d.Transaction(); tx.Extra != nil {
+			b.Result = string(tx.Result(w.Branch))
 		}
 	}
 	return b

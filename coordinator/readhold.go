@@ -35,10 +35,8 @@ type readRounds struct {
 // guarded by term.mu.
 type commitHold struct {
 	t        *term
-	position uint64
 	owed     *owedCommits // up to the position
-	kept     []*call
-	readers  int // that have yet to take their snapshot
+	readers  int          // that have yet to take their snapshot
 	released bool
 }
 
@@ -99,20 +97,11 @@ func (t *term) startRound() {
 
 // holdCommits begins a hold. mu is held.
 func (t *term) holdCommits(names []string, position uint64) *commitHold {
-	h := &commitHold{t: t, position: position, owed: t.watchCommits(names, position)}
+	h := &commitHold{t: t, owed: t.watchCommits(names, position)}
 	for _, q := range h.owed.queues {
-		q.holds = append(q.holds, h)
+		q.deliveries.Hold(position)
 	}
 	return h
-}
-
-// keepBack reports whether a hold takes a call that is being queued. mu is held.
-func (q *participantQueue) keepBack(c *call) bool {
-	if len(q.holds) == 0 || c.work.Kind != txn.CommitBranch || c.d.Transaction().Decided.Index <= q.holds[0].position {
-		return false
-	}
-	q.holds[0].kept = append(q.holds[0].kept, c)
-	return true
 }
 
 // leave records that one reader no longer needs the hold. mu is held.
@@ -131,10 +120,8 @@ func (h *commitHold) release() {
 	h.released = true
 	h.owed.end(errHoldExpired)
 	for _, q := range h.owed.queues {
-		q.holds = slices.DeleteFunc(q.holds, func(other *commitHold) bool { return other == h })
-	}
-	for _, c := range h.kept {
-		c.queue.add(c.d, c.work)
+		q.deliveries.EndHold()
+		q.dispatchDeliveries()
 	}
 	t := h.t
 	if t.reads.holds--; t.reads.holds > 0 {
@@ -178,8 +165,8 @@ func (t *term) watchCommits(names []string, position uint64) *owedCommits {
 			case t.view.Cluster().Held(tx):
 				obstacle = errors.New("a transaction may have committed before the cluster was restored; an operator must decide it (decree tx unresolved)")
 			case !q.owesCommit(tx) || tx.Decided.Index > position:
-			case q.failed[id] != nil:
-				obstacle = cannotCommit(q.failed[id])
+			case q.deliveryStatus(id).Failing:
+				obstacle = q.cannotCommit(id)
 			default:
 				o.left[owedCommit{q, id}] = true
 			}
@@ -197,9 +184,9 @@ func (t *term) watchCommits(names []string, position uint64) *owedCommits {
 
 // cannotCommit explains a failed delivery to a reader. It leaves out the txid, which may belong to
 // another client and which the participant's error can repeat. mu is held.
-func cannotCommit(c *call) error {
-	why := c.d.branchRecording(c.work.Branch).troubled().lastError
-	return fmt.Errorf("it is owed a commit that has failed (decree delivery list): %s", strings.ReplaceAll(why, c.d.id.String(), "TXID"))
+func (q *participantQueue) cannotCommit(id txn.TxID) error {
+	why := q.deliveryStatus(id).LastError
+	return fmt.Errorf("it is owed a commit that has failed (decree delivery list): %s", strings.ReplaceAll(why, id.String(), "TXID"))
 }
 
 // owesCommit reports whether the participant has yet to acknowledge the commit of an applied
@@ -213,8 +200,8 @@ func (q *participantQueue) owesCommit(tx *txn.Transaction) bool {
 	return d == nil || !d.decided || d.Owes(n)
 }
 
-// noteCommit notifies the watchers that a transaction's delivery may have ended, or has failed. mu is held.
-func (q *participantQueue) noteCommit(id txn.TxID) {
+// notifyWatchers tells the watchers that a transaction's delivery may have ended, or has failed. mu is held.
+func (q *participantQueue) notifyWatchers(id txn.TxID) {
 	if !slices.ContainsFunc(q.watchers, func(o *owedCommits) bool { return o.left[owedCommit{q, id}] }) {
 		return
 	}
@@ -226,8 +213,8 @@ func (q *participantQueue) noteCommit(id txn.TxID) {
 			if delete(o.left, key); len(o.left) == 0 {
 				o.end(nil)
 			}
-		case q.failed[id] != nil:
-			o.end(cannotCommit(q.failed[id]))
+		case q.deliveryStatus(id).Failing:
+			o.end(q.cannotCommit(id))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -81,13 +82,13 @@ func (r *recentResults) failing(now time.Time) (failed, of int) {
 
 // noteResults records a decided transaction at its participants. A participant that was not
 // asked, or was cut short by another one's failure, is neither credited nor blamed. mu is held.
-func (d *drive) noteResults(tx *txn.Transaction) {
-	why, branches := tx.Reason, d.recording.branches
-	silent := func(b branchRecording) bool {
-		return b.prepared != 0 && b.vote != txn.VoteCommit && b.vote != txn.VoteReadOnly
+func (d *drive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
+	why := tx.Reason
+	silent := func(b timeline.PrepareSummary) bool {
+		return b.Sent && b.Vote != txn.VoteCommit && b.Vote != txn.VoteReadOnly
 	}
 	// Transactions that hang at one participant keep their locks at the others.
-	hangs := func(b branchRecording) bool { return silent(b) && b.lockWait == 0 }
+	hangs := func(b timeline.PrepareSummary) bool { return silent(b) && !b.WaitedForLock }
 	for i, b := range branches[:min(len(branches), len(tx.Branches))] {
 		q := d.t.queues[tx.Branches[i].Participant]
 		switch {
@@ -97,7 +98,7 @@ func (d *drive) noteResults(tx *txn.Transaction) {
 		case why.Branch == i+1 && why.Code == txn.ReasonUnavailable,
 			why.Code == txn.ReasonTimeout && (hangs(b) || silent(b) && !slices.ContainsFunc(branches, hangs)):
 			q.recent.addFailure(recentUnanswered, why.Detail, time.Now())
-		case tx.Decision() == txn.Commit, b.vote == txn.VoteCommit, b.vote == txn.VoteReadOnly:
+		case tx.Decision() == txn.Commit, b.Vote == txn.VoteCommit, b.Vote == txn.VoteReadOnly:
 			q.recent.add(recentSuccess)
 		}
 	}

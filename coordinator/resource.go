@@ -203,7 +203,7 @@ func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
 	defer cancel()
 	owed := r.drives()
 	r.t.mu.Lock()
-	r.queue.expedite()
+	r.queue.retryAll()
 	r.t.mu.Unlock()
 	for len(r.drives()) > 0 && sleep(ctx, finishPoll) {
 	}

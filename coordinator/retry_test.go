@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -79,14 +80,14 @@ func TestClientDoesNotWaitForASetAsideCommit(t *testing.T) {
 		s := transfer(r.id(), "a", "b")
 		r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: &participants.Undeliverable{Err: errRejected}, Fate: participanttest.Dropped, Stay: true})
 		res := r.mustRun(s, txn.Commit)
-		if n := r.fakes["a"].Count(commitOp, s.ID); res.Delivered || n != asideAfter {
+		if n := r.fakes["a"].Count(commitOp, s.ID); res.Delivered || n != delivery.AsideAfter {
 			r.t.Errorf("the client was answered after %d attempts with %+v", n, res)
 		}
 	})
 }
 
 func TestThrottledParticipantGetsNoDelivery(t *testing.T) {
-	for asked, pause := range map[time.Duration]time.Duration{time.Minute: time.Minute, 24 * time.Hour: maxThrottle} {
+	for asked, pause := range map[time.Duration]time.Duration{time.Minute: time.Minute, 24 * time.Hour: delivery.MaxThrottle} {
 		run(t, Config{}, func(r *rig) {
 			first, second := transfer(r.id(), "a", "b"), transfer(r.id(), "a", "b")
 			r.fakes["a"].Script(commitOp, first.ID, participanttest.Answer{Err: &participants.Throttled{Err: errRejected, Wait: asked}, Fate: participanttest.Dropped})

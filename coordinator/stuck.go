@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -24,9 +25,11 @@ type StuckDelivery struct {
 	Transaction *txn.Transaction
 	Branch      int // from 1
 	SetAside    bool
-	Attempts    int      // by this leader
-	LastError   string   // the participant's last error if this delivery has not been tried
-	Next        txn.Time // of the next attempt; zero while one is in flight or none has failed
+	Attempts    int    // by this leader
+	LastError   string // the participant's last error if this delivery has not been tried
+	// Reason says what the delivery is waiting for, such as "backoff" or "key-order".
+	Reason string
+	Next   txn.Time // of the next attempt; zero while one is in flight or none has failed
 }
 
 // StuckQuery selects stuck deliveries.
@@ -59,7 +62,7 @@ func (c *Coordinator) StuckDeliveries(q StuckQuery) (page []StuckDelivery, err e
 		t.mu.Lock()
 		if queue := t.queues[name]; queue != nil {
 			queue.unfinished.AscendGreaterOrEqual(after, func(id txn.TxID) bool {
-				if s, ok := queue.stuck(id); ok && id != after && len(page) < q.Limit && q.Match(s) {
+				if s, ok := queue.describeDelivery(id); ok && id != after && len(page) < q.Limit && q.Match(s) {
 					page = append(page, s)
 				}
 				return len(page) < q.Limit
@@ -70,39 +73,30 @@ func (c *Coordinator) StuckDeliveries(q StuckQuery) (page []StuckDelivery, err e
 	return page, nil
 }
 
-// stuck describes a transaction's delivery to this participant, if it is stuck. mu is held.
-func (q *participantQueue) stuck(id txn.TxID) (StuckDelivery, bool) {
-	d, c := q.t.live[id], q.failed[id]
-	blocker := q.blocker(id)
-	if d == nil || !d.Decided() || c == nil && blocker == nil && !q.unresponsive() {
-		return StuckDelivery{}, false
+// describeDelivery describes a transaction's delivery to this participant, and reports whether it is stuck.
+// mu is held.
+func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck bool) {
+	d, status := q.t.decidedDrive(id), q.deliveryStatus(id)
+	if s.Reason = string(status.Reason); d == nil || !status.Stalled {
+		return s, false
 	}
-	s := StuckDelivery{Transaction: d.Transaction(), Branch: d.Transaction().Branch(q.name), SetAside: c.isAside()}
-	if s.Branch == 0 || !d.Owes(s.Branch) {
-		return StuckDelivery{}, false
-	}
-	r := d.branchRecording(s.Branch)
-	s.Attempts = int(r.attempts)
-	switch {
-	case c != nil:
-		s.LastError = r.trouble.lastError
-		if q.scheduleOf(c).holds(c) {
-			s.Next = q.t.epochStart.clusterTime(q.t.timeOf(q.dueAt(c)))
-		}
-	case blocker != nil:
-		s.LastError = "waits for an earlier message with the same key, in transaction " + blocker.d.id.String()
-		if trouble := blocker.d.branchRecording(blocker.work.Branch).trouble; trouble != nil {
-			s.LastError += ": " + trouble.lastError
-		}
-	case q.down():
-		s.LastError = q.lastError
+	s.Transaction, s.Branch = d.Transaction(), d.Transaction().Branch(q.name)
+	s.SetAside, s.Attempts, s.Next = status.SetAside, d.recording.Branch(s.Branch).Attempts(), q.t.clock.ClusterTime(status.Next)
+	switch stats := q.deliveries.Stats(); {
+	case status.Behind != nil && !status.Failing:
+		s.LastError = "waits for an earlier message with the same key, in transaction " + status.Behind.ID.String() +
+			": " + q.deliveryStatus(status.Behind.ID).LastError
+	case status.LastError == "" && stats.Failures >= delivery.DownAfter:
+		s.LastError = stats.LastError
+	default:
+		s.LastError = status.LastError
 	}
 	return s, true
 }
 
 // DeliveryRequest is what a branch's delivery sends.
 type DeliveryRequest struct {
-	StuckDelivery      // only Transaction and Branch are set unless Stuck is
+	StuckDelivery      // only Transaction, Branch and Reason are set unless Stuck is
 	Stuck         bool // false for a branch that has ended, with or without damage
 	// Request is the driver's description. It is empty if the driver has none or cannot be opened.
 	Request string
@@ -126,11 +120,11 @@ func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (Delive
 	if _, registered := t.view.Participant(of.Participant); registered && (of.Owed() || of.Record != "") {
 		t.mu.Lock()
 		q := t.queue(of.Participant)
-		found.StuckDelivery, found.Stuck = q.stuck(id.ID)
+		found.StuckDelivery, found.Stuck = q.describeDelivery(id.ID)
 		b := q.branch(id.ID, id.Branch, of)
 		t.mu.Unlock()
 		b.Journal, b.Result = t.journalOf(id.ID, id.Branch, of.Journaled), string(tx.Result(id.Branch))
-		found.Request = q.describe(ctx, tx.Decision(), b)
+		found.Request = q.describeRequest(ctx, tx.Decision(), b)
 	}
 	found.Transaction, found.Branch = tx, id.Branch
 	return found, nil
@@ -139,7 +133,7 @@ func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (Delive
 // describeTimeout bounds the wait for a driver to open. Without it the operator still gets the payload.
 const describeTimeout = 2 * time.Second
 
-func (q *participantQueue) describe(ctx context.Context, decision txn.Decision, b participants.Branch) (request string) {
+func (q *participantQueue) describeRequest(ctx context.Context, decision txn.Decision, b participants.Branch) (request string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	kind := txn.CommitBranch
@@ -214,10 +208,7 @@ func (t *term) retryNow(participant string, id txn.TxID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	q := t.queue(participant)
-	q.pausedUntil, q.throttledUntil = time.Time{}, time.Time{}
-	if c := q.failed[id]; c != nil {
-		q.scheduleOf(c).move(c, time.Now())
-	}
+	q.deliveries.RetryNow(id, time.Now())
 	q.dispatchDeliveries()
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -21,8 +22,8 @@ import (
 type term struct {
 	// set once by newTerm
 	*Coordinator
-	epochStart
-	began     time.Time       // epochStart.since by the monotonic clock
+	epoch     uint64
+	clock     *timeline.Clock
 	ctx       context.Context // the leadership
 	logger    hclog.Logger
 	work      sync.WaitGroup
@@ -54,8 +55,8 @@ type term struct {
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t := &term{
 		Coordinator:     c,
-		epochStart:      epochStart{epoch, c.log.Now()},
-		began:           time.Now(),
+		epoch:           epoch,
+		clock:           &timeline.Clock{Epoch: epoch, Since: c.log.Now(), Began: time.Now()},
 		ctx:             ctx,
 		logger:          c.logger.With("epoch", epoch),
 		live:            make(map[txn.TxID]*drive),
@@ -110,7 +111,7 @@ func (t *term) end() {
 	for _, d := range t.live {
 		d.stopPreparing()
 		d.notifyWaiters()
-		d.keepRecording()
+		d.archiveRecording()
 	}
 	for _, q := range t.queues {
 		q.stopDeliveryTimer()
@@ -213,14 +214,24 @@ func (d *drive) countBranches() {
 		d.t.bytes += len(b.Payload)
 	}
 	d.counted = branches
-	d.recording.resize(len(branches))
+	d.recording.Resize(len(branches))
 }
 
-// unregister removes a drive from the live ones, and all that is counted of it. mu is held.
-func (d *drive) unregister() {
+// finish ends a drive that has nothing left to do. mu is held.
+func (d *drive) finish() {
+	d.archiveRecording()
 	if d.t.live[d.id] != d {
 		return
 	}
+	for _, b := range d.counted {
+		d.t.queue(b.Participant).deliveries.Remove(d.id)
+	}
+	d.unregister()
+}
+
+// unregister removes a drive from term.live and from all counts. Its deliveries stay with their
+// schedulers, where a replacement drive can resume them. mu is held.
+func (d *drive) unregister() {
 	d.stopPreparing()
 	delete(d.t.live, d.id)
 	d.unregisterKey()
@@ -228,8 +239,16 @@ func (d *drive) unregister() {
 	d.releaseBytes()
 	d.countOwed(nil)
 	for _, b := range d.counted {
-		d.t.queue(b.Participant).branchEnded(d)
+		q := d.t.queue(b.Participant)
+		q.branchEnded(d.id)
+		q.dispatchDeliveries()
 	}
+}
+
+// branchEnded stops counting a transaction as unfinished at the participant. mu is held.
+func (q *participantQueue) branchEnded(id txn.TxID) {
+	q.unfinished.Delete(id)
+	q.notifyWatchers(id)
 }
 
 // countOwed counts the payloads that are kept past the decision at their participants: what
@@ -276,6 +295,9 @@ func (t *term) queueFor(participant string) *participantQueue {
 // out (rule R5). mu is held.
 func (d *drive) halt() {
 	d.fail(ErrOutcomeUnknown)
+	for _, b := range d.counted {
+		d.t.queue(b.Participant).deliveries.Suspend(d.id)
+	}
 	d.stopPreparing()
 	delete(d.t.receipts, d)
 	d.t.stopped = append(d.t.stopped, d)
@@ -320,23 +342,21 @@ func (t *term) settle(batch []*drive) {
 		if t.ended || t.live[old.id] != old {
 			continue
 		}
-		old.unregister()
 		tx, ok := t.view.Transaction(old.id)
 		if !ok {
 			tx = nil
 		}
 		now := t.log.Now()
-		if core, acts := old.AfterBarrier(tx, now); core != nil {
-			d := newDrive(t, old.id, core)
-			d.trace, d.traceContext = old.trace, old.traceContext
-			d.recording.continueFrom(&old.recording, core.Decided())
-			d.addResumed(now, acts)
-		} else {
-			old.keepRecording()
-			for _, b := range old.counted {
-				t.queue(b.Participant).endTurns(old.id)
-			}
+		core, acts := old.AfterBarrier(tx, now)
+		if core == nil {
+			old.finish()
+			continue
 		}
+		old.unregister()
+		d := newDrive(t, old.id, core)
+		d.trace, d.traceContext = old.trace, old.traceContext
+		d.recording.ContinueFrom(&old.recording, core.Decided())
+		d.addResumed(now, acts)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -88,7 +89,7 @@ func TestTimelineOfRetries(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		id := r.id()
 		down := participanttest.Answer{Fate: participanttest.Dropped, Err: errors.New("down"), Delay: time.Millisecond}
-		for i := range maxTries + 2 {
+		for i := range timeline.MaxTries + 2 {
 			down.Err = fmt.Errorf("down %d", i+1)
 			r.fakes["b"].Script(commitOp, id, down)
 		}
@@ -107,17 +108,17 @@ func TestTimelineOfRetries(t *testing.T) {
 		}
 		b := tl.Branches[1]
 		wantAt(t, "first sent", begun, b.FirstSent, decided.Sub(begun))
-		if b.Attempts < maxTries || b.LastError != "still down" || b.Answered != 0 || len(b.Failed) != maxTries {
+		if b.Attempts < timeline.MaxTries || b.LastError != "still down" || b.Answered != 0 || len(b.Failed) != timeline.MaxTries {
 			t.Errorf("after five minutes of retries: %+v", b)
 		}
 		if b.Next <= tl.AsOf || b.Next.Sub(tl.AsOf) > 10*time.Second {
 			t.Errorf("the next try is in %s", b.Next.Sub(tl.AsOf))
 		}
-		last := b.Failed[maxTries-1]
+		last := b.Failed[timeline.MaxTries-1]
 		if last.Sent != b.LastSent || last.Failed <= last.Sent && last.Failed.Sub(last.Sent) != 0 {
 			t.Errorf("the last try was sent at %s and failed %s later; the last sent %s", last.Sent.Sub(begun), last.Failed.Sub(last.Sent), b.LastSent.Sub(begun))
 		}
-		for i := 1; i < maxTries; i++ {
+		for i := 1; i < timeline.MaxTries; i++ {
 			if b.Failed[i].Sent <= b.Failed[i-1].Failed {
 				t.Errorf("try %d was sent before the previous one had failed: %+v", i, b.Failed)
 			}
@@ -220,23 +221,4 @@ func TestTimelineAfterAnUnknownOutcome(t *testing.T) {
 			t.Errorf("got %+v", tl)
 		}
 	})
-}
-
-// The number of stored timelines is bounded, and ordinary ones do not evict those with failures (R14).
-func TestRecordingsAreBounded(t *testing.T) {
-	var rs recordings
-	id := func(n int) txn.TxID { return txn.TxID{byte(n >> 16), byte(n >> 8), byte(n)} }
-	ill := recording{branches: []branchRecording{{trouble: &trouble{lastError: "down"}}}}
-	rs.add(id(1<<20), epochStart{epoch: 1}, &ill)
-	for n := range maxRecent + 10 {
-		rs.add(id(n), epochStart{epoch: 1}, &recording{})
-	}
-	if n := len(rs.recent.ids) + len(rs.recent.kept); n != 2*maxRecent {
-		t.Errorf("%d are kept, want %d", n/2, maxRecent)
-	}
-	for n, want := range map[int]int{0: 0, 9: 0, 10: 1, maxRecent + 9: 1, 1 << 20: 1} {
-		if got := len(rs.find(id(n))); got != want {
-			t.Errorf("%d timelines of number %d, want %d", got, n, want)
-		}
-	}
 }

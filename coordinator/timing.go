@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -81,15 +82,12 @@ func nameLimit(ctx context.Context, err error) error {
 	return limit.before(err)
 }
 
-// backoff is the pause before a retry, with full jitter: uniform between nothing and
-// BackoffBase * 2^attempt, at most BackoffCap. That keeps the retries of many callers apart
-// better than jitter around the end of the interval (M. Brooker, "Exponential Backoff And
-// Jitter", AWS Architecture Blog, 2015).
-func (c *Coordinator) backoff(attempt int) time.Duration {
-	const maxDoublings = 20 // past any sensible cap, and far from overflow
-	ceiling := min(c.cfg.BackoffBase<<min(max(attempt, 0), maxDoublings), c.cfg.BackoffCap)
-	return rand.N(ceiling) + 1
+func (c *Coordinator) backoffPolicy() delivery.Backoff {
+	return delivery.Backoff{Base: c.cfg.BackoffBase, Cap: c.cfg.BackoffCap, Random: rand.N[time.Duration]}
 }
+
+// backoff returns the pause before a retry.
+func (c *Coordinator) backoff(attempt int) time.Duration { return c.backoffPolicy().Pause(attempt) }
 
 // sleep waits for d; false when ctx ended first.
 func sleep(ctx context.Context, d time.Duration) bool {

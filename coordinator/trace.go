@@ -42,9 +42,7 @@ func (d *drive) endTrace() {
 	if d.trace == nil {
 		return
 	}
-	tl := d.recording.timeline(d.t.epochStart)
-	tl.AsOf = d.t.epochStart.clusterTime(d.t.now())
-	d.trace.End(tl, d.counted, d.Transaction())
+	d.trace.End(d.timeline(), d.counted, d.Transaction())
 	d.trace = nil
 }
 

@@ -165,7 +165,7 @@ func (d *drive) owesAny(mode txn.Mode) bool {
 func (d *drive) expectsAnswerBy(by time.Time) bool {
 	for i, b := range d.Branches() {
 		q := d.t.queue(b.Participant)
-		if b.Mode != txn.Deferred && d.Owes(i+1) && !q.failed[d.id].isAside() && q.throttledUntil.Before(by) {
+		if b.Mode != txn.Deferred && d.Owes(i+1) && !q.deliveryStatus(d.id).SetAside && q.deliveries.Stats().ThrottledUntil.Before(by) {
 			return true
 		}
 	}
@@ -176,12 +176,7 @@ func (d *drive) expectsAnswerBy(by time.Time) bool {
 // can't be reached: a delivery to them has failed, or others' deliveries do. mu is held.
 func (d *drive) outOfReach() bool {
 	for i, b := range d.Branches() {
-		if !d.Owes(i + 1) {
-			continue
-		}
-		r := d.branchRecording(i + 1)
-		answered := r.answered != 0 // with damage, whose receipt is not replicated yet
-		if q := d.t.queue(b.Participant); answered || !r.hasFailed() && !q.unresponsive() && q.blocker(d.id) == nil {
+		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled {
 			return false
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -38,7 +39,7 @@ func TestAbortReturnsWhileParticipantIsDown(t *testing.T) {
 	run(t, Config{}, func(r *rig) {
 		r.log.latency = 10 * time.Millisecond
 		r.failCalls("b", participanttest.AnyTx, prepareOp, abortOp)
-		for range 3 * downAfter { // b counts as down after some of them
+		for range 3 * delivery.DownAfter { // b counts as down after some of them
 			id, began := r.id(), time.Now()
 			res, err := r.run(background, transfer(id, "a", "b"))
 			r.wantResponse(began, 2*r.log.latency, res, err, txn.Abort, "b")

@@ -70,7 +70,8 @@ var importRules = []importRule{
 	// Services are reached in one way, whatever they speak.
 	{"participants/service", "participants participants/internal/oauth participants/input participants/http participants/remote fsm/txn"},
 	{"participants/*", "participants participants/input fsm/txn"},
-	{"coordinator", "fsm/txn fsm/failpoints participants"},
+	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
+	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster"},
 	// One format for what the simulation, the chaos and the bank saw.

@@ -120,7 +120,7 @@ var mutants = []mutant{
 	{
 		name: "message-overtakes-its-entry", rules: "R13", levels: "1", test: "coordinator.TestDecisionsOfOneEntryAreOrderedByTxID",
 		breaks: "A message is published before the rest of its log entry is known.",
-		in:     "coordinator participantQueue.firstUnseenDecision", from: "return tx.Decided.Index", to: "return first",
+		in:     "coordinator participantQueue.sequenceCommits", from: "before = tx.Decided.Index", to: "before = math.MaxUint64",
 	},
 	{
 		name: "retryable-key-runs-after-a-restore", rules: "R11 R15", levels: "12", test: "coordinator.TestOnlyFinalAnswersAreReplayedWhileKeysAreLost",
@@ -344,9 +344,9 @@ var mutants = []mutant{
 		in:     "coordinator orphanScanner.confirm", from: "!still[b.branchKey]", to: "!still[b.branchKey] && len(first) == 0",
 	},
 	{
-		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "TestHorizonNeverPassesAnUndeliveredBranch",
+		name: "delivery-is-given-up", rules: "R10", levels: "1", test: "coordinator.TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "Delivery to a branch stops after ten attempts.",
-		in:     "coordinator participantQueue.deliveryFailed", from: "q.scheduleOf(c).push(c)", to: "if branch.attempts < 10 { q.scheduleOf(c).push(c) }",
+		in:     "coordinator/internal/delivery Scheduler.Finish", from: "s.place(e)", to: "if e.attempts < 10 { s.place(e) }",
 	},
 	{
 		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonNeverPassesAnUndeliveredBranch",
@@ -429,9 +429,9 @@ var mutants = []mutant{
 		in:     "coordinator term.admissibleAt", from: "t.cfg.MaxUnfinishedPerParticipant", to: "t.cfg.MaxUnfinished",
 	},
 	{
-		name: "down-participant-is-hammered", rules: "R14", levels: "1", test: "TestDownParticipantIsTriedOneAtATime",
+		name: "down-participant-is-hammered", rules: "R14", levels: "1", test: "coordinator.TestDownParticipantIsTriedOneAtATime",
 		breaks: "A participant that is down receives as many concurrent calls as a healthy one.",
-		in:     "coordinator participantQueue.hasSlot", from: "q.delivering == q.deliveringAside", to: "true",
+		in:     "coordinator/internal/delivery Scheduler.hasSlot", from: "s.calls == s.asideCalls", to: "true",
 	},
 	{
 		name: "read-skips-owed-commits", rules: "R16", levels: "13", test: "TestAReadSeesExactlyTheCommitsUpToItsPosition",
@@ -439,9 +439,9 @@ var mutants = []mutant{
 		in:     "coordinator owedCommits.wait", from: "select {", to: "if ctx.Err() == nil { return nil }; select {",
 	},
 	{
-		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "TestAReadSeesExactlyTheCommitsUpToItsPosition",
+		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "Commits after the position of a consistent read are sent while it takes its snapshots.",
-		in:     "coordinator participantQueue.keepBack", from: "len(q.holds) == 0", to: "len(q.holds) >= 0",
+		in:     "coordinator/internal/delivery Scheduler.isHeld", from: "s.holds > 0", to: "s.holds < 0",
 	},
 	{
 		name: "read-at-a-deposed-leader", rules: "R16", levels: "13", test: "TestADeposedLeaderServesNoRead",

@@ -1,0 +1,274 @@
+// Package delivery schedules the commits and aborts that a leader owes to one participant.
+//
+// A [Scheduler] has no clock, lock or goroutine. The caller reports events, then calls
+// [Scheduler.Dispatch] with the time, and carries out the [Acts] that it returns. Each delivery is
+// in exactly one state:
+//
+//	Add ──▶ blocked ──▶ queued ──▶ in flight ──▶ ended
+//	                      ▲            │
+//	                      └── failure ─┘
+//
+// A blocked delivery must not be sent, because that would break a guarantee. The gates in wait.go
+// are the only rules that block one. A queued delivery may be sent, and waits for its time and a
+// slot (queue.go). After a failure, retry.go decides when it is due again.
+//
+// The scheduler keeps these invariants:
+//
+//   - A delivery ends only when the participant acknowledges it or the caller removes it (R10).
+//   - A commit is sent only after all earlier commits that share a key with it have ended, or in one
+//     run behind them (order.go).
+//   - During a hold, no commit that was decided after the hold's position is sent (R16).
+//   - While a delivery is queued, a call is in flight or Acts.WakeAt is set, so none is forgotten.
+package delivery
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// Config holds the limits for one participant. The caller may change them between events.
+type Config struct {
+	Slots   int // how many calls may be in flight
+	MaxRun  int // how many commits of one key a call may carry; 0 means 1
+	Backoff Backoff
+}
+
+// Delivery is the commit or abort of one branch. A transaction has at most one at a participant.
+type Delivery struct {
+	ID    txn.TxID
+	Work  txn.Work
+	Index uint64   // of the decision in the log
+	Keys  []string // commits that share a key are sent in the order of their decisions
+
+	// Deferred is set for a branch that is never prepared, such as a message.
+	Deferred bool
+	// Inherited is set if an earlier leader made the decision. That leader may have tried the delivery
+	// already, so it is queued as a retry.
+	Inherited bool
+	// Preparing is set if the delivery needs the result of a prepare that is still in flight.
+	Preparing bool
+}
+
+type state uint8
+
+const (
+	blocked state = iota
+	queued
+	inFlight
+	ended
+)
+
+// entry is a delivery that the scheduler has accepted.
+type entry struct {
+	Delivery
+	state     state
+	suspended bool // see Suspend
+	inLanes   bool // see Sequence
+
+	due      time.Time // zero for a first attempt
+	serial   uint64    // orders entries that are due at the same time
+	position int       // in its queue, while it is queued
+
+	attempts  int
+	failed    bool // an attempt has failed, even if that was before a Suspend
+	lastError string
+	retry     *retryState // nil until an attempt fails
+}
+
+// Scheduler decides when each delivery to one participant is sent. Set Config before the first
+// event. It is not safe for concurrent use.
+type Scheduler struct {
+	Config
+
+	entries map[txn.TxID]*entry // all that have not ended
+	serial  uint64
+
+	regular, aside       queue // the queued entries
+	calls, asideCalls    int   // in flight; a call keeps its slot even if its entry is removed
+	sending              int   // entries that are in flight
+	holds                int
+	holdPosition         uint64
+	order                keyOrder
+	health               health
+	outgoing             []Call // reused by Dispatch
+	stalled, lastStalled []txn.TxID
+}
+
+// Acts is the work that Dispatch has made due. Its slices are valid until the next Dispatch.
+type Acts struct {
+	// Calls must be made, and each must be reported to Finish exactly once.
+	Calls []Call
+	// Stalled lists the transactions for which Status.Stalled may have become true.
+	Stalled []txn.TxID
+	// WakeAt is when Dispatch must be called again if no event comes first. It is zero if there is no need.
+	WakeAt time.Time
+}
+
+// Call is one attempt at a delivery.
+type Call struct {
+	*Delivery
+	// Followers are the next commits of the same key. The driver may commit them in the same call.
+	Followers []Call
+
+	entry *entry
+	aside bool // it uses one of the slots for set-aside deliveries
+}
+
+// Add accepts a delivery, and takes ownership of its Keys. If the transaction's delivery is
+// suspended, Add resumes it as a first attempt, in its old place among its keys.
+func (s *Scheduler) Add(d Delivery, now time.Time) {
+	e := s.entries[d.ID]
+	if e == nil {
+		if s.entries == nil {
+			s.entries = map[txn.TxID]*entry{}
+		}
+		e = &entry{Delivery: d, serial: s.nextSerial()}
+		s.entries[d.ID] = e
+		s.order.add(e)
+	}
+	e.suspended = false
+	if e.state == blocked {
+		e.retry, e.due = nil, time.Time{}
+		if d.Inherited {
+			e.due = now
+		}
+		s.place(e)
+	}
+	if s.health.unresponsive(now) {
+		s.stalled = append(s.stalled, e.ID)
+	}
+}
+
+// Suspend blocks a transaction's delivery until it is added again. The delivery keeps its place among
+// its keys, and a call in flight continues.
+func (s *Scheduler) Suspend(id txn.TxID) {
+	if e := s.entries[id]; e != nil {
+		e.suspended = true
+		s.recheck(e)
+	}
+}
+
+// Remove ends a transaction's delivery, if it has one, because the branch is no longer owed anything.
+func (s *Scheduler) Remove(id txn.TxID) {
+	delete(s.health.votedYes, id)
+	if e := s.entries[id]; e != nil {
+		s.end(e)
+		s.advanceLanes(e)
+	}
+}
+
+// PrepareEnded reports that a prepare at the participant has returned. The vote is txn.VoteNone if
+// the call failed.
+func (s *Scheduler) PrepareEnded(id txn.TxID, vote txn.Vote) {
+	s.health.voted(id, vote)
+	if e := s.entries[id]; e != nil && e.Preparing {
+		e.Preparing = false
+		s.recheck(e)
+	}
+}
+
+// Hold blocks the commits that are decided after a log position, until EndHold has been called once for
+// each Hold. Holds that overlap must have the same position.
+func (s *Scheduler) Hold(position uint64) { s.holds, s.holdPosition = s.holds+1, position }
+
+// EndHold ends one hold.
+func (s *Scheduler) EndHold() {
+	s.holds--
+	for _, e := range s.matching(func(e *entry) bool { return e.state == blocked }) {
+		s.place(e)
+	}
+}
+
+// Dispatch returns the calls that may be made now. Call it after every event, and at Acts.WakeAt.
+func (s *Scheduler) Dispatch(now time.Time) Acts {
+	clear(s.outgoing)
+	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled}
+	s.stalled, s.lastStalled = s.lastStalled[:0], s.stalled
+	for {
+		e, at := s.next(now)
+		if e == nil {
+			break
+		}
+		if at.After(now) {
+			a.WakeAt = at
+			break
+		}
+		if s.recheck(e); e.state == queued { // a gate may have closed while it was queued
+			a.Calls = append(a.Calls, s.send(e))
+		}
+	}
+	s.outgoing = a.Calls
+	return a
+}
+
+func (s *Scheduler) send(e *entry) Call {
+	s.setState(e, inFlight)
+	e.attempts++
+	c := Call{Delivery: &e.Delivery, Followers: s.followers(e), entry: e, aside: e.isAside()}
+	if s.calls++; c.aside {
+		s.asideCalls++
+	}
+	return c
+}
+
+// place blocks an entry if one of the gates is closed to it, and queues it otherwise.
+func (s *Scheduler) place(e *entry) {
+	if s.closedGate(e) != "" {
+		s.setState(e, blocked)
+	} else {
+		s.setState(e, queued)
+	}
+}
+
+// recheck is place for an entry that is waiting, after an event that may have opened or closed a gate.
+func (s *Scheduler) recheck(e *entry) {
+	if e.state == blocked || e.state == queued {
+		s.place(e)
+	}
+}
+
+func (s *Scheduler) end(e *entry) {
+	if e.state != ended {
+		s.setState(e, ended)
+		delete(s.entries, e.ID)
+	}
+}
+
+// setState is the only function that changes an entry's state. It keeps the queues in step.
+func (s *Scheduler) setState(e *entry, to state) {
+	if e.state == to {
+		return
+	}
+	switch e.state {
+	case queued:
+		s.queueOf(e).remove(e)
+	case inFlight:
+		s.sending--
+	}
+	switch e.state = to; to {
+	case queued:
+		e.serial = s.nextSerial()
+		s.queueOf(e).push(e)
+	case inFlight:
+		s.sending++
+	}
+}
+
+func (s *Scheduler) nextSerial() uint64 {
+	s.serial++
+	return s.serial
+}
+
+// matching returns some of the entries, in an order that does not depend on the map's.
+func (s *Scheduler) matching(match func(*entry) bool) (found []*entry) {
+	for _, e := range s.entries {
+		if match(e) {
+			found = append(found, e)
+		}
+	}
+	slices.SortFunc(found, func(a, b *entry) int { return cmp.Compare(a.serial, b.serial) })
+	return found
+}
