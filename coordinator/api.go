@@ -25,7 +25,7 @@ type Submission struct {
 	Key      string       // the owner's idempotency key, if any
 	Branches []txn.Branch // made by txn.NewBranch
 	// Written is either nil or has one element for each branch: its JSON as the client wrote it, which may be
-	// empty. For a [participants.VerbatimDriver] it replaces the payload, but not the digest.
+	// empty. With [participants.Traits.Verbatim] it replaces the payload, but not the digest.
 	Written [][]byte
 	Timeout time.Duration // 0 means Config.DefaultTimeout
 	Wait    Wait

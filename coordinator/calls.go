@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"sync"
 	"time"
 
 	"github.com/decree-tx/decree/participants"
@@ -12,48 +11,6 @@ import (
 
 // maxIdleWorkers bounds the goroutines that wait for a next job: they hold some 2 MB.
 const maxIdleWorkers = 256
-
-// job is what a worker does.
-type job interface{ run() }
-
-// workerPool runs the calls of a term on goroutines that stay for the next call: a new
-// goroutine would have to grow its stack again in every call to a driver.
-type workerPool struct {
-	work  *sync.WaitGroup // counts the goroutines
-	ended <-chan struct{} // closed at the term's end, which ends the idle goroutines
-	jobs  chan job
-	idle  chan struct{} // holds a token for each idle goroutine
-}
-
-func newWorkerPool(work *sync.WaitGroup, ended <-chan struct{}) *workerPool {
-	return &workerPool{work: work, ended: ended, jobs: make(chan job), idle: make(chan struct{}, maxIdleWorkers)}
-}
-
-// run does a job on an idle goroutine, or on a new one. The term has not ended.
-func (p *workerPool) run(j job) {
-	select {
-	case p.jobs <- j:
-	default:
-		p.work.Go(func() { p.worker(j) })
-	}
-}
-
-func (p *workerPool) worker(j job) {
-	for {
-		j.run()
-		select {
-		case p.idle <- struct{}{}:
-		default:
-			return
-		}
-		select {
-		case j = <-p.jobs:
-			<-p.idle
-		case <-p.ended:
-			return
-		}
-	}
-}
 
 // startedCall is the part of a call that is under way without a goroutine, because its
 // participant is a [participants.Starter]. Guarded by term.mu.

@@ -46,14 +46,11 @@ func (q *participantQueue) readRegistration() {
 	if !ok || r.Revision == q.revision {
 		return
 	}
-	q.revision, q.timeout, q.keys = r.Revision, 0, nil
-	q.deliveries.Slots = q.t.cfg.DeliveriesInFlight
-	if driver, ok := q.t.drivers[r.Driver].(participants.OrderedDriver); ok {
-		q.keys, q.deliveries.MaxRun = driver.Keys, driver.MaxRun()
+	traits := q.t.drivers.Traits(r.Driver)
+	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.drivers.Timeout(r), q.t.drivers.KeepsJournal(r)
+	q.deliveries.Slots, q.deliveries.MaxRun = q.t.cfg.DeliveriesInFlight, traits.MaxRun
+	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots
-	}
-	if driver, ok := q.t.drivers[r.Driver].(participants.TimeoutDriver); ok {
-		q.timeout = driver.Timeout(r.Config)
 	}
 }
 
@@ -198,7 +195,7 @@ func (q *participantQueue) deliveryContext() (ctx context.Context, cancel contex
 	if q.timeout > 0 {
 		return context.WithTimeoutCause(q.t.ctx, q.timeout, &limitError{length: q.timeout})
 	}
-	return q.t.deliveryTimeout.contextAt(time.Now()), nil
+	return q.t.deliveryTimeout.AtLeast(q.t.cfg.DeliveryTimeout), nil
 }
 
 // deliveryEnded handles the response to a commit or an abort. followers is how many later commits of

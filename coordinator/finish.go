@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -56,7 +57,7 @@ func (t *term) finish(ctx context.Context) error {
 		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
 			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
 		}
-		if !sleep(ctx, finishPoll) {
+		if !async.Sleep(ctx, finishPoll) {
 			return context.Cause(ctx)
 		}
 	}

@@ -18,8 +18,9 @@ type journal struct {
 
 // keepsJournal reports whether new branches at a participant are journaled.
 func (t *term) keepsJournal(r participants.Registration) bool {
-	driver, ok := t.drivers[r.Driver].(participants.JournalDriver)
-	return ok && t.view.HoldsRecords() && driver.KeepsJournal(r.Config)
+	q := t.queue(r.Name)
+	q.readRegistration()
+	return q.journal && t.view.HoldsRecords()
 }
 
 // journalOf returns a branch's journal, or nil. It reads the applied state, which a drive can lag.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -60,7 +61,7 @@ func (s slowService) Prepare(_ context.Context, b participants.Branch) (particip
 	if err := b.Journal.Save([]byte("sent")); err != nil {
 		return participants.Vote{}, err
 	}
-	if !sleep(b.Journal.Leadership(), time.Minute) {
+	if !async.Sleep(b.Journal.Leadership(), time.Minute) {
 		return participants.Vote{}, context.Canceled
 	}
 	return participants.Yes(), b.Journal.Save([]byte("succeeded"))

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -62,7 +63,7 @@ func (s *orphanScanner) scanKeyed(q *participantQueue) {
 		case err != nil: // the regular scan warns about it
 			s.t.logger.Debug("cannot scan for orphaned branches of retried keys", "participant", q.name, "error", err)
 		}
-		if !sleep(s.t.ctx, keyedScanPause) {
+		if !async.Sleep(s.t.ctx, keyedScanPause) {
 			return
 		}
 	}

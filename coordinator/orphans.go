@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -45,13 +46,13 @@ func (s *orphanScanner) run() {
 	s.each(participantNames(s.t.view), func(ctx context.Context, name string) error {
 		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
 	})
-	for pause := s.t.cfg.OrphanGrace; sleep(s.t.ctx, pause); {
+	for pause := s.t.cfg.OrphanGrace; async.Sleep(s.t.ctx, pause); {
 		s.closeUnregistered()
 		unreachable := s.each(participantNames(s.t.view), s.scan)
 		s.stopKeyedScans()
 		pause = s.t.cfg.ScanInterval
 		// One that comes back may hold what nobody else will end: it is not kept waiting.
-		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
+		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && async.Sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
 			pause -= s.t.cfg.OrphanGrace
 			unreachable = s.each(unreachable, s.scan)
 		}

@@ -28,6 +28,7 @@ type participantQueue struct {
 	// Set by readRegistration.
 	revision uint64
 	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
+	journal  bool                          // new branches need a journal
 	keys     func(payload []byte) []string // nil unless commits are ordered by key
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
@@ -154,7 +155,7 @@ func (q *participantQueue) runOnWorker(c *call) {
 			j.commitRun = append(j.commitRun, q.branchFor(q.t.live[next.ID], next.Work))
 		}
 	}
-	q.t.workers.run(j)
+	q.t.workers.Start(j)
 }
 
 // workerCall is a call for a worker.
@@ -167,7 +168,8 @@ type workerCall struct {
 	commitRun []participants.Branch // branch and its followers; nil if it has none
 }
 
-func (j *workerCall) run() {
+// Run implements async.Task.
+func (j *workerCall) Run() {
 	if j.cancel != nil {
 		defer j.cancel()
 	}

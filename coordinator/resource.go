@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
@@ -139,7 +140,7 @@ func (c *Coordinator) Replace(ctx context.Context, participant string, change fu
 	}
 	defer r.set(false)
 	for r.withdraw() {
-		if !sleep(ctx, finishPoll) {
+		if !async.Sleep(ctx, finishPoll) {
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -205,7 +206,7 @@ func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
 	r.t.mu.Lock()
 	r.queue.retryAll()
 	r.t.mu.Unlock()
-	for len(r.drives()) > 0 && sleep(ctx, finishPoll) {
+	for len(r.drives()) > 0 && async.Sleep(ctx, finishPoll) {
 	}
 	for _, d := range owed {
 		tx, known := r.t.view.Transaction(d.id)

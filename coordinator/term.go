@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -27,7 +28,7 @@ type term struct {
 	ctx       context.Context // the leadership
 	logger    hclog.Logger
 	work      sync.WaitGroup
-	workers   *workerPool
+	workers   async.Pool
 	orphans   *orphanScanner
 	endedDone chan struct{} // closed when ended is set
 
@@ -42,7 +43,7 @@ type term struct {
 	contention      txn.Contention
 	bytes           int                 // payloads of undecided transactions
 	callerCommands  int                 // commands of propose's on their way
-	deliveryTimeout sharedTimeout       // of deliveries that have a goroutine
+	deliveryTimeout *async.Deadlines    // of deliveries that have a goroutine
 	stopped         []*drive            // their outcome is unknown, and they wait for a barrier (rule R5)
 	settling        bool                // settleStopped runs
 	receipts        map[*drive]struct{} // with receipts that are not logged
@@ -62,11 +63,11 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		live:            make(map[txn.TxID]*drive),
 		keyed:           make(map[txn.KeyHash][]*drive),
 		queues:          make(map[string]*participantQueue),
-		deliveryTimeout: sharedTimeout{parent: ctx, length: c.cfg.DeliveryTimeout, cause: c.limitOf(txn.CommitBranch)},
+		deliveryTimeout: async.NewDeadlines(ctx, c.limitOf(txn.CommitBranch)),
 		receipts:        make(map[*drive]struct{}),
 		endedDone:       make(chan struct{}),
 	}
-	t.workers = newWorkerPool(&t.work, t.endedDone)
+	t.workers.MaxIdle = maxIdleWorkers
 	t.orphans = newOrphanScanner(t)
 	t.contention.Drives = t.drivesAt
 	return t
@@ -121,6 +122,7 @@ func (t *term) end() {
 	close(t.endedDone)
 	t.mu.Unlock()
 
+	t.workers.Close()
 	t.work.Wait()
 	for _, q := range t.queues {
 		q.driver.close()
@@ -330,7 +332,7 @@ func (t *term) settleStopped() {
 			t.resumeTogether(func() { t.settle(batch) })
 			t.mu.Unlock()
 		}
-		if !sleep(t.ctx, t.backoff(attempt)) {
+		if !async.Sleep(t.ctx, t.backoff(attempt)) {
 			return
 		}
 	}

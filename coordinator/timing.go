@@ -14,29 +14,6 @@ import (
 
 // How long calls may take, take, and wait for their repetition.
 
-// sharedTimeout makes contexts with a timeout, which may last a sixteenth longer: calls that
-// begin at about the same time share one, because a timer and a child of the leadership's
-// context cost more than many a call.
-type sharedTimeout struct {
-	parent context.Context
-	length time.Duration
-	cause  error
-
-	shared      context.Context    // the latest
-	cancel      context.CancelFunc // of shared, which ends by itself
-	sharedUntil time.Time          // calls that begin later get a new one
-}
-
-// contextAt is the context of a call that begins now.
-func (s *sharedTimeout) contextAt(now time.Time) context.Context {
-	if s.shared == nil || now.After(s.sharedUntil) {
-		spread := s.length / 16
-		s.shared, s.cancel = context.WithDeadlineCause(s.parent, now.Add(s.length+spread), s.cause)
-		s.sharedUntil = now.Add(spread)
-	}
-	return s.shared
-}
-
 // limitError ends a call that met a limit of the nodes. It names the limit, for whoever may
 // raise it.
 type limitError struct {
@@ -88,18 +65,6 @@ func (c *Coordinator) backoffPolicy() delivery.Backoff {
 
 // backoff returns the pause before a retry.
 func (c *Coordinator) backoff(attempt int) time.Duration { return c.backoffPolicy().Pause(attempt) }
-
-// sleep waits for d; false when ctx ended first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
 
 // movingAverage is how long something takes, lately; zero before the first time.
 type movingAverage time.Duration
