@@ -362,9 +362,6 @@ func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 	return Acts{Propose: d.consider(), Calls: d.nextPrepares()}
 }
 
-// Voted is the former name of [Drive.OnVote].
-func (d *Drive) Voted(n int, v Vote, res []byte, why Reason) Acts { return d.OnVote(n, v, res, why) }
-
 // addResult keeps a branch's result for the commit. A result that exceeds the size limits aborts the
 // transaction.
 func (d *Drive) addResult(branch int, result []byte) {
