@@ -23,7 +23,7 @@ import (
 var screenshots = flag.String("screenshots", "", "write the README's picture of the page into this directory")
 
 // stories are transactions that a talk would show.
-type stories struct{ commit, retries, healed, no, damage, pending string }
+type stories struct{ commit, healed, no, damage, pending string }
 
 func tell(x *testCluster) (s stories) {
 	s.commit = x.submit("delivery",

@@ -18,9 +18,8 @@ type service struct {
 	url  string
 	stop func()
 
-	mu      sync.Mutex
-	wants   map[string]behaviour // by participant and txid
-	stopped map[string]chan struct{}
+	mu    sync.Mutex
+	wants map[string]behaviour // by participant and txid
 }
 
 // behaviour is the payload of a branch.
