@@ -176,7 +176,7 @@ func TestSnapshotsKeepTheGroup(t *testing.T) {
 		"a group requires level 7": func(h *fsmpb.Header) { h.Version = uint32(LevelResolve) },
 		"group 4 of 3":             func(h *fsmpb.Header) { h.Group.Number = 4 },
 		"got 0 groups":             func(h *fsmpb.Header) { h.Group.Of = 0 },
-		"or group is set without":  func(h *fsmpb.Header) { *h = fsmpb.Header{Version: h.Version, Group: h.Group} }, //nolint:govet // a test's
+		"or group is set without":  func(h *fsmpb.Header) { *h = fsmpb.Header{Version: h.Version, Group: h.Group} },
 	} {
 		list := records(t, snapshot)
 		change(list[0].GetHeader())

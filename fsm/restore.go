@@ -19,7 +19,7 @@ import (
 // The history store must already have the records that the snapshot refers to, unless they follow
 // it, as in a backup.
 func (m *Machine) Restore(from io.ReadCloser) error {
-	defer from.Close() //nolint:errcheck // nothing is written
+	defer from.Close()
 	store := m.state.store
 	s, err := readSnapshot(from, func(s *state, r io.Reader) error {
 		if store == nil {

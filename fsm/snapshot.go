@@ -91,7 +91,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 		err = s.store.Sync()
 	}
 	if err != nil {
-		sink.Cancel() //nolint:errcheck // the first error is the one that counts
+		sink.Cancel() // The first error is the one that counts.
 		return fmt.Errorf("write snapshot: %w", err)
 	}
 	failpoints.Hold("after-flush")

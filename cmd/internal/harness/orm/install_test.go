@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	defer os.RemoveAll(dir) //nolint:errcheck // it is a temporary directory
+	defer os.RemoveAll(dir)
 	checkout, err := filepath.Abs("../../../..")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -31,7 +31,7 @@ func TestMySQL(t *testing.T) {
 
 func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	for _, s := range stacks {
-		go s.install() //nolint:errcheck // this only starts the download early; program.start reports its error
+		go s.install() // This only starts the download early; program.start reports its error.
 	}
 	w := newWorld(t, billingEngine)
 	programs := w.startPrograms(t, stacks, true)

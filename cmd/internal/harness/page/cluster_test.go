@@ -202,7 +202,7 @@ func (x *testCluster) submit(wait string, branches ...string) string {
 	for _, b := range branches {
 		args = append(args, "--branch", b)
 	}
-	x.try(args...) //nolint:errcheck // that it aborts is told as an exit code
+	x.try(args...) // An abort is reported as an exit code.
 	x.awaitEverywhere(id)
 	return id
 }
@@ -214,7 +214,7 @@ func (x *testCluster) submitWithKey(key, wait string, branches ...string) string
 	for _, b := range branches {
 		args = append(args, "--branch", b)
 	}
-	x.try(args...) //nolint:errcheck // an abort is reported as an exit code
+	x.try(args...) // An abort is reported as an exit code.
 	var found struct{ Transactions []struct{ Txid string } }
 	poll.Until(x.t, "the transaction with key "+key, func() bool {
 		return x.api("/v1/transactions?key="+url.QueryEscape(key), &found) == nil && len(found.Transactions) > 0
@@ -235,7 +235,7 @@ func (x *testCluster) awaitEverywhere(id string) {
 
 func (x *testCluster) state(id string) string {
 	var got struct{ Transaction struct{ State string } }
-	x.api("/v1/transactions/"+id, &got) //nolint:errcheck // no state then
+	x.api("/v1/transactions/"+id, &got) // The state is empty after an error.
 	return strings.ToLower(strings.TrimPrefix(got.Transaction.State, "STATE_"))
 }
 

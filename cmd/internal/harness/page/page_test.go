@@ -318,7 +318,7 @@ func TestHundredThousand(t *testing.T) {
 	const many = 100_000
 	x := newTestCluster(t)
 	poll.Until(t, "a hundred thousand transactions", func() bool {
-		x.try("bench", "--clients", "512", "--duration", "10s", "--warmup", "0s", "--endpoints", strings.Join(x.Endpoints(), ","), "--participant", "ledger={}", "--participant", "archive={}") //nolint:errcheck
+		x.try("bench", "--clients", "512", "--duration", "10s", "--warmup", "0s", "--endpoints", strings.Join(x.Endpoints(), ","), "--participant", "ledger={}", "--participant", "archive={}")
 		var st struct{ Retained json.Number }
 		if err := x.api("/v1/cluster", &st); err != nil {
 			return false

@@ -51,7 +51,7 @@ func (x *testCluster) traffic(rate string) {
 				return
 			default:
 				x.try("bench", "--rate", rate, "--duration", "5s", "--warmup", "0s", "--endpoints", strings.Join(x.Endpoints(), ","),
-					"--participant", "ledger={}", "--participant", "archive={}") //nolint:errcheck // a killed node costs it something
+					"--participant", "ledger={}", "--participant", "archive={}") // Some requests fail when a node is killed.
 			}
 		}
 	}()

@@ -50,7 +50,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Txid    string
 		Payload behaviour
 	}
-	json.NewDecoder(r.Body).Decode(&req) //nolint:errcheck // an empty one then
+	json.NewDecoder(r.Body).Decode(&req) // The request is empty after an error.
 	name, call, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	key := name + " " + req.Txid
 	s.mu.Lock()
@@ -68,7 +68,7 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	answer := func(code int, v any) {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(code)
-		json.NewEncoder(w).Encode(v) //nolint:errcheck // the caller may be gone
+		json.NewEncoder(w).Encode(v) // The caller may be gone.
 	}
 	switch call {
 	case "prepare":

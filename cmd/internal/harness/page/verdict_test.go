@@ -37,7 +37,7 @@ func TestTroubles(t *testing.T) {
 	x.decree("participant", "put", "fraud-check", "--url", x.service.url+"/fraud-check")
 	alice := `bank={"ops":[{"op":"add","key":"alice","amount":1}]}`
 	holder := newTxID(t)
-	go x.try("tx", "submit", "--txid", holder, "--timeout", "10m", "--patience", "10m", //nolint:errcheck // it is aborted below
+	go x.try("tx", "submit", "--txid", holder, "--timeout", "10m", "--patience", "10m", // It is aborted below.
 		"--branch", alice, "--branch", branch("fraud-check", behaviour{PrepareMS: 600_000}))
 	poll.Until(t, "bank to hold alice", func() bool {
 		var told struct{ Prepared int }
@@ -45,7 +45,7 @@ func TestTroubles(t *testing.T) {
 		return err == nil && json.Unmarshal([]byte(out), &told) == nil && told.Prepared == 1
 	})
 	poll.Until(t, "the lock to be told", func() bool {
-		x.try("tx", "submit", "--branch", alice) //nolint:errcheck // it aborts
+		x.try("tx", "submit", "--branch", alice) // It aborts.
 		return strings.Contains(p.text("#banner"), "A lock is held")
 	})
 	p.reads("#banner", "by transaction "+holder)
@@ -58,7 +58,7 @@ func TestTroubles(t *testing.T) {
 
 	// Requests that fail for a reason that no other check knows.
 	poll.Until(t, "the failing requests to be reported", func() bool {
-		x.try("tx", "submit", "--idempotency-key", "order-1", "--branch", "bnak={}") //nolint:errcheck // it is rejected
+		x.try("tx", "submit", "--idempotency-key", "order-1", "--branch", "bnak={}") // It is rejected.
 		return strings.Contains(p.text("#banner"), "Most keyed submit requests to ")
 	})
 	p.reads("#banner", `The most common reason is UNKNOWN_PARTICIPANT: unknown participant "bnak"`)

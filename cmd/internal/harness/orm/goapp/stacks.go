@@ -156,7 +156,7 @@ func (s sqlStack) plain(ctx context.Context, names []string, f body) error {
 		if err != nil {
 			return err
 		}
-		defer tx.Rollback() //nolint:errcheck // it does nothing after Commit
+		defer tx.Rollback() // It does nothing after Commit.
 		open[name] = tx
 	}
 	if _, err := f(ctx, nil, func(name string) table { return sqlTable{open[name], s.mysql[name]} }); err != nil {
