@@ -123,7 +123,7 @@ func (t *term) advanceKey(by Caller, q keyQuery) (*txn.Transaction, *drive, erro
 	if err := cluster.CheckGroup(id); err != nil {
 		return nil, nil, err
 	}
-	why := txn.Reason{Code: txn.ReasonClient, Detail: clip(q.reason)}
+	why := txn.Reason{Code: txn.ReasonClient, Detail: truncateDetail(q.reason)}
 	run, err := cluster.FinalRun(q.owner, runs)
 	switch {
 	case err != nil:

@@ -39,18 +39,18 @@ func (s *startedCalls) add(c *call) {
 }
 
 func (s *startedCalls) remove(c *call) {
-	u := &c.startedCall
-	if u.prev == nil {
-		s.first = u.next
+	link := &c.startedCall
+	if link.prev == nil {
+		s.first = link.next
 	} else {
-		u.prev.startedCall.next = u.next
+		link.prev.startedCall.next = link.next
 	}
-	if u.next == nil {
-		s.last = u.prev
+	if link.next == nil {
+		s.last = link.prev
 	} else {
-		u.next.startedCall.prev = u.prev
+		link.next.startedCall.prev = link.prev
 	}
-	*u = startedCall{}
+	*link = startedCall{}
 }
 
 // cancel takes a started call out of its list and gives it up. It returns false where that
@@ -62,7 +62,7 @@ func (c *call) cancel() bool {
 	cancelled := c.started.Cancel()
 	c.list.remove(c)
 	if cancelled {
-		c.queue.driver.release()
+		c.queue.driver.endCall()
 	}
 	return cancelled
 }
@@ -84,19 +84,19 @@ func (q *participantQueue) setCallTimer(s *startedCalls) {
 	})
 }
 
-// expiredAtOnce bounds the calls that are given up in one go. Calls that left together
+// maxExpiredPerBatch bounds the calls that are given up in one go. Calls that left together
 // expire together, and other participants' transactions wait for mu meanwhile.
-const expiredAtOnce = 16
+const maxExpiredPerBatch = 16
 
 // expireCalls gives up the first calls of a list whose deadline has passed. mu is held.
 func (q *participantQueue) expireCalls(s *startedCalls, now time.Time) {
-	for range expiredAtOnce {
+	for range maxExpiredPerBatch {
 		c := s.first
 		if c == nil || now.Before(c.deadline) {
 			return
 		}
 		if c.cancel() {
-			q.callEnded(c, participants.Vote{}, q.t.limitOf(c.work.Kind))
+			q.callEnded(c, participants.Vote{}, q.t.timeoutErrorFor(c.work.Kind))
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (u *neverSent) Start(c participants.Call, to participants.Listener) (partic
 // Cancel normally reports that it is too late, which means that the listener is about to be called.
 func (u *neverSent) Cancel() bool { return u.cancelable }
 
-func (u *neverSent) release() { u.fail(participants.ErrNotStarted) }
+func (u *neverSent) reportNotSent() { u.fail(participants.ErrNotStarted) }
 
 func (u *neverSent) fail(err error) {
 	u.mu.Lock()
@@ -97,7 +97,7 @@ func TestNoPrepareIsSentAfterTheDecision(t *testing.T) {
 		late, refused := withNeverSent(r), r.id()
 		r.fakes["a"].Script(prepareOp, refused, participanttest.Answer{Vote: participants.No("no")})
 		r.mustRun(transfer(refused, "a", "c"), txn.Abort)
-		late.release()
+		late.reportNotSent()
 		r.wantIdle("c")
 		r.wantCalls("c", refused, participanttest.Abort)
 	})
@@ -114,7 +114,7 @@ func TestCallThatEndsWhileBeingCanceledIsCountedOnce(t *testing.T) {
 		if waiting.answered() {
 			t.Errorf("answered %v, %v before the call has ended", waiting.result, waiting.err)
 		}
-		late.release()
+		late.reportNotSent()
 		r.mustEnd(waiting, txn.Commit)
 		r.wantIdle("c")
 	})
@@ -140,8 +140,8 @@ func TestTimeoutFlagIsNamedWhenTheParticipantTimesOutFirst(t *testing.T) {
 
 func TestLateDamageIsNotMistakenForATimeout(t *testing.T) {
 	damage := &participants.Heuristic{Receipt: txn.HeuristicAbort}
-	limit := &limitError{time.Second, "delivery-timeout"}
-	if err := limit.before(damage); damageIn(err) != damage {
+	limit := &timeoutError{time.Second, "delivery-timeout"}
+	if err := limit.annotate(damage); damageIn(err) != damage {
 		t.Errorf("the report is lost in %v", err)
 	}
 }
@@ -153,14 +153,14 @@ func TestExpiredCallsAreCanceledInBatches(t *testing.T) {
 	runWithDriver(t, cfg, false, func(d participants.Driver) participants.Driver { return d }, func(r *rig) {
 		withNeverSent(r).cancelable = true
 		var waiting []*submission
-		for range 2*expiredAtOnce + 1 {
+		for range 2*maxExpiredPerBatch + 1 {
 			waiting = append(waiting, r.submit(background, transfer(r.id(), "c")))
 		}
 		synctest.Wait()
 		term := r.c.current()
 		term.mu.Lock()
 		calls := &term.queue("c").startedPrepares
-		for _, want := range []int{2*expiredAtOnce + 1, expiredAtOnce + 1, 1} {
+		for _, want := range []int{2*maxExpiredPerBatch + 1, maxExpiredPerBatch + 1, 1} {
 			if n := calls.len(); n != want {
 				t.Errorf("%d calls are in flight, want %d", n, want)
 			}

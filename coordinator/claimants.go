@@ -27,24 +27,24 @@ func (s *orphanScanner) askClaimants(ctx context.Context, q *participantQueue, o
 		if claimant == "" {
 			continue
 		}
-		if o.doubt = unreachable[claimant]; o.doubt != nil {
+		if o.ownerErr = unreachable[claimant]; o.ownerErr != nil {
 			continue
 		}
 		switch status, err := s.statusAt(ctx, claimant, tx, o.number); {
 		case errors.Is(err, errNoEvidence), errors.Is(err, errors.ErrUnsupported):
 			// The claimant keeps no records. It does not list the branch, which it would if both names led to
 			// the same resource.
-			o.doubt = s.checkDistinct(q.name, claimant)
+			o.ownerErr = s.checkDistinct(q.name, claimant)
 		case err != nil:
-			o.doubt, unreachable[claimant] = err, err
+			o.ownerErr, unreachable[claimant] = err, err
 		case status == participants.StatusPrepared:
 			continue
 		case status == participants.StatusCommitted:
-			o.doubt = s.checkDistinct(q.name, claimant)
+			o.ownerErr = s.checkDistinct(q.name, claimant)
 		default: // Its record may have expired, or the name may lead to a new resource by now.
-			o.doubt = fmt.Errorf("%q reports the branch as %s", claimant, status)
+			o.ownerErr = fmt.Errorf("%q reports the branch as %s", claimant, status)
 		}
-		o.disclaimed = o.doubt == nil
+		o.disclaimed = o.ownerErr == nil
 	}
 }
 

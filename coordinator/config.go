@@ -109,7 +109,7 @@ func (c Config) withDefaults() Config {
 		c.Admit = func() error { return nil }
 	}
 	if c.Meter == nil {
-		c.Meter = unmetered{}
+		c.Meter = nopMeter{}
 	}
 	orDuration(&c.DefaultTimeout, 15*time.Second)
 	orDuration(&c.MaxTimeout, time.Hour)

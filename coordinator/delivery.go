@@ -183,7 +183,7 @@ func (j *workerCall) deliver() {
 		}
 		return cmp.Or(err, errors.New("the driver acknowledged no branch of the run"))
 	})
-	err = nameLimit(j.ctx, err)
+	err = explainTimeout(j.ctx, err)
 
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
@@ -193,7 +193,7 @@ func (j *workerCall) deliver() {
 // deliveryContext returns the context for a delivery on a worker. cancel is nil if the context is shared.
 func (q *participantQueue) deliveryContext() (ctx context.Context, cancel context.CancelFunc) {
 	if q.timeout > 0 {
-		return context.WithTimeoutCause(q.t.ctx, q.timeout, &limitError{length: q.timeout})
+		return context.WithTimeoutCause(q.t.ctx, q.timeout, &timeoutError{length: q.timeout})
 	}
 	return q.t.deliveryTimeout.AtLeast(q.t.cfg.DeliveryTimeout), nil
 }
@@ -238,7 +238,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 	d, result, receipt := cmp.Or(q.t.decidedDrive(c.d.id), c.d), CallDone, txn.Done
 	if damage != nil {
 		result, receipt = CallHeuristic, damage.Receipt
-		d.recording.Branch(c.work.Branch).Damaged(clip(damage.Detail))
+		d.recording.Branch(c.work.Branch).Damaged(truncateDetail(damage.Detail))
 		q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
 			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", damage.Detail)
 		if report := q.t.cfg.OnDamage; report != nil {
@@ -251,7 +251,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 
 // deliveryFailed classifies a driver's error for the scheduler, and logs what the scheduler concludes.
 func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
-	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: clip(err.Error())}
+	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: truncateDetail(err.Error())}
 	if throttled, ok := errors.AsType[*participants.Throttled](err); ok && throttled.Wait > 0 {
 		result.Outcome, result.Wait = delivery.Throttled, throttled.Wait
 	} else if _, ok := errors.AsType[*participants.Undeliverable](err); ok {

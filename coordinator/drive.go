@@ -101,7 +101,7 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	}
 	switch a.End {
 	case txn.AwaitBarrier:
-		d.halt()
+		d.suspendUntilBarrier()
 	case txn.Release:
 		d.finish()
 	}
@@ -127,8 +127,8 @@ func (d *drive) write(c txn.Command) {
 		if decision.Decision == txn.Commit {
 			d.expectCommit()
 		}
-		d.t.joinReceipts()
-		d.t.writeQueuedStagings()
+		d.t.piggybackReceipts()
+		d.t.writeSequentialStagings()
 	}
 }
 
@@ -148,21 +148,21 @@ func fateOf(err error) txn.Fate {
 
 // voted takes a branch's answer to prepare. An error is ambiguous and counts as a no: the
 // abort that follows keeps the branch from preparing later. mu is held.
-func (d *drive) voted(number int, v participants.Vote, err error) {
+func (d *drive) onVote(number int, v participants.Vote, err error) {
 	if d.t.ended {
 		return
 	}
 	if !d.Wants(txn.Work{Kind: txn.PrepareBranch, Branch: number}) {
 		if err == nil { // too late for the decision, but people may ask for it
-			d.recording.Branch(number).Voted(v.Kind, clip(v.Reason), d.t.clock.Now())
+			d.recording.Branch(number).Voted(v.Kind, truncateDetail(v.Reason), d.t.clock.Now())
 		}
 		return
 	}
-	v = d.storable(number, v)
-	why := txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: clip(v.Reason), Retry: v.Retry}
+	v = d.storableVote(number, v)
+	why := txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: truncateDetail(v.Reason), Retry: v.Retry}
 	if err != nil {
 		v = participants.Vote{Kind: txn.VoteAbort}
-		why = prepareFailed(d.id, number, err)
+		why = prepareFailedReason(d.id, number, err)
 		d.logPrepareFailed(number, err)
 	}
 	d.recording.Branch(number).Voted(v.Kind, why.Detail, d.t.clock.Now())
@@ -181,9 +181,9 @@ func (d *drive) voted(number int, v participants.Vote, err error) {
 // omittedResultLogInterval keeps a participant whose every result is omitted from flooding the log.
 const omittedResultLogInterval = time.Minute
 
-// storable removes from a vote what the log cannot store, as far as the participant's
+// storableVote removes from a vote what the log cannot store, as far as the participant's
 // [participants.ResultPolicy] allows. mu is held.
-func (d *drive) storable(number int, v participants.Vote) participants.Vote {
+func (d *drive) storableVote(number int, v participants.Vote) participants.Vote {
 	upgraded := d.t.view.HoldsResults()
 	v.Retry = v.Retry && upgraded
 	if v.Result == "" {
@@ -211,11 +211,11 @@ func (d *drive) storable(number int, v participants.Vote) participants.Vote {
 	}
 }
 
-// prepareFailed is the reason of an abort for a prepare without an answer. The name of the
+// prepareFailedReason is the reason of an abort for a prepare without an answer. The name of the
 // branch, which drivers put before their errors, is left out: the reason has it.
-func prepareFailed(id txn.TxID, branch int, err error) txn.Reason {
+func prepareFailedReason(id txn.TxID, branch int, err error) txn.Reason {
 	prefix := "prepare " + participants.Branch{TxID: id, Number: branch}.Name() + ": "
-	return txn.Reason{Code: txn.ReasonUnavailable, Branch: branch, Detail: clip(strings.Replace(err.Error(), prefix, "", 1))}
+	return txn.Reason{Code: txn.ReasonUnavailable, Branch: branch, Detail: truncateDetail(strings.Replace(err.Error(), prefix, "", 1))}
 }
 
 // catchUp takes a newly applied state into account: it tells those who wait for it, and drops
@@ -251,7 +251,7 @@ func (d *drive) catchUp() {
 	}
 	if !d.decided {
 		d.stopPreparing()
-		d.releaseBytes()
+		d.uncountPayloads()
 		failpoint("after-decision")
 		d.decided = true
 		d.noteDecision(tx)
@@ -292,7 +292,7 @@ func (d *drive) prepareContext() context.Context {
 	if d.prepareCtx != nil {
 		return d.prepareCtx
 	}
-	ctx, cancel := context.WithDeadlineCause(d.t.ctx, d.prepareDeadline(time.Now()), d.t.limitOf(txn.PrepareBranch))
+	ctx, cancel := context.WithDeadlineCause(d.t.ctx, d.prepareDeadline(time.Now()), d.t.timeoutErrorFor(txn.PrepareBranch))
 	d.cancelPrepares = append(d.cancelPrepares, cancel)
 	if tx := d.Transaction(); tx == nil || tx.State != txn.Active {
 		d.prepareCtx = ctx
@@ -332,11 +332,11 @@ const stagingHold = 20 * time.Millisecond
 // A transaction that is prepared in order queues for a lock, so its staging goes with the next
 // decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
 func (d *drive) holdStaging(a *txn.Acts) {
-	if len(a.Calls) == 0 || !d.PreparedSequentially() && !d.t.votesSoon(d.Branches()) {
+	if len(a.Calls) == 0 || !d.PreparedSequentially() && !d.t.expectFastVotes(d.Branches()) {
 		return
 	}
 	if d.PreparedSequentially() {
-		d.t.queued = append(d.t.queued, d)
+		d.t.sequentialStagings = append(d.t.sequentialStagings, d)
 	}
 	d.heldStaging, a.Propose = a.Propose, nil
 	d.holdTimer = time.AfterFunc(stagingHold, func() {
@@ -344,22 +344,22 @@ func (d *drive) holdStaging(a *txn.Acts) {
 		defer d.t.mu.Unlock()
 		if !d.t.ended {
 			d.writeHeldStaging()
-			d.t.writeQueuedStagings()
+			d.t.writeSequentialStagings()
 		}
 	})
 }
 
-// writeQueuedStagings writes the held stagings of transactions that are prepared in order. mu is held.
-func (t *term) writeQueuedStagings() {
-	for _, d := range t.queued {
+// writeSequentialStagings writes the held stagings of transactions that are prepared in order. mu is held.
+func (t *term) writeSequentialStagings() {
+	for _, d := range t.sequentialStagings {
 		d.writeHeldStaging()
 	}
-	t.queued = nil
+	t.sequentialStagings = nil
 }
 
-// votesSoon reports whether the participants of all branches have lately voted within
+// expectFastVotes reports whether the participants of all branches have lately voted within
 // stagingHold.
-func (t *term) votesSoon(branches []txn.Branch) bool {
+func (t *term) expectFastVotes(branches []txn.Branch) bool {
 	for _, b := range branches {
 		if b.Mode == txn.Deferred {
 			continue

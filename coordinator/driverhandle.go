@@ -15,11 +15,11 @@ import (
 // driver, because some resources can be open only once.
 type driverHandle struct {
 	// set once by newDriverHandle
-	t       *term
-	name    string
-	opening chan struct{} // has room for one: who opens or closes the driver
+	t        *term
+	name     string
+	openLock chan struct{} // has room for one: who opens or closes the driver
 
-	hidesLocks atomic.Bool // the driver that was opened last is no participants.LockReporter
+	noLockReports atomic.Bool // the driver that was opened last is no participants.LockReporter
 
 	mu          sync.Mutex               // held for moments only
 	participant participants.Participant // guarded by mu; nil while none is open, or it is about to be closed
@@ -32,7 +32,7 @@ type driverHandle struct {
 }
 
 func newDriverHandle(t *term, name string) *driverHandle {
-	return &driverHandle{t: t, name: name, opening: make(chan struct{}, 1)}
+	return &driverHandle{t: t, name: name, openLock: make(chan struct{}, 1)}
 }
 
 // errHandleClosed answers a call after the end of the term, or after the participant was
@@ -46,8 +46,8 @@ func (h *driverHandle) call(ctx context.Context, call func(participants.Particip
 		if !ok {
 			return fmt.Errorf("%w %q", ErrUnknownParticipant, h.name)
 		}
-		if p := h.use(r.Revision); p != nil {
-			defer h.release()
+		if p := h.beginCall(r.Revision); p != nil {
+			defer h.endCall()
 			return call(p)
 		}
 		if err := h.open(ctx, r); err != nil {
@@ -61,7 +61,7 @@ var errReopened = errors.New("the participant's registration has changed")
 
 // lease is a call that may last for hours, until release. revoke is called if the driver has to be
 // closed before, because transactions wait for that.
-func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc) (leased participants.Participant, release func(), err error) {
+func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc) (leased participants.Participant, endLease func(), err error) {
 	err = h.call(ctx, func(p participants.Participant) error {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -79,7 +79,7 @@ func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc
 		h.mu.Lock()
 		delete(h.leases, &revoke)
 		h.mu.Unlock()
-		h.release()
+		h.endCall()
 	}, err
 }
 
@@ -91,7 +91,7 @@ func (h *driverHandle) start(c participants.Call, staged bool, to participants.L
 	if !ok {
 		return nil
 	}
-	p := h.use(r.Revision)
+	p := h.beginCall(r.Revision)
 	if p == nil {
 		return nil
 	}
@@ -100,7 +100,7 @@ func (h *driverHandle) start(c participants.Call, staged bool, to participants.L
 			return started
 		}
 	}
-	h.release()
+	h.endCall()
 	return nil
 }
 
@@ -119,12 +119,12 @@ func (h *driverHandle) lockWaits(ctx context.Context) ([]participants.LockWait, 
 	if !ok {
 		return nil, errNotOpen
 	}
-	defer h.release()
+	defer h.endCall()
 	return reporter.LockWaits(ctx)
 }
 
 // use counts a call of the participant, and returns it if it is open at a revision; else nil.
-func (h *driverHandle) use(revision uint64) participants.Participant {
+func (h *driverHandle) beginCall(revision uint64) participants.Participant {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.participant == nil || h.revision != revision {
@@ -135,7 +135,7 @@ func (h *driverHandle) use(revision uint64) participants.Participant {
 }
 
 // release ends a call that use has counted.
-func (h *driverHandle) release() {
+func (h *driverHandle) endCall() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.calls--; h.calls == 0 && h.idle != nil {
@@ -147,8 +147,8 @@ func (h *driverHandle) release() {
 // open opens the driver for a registration, unless another call has done so.
 func (h *driverHandle) open(ctx context.Context, r participants.Registration) error {
 	select {
-	case h.opening <- struct{}{}:
-		defer func() { <-h.opening }()
+	case h.openLock <- struct{}{}:
+		defer func() { <-h.openLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -175,7 +175,7 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	defer h.mu.Unlock()
 	h.participant, h.revision = p, r.Revision
 	_, reports := p.(participants.LockReporter)
-	h.hidesLocks.Store(!reports)
+	h.noLockReports.Store(!reports)
 	return nil
 }
 
@@ -189,8 +189,8 @@ func (h *driverHandle) recovers() bool {
 
 // close waits for the calls under way and closes the driver for good.
 func (h *driverHandle) close() {
-	h.opening <- struct{}{}
-	defer func() { <-h.opening }()
+	h.openLock <- struct{}{}
+	defer func() { <-h.openLock }()
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()

@@ -75,7 +75,7 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 			return txn.Reason{}, fmt.Errorf("%w: the results exceed the limit of %d bytes", ErrTooLarge, txn.MaxResults)
 		}
 	}
-	ctx, done, err := t.join(ctx)
+	ctx, done, err := t.enter(ctx)
 	if err != nil {
 		return txn.Reason{}, err
 	}
@@ -102,7 +102,7 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 // confirm returns a reason to abort unless a branch is prepared. If the driver does not support confirmation,
 // the application's vote is trusted, except for a joined branch.
 func (t *term) confirm(ctx context.Context, tx *txn.Transaction, number int) txn.Reason {
-	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.limitOf(txn.CommitBranch))
+	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.timeoutErrorFor(txn.CommitBranch))
 	defer cancel()
 	q, b := t.externalBranch(tx, number)
 	vote := participants.Yes()
@@ -116,9 +116,9 @@ func (t *term) confirm(ctx context.Context, tx *txn.Transaction, number int) txn
 	})
 	switch {
 	case err != nil:
-		return prepareFailed(tx.ID, number, nameLimit(ctx, err))
+		return prepareFailedReason(tx.ID, number, explainTimeout(ctx, err))
 	case vote.Kind != txn.VoteCommit:
-		return txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: clip(vote.Reason), Retry: vote.Retry}
+		return txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: truncateDetail(vote.Reason), Retry: vote.Retry}
 	}
 	return txn.Reason{}
 }

@@ -16,13 +16,13 @@ const (
 	// finishVoteTimeout is how long Finish waits for votes. It aborts the transactions that take longer, so
 	// that a shutdown is quick.
 	finishVoteTimeout = time.Second
-	// finishTries is how many deliveries in a row must fail before a participant counts as unreachable. A
+	// finishMaxFailures is how many deliveries in a row must fail before a participant counts as unreachable. A
 	// single failure may only be a stale connection.
-	finishTries = 3
+	finishMaxFailures = 3
 	// finishScanTimeout limits the last orphan scan.
 	finishScanTimeout = time.Second
-	// finishPoll is how often Finish and Replace check for remaining work.
-	finishPoll = 5 * time.Millisecond
+	// finishPollInterval is how often Finish and Replace check for remaining work.
+	finishPollInterval = 5 * time.Millisecond
 )
 
 // Finish completes this node's transactions before the whole cluster shuts down. No leader will follow, so a
@@ -33,7 +33,7 @@ const (
 // follower, ctx's error if ctx ends first, or an error that names the unreachable participants.
 func (c *Coordinator) Finish(ctx context.Context) error {
 	c.Retire()
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (t *term) finish(ctx context.Context) error {
 		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
 			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
 		}
-		if !async.Sleep(ctx, finishPoll) {
+		if !async.Sleep(ctx, finishPollInterval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -94,7 +94,7 @@ func (t *term) unfinished() remaining {
 	for name, q := range t.queues {
 		switch s := q.deliveries.Stats(); {
 		case s.Queued+s.SetAside+s.Calls == 0:
-		case s.Calls > 0 || s.Queued > 0 && s.Failures < finishTries && !time.Now().Before(s.ThrottledUntil):
+		case s.Calls > 0 || s.Queued > 0 && s.Failures < finishMaxFailures && !time.Now().Before(s.ThrottledUntil):
 			left.reached++
 		default:
 			left.unreached = append(left.unreached, name)

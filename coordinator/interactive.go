@@ -157,7 +157,7 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 	answered := func() bool { return d.Decided() || d.Branches()[branch-1].Vote != txn.VoteNone }
 	switch {
 	case !d.waitUntil(ctx, answered):
-		return nil, d.whyUndecided(ctx)
+		return nil, d.undecidedError(ctx)
 	case d.Transaction().Decision() == txn.Abort:
 		return nil, abortedError(d.Transaction())
 	}
@@ -197,7 +197,7 @@ func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 	if n := payloadBytes(d.Branches()) + len(b.Payload); n > d.t.cfg.MaxTransactionBytes {
 		return fmt.Errorf("%w: the payloads total %d bytes; the limit is %d", ErrTooLarge, n, d.t.cfg.MaxTransactionBytes)
 	}
-	return cmp.Or(d.t.admissibleAt(b), payloadErr)
+	return cmp.Or(d.t.checkParticipant(b), payloadErr)
 }
 
 // Commit seals an interactive transaction with the votes of its external branches, and waits as Submit does.
@@ -273,7 +273,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	if t == nil {
 		return Result{}, ErrNotLeader
 	}
-	why := txn.Reason{Code: txn.ReasonClient, Detail: clip(reason)}
+	why := txn.Reason{Code: txn.ReasonClient, Detail: truncateDetail(reason)}
 	t.mu.Lock()
 	d, finished, err := t.lookupFor(CallerOf(ctx), id)
 	if CallerOf(ctx).Secret != "" {
@@ -391,7 +391,7 @@ func (d *drive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
 	if !staged {
-		return nil, d.whyUndecided(ctx)
+		return nil, d.undecidedError(ctx)
 	}
 	return d.Transaction(), nil
 }

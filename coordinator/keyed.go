@@ -42,7 +42,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 			return admission{drive: d}, nil
 		}
 	}
-	if err := cmp.Or(t.admissible(s), payloadErr); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloadErr); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
@@ -133,9 +133,9 @@ func (t *term) txidInUse(id txn.TxID) bool {
 	return known || t.live[id] != nil
 }
 
-// keyedWait is a keyed request in progress. It starts runs until one has a final outcome or the request times
+// keyedRequest is a keyed request in progress. It starts runs until one has a final outcome or the request times
 // out, and is the Listener of the current run.
-type keyedWait struct {
+type keyedRequest struct {
 	// set once by submitKeyed
 	c     *Coordinator
 	s     Submission
@@ -156,22 +156,22 @@ type keyedWait struct {
 // keyedRequests holds the keyed requests that are in progress on this node.
 type keyedRequests struct {
 	mu    sync.Mutex
-	byKey map[string][]*keyedWait // guarded by mu
+	byKey map[string][]*keyedRequest // guarded by mu
 }
 
-func (r *keyedRequests) add(k *keyedWait) {
+func (r *keyedRequests) add(k *keyedRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byKey == nil {
-		r.byKey = make(map[string][]*keyedWait)
+		r.byKey = make(map[string][]*keyedRequest)
 	}
 	r.byKey[k.s.Key] = append(r.byKey[k.s.Key], k)
 }
 
-func (r *keyedRequests) remove(k *keyedWait) {
+func (r *keyedRequests) remove(k *keyedRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if rest := slices.DeleteFunc(r.byKey[k.s.Key], func(other *keyedWait) bool { return other == k }); len(rest) > 0 {
+	if rest := slices.DeleteFunc(r.byKey[k.s.Key], func(other *keyedRequest) bool { return other == k }); len(rest) > 0 {
 		r.byKey[k.s.Key] = rest
 	} else {
 		delete(r.byKey, k.s.Key)
@@ -179,10 +179,10 @@ func (r *keyedRequests) remove(k *keyedWait) {
 }
 
 // find returns the requests that share an owner's key.
-func (r *keyedRequests) find(owner txn.Owner, key string) []*keyedWait {
+func (r *keyedRequests) find(owner txn.Owner, key string) []*keyedRequest {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(r.byKey[key]), func(k *keyedWait) bool { return k.s.Owner.Foreign(owner) })
+	return slices.DeleteFunc(slices.Clone(r.byKey[key]), func(k *keyedRequest) bool { return k.s.Owner.Foreign(owner) })
 }
 
 // submitKeyed is SubmitAsync for a submission with a key.
@@ -190,7 +190,7 @@ func (c *Coordinator) submitKeyed(s Submission, w *Waiter, to Listener) error {
 	if err := c.checkSubmission(&s); err != nil {
 		return err
 	}
-	k := &keyedWait{c: c, s: s, until: time.Now().Add(s.Timeout), to: to}
+	k := &keyedRequest{c: c, s: s, until: time.Now().Add(s.Timeout), to: to}
 	w.keyed.Store(k)
 	c.requests.add(k)
 	err := k.begin()
@@ -201,7 +201,7 @@ func (c *Coordinator) submitKeyed(s Submission, w *Waiter, to Listener) error {
 }
 
 // finish answers the client.
-func (k *keyedWait) finish(r Result, err error) {
+func (k *keyedRequest) finish(r Result, err error) {
 	k.c.requests.remove(k)
 	if err == nil && r.Transaction != nil && r.Transaction.AbortsKey() {
 		r = k.c.withEarlierRuns(r)
@@ -210,7 +210,7 @@ func (k *keyedWait) finish(r Result, err error) {
 }
 
 // begin starts a run or joins an existing one. If it returns nil, Answered is called with the run's result.
-func (k *keyedWait) begin() error {
+func (k *keyedRequest) begin() error {
 	a, err := k.c.accept(&k.s)
 	switch {
 	case err != nil:
@@ -234,7 +234,7 @@ func (k *keyedWait) begin() error {
 }
 
 // Answered implements Listener. It either answers the client or schedules another run after a backoff.
-func (k *keyedWait) Answered(r Result, err error) {
+func (k *keyedRequest) Answered(r Result, err error) {
 	if errors.Is(err, txn.ErrKeyReused) { // from the state machine, which does not name the run
 		if last, ok := k.c.view.LastRun(k.s.Owner, k.s.Key); ok {
 			err = keyReusedError(k.s.Owner, last)
@@ -258,7 +258,7 @@ func (k *keyedWait) Answered(r Result, err error) {
 	}
 }
 
-func (k *keyedWait) rerun() {
+func (k *keyedRequest) rerun() {
 	k.mu.Lock()
 	if k.pause == nil { // stop has already answered the client
 		k.mu.Unlock()
@@ -278,7 +278,7 @@ func (k *keyedWait) rerun() {
 }
 
 // skipPause ends the pause before the next run, if the request is in one.
-func (k *keyedWait) skipPause() {
+func (k *keyedRequest) skipPause() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.pause != nil && k.pause.Stop() {
@@ -287,7 +287,7 @@ func (k *keyedWait) skipPause() {
 }
 
 // stopRerunning makes the request's latest run its last.
-func (k *keyedWait) stopRerunning() {
+func (k *keyedRequest) stopRerunning() {
 	k.mu.Lock()
 	k.final = true
 	k.mu.Unlock()
@@ -295,7 +295,7 @@ func (k *keyedWait) stopRerunning() {
 }
 
 // stop ends the client's wait. Between two runs, the client gets the result of the last one.
-func (k *keyedWait) stop(cause error) {
+func (k *keyedRequest) stop(cause error) {
 	k.mu.Lock()
 	k.stopped = cause
 	paused := k.pause != nil

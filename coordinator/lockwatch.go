@@ -37,11 +37,11 @@ type lockWatch struct {
 
 // watchPrepare notes a prepare that is sent. mu is held.
 func (q *participantQueue) watchPrepare(c *call) {
-	if q.driver.hidesLocks.Load() && !q.t.contention.Sequential(q.name) {
+	if q.driver.noLockReports.Load() && !q.t.contention.Sequential(q.name) {
 		return
 	}
 	q.locks.prepares = append(q.locks.prepares, c)
-	q.scheduleLook()
+	q.schedulePollCheck()
 }
 
 // noteVote lets the contention learn from a vote. mu is held.
@@ -55,22 +55,22 @@ func (q *participantQueue) noteVote(c *call, vote participants.Vote, took time.D
 	}
 }
 
-// scheduleLook sets the timer, if it is needed and not set. mu is held.
-func (q *participantQueue) scheduleLook() {
+// schedulePollCheck sets the timer, if it is needed and not set. mu is held.
+func (q *participantQueue) schedulePollCheck() {
 	if w := &q.locks; w.timer == nil && !w.polling && len(w.prepares) > 0 {
-		w.timer = time.AfterFunc(txn.PollInterval, q.look)
+		w.timer = time.AfterFunc(txn.PollInterval, q.pollIfDue)
 	}
 }
 
-// stopLooking ends the watch with the term. mu is held.
-func (q *participantQueue) stopLooking() {
+// stopLockWatch ends the watch with the term. mu is held.
+func (q *participantQueue) stopLockWatch() {
 	if q.locks.timer != nil {
 		q.locks.timer.Stop()
 	}
 }
 
 // look starts a poll if one is due. It runs on the timer's goroutine.
-func (q *participantQueue) look() {
+func (q *participantQueue) pollIfDue() {
 	t, w := q.t, &q.locks
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -88,7 +88,7 @@ func (q *participantQueue) look() {
 	interval, wanted := t.contention.NextPoll(q.name, oldest, usual)
 	switch {
 	case !wanted || now.Sub(w.polledAt) < interval:
-	case !q.driver.hidesLocks.Load():
+	case !q.driver.noLockReports.Load():
 		w.polling, w.polledAt = true, now
 		t.work.Go(q.poll)
 	case len(w.prepares) > 1 && oldest > queueingFactor*w.fastest:
@@ -96,7 +96,7 @@ func (q *participantQueue) look() {
 		w.polledAt = now
 		t.contention.StillContended(t.log.Now(), q.name)
 	}
-	q.scheduleLook()
+	q.schedulePollCheck()
 }
 
 // poll asks the participant for its lock waits.
@@ -121,7 +121,7 @@ func (q *participantQueue) poll() {
 				"participant", q.name, "error", err, "suppressed", suppressed)
 		}
 	}
-	q.scheduleLook()
+	q.schedulePollCheck()
 }
 
 // reportLocks hands a participant's report to the contention, and aborts its victims. mu is held.

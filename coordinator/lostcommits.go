@@ -23,7 +23,7 @@ type CommitCheck struct {
 // participants.MaxCheckedCommits transactions. It commits the branches that are only prepared, and
 // records the missing ones as damage. After an error, the call can be repeated.
 func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs []*txn.Transaction) (found CommitCheck, err error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return found, err
 	}
@@ -97,10 +97,10 @@ func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) e
 	}
 	participant := tx.Branches[branch-1].Participant
 	t.logger.Error("damaged transaction: a commit was lost in a database failover", "txid", tx.ID, "participant", participant, "branch", branch)
-	if tell := t.cfg.OnDamage; tell != nil {
+	if report := t.cfg.OnDamage; report != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		tell(Damage{tx.ID, participant, branch, txn.HeuristicAbort, lostInFailover})
+		report(Damage{tx.ID, participant, branch, txn.HeuristicAbort, lostInFailover})
 	}
 	return nil
 }

@@ -94,15 +94,15 @@ func prepareResult(v participants.Vote, err error) CallResult {
 	}
 }
 
-// unmetered is the default Meter, which counts nothing.
-type unmetered struct{}
+// nopMeter is the default Meter, which counts nothing.
+type nopMeter struct{}
 
-func (unmetered) Decided(Decided)                                {}
-func (unmetered) Delivered(txn.TxID, time.Duration)              {}
-func (unmetered) Refused(error)                                  {}
-func (unmetered) Unregistered(string)                            {}
-func (unmetered) Participant(string) ParticipantMeter            { return unmetered{} }
-func (unmetered) Called(txn.WorkKind, CallResult, time.Duration) {}
+func (nopMeter) Decided(Decided)                                {}
+func (nopMeter) Delivered(txn.TxID, time.Duration)              {}
+func (nopMeter) Refused(error)                                  {}
+func (nopMeter) Unregistered(string)                            {}
+func (nopMeter) Participant(string) ParticipantMeter            { return nopMeter{} }
+func (nopMeter) Called(txn.WorkKind, CallResult, time.Duration) {}
 
 // noteProposal notes when a drive's command left for the log. mu is held.
 func (d *drive) noteProposal(c txn.Command) {

@@ -94,7 +94,7 @@ func (s *orphanScanner) closeUnregistered() {
 // each calls visit for some participants, and returns those that could not be reached.
 func (s *orphanScanner) each(names []string, visit func(ctx context.Context, participant string) error) (unreachable []string) {
 	var mu sync.Mutex // guards unreachable
-	forEach(s.t.ctx, names, func(name string) {
+	forEachParticipant(s.t.ctx, names, func(name string) {
 		err := visit(s.t.ctx, name)
 		switch {
 		case err == nil, s.t.ctx.Err() != nil:
@@ -120,7 +120,7 @@ type orphan struct {
 	branchKey
 	// These hold the answer of the branch's [txn.Claimant], if it has one.
 	disclaimed bool  // the claimant's branch has ended in a different resource
-	doubt      error // why it is unknown whose branch this is
+	ownerErr   error // why it is unknown whose branch this is
 }
 
 // scan ends all orphans at a participant.
@@ -134,7 +134,7 @@ func (s *orphanScanner) scan(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	s.note(name, len(orphans))
+	s.recordResult(name, len(orphans))
 	return s.endAll(ctx, q, orphans)
 }
 
@@ -166,7 +166,7 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 }
 
 // note keeps the result of a scan.
-func (s *orphanScanner) note(participant string, orphans int) {
+func (s *orphanScanner) recordResult(participant string, orphans int) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	s.found[participant] = scanResult{orphans, time.Now()}
@@ -244,9 +244,9 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan) 
 	case 0:
 		if txn.Contradicted(tx, q.name, b.number) {
 			logger.Error("a branch is still prepared although an operator resolved it against the decision; commit or roll it back manually")
-		} else if b.doubt != nil {
+		} else if b.ownerErr != nil {
 			logger.Error("left a branch prepared because it may belong to another participant in the same resource; if this persists, end it manually",
-				"other_participant", txn.Claimant(tx, q.name, b.number), "error", b.doubt)
+				"other_participant", txn.Claimant(tx, q.name, b.number), "error", b.ownerErr)
 		}
 		return nil
 	case txn.CommitBranch:
@@ -289,23 +289,23 @@ func participantNames(v View) (names []string) {
 	return names
 }
 
-// forEachAtOnce bounds the participants that forEach visits at the same time.
-const forEachAtOnce = 16
+// maxParallelVisits bounds the participants that forEachParticipant visits at the same time.
+const maxParallelVisits = 16
 
-// forEach visits participants, several at the same time, and waits for all. It visits no more
+// forEachParticipant visits participants, several at the same time, and waits for all. It visits no more
 // once ctx has ended.
-func forEach(ctx context.Context, names []string, visit func(participant string)) {
+func forEachParticipant(ctx context.Context, names []string, visit func(participant string)) {
 	var visits sync.WaitGroup
 	defer visits.Wait()
-	room := make(chan struct{}, forEachAtOnce)
+	slots := make(chan struct{}, maxParallelVisits)
 	for _, name := range names {
 		select {
-		case room <- struct{}{}:
+		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 		visits.Go(func() {
-			defer func() { <-room }()
+			defer func() { <-slots }()
 			visit(name)
 		})
 	}

@@ -90,7 +90,7 @@ func TestCheckEndsWithItsTerm(t *testing.T) {
 		if err := <-errs; !errors.Is(err, ErrNotLeader) {
 			t.Errorf("the check in progress: %v", err)
 		}
-		if _, _, err := old.join(background); !errors.Is(err, ErrNotLeader) {
+		if _, _, err := old.enter(background); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("a check after the term: %v", err)
 		}
 		if err := old.queues["a"].driver.call(background, func(participants.Participant) error { return nil }); !errors.Is(err, errHandleClosed) {

@@ -120,15 +120,15 @@ func (q *participantQueue) dispatch() {
 // where the participant can't be called so now. mu is held.
 func (q *participantQueue) start(c *call) bool {
 	calls, deadline := &q.startedDeliveries, c.sentAt.Add(q.t.cfg.DeliveryTimeout)
-	told, staged := deadline, true // the deadline that the participant is told
+	sentDeadline, staged := deadline, true // the deadline that the participant is told
 	if c.work.Kind == txn.PrepareBranch {
 		calls, deadline = &q.startedPrepares, c.sentAt.Add(q.t.cfg.PrepareTimeout)
-		told, staged = c.d.prepareDeadline(c.sentAt), c.d.staged
+		sentDeadline, staged = c.d.prepareDeadline(c.sentAt), c.d.staged
 	}
 	if c.journaled() { // its driver blocks on the log
 		return false
 	}
-	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: q.branchFor(c.d, c.work), Deadline: told}, staged, c)
+	started := q.driver.start(participants.Call{Kind: c.work.Kind, Branch: q.branchFor(c.d, c.work), Deadline: sentDeadline}, staged, c)
 	if started == nil {
 		return false
 	}
@@ -191,7 +191,7 @@ func (q *participantQueue) prepare(ctx context.Context, c *call, b participants.
 		vote, err = p.Prepare(ctx, b)
 		return err
 	})
-	err = nameLimit(ctx, err)
+	err = explainTimeout(ctx, err)
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
 	q.prepareEnded(c, vote, err)
@@ -203,7 +203,7 @@ var errNotStaged = errors.New("the prepare was not sent because the transaction 
 // Ended implements participants.Listener: it hears the answer to a call that start made.
 func (c *call) Ended(vote participants.Vote, err error) {
 	q := c.queue
-	defer q.driver.release()
+	defer q.driver.endCall()
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
 	if q.t.ended {
@@ -213,20 +213,20 @@ func (c *call) Ended(vote participants.Vote, err error) {
 		c.list.remove(c)
 	}
 	if errors.Is(err, participants.ErrNotStarted) {
-		q.startAgain(c)
+		q.retryOnWorker(c)
 		return
 	}
 	if err != nil { // the participant knows the deadline, and may have given up first
-		if limit := q.t.limitOf(c.work.Kind); time.Since(c.sentAt) >= limit.length {
-			err = limit.before(err)
+		if limit := q.t.timeoutErrorFor(c.work.Kind); time.Since(c.sentAt) >= limit.length {
+			err = limit.annotate(err)
 		}
 	}
 	q.callEnded(c, vote, err)
 }
 
-// startAgain repeats a call that was started and has not left, on a worker. A prepare may
+// retryOnWorker repeats a call that was started and has not left, on a worker. A prepare may
 // have become pointless meanwhile, because its transaction was decided. mu is held.
-func (q *participantQueue) startAgain(c *call) {
+func (q *participantQueue) retryOnWorker(c *call) {
 	switch {
 	case c.d.Wants(c.work):
 		q.runOnWorker(c)
@@ -263,7 +263,7 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	c.answered = true
 	q.noteVote(c, vote, took)
 	q.meter.Called(c.work.Kind, prepareResult(vote, err), took)
-	c.d.voted(c.work.Branch, vote, err)
+	c.d.onVote(c.work.Branch, vote, err)
 	q.preparing--
 	if next := q.journaledPrepares[c.d.id]; next != nil {
 		q.prepares.push(next)

@@ -122,7 +122,7 @@ type readPart struct {
 
 // runRead gives a read so long to get its result, and keeps its snapshots open while use runs.
 func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime time.Duration, use func(context.Context, ReadResult) error) error {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func resourceNames(all []participants.Registration, name string) (names []string
 
 // begin reserves a part's connection, until end is called.
 func (r *read) begin(ctx context.Context, p *readPart, revoke context.CancelCauseFunc) (end func(), err error) {
-	opened, release, err := r.t.queueFor(p.name).driver.lease(ctx, revoke)
+	opened, endLease, err := r.t.queueFor(p.name).driver.lease(ctx, revoke)
 	if err != nil {
 		return nil, err
 	}
@@ -203,12 +203,12 @@ func (r *read) begin(ctx context.Context, p *readPart, revoke context.CancelCaus
 		err = &participants.ReadRejected{Reason: "it cannot take a snapshot; consistent reads work with PostgreSQL, MySQL and MariaDB"}
 	}
 	if err != nil {
-		release()
+		endLease()
 		return nil, err
 	}
 	return func() {
 		p.reader.Close()
-		release()
+		endLease()
 	}, nil
 }
 
@@ -316,7 +316,7 @@ func (r *read) snapshot(ctx context.Context, p *readPart) error {
 	}
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
-	if err == nil && p.hold.released {
+	if err == nil && p.hold.lifted {
 		err = errHoldExpired
 	}
 	p.hold.leave()

@@ -34,10 +34,10 @@ type readRounds struct {
 // commitHold keeps the commits that are decided after a position away from one resource. It is
 // guarded by term.mu.
 type commitHold struct {
-	t        *term
-	owed     *owedCommits // up to the position
-	readers  int          // that have yet to take their snapshot
-	released bool
+	t       *term
+	owed    *owedCommits // up to the position
+	readers int          // that have yet to take their snapshot
+	lifted  bool
 }
 
 // awaitRound waits until the read has a position and its holds. After a nil error, the caller must
@@ -90,7 +90,7 @@ func (t *term) startRound() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		for _, h := range holds {
-			h.release()
+			h.lift()
 		}
 	})
 }
@@ -107,17 +107,17 @@ func (t *term) holdCommits(names []string, position uint64) *commitHold {
 // leave records that one reader no longer needs the hold. mu is held.
 func (h *commitHold) leave() {
 	if h.readers--; h.readers == 0 {
-		h.release()
+		h.lift()
 	}
 }
 
 // release lets the commits go. After a round's last hold, the next round waits for as long as this
 // one took, so that writers have at least half of the time however many reads there are. mu is held.
-func (h *commitHold) release() {
-	if h.released {
+func (h *commitHold) lift() {
+	if h.lifted {
 		return
 	}
-	h.released = true
+	h.lifted = true
 	h.owed.end(errHoldExpired)
 	for _, q := range h.owed.queues {
 		q.deliveries.EndHold()

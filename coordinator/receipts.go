@@ -62,9 +62,9 @@ func (t *term) flushReceipts() {
 	}
 }
 
-// joinReceipts logs the receipts of fully delivered transactions right after a decision, so that they
+// piggybackReceipts logs the receipts of fully delivered transactions right after a decision, so that they
 // share its log entry.
-func (t *term) joinReceipts() {
+func (t *term) piggybackReceipts() {
 	delivered := t.delivered
 	t.delivered = nil
 	for _, d := range delivered {

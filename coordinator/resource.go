@@ -29,7 +29,7 @@ type Inspection struct {
 // it holds prepared. The error is the participant's, or ErrNotLeader, or wraps
 // ErrUnknownParticipant.
 func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return Inspection{}, err
 	}
@@ -66,7 +66,7 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 // Leftovers asks a participant, where its driver can tell, for what other clusters have
 // prepared in its resource. It calls no other.
 func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]participants.Leftover, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -129,18 +129,18 @@ const replaceTimeout = 5 * time.Second
 // resource as usual: an abort finds nothing there, and is done; a commit is proven by what was
 // restored of the old resource, or is damage (rule R9).
 func (c *Coordinator) Replace(ctx context.Context, participant string, change func(context.Context) error) (damaged []txn.TxID, err error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
 	r := replacement{t, t.queueFor(participant)}
-	if !r.set(true) {
+	if !r.setReplacing(true) {
 		return nil, busyReplacing(participant)
 	}
-	defer r.set(false)
-	for r.withdraw() {
-		if !async.Sleep(ctx, finishPoll) {
+	defer r.setReplacing(false)
+	for r.abortUndecided() {
+		if !async.Sleep(ctx, finishPollInterval) {
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -162,7 +162,7 @@ type replacement struct {
 }
 
 // set says whether the resource is being replaced, and reports whether that is news.
-func (r replacement) set(replacing bool) bool {
+func (r replacement) setReplacing(replacing bool) bool {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
 	was := r.queue.replacing
@@ -171,17 +171,17 @@ func (r replacement) set(replacing bool) bool {
 }
 
 // withdraw aborts the undecided transactions, and reports whether there were any.
-func (r replacement) withdraw() (some bool) {
+func (r replacement) abortUndecided() (found bool) {
 	why := txn.Reason{Code: txn.ReasonClient, Detail: fmt.Sprintf("the resource of %q is being replaced", r.queue.name)}
 	for _, d := range r.drives() {
 		r.t.mu.Lock()
 		if !r.t.ended && !d.Decided() {
-			some = true
+			found = true
 			d.carryOut(d.RequestAbort(why), nil)
 		}
 		r.t.mu.Unlock()
 	}
-	return some
+	return found
 }
 
 // drives are those with a branch at the participant that has not ended.
@@ -206,7 +206,7 @@ func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
 	r.t.mu.Lock()
 	r.queue.retryAll()
 	r.t.mu.Unlock()
-	for len(r.drives()) > 0 && async.Sleep(ctx, finishPoll) {
+	for len(r.drives()) > 0 && async.Sleep(ctx, finishPollInterval) {
 	}
 	for _, d := range owed {
 		tx, known := r.t.view.Transaction(d.id)

@@ -106,7 +106,7 @@ type DeliveryRequest struct {
 // may have to open the participant's driver. Errors are ErrNotLeader, txn.ErrUnknown,
 // txn.ErrUndecided and txn.ErrNoSuchBranch.
 func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (DeliveryRequest, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return DeliveryRequest{}, err
 	}
@@ -116,14 +116,14 @@ func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (Delive
 		return DeliveryRequest{}, err
 	}
 	var found DeliveryRequest
-	of := tx.Branches[id.Branch-1]
-	if _, registered := t.view.Participant(of.Participant); registered && (of.Owed() || of.Record != "") {
+	stored := tx.Branches[id.Branch-1]
+	if _, registered := t.view.Participant(stored.Participant); registered && (stored.Owed() || stored.Record != "") {
 		t.mu.Lock()
-		q := t.queue(of.Participant)
+		q := t.queue(stored.Participant)
 		found.StuckDelivery, found.Stuck = q.describeDelivery(id.ID)
-		b := q.branch(id.ID, id.Branch, of)
+		b := q.branch(id.ID, id.Branch, stored)
 		t.mu.Unlock()
-		b.Journal, b.Result = t.journalOf(id.ID, id.Branch, of.Journaled), string(tx.Result(id.Branch))
+		b.Journal, b.Result = t.journalOf(id.ID, id.Branch, stored.Journaled), string(tx.Result(id.Branch))
 		found.Request = q.describeRequest(ctx, tx.Decision(), b)
 	}
 	found.Transaction, found.Branch = tx, id.Branch
@@ -157,7 +157,7 @@ func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
 	tx, known := t.view.Transaction(id.ID)
 	switch {
 	case !known:
-		return nil, t.whyUnknown(id.ID)
+		return nil, t.unknownTxError(id.ID)
 	case id.Branch < 1 || id.Branch > len(tx.Branches):
 		return nil, txn.ErrNoSuchBranch
 	case !tx.State.Decided():
@@ -170,8 +170,8 @@ func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
 // not wait for the attempts. skipped has an entry for each branch: nil, or why it was left alone.
 func (c *Coordinator) RetryDeliveries(ctx context.Context, ids []BranchID) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(_ context.Context, t *term, tx *txn.Transaction, branch int) error {
-		if of := tx.Branches[branch-1]; !of.Owed() {
-			return notOwed(of)
+		if stored := tx.Branches[branch-1]; !stored.Owed() {
+			return notOwed(stored)
 		}
 		t.retryNow(tx.Branches[branch-1].Participant, tx.ID)
 		return nil
@@ -219,15 +219,15 @@ var errNoRedirect = errors.New("only messages can be redirected")
 // replicated. skipped is as for RetryDeliveries. After an error, the call can be repeated.
 func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, from, to string) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-		of := tx.Branches[branch-1]
-		if !of.Owed() {
-			return notOwed(of)
+		stored := tx.Branches[branch-1]
+		if !stored.Owed() {
+			return notOwed(stored)
 		}
 		t.mu.Lock()
-		q := t.queue(of.Participant)
-		b := q.branch(tx.ID, branch, of)
+		q := t.queue(stored.Participant)
+		b := q.branch(tx.ID, branch, stored)
 		t.mu.Unlock()
-		b.Journal = t.journalOf(tx.ID, branch, of.Journaled)
+		b.Journal = t.journalOf(tx.ID, branch, stored.Journaled)
 		err := q.driver.call(ctx, func(p participants.Participant) error {
 			if redirector, ok := p.(participants.Redirector); ok {
 				return redirector.Redirect(b, from, to)
@@ -236,7 +236,7 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 		})
 		if err == nil {
 			t.logger.Info("an operator redirected a delivery", "txid", tx.ID, "branch", branch, "from", from, "to", to)
-			t.retryNow(of.Participant, tx.ID)
+			t.retryNow(stored.Participant, tx.ID)
 		}
 		return err
 	})
@@ -265,7 +265,7 @@ const MaxBulk = 1000
 // eachBranch runs an action on up to MaxBulk branches concurrently, so that their commands share log
 // entries.
 func (c *Coordinator) eachBranch(ctx context.Context, ids []BranchID, act func(context.Context, *term, *txn.Transaction, int) error) ([]error, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -93,7 +93,7 @@ func (c *Coordinator) verbatimBranches(t *term, s Submission) ([]txn.Branch, err
 	}
 	s.Branches = slices.Clone(s.Branches)
 	for i, b := range s.Branches {
-		r, _ := t.view.Participant(b.Participant) // admissible reports an unknown one
+		r, _ := t.view.Participant(b.Participant) // checkNewTransaction reports an unknown one
 		payload, err := t.drivers.Payload(r.Driver, b.Payload, s.Written[i])
 		if err != nil {
 			return s.Branches, fmt.Errorf("%w: payload for %q: %w", ErrInvalid, r.Name, err)
@@ -109,7 +109,7 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 	for i := range branches {
 		r, ok := t.view.Participant(branches[i].Participant)
 		if !ok {
-			continue // admissible reports an unknown participant
+			continue // checkNewTransaction reports an unknown participant
 		}
 		if err := t.drivers.CheckPayload(r, branches[i].Payload); err != nil {
 			return fmt.Errorf("%w: payload for %q: %w", ErrInvalid, r.Name, err)
@@ -141,7 +141,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (ad
 		}
 		return admission{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.admissible(s), payloadErr); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloadErr); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
@@ -158,9 +158,9 @@ func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint 
 	return finished.Tombstone() || finished.Fingerprint == fingerprint && !finished.Owner.Foreign(by)
 }
 
-// admissible checks everything that can be checked without writing to the log, so that a transaction is
+// checkNewTransaction checks everything that can be checked without writing to the log, so that a transaction is
 // rejected before its first prepare is sent (R4, R14). mu is held.
-func (t *term) admissible(s txn.Stage) error {
+func (t *term) checkNewTransaction(s txn.Stage) error {
 	if err := t.checkID(s.ID); err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (t *term) admissible(s txn.Stage) error {
 		return &BusyError{What: "too many payload bytes in undecided transactions", RetryAfter: time.Second}
 	}
 	for i := range s.Branches {
-		if err := t.admissibleAt(&s.Branches[i]); err != nil {
+		if err := t.checkParticipant(&s.Branches[i]); err != nil {
 			return err
 		}
 	}
@@ -193,8 +193,8 @@ func (t *term) admissible(s txn.Stage) error {
 // maxOwedBytes bounds the payloads that wait for one participant after the decision.
 const maxOwedBytes = 64 << 20
 
-// admissibleAt checks the participant of one branch, and sets the branch's Mode and Journaled. mu is held.
-func (t *term) admissibleAt(b *txn.Branch) error {
+// checkParticipant checks the participant of one branch, and sets the branch's Mode and Journaled. mu is held.
+func (t *term) checkParticipant(b *txn.Branch) error {
 	participant := b.Participant
 	r, ok := t.view.Participant(participant)
 	if !ok {
@@ -292,6 +292,6 @@ func payloadBytes(branches []txn.Branch) int {
 
 // clip truncates external text that will be replicated. It drops invalid UTF-8, such as a character that was
 // cut in half, because the wire format rejects it.
-func clip(s string) string {
+func truncateDetail(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), txn.MaxReasonDetail)], "")
 }

@@ -38,19 +38,19 @@ type term struct {
 	keyed  map[txn.KeyHash][]*drive     // of those with a key, each owner's latest
 	queues map[string]*participantQueue // by participant
 
-	queued          []*drive // see holdStaging
-	resuming        bool     // see resumeTogether
-	contention      txn.Contention
-	bytes           int                 // payloads of undecided transactions
-	callerCommands  int                 // commands of propose's on their way
-	deliveryTimeout *async.Deadlines    // of deliveries that have a goroutine
-	stopped         []*drive            // their outcome is unknown, and they wait for a barrier (rule R5)
-	settling        bool                // settleStopped runs
-	receipts        map[*drive]struct{} // with receipts that are not logged
-	delivered       []*drive            // those of them that wait for no other
-	flushing        bool                // the timer that logs them is set
-	slowLog         logLimiter
-	reads           readRounds
+	sequentialStagings []*drive // see holdStaging
+	resuming           bool     // see resumeTogether
+	contention         txn.Contention
+	bytes              int                 // payloads of undecided transactions
+	callerCommands     int                 // commands of propose's on their way
+	deliveryTimeout    *async.Deadlines    // of deliveries that have a goroutine
+	stopped            []*drive            // their outcome is unknown, and they wait for a barrier (rule R5)
+	settling           bool                // settleStopped runs
+	receipts           map[*drive]struct{} // with receipts that are not logged
+	delivered          []*drive            // those of them that wait for no other
+	flushing           bool                // the timer that logs them is set
+	slowLog            logLimiter
+	reads              readRounds
 }
 
 func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
@@ -63,7 +63,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 		live:            make(map[txn.TxID]*drive),
 		keyed:           make(map[txn.KeyHash][]*drive),
 		queues:          make(map[string]*participantQueue),
-		deliveryTimeout: async.NewDeadlines(ctx, c.limitOf(txn.CommitBranch)),
+		deliveryTimeout: async.NewDeadlines(ctx, c.timeoutErrorFor(txn.CommitBranch)),
 		receipts:        make(map[*drive]struct{}),
 		endedDone:       make(chan struct{}),
 	}
@@ -116,7 +116,7 @@ func (t *term) end() {
 	}
 	for _, q := range t.queues {
 		q.stopDeliveryTimer()
-		q.stopLooking()
+		q.stopLockWatch()
 		q.cancelStarted()
 	}
 	close(t.endedDone)
@@ -143,7 +143,7 @@ func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 	tx, ok := t.view.Transaction(id)
 	switch {
 	case !ok:
-		return nil, nil, t.whyUnknown(id)
+		return nil, nil, t.unknownTxError(id)
 	case tx.State.Finished():
 		return nil, tx, nil
 	case t.view.Cluster().Held(tx):
@@ -153,9 +153,9 @@ func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 	}
 }
 
-// whyUnknown is the error for a txid that the log does not know: it never was, it is older
+// unknownTxError is the error for a txid that the log does not know: it never was, it is older
 // than the horizon, it may have been lost in a restore, or it is another group's.
-func (t *term) whyUnknown(id txn.TxID) error {
+func (t *term) unknownTxError(id txn.TxID) error {
 	cluster := t.view.Cluster()
 	if err := cluster.CheckGroup(id); err != nil {
 		return err
@@ -238,7 +238,7 @@ func (d *drive) unregister() {
 	delete(d.t.live, d.id)
 	d.unregisterKey()
 	delete(d.t.receipts, d)
-	d.releaseBytes()
+	d.uncountPayloads()
 	d.countOwed(nil)
 	for _, b := range d.counted {
 		q := d.t.queue(b.Participant)
@@ -269,9 +269,9 @@ func (d *drive) countOwed(branches []txn.Branch) {
 	}
 }
 
-// releaseBytes is called at the decision, which drops the payloads. A second call does
+// uncountPayloads is called at the decision, which drops the payloads. A second call does
 // nothing.
-func (d *drive) releaseBytes() {
+func (d *drive) uncountPayloads() {
 	d.t.bytes -= d.bytes
 	d.bytes = 0
 }
@@ -295,7 +295,7 @@ func (t *term) queueFor(participant string) *participantQueue {
 
 // halt ends a drive that can't know what became of its proposal, and has settleStopped find
 // out (rule R5). mu is held.
-func (d *drive) halt() {
+func (d *drive) suspendUntilBarrier() {
 	d.fail(ErrOutcomeUnknown)
 	for _, b := range d.counted {
 		d.t.queue(b.Participant).deliveries.Suspend(d.id)
@@ -385,7 +385,7 @@ func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, er
 	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.releaseCommand(c)
+		t.finishCommand(c)
 		t.noteTombstone(c, tx, err)
 		if d := t.live[c.Transaction()]; d != nil && !t.ended {
 			d.carryOut(d.OnOtherCommand(fateOf(err), tx), err)
@@ -402,7 +402,7 @@ func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, er
 	}
 }
 
-// reserveCommand counts a command of propose's, or refuses it, until releaseCommand. mu is
+// reserveCommand counts a command of propose's, or refuses it, until finishCommand. mu is
 // held.
 func (t *term) reserveCommand(c txn.Command) error {
 	switch {
@@ -418,9 +418,9 @@ func (t *term) reserveCommand(c txn.Command) error {
 	return nil
 }
 
-// releaseCommand is the end of a command: the payload that it enlisted counts with its drive
+// finishCommand is the end of a command: the payload that it enlisted counts with its drive
 // from now on. mu is held.
-func (t *term) releaseCommand(c txn.Command) {
+func (t *term) finishCommand(c txn.Command) {
 	t.callerCommands--
 	t.bytes -= enlistedBytes(c)
 }
@@ -434,27 +434,27 @@ func enlistedBytes(c txn.Command) int {
 
 // join makes a call a part of the term's work, because nothing of it may outlive the term
 // (rule R3): bound ends with the leadership, and the term waits for done.
-func (t *term) join(ctx context.Context) (bound context.Context, done func(), err error) {
+func (t *term) enter(ctx context.Context) (termCtx context.Context, done func(), err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
 		return nil, nil, ErrNotLeader
 	}
 	t.work.Add(1)
-	bound, cancel := context.WithCancelCause(ctx)
+	termCtx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(t.ctx, func() { cancel(ErrNotLeader) })
-	return bound, func() {
+	return termCtx, func() {
 		stop()
 		cancel(nil)
 		t.work.Done()
 	}, nil
 }
 
-// joinTerm joins the present term, if this node leads.
-func (c *Coordinator) joinTerm(ctx context.Context) (t *term, bound context.Context, done func(), err error) {
+// enterTerm joins the present term, if this node leads.
+func (c *Coordinator) enterTerm(ctx context.Context) (t *term, termCtx context.Context, done func(), err error) {
 	if t = c.current(); t == nil {
 		return nil, nil, nil, ErrNotLeader
 	}
-	bound, done, err = t.join(ctx)
-	return t, bound, done, err
+	termCtx, done, err = t.enter(ctx)
+	return t, termCtx, done, err
 }

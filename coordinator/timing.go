@@ -14,49 +14,49 @@ import (
 
 // How long calls may take, take, and wait for their repetition.
 
-// limitError ends a call that met a limit of the nodes. It names the limit, for whoever may
+// timeoutError ends a call that met a limit of the nodes. It names the limit, for whoever may
 // raise it.
-type limitError struct {
+type timeoutError struct {
 	length time.Duration
 	flag   string // of decree server, and its key in a configuration file; empty for a participant's own limit
 }
 
-func (e *limitError) Error() string {
+func (e *timeoutError) Error() string {
 	if e.flag == "" {
 		return fmt.Sprintf("no response within %s (the timeout in the participant's registration)", e.length)
 	}
 	return fmt.Sprintf("no response within %s (the server's --%s)", e.length, e.flag)
 }
 
-func (e *limitError) Unwrap() error { return context.DeadlineExceeded }
+func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // before names the limit before a driver's error. A report of damage is an answer, however
 // late, and stays as it is.
-func (e *limitError) before(err error) error {
+func (e *timeoutError) annotate(err error) error {
 	if damageIn(err) != nil {
 		return err
 	}
 	return fmt.Errorf("%w (%s)", e, strings.TrimSuffix(err.Error(), ": "+context.DeadlineExceeded.Error()))
 }
 
-// limitOf is the error of a call that has met its limit.
-func (c *Coordinator) limitOf(kind txn.WorkKind) *limitError {
+// timeoutErrorFor is the error of a call that has met its limit.
+func (c *Coordinator) timeoutErrorFor(kind txn.WorkKind) *timeoutError {
 	if kind == txn.PrepareBranch {
-		return &limitError{c.cfg.PrepareTimeout, "prepare-timeout"}
+		return &timeoutError{c.cfg.PrepareTimeout, "prepare-timeout"}
 	}
-	return &limitError{c.cfg.DeliveryTimeout, "delivery-timeout"}
+	return &timeoutError{c.cfg.DeliveryTimeout, "delivery-timeout"}
 }
 
-// nameLimit names the limit that a call on a worker has met, if any.
-func nameLimit(ctx context.Context, err error) error {
+// explainTimeout names the limit that a call on a worker has met, if any.
+func explainTimeout(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
-	var limit *limitError
+	var limit *timeoutError
 	if !errors.As(context.Cause(ctx), &limit) || errors.Is(err, limit) {
 		return err
 	}
-	return limit.before(err)
+	return limit.annotate(err)
 }
 
 func (c *Coordinator) backoffPolicy() delivery.Backoff {

@@ -72,7 +72,7 @@ type resolver struct{ t *term }
 // not be asked, with the reason: what they hold is missing. The list ends at MaxUnresolved;
 // more says whether it did.
 func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreachable map[string]error, more bool, err error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, nil, false, err
 	}
@@ -125,7 +125,7 @@ func compareEvidence(a, b Evidence) int {
 func (r resolver) allPrepared(ctx context.Context) (prepared map[string][]participants.Branch, unreachable map[string]error) {
 	prepared, unreachable = make(map[string][]participants.Branch), make(map[string]error)
 	var mu sync.Mutex
-	forEach(ctx, participantNames(r.t.view), func(name string) {
+	forEachParticipant(ctx, participantNames(r.t.view), func(name string) {
 		found, err := r.t.queueFor(name).listPrepared(ctx)
 		mu.Lock()
 		defer mu.Unlock()
@@ -143,7 +143,7 @@ func (r resolver) allPrepared(ctx context.Context) (prepared map[string][]partic
 // the branches are known it asks about those, and else every participant about the first
 // sixteen.
 func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return Unresolved{}, err
 	}
@@ -165,7 +165,7 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 		names = participantsOf(tx, func(int) bool { return true })
 	}
 	var mu sync.Mutex
-	forEach(ctx, names, func(name string) {
+	forEachParticipant(ctx, names, func(name string) {
 		found := resolver{t}.evidenceAt(ctx, name, id, tx)
 		mu.Lock()
 		defer mu.Unlock()
@@ -179,7 +179,7 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 // What the participant says is in the Evidence, its error too; the error is ErrNotLeader,
 // txn.ErrUnknown, txn.ErrNoSuchBranch, or the barrier's.
 func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, Evidence, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, Evidence{}, err
 	}
@@ -190,7 +190,7 @@ func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*tx
 	tx, known := t.view.Transaction(id)
 	switch {
 	case !known:
-		return nil, Evidence{}, t.whyUnknown(id)
+		return nil, Evidence{}, t.unknownTxError(id)
 	case branch < 1 || branch > len(tx.Branches):
 		return nil, Evidence{}, txn.ErrNoSuchBranch
 	}
@@ -278,7 +278,7 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 // (rule R10); a call that is under way is waited for no more. Errors are txn.ErrUndecided,
 // txn.ErrResolved, txn.ErrSettled and those of [Log].
 func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -296,7 +296,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 	if n := len(commands); n == 0 || n > MaxArbitrated {
 		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", ErrInvalid, n, MaxArbitrated)
 	}
-	t, ctx, done, err := c.joinTerm(ctx)
+	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -328,7 +328,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 // endUnlisted ends the branches of transactions at participants that can't list what they hold
 // prepared: no scan finds those. Where that fails, the operator must decide again.
 func (r resolver) endUnlisted(ctx context.Context, ids []txn.TxID) {
-	forEach(ctx, participantNames(r.t.view), func(name string) {
+	forEachParticipant(ctx, participantNames(r.t.view), func(name string) {
 		q := r.t.queueFor(name)
 		if q.driver.recovers() {
 			return

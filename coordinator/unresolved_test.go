@@ -210,10 +210,10 @@ func TestHorizonNeverPassesAnUnresolvedTransaction(t *testing.T) {
 		time.Sleep(time.Second)
 		term := r.c.current()
 		term.mu.Lock()
-		told := term.queue("a").branch(r.id(), 1, txn.Branch{}).Horizon
+		horizon := term.queue("a").branch(r.id(), 1, txn.Branch{}).Horizon
 		term.mu.Unlock()
-		if told > id.Time() {
-			t.Errorf("a participant receives the horizon %s, and holds a branch of %s", told.Std(), id.Time().Std())
+		if horizon > id.Time() {
+			t.Errorf("a participant receives the horizon %s, and holds a branch of %s", horizon.Std(), id.Time().Std())
 		}
 	})
 }

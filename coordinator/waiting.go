@@ -14,8 +14,8 @@ import (
 // may wait while a participant does not answer. Give SubmitAsync a zero Waiter for each
 // call; it may be used again once the listener has heard.
 type Waiter struct {
-	drive atomic.Pointer[drive]     // set last by add, once the next three are
-	keyed atomic.Pointer[keyedWait] // of a submission with a key, which has waiters of its own
+	drive atomic.Pointer[drive]        // set last by add, once the next three are
+	keyed atomic.Pointer[keyedRequest] // of a submission with a key, which has waiters of its own
 
 	until    Wait
 	replayed bool // an earlier request started the transaction
@@ -68,7 +68,7 @@ func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	defer d.t.mu.Unlock()
 	w.until, w.replayed, w.to, w.graceEnds = until, replayed, to, time.Time{}
 	w.drive.Store(d)
-	if !w.answer(d) {
+	if !w.tryAnswer(d) {
 		d.waiters.add(w)
 	}
 }
@@ -105,13 +105,13 @@ func (w *Waiter) stop(cause error) {
 
 // answer tells the listener the outcome if it need not wait any longer, and reports whether
 // it did. mu is held.
-func (w *Waiter) answer(d *drive) bool {
-	over := d.failure != nil || d.t.ended
+func (w *Waiter) tryAnswer(d *drive) bool {
+	abandoned := d.failure != nil || d.t.ended
 	switch {
-	case d.decided && (w.until == WaitDecision || d.delivered || over || d.outOfReach() && w.graceOver(d)):
+	case d.decided && (w.until == WaitDecision || d.delivered || abandoned || d.onlyStalledDeliveries() && w.graceOver(d)):
 		w.finish(d.result(), nil)
-	case over:
-		w.finish(Result{}, d.whyUndecided(context.Background()))
+	case abandoned:
+		w.finish(Result{}, d.undecidedError(context.Background()))
 	default:
 		return false
 	}
@@ -172,9 +172,9 @@ func (d *drive) expectsAnswerBy(by time.Time) bool {
 	return false
 }
 
-// outOfReach reports whether a decided transaction is owed answers only by participants that
+// onlyStalledDeliveries reports whether a decided transaction is owed answers only by participants that
 // can't be reached: a delivery to them has failed, or others' deliveries do. mu is held.
-func (d *drive) outOfReach() bool {
+func (d *drive) onlyStalledDeliveries() bool {
 	for i, b := range d.Branches() {
 		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled {
 			return false
@@ -220,7 +220,7 @@ func (d *drive) notifyWaiters() {
 	for w := d.waiters.first; w != nil; {
 		next := w.next
 		d.waiters.remove(w)
-		if !w.answer(d) {
+		if !w.tryAnswer(d) {
 			d.waiters.add(w)
 		}
 		w = next
@@ -246,8 +246,8 @@ func (d *drive) fail(err error) {
 	d.notifyWaiters()
 }
 
-// whyUndecided is the error of a wait that ended before the decision. mu is held.
-func (d *drive) whyUndecided(ctx context.Context) error {
+// undecidedError is the error of a wait that ended before the decision. mu is held.
+func (d *drive) undecidedError(ctx context.Context) error {
 	switch {
 	case d.failure != nil:
 		return d.failure

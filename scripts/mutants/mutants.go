@@ -426,7 +426,7 @@ var mutants = []mutant{
 	{
 		name: "no-quota", rules: "R14", levels: "1", test: "TestDeadParticipantIsBounded",
 		breaks: "Unfinished transactions at one participant are not bounded.",
-		in:     "coordinator term.admissibleAt", from: "t.cfg.MaxUnfinishedPerParticipant", to: "t.cfg.MaxUnfinished",
+		in:     "coordinator term.checkParticipant", from: "t.cfg.MaxUnfinishedPerParticipant", to: "t.cfg.MaxUnfinished",
 	},
 	{
 		name: "down-participant-is-hammered", rules: "R14", levels: "1", test: "coordinator.TestDownParticipantIsTriedOneAtATime",
