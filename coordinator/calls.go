@@ -6,14 +6,13 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// A call to a participant has a goroutine of the worker pool, or none: it is started then,
-// and stands in a list until the participant answers or its time is up.
+// A call to a participant is either blocking or asynchronous. A blocking call runs on the worker pool. An
+// asynchronous ("started") call has no goroutine, and waits in a list until it returns or times out.
 
-// maxIdleWorkers bounds the goroutines that wait for a next job: they hold some 2 MB.
+// maxIdleWorkers limits the idle goroutines of the worker pool, which then use about 2 MB.
 const maxIdleWorkers = 256
 
-// startedCall is the part of a call that is under way without a goroutine, because its
-// participant is a [participants.Starter]. Guarded by term.mu.
+// startedCall is the state of an asynchronous call to a [participants.Starter]. Guarded by term.mu.
 type startedCall struct {
 	started    participants.Started
 	deadline   time.Time
@@ -21,11 +20,11 @@ type startedCall struct {
 	prev, next *call         // in list
 }
 
-// startedCalls are the started calls of one phase to one participant, in the order in which
-// they left, which is that of their deadlines.
+// startedCalls lists the asynchronous calls of one phase to one participant, oldest first. They all have the
+// same timeout, so the list is also sorted by deadline.
 type startedCalls struct {
 	first, last *call
-	timer       *time.Timer // for the deadline of the first, or of one before it; nil while not set
+	timer       *time.Timer // fires no later than the first deadline; nil if not set
 }
 
 func (s *startedCalls) add(c *call) {
@@ -53,8 +52,8 @@ func (s *startedCalls) remove(c *call) {
 	*link = startedCall{}
 }
 
-// cancel takes a started call out of its list and gives it up. It returns false where that
-// comes too late: the call has ended, or call.Ended is about to hear of it. mu is held.
+// cancel removes an asynchronous call from its list and cancels it. It returns false if that is too late,
+// because call.Ended has been or is about to be called. mu is held.
 func (c *call) cancel() bool {
 	if c.list == nil {
 		return false
@@ -67,8 +66,7 @@ func (c *call) cancel() bool {
 	return cancelled
 }
 
-// setCallTimer sets the timer for the first deadline of a list, unless it is set. mu is
-// held.
+// setCallTimer sets the timer for a list's first deadline, unless it is already set. mu is held.
 func (q *participantQueue) setCallTimer(s *startedCalls) {
 	if s.timer != nil || s.first == nil {
 		return
@@ -84,11 +82,11 @@ func (q *participantQueue) setCallTimer(s *startedCalls) {
 	})
 }
 
-// maxExpiredPerBatch bounds the calls that are given up in one go. Calls that left together
-// expire together, and other participants' transactions wait for mu meanwhile.
+// maxExpiredPerBatch limits how many calls are canceled while mu is held. Calls that were sent together
+// expire together, and would otherwise block the transactions of other participants.
 const maxExpiredPerBatch = 16
 
-// expireCalls gives up the first calls of a list whose deadline has passed. mu is held.
+// expireCalls cancels one batch of the calls whose deadline has passed. mu is held.
 func (q *participantQueue) expireCalls(s *startedCalls, now time.Time) {
 	for range maxExpiredPerBatch {
 		c := s.first
@@ -101,7 +99,7 @@ func (q *participantQueue) expireCalls(s *startedCalls, now time.Time) {
 	}
 }
 
-// cancelStarted gives up all calls without a goroutine, at the end of the term. mu is held.
+// cancelStarted cancels all asynchronous calls when the term ends. mu is held.
 func (q *participantQueue) cancelStarted() {
 	for _, s := range []*startedCalls{&q.startedPrepares, &q.startedDeliveries} {
 		if s.timer != nil {

@@ -117,7 +117,7 @@ func (d *drive) expectCommit() {
 	}
 }
 
-// sequenceCommits tells the scheduler up to which log index it has all decisions. A decision can be
+// sequenceCommits gives the scheduler the log index up to which it has all decisions. A decision can be
 // applied before its drive learns of it, because the log reports the commands of an entry one at a time
 // and reports nothing to a stopped drive. Later commits must not overtake such a decision.
 func (q *participantQueue) sequenceCommits() {

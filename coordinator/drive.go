@@ -12,50 +12,50 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// drive is one transaction on its way through a term. The txn.Drive decides what is to be
-// done; this adds what that takes: timers, calls, and the clients who wait. All fields are
-// guarded by term.mu.
+// drive runs one transaction during a term. The embedded txn.Drive makes the protocol's decisions, and drive
+// adds the timers, the calls and the waiting clients. All fields are guarded by term.mu.
 type drive struct {
 	*txn.Drive
-	id txn.TxID // these are set once by newDrive
+	id txn.TxID // id and t are set once by newDrive
 	t  *term
 
-	// What the term has taken into account, which catchUp brings up to date.
-	accounted *txn.Transaction // the last applied state
-	counted   []txn.Branch     // the branches that count at their participants
-	owed      []txn.Branch     // the branches whose payloads count in owedBytes; nil where none do
-	bytes     int              // payload bytes of these, until the decision
+	// The drive's share of the term's counters, which catchUp updates.
+	accounted *txn.Transaction // the last applied state that catchUp has seen
+	counted   []txn.Branch     // the branches that have been counted at their participants
+	owed      []txn.Branch     // the branches whose payloads count in owedBytes, or nil
+	bytes     int              // the payload bytes that count in term.bytes until the decision
 
-	// Until the decision.
+	// Used until the decision.
 	deadline        time.Time
 	deadlineTimer   *time.Timer
-	heldStaging     txn.Command          // see holdStaging; nil where none is held
-	holdTimer       *time.Timer          // writes it
-	prepareCtx      context.Context      // of the prepares that have a goroutine; nil before the first
-	cancelPrepares  []context.CancelFunc // end prepareCtx and the contexts of early prepares
-	startedPrepares []*call              // the prepares without a goroutine, the ended ones too
+	heldStaging     txn.Command          // see holdStaging; nil if none is held
+	holdTimer       *time.Timer          // writes heldStaging
+	prepareCtx      context.Context      // shared by the blocking prepares; nil before the first
+	cancelPrepares  []context.CancelFunc // cancel prepareCtx and the contexts of early prepares
+	startedPrepares []*call              // the asynchronous prepares, including those that have ended
 
-	receiptsSince time.Time // when the first receipt that is not logged was heard
+	receiptsSince time.Time // when the oldest unlogged receipt arrived
 
-	// The clients who wait.
+	// What clients wait for.
 	waiters   waiterList
-	staged    bool          // staging is applied
+	staged    bool          // the staging is applied
 	changed   chan struct{} // closed at the next applied state or failure; nil while no goroutine waits for it
-	decided   bool          // the decision is applied: a client may be told
-	delivered bool          // every branch has acknowledged, and a client may be told
-	failure   error         // why nothing more will be told; nil while all goes well
+	decided   bool          // the decision is applied, so it may be reported to clients
+	delivered bool          // every branch has acknowledged the decision
+	failure   error         // if set, the drive will report no further progress to clients
 
 	// For reports. No decision depends on these.
 	recording timeline.Recording
-	trace     Trace // nil where there is none
+	trace     Trace // nil if the transaction is not traced
 
 	traceContext txn.TraceContext // the client's span, or the transaction's own if the tracer sampled it
 }
 
 func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive { return &drive{Drive: core, id: id, t: t} }
 
-// begin drives a new transaction. Its prepares leave at once if every participant can
-// list what it holds prepared, and else once staging is applied (rule R4). mu is held.
+// begin starts a drive for a new transaction. If every participant can list its prepared branches, the
+// prepares are sent immediately, because the orphan scan would find them if the staging were lost. Otherwise
+// they are sent once the staging is applied (R4). mu is held.
 func (t *term) begin(s txn.Stage, client txn.TraceContext) *drive {
 	t.advanceContention()
 	d := newDrive(t, s.ID, nil)
@@ -71,8 +71,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext) *drive {
 	return d
 }
 
-// allRecover reports whether the participants of all branches can list what they hold
-// prepared.
+// allRecover reports whether the participants of all branches can list their prepared branches.
 func (t *term) allRecover(branches []txn.Branch) bool {
 	for _, b := range branches {
 		if b.Mode != txn.Deferred && (b.Journaled || !t.queue(b.Participant).driver.recovers()) {
@@ -82,15 +81,15 @@ func (t *term) allRecover(branches []txn.Branch) bool {
 	return true
 }
 
-// carryOut does what an event made due: it is the only place where a drive writes to the
-// log or calls a participant. err is the error that came with the event. mu is held.
+// carryOut performs the actions that the txn.Drive returned for an event: it proposes commands, queues calls
+// to participants, and ends the drive. err is the event's error, if any. mu is held.
 func (d *drive) carryOut(a txn.Acts, err error) {
 	d.catchUp()
 	if a.Refused {
 		d.fail(err)
 	}
 	if a.Propose != nil {
-		d.writeHeldStaging() // it comes first in the log
+		d.writeHeldStaging() // the staging must come first in the log
 		d.write(a.Propose)
 	}
 	for _, w := range a.Calls {
@@ -107,8 +106,8 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	}
 }
 
-// write proposes a command of a drive's to the log, and goes on from the log's answer. mu
-// is held.
+// write proposes one of the drive's commands, and passes the result to the txn.Drive when it arrives. mu is
+// held.
 func (d *drive) write(c txn.Command) {
 	d.noteProposal(c)
 	d.t.log.Propose(d.t.epoch, c, func(tx *txn.Transaction, err error) {
@@ -132,7 +131,7 @@ func (d *drive) write(c txn.Command) {
 	}
 }
 
-// fateOf classifies the log's answer.
+// fateOf classifies the result of a proposal.
 func fateOf(err error) txn.Fate {
 	switch {
 	case err == nil:
@@ -146,14 +145,14 @@ func fateOf(err error) txn.Fate {
 	}
 }
 
-// voted takes a branch's answer to prepare. An error is ambiguous and counts as a no: the
-// abort that follows keeps the branch from preparing later. mu is held.
+// onVote handles the result of a prepare. An error is ambiguous, so it counts as a no vote, and the abort
+// that follows keeps the branch from preparing later. mu is held.
 func (d *drive) onVote(number int, v participants.Vote, err error) {
 	if d.t.ended {
 		return
 	}
 	if !d.Wants(txn.Work{Kind: txn.PrepareBranch, Branch: number}) {
-		if err == nil { // too late for the decision, but people may ask for it
+		if err == nil { // too late to affect the decision, but still shown in the timeline
 			d.recording.Branch(number).Voted(v.Kind, truncateDetail(v.Reason), d.t.clock.Now())
 		}
 		return
@@ -211,15 +210,15 @@ func (d *drive) storableVote(number int, v participants.Vote) participants.Vote 
 	}
 }
 
-// prepareFailedReason is the reason of an abort for a prepare without an answer. The name of the
-// branch, which drivers put before their errors, is left out: the reason has it.
+// prepareFailedReason returns the abort reason for a prepare that returned an error. It removes the branch's
+// name, with which drivers prefix their errors, because the reason already identifies the branch.
 func prepareFailedReason(id txn.TxID, branch int, err error) txn.Reason {
 	prefix := "prepare " + participants.Branch{TxID: id, Number: branch}.Name() + ": "
 	return txn.Reason{Code: txn.ReasonUnavailable, Branch: branch, Detail: truncateDetail(strings.Replace(err.Error(), prefix, "", 1))}
 }
 
-// catchUp takes a newly applied state into account: it tells those who wait for it, and drops
-// what only undecided or owed branches need. mu is held.
+// catchUp processes a newly applied state, if there is one. It notifies the waiting clients, and frees the
+// resources that the transaction no longer needs. mu is held.
 func (d *drive) catchUp() {
 	tx := d.Transaction()
 	if tx == nil || tx == d.accounted {
@@ -262,7 +261,7 @@ func (d *drive) catchUp() {
 	}
 }
 
-// setDeadline aborts the transaction when its time is up, unless it is decided.
+// setDeadline sets the timer that aborts the transaction if it is still undecided.
 func (d *drive) setDeadline(left time.Duration) {
 	d.deadline = time.Now().Add(left)
 	d.deadlineTimer = time.AfterFunc(max(left, 0), func() {
@@ -274,9 +273,9 @@ func (d *drive) setDeadline(left time.Duration) {
 	})
 }
 
-// prepareDeadline is when a prepare that leaves now is given up: after PrepareTimeout, or a
-// second after the transaction's deadline. The deadline comes first, so that the abort
-// names it as the reason.
+// prepareDeadline returns the deadline of a prepare that is sent now: after PrepareTimeout, but at most a
+// second after the transaction's deadline. That second lets the transaction time out first, so that its
+// timeout becomes the reason of the abort.
 func (d *drive) prepareDeadline(now time.Time) time.Time {
 	by := now.Add(d.t.cfg.PrepareTimeout)
 	if last := d.deadline.Add(time.Second); last.Before(by) {
@@ -285,9 +284,9 @@ func (d *drive) prepareDeadline(now time.Time) time.Time {
 	return by
 }
 
-// prepareContext is the context of the drive's prepares that have a goroutine. They share
-// one: the first that runs out of time aborts the transaction, and with it the others. An
-// early prepare has its own, because the others may leave much later. mu is held.
+// prepareContext returns the context for the drive's blocking prepares. They share one, because the first
+// that times out aborts the transaction anyway. An early prepare gets its own, because the others may be sent
+// much later. mu is held.
 func (d *drive) prepareContext() context.Context {
 	if d.prepareCtx != nil {
 		return d.prepareCtx
@@ -300,7 +299,7 @@ func (d *drive) prepareContext() context.Context {
 	return ctx
 }
 
-// stopPreparing ends the deadline and the prepares under way, at the decision.
+// stopPreparing stops the deadline timer and cancels the prepares in flight.
 func (d *drive) stopPreparing() {
 	if d.deadlineTimer != nil {
 		d.deadlineTimer.Stop()
@@ -318,19 +317,18 @@ func (d *drive) stopPreparing() {
 	d.startedPrepares = nil
 }
 
-// stagingHold is how long a staging waits for votes: as long as databases take to prepare
-// on a busy disk. Whoever looks for the transaction finds it that much later.
+// stagingHold is the longest that a staging waits for votes. It is about how long a database takes to prepare
+// on a busy disk. The transaction becomes visible to queries up to that much later.
 const stagingHold = 20 * time.Millisecond
 
-// holdStaging keeps a staging back if its prepares leave at once and their votes are
-// expected soon. Staging and commit then share an entry: one replicated write instead of
-// two, which costs every node more than the time that an earlier staging could save. A
-// vote of no, or the end of the hold, writes the staging alone. If the leader fails
-// meanwhile, the prepared branches are orphans, as they are while the staging is on its way
-// (rule R4).
+// holdStaging delays a staging if its prepares are sent immediately and their votes are expected soon. The
+// staging and the commit then share a log entry, and saving a replicated write on every node is worth more
+// than an earlier staging. After a no vote or after stagingHold, the staging is written alone. If the leader
+// fails meanwhile, the prepared branches become orphans, just as they would while the staging is being
+// replicated (R4).
 //
-// A transaction that is prepared in order queues for a lock, so its staging goes with the next
-// decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
+// A transaction with sequential prepares is probably waiting for a lock, so its staging is written with the
+// next decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
 func (d *drive) holdStaging(a *txn.Acts) {
 	if len(a.Calls) == 0 || !d.PreparedSequentially() && !d.t.expectFastVotes(d.Branches()) {
 		return
@@ -349,7 +347,7 @@ func (d *drive) holdStaging(a *txn.Acts) {
 	})
 }
 
-// writeSequentialStagings writes the held stagings of transactions that are prepared in order. mu is held.
+// writeSequentialStagings writes the held stagings of transactions with sequential prepares. mu is held.
 func (t *term) writeSequentialStagings() {
 	for _, d := range t.sequentialStagings {
 		d.writeHeldStaging()
@@ -357,8 +355,8 @@ func (t *term) writeSequentialStagings() {
 	t.sequentialStagings = nil
 }
 
-// expectFastVotes reports whether the participants of all branches have lately voted within
-// stagingHold.
+// expectFastVotes reports whether the participants of all branches have recently voted within stagingHold on
+// average.
 func (t *term) expectFastVotes(branches []txn.Branch) bool {
 	for _, b := range branches {
 		if b.Mode == txn.Deferred {
@@ -371,7 +369,7 @@ func (t *term) expectFastVotes(branches []txn.Branch) bool {
 	return true
 }
 
-// writeHeldStaging writes a staging that holdStaging has kept back. mu is held.
+// writeHeldStaging writes the staging that holdStaging has delayed, if there is one. mu is held.
 func (d *drive) writeHeldStaging() {
 	if c := d.heldStaging; c != nil {
 		d.holdTimer.Stop()
@@ -380,8 +378,8 @@ func (d *drive) writeHeldStaging() {
 	}
 }
 
-// resume drives a transaction on from its applied state: at the beginning of a term, and
-// where a command of a caller's has made the state. mu is held.
+// resume starts a drive from a transaction's applied state. That happens at the start of a term, and when a
+// client's command has left an unfinished transaction without a drive. mu is held.
 func (t *term) resume(tx *txn.Transaction) *drive {
 	now := t.log.Now()
 	core, acts := t.contention.Resume(tx, now)
@@ -394,7 +392,7 @@ func (t *term) resume(tx *txn.Transaction) *drive {
 	return d
 }
 
-// addResumed adds a drive that begins from an applied state. mu is held.
+// addResumed registers and starts a drive that was built from an applied state. mu is held.
 func (d *drive) addResumed(now txn.Time, acts txn.Acts) {
 	d.register()
 	if tx := d.Transaction(); tx != nil && !tx.State.Decided() {

@@ -10,36 +10,34 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// driverHandle opens a participant's driver at the first call, and again when the
-// registration has changed. It waits for the calls under way before it opens the next
-// driver, because some resources can be open only once.
+// driverHandle opens a participant's driver on the first call, and reopens it when the registration changes.
+// It waits for the calls in flight before it reopens, because some resources can be open only once at a time.
 type driverHandle struct {
 	// set once by newDriverHandle
 	t        *term
 	name     string
-	openLock chan struct{} // has room for one: who opens or closes the driver
+	openLock chan struct{} // a semaphore of size one, held while the driver is opened or closed
 
-	noLockReports atomic.Bool // the driver that was opened last is no participants.LockReporter
+	noLockReports atomic.Bool // the most recently opened driver is not a participants.LockReporter
 
-	mu          sync.Mutex               // held for moments only
-	participant participants.Participant // guarded by mu; nil while none is open, or it is about to be closed
-	revision    uint64                   // guarded by mu: of the registration that it was opened with
-	closed      bool                     // guarded by mu: none will be opened again
-	calls       int                      // guarded by mu: under way
-	idle        chan struct{}            // guarded by mu: closed at the end of the last call; nil where nobody waits
+	mu          sync.Mutex               // guards the fields below; never held during I/O
+	participant participants.Participant // nil unless a driver is open and accepts new calls
+	revision    uint64                   // of the registration that the driver was opened with
+	closed      bool                     // no driver will be opened again
+	calls       int                      // the number of calls in flight
+	idle        chan struct{}            // closed when the last call ends; nil unless closeDriver is waiting
 
-	leases map[*context.CancelCauseFunc]bool // guarded by mu: see lease
+	leases map[*context.CancelCauseFunc]bool // see lease
 }
 
 func newDriverHandle(t *term, name string) *driverHandle {
 	return &driverHandle{t: t, name: name, openLock: make(chan struct{}, 1)}
 }
 
-// errHandleClosed answers a call after the end of the term, or after the participant was
-// deleted.
+// errHandleClosed is returned for a call after the term has ended or the participant was deleted.
 var errHandleClosed = errors.New("the connection to the participant is closed")
 
-// call opens the driver if it must, and has the participant called.
+// call opens the driver if necessary, and passes it to a function. The driver stays open until that returns.
 func (h *driverHandle) call(ctx context.Context, call func(participants.Participant) error) error {
 	for {
 		r, ok := h.t.view.Participant(h.name)
@@ -56,11 +54,11 @@ func (h *driverHandle) call(ctx context.Context, call func(participants.Particip
 	}
 }
 
-// errReopened ends a lease.
+// errReopened is the cause with which a lease is revoked.
 var errReopened = errors.New("the participant's registration has changed")
 
-// lease is a call that may last for hours, until release. revoke is called if the driver has to be
-// closed before, because transactions wait for that.
+// lease keeps the driver open until endLease is called, which may take hours. If the driver has to be closed
+// earlier, revoke is called, because transactions are waiting for it to be reopened.
 func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc) (leased participants.Participant, endLease func(), err error) {
 	err = h.call(ctx, func(p participants.Participant) error {
 		h.mu.Lock()
@@ -83,9 +81,9 @@ func (h *driverHandle) lease(ctx context.Context, revoke context.CancelCauseFunc
 	}, err
 }
 
-// start makes a call that needs no goroutine; release must follow once it has ended. It
-// returns nil where that can't be done now: the driver is not open, or can't make such
-// calls, or the prepare has to wait for its staging. It does not block.
+// start makes an asynchronous call, and never blocks. The caller must call endCall once the call has ended.
+// It returns nil if the driver is not open or cannot start the call, or if a prepare must wait for its
+// staging.
 func (h *driverHandle) start(c participants.Call, staged bool, to participants.Listener) participants.Started {
 	r, ok := h.t.view.Participant(h.name)
 	if !ok {
@@ -104,7 +102,7 @@ func (h *driverHandle) start(c participants.Call, staged bool, to participants.L
 	return nil
 }
 
-// errNotOpen answers lockWaits while no driver is open that can report them.
+// errNotOpen is returned by lockWaits unless a driver that can report lock waits is open.
 var errNotOpen = errors.New("the participant's driver is not open")
 
 // lockWaits asks the open driver for its lock waits. Unlike call it never opens one, and it also
@@ -123,7 +121,8 @@ func (h *driverHandle) lockWaits(ctx context.Context) ([]participants.LockWait, 
 	return reporter.LockWaits(ctx)
 }
 
-// use counts a call of the participant, and returns it if it is open at a revision; else nil.
+// beginCall returns the driver and counts a call in flight. It returns nil unless the driver is open at the
+// given revision.
 func (h *driverHandle) beginCall(revision uint64) participants.Participant {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -134,7 +133,7 @@ func (h *driverHandle) beginCall(revision uint64) participants.Participant {
 	return h.participant
 }
 
-// release ends a call that use has counted.
+// endCall ends a call that beginCall, lease or lockWaits has counted.
 func (h *driverHandle) endCall() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -179,15 +178,15 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	return nil
 }
 
-// recovers reports whether the participant can list what it holds prepared. While the driver is
-// being opened the answer is no.
+// recovers reports whether the participant can list its prepared branches. It returns false while no driver
+// is open.
 func (h *driverHandle) recovers() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.participant != nil && h.participant.Recovers()
 }
 
-// close waits for the calls under way and closes the driver for good.
+// close waits for the calls in flight and closes the driver permanently.
 func (h *driverHandle) close() {
 	h.openLock <- struct{}{}
 	defer func() { <-h.openLock }()
@@ -197,7 +196,7 @@ func (h *driverHandle) close() {
 	h.closeDriver()
 }
 
-// closeDriver closes the driver, if one is open, after the calls under way. opening is held.
+// closeDriver waits for the calls in flight and closes the driver, if one is open. openLock is held.
 func (h *driverHandle) closeDriver() {
 	h.mu.Lock()
 	p := h.participant

@@ -23,10 +23,10 @@ func (t *term) keepsJournal(r participants.Registration) bool {
 	return q.journal && t.view.HoldsRecords()
 }
 
-// journalOf returns a branch's journal, or nil. It reads the applied state, which a drive can lag.
+// journalOf returns a branch's journal, or nil. It reads the applied state, which may be ahead of the drive.
 //
-// A transaction from before a restore has no journal unless it has a record: the missing record
-// would claim that nothing was sent, although the entries that say otherwise may be lost.
+// A transaction from before a restore has no journal unless it has a record. An empty journal would imply
+// that nothing was sent, although the entries that say otherwise may have been lost.
 func (t *term) journalOf(id txn.TxID, branch int, journaled bool) participants.Journal {
 	if !journaled {
 		return nil

@@ -21,21 +21,21 @@ const (
 	queueingFactor = 3
 )
 
-// lockWatch asks one participant which of its prepares wait for locks, whenever txn.Contention wants
-// to know, and carries out what that decides. It does nothing while no prepare is in progress.
-// All fields are guarded by term.mu.
+// lockWatch polls one participant for the prepares that are waiting for locks, whenever txn.Contention asks
+// for that, and aborts the deadlock victims that it chooses. It is idle while no prepare is in flight. All
+// fields are guarded by term.mu.
 type lockWatch struct {
-	prepares []*call     // in progress, oldest first; those that have ended go at the next look
-	timer    *time.Timer // for the next look; nil while there is none, or a poll is in progress
+	prepares []*call     // in flight, oldest first; pollIfDue removes those that have ended
+	timer    *time.Timer // calls pollIfDue; nil while idle or during a poll
 	polling  bool
-	polledAt time.Time // of the last poll; in the future after one that has failed
-	votedAt  time.Time // of the last vote
+	polledAt time.Time // the time of the last poll; set in the future after a failed one
+	votedAt  time.Time // the time of the last vote
 	fastest  time.Duration
 
 	failureLog logLimiter
 }
 
-// watchPrepare notes a prepare that is sent. mu is held.
+// watchPrepare starts watching a prepare that is being sent. mu is held.
 func (q *participantQueue) watchPrepare(c *call) {
 	if q.driver.noLockReports.Load() && !q.t.contention.Sequential(q.name) {
 		return
@@ -44,7 +44,7 @@ func (q *participantQueue) watchPrepare(c *call) {
 	q.schedulePollCheck()
 }
 
-// noteVote lets the contention learn from a vote. mu is held.
+// noteVote reports a lock conflict to txn.Contention, and tracks the participant's fastest vote. mu is held.
 func (q *participantQueue) noteVote(c *call, vote participants.Vote, took time.Duration) {
 	q.locks.votedAt = c.sentAt.Add(took)
 	switch {
@@ -62,14 +62,14 @@ func (q *participantQueue) schedulePollCheck() {
 	}
 }
 
-// stopLockWatch ends the watch with the term. mu is held.
+// stopLockWatch stops the timer when the term ends. mu is held.
 func (q *participantQueue) stopLockWatch() {
 	if q.locks.timer != nil {
 		q.locks.timer.Stop()
 	}
 }
 
-// look starts a poll if one is due. It runs on the timer's goroutine.
+// pollIfDue starts a poll if one is due. It runs on the timer's goroutine.
 func (q *participantQueue) pollIfDue() {
 	t, w := q.t, &q.locks
 	t.mu.Lock()
@@ -83,7 +83,7 @@ func (q *participantQueue) pollIfDue() {
 	oldest := now.Sub(w.prepares[0].sentAt)
 	usual := time.Duration(q.prepareTime)
 	if len(w.prepares) > 1 && now.Sub(w.votedAt) >= txn.PollInterval {
-		usual = 0 // a busy participant takes long for each prepare, but its votes keep coming
+		usual = 0 // the votes have stopped, which load alone would not cause, so poll without waiting
 	}
 	interval, wanted := t.contention.NextPoll(q.name, oldest, usual)
 	switch {
@@ -92,7 +92,8 @@ func (q *participantQueue) pollIfDue() {
 		w.polling, w.polledAt = true, now
 		t.work.Go(q.poll)
 	case len(w.prepares) > 1 && oldest > queueingFactor*w.fastest:
-		// This may be load and not locks. It only keeps an order that a lock timeout has begun.
+		// This may be caused by load instead of locks, so it only prolongs sequential prepares that a lock
+		// timeout has started.
 		w.polledAt = now
 		t.contention.StillContended(t.log.Now(), q.name)
 	}
@@ -124,7 +125,7 @@ func (q *participantQueue) poll() {
 	q.schedulePollCheck()
 }
 
-// reportLocks hands a participant's report to the contention, and aborts its victims. mu is held.
+// reportLocks passes a participant's lock waits to txn.Contention, and aborts the victims. mu is held.
 func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 	t := q.t
 	var waits []txn.LockWait
@@ -138,7 +139,7 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 	for _, r := range reported {
 		add(t.live[r.TxID], r.Number, r.Blockers)
 	}
-	if len(reported) >= t.cfg.PreparesInFlight { // those in the queue wait for the same locks
+	if len(reported) >= t.cfg.PreparesInFlight { // every slot is blocked, so the queued prepares are too
 		for _, c := range q.prepares.waiting() {
 			add(c.d, c.work.Branch, nil)
 		}
@@ -148,7 +149,7 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 		if d == nil || d.Drive != victim.Drive {
 			continue
 		}
-		if !t.view.HoldsResults() { // older nodes know no vote that allows a retry
+		if !t.view.HoldsResults() { // older nodes cannot read a retryable no vote
 			victim.Reason.Code, victim.Reason.Retry = txn.ReasonUnavailable, false
 		}
 		d.writeHeldStaging() // an abort waits for its staging
@@ -156,7 +157,7 @@ func (q *participantQueue) reportLocks(reported []participants.LockWait) {
 	}
 }
 
-// advanceContention ends the orders that are no longer needed. mu is held.
+// advanceContention returns participants to parallel prepares once their contention has ended. mu is held.
 func (t *term) advanceContention() {
 	if t.contention.AnySequential() {
 		t.contention.Advance(t.log.Now())

@@ -10,43 +10,43 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Meter counts what a coordinator does while it leads. Decided, Delivered and Called are called
-// for every transaction and with locks held: they must not block, and should not allocate.
+// Meter receives a leader's metrics. Decided, Delivered and Called are called for every transaction and with
+// locks held, so they must not block and should not allocate.
 type Meter interface {
-	// Decided is told of each transaction whose decision is applied under this leader.
+	// Decided is called for each transaction whose decision is applied under this leader.
 	Decided(Decided)
-	// Delivered is told once every branch has acknowledged the decision, and how long
-	// after it was applied, or after this leader took it over.
+	// Delivered is called once every branch has acknowledged the decision. took is the time since the
+	// decision was applied, or since this leader took the transaction over.
 	Delivered(id txn.TxID, took time.Duration)
-	// Refused is told of each new transaction that was not admitted.
+	// Refused is called for each new transaction that was not admitted.
 	Refused(error)
-	// Participant returns the meter of one participant. It is called once for each in a term,
-	// and must return the same for the same name until that is Unregistered.
+	// Participant returns the meter of one participant, and is called once for each participant in a term. It
+	// must return the same meter for the same name until Unregistered is called with that name.
 	Participant(name string) ParticipantMeter
 	Unregistered(name string)
 }
 
 // ParticipantMeter counts the calls to one participant.
 type ParticipantMeter interface {
-	// Called is told of each call that has ended. The time of a prepare includes that of its
-	// staging where it had to wait for it (rule R4).
+	// Called is called after each call to the participant. The duration of a prepare includes any time that
+	// it had to wait for its staging.
 	Called(kind txn.WorkKind, result CallResult, took time.Duration)
 }
 
-// Decided is one transaction at its commit point.
+// Decided describes a transaction whose decision was just applied.
 type Decided struct {
 	TxID     txn.TxID
 	Decision txn.Decision
 	Reason   txn.ReasonCode // of an abort
-	// Preparing is the time until the decision was proposed, and Deciding the time from there
-	// until it was applied. Preparing begins when the transaction is admitted, sealed if it is
-	// interactive, or taken over by this leader. It is zero where an interactive transaction is
-	// aborted before it is sealed.
+	// Preparing is the time until the decision was proposed, and Deciding the time from then until it was
+	// applied. Preparing starts when the transaction is admitted, sealed if it is interactive, or taken over
+	// by this leader. It is zero if an interactive transaction is aborted before it is sealed.
 	Preparing, Deciding time.Duration
-	// InOrder says that a prepare was held back until another branch had voted, LockWait that a
-	// participant reported a prepare waiting for a lock, and Deadlock that it was aborted to end one.
+	// InOrder means that the prepares were sequential: one waited until another branch had voted. LockWait
+	// means that a participant reported a prepare waiting for a lock, and Deadlock that the transaction was
+	// aborted as a deadlock victim.
 	InOrder, LockWait, Deadlock bool
-	// Tombstone is the abort of a txid that nobody had submitted (rule R6).
+	// Tombstone marks the abort of a txid that was never staged (R6).
 	Tombstone bool
 }
 
@@ -57,19 +57,19 @@ type CallResult uint8
 const (
 	CallYes       CallResult = iota
 	CallReadOnly             // a vote, with nothing to do in phase two
-	CallNo                   // a definite no
+	CallNo                   // a no vote
 	CallDone                 // a delivery was acknowledged
 	CallHeuristic            // the branch had ended against the decision
-	CallFailed               // an error: a prepare's counts as a no, a delivery is repeated
-	CallGivenUp              // a prepare whose answer no longer mattered
-	CallResults              // how many there are
+	CallFailed               // an error; a failed prepare counts as a no vote, and a failed delivery is retried
+	CallGivenUp              // a prepare that was canceled because its vote no longer mattered
+	CallResults              // the number of results
 )
 
 var callResultNames = [CallResults]string{"yes", "read-only", "no", "done", "heuristic", "failed", "given-up"}
 
 func (r CallResult) String() string { return callResultNames[r] }
 
-// Answers reports whether a call of a kind may end so.
+// Answers reports whether r is a possible result for a kind of call.
 func (r CallResult) Answers(kind txn.WorkKind) bool {
 	switch r {
 	case CallYes, CallReadOnly, CallNo, CallGivenUp:
@@ -104,7 +104,7 @@ func (nopMeter) Unregistered(string)                            {}
 func (nopMeter) Participant(string) ParticipantMeter            { return nopMeter{} }
 func (nopMeter) Called(txn.WorkKind, CallResult, time.Duration) {}
 
-// noteProposal notes when a drive's command left for the log. mu is held.
+// noteProposal records when a drive's command was proposed. mu is held.
 func (d *drive) noteProposal(c txn.Command) {
 	switch c := c.(type) {
 	case txn.Stage:
@@ -119,7 +119,7 @@ func (d *drive) noteProposal(c txn.Command) {
 	}
 }
 
-// noteHeldBack notes the prepares that wait for their turn. mu is held.
+// noteHeldBack records which sequential prepares are waiting for an earlier branch. mu is held.
 func (d *drive) noteHeldBack() {
 	for branch := 1; branch <= len(d.Branches()); branch++ {
 		if d.HeldBack(branch) {
@@ -160,7 +160,7 @@ func (d *drive) noteDelivery() {
 	}
 }
 
-// noteTombstone counts the abort of a transaction that nobody drives. mu is held.
+// noteTombstone counts the abort of a transaction that has no drive. mu is held.
 func (t *term) noteTombstone(c txn.Command, tx *txn.Transaction, err error) {
 	switch c.(type) {
 	case txn.Presume, txn.Decide:
@@ -170,22 +170,22 @@ func (t *term) noteTombstone(c txn.Command, tx *txn.Transaction, err error) {
 	}
 }
 
-// Load is what waits for one participant and is under way there, as this leader sees it.
+// Load describes the leader's queued and in-flight work for one participant.
 type Load struct {
 	Participant       string
-	Unfinished        int           // transactions with a branch that is not ended there
-	Preparing         int           // prepares under way
-	PreparesWaiting   int           // prepares that wait for one of those to end
-	Delivering        int           // deliveries under way
-	DeliveriesWaiting int           // deliveries that wait for one of those to end, or for their next attempt
+	Unfinished        int           // transactions whose branch there has not ended
+	Preparing         int           // prepares in flight
+	PreparesWaiting   int           // prepares that are waiting for a slot
+	Delivering        int           // deliveries in flight
+	DeliveriesWaiting int           // deliveries that are waiting to be sent or retried
 	Failures          int           // deliveries that have failed in a row
-	LastError         string        // of the last of them; empty where there is none
-	FailingSince      txn.Time      // when the first of them failed, by cluster time
-	SetAside          int           // of the deliveries, those that keep failing although the participant is up
-	SetAsideError     string        // of the last of those that failed
-	Pace              time.Duration // how long a prepare takes, lately
-	// Orphans is how many branches the last scan found prepared there that no transaction
-	// drives, and Scanned when it was, by cluster time; zero where there was none.
+	LastError         string        // the latest of those failures, if any
+	FailingSince      txn.Time      // the cluster time of the first of those failures
+	SetAside          int           // deliveries that keep failing although the participant is up
+	SetAsideError     string        // the latest failure of a set-aside delivery
+	Pace              time.Duration // the moving average of the time that a prepare takes
+	// Orphans is the number of orphaned branches that the last scan found, and Scanned is the cluster time of
+	// that scan, or zero before the first.
 	Orphans int
 	Scanned txn.Time
 	// RecentFailures of the last RecentTransactions failed there, the latest with RecentError.
@@ -194,10 +194,10 @@ type Load struct {
 	RecentError                        string
 }
 
-// Down reports whether the participant counts as down: one delivery at a time is tried there.
+// Down reports whether the participant counts as down, in which case it gets one delivery at a time.
 func (l Load) Down() bool { return l.Failures >= delivery.DownAfter }
 
-// Loads returns the load of each participant, in no order; nil where this node does not lead.
+// Loads returns the load of each participant, unsorted. It returns nil unless this node is the leader.
 func (c *Coordinator) Loads() []Load {
 	t := c.current()
 	if t == nil {
@@ -223,14 +223,13 @@ func (c *Coordinator) Loads() []Load {
 	return loads
 }
 
-// How often lines may be logged that could otherwise come with every transaction.
+// These intervals limit log lines that could otherwise be written for every transaction.
 const (
 	slowLogInterval    = 100 * time.Millisecond
 	failureLogInterval = time.Second // for each participant
 )
 
-// logLimiter lets one line into the node's log in an interval, and counts those that it
-// suppresses. Guarded by term.mu.
+// logLimiter allows one log line in each interval, and counts those that it suppresses. Guarded by term.mu.
 type logLimiter struct {
 	next       time.Time
 	suppressed int
@@ -246,7 +245,7 @@ func (l *logLimiter) allow(now time.Time, interval time.Duration) (suppressed in
 	return suppressed, true
 }
 
-// logPrepareFailed logs an ambiguous answer to a prepare. mu is held.
+// logPrepareFailed logs a prepare that returned an error. mu is held.
 func (d *drive) logPrepareFailed(branch int, err error) {
 	participant := d.Branches()[branch-1].Participant
 	if suppressed, ok := d.t.queue(participant).failureLog.allow(time.Now(), failureLogInterval); ok {

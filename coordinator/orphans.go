@@ -14,15 +14,12 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// orphanScanner ends orphans: branches that a participant holds prepared, and that no
-// transaction of the term drives. Their prepare left a leader that failed before its staging
-// was replicated, or it arrived when all was over.
-//
-// It owns the results of the last scans. From the term it needs the participants' queues, the
-// log, and which branches are driven.
+// orphanScanner ends orphans, which are prepared branches that no drive of the term owns. An orphan is left
+// behind when a leader fails after sending a prepare but before its staging is replicated, or when a prepare
+// arrives after its transaction has finished.
 type orphanScanner struct {
 	t     *term
-	found map[string]scanResult // by participant; guarded by term.mu
+	found map[string]scanResult // the last scan of each participant; guarded by term.mu
 	keyed keyedScan             // guarded by term.mu
 }
 
@@ -39,9 +36,8 @@ type scanResult struct {
 	at      time.Time
 }
 
-// run scans all participants again and again, until the term ends. Before that it opens them,
-// so that the first prepare need not, and so that it is soon known which of them can list what
-// they hold prepared.
+// run scans all participants periodically until the term ends. It first opens their drivers, so that the
+// first prepare need not, and so that the term soon knows which of them can list their prepared branches.
 func (s *orphanScanner) run() {
 	s.each(participantNames(s.t.view), func(ctx context.Context, name string) error {
 		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
@@ -51,7 +47,7 @@ func (s *orphanScanner) run() {
 		unreachable := s.each(participantNames(s.t.view), s.scan)
 		s.stopKeyedScans()
 		pause = s.t.cfg.ScanInterval
-		// One that comes back may hold what nobody else will end: it is not kept waiting.
+		// Only the scan frees the locks of orphans, so unreachable participants are retried early.
 		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && async.Sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
 			pause -= s.t.cfg.OrphanGrace
 			unreachable = s.each(unreachable, s.scan)
@@ -59,8 +55,8 @@ func (s *orphanScanner) run() {
 	}
 }
 
-// scanNow scans every participant, and returns once that is done or ctx ends. The caller is a
-// part of the term's work, which keeps the term from ending before the scan.
+// scanNow scans every participant, and returns once that is done or ctx ends. The caller must have entered
+// the term (see enterTerm), so that the term cannot end before the scan starts.
 func (s *orphanScanner) scanNow(ctx context.Context) {
 	scanned := make(chan struct{})
 	s.t.work.Go(func() {
@@ -73,8 +69,7 @@ func (s *orphanScanner) scanNow(ctx context.Context) {
 	}
 }
 
-// closeUnregistered drops the queues of participants that were deleted, which only those
-// without unfinished transactions can be.
+// closeUnregistered closes the drivers and drops the queues of deleted participants, once they are idle.
 func (s *orphanScanner) closeUnregistered() {
 	t := s.t
 	t.mu.Lock()
@@ -98,7 +93,7 @@ func (s *orphanScanner) each(names []string, visit func(ctx context.Context, par
 		err := visit(s.t.ctx, name)
 		switch {
 		case err == nil, s.t.ctx.Err() != nil:
-		case errors.Is(err, errors.ErrUnsupported): // it has no list; its prepares follow their staging (rule R4)
+		case errors.Is(err, errors.ErrUnsupported): // it cannot list, so it is never prepared before staging (R4)
 		default:
 			s.t.logger.Warn("cannot scan a participant for orphaned branches", "participant", name, "error", err)
 			mu.Lock()
@@ -138,10 +133,10 @@ func (s *orphanScanner) scan(ctx context.Context, name string) error {
 	return s.endAll(ctx, q, orphans)
 }
 
-// confirm finds the orphans in a list of prepared branches. It passes a barrier, lists the
-// branches again, and returns only orphans in both lists. One that is missing in the second list
-// has ended meanwhile. One that is missing in the first may be younger than the state that the
-// barrier has shown, from which its outcome is taken.
+// confirm finds the orphans in a list of prepared branches. It passes a barrier, lists the branches again,
+// and returns only the orphans that are in both lists. A branch that is missing from the second list has
+// ended meanwhile. A branch that is missing from the first may be newer than the barrier, so the applied
+// state cannot be trusted to have its outcome.
 func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first []participants.Branch) ([]orphan, error) {
 	if len(first) == 0 {
 		return nil, nil
@@ -165,14 +160,13 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 	return slices.DeleteFunc(orphans, func(b orphan) bool { return !still[b.branchKey] }), nil
 }
 
-// note keeps the result of a scan.
 func (s *orphanScanner) recordResult(participant string, orphans int) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
 	s.found[participant] = scanResult{orphans, time.Now()}
 }
 
-// undriven are the branches that no transaction of the term drives.
+// undriven returns the branches that no drive of the term owns.
 func (s *orphanScanner) undriven(participant string, prepared []participants.Branch) (found []orphan) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
@@ -184,9 +178,9 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 	return found
 }
 
-// endAll ends orphans at one participant, and gives up for now where several in a row can't
-// be ended. Their order is random, so that these never keep it from the others. Once a scan
-// it logs how many only an operator may end.
+// endAll ends the orphans at one participant, and gives up until the next scan after several failures in a
+// row. It shuffles them, so that the failing ones cannot starve the others. It logs once how many need an
+// operator's decision.
 func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan) error {
 	logger := s.t.logger
 	var unresolved []orphan
@@ -220,9 +214,9 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 	return nil
 }
 
-// end tells a prepared branch its transaction's decision. A transaction that the log does not
-// know behind the scan's barrier is aborted first (rule R6), unless its txid is older than the
-// horizon or its decision may have been lost: then an operator decides.
+// end sends an orphan its transaction's decision. If the txid is still unknown after the scan's barrier, it
+// first logs a presumed abort (R6). If the txid is older than the horizon, or its decision may have been lost
+// in a restore, it leaves the orphan to an operator.
 func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan) (err error) {
 	t := s.t
 	tx, known := t.view.Transaction(b.txid)
@@ -279,7 +273,7 @@ func (q *participantQueue) listPrepared(ctx context.Context) (found []participan
 	return found, err
 }
 
-// participantNames are the names of all participants that may hold a branch prepared.
+// participantNames returns the participants that can have prepared branches.
 func participantNames(v View) (names []string) {
 	for _, r := range v.Participants() {
 		if r.Mode != txn.Deferred {
@@ -289,11 +283,10 @@ func participantNames(v View) (names []string) {
 	return names
 }
 
-// maxParallelVisits bounds the participants that forEachParticipant visits at the same time.
 const maxParallelVisits = 16
 
-// forEachParticipant visits participants, several at the same time, and waits for all. It visits no more
-// once ctx has ended.
+// forEachParticipant calls visit for each name, up to maxParallelVisits at a time, and waits for the calls.
+// It starts no more once ctx has ended.
 func forEachParticipant(ctx context.Context, names []string, visit func(participant string)) {
 	var visits sync.WaitGroup
 	defer visits.Wait()

@@ -67,7 +67,7 @@ type call struct {
 	startedCall // set while an asynchronous call is in flight
 }
 
-// treeDegree of participantQueue.unfinished is small, because most queues are.
+// treeDegree is the degree of participantQueue.unfinished. It is small because most queues are short.
 const treeDegree = 8
 
 func newParticipantQueue(t *term, name string) *participantQueue {
@@ -91,8 +91,7 @@ func (q *participantQueue) add(d *drive, w txn.Work) {
 	q.dispatch()
 }
 
-// dispatch makes the calls that are due, up to the bounds of what may be under way. mu is
-// held.
+// dispatch sends the prepares and deliveries that are due, up to the limits on calls in flight. mu is held.
 func (q *participantQueue) dispatch() {
 	for !q.t.ended && q.preparing < q.t.cfg.PreparesInFlight {
 		c := q.prepares.pop()
@@ -116,11 +115,11 @@ func (q *participantQueue) dispatch() {
 	q.dispatchDeliveries()
 }
 
-// start makes a call without a goroutine: call.Ended hears the answer. It returns false
-// where the participant can't be called so now. mu is held.
+// start makes an asynchronous call, whose result goes to call.Ended. It returns false if the call must run on
+// a worker instead. mu is held.
 func (q *participantQueue) start(c *call) bool {
 	calls, deadline := &q.startedDeliveries, c.sentAt.Add(q.t.cfg.DeliveryTimeout)
-	sentDeadline, staged := deadline, true // the deadline that the participant is told
+	sentDeadline, staged := deadline, true
 	if c.work.Kind == txn.PrepareBranch {
 		calls, deadline = &q.startedPrepares, c.sentAt.Add(q.t.cfg.PrepareTimeout)
 		sentDeadline, staged = c.d.prepareDeadline(c.sentAt), c.d.staged
@@ -158,11 +157,11 @@ func (q *participantQueue) runOnWorker(c *call) {
 	q.t.workers.Start(j)
 }
 
-// workerCall is a call for a worker.
+// workerCall is a blocking call that runs on the worker pool.
 type workerCall struct {
 	c      *call
 	ctx    context.Context
-	cancel context.CancelFunc // nil where ctx is shared
+	cancel context.CancelFunc // nil if ctx is shared
 	branch participants.Branch
 
 	commitRun []participants.Branch // branch and its followers; nil if it has none
@@ -184,7 +183,7 @@ func (j *workerCall) Run() {
 func (q *participantQueue) prepare(ctx context.Context, c *call, b participants.Branch) {
 	var vote participants.Vote
 	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
-		// Asked again: the participant may have been registered anew since begin asked.
+		// Check again, because the registration may have changed since term.begin checked.
 		if !p.Recovers() && !c.d.waitStaged(ctx) {
 			return errNotStaged
 		}
@@ -197,10 +196,10 @@ func (q *participantQueue) prepare(ctx context.Context, c *call, b participants.
 	q.prepareEnded(c, vote, err)
 }
 
-// errNotStaged ends a prepare that waited for its staging in vain (rule R4).
+// errNotStaged is the error of a prepare that had to wait for a staging that was not applied (R4).
 var errNotStaged = errors.New("the prepare was not sent because the transaction was not staged in time")
 
-// Ended implements participants.Listener: it hears the answer to a call that start made.
+// Ended implements participants.Listener. It receives the result of an asynchronous call.
 func (c *call) Ended(vote participants.Vote, err error) {
 	q := c.queue
 	defer q.driver.endCall()
@@ -209,14 +208,14 @@ func (c *call) Ended(vote participants.Vote, err error) {
 	if q.t.ended {
 		return
 	}
-	if c.list != nil { // else cancel has removed it, and came too late
+	if c.list != nil { // otherwise a cancel that came too late has removed it
 		c.list.remove(c)
 	}
 	if errors.Is(err, participants.ErrNotStarted) {
 		q.retryOnWorker(c)
 		return
 	}
-	if err != nil { // the participant knows the deadline, and may have given up first
+	if err != nil { // the participant knows the deadline, and may have timed out first
 		if limit := q.t.timeoutErrorFor(c.work.Kind); time.Since(c.sentAt) >= limit.length {
 			err = limit.annotate(err)
 		}
@@ -224,8 +223,8 @@ func (c *call) Ended(vote participants.Vote, err error) {
 	q.callEnded(c, vote, err)
 }
 
-// retryOnWorker repeats a call that was started and has not left, on a worker. A prepare may
-// have become pointless meanwhile, because its transaction was decided. mu is held.
+// retryOnWorker repeats an asynchronous call that was never sent, as a blocking call. It drops a call that is
+// no longer needed, such as the prepare of a transaction that has been decided. mu is held.
 func (q *participantQueue) retryOnWorker(c *call) {
 	switch {
 	case c.d.Wants(c.work):
@@ -239,7 +238,7 @@ func (q *participantQueue) retryOnWorker(c *call) {
 	q.dispatch()
 }
 
-// callEnded takes the answer to a call of either phase. mu is held.
+// callEnded handles the result of a call of either phase. mu is held.
 func (q *participantQueue) callEnded(c *call, vote participants.Vote, err error) {
 	if c.work.Kind == txn.PrepareBranch {
 		q.prepareEnded(c, vote, err)
@@ -248,7 +247,7 @@ func (q *participantQueue) callEnded(c *call, vote participants.Vote, err error)
 	}
 }
 
-// prepareEnded takes a participant's answer to a prepare. mu is held.
+// prepareEnded handles the result of a prepare. mu is held.
 func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err error) {
 	if err == nil && (vote.Kind < txn.VoteCommit || vote.Kind > txn.VoteAbort) {
 		err = errors.New("the driver returned no vote")
@@ -272,7 +271,7 @@ func (q *participantQueue) prepareEnded(c *call, vote participants.Vote, err err
 	q.dispatch()
 }
 
-// branchFor is the branch as a call tells it to the participant.
+// branchFor builds the argument of a drive's call to the participant.
 func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 	stored := &d.Branches()[w.Branch-1]
 	b := q.branch(d.id, w.Branch, *stored)
@@ -292,10 +291,9 @@ func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 	return b
 }
 
-// branch is a branch as the participant is told of it. The horizon that it is told never
-// passes a transaction that has not ended there: what lies before the horizon the
-// participant may forget, and if its acknowledgement was lost, its record is the only proof
-// of the commit.
+// branch builds a branch in the form that drivers take. Its horizon never passes a transaction that is
+// unfinished at this participant. The participant may forget everything before the horizon, and if its
+// acknowledgement was lost, its record is the only proof of the commit.
 func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) participants.Branch {
 	horizon := q.t.view.Cluster().Horizon
 	if oldest, ok := q.unfinished.Min(); ok {
@@ -312,7 +310,7 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 	}
 }
 
-// fifo is a queue without a bound of its own: admission bounds what can be in it.
+// fifo is a queue of calls. It needs no limit, because admission limits the unfinished transactions.
 type fifo struct {
 	calls []*call
 	head  int

@@ -18,9 +18,9 @@ import (
 // snapshots agree. DESIGN.md explains both under "Consistent reads".
 
 const (
-	// maxReads bounds the consistent reads and exports in progress (rule R14).
+	// maxReads bounds the consistent reads and exports in progress (R14).
 	maxReads = 256
-	// maxBacklogWait bounds how long a read waits, without a hold, for commits that were already owed.
+	// maxBacklogWait limits how long a read waits, without a hold, for commits that were already pending.
 	maxBacklogWait = 2 * time.Second
 	// DefaultExportTimeout is how long exported snapshots stay open unless the client says otherwise.
 	DefaultExportTimeout = time.Hour
@@ -114,13 +114,14 @@ type read struct {
 type readPart struct {
 	name    string
 	request participants.ReadRequest
-	// names are all participants that lead to the same resource, sorted. Their commits are visible too.
+	// names lists all participants that use the same resource, sorted. The read sees their commits too.
 	names  []string
 	reader participants.Reader
 	hold   *commitHold // set by startRound
 }
 
-// runRead gives a read so long to get its result, and keeps its snapshots open while use runs.
+// runRead runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
+// most for lifetime.
 func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime time.Duration, use func(context.Context, ReadResult) error) error {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -139,7 +140,7 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 	work, cancel := context.WithTimeoutCause(open, timeout, fmt.Errorf("the timeout of %s has passed", timeout))
 	defer cancel()
 
-	// Connections are reserved in the order of the names, so that two reads cannot wait for each other.
+	// Connections are reserved in alphabetical order, so that two reads cannot deadlock.
 	for _, p := range slices.SortedFunc(slices.Values(r.parts), func(a, b *readPart) int { return strings.Compare(a.name, b.name) }) {
 		end, err := r.begin(work, p, revoke)
 		if err != nil {
@@ -154,7 +155,7 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 	return use(open, result)
 }
 
-// admit checks what needs no participant, and counts the read as active.
+// admit validates a read without calling a participant, and counts it as active.
 func (r *read) admit() error {
 	if g := r.t.view.Cluster().Group; g.Of > 1 {
 		return &ReadError{Err: fmt.Errorf("this cluster is one of %d groups, and it cannot hold back the commits of the others", g.Of)}
@@ -175,8 +176,8 @@ func (r *read) admit() error {
 	return nil
 }
 
-// resourceNames returns the participants that lead to the same resource as the named one, or nil
-// if that is not registered.
+// resourceNames returns the participants that use the same resource as the named one, or nil if that is not
+// registered.
 func resourceNames(all []participants.Registration, name string) (names []string) {
 	at := slices.IndexFunc(all, func(other participants.Registration) bool { return other.Name == name })
 	if at < 0 {
@@ -231,7 +232,8 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 	if r.t.view.Cluster().Epoch != r.t.epoch {
 		return ReadResult{}, ErrNotLeader
 	}
-	// No hold has stopped the commits of a name that the database was given after the read began.
+	// If the database was registered under another name after the read began, the commits under that name
+	// were not held back.
 	all := r.t.view.Participants()
 	for _, p := range r.parts {
 		if !slices.Equal(resourceNames(all, p.name), p.names) {
@@ -255,7 +257,7 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 	return result, nil
 }
 
-// each does a step for all parts in parallel, and returns the first failure.
+// each runs a step for all parts in parallel, and returns the first failure.
 func (r *read) each(ctx context.Context, step func(context.Context, *readPart) error) (first error) {
 	steps, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -288,8 +290,8 @@ func (r *read) failure(ctx context.Context, participant string, err error) error
 	return &ReadError{Participant: participant, Retry: true, Err: errors.New(err.Error())}
 }
 
-// awaitBacklog waits for the commits that are owed now, before anything is held back. A participant
-// that takes no commits therefore fails the read at no cost to writers.
+// awaitBacklog waits for the commits that are pending now, before any hold begins. A participant that is not
+// accepting commits therefore fails the read without delaying writers.
 func (r *read) awaitBacklog(ctx context.Context, p *readPart) error {
 	// This comes after BeginRead, whose connection may be the first to reach a promoted standby.
 	// Snapshot fails if there is another failover from here on.

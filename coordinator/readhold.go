@@ -12,14 +12,15 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// maxHold bounds how long consistent reads hold back the commits to a participant. It leaves room
-// for a commit and a snapshot at a database in another region.
+// maxHold limits how long consistent reads hold back the commits to a participant. It is long enough for a
+// commit and a snapshot at a database in another region.
 const maxHold = 500 * time.Millisecond
 
 var errHoldExpired = fmt.Errorf("it did not acknowledge earlier commits and open a snapshot within %s", maxHold)
 
-// readRounds gives the reads that wait at the same time one position, and one hold at each resource.
-// A read never joins a round that began before it, so it sees every commit that was reported by then.
+// readRounds batches consistent reads into rounds. The reads of a round share one position, and one hold at
+// each resource. A read never joins a round that began before it, so it sees every commit that had been
+// reported to a client when it began.
 type readRounds struct {
 	active atomic.Int32 // reads in progress
 
@@ -27,16 +28,15 @@ type readRounds struct {
 	waiting []*read
 	busy    bool // a round, or the pause after it, is in progress
 	began   time.Time
-	holds   int         // of the round, that are not released
-	expiry  *time.Timer // releases them
+	holds   int         // the round's holds that have not been lifted
+	expiry  *time.Timer // lifts them after maxHold
 }
 
-// commitHold keeps the commits that are decided after a position away from one resource. It is
-// guarded by term.mu.
+// commitHold delays one resource's commits that were decided after a position. It is guarded by term.mu.
 type commitHold struct {
 	t       *term
-	owed    *owedCommits // up to the position
-	readers int          // that have yet to take their snapshot
+	owed    *owedCommits // the commits up to the position
+	readers int          // the readers that have yet to take their snapshot
 	lifted  bool
 }
 
@@ -63,8 +63,8 @@ func (r *read) awaitRound(ctx context.Context) error {
 	return nil
 }
 
-// startRound begins the holds of all reads that wait. Only applied decisions are sent (rule R2), so
-// no commit after the applied index has left or been queued yet. mu is held.
+// startRound begins the holds of all waiting reads. Only applied decisions are delivered (R2), so no commit
+// after the applied index has been sent or queued yet. mu is held.
 func (t *term) startRound() {
 	rounds := &t.reads
 	if rounds.busy || t.ended || len(rounds.waiting) == 0 {
@@ -111,8 +111,8 @@ func (h *commitHold) leave() {
 	}
 }
 
-// release lets the commits go. After a round's last hold, the next round waits for as long as this
-// one took, so that writers have at least half of the time however many reads there are. mu is held.
+// lift ends the hold. After a round's last hold, the next round waits for as long as this one took, so that
+// writers get at least half of the time however many reads there are. mu is held.
 func (h *commitHold) lift() {
 	if h.lifted {
 		return
@@ -151,7 +151,8 @@ type owedCommit struct {
 	id    txn.TxID
 }
 
-// watchCommits finds what is owed in the applied state, because a drive can lag behind it. mu is held.
+// watchCommits starts watching the unacknowledged commits up to a position. It reads the applied state, which
+// may be ahead of the drives. mu is held.
 func (t *term) watchCommits(names []string, position uint64) *owedCommits {
 	o := &owedCommits{left: map[owedCommit]bool{}, done: make(chan struct{})}
 	var obstacle error
@@ -200,7 +201,8 @@ func (q *participantQueue) owesCommit(tx *txn.Transaction) bool {
 	return d == nil || !d.decided || d.Owes(n)
 }
 
-// notifyWatchers tells the watchers that a transaction's delivery may have ended, or has failed. mu is held.
+// notifyWatchers updates the watchers after a transaction's delivery has failed or may have ended. mu is
+// held.
 func (q *participantQueue) notifyWatchers(id txn.TxID) {
 	if !slices.ContainsFunc(q.watchers, func(o *owedCommits) bool { return o.left[owedCommit{q, id}] }) {
 		return
@@ -231,7 +233,7 @@ func (o *owedCommits) end(err error) {
 	}
 }
 
-// wait returns nil once nothing is owed. mu is not held.
+// wait returns nil once all watched commits are acknowledged. mu is not held.
 func (o *owedCommits) wait(ctx context.Context) error {
 	select {
 	case <-o.done:

@@ -9,15 +9,16 @@ import (
 )
 
 const (
-	// recentKept is how many of a participant's latest transactions are judged.
+	// recentKept is how many of a participant's latest transactions are considered.
 	recentKept = 20
-	// failingAfter is the fewest unanswered prepares that are more than bad luck.
+	// failingAfter is how many unanswered prepares in a row mark a participant as failing.
 	failingAfter = 5
-	// refusingAfter is longer, because a healthy service may decline several requests in a row.
+	// refusingAfter is the same for no votes. It is higher, because a healthy service may decline several
+	// requests in a row.
 	refusingAfter = 10
 	// recoveredAfter successes in a row end a period of failures.
 	recoveredAfter = 2
-	// Failures are reported until twice their interval has passed without another, within these bounds.
+	// Failures stop being reported after twice the interval between the last two, within these bounds.
 	minFailureAge, maxFailureAge = time.Minute, 15 * time.Minute
 )
 
@@ -80,8 +81,8 @@ func (r *recentResults) failing(now time.Time) (failed, of int) {
 	}
 }
 
-// noteResults records a decided transaction at its participants. A participant that was not
-// asked, or was cut short by another one's failure, is neither credited nor blamed. mu is held.
+// noteResults records a decided transaction's result at each participant. It records nothing for a
+// participant whose prepare was not sent, or was canceled because another one failed. mu is held.
 func (d *drive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
 	why := tx.Reason
 	silent := func(b timeline.PrepareSummary) bool {

@@ -11,23 +11,22 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// What an operator does with the resource behind a participant: look at it, and replace it.
+// This file lets an operator inspect and replace the resource behind a participant.
 
 // Inspection is what Check found.
 type Inspection struct {
-	Recovers bool // the participant can list what it holds prepared
-	Prepared int  // branches of this cluster that it holds prepared
-	// Leftovers are what other clusters have prepared in its resource, where that shows.
+	Recovers bool // the participant can list its prepared branches
+	Prepared int  // the number of this cluster's prepared branches
+	// Leftovers are other clusters' prepared branches in its resource, if the driver can list them.
 	Leftovers []participants.Leftover
-	// Holders are sessions of others that keep locks in it, where that shows.
+	// Holders are other applications' sessions that hold locks there, if the driver can list them.
 	Holders []participants.Holder
 	// Replication warns of settings that let a failover of its resource lose commits.
 	Replication []string
 }
 
-// Check asks a participant, over the connection that transactions use, for what
-// it holds prepared. The error is the participant's, or ErrNotLeader, or wraps
-// ErrUnknownParticipant.
+// Check inspects a participant over the connection that transactions use. The error is the participant's or
+// ErrNotLeader, or wraps ErrUnknownParticipant.
 func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -51,20 +50,20 @@ func (c *Coordinator) Check(ctx context.Context, participant string) (Inspection
 	switch {
 	case t.ctx.Err() != nil:
 		return Inspection{}, ErrNotLeader
-	case errors.Is(err, errors.ErrUnsupported): // it was reached, and has no list
+	case errors.Is(err, errors.ErrUnsupported): // it is reachable, but cannot list its branches
 		return Inspection{}, nil
 	case err != nil:
 		return Inspection{}, err
 	}
 	holders, err := q.holders(ctx)
-	if err != nil { // it answers, and that is what was asked
+	if err != nil { // not fatal, because the participant is reachable
 		q.t.logger.Debug("cannot determine which sessions hold locks at a participant", "participant", participant, "error", err)
 	}
 	return Inspection{Recovers: q.driver.recovers(), Prepared: len(prepared), Leftovers: leftovers, Holders: holders, Replication: replication}, nil
 }
 
-// Leftovers asks a participant, where its driver can tell, for what other clusters have
-// prepared in its resource. It calls no other.
+// Leftovers returns other clusters' prepared branches in a participant's resource. It returns none if the
+// driver cannot list them.
 func (c *Coordinator) Leftovers(ctx context.Context, participant string) ([]participants.Leftover, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -103,7 +102,7 @@ func (q *participantQueue) checkResource(ctx context.Context) (warnings []string
 	return warnings, err
 }
 
-// holders asks the participant for sessions of others that keep locks.
+// holders asks the participant for other applications' sessions that hold locks.
 func (q *participantQueue) holders(ctx context.Context) (found []participants.Holder, err error) {
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
@@ -116,18 +115,18 @@ func (q *participantQueue) holders(ctx context.Context) (found []participants.Ho
 	return found, err
 }
 
-// replaceTimeout bounds how long Replace waits until the new resource has been told what the
-// old one was owed. Whatever is left then is delivered as usual.
+// replaceTimeout limits how long Replace waits for the new resource to acknowledge the old one's pending
+// deliveries. Any that remain are retried as usual.
 const replaceTimeout = 5 * time.Second
 
-// Replace puts another resource in the place of a participant's, which the operator says is
-// gone; change writes that to the log. It returns the transactions whose branch has turned out
-// to have ended against the decision.
+// Replace switches a participant to a new resource after an operator has declared the old one lost. change
+// must write the new registration to the log. Replace returns the transactions whose branch turned out to
+// have ended against the decision.
 //
-// Nothing may be prepared in the one resource and committed in the other. So new transactions
-// are refused meanwhile, and undecided ones are aborted. Decisions are delivered to the new
-// resource as usual: an abort finds nothing there, and is done; a commit is proven by what was
-// restored of the old resource, or is damage (rule R9).
+// No branch may be prepared in one resource and committed in the other, so new transactions are rejected
+// meanwhile and undecided ones are aborted. Decisions are delivered to the new resource as usual. An abort
+// finds nothing there and succeeds. A commit succeeds only if the restored data proves it, and is otherwise
+// reported as damage (R9).
 func (c *Coordinator) Replace(ctx context.Context, participant string, change func(context.Context) error) (damaged []txn.TxID, err error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -161,7 +160,7 @@ type replacement struct {
 	queue *participantQueue
 }
 
-// set says whether the resource is being replaced, and reports whether that is news.
+// setReplacing sets participantQueue.replacing, and reports whether that changed it.
 func (r replacement) setReplacing(replacing bool) bool {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
@@ -170,7 +169,7 @@ func (r replacement) setReplacing(replacing bool) bool {
 	return was != replacing
 }
 
-// withdraw aborts the undecided transactions, and reports whether there were any.
+// abortUndecided aborts the participant's undecided transactions, and reports whether there were any.
 func (r replacement) abortUndecided() (found bool) {
 	why := txn.Reason{Code: txn.ReasonClient, Detail: fmt.Sprintf("the resource of %q is being replaced", r.queue.name)}
 	for _, d := range r.drives() {
@@ -184,7 +183,7 @@ func (r replacement) abortUndecided() (found bool) {
 	return found
 }
 
-// drives are those with a branch at the participant that has not ended.
+// drives returns the drives with an unfinished branch at the participant.
 func (r replacement) drives() (found []*drive) {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
@@ -197,8 +196,8 @@ func (r replacement) drives() (found []*drive) {
 	return found
 }
 
-// deliver has the new resource told at once what the old one was owed, waits for that, and
-// returns the transactions that it has damaged.
+// deliver retries the pending deliveries immediately, waits for them, and returns the transactions that ended
+// with damage.
 func (r replacement) deliver(ctx context.Context) (damaged []txn.TxID) {
 	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
 	defer cancel()

@@ -29,7 +29,7 @@ type StuckDelivery struct {
 	LastError   string // the participant's last error if this delivery has not been tried
 	// Reason says what the delivery is waiting for, such as "backoff" or "key-order".
 	Reason string
-	Next   txn.Time // of the next attempt; zero while one is in flight or none has failed
+	Next   txn.Time // the time of the next attempt; zero while one is in flight or none has failed
 }
 
 // StuckQuery selects stuck deliveries.
@@ -166,8 +166,8 @@ func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
 	return tx, nil
 }
 
-// RetryDeliveries makes deliveries due at once, and ends any pause of their participants. It does
-// not wait for the attempts. skipped has an entry for each branch: nil, or why it was left alone.
+// RetryDeliveries makes deliveries due immediately, and ends any pause of their participants. It does not
+// wait for the attempts. skipped has an entry for each branch: nil, or why it was skipped.
 func (c *Coordinator) RetryDeliveries(ctx context.Context, ids []BranchID) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(_ context.Context, t *term, tx *txn.Transaction, branch int) error {
 		if stored := tx.Branches[branch-1]; !stored.Owed() {
@@ -214,9 +214,9 @@ func (t *term) retryNow(participant string, id txn.TxID) {
 
 var errNoRedirect = errors.New("only messages can be redirected")
 
-// RedirectDeliveries has waiting messages that are addressed to from published to another
-// destination, and retries them at once. An empty from matches every destination. The redirect is
-// replicated. skipped is as for RetryDeliveries. After an error, the call can be repeated.
+// RedirectDeliveries changes the destination of waiting messages that are addressed to from, and retries them
+// immediately. An empty from matches every destination. The redirect is replicated. skipped is as for
+// RetryDeliveries. After an error, the call can be repeated.
 func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, from, to string) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
 		stored := tx.Branches[branch-1]
@@ -259,7 +259,7 @@ func (c *Coordinator) ResolveDeliveries(ctx context.Context, ids []BranchID, as 
 	})
 }
 
-// MaxBulk bounds the branches of one bulk action (rule R14).
+// MaxBulk bounds the branches of one bulk action (R14).
 const MaxBulk = 1000
 
 // eachBranch runs an action on up to MaxBulk branches concurrently, so that their commands share log

@@ -290,8 +290,8 @@ func payloadBytes(branches []txn.Branch) int {
 	return n
 }
 
-// clip truncates external text that will be replicated. It drops invalid UTF-8, such as a character that was
-// cut in half, because the wire format rejects it.
+// truncateDetail shortens external text that will be replicated. It drops invalid UTF-8, such as a character
+// that was cut in half, because the wire format rejects it.
 func truncateDetail(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), txn.MaxReasonDetail)], "")
 }

@@ -14,41 +14,41 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// term is the work of one epoch: a drive for each unfinished transaction, and a queue for
-// each participant. Every goroutine it starts is counted in work and ends with ctx; no call
-// leaves and no command is proposed once ended is set.
+// term is the leader's state for one epoch: a drive for each unfinished transaction, and a queue for each
+// participant. Its goroutines run in work or workers, and stop when ctx ends. Once ended is set, it sends no
+// call and proposes no command.
 //
-// One lock guards all of it. It is held for a few operations on maps and slices, and never
-// while a participant is opened or called, or the log is waited for.
+// One lock guards all of it. The lock is held only for in-memory operations, never while opening or calling a
+// participant or waiting for the log.
 type term struct {
 	// set once by newTerm
 	*Coordinator
 	epoch     uint64
 	clock     *timeline.Clock
-	ctx       context.Context // the leadership
+	ctx       context.Context // canceled when the node loses leadership
 	logger    hclog.Logger
 	work      sync.WaitGroup
 	workers   async.Pool
 	orphans   *orphanScanner
 	endedDone chan struct{} // closed when ended is set
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	ended  bool
 	live   map[txn.TxID]*drive          // every unfinished transaction, and those being staged
-	keyed  map[txn.KeyHash][]*drive     // of those with a key, each owner's latest
+	keyed  map[txn.KeyHash][]*drive     // each owner's latest live run of a key
 	queues map[string]*participantQueue // by participant
 
 	sequentialStagings []*drive // see holdStaging
 	resuming           bool     // see resumeTogether
 	contention         txn.Contention
-	bytes              int                 // payloads of undecided transactions
-	callerCommands     int                 // commands of propose's on their way
-	deliveryTimeout    *async.Deadlines    // of deliveries that have a goroutine
-	stopped            []*drive            // their outcome is unknown, and they wait for a barrier (rule R5)
-	settling           bool                // settleStopped runs
-	receipts           map[*drive]struct{} // with receipts that are not logged
-	delivered          []*drive            // those of them that wait for no other
-	flushing           bool                // the timer that logs them is set
+	bytes              int                 // the payload bytes of undecided transactions
+	callerCommands     int                 // commands from propose that are being replicated
+	deliveryTimeout    *async.Deadlines    // shared contexts for blocking deliveries
+	stopped            []*drive            // drives with an unknown outcome that are waiting for a barrier (R5)
+	settling           bool                // settleStopped is running
+	receipts           map[*drive]struct{} // drives with unlogged receipts
+	delivered          []*drive            // those among them that have all their receipts
+	flushing           bool                // the timer of scheduleFlush is set
 	slowLog            logLimiter
 	reads              readRounds
 }
@@ -73,8 +73,8 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	return t
 }
 
-// takeOver is what a new leader does first: it drives every unfinished transaction on from
-// its replicated state (rule R13), and begins to look for orphans.
+// takeOver starts a term. It resumes every unfinished transaction from its replicated state (R13), and starts
+// the orphan scan.
 func (t *term) takeOver() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,16 +96,16 @@ func (t *term) takeOver() {
 	t.work.Go(t.orphans.run)
 }
 
-// countHeld counts a transaction that only an operator may decide (rule R15) as unfinished
-// at its participants, which must not forget it. mu is held.
+// countHeld counts a transaction that only an operator may decide (R15) as unfinished at its participants, so
+// that their horizon does not pass it. mu is held.
 func (t *term) countHeld(tx *txn.Transaction) {
 	for _, b := range tx.Branches {
 		t.queue(b.Participant).unfinished.ReplaceOrInsert(tx.ID)
 	}
 }
 
-// end stops the term: those who wait are told what is known, the calls under way are
-// cancelled, and it returns once the last goroutine has ended.
+// end stops the term. It answers the waiting clients with what is known, cancels the calls in flight, and
+// returns once the last goroutine has ended.
 func (t *term) end() {
 	t.mu.Lock()
 	t.ended = true
@@ -130,9 +130,9 @@ func (t *term) end() {
 	t.logger.Info("stopped coordinating transactions")
 }
 
-// lookup returns the drive of a transaction, or its state if it is finished. It looks at the
-// live ones first: a transaction leaves them only after its end is applied, so that none is
-// missed between the two. mu is held.
+// lookup returns a transaction's drive, or its state if it is finished. It checks term.live first. A drive is
+// removed only after its final state is applied, so no transaction is missed between the two checks. mu is
+// held.
 func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 	if t.ended {
 		return nil, nil, ErrNotLeader
@@ -148,13 +148,13 @@ func (t *term) lookup(id txn.TxID) (*drive, *txn.Transaction, error) {
 		return nil, tx, nil
 	case t.view.Cluster().Held(tx):
 		return nil, nil, txn.ErrLost
-	default: // made a moment ago by a caller's command, such as Inquire's, that no drive follows
+	default: // a client's command, such as Inquire's, has just created it without a drive
 		return t.resume(tx), nil, nil
 	}
 }
 
-// unknownTxError is the error for a txid that the log does not know: it never was, it is older
-// than the horizon, it may have been lost in a restore, or it is another group's.
+// unknownTxError explains why a txid is not in the log: it belongs to another group, is older than the
+// horizon, may have been lost in a restore, or was never used.
 func (t *term) unknownTxError(id txn.TxID) error {
 	cluster := t.view.Cluster()
 	if err := cluster.CheckGroup(id); err != nil {
@@ -169,7 +169,7 @@ func (t *term) unknownTxError(id txn.TxID) error {
 	return txn.ErrUnknown
 }
 
-// findFor is lookup for a caller, who sees only some transactions.
+// findFor is lookup restricted to the transactions that the context's caller may see. It takes mu.
 func (t *term) findFor(ctx context.Context, id txn.TxID) (*drive, *txn.Transaction, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -189,11 +189,11 @@ func (t *term) lookupFor(c Caller, id txn.TxID) (*drive, *txn.Transaction, error
 	return nil, nil, ErrNotTheirs
 }
 
-// ErrNotTheirs answers a caller about another's transaction, in the words of ErrUnknown. It
-// is an error of its own because the transaction exists, and must not be presumed aborted.
+// ErrNotTheirs is returned for a transaction that the caller may not see. It has the text of txn.ErrUnknown,
+// but is a separate error because the transaction exists and must not be presumed aborted.
 var ErrNotTheirs = errors.New(txn.ErrUnknown.Error())
 
-// register adds a drive to the live ones. mu is held.
+// register adds a drive to term.live and to all counts. mu is held.
 func (d *drive) register() {
 	d.t.live[d.id] = d
 	if tx := d.Transaction(); tx != nil && tx.Key() != "" {
@@ -202,8 +202,8 @@ func (d *drive) register() {
 	d.countBranches()
 }
 
-// countBranches counts the branches of a drive at their participants, and their payloads.
-// They change while an interactive transaction enlists. mu is held.
+// countBranches counts a drive's branches at their participants, and their payloads in the term. It is called
+// again when the branches change, as they do after an Enlist. mu is held.
 func (d *drive) countBranches() {
 	branches := d.Branches()
 	both := min(len(d.counted), len(branches))
@@ -253,8 +253,8 @@ func (q *participantQueue) branchEnded(id txn.TxID) {
 	q.notifyWatchers(id)
 }
 
-// countOwed counts the payloads that are kept past the decision at their participants: what
-// waits for one that is down takes nothing from the others. mu is held.
+// countOwed charges the payloads that are kept after the decision to their participants, so that the backlog
+// of one that is down does not use up the others' quota. mu is held.
 func (d *drive) countOwed(branches []txn.Branch) {
 	for _, b := range d.owed {
 		d.t.queue(b.Participant).owedBytes -= len(b.Payload)
@@ -269,14 +269,13 @@ func (d *drive) countOwed(branches []txn.Branch) {
 	}
 }
 
-// uncountPayloads is called at the decision, which drops the payloads. A second call does
-// nothing.
+// uncountPayloads removes the drive's payloads from term.bytes, normally at the decision. It is idempotent.
 func (d *drive) uncountPayloads() {
 	d.t.bytes -= d.bytes
 	d.bytes = 0
 }
 
-// queue returns a participant's queue, and makes it where there is none. mu is held.
+// queue returns a participant's queue, and creates it if necessary. mu is held.
 func (t *term) queue(participant string) *participantQueue {
 	q, ok := t.queues[participant]
 	if !ok {
@@ -293,8 +292,8 @@ func (t *term) queueFor(participant string) *participantQueue {
 	return t.queue(participant)
 }
 
-// halt ends a drive that can't know what became of its proposal, and has settleStopped find
-// out (rule R5). mu is held.
+// suspendUntilBarrier stops a drive because its last proposal may or may not have been logged. The drive
+// proposes and sends nothing more, and settleStopped replaces it after a barrier (R5). mu is held.
 func (d *drive) suspendUntilBarrier() {
 	d.fail(ErrOutcomeUnknown)
 	for _, b := range d.counted {
@@ -309,14 +308,14 @@ func (d *drive) suspendUntilBarrier() {
 	}
 }
 
-// settleStopped passes a barrier, after which the applied state shows what became of the
-// stopped drives' proposals, and drives their transactions on from there. It pauses after
-// each round, because a drive may stop again at once. Once the leadership is over, the
-// barrier fails until the term ends.
+// settleStopped passes a barrier, after which the applied state shows which of the stopped drives' proposals
+// were logged, and then resumes their transactions from that state. It backs off after each round, because a
+// drive may stop again immediately. After a loss of leadership, the barrier keeps failing until the term
+// ends.
 func (t *term) settleStopped() {
 	for attempt := 0; ; attempt++ {
 		t.mu.Lock()
-		batch := t.stopped // those that stop from now on need another barrier
+		batch := t.stopped // drives that stop from now on need another barrier
 		t.stopped = nil
 		t.settling = len(batch) > 0
 		t.mu.Unlock()
@@ -338,7 +337,7 @@ func (t *term) settleStopped() {
 	}
 }
 
-// settle replaces drives that stopped by new ones, from the applied state. mu is held.
+// settle replaces stopped drives with new ones that are built from the applied state. mu is held.
 func (t *term) settle(batch []*drive) {
 	for _, old := range batch {
 		if t.ended || t.live[old.id] != old {
@@ -362,14 +361,13 @@ func (t *term) settle(batch []*drive) {
 	}
 }
 
-// maxCallerCommands bounds the commands that propose has on their way. While the log stalls,
-// callers give up and try again, and their commands would pile up. (Admission bounds the
-// commands of drives.)
+// maxCallerCommands limits the commands from propose that are being replicated. While the log is stalled,
+// callers time out and retry, and their commands would otherwise pile up. Admission limits the commands of
+// drives.
 const maxCallerCommands = 16384
 
-// propose writes a caller's command about a transaction and waits until it is applied. If
-// the transaction is driven, its drive goes on from the new state, in log order and before
-// propose returns.
+// propose writes a caller's command to the log and waits until it is applied. If the transaction has a drive,
+// that drive receives the new state in log order, before propose returns.
 func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, error) {
 	type answer struct {
 		tx  *txn.Transaction
@@ -402,8 +400,7 @@ func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, er
 	}
 }
 
-// reserveCommand counts a command of propose's, or refuses it, until finishCommand. mu is
-// held.
+// reserveCommand counts a caller's command against the limits until finishCommand, or rejects it. mu is held.
 func (t *term) reserveCommand(c txn.Command) error {
 	switch {
 	case t.ended:
@@ -418,8 +415,7 @@ func (t *term) reserveCommand(c txn.Command) error {
 	return nil
 }
 
-// finishCommand is the end of a command: the payload that it enlisted counts with its drive
-// from now on. mu is held.
+// finishCommand undoes reserveCommand. From now on, the drive counts an enlisted payload. mu is held.
 func (t *term) finishCommand(c txn.Command) {
 	t.callerCommands--
 	t.bytes -= enlistedBytes(c)
@@ -432,8 +428,8 @@ func enlistedBytes(c txn.Command) int {
 	return 0
 }
 
-// join makes a call a part of the term's work, because nothing of it may outlive the term
-// (rule R3): bound ends with the leadership, and the term waits for done.
+// enter ties a caller's work to the term, so that it cannot outlive the term (R3). termCtx is canceled when
+// the node loses leadership, and the term does not end until done is called.
 func (t *term) enter(ctx context.Context) (termCtx context.Context, done func(), err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -450,7 +446,7 @@ func (t *term) enter(ctx context.Context) (termCtx context.Context, done func(),
 	}, nil
 }
 
-// enterTerm joins the present term, if this node leads.
+// enterTerm calls enter on the current term, or returns ErrNotLeader.
 func (c *Coordinator) enterTerm(ctx context.Context) (t *term, termCtx context.Context, done func(), err error) {
 	if t = c.current(); t == nil {
 		return nil, nil, nil, ErrNotLeader

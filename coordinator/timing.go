@@ -12,13 +12,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// How long calls may take, take, and wait for their repetition.
+// This file has the timeouts, backoff and latency estimates of calls to participants.
 
-// timeoutError ends a call that met a limit of the nodes. It names the limit, for whoever may
-// raise it.
+// timeoutError is the error of a call that timed out. It names the setting, so that an operator can raise it.
 type timeoutError struct {
 	length time.Duration
-	flag   string // of decree server, and its key in a configuration file; empty for a participant's own limit
+	flag   string // the flag of decree server and its configuration key; empty for a participant's own timeout
 }
 
 func (e *timeoutError) Error() string {
@@ -30,8 +29,8 @@ func (e *timeoutError) Error() string {
 
 func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
-// before names the limit before a driver's error. A report of damage is an answer, however
-// late, and stays as it is.
+// annotate prefixes a driver's error with the timeout. It returns a report of damage unchanged, because that
+// is a valid response however late it arrives.
 func (e *timeoutError) annotate(err error) error {
 	if damageIn(err) != nil {
 		return err
@@ -39,7 +38,7 @@ func (e *timeoutError) annotate(err error) error {
 	return fmt.Errorf("%w (%s)", e, strings.TrimSuffix(err.Error(), ": "+context.DeadlineExceeded.Error()))
 }
 
-// timeoutErrorFor is the error of a call that has met its limit.
+// timeoutErrorFor returns the error for a kind of call that has exceeded the server's timeout.
 func (c *Coordinator) timeoutErrorFor(kind txn.WorkKind) *timeoutError {
 	if kind == txn.PrepareBranch {
 		return &timeoutError{c.cfg.PrepareTimeout, "prepare-timeout"}
@@ -47,7 +46,7 @@ func (c *Coordinator) timeoutErrorFor(kind txn.WorkKind) *timeoutError {
 	return &timeoutError{c.cfg.DeliveryTimeout, "delivery-timeout"}
 }
 
-// explainTimeout names the limit that a call on a worker has met, if any.
+// explainTimeout annotates the error of a blocking call if its context has timed out.
 func explainTimeout(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -66,12 +65,12 @@ func (c *Coordinator) backoffPolicy() delivery.Backoff {
 // backoff returns the pause before a retry.
 func (c *Coordinator) backoff(attempt int) time.Duration { return c.backoffPolicy().Pause(attempt) }
 
-// movingAverage is how long something takes, lately; zero before the first time.
+// movingAverage is an exponentially weighted average of durations. It is zero before the first sample.
 type movingAverage time.Duration
 
-// add takes one more time into account, with a weight of an eighth.
+// add includes a sample with a weight of one eighth.
 func (a *movingAverage) add(took time.Duration) {
-	took = max(took, 1) // 0 is what is not known yet
+	took = max(took, 1) // 0 is reserved for "no samples"
 	if *a == 0 {
 		*a = movingAverage(took)
 		return

@@ -13,38 +13,36 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// Bounds of what an operator is shown and decides at once (rule R14).
+// Limits on the size of an operator's requests (R14).
 const (
-	// MaxUnresolved bounds one list. The rest is listed once some of it is decided.
+	// MaxUnresolved limits the result of one Unresolved call. The rest appear as others are decided.
 	MaxUnresolved = 10_000
-	// MaxArbitrated bounds the transactions that are decided by one call, which takes some
-	// milliseconds of the log.
+	// MaxArbitrated limits the transactions in one Arbitrate call. Each takes a log write of a few
+	// milliseconds.
 	MaxArbitrated = 1000
 	// probedBranches is how many branch numbers of an unknown transaction a participant is
 	// asked about. Few transactions have more participants.
 	probedBranches = 16
 )
 
-// Unresolved is a transaction that the cluster may not decide, because its decision may
-// have been made and lost (rule R15), or that is older than the horizon and still
-// prepared somewhere.
+// Unresolved is a transaction that only an operator may decide. Either its decision may have been lost in a
+// restore (R15), or it is older than the horizon and still has a prepared branch.
 type Unresolved struct {
 	ID          txn.TxID
-	Transaction *txn.Transaction // nil where the log does not know it
-	Evidence    []Evidence       // by participant, then by branch
+	Transaction *txn.Transaction // nil if it is not in the log
+	Evidence    []Evidence       // sorted by participant, then by branch
 }
 
-// Evidence is what a participant says of a branch.
+// Evidence is a participant's report of a branch's status.
 type Evidence struct {
 	Participant string
 	Branch      int
 	Status      participants.Status
-	Err         error // why there is none; Status is StatusUnknown then
+	Err         error // why there is no report; Status is then StatusUnknown
 }
 
-// Decided is what evidence says of the decision that was made: commit where some branch
-// has committed, abort where one has proof of an abort, and Undecided where neither is
-// known, or both are.
+// Decided infers the original decision from the evidence. It returns Commit if a branch has committed, Abort
+// if a branch has proof of an abort, and Undecided if neither or both are true.
 func (u Unresolved) Decided() txn.Decision {
 	var committed, aborted bool
 	for _, e := range u.Evidence {
@@ -61,16 +59,14 @@ func (u Unresolved) Decided() txn.Decision {
 	}
 }
 
-// resolver finds out what became of transactions that the cluster may not decide itself, and
-// ends them as an operator says. It is made for one call of an operator's and has no state of
-// its own. From the term it needs the participants' queues and the log.
+// resolver collects evidence about unresolved transactions, and ends their branches once an operator has
+// decided them. It has no state of its own.
 type resolver struct{ t *term }
 
-// Unresolved lists what an operator has to decide: transactions that were undecided when the
-// cluster was restored, and what participants hold prepared although nobody may presume its
-// abort. The Evidence is what they hold prepared. unreachable are the participants that could
-// not be asked, with the reason: what they hold is missing. The list ends at MaxUnresolved;
-// more says whether it did.
+// Unresolved lists the transactions that an operator has to decide: those that were undecided when the
+// cluster was restored, and those with prepared branches whose abort must not be presumed. Their Evidence has
+// only the prepared branches. unreachable has the error of each participant that could not be asked, and
+// whose branches are therefore missing. more reports that the list was cut off at MaxUnresolved.
 func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreachable map[string]error, more bool, err error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -92,7 +88,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 			u := found[b.TxID]
 			if u == nil {
 				if _, known := t.view.Transaction(b.TxID); known || !neverPresumed(t.view.Cluster(), b.TxID) {
-					continue // the cluster decides it
+					continue // it needs no operator
 				}
 				u = &Unresolved{ID: b.TxID}
 				found[b.TxID] = u
@@ -111,8 +107,7 @@ func (c *Coordinator) Unresolved(ctx context.Context) (list []Unresolved, unreac
 	return list, unreachable, false, nil
 }
 
-// neverPresumed reports whether the abort of a txid that the log does not know may not be
-// presumed.
+// neverPresumed reports whether it is unsafe to presume the abort of a txid that is not in the log.
 func neverPresumed(cluster txn.Cluster, id txn.TxID) bool {
 	return cluster.CheckGroup(id) == nil && (cluster.Lost(id) || id.Time() < cluster.Horizon)
 }
@@ -121,7 +116,7 @@ func compareEvidence(a, b Evidence) int {
 	return cmp.Or(cmp.Compare(a.Participant, b.Participant), cmp.Compare(a.Branch, b.Branch))
 }
 
-// allPrepared asks every participant for what it holds prepared.
+// allPrepared asks every participant for its prepared branches.
 func (r resolver) allPrepared(ctx context.Context) (prepared map[string][]participants.Branch, unreachable map[string]error) {
 	prepared, unreachable = make(map[string][]participants.Branch), make(map[string]error)
 	var mu sync.Mutex
@@ -138,10 +133,10 @@ func (r resolver) allPrepared(ctx context.Context) (prepared map[string][]partic
 	return prepared, unreachable
 }
 
-// Evidence asks the participants what became of a transaction that is unresolved, or that an
-// operator decided with its branches unknown. It answers txn.ErrNotLost for any other. Where
-// the branches are known it asks about those, and else every participant about the first
-// sixteen.
+// Evidence asks the participants for the outcome of a transaction that is unresolved, or that an operator
+// decided without knowing its branches. It returns txn.ErrNotLost for any other transaction. If the branches
+// are known, it asks only about those. Otherwise it asks every participant about the first sixteen branch
+// numbers.
 func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -175,9 +170,9 @@ func (c *Coordinator) Evidence(ctx context.Context, id txn.TxID) (Unresolved, er
 	return u, ctx.Err()
 }
 
-// Examine asks the participant of a branch what became of it: the evidence for Resolve.
-// What the participant says is in the Evidence, its error too; the error is ErrNotLeader,
-// txn.ErrUnknown, txn.ErrNoSuchBranch, or the barrier's.
+// Examine asks a participant for the status of its branch, as evidence for Resolve. The participant's
+// response or error is in the Evidence. The returned error is ErrNotLeader, txn.ErrUnknown,
+// txn.ErrNoSuchBranch or the barrier's.
 func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*txn.Transaction, Evidence, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -197,17 +192,18 @@ func (c *Coordinator) Examine(ctx context.Context, id txn.TxID, branch int) (*tx
 	name := tx.Branches[branch-1].Participant
 	found := resolver{t}.evidenceAt(ctx, name, id, tx)
 	i := slices.IndexFunc(found, func(e Evidence) bool { return e.Branch == branch })
-	if i < 0 { // the participant keeps a record of how branches ended, and has none of this one
+	if i < 0 { // the participant has reported nothing about this branch
 		return tx, Evidence{Participant: name, Branch: branch}, nil
 	}
 	return tx, found[i], nil
 }
 
-// errNoEvidence is the answer of a participant that can only list what it holds prepared.
+// errNoEvidence is the result from a participant that can list only prepared branches, and lists none that
+// match.
 var errNoEvidence = errors.New("the branch is not prepared at this participant, which keeps no record of finished branches")
 
-// evidenceAt asks one participant about its branch of a transaction, or, where the branch is
-// not known, about all that it may have.
+// evidenceAt asks one participant about its branch of a transaction. If the branch number is not known, it
+// asks about every branch that the participant may have.
 func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *txn.Transaction) (found []Evidence) {
 	ctx, cancel := context.WithTimeout(ctx, r.t.cfg.DeliveryTimeout)
 	defer cancel()
@@ -231,8 +227,8 @@ func (r resolver) evidenceAt(ctx context.Context, name string, id txn.TxID, tx *
 	return found
 }
 
-// askStatus asks for the status of one branch, or where number is 0, of the first
-// probedBranches. found is nil only where the participant has not answered.
+// askStatus asks for the status of one branch, or of the first probedBranches if number is 0. found is nil
+// only if the participant has not answered.
 func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusReporter, id txn.TxID, number int) (found []Evidence, err error) {
 	first, last := number, number
 	if number == 0 {
@@ -256,7 +252,7 @@ func (q *participantQueue) askStatus(ctx context.Context, p participants.StatusR
 	return found, nil
 }
 
-// findPrepared looks for a transaction among what a participant holds prepared.
+// findPrepared looks for a transaction among a participant's prepared branches.
 func (q *participantQueue) findPrepared(ctx context.Context, p participants.Participant, id txn.TxID) (found []Evidence, err error) {
 	prepared, err := p.Recover(ctx, q.t.view.ClusterID())
 	if err != nil {
@@ -273,10 +269,9 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 	return found, err
 }
 
-// Resolve writes what an operator says became of a branch, as a command that makes
-// txn.Resolve happen, and returns the state after it. Delivery to that branch ends with it
-// (rule R10); a call that is under way is waited for no more. Errors are txn.ErrUndecided,
-// txn.ErrResolved, txn.ErrSettled and those of [Log].
+// Resolve logs an operator's statement of a branch's outcome, and returns the new state. The command is a
+// txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
+// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled and those of [Log].
 func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
@@ -286,12 +281,13 @@ func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Tr
 	return t.propose(ctx, command)
 }
 
-// Arbitrate writes an operator's decisions about unresolved transactions, each a
-// txn.Arbitrate or a record of one, and ends their branches where it can reach them. Where it
-// can't, the orphan scan goes on; for a participant that has no list for the scan, the same
-// command must be given again. Arbitrate returns the states by then, in the order of the
-// commands: what was decided before keeps its decision (rule R1). A transaction that the
-// cluster decides itself fails the call with txn.ErrNotLost; those before it are decided.
+// Arbitrate logs an operator's decisions about unresolved transactions, and ends their branches at the
+// reachable participants. Each command is a txn.Arbitrate or wraps one. The orphan scan later ends the other
+// branches, except at participants that cannot list them, where the operator must repeat the command.
+//
+// It returns the new states in the order of the commands. A transaction that was already decided keeps its
+// decision (R1). If a transaction needs no operator, the call fails with txn.ErrNotLost, and the commands
+// before it remain in effect.
 func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]*txn.Transaction, error) {
 	if n := len(commands); n == 0 || n > MaxArbitrated {
 		return nil, fmt.Errorf("%w: got %d transactions, expected 1 to %d", ErrInvalid, n, MaxArbitrated)
@@ -310,7 +306,7 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 			return decided, fmt.Errorf("transaction %s: %w", id, err)
 		}
 		t.logger.Warn("an operator decided a transaction", "txid", id, "decision", tx.Decision())
-		if _, _, err := t.findFor(ctx, id); err != nil { // which has the term drive it from here on
+		if _, _, err := t.findFor(ctx, id); err != nil { // the lookup starts a drive for it
 			return decided, err
 		}
 		if tx.Tombstone() {
@@ -325,8 +321,8 @@ func (c *Coordinator) Arbitrate(ctx context.Context, commands []txn.Command) ([]
 	return decided, nil
 }
 
-// endUnlisted ends the branches of transactions at participants that can't list what they hold
-// prepared: no scan finds those. Where that fails, the operator must decide again.
+// endUnlisted ends the transactions' branches at participants that cannot list them, where no scan would find
+// them. If that fails, the operator must repeat the decision.
 func (r resolver) endUnlisted(ctx context.Context, ids []txn.TxID) {
 	forEachParticipant(ctx, participantNames(r.t.view), func(name string) {
 		q := r.t.queueFor(name)
@@ -342,7 +338,7 @@ func (r resolver) endUnlisted(ctx context.Context, ids []txn.TxID) {
 	})
 }
 
-// endReported ends what a participant says that it holds prepared of a transaction.
+// endReported ends the branches of a transaction that a participant reports as prepared.
 func (r resolver) endReported(ctx context.Context, q *participantQueue, id txn.TxID) error {
 	for _, e := range r.evidenceAt(ctx, q.name, id, nil) {
 		switch {

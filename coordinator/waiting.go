@@ -10,12 +10,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Waiter is a client that waits for a transaction's outcome without a goroutine: thousands
-// may wait while a participant does not answer. Give SubmitAsync a zero Waiter for each
-// call; it may be used again once the listener has heard.
+// Waiter represents a client that waits for a transaction's outcome. It needs no goroutine, because thousands
+// of clients may wait for one unresponsive participant. Pass a zero Waiter to SubmitAsync. It may be reused
+// once its listener has been called.
 type Waiter struct {
-	drive atomic.Pointer[drive]        // set last by add, once the next three are
-	keyed atomic.Pointer[keyedRequest] // of a submission with a key, which has waiters of its own
+	drive atomic.Pointer[drive]        // set by addWaiter after until, replayed and to
+	keyed atomic.Pointer[keyedRequest] // set for a submission with a key, which has its own Waiter
 
 	until    Wait
 	replayed bool // an earlier request started the transaction
@@ -24,18 +24,18 @@ type Waiter struct {
 	// guarded by term.mu
 	waiting    bool // it is in the drive's waiters, between prev and next
 	prev, next *Waiter
-	graceEnds  time.Time   // see graceOver; zero before it is asked
-	graceTimer *time.Timer // for the end of that; nil with it
+	graceEnds  time.Time   // see graceOver; zero until the grace period starts
+	graceTimer *time.Timer // fires at graceEnds
 }
 
-// Listener hears the answer to a SubmitAsync.
+// Listener receives the result of SubmitAsync.
 type Listener interface {
-	// Answered is told what Submit would have returned, and must neither block nor call
-	// the coordinator: locks are held.
+	// Answered receives what Submit would have returned. It is called with locks held, so it must neither
+	// block nor call the coordinator.
 	Answered(Result, error)
 }
 
-// await waits for as much of a drive as until says, or for the end of ctx or the term.
+// await blocks until the transaction reaches the point that until selects, or ctx or the term ends.
 func (d *drive) await(ctx context.Context, until Wait, replayed bool) (Result, error) {
 	w, results := &Waiter{}, make(resultChan, 1)
 	d.addWaiter(w, until, replayed, results)
@@ -51,7 +51,7 @@ func (d *drive) await(ctx context.Context, until Wait, replayed bool) (Result, e
 	return a.result, a.err
 }
 
-// resultChan is the Listener of a goroutine that waits.
+// resultChan is the Listener of a blocked goroutine.
 type resultChan chan waitResult
 
 type waitResult struct {
@@ -62,7 +62,7 @@ type waitResult struct {
 // Answered implements Listener.
 func (c resultChan) Answered(r Result, err error) { c <- waitResult{r, err} }
 
-// addWaiter has a listener hear of a drive, perhaps at once.
+// addWaiter registers a listener for the drive's result, and may call it immediately.
 func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
@@ -73,10 +73,9 @@ func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	}
 }
 
-// StopWaiting ends a wait for the given cause, such as the end of the client's context. The
-// listener hears at once, unless it has heard, and the transaction goes on. Before
-// SubmitAsync has returned, StopWaiting may come too early and do nothing: then call it again
-// afterwards.
+// StopWaiting ends a wait for the given cause, such as the cancellation of the client's context. It calls the
+// listener unless that has already happened, and the transaction continues. It may have no effect if
+// SubmitAsync has not returned yet, so in that case call it again afterwards.
 func (c *Coordinator) StopWaiting(w *Waiter, cause error) {
 	if k := w.keyed.Load(); k != nil {
 		k.stop(cause)
@@ -103,8 +102,7 @@ func (w *Waiter) stop(cause error) {
 	}
 }
 
-// answer tells the listener the outcome if it need not wait any longer, and reports whether
-// it did. mu is held.
+// tryAnswer calls the listener if its wait is over, and reports whether it did. mu is held.
 func (w *Waiter) tryAnswer(d *drive) bool {
 	abandoned := d.failure != nil || d.t.ended
 	switch {
@@ -127,11 +125,10 @@ func (w *Waiter) finish(r Result, err error) {
 	w.to.Answered(r, err)
 }
 
-// graceOver reports whether the listener need not wait any longer for participants that can't
-// be reached. It never waits for them to abort. But whoever reads there after a commit wants
-// to see it: so a participant that restarts is waited for, for as long as the next delivery
-// may take to leave and to be answered. Nobody reads at a deferred one, and nobody waits for a
-// delivery that is set aside or throttled for longer than that. mu is held.
+// graceOver reports whether a client can stop waiting for unreachable participants. A client never waits for
+// them after an abort. After a commit it expects to read its writes, so it waits for a participant that may
+// be restarting, for one maximum backoff plus one delivery timeout. It does not wait for deferred branches,
+// set-aside deliveries, or participants that are throttled for longer than that. mu is held.
 func (w *Waiter) graceOver(d *drive) bool {
 	now, grace := time.Now(), d.t.cfg.BackoffCap+d.t.cfg.DeliveryTimeout
 	if d.Transaction().Decision() == txn.Abort || !d.expectsAnswerBy(now.Add(grace)) {
@@ -172,8 +169,8 @@ func (d *drive) expectsAnswerBy(by time.Time) bool {
 	return false
 }
 
-// onlyStalledDeliveries reports whether a decided transaction is owed answers only by participants that
-// can't be reached: a delivery to them has failed, or others' deliveries do. mu is held.
+// onlyStalledDeliveries reports whether every remaining delivery of a decided transaction is stalled (see
+// delivery.Status). mu is held.
 func (d *drive) onlyStalledDeliveries() bool {
 	for i, b := range d.Branches() {
 		if d.Owes(i+1) && !d.t.queue(b.Participant).deliveryStatus(d.id).Stalled {
@@ -183,7 +180,7 @@ func (d *drive) onlyStalledDeliveries() bool {
 	return true
 }
 
-// result is what a client may be told of a drive, once its staging is applied. mu is held.
+// result returns the drive's current result for a client. The staging must be applied. mu is held.
 func (d *drive) result() Result {
 	r := Result{Transaction: d.Transaction(), Delivered: d.delivered}
 	if d.decided && !r.Delivered {
@@ -227,7 +224,7 @@ func (d *drive) notifyWaiters() {
 	}
 }
 
-// notifyDelivered answers those who waited for what is acknowledged by now. mu is held.
+// notifyDelivered updates d.delivered, and answers the waiters whose wait is over. mu is held.
 func (d *drive) notifyDelivered() {
 	if d.Delivered() && !d.delivered {
 		d.noteDelivery()
@@ -236,7 +233,7 @@ func (d *drive) notifyDelivered() {
 	d.notifyWaiters()
 }
 
-// fail answers all who wait with an error. mu is held.
+// fail ends the wait of every client. Those without a decision get err. mu is held.
 func (d *drive) fail(err error) {
 	if d.failure != nil {
 		return
@@ -246,7 +243,7 @@ func (d *drive) fail(err error) {
 	d.notifyWaiters()
 }
 
-// undecidedError is the error of a wait that ended before the decision. mu is held.
+// undecidedError returns the error for a wait that ended before the decision. mu is held.
 func (d *drive) undecidedError(ctx context.Context) error {
 	switch {
 	case d.failure != nil:
@@ -258,8 +255,8 @@ func (d *drive) undecidedError(ctx context.Context) error {
 	}
 }
 
-// waitStaged waits until a drive's staging is applied, and reports whether it is: the drive
-// may fail, and ctx or the term may end.
+// waitStaged waits until a drive's staging is applied. It returns false if the drive fails, or ctx or the
+// term ends first.
 func (d *drive) waitStaged(ctx context.Context) bool {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
