@@ -444,6 +444,16 @@ var mutants = []mutant{
 		in:     "coordinator/internal/delivery Scheduler.isHeld", from: "s.holds > 0", to: "s.holds < 0",
 	},
 	{
+		name: "run-passes-a-gate", rules: "R16", levels: "1", test: "TestRandomEventsKeepTheInvariants",
+		breaks: "A blocked commit is sent in one run behind an earlier one.",
+		in:     "coordinator/internal/delivery Scheduler.followers", from: "s.closedGate(next) != KeyOrder", to: "false",
+	},
+	{
+		name: "second-key-is-not-ordered", rules: "R13", levels: "1", test: "TestRandomEventsKeepTheInvariants",
+		breaks: "A commit with several keys waits only for the first of them.",
+		in:     "coordinator/internal/delivery keyOrder.isFirst", from: "ContainsFunc(e.Keys,", to: "ContainsFunc(e.Keys[:1],",
+	},
+	{
 		name: "read-at-a-deposed-leader", rules: "R16", levels: "13", test: "TestADeposedLeaderServesNoRead",
 		breaks: "A consistent read does not confirm after its snapshots that the node still leads.",
 		in:     "coordinator read.run", from: "r.t.log.Barrier(ctx)", to: "error(nil)",
