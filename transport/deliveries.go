@@ -133,6 +133,7 @@ func deliveryMessage(d coordinator.StuckDelivery, state decreev1.DeliveryState) 
 	return &decreev1.Delivery{
 		Txid: tx.ID.String(), Branch: number(d.Branch), Participant: tx.Branches[d.Branch-1].Participant, Decision: decision, State: state,
 		Decided: timeMessage(tx.Decided.At), Attempts: number(d.Attempts), LastError: clean(d.LastError), NextAttempt: timeMessage(d.Next),
+		WaitReason: d.Reason,
 	}
 }
 

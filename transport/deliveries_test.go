@@ -56,7 +56,8 @@ func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
 	if len(all) != 2*n {
 		t.Fatalf("listed %v", all)
 	}
-	if got, err := x.client.Delivery(x.ctx(), all[0].GetTxid(), all[0].GetBranch()); err != nil || got.GetDelivery().GetLastError() != "no such account" {
+	if got, err := x.client.Delivery(x.ctx(), all[0].GetTxid(), all[0].GetBranch()); err != nil || got.GetDelivery().GetLastError() != "no such account" ||
+		got.GetDelivery().GetWaitReason() != "set-aside" && got.GetDelivery().GetWaitReason() != "response" {
 		t.Errorf("the delivery is %v (%v)", got, err)
 	}
 	if got, err := x.client.UpdateDeliveries(x.ctx(), decreev1.DeliveryAction_DELIVERY_ACTION_RETRY, all); err != nil || got.GetUpdated() != n || len(got.GetSkipped()) != n {

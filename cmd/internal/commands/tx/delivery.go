@@ -121,7 +121,10 @@ const deliveryListHelp = `Lists the commits and aborts that have not succeeded. 
 
   retrying    It failed recently, or its participant is down or has asked for a pause.
   set-aside   It keeps failing although its participant is up. decree retries it slowly.
-  damaged     The branch ended against the decision or with an unknown outcome.`
+  damaged     The branch ended against the decision or with an unknown outcome.
+
+The column WAIT REASON says why a delivery is not being sent at the moment, for example backoff,
+pause or key-order. It is "response" while an attempt is in flight.`
 
 func deliveryListCommand(env *cli.Env) *cobra.Command {
 	var filter deliveryFilter
@@ -163,10 +166,10 @@ func showDeliveries(env *cli.Env, all []*decreev1.Delivery) {
 	for _, d := range all {
 		rows = append(rows, []string{
 			deliveryName(d.GetTxid(), d.GetBranch()), d.GetParticipant(), deliveryKind(d), deliveryStateText(d.GetState()),
-			fmt.Sprint(d.GetAttempts()), troubles.Cause(d.GetLastError()),
+			d.GetWaitReason(), fmt.Sprint(d.GetAttempts()), troubles.Cause(d.GetLastError()),
 		})
 	}
-	env.Out.Table([]string{"DELIVERY", "PARTICIPANT", "DECISION", "STATE", "ATTEMPTS", "LAST ERROR"}, rows)
+	env.Out.Table([]string{"DELIVERY", "PARTICIPANT", "DECISION", "STATE", "WAIT REASON", "ATTEMPTS", "LAST ERROR"}, rows)
 }
 
 func deliveryShowCommand(env *cli.Env) *cobra.Command {
@@ -194,7 +197,8 @@ func deliveryShowCommand(env *cli.Env) *cobra.Command {
 				next = cli.FormatTime(d.GetNextAttempt().AsTime())
 			}
 			env.Out.Fields("delivery", deliveryName(d.GetTxid(), d.GetBranch()), "participant", d.GetParticipant(), "decision", deliveryKind(d),
-				"state", deliveryStateText(d.GetState()), "attempts", fmt.Sprint(d.GetAttempts()), "next attempt", next, "last error", d.GetLastError())
+				"state", deliveryStateText(d.GetState()), "wait reason", d.GetWaitReason(), "attempts", fmt.Sprint(d.GetAttempts()),
+				"next attempt", next, "last error", d.GetLastError())
 			showRequest(env, found)
 			return nil
 		}),
