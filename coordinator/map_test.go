@@ -13,7 +13,7 @@ import (
 )
 
 // The tables in DESIGN.md that follow a call through the code must be accurate and short. Each function must
-// be in its file, and be called by the function before it. A description that starts with "by" names another
+// be in its file, and be called by the function before it. A description that starts with "From" names another
 // caller for the row's first function: an earlier function if the name is in backticks, and otherwise
 // something that is not checked.
 func TestDesignTablesMatchTheCode(t *testing.T) {
@@ -21,7 +21,7 @@ func TestDesignTablesMatchTheCode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, title := range []string{"From Submit to the decision", "What a new leader does first"} {
+	for _, title := range []string{"From Submit to the decision", "From the decision to the receipt", "What a new leader does first"} {
 		t.Run(title, func(t *testing.T) {
 			_, section, _ := strings.Cut(string(design), "\n## "+title+"\n")
 			section, _, _ = strings.Cut(section, "\n## ")
@@ -37,7 +37,7 @@ func TestDesignTablesMatchTheCode(t *testing.T) {
 // checkSteps checks the rows of one table: file, functions, and what happens.
 func checkSteps(t *testing.T, rows [][]string) {
 	code := regexp.MustCompile("`(\\w+)`")
-	by := regexp.MustCompile("^by (?:`(\\w+)`)?")
+	by := regexp.MustCompile("^From (?:`(\\w+)`)?")
 	files := map[string]map[string][]string{} // what each function calls, by file
 	calls := map[string][]string{}            // what the earlier functions call
 	caller := ""                              // the expected caller of the next function, if any
