@@ -6,9 +6,10 @@ import (
 	"io"
 	"math/rand/v2"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -223,10 +224,8 @@ func (n *Node) snapshotWhenDue() {
 			if n.ctx.Err() == nil && !errors.Is(err, ErrNotLeader) { // ErrNotLeader means that the node is closing
 				n.log.Warn("cannot take a scheduled snapshot", "next-try", n.cfg.SnapshotInterval, "error", err)
 			}
-			select {
-			case <-n.ctx.Done():
+			if !async.Sleep(n.ctx, n.cfg.SnapshotInterval) {
 				return
-			case <-time.After(n.cfg.SnapshotInterval):
 			}
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -53,9 +55,7 @@ func (n *Node) agreeOnFounders(ctx context.Context) error {
 			report = now.Add(reportEvery)
 			n.log.Info("waiting for the other initial members", "missing", strings.Join(missing, "; "))
 		}
-		select {
-		case <-time.After(joinPause):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, joinPause) {
 			return fmt.Errorf("waiting for the other initial members (%s): %w", strings.Join(missing, "; "), ctx.Err())
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // barrierRetry is the delay between attempts at a term's opening barrier. The barrier fails while an earlier
@@ -106,10 +108,7 @@ func (n *Node) openTerm(ctx context.Context) (uint64, bool) {
 		if n.Barrier(ctx) == nil && n.raft.CurrentTerm() == before && ctx.Err() == nil {
 			return before, true
 		}
-		select {
-		case <-time.After(barrierRetry):
-		case <-ctx.Done():
-		}
+		async.Sleep(ctx, barrierRetry)
 	}
 	return 0, false
 }

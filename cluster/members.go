@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // catchUpPoll is how often the leader polls a node that is catching up.
@@ -216,9 +218,7 @@ func (n *Node) awaitIndex(ctx context.Context, p Peer, index uint64) error {
 		if !n.isLeader() {
 			return fmt.Errorf("%w: leadership was lost while the node was catching up; add it again through the new leader", ErrUnknown)
 		}
-		select {
-		case <-time.After(catchUpPoll):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, catchUpPoll) {
 			return fmt.Errorf("%w: the node is a non-voting member and is still catching up; add it again to continue: %w", ErrUnknown, ctx.Err())
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // The first byte of a connection selects its protocol.
@@ -104,10 +106,7 @@ func (m *mux) accept() {
 			return
 		case err != nil:
 			m.log.Error("cannot accept a connection from a node", "error", err)
-			select {
-			case <-time.After(acceptPause):
-			case <-m.ctx.Done():
-			}
+			async.Sleep(m.ctx, acceptPause)
 		default:
 			m.wg.Go(func() { m.route(conn) })
 		}

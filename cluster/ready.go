@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
@@ -45,9 +47,7 @@ func (n *Node) checkReady() error {
 		committed = cmp.Or(a.CommitIndex, a.LastIndex)
 	}
 	for n.fsm.applied(n.raft) < committed {
-		select {
-		case <-time.After(readyPoll):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, readyPoll) {
 			return fmt.Errorf("%w: it has applied %d of %d entries", ErrCatchingUp, n.fsm.applied(n.raft), committed)
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // transferWatch ends the process if Raft is stuck in a leadership transfer.
@@ -70,9 +72,7 @@ func (w *transferWatch) run() {
 	}()
 	began := time.Now()
 	for {
-		select {
-		case <-time.After(w.every):
-		case <-w.ctx.Done():
+		if !async.Sleep(w.ctx, w.every) {
 			return
 		}
 		if err := w.probe(); !errors.Is(err, raft.ErrLeadershipTransferInProgress) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -163,7 +164,7 @@ func (r *rig) submitAsync(ctx context.Context, s Submission) (Result, error) {
 
 func (w *submission) answered() bool {
 	synctest.Wait()
-	return isClosed(w.done)
+	return async.IsClosed(w.done)
 }
 
 // stored waits until all goroutines are idle, and returns a transaction's state in the log, or nil.
@@ -515,13 +516,4 @@ func (l *memLog) injectFaults(f func(txn.Command) fault) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fault = f
-}
-
-func isClosed(c chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

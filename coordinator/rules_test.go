@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
@@ -192,7 +193,7 @@ func TestTermWaitsForCallsThatIgnoreCancellation(t *testing.T) {
 		}
 		r.cancel()
 		synctest.Wait()
-		if isClosed(r.ended) {
+		if async.IsClosed(r.ended) {
 			t.Error("the term ended while its scan was in progress")
 		}
 		close(release)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -126,12 +127,7 @@ func (w *Watch) end(err error) {
 	w.signal()
 }
 
-func (w *Watch) signal() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
-}
+func (w *Watch) signal() { async.Signal(w.wake) }
 
 func (f *feed) add(w *Watch) bool {
 	f.mu.Lock()

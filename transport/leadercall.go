@@ -98,7 +98,7 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 		if !pause(ctx, n, after, now.changed) || !time.Now().Before(s.leaderDeadline(began)) {
 			return giveUp(call, err)
 		}
-		if closed(now.changed) {
+		if async.IsClosed(now.changed) {
 			n = -1 // pauses start short again: a new leader is ready within milliseconds
 		}
 	}
@@ -232,15 +232,6 @@ const (
 func pause(ctx context.Context, n int, atLeast time.Duration, changed <-chan struct{}) bool {
 	ceiling := min(retryCap, retryBase<<min(n, 10)) // past ten doublings the cap holds
 	return async.SleepOrWake(ctx, min(atLeast, retryCap)+rand.N(ceiling), changed)
-}
-
-func closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // giveUp answers when time is up or the leader is out of reach. The error is definite only if

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -121,7 +122,7 @@ func (p *peerLink) acquire(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if closed(p.closed) {
+	if async.IsClosed(p.closed) {
 		p.release()
 		return errStopping
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -314,7 +315,7 @@ func TestEveryEndOfAnExportReleasesItsSnapshots(t *testing.T) {
 			t.Run(c.name+" "+way, func(t *testing.T) {
 				x := newOpenExport(t, forwarded)
 				c.end(t, x)
-				poll.Until(t, "the end at both sides", func() bool { return x.open.Load() == 0 && closed(x.snapshots.Done()) })
+				poll.Until(t, "the end at both sides", func() bool { return x.open.Load() == 0 && async.IsClosed(x.snapshots.Done()) })
 				err := x.snapshots.Err()
 				if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, client.ErrReadUnavailable) || !strings.Contains(err.Error(), c.want)) {
 					t.Errorf("got %v, want %q", err, c.want)
@@ -330,7 +331,7 @@ func TestEveryEndOfAnExportReleasesItsSnapshots(t *testing.T) {
 func TestFollowerEndsAnExportWhenAnotherNodeLeads(t *testing.T) {
 	x := newOpenExport(t, true)
 	x.entry.follow("n3")
-	poll.Until(t, "the end at both sides", func() bool { return x.open.Load() == 0 && closed(x.snapshots.Done()) })
+	poll.Until(t, "the end at both sides", func() bool { return x.open.Load() == 0 && async.IsClosed(x.snapshots.Done()) })
 	if err := x.snapshots.Err(); !errors.Is(err, client.ErrReadUnavailable) || !strings.Contains(err.Error(), errDeposed.Error()) {
 		t.Errorf("got %v", err)
 	}

@@ -350,15 +350,7 @@ func (m *submitStream) queueAnswer(c *streamCall) {
 	first := len(m.answered) == 1
 	m.mu.Unlock()
 	if first {
-		signal(m.ready)
-	}
-}
-
-// signal leaves a token.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		async.Signal(m.ready)
 	}
 }
 
@@ -405,5 +397,5 @@ func (m *submitStream) sendFrame(frame *decreev1.SubmitManyResponse, answered []
 	m.open -= len(answered)
 	m.spare = append(m.spare, answered[:min(len(answered), maxSpare-len(m.spare))]...)
 	m.mu.Unlock()
-	signal(m.room)
+	async.Signal(m.room)
 }

@@ -1,6 +1,6 @@
 // Package async holds the concurrency primitives that servers, drivers and clients share: a sleep that a
-// context interrupts, a pool of goroutines, and deadlines that many calls share. It uses only the standard
-// library, and every package that may use a clock may import it.
+// context interrupts, non-blocking signals, a pool of goroutines, and deadlines that many calls share. It uses
+// only the standard library, and every package that may use a clock may import it.
 package async
 
 import (
@@ -23,4 +23,23 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) boo
 		}
 	}
 	return ctx.Err() == nil
+}
+
+// Signal wakes the receiver of c, which must have a buffer of one. It does not block: signals that have not
+// been received yet merge into one.
+func Signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// IsClosed reports whether c is closed, without blocking. Nothing may ever be sent on c.
+func IsClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
 }

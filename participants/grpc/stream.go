@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
@@ -131,12 +132,7 @@ func (s *stream) join(c *call) bool {
 	return true
 }
 
-func (s *stream) wakeSender() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *stream) wakeSender() { async.Signal(s.wake) }
 
 // giveUp takes a call back, unless its result is about to come. A call that was not sent never
 // will be. One that was sent keeps its place in the window until it is answered, because the

@@ -102,12 +102,7 @@ func (o *streamOpener) forCall(b participants.Branch) *stream {
 	return s
 }
 
-func (o *streamOpener) askForStream() {
-	select {
-	case o.wanted <- struct{}{}:
-	default:
-	}
-}
+func (o *streamOpener) askForStream() { async.Signal(o.wanted) }
 
 // run opens streams, one after the other, as long as there are calls for them.
 func (o *streamOpener) run(ctx context.Context) {

@@ -141,12 +141,7 @@ func (s *kafkaSession) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, _ 
 }
 
 // OnBrokerDisconnect implements [kgo.HookBrokerDisconnect].
-func (s *kafkaSession) OnBrokerDisconnect(kgo.BrokerMetadata, net.Conn) {
-	select {
-	case s.broken <- struct{}{}:
-	default:
-	}
-}
+func (s *kafkaSession) OnBrokerDisconnect(kgo.BrokerMetadata, net.Conn) { async.Signal(s.broken) }
 
 func hostPort(host string, port int32) string {
 	return net.JoinHostPort(host, strconv.Itoa(int(port)))

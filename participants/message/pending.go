@@ -4,6 +4,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // keepAcknowledged is how long an acknowledgement is kept for a call that does not come, because an
@@ -17,14 +19,7 @@ type flight struct {
 	used time.Time // guarded by pending.mu
 }
 
-func (f *flight) ended() bool {
-	select {
-	case <-f.done:
-		return true
-	default:
-		return false
-	}
-}
+func (f *flight) ended() bool { return async.IsClosed(f.done) }
 
 // flightKey includes the destination, so that a redirected message does not wait for its old one.
 type flightKey struct{ id, destination string }

@@ -127,12 +127,7 @@ const (
 )
 
 // suspectStandbys reports that a call may have timed out waiting for a standby. It does not block.
-func (p *participant) suspectStandbys() {
-	select {
-	case p.standbysSuspected <- struct{}{}:
-	default:
-	}
-}
+func (p *participant) suspectStandbys() { async.Signal(p.standbysSuspected) }
 
 // watchStandbys follows up each suspicion, until Close. While a standby is missing, prepares fail at
 // once with that reason, instead of timing out and leaving a prepared branch behind.

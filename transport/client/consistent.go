@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -146,7 +147,7 @@ func (s *Snapshots) Done() <-chan struct{} { return s.done }
 // Err returns an error that matches [ErrReadUnavailable] if the snapshots ended before Close was
 // called, and nil otherwise.
 func (s *Snapshots) Err() error {
-	if isClosed(s.done) {
+	if async.IsClosed(s.done) {
 		return s.err
 	}
 	return nil

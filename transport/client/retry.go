@@ -83,18 +83,9 @@ func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.
 			!pause(ctx, n, after, at.leaderChanged):
 			return none, k.giveUp(ctx)
 		}
-		if avoid = at.endpoint; isClosed(at.leaderChanged) && k.mode != read {
+		if avoid = at.endpoint; async.IsClosed(at.leaderChanged) && k.mode != read {
 			avoid, n = nil, -1 // earlier failures say nothing about the new leader
 		}
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
 	}
 }
 

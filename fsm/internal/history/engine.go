@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/failpoints"
 )
 
@@ -195,7 +196,7 @@ func (h *health) stall(by int) {
 
 func (h *health) tablesChanged() {
 	h.stale.Store(true)
-	signal(h.changed)
+	async.Signal(h.changed)
 }
 
 // writeEnded notes the result of a flush, or of a write to a manifest.

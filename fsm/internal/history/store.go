@@ -28,6 +28,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/failpoints"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -156,7 +157,7 @@ func (s *Store) background(wake chan struct{}, work func() error) {
 			case err == nil || s.stopping():
 			case errors.Is(err, syscall.ENOSPC):
 				if s.sleep(fullDiskPause) == nil {
-					signal(wake)
+					async.Signal(wake)
 				}
 			default:
 				s.health.fail(err)
@@ -174,13 +175,6 @@ func (s *Store) sleep(d time.Duration) error {
 		return nil
 	case <-s.running.Done():
 		return ErrClosed
-	}
-}
-
-func signal(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
 	}
 }
 
@@ -264,7 +258,7 @@ func (s *Store) Index() uint64 { return s.index.Load() }
 func (s *Store) Put(records []Record, complete uint64) error {
 	keysDue, err := s.put(records, complete)
 	if keysDue {
-		signal(s.keysDue)
+		async.Signal(s.keysDue)
 	}
 	return err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -59,7 +60,7 @@ func (s *Store) Expire(before txn.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.target = max(s.target, before)
-	signal(s.wake)
+	async.Signal(s.wake)
 }
 
 // Hold keeps the records of a view until release is called. It fails if some may be gone already.
@@ -74,7 +75,7 @@ func (s *Store) Hold(v View) (release func(), err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.holds--
-		signal(s.wake)
+		async.Signal(s.wake)
 	}), nil
 }
 

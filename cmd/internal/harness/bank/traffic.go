@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/linearizability"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -197,7 +198,7 @@ type Traffic struct {
 func (b *Bank) feed(ctx context.Context, run Traffic, numbers chan<- int, failures <-chan error) error {
 	tick, stop := run.ticks()
 	defer stop()
-	for first := b.next; b.next-first < run.AtLeast || !isClosed(run.Stop); b.next++ {
+	for first := b.next; b.next-first < run.AtLeast || run.Stop != nil && !async.IsClosed(run.Stop); b.next++ {
 		select {
 		case numbers <- b.next:
 		case err := <-failures:
@@ -222,17 +223,4 @@ func (r Traffic) ticks() (ticks <-chan time.Time, stop func()) {
 	}
 	t := time.NewTicker(r.Pace)
 	return t.C, t.Stop
-}
-
-// isClosed reports that there is nothing more to wait for.
-func isClosed(c <-chan struct{}) bool {
-	if c == nil {
-		return true
-	}
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // load runs transactions until it is stopped, and tallies what comes of them.
@@ -86,30 +88,10 @@ func (l *load) open(ctx context.Context, rate float64, most int64) {
 // until waits for a moment; false when the load is to end before. A moment that has
 // passed is not waited for.
 func (l *load) until(ctx context.Context, at time.Time) bool {
-	wait := time.Until(at)
-	if wait <= 0 {
-		return !l.stopped() && ctx.Err() == nil
-	}
-	t := time.NewTimer(wait)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-l.quit:
-		return false
-	case <-ctx.Done():
-		return false
-	}
+	return async.SleepOrWake(ctx, time.Until(at), l.quit) && !l.stopped()
 }
 
-func (l *load) stopped() bool {
-	select {
-	case <-l.quit:
-		return true
-	default:
-		return false
-	}
-}
+func (l *load) stopped() bool { return async.IsClosed(l.quit) }
 
 // stop begins no more transactions, and waits for those under way.
 func (l *load) stop() {

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // TB is what tests give of testing.TB: commands use this package, and do without that one.
@@ -19,16 +17,6 @@ type TB interface {
 	Helper()
 	Fatal(args ...any)
 	Context() context.Context
-}
-
-// MustAwait is Await for tests.
-func MustAwait(t TB, what string, holds func(context.Context) bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), poll.Timeout) // cleanups wait too
-	defer cancel()
-	if err := Await(ctx, what, func(ctx context.Context) (bool, error) { return holds(ctx), nil }); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // Build compiles cmd/decree into a directory, with flags such as -race, and returns the

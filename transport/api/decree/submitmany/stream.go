@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -86,16 +87,8 @@ func (s *stream) enqueue(one *submission, untilDeposed context.Context) error {
 		}
 	}
 	s.waiting = append(s.waiting, one)
-	signal(s.ready)
+	async.Signal(s.ready)
 	return nil
-}
-
-// signal leaves a token.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // await returns when the submission is answered, or with an error if ctx ends
@@ -115,7 +108,7 @@ func (s *stream) await(ctx context.Context, one *submission) (kept bool, err err
 	if one.sent {
 		if errors.Is(ctx.Err(), context.Canceled) { // the server already knows the deadline
 			s.canceled = append(s.canceled, one.message.GetSequence())
-			signal(s.ready)
+			async.Signal(s.ready)
 		}
 		s.mu.Unlock()
 		s.encodeMu.Lock() // the caller may change its payload after this
@@ -295,7 +288,7 @@ func (s *stream) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closing = true
-	signal(s.ready)
+	async.Signal(s.ready)
 }
 
 // end fails all submissions without an answer: the stream has ended. What became of those
