@@ -9,44 +9,44 @@ import (
 // Earlier releases had an interface for each fact about a driver. They still work, but new drivers should
 // declare [Traits].
 type (
-	// ModeDriver is the older form of [Traits.Mode].
+	// Deprecated: Use [Traits.Mode].
 	ModeDriver interface {
 		Driver
 		Mode(config []byte) txn.Mode
 	}
-	// JournalDriver is the older form of [Traits.KeepsJournal].
+	// Deprecated: Use [Traits.KeepsJournal].
 	JournalDriver interface {
 		Driver
 		KeepsJournal(config []byte) bool
 	}
-	// TimeoutDriver is the older form of [Traits.Timeout].
+	// Deprecated: Use [Traits.Timeout].
 	TimeoutDriver interface {
 		Driver
 		Timeout(config []byte) time.Duration
 	}
-	// PromiseDriver is the older form of [Traits.Promise].
+	// Deprecated: Use [Traits.Promise].
 	PromiseDriver interface {
 		Driver
 		Promise(config []byte) string
 	}
-	// ResultsDriver is the older form of [Traits.NamesResults].
+	// Deprecated: Use [Traits.NamesResults].
 	ResultsDriver interface {
 		Driver
 		NamesResults(config []byte) bool
 	}
-	// TypesDriver is the older form of [Traits.NamesTypes].
+	// Deprecated: Use [Traits.NamesTypes].
 	TypesDriver interface {
 		Driver
 		NamesTypes(config []byte) bool
 	}
-	// ResultPolicyDriver is the older form of [Traits.ResultPolicy].
+	// Deprecated: Use [Traits.ResultPolicy].
 	ResultPolicyDriver interface {
 		Driver
 		ResultPolicy() ResultPolicy
 	}
-	// VerbatimDriver is the older form of [Traits.Verbatim].
+	// Deprecated: Use [Traits.Verbatim].
 	VerbatimDriver interface{ Verbatim() }
-	// OrderedDriver is the older form of [Traits.Keys] and [Traits.MaxRun].
+	// Deprecated: Use [Traits.Keys] and [Traits.MaxRun].
 	OrderedDriver interface {
 		Driver
 		Keys(payload []byte) []string
