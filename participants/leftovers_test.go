@@ -12,9 +12,9 @@ func TestLeftoversAreToldByCluster(t *testing.T) {
 	began := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	left := func(cluster string, after time.Duration, rollback string) Leftover {
 		id := txn.TxID{6: 0x70, 8: 0x80}
-		ms := uint64(began.Add(after).UnixMilli()) //nolint:gosec // after 1970
+		ms := uint64(began.Add(after).UnixMilli())
 		for i := range 6 {
-			id[i] = byte(ms >> (40 - 8*i)) //nolint:gosec // one byte after the other
+			id[i] = byte(ms >> (40 - 8*i)) // one byte after the other
 		}
 		return Leftover{Cluster: cluster, TxID: id, Number: 1, Rollback: rollback}
 	}

@@ -270,7 +270,7 @@ func (s tokenStream) SendMsg(m any) error {
 	if err := s.guard.checkToken(s.from); err != nil {
 		return refuse(err, "")
 	}
-	return s.ServerStream.SendMsg(m) //nolint:wrapcheck // a stream's own
+	return s.ServerStream.SendMsg(m)
 }
 
 // admissionKey is where a stream's context has its admission.

@@ -208,7 +208,7 @@ func (s *Server) checked(next *runtime.ServeMux) http.Handler {
 		}
 		bounded := &boundedWriter{ResponseWriter: w, control: http.NewResponseController(w)}
 		next.ServeHTTP(bounded, r.WithContext(context.WithValue(r.Context(), writerKey{}, bounded)))
-		bounded.setDeadline() //nolint:errcheck,gosec // for what the server still has to send; the client may be gone
+		bounded.setDeadline() // for what the server still has to send; the client may be gone
 	})
 }
 
@@ -239,7 +239,7 @@ func (w *boundedWriter) Write(p []byte) (n int, err error) {
 	w.began = true
 	err = w.within(func() error {
 		n, err = w.ResponseWriter.Write(p)
-		return err //nolint:wrapcheck // a Writer's own
+		return err
 	})
 	return n, err
 }
@@ -298,7 +298,7 @@ func (*jsonMessages) Marshal(v any) ([]byte, error) {
 		}
 	case map[string]proto.Message:
 		if st, ok := v["error"].(*spb.Status); ok {
-			return json.Marshal(map[string]errorBody{"error": bodyOf(status.FromProto(st))}) //nolint:wrapcheck // it marshals
+			return json.Marshal(map[string]errorBody{"error": bodyOf(status.FromProto(st))})
 		}
 	}
 	return nil, fmt.Errorf("cannot encode %T as JSON", v)
@@ -408,7 +408,7 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.WriteHeader(code)
 	out := json.NewEncoder(w)
 	out.SetEscapeHTML(false) // people read it
-	out.Encode(v)            //nolint:errcheck,errchkjson,gosec // the client may be gone
+	out.Encode(v)            // the client may be gone
 }
 
 // routingError answers a path or a method that there is not.

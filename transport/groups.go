@@ -49,7 +49,7 @@ func groupMessage(g group.Group) *decreev1.Group {
 	if g == (group.Group{}) {
 		return nil
 	}
-	return &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)} //nolint:gosec // from 1 to 1024
+	return &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)} // from 1 to 1024
 }
 
 // noteGroup tells, with a refusal, which group the cluster is, so that a client which made

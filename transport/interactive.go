@@ -133,7 +133,7 @@ func (s *Server) beginMessage(r coordinator.Result, branches int) (*decreev1.Beg
 
 func (s *Server) enlistMessage(t *txn.Transaction, number int) (*decreev1.EnlistResponse, error) {
 	m := &decreev1.EnlistResponse{
-		Branch:      uint32(number), //nolint:gosec // at most MaxBranches
+		Branch:      uint32(number),
 		Cluster:     s.cfg.Machine.ClusterID(),
 		Epoch:       s.cfg.Machine.Cluster().Epoch,
 		Participant: t.Branches[number-1].Participant,

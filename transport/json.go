@@ -56,7 +56,7 @@ func (j *jsonMessages) NewDecoder(r io.Reader) runtime.Decoder {
 		if !ok { // a pointer to a message's field
 			field := reflect.ValueOf(v).Elem()
 			field.Set(reflect.New(field.Type().Elem()))
-			m = field.Interface().(proto.Message) //nolint:forcetypeassert // the API's bodies are messages
+			m = field.Interface().(proto.Message) // the API's bodies are messages
 		}
 		var bad invalidError
 		req, submits := m.(*decreev1.SubmitRequest)

@@ -108,7 +108,7 @@ func loadMessages(loads []coordinator.Load) []*decreev1.Load {
 	return all
 }
 
-func number(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) } //nolint:gosec // bounded
+func number(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }
 
 // WatchCluster implements the RPC.
 func (s *live) WatchCluster(req *decreev1.WatchClusterRequest, stream grpc.ServerStreamingServer[decreev1.WatchClusterResponse]) error {

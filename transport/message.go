@@ -61,7 +61,7 @@ func reasonMessage(t *txn.Transaction) *decreev1.AbortReason {
 	}
 	m := &decreev1.AbortReason{
 		Code:   decreev1.AbortCode(t.Reason.Code),
-		Branch: uint32(t.Reason.Branch), //nolint:gosec // at most MaxBranches
+		Branch: uint32(t.Reason.Branch),
 		Detail: strings.ToValidUTF8(t.Reason.Detail, "\uFFFD"),
 		Retry:  t.Reason.MayRetry() && t.Damage() == txn.ReceiptNone,
 	}
@@ -90,7 +90,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 	}
 	for i, b := range t.Branches {
 		m.Branches = append(m.Branches, &decreev1.Branch{
-			Number:      uint32(i + 1), //nolint:gosec // at most MaxBranches
+			Number:      uint32(i + 1),
 			Participant: b.Participant,
 			External:    b.External,
 			Vote:        decreev1.Vote(voteOf(t, i+1)),
@@ -127,7 +127,7 @@ func addDelivery(b *decreev1.Branch, d coordinator.Delivery) {
 	if b.Vote == decreev1.Vote_VOTE_UNSPECIFIED {
 		b.Vote = decreev1.Vote(d.Vote) // it came, and was not replicated
 	}
-	b.Attempts = uint32(max(0, d.Attempts)) //nolint:gosec // a count
+	b.Attempts = uint32(max(0, d.Attempts))
 	b.LastError = clean(d.LastError)
 	if !d.Next.IsZero() {
 		b.NextAttempt = timestamppb.New(d.Next)

@@ -42,16 +42,16 @@ func (s *Server) status() *decreev1.StatusResponse {
 		LastIndex:        st.LastIndex,
 		ClusterTime:      timeMessage(now.Now),
 		Horizon:          timeMessage(now.Horizon),
-		Unfinished:       uint64(stats.Unfinished), //nolint:gosec // a count
-		Retained:         uint64(stats.Retained),   //nolint:gosec // a count
-		Damaged:          uint64(stats.Damaged),    //nolint:gosec // a count
+		Unfinished:       uint64(stats.Unfinished),
+		Retained:         uint64(stats.Retained),
+		Damaged:          uint64(stats.Damaged),
 		Entries:          stats.Entries,
 		EntryBytes:       stats.Bytes,
 		Version:          s.cfg.Version,
-		DiskFree:         uint64(max(0, st.Disk.Free)),    //nolint:gosec // not negative
-		DiskReserve:      uint64(max(0, st.Disk.Reserve)), //nolint:gosec // not negative
+		DiskFree:         uint64(max(0, st.Disk.Free)),
+		DiskReserve:      uint64(max(0, st.Disk.Reserve)),
 		DiskLow:          st.Disk.Low,
-		HistoryBytes:     uint64(st.Disk.History), //nolint:gosec // not negative
+		HistoryBytes:     uint64(st.Disk.History),
 		DiskLowInSeconds: uint64(st.Disk.LowIn.Seconds()),
 		Level:            uint32(m.Level()),
 		NewestLevel:      uint32(fsm.Newest),

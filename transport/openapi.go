@@ -20,7 +20,7 @@ var openAPI []byte
 func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	w.Write(openAPI) //nolint:errcheck,gosec // the client may be gone
+	w.Write(openAPI) // the client may be gone
 }
 
 // route is a path of the API, with the methods that it takes.

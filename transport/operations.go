@@ -35,7 +35,7 @@ func (s *Server) audited(ctx context.Context, action, target, detail, why string
 	}
 	err := do()
 	if err != nil && s.cfg.Coordinator.Leads() {
-		s.cfg.Registrar.Note(ctx, by, action+": failed", target, clip(message(err), fsm.MaxAuditText)) //nolint:errcheck // as said
+		s.cfg.Registrar.Note(ctx, by, action+": failed", target, clip(message(err), fsm.MaxAuditText))
 	}
 	return err
 }

@@ -96,7 +96,7 @@ func (s *registry) participantMessage(p fsm.Participant) (*decreev1.Participant,
 		Config:     config,
 		Revision:   p.Revision,
 		Identity:   p.Identity,
-		Unfinished: uint64(max(0, s.cfg.Machine.OpenAt(p.Name))), //nolint:gosec // a count
+		Unfinished: uint64(max(0, s.cfg.Machine.OpenAt(p.Name))),
 	}, nil
 }
 
@@ -172,7 +172,7 @@ func (s *registry) Check(ctx context.Context, req *decreev1.CheckRequest) (*decr
 				Reachable: true,
 				Promise:   promise,
 				Recovers:  found.Recovers,
-				Prepared:  uint32(max(0, found.Prepared)), //nolint:gosec // a count
+				Prepared:  uint32(max(0, found.Prepared)),
 			}
 			warnings := append(found.Replication, participants.WarnOfLeftovers(found.Leftovers, time.Now())...)
 			for _, warning := range append(warnings, participants.WarnOfHolders(found.Holders)...) {

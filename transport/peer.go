@@ -218,7 +218,7 @@ func (p *peerLink) submit(ctx context.Context, conn *grpc.ClientConn, req *decre
 
 // disconnect ends the connection; the lock is held.
 func (p *peerLink) disconnect() {
-	p.conn.Close() //nolint:errcheck,gosec // it is not needed any more
+	p.conn.Close()
 	if l := p.submitter.Swap(nil); l != nil {
 		l.Close()
 	}

@@ -232,7 +232,7 @@ func parseVotes(list []*decreev1.BranchVote, bad *invalidError) []txn.BranchVote
 			bad.add(reasonTooLarge, field+".result", "%d bytes is too large; the limit is %d per result and %d for all results", len(v.GetResult()), txn.MaxResult, txn.MaxResults)
 		}
 		votes = append(votes, txn.BranchVote{
-			Branch: int(v.GetBranch()), Vote: txn.Vote(v.GetVote()), //nolint:gosec // checked above
+			Branch: int(v.GetBranch()), Vote: txn.Vote(v.GetVote()),
 			Reason: clip(v.GetReason(), txn.MaxReasonDetail), Retry: v.GetRetry(), Result: v.GetResult(),
 		})
 	}
@@ -246,7 +246,7 @@ func parseStates(list []decreev1.State, bad *invalidError) []txn.State {
 			bad.add(reasonInvalidRequest, fmt.Sprintf("states[%d]", i), "invalid state %s", st)
 			continue
 		}
-		states = append(states, txn.State(st)) //nolint:gosec // checked above
+		states = append(states, txn.State(st))
 	}
 	return states
 }

@@ -164,14 +164,14 @@ func (s *countedStream) RecvMsg(m any) error {
 			}
 		}
 	}
-	return err //nolint:wrapcheck // a stream's own
+	return err
 }
 
 func (s *countedStream) SendMsg(m any) error {
 	if frame, ok := m.(*decreev1.SubmitManyResponse); ok {
 		s.countAnswers(frame.GetAnswers())
 	}
-	return s.ServerStream.SendMsg(m) //nolint:wrapcheck // a stream's own
+	return s.ServerStream.SendMsg(m)
 }
 
 func (s *countedStream) countAnswers(answers []*decreev1.SubmissionAnswer) {

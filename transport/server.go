@@ -118,7 +118,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(maxAnswerBytes),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
-		grpc.MaxConcurrentStreams(uint32(min(s.cfg.MaxStreams, math.MaxUint32))), //nolint:gosec // bounded
+		grpc.MaxConcurrentStreams(uint32(min(s.cfg.MaxStreams, math.MaxUint32))),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: leastPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: idleConnection, Time: pingAfter, Timeout: pingTimeout,
@@ -260,8 +260,8 @@ func (s *Server) Stop(ctx context.Context) error {
 		s.starting.Unlock()
 		err = s.drain(ctx)
 		s.release()
-		s.gateway.Close()     //nolint:errcheck,gosec // in memory
-		s.fromGateway.Close() //nolint:errcheck,gosec // in memory
+		s.gateway.Close()
+		s.fromGateway.Close()
 		s.leaderLink.close()
 		s.peers.close()
 		s.workers.Close()
@@ -275,7 +275,7 @@ func (s *Server) Stop(ctx context.Context) error {
 func (s *Server) Abort() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	s.Stop(ctx) //nolint:errcheck,gosec // it says that shutdown interrupted calls in progress
+	s.Stop(ctx)
 }
 
 // drain waits for the calls under way. HTTP goes first, for its calls arrive
@@ -283,7 +283,7 @@ func (s *Server) Abort() {
 func (s *Server) drain(ctx context.Context) error {
 	err := s.http.Shutdown(ctx)
 	if err != nil {
-		s.http.Close() //nolint:errcheck,gosec // the error above says enough
+		s.http.Close() // the error above says enough
 	}
 	cut := context.AfterFunc(ctx, s.grpc.Stop)
 	s.grpc.GracefulStop()

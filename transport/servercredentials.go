@@ -38,7 +38,7 @@ func (c *serverCredentials) ServerHandshake(conn net.Conn) (net.Conn, credential
 		return conn, gatewayInfo{private}, nil
 	}
 	if c.tls == nil {
-		return insecure.NewCredentials().ServerHandshake(conn) //nolint:wrapcheck // it does nothing
+		return insecure.NewCredentials().ServerHandshake(conn)
 	}
 	secured := tls.Server(conn, c.tls)
 	if err := secured.Handshake(); err != nil { // the server has set a deadline
@@ -106,12 +106,12 @@ const (
 // answerPlain sends plainAnswer, and reads on until the caller stops: closing a connection
 // with unread data would discard the answer.
 func answerPlain(conn net.Conn) {
-	conn.SetDeadline(time.Now().Add(plainTimeout)) //nolint:errcheck,gosec // it may be anybody
-	conn.Write([]byte(plainAnswer))                //nolint:errcheck,gosec // as above
+	conn.SetDeadline(time.Now().Add(plainTimeout))
+	conn.Write([]byte(plainAnswer))
 	if half, ok := conn.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite() //nolint:errcheck,gosec // as above
+		half.CloseWrite()
 	}
-	io.Copy(io.Discard, io.LimitReader(conn, plainBytes)) //nolint:errcheck,gosec // as above
+	io.Copy(io.Discard, io.LimitReader(conn, plainBytes))
 }
 
 // gatewayListener marks its connections as the gateway's.
@@ -122,7 +122,7 @@ type gatewayConn struct{ net.Conn }
 func (l gatewayListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
-		return nil, err //nolint:wrapcheck // a Listener's own
+		return nil, err
 	}
 	return gatewayConn{conn}, nil
 }

@@ -69,7 +69,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 		ready:     make(chan struct{}, 1), room: make(chan struct{}, 1), done: make(chan struct{}),
 		unanswered: make(map[uint64]*streamCall),
 	}
-	window := uint32(min(s.cfg.MaxPerStream, math.MaxUint32)) //nolint:gosec // bounded
+	window := uint32(min(s.cfg.MaxPerStream, math.MaxUint32))
 	if err := stream.Send(&decreev1.SubmitManyResponse{Window: window}); err != nil {
 		return fmt.Errorf("open a stream of submissions: %w", err)
 	}
@@ -325,7 +325,7 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 // findDeadline is withBudget for a submission, whose client's time left came with it.
 func (c *streamCall) findDeadline(budget time.Duration) *async.Deadline {
 	if us := c.submission.GetPatienceUs(); us > 0 {
-		patience := time.Duration(min(us, uint64(maxPatience/time.Microsecond))) * time.Microsecond //nolint:gosec // bounded
+		patience := time.Duration(min(us, uint64(maxPatience/time.Microsecond))) * time.Microsecond
 		budget = patience - margin(patience)
 	}
 	return c.stream.deadlines.AtMost(budget)
@@ -364,7 +364,7 @@ func (m *submitStream) send() {
 		case <-m.ready:
 		case <-stopping:
 			stopping = nil
-			m.stream.Send(&decreev1.SubmitManyResponse{Draining: true}) //nolint:errcheck,gosec // receive gets the error
+			m.stream.Send(&decreev1.SubmitManyResponse{Draining: true}) // receive gets the error
 			continue
 		case <-m.done:
 			return
@@ -389,7 +389,7 @@ func (m *submitStream) sendFrame(frame *decreev1.SubmitManyResponse, answered []
 	for _, c := range answered {
 		frame.Answers = append(frame.Answers, &c.answer)
 	}
-	m.stream.Send(frame) //nolint:errcheck,gosec // receive gets the error
+	m.stream.Send(frame) // receive gets the error
 	for _, c := range answered {
 		c.reset()
 	}

@@ -81,15 +81,15 @@ func recordingMessage(node string, tl coordinator.Timeline) *decreev1.Recording 
 
 func recordedBranch(b coordinator.BranchTimeline) *decreev1.RecordedBranch {
 	m := &decreev1.RecordedBranch{
-		Number:       uint32(b.Branch), //nolint:gosec // at most MaxBranches
+		Number:       uint32(b.Branch),
 		HeldBack:     timeMessage(b.HeldBack),
 		LockWait:     timeMessage(b.LockWait),
 		PrepareSent:  timeMessage(b.Prepared),
-		Prepares:     uint32(b.Prepares), //nolint:gosec // a count
+		Prepares:     uint32(b.Prepares),
 		Voted:        timeMessage(b.Voted),
 		Vote:         decreev1.Vote(b.Vote),
 		VoteDetail:   clean(b.VoteDetail),
-		Attempts:     uint32(b.Attempts), //nolint:gosec // a count
+		Attempts:     uint32(b.Attempts),
 		FirstAttempt: timeMessage(b.FirstSent),
 		LastAttempt:  timeMessage(b.LastSent),
 		NextAttempt:  timeMessage(b.Next),

@@ -78,5 +78,5 @@ func (s firstMessageStream) RecvMsg(m any) error {
 	if err == nil {
 		messageArrived(s.Context())
 	}
-	return err //nolint:wrapcheck // a stream's own
+	return err
 }

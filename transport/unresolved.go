@@ -142,7 +142,7 @@ func unresolvedMessage(u coordinator.Unresolved) *decreev1.UnresolvedTransaction
 }
 
 func evidenceMessage(e coordinator.Evidence) *decreev1.Evidence {
-	m := &decreev1.Evidence{Participant: e.Participant, Branch: uint32(e.Branch)} //nolint:gosec // at most 256
+	m := &decreev1.Evidence{Participant: e.Participant, Branch: uint32(e.Branch)}
 	if e.Err != nil {
 		m.Error = message(e.Err)
 	}

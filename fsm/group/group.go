@@ -69,5 +69,5 @@ func Slot(txid [16]byte) int {
 	x ^= x >> 33
 	x *= 0xc4ceb9fe1a85ec53
 	x ^= x >> 33
-	return int(x >> 54) //nolint:gosec // ten bits
+	return int(x >> 54)
 }

@@ -76,7 +76,7 @@ func TestIDsSpreadEvenly(t *testing.T) {
 	const ids = 500_000
 	random := rand.NewChaCha8([32]byte{7})
 	for name, next := range map[string]func(i int) [16]byte{
-		"random":  func(int) (id [16]byte) { random.Read(id[:]); id[8] = id[8]&0x3f | 0x80; return id }, //nolint:errcheck // never fails
+		"random":  func(int) (id [16]byte) { random.Read(id[:]); id[8] = id[8]&0x3f | 0x80; return id },
 		"library": func(int) [16]byte { return uuid.Must(uuid.NewV7FromReader(random)) },
 		"counts":  func(i int) (id [16]byte) { binary.BigEndian.PutUint64(id[8:], 0x8000<<48|uint64(i)); return id },
 	} {

@@ -40,7 +40,7 @@ func (o oracle) answer(into proto.Message) error {
 	if proto.Unmarshal(o.raw, details) != nil {
 		details = &spb.Status{Message: string(o.raw), Details: []*anypb.Any{{Value: o.raw}}}
 	}
-	details.Code = int32(o.code) //nolint:gosec // any code
+	details.Code = int32(o.code)
 	return status.FromProto(details).Err()
 }
 

@@ -55,7 +55,7 @@ func resolveAs(t *testing.T, address *atomic.Pointer[net.IP]) {
 				}}
 			}
 			if answer, err := m.Pack(); err == nil {
-				server.WriteTo(answer, from) //nolint:errcheck // the resolver asks again
+				server.WriteTo(answer, from) // the resolver asks again
 			}
 		}
 	}()
@@ -85,7 +85,7 @@ func TestServiceMovesBehindItsName(t *testing.T) {
 		participantv1.RegisterParticipantServer(s, &raw{prepare: func(*participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			return &participantv1.PrepareResponse{Vote: participantv1.Vote_VOTE_ABORT, Reason: vote}, nil
 		}})
-		go s.Serve(l) //nolint:errcheck // it ends with Stop
+		go s.Serve(l) // it ends with Stop
 		t.Cleanup(s.Stop)
 		return s
 	}

@@ -220,7 +220,7 @@ func (o *streamOpener) retireWhenDue(ctx context.Context, cut context.CancelFunc
 
 // errorFromWire is the status that an RPC would have ended with.
 func errorFromWire(e *participantv1.Error) error {
-	if codes.Code(e.GetCode()) == codes.OK { //nolint:gosec // any code
+	if codes.Code(e.GetCode()) == codes.OK {
 		return status.Error(codes.Unknown, "the service returned an error without a code")
 	}
 	return status.FromProto(&spb.Status{Code: e.GetCode(), Message: e.GetMessage(), Details: e.GetDetails()}).Err()

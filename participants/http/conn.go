@@ -126,7 +126,7 @@ func (c *Conn) send(ctx context.Context, r Request) (Answer, error) {
 	if err != nil {
 		return Answer{}, printable(remote.ExplainTLS(err))
 	}
-	defer response.Body.Close() //nolint:errcheck // what matters was read
+	defer response.Body.Close() // what matters was read
 	content, err := io.ReadAll(io.LimitReader(response.Body, r.Limit+1))
 	if err != nil {
 		return Answer{}, fmt.Errorf("the response was truncated: %w", printable(err))
@@ -161,7 +161,7 @@ func (s sideTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	if err != nil {
 		if r.Body != nil {
-			r.Body.Close() //nolint:errcheck // a RoundTripper must close the body
+			r.Body.Close() // a RoundTripper must close the body
 		}
 		return nil, err
 	}
@@ -204,7 +204,7 @@ func (c *Conn) Reach(ctx context.Context) error {
 	if err != nil {
 		return printable(remote.ExplainTLS(err))
 	}
-	defer conn.Close() //nolint:errcheck // nothing was written
+	defer conn.Close()
 	if askedForCertificate.Load() && closesSoon(ctx, conn) {
 		return errors.New("the service asked for a client certificate and then closed the connection: set certificate and key to one that it trusts")
 	}

@@ -54,7 +54,7 @@ func TestSendReportsThatNothingWasSent(t *testing.T) {
 	if _, err := guarded.Send(bounded(t), post); !errors.Is(err, httpparticipant.ErrNotSent) || !errors.Is(err, errGuard) {
 		t.Errorf("guarded address: %v; want ErrNotSent and its cause", err)
 	}
-	if _, err := guarded.Client().Get(url); !errors.Is(err, errGuard) { //nolint:bodyclose // there is no response
+	if _, err := guarded.Client().Get(url); !errors.Is(err, errGuard) { // there is no response
 		t.Errorf("guarded address through Client: %v", err)
 	}
 	if _, err := connect(t, httpparticipant.Config{URL: untrusted.URL}, nil).Send(bounded(t), post); !errors.Is(err, httpparticipant.ErrNotSent) {

@@ -84,7 +84,7 @@ func (c *counter) kill(t *testing.T) {
 	if err := c.process.Process.Kill(); err != nil {
 		t.Errorf("kill: %v", err)
 	}
-	c.process.Wait() //nolint:errcheck // it was killed
+	c.process.Wait()
 }
 
 func (c *counter) value(t *testing.T, name string) int {
@@ -93,7 +93,7 @@ func (c *counter) value(t *testing.T, name string) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer response.Body.Close() //nolint:errcheck // it was read
+	defer response.Body.Close()
 	var found struct{ Value *int }
 	if err := json.NewDecoder(response.Body).Decode(&found); err != nil || found.Value == nil {
 		t.Fatalf("value of %s: %v", name, err)

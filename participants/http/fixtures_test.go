@@ -81,7 +81,7 @@ func says(code int, contentType, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", contentType)
 		w.WriteHeader(code)
-		w.Write([]byte(body)) //nolint:errcheck // the caller notices
+		w.Write([]byte(body))
 	}
 }
 

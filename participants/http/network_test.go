@@ -60,7 +60,7 @@ func converse(conn net.Conn, answer exchange) {
 			return
 		}
 		if request.URL.Path == "/recover" {
-			io.WriteString(conn, "HTTP/1.1 501 x\r\nContent-Length: 0\r\n\r\n") //nolint:errcheck // the caller notices
+			io.WriteString(conn, "HTTP/1.1 501 x\r\nContent-Length: 0\r\n\r\n")
 			continue
 		}
 		if !answer(conn, request.URL.Path, request.Header, n) {
@@ -92,7 +92,7 @@ func TestHalfAnAnswer(t *testing.T) {
 		"a body without an end":      head + "Connection: close\r\n\r\n" + `{"vote": "commit"` + strings.Repeat(" ", 1<<20) + "}",
 	} {
 		url := serveRaw(t, func(w io.Writer, _ string, _ http.Header, _ int) bool {
-			io.WriteString(w, said) //nolint:errcheck // the caller notices
+			io.WriteString(w, said)
 			return false
 		})
 		_, err := open(t, httpparticipant.Config{URL: url}).Prepare(bounded(t), newBranch(""))
@@ -114,7 +114,7 @@ func TestLongAnswers(t *testing.T) {
 	}
 	// One that never ends is left as soon as it is too long.
 	url := serveRaw(t, func(w io.Writer, _ string, _ http.Header, _ int) bool {
-		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n"+strings.Repeat(" ", 64<<10+1)) //nolint:errcheck // the caller notices
+		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n"+strings.Repeat(" ", 64<<10+1))
 		return true
 	})
 	_, err := open(t, httpparticipant.Config{URL: url}).Prepare(bounded(t), newBranch(""))
@@ -160,11 +160,11 @@ func TestContextEndsASlowCall(t *testing.T) {
 					http.NotFound(w, r)
 					return
 				}
-				io.Copy(io.Discard, r.Body) //nolint:errcheck // the server notices a caller's end once it has read
+				io.Copy(io.Discard, r.Body) // the server notices a caller's end once it has read
 				if begin != "" {
 					w.Header().Set("Content-Type", "application/json")
-					io.WriteString(w, begin) //nolint:errcheck // the caller notices
-					w.(http.Flusher).Flush() //nolint:errcheck // httptest's can
+					io.WriteString(w, begin)
+					w.(http.Flusher).Flush()
 				}
 				close(arrived)
 				<-r.Context().Done()
@@ -201,7 +201,7 @@ func TestConnectionClosedBetweenRequests(t *testing.T) {
 		if n > 1 {
 			return false // read, and never answered
 		}
-		io.WriteString(w, yes) //nolint:errcheck // the caller notices
+		io.WriteString(w, yes)
 		return true
 	})
 	p := open(t, httpparticipant.Config{URL: url})
@@ -243,7 +243,7 @@ func TestServiceComesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := httptest.NewUnstartedServer(saysJSON(200, `{"vote": "commit"}`))
-		s.Listener.Close() //nolint:errcheck // it has another one
+		s.Listener.Close()
 		s.Listener = l
 		s.Start()
 		t.Cleanup(s.Close)

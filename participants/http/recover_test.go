@@ -34,7 +34,7 @@ func TestRecoversIsLearntInTheBackground(t *testing.T) {
 		t.Fatal("a service that never answered is taken to list its branches")
 	}
 	s := httptest.NewUnstartedServer(httpparticipant.Handler(&scripted{recovers: true}, httpparticipant.Options{}))
-	s.Listener.Close() //nolint:errcheck // it gets the address that the driver knows
+	s.Listener.Close() // it gets the address that the driver knows
 	var err error
 	if s.Listener, err = net.Listen("tcp", addr); err != nil {
 		t.Fatal(err)

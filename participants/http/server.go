@@ -116,7 +116,7 @@ func write(w http.ResponseWriter, answer response) {
 		w.Header().Set("Allow", http.MethodPost)
 	}
 	w.WriteHeader(answer.code)
-	w.Write(text) //nolint:errcheck // a caller who has gone asks again
+	w.Write(text) // a caller who has gone asks again
 }
 
 // errorToWire makes an error's answer. Only a stale epoch has a meaning to the caller; the others'

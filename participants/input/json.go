@@ -85,7 +85,7 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 	if err != nil {
 		return err
 	}
-	d := decoders.Get().(*jsontext.Decoder) //nolint:forcetypeassert // see decoders
+	d := decoders.Get().(*jsontext.Decoder)
 	d.Reset(bytes.NewBuffer(text), fieldRules)
 	defer func() {
 		d.Reset(noText) // lets go of the text

@@ -103,11 +103,11 @@ func Unmark(saved []byte) []byte {
 
 // ReadFile reads a file of at most so many bytes, and Unmarks it.
 func ReadFile(path string, most int64) ([]byte, error) {
-	file, err := os.Open(path) //nolint:gosec // an operator named it
+	file, err := os.Open(path) // an operator named it
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close() //nolint:errcheck // it was only read
+	defer file.Close()
 	content, err := io.ReadAll(io.LimitReader(file, most+1))
 	if err == nil && int64(len(content)) > most {
 		err = fmt.Errorf("%s: the file is larger than %d bytes", path, most)

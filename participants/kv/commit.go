@@ -118,7 +118,7 @@ func (s *Store) commit(batch []*call) error {
 		if err != nil {
 			return err
 		}
-		defer tx.Rollback() //nolint:errcheck // does nothing after Commit
+		defer tx.Rollback() // does nothing after Commit
 		dirty, err := s.execute(tx, batch)
 		if err != nil || !dirty {
 			return err // nobody waits for the disk where nothing was written

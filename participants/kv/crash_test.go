@@ -84,7 +84,7 @@ func listen(t *testing.T, path string, said map[txn.TxID]string) {
 func settleAccounts(t *testing.T, path string, said map[txn.TxID]string) {
 	t.Helper()
 	s := openStore(t, path)
-	defer s.Close() //nolint:errcheck // openStore closes it too, and looks
+	defer s.Close() // openStore closes it too, and looks
 	balanced(t, s)
 	list, err := s.Recover(t.Context(), "c")
 	if err != nil {
@@ -148,7 +148,7 @@ func runVictim(t *testing.T, path string) {
 	say := func(word string, b participants.Branch) {
 		mu.Lock()
 		defer mu.Unlock()
-		fmt.Fprintln(os.Stdout, word, b.TxID) //nolint:errcheck // the parent counts lines
+		fmt.Fprintln(os.Stdout, word, b.TxID) // the parent counts lines
 	}
 	var all sync.WaitGroup
 	for range victimCrowd {

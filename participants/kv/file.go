@@ -123,7 +123,7 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 				if how.existing {
 					flags &^= os.O_CREATE // it may have gone since it was inspected
 				}
-				opened, err := os.OpenFile(path, flags, mode) //nolint:gosec // an operator named it
+				opened, err := os.OpenFile(path, flags, mode) // an operator named it
 				if err != nil {
 					return nil, err
 				}
@@ -251,7 +251,7 @@ func inspect(path string) (fresh bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer file.Close() //nolint:errcheck // only read
+	defer file.Close()
 	info, err := file.Stat()
 	switch {
 	case err != nil:
@@ -304,7 +304,7 @@ func readMeta(file *os.File, at int64) (meta, bool) {
 	}
 	m := page[pageHeaderSize:]
 	sum := fnv.New64a()
-	sum.Write(m[:metaSize-8]) //nolint:errcheck // a hash never fails to write
+	sum.Write(m[:metaSize-8]) // a hash never fails to write
 	order := binary.NativeEndian
 	if order.Uint32(m) != metaMagic || order.Uint32(m[4:]) != metaVersion || order.Uint64(m[56:]) != sum.Sum64() {
 		return meta{}, false

@@ -124,7 +124,7 @@ func TestOpenRefusesWhatIsNotAStore(t *testing.T) {
 			for range 2 { // the first leaves no lock behind
 				s, err := Open(t.Context(), path, hclog.NewNullLogger())
 				if err == nil {
-					s.Close() //nolint:errcheck // the test fails anyway
+					s.Close() // the test fails anyway
 					t.Fatal("opened")
 				}
 				if !errors.Is(err, tc.want) || !strings.Contains(err.Error(), tc.word) || !strings.Contains(err.Error(), path) {

@@ -35,7 +35,7 @@ func (s *Store) Read(ctx context.Context, fn func(Snapshot) error) error {
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback() //nolint:errcheck // nothing to lose in a read
+	defer tx.Rollback()
 	return fn(Snapshot{tx})
 }
 

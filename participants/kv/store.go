@@ -85,7 +85,7 @@ func open(ctx context.Context, path string, how openOptions, log hclog.Logger) (
 		stopped:  make(chan struct{}),
 	}
 	if err := catchPanic(s.log, s.rebuild); err != nil {
-		f.db.Close() //nolint:errcheck // the first error is the one to tell
+		f.db.Close() // the first error is the one to tell
 		return nil, err
 	}
 	return s, nil

@@ -250,7 +250,7 @@ func TestWaitingCallsShareACommit(t *testing.T) {
 			}
 			// The next round lines up behind a call that holds the store.
 			held, entered := make(chan struct{}), make(chan struct{})
-			go s.do(t.Context(), func(*session) error { //nolint:errcheck // it has no result
+			go s.do(t.Context(), func(*session) error {
 				close(entered)
 				<-held
 				return nil

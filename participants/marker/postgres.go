@@ -263,5 +263,5 @@ func contentLock(gid string, digest txn.Digest) int64 {
 
 func postgresLock(what string) int64 {
 	sum := sha256.Sum256([]byte(what))
-	return int64(binary.BigEndian.Uint64(sum[:8])) //nolint:gosec // any 64 bits will do
+	return int64(binary.BigEndian.Uint64(sum[:8])) // any 64 bits will do
 }

@@ -106,7 +106,7 @@ func admit(b broker, m *outgoing) error {
 }
 
 func keysOf(payload []byte) []string {
-	messages, _, _ := decodePayload(payload) //nolint:errcheck // CheckPayload has accepted it
+	messages, _, _ := decodePayload(payload) // CheckPayload has accepted it
 	var keys []string
 	for _, m := range messages {
 		if m.Key != "" && !slices.Contains(keys, m.Key) {

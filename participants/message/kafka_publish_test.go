@@ -261,7 +261,7 @@ func TestKafkaLoginWithToken(t *testing.T) {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprint(w, `{"access_token": "right", "expires_in": 3600}`) //nolint:errcheck // the client notices
+		fmt.Fprint(w, `{"access_token": "right", "expires_in": 3600}`)
 	}))
 	defer issuer.Close()
 	t.Setenv("DECREE_SECRET", "hunter2")

@@ -337,9 +337,9 @@ func TestKafkaTellsThatItIsDown(t *testing.T) {
 func TestKafkaServersThatAreNone(t *testing.T) {
 	for name, answer := range map[string]func(net.Conn){
 		"silent":   func(net.Conn) {},
-		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, //nolint:errcheck // seen by the other side
-		"negative": func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 1)) },                //nolint:errcheck // seen by the other side
-		"closing":  func(c net.Conn) { c.Close() },                                                     //nolint:errcheck // it is closed
+		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, // seen by the other side
+		"negative": func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 1)) },                // seen by the other side
+		"closing":  func(c net.Conn) { c.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -347,7 +347,7 @@ func TestKafkaServersThatAreNone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer listener.Close() //nolint:errcheck // the test is over
+			defer listener.Close() // the test is over
 			go func() {
 				for {
 					conn, err := listener.Accept()
@@ -355,7 +355,7 @@ func TestKafkaServersThatAreNone(t *testing.T) {
 						return
 					}
 					answer(conn)
-					go io.Copy(io.Discard, conn) //nolint:errcheck // until the other side gives up
+					go io.Copy(io.Discard, conn) // until the other side gives up
 				}
 			}()
 			p := open(t, message.Kafka(""), fmt.Sprintf(`{"servers": [%q]}`, listener.Addr()))

@@ -186,7 +186,7 @@ func (c *Config) dial(ctx context.Context, server string) (net.Conn, error) {
 		conn = secured
 	}
 	if err != nil {
-		conn.Close() //nolint:errcheck // it is of no use
+		conn.Close()
 		return nil, err
 	}
 	return conn, nil
@@ -213,7 +213,7 @@ func (d *dialer) Dial(network, address string) (net.Conn, error) {
 		return nil, err
 	}
 	c := &impatient{Conn: conn}
-	c.release = context.AfterFunc(d.ctx, func() { conn.Close() }) //nolint:errcheck // it is given up
+	c.release = context.AfterFunc(d.ctx, func() { conn.Close() })
 	return c, nil
 }
 

@@ -188,7 +188,7 @@ func TestNATSMessageIsWhole(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	if _, err := listener.Subscribe("news", func(m *nats.Msg) { m.Respond([]byte("thanks")) }); err != nil { //nolint:errcheck // seen by the other side
+	if _, err := listener.Subscribe("news", func(m *nats.Msg) { m.Respond([]byte("thanks")) }); err != nil { // seen by the other side
 		t.Fatal(err)
 	}
 	if err := listener.Flush(); err != nil {
@@ -291,22 +291,22 @@ func TestNATSCallsEndWithTheirContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer frozen.Close() //nolint:errcheck // the test is over
+	defer frozen.Close() // the test is over
 	go func() {
 		for {
 			conn, err := frozen.Accept()
 			if err != nil {
 				return
 			}
-			defer conn.Close()                                                                                          //nolint:errcheck // it is kept open until then
-			fmt.Fprint(conn, "INFO {\"headers\":true,\"max_payload\":67108864,\"proto\":1,\"version\":\"2.9.10\"}\r\n") //nolint:errcheck // seen by the other side
+			defer conn.Close()
+			fmt.Fprint(conn, "INFO {\"headers\":true,\"max_payload\":67108864,\"proto\":1,\"version\":\"2.9.10\"}\r\n") // seen by the other side
 			in := bufio.NewReader(conn)
 			for line := ""; !strings.HasPrefix(line, "PING"); {
 				if line, err = in.ReadString('\n'); err != nil {
 					return
 				}
 			}
-			fmt.Fprint(conn, "PONG\r\n") //nolint:errcheck // seen by the other side
+			fmt.Fprint(conn, "PONG\r\n") // seen by the other side
 		}
 	}()
 	p := open(t, message.NATS(""), fmt.Sprintf(`{"servers": [%q], "max_message": 67108864}`, frozen.Addr()))

@@ -166,7 +166,7 @@ func (p *publisher) await(ctx context.Context, f *flight) error {
 	if f.ended() {
 		return f.err
 	}
-	if c, _ := p.link.current(); c != nil { //nolint:errcheck // without a connection, the flight is about to fail
+	if c, _ := p.link.current(); c != nil { // without a connection, the flight is about to fail
 		if reason := c.stalled(); reason != nil {
 			return reason
 		}

@@ -33,7 +33,7 @@ func TestRetriesKeepOrderWithoutSendingCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &manualSession{}
 		p := &publisher{broker: &NATSConfig{}, link: newLink(func(context.Context) (session, error) { return s, nil }, hclog.NewNullLogger())}
-		defer p.Close() //nolint:errcheck // it cannot fail
+		defer p.Close()
 		var run []participants.Branch
 		for i, topic := range []string{"a", "a", "a", "a", "b"} {
 			run = append(run, participants.Branch{Number: i, Payload: fmt.Appendf(nil, `{"destination": %q, "key": "k", "body": %d}`, topic, i)})

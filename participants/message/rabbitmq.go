@@ -109,7 +109,7 @@ func (c *RabbitMQConfig) login(ctx context.Context, server string, as amqp.Authe
 		Properties: amqp.Table{"product": "decree"},
 	})
 	if err != nil {
-		conn.Close() //nolint:errcheck // it is of no use
+		conn.Close()
 		return nil, err
 	}
 	return newRabbitSession(opened, socket, c.Exchange), nil

@@ -226,8 +226,8 @@ func (s *rabbitSession) ended() <-chan struct{} { return s.lost }
 
 func (s *rabbitSession) close() {
 	// A blocked socket ignores deadlines.
-	force := time.AfterFunc(time.Second, func() { s.socket.Close() }) //nolint:errcheck // it is closed either way
+	force := time.AfterFunc(time.Second, func() { s.socket.Close() })
 	defer force.Stop()
-	s.conn.Close() //nolint:errcheck // it is closed either way
+	s.conn.Close()
 	<-s.lost
 }

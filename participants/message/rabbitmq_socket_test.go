@@ -13,7 +13,7 @@ import (
 func TestRabbitMQSocketTimesOutOnlyWithoutAlarm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
-		defer client.Close() //nolint:errcheck // a pipe
+		defer client.Close()
 		conn := &impatient{Conn: client}
 		socket := makeBlockable(conn)
 		if _, err := conn.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -27,9 +27,9 @@ func TestRabbitMQSocketTimesOutOnlyWithoutAlarm(t *testing.T) {
 		go func() {
 			for range heartbeats {
 				time.Sleep(heartbeat)
-				server.Write([]byte{0}) //nolint:errcheck // the client counts what arrives
+				server.Write([]byte{0}) // the client counts what arrives
 			}
-			io.Copy(io.Discard, server) //nolint:errcheck // the client checks its write
+			io.Copy(io.Discard, server) // the client checks its write
 		}()
 		written := make(chan error, 1)
 		go func() {

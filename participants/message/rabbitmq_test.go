@@ -25,7 +25,7 @@ func channel(t *testing.T, address string) *amqp.Channel {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { conn.Close() }) //nolint:errcheck // the server may be dead
+	t.Cleanup(func() { conn.Close() }) // the server may be dead
 	c, err := conn.Channel()
 	if err != nil {
 		t.Fatal(err)

@@ -36,8 +36,8 @@ func TestLocksAreGrantedInOrderOfArrival(t *testing.T) {
 		next, nextVote := startPrepare(t.Context(), f, "a b")
 		_, lastVote := startPrepare(t.Context(), f, "a")
 		cancel()
-		f.Abort(t.Context(), aborted) //nolint:errcheck // the votes show its effect
-		f.Commit(t.Context(), holder) //nolint:errcheck
+		f.Abort(t.Context(), aborted) // the votes show its effect
+		f.Commit(t.Context(), holder)
 		if v := <-nextVote; v != participants.Yes() {
 			t.Errorf("the next in the queue voted %v", v)
 		}

@@ -147,7 +147,7 @@ func TestCloseEndsBelatedCalls(t *testing.T) {
 		f := NewFake()
 		b := fakeBranch()
 		f.Script(Prepare, b.TxID, Answer{Fate: Belated, Hold: make(chan struct{}), Err: ErrCut})
-		f.Prepare(t.Context(), b) //nolint:errcheck // it is cut
+		f.Prepare(t.Context(), b)
 		if err := f.Close(); err != nil {
 			t.Error(err)
 		}
@@ -165,46 +165,46 @@ func TestViolations(t *testing.T) {
 		want string // part of the first violation; empty for none
 	}{
 		{"a good run", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Prepare(t.Context(), b) //nolint:errcheck // the violations are what counts here
-			f.Commit(t.Context(), b)  //nolint:errcheck
-			f.Commit(t.Context(), b)  //nolint:errcheck
+			f.Prepare(t.Context(), b) // the violations are what counts here
+			f.Commit(t.Context(), b)
+			f.Commit(t.Context(), b)
 		}, ""},
 		{"an enlisted branch", func(t *testing.T, f *Fake, b participants.Branch) {
 			f.Stage(b)
-			f.Commit(t.Context(), b) //nolint:errcheck
+			f.Commit(t.Context(), b)
 		}, ""},
 		{"commit without a vote", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Commit(t.Context(), b) //nolint:errcheck
+			f.Commit(t.Context(), b)
 		}, "never voted yes"},
 		{"commit though the yes was lost", func(t *testing.T, f *Fake, b participants.Branch) {
 			f.Script(Prepare, b.TxID, Answer{Err: ErrCut})
-			f.Prepare(t.Context(), b) //nolint:errcheck
-			f.Commit(t.Context(), b)  //nolint:errcheck
+			f.Prepare(t.Context(), b)
+			f.Commit(t.Context(), b)
 		}, "never voted yes"},
 		{"both decisions", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Prepare(t.Context(), b) //nolint:errcheck
-			f.Commit(t.Context(), b)  //nolint:errcheck
-			f.Abort(t.Context(), b)   //nolint:errcheck
+			f.Prepare(t.Context(), b)
+			f.Commit(t.Context(), b)
+			f.Abort(t.Context(), b)
 		}, "already asked to commit"},
 		{"prepare after commit", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Prepare(t.Context(), b) //nolint:errcheck
-			f.Commit(t.Context(), b)  //nolint:errcheck
-			f.Prepare(t.Context(), b) //nolint:errcheck
+			f.Prepare(t.Context(), b)
+			f.Commit(t.Context(), b)
+			f.Prepare(t.Context(), b)
 		}, "already asked to commit"},
 		{"a deposed leader is refused and not judged", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Prepare(t.Context(), b) //nolint:errcheck
+			f.Prepare(t.Context(), b)
 			b.Epoch = 2
-			f.Commit(t.Context(), b) //nolint:errcheck
+			f.Commit(t.Context(), b)
 			b.Epoch = 1
-			f.Abort(t.Context(), b) //nolint:errcheck
+			f.Abort(t.Context(), b)
 		}, ""},
 		{"a nameless branch", func(t *testing.T, f *Fake, b participants.Branch) {
 			b.Number = 0
-			f.Abort(t.Context(), b) //nolint:errcheck
+			f.Abort(t.Context(), b)
 		}, "branch number 0"},
 		{"a call after Close", func(t *testing.T, f *Fake, b participants.Branch) {
-			f.Close()               //nolint:errcheck
-			f.Abort(t.Context(), b) //nolint:errcheck
+			f.Close()
+			f.Abort(t.Context(), b)
 		}, "closed"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -222,7 +222,7 @@ func TestViolations(t *testing.T) {
 func TestLoseAndMute(t *testing.T) {
 	f := NewFake()
 	b := fakeBranch()
-	f.Prepare(t.Context(), b) //nolint:errcheck // looked at below
+	f.Prepare(t.Context(), b)
 	f.Mute(true)
 	if list, err := f.Recover(t.Context(), "c"); err != nil || len(list) != 0 || f.Recovers() {
 		t.Errorf("a mute fake lists %v, %v", list, err)
@@ -254,7 +254,7 @@ func TestFakesAreHeld(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := fakeBranch()
-	one.Prepare(t.Context(), b) //nolint:errcheck // looked at below
+	one.Prepare(t.Context(), b)
 	if err := one.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -262,7 +262,7 @@ func TestFakesAreHeld(t *testing.T) {
 		t.Errorf("commit through the second hold: %v", err)
 	}
 	f.Verify(t)
-	one.Abort(t.Context(), fakeBranch()) //nolint:errcheck // the violation is what counts
+	one.Abort(t.Context(), fakeBranch()) // the violation is what counts
 	if got := f.Violations(); len(got) != 1 || !strings.Contains(got[0], "bank: abort after Close") {
 		t.Errorf("violations %q", got)
 	}

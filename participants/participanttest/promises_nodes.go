@@ -87,7 +87,7 @@ var sharing = []promise{
 		s.committedAtLast(s.ctx(), b)
 		s.counts(n, 1, "after the next leader's commit")
 		// A copy of the old leader's prepare is harmless, whatever it answers.
-		old.Prepare(s.ctx(), b) //nolint:errcheck // see above
+		old.Prepare(s.ctx(), b)
 		s.lists(s.cluster)
 		s.counts(n, 1, "after a late copy of the prepare")
 		s.leads(old) // and it leads again
@@ -159,7 +159,7 @@ var sharing = []promise{
 			ctx := s.ctx()
 			together(2, func(i int) {
 				if i == 0 {
-					old.Prepare(ctx, b) //nolint:errcheck // any answer is allowed here
+					old.Prepare(ctx, b) // any answer is allowed here
 				} else {
 					s.abortedAtLast(ctx, b)
 				}

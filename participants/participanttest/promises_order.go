@@ -226,7 +226,7 @@ var crowding = []promise{
 			together(4, func(i int) {
 				if i%2 == 0 {
 					// Any answer is allowed here: the abort may come before or after.
-					s.p.Prepare(ctx, b) //nolint:errcheck // see above
+					s.p.Prepare(ctx, b)
 				} else if err := s.p.Abort(ctx, s.phaseTwo(b)); err != nil {
 					s.Errorf("abort: %v", err)
 				}
@@ -274,14 +274,14 @@ var crowding = []promise{
 		cancel()
 		b, n := s.branch()
 		c, m := s.branch()
-		s.soon("prepare", func() { s.p.Prepare(ended, b) }) //nolint:errcheck // ambiguous by design
-		s.soon("prepare", func() { s.p.Prepare(ended, c) }) //nolint:errcheck // ambiguous by design
+		s.soon("prepare", func() { s.p.Prepare(ended, b) })
+		s.soon("prepare", func() { s.p.Prepare(ended, c) })
 		s.prepare(b)
-		s.soon("commit", func() { s.p.Commit(ended, s.phaseTwo(b)) }) //nolint:errcheck // ambiguous by design
+		s.soon("commit", func() { s.p.Commit(ended, s.phaseTwo(b)) })
 		s.commit(b)
-		s.soon("abort", func() { s.p.Abort(ended, s.phaseTwo(c)) }) //nolint:errcheck // ambiguous by design
+		s.soon("abort", func() { s.p.Abort(ended, s.phaseTwo(c)) })
 		s.abort(c)
-		s.soon("recover", func() { s.p.Recover(ended, s.cluster) }) //nolint:errcheck // ambiguous by design
+		s.soon("recover", func() { s.p.Recover(ended, s.cluster) })
 		s.counts(n, 1, "after commit")
 		s.counts(m, 0, "after abort")
 		s.refused(c, "after its abort")
@@ -302,7 +302,7 @@ var crowding = []promise{
 			})
 		}
 		leave(func(ctx context.Context, i int) {
-			s.p.Prepare(ctx, branches[i]) //nolint:errcheck // ambiguous by design
+			s.p.Prepare(ctx, branches[i])
 		})
 		for i, b := range branches {
 			if i%2 == 0 {
@@ -311,9 +311,9 @@ var crowding = []promise{
 		}
 		leave(func(ctx context.Context, i int) {
 			if i%2 == 0 {
-				s.p.Commit(ctx, s.phaseTwo(branches[i])) //nolint:errcheck // ambiguous by design
+				s.p.Commit(ctx, s.phaseTwo(branches[i]))
 			} else {
-				s.p.Abort(ctx, s.phaseTwo(branches[i])) //nolint:errcheck // ambiguous by design
+				s.p.Abort(ctx, s.phaseTwo(branches[i]))
 			}
 		})
 		for i, b := range branches {

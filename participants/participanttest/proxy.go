@@ -35,7 +35,7 @@ func NewProxy(t testing.TB, network, address string) *Proxy {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // nothing follows from it
+		t.Cleanup(func() { os.RemoveAll(dir) })
 		here = filepath.Join(dir, filepath.Base(address))
 	}
 	var err error
@@ -87,7 +87,7 @@ func (p *Proxy) close() {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
-	p.listener.Close() //nolint:errcheck // accept ends in any case
+	p.listener.Close() // accept ends in any case
 	p.Cut()
 	p.goroutines.Wait()
 }
@@ -100,7 +100,7 @@ func (p *Proxy) accept() {
 		}
 		resource, err := net.Dial(p.network, p.address)
 		if err != nil {
-			client.Close() //nolint:errcheck // the client sees that nobody is there
+			client.Close() // the client sees that nobody is there
 			continue
 		}
 		p.relay(&proxyConn{client: client, resource: resource})
@@ -150,8 +150,8 @@ type proxyConn struct {
 }
 
 func (c *proxyConn) cut() {
-	c.client.Close()   //nolint:errcheck // it may be closed
-	c.resource.Close() //nolint:errcheck // it may be closed
+	c.client.Close()
+	c.resource.Close()
 }
 
 // requests forwards what the client sends, until it has gone or sends the words of CutAt.
@@ -180,10 +180,10 @@ func (c *proxyConn) requests(p *Proxy) {
 // in peace: a close with answers unread could take the request from it again.
 func (c *proxyConn) forwardLast(said []byte) {
 	c.muted.Store(true)
-	c.resource.Write(said) //nolint:errcheck // the connection ends here
-	c.client.Close()       //nolint:errcheck // the same
+	c.resource.Write(said) // the connection ends here
+	c.client.Close()
 	if half, ok := c.resource.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite() //nolint:errcheck // the same
+		half.CloseWrite()
 	}
 }
 

@@ -22,7 +22,7 @@ func echo(t *testing.T, network string) (address string, heard <-chan string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { l.Close() }) //nolint:errcheck // it was only for the test
+	t.Cleanup(func() { l.Close() })
 	lines := make(chan string, 100)
 	go func() {
 		for {
@@ -31,14 +31,14 @@ func echo(t *testing.T, network string) (address string, heard <-chan string) {
 				return
 			}
 			go func() {
-				defer c.Close() //nolint:errcheck // the same
+				defer c.Close()
 				for r := bufio.NewReader(c); ; {
 					line, err := r.ReadString('\n')
 					if err != nil {
 						return
 					}
 					lines <- line
-					fmt.Fprint(c, line) //nolint:errcheck // the client may have gone
+					fmt.Fprint(c, line) // the client may have gone
 				}
 			}()
 		}
@@ -56,9 +56,9 @@ func TestWire(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				t.Cleanup(func() { c.Close() }) //nolint:errcheck // it may be cut
+				t.Cleanup(func() { c.Close() })
 				r := bufio.NewReader(c)
-				return func(line string) { fmt.Fprintln(c, line) }, func() (string, error) { return r.ReadString('\n') } //nolint:errcheck // reading tells
+				return func(line string) { fmt.Fprintln(c, line) }, func() (string, error) { return r.ReadString('\n') }
 			}
 			echoed := func(say func(string), read func() (string, error)) {
 				t.Helper()

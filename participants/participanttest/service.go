@@ -100,7 +100,7 @@ func Examine(ctx context.Context, s Service, found func(Finding)) error {
 	if x.p, err = x.connect(ctx); err != nil {
 		return err
 	}
-	defer x.p.Close() //nolint:errcheck // nothing follows
+	defer x.p.Close()
 	err = x.introduce(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -147,7 +147,7 @@ func (x *examination) connect(ctx context.Context) (participants.Participant, er
 	ctx, cancel := context.WithTimeout(ctx, greeting)
 	defer cancel()
 	if _, err := p.Recover(ctx, "c"+randomName()); err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		p.Close() //nolint:errcheck // it was of no use
+		p.Close()
 		return nil, err
 	}
 	return p, nil
@@ -205,7 +205,7 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 			if err != nil {
 				a.Fatalf("open a second connection: %v", err)
 			}
-			a.Cleanup(func() { second.Close() }) //nolint:errcheck // nothing follows
+			a.Cleanup(func() { second.Close() })
 			return x.recorded(second, said)
 		},
 		Cut: func(_ *testing.T, arrives bool) participants.Participant {
@@ -266,7 +266,7 @@ func (p *severed) Prepare(ctx context.Context, b participants.Branch) (participa
 	}
 	p.broken = true
 	if p.arrives {
-		p.Participant.Prepare(ctx, b) //nolint:errcheck // its answer is lost
+		p.Participant.Prepare(ctx, b) // its answer is lost
 	}
 	return participants.Vote{}, ErrCut
 }

@@ -174,7 +174,7 @@ func newScene(t test, s *Subject) *scene {
 // NewTxID returns a unique transaction ID with the given timestamp.
 func NewTxID(at txn.Time) txn.TxID {
 	var id txn.TxID
-	rand.Read(id[:]) //nolint:errcheck // it never fails
+	rand.Read(id[:])
 	ms := uint64(at) / uint64(time.Millisecond)
 	binary.BigEndian.PutUint64(id[:8], ms<<16|uint64(id[6])<<8|uint64(id[7]))
 	id[6] = 0x70 | id[6]&0x0f
@@ -184,7 +184,7 @@ func NewTxID(at txn.Time) txn.TxID {
 
 func randomName() string {
 	var b [8]byte
-	rand.Read(b[:]) //nolint:errcheck // it never fails
+	rand.Read(b[:])
 	return hex.EncodeToString(b[:])
 }
 

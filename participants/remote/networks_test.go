@@ -43,7 +43,7 @@ func TestGuardAsksAboutAddresses(t *testing.T) {
 		conn, err := d.DialContext(t.Context(), "tcp", net.JoinHostPort("localhost", port))
 		switch {
 		case err == nil && want == "":
-			conn.Close() //nolint:errcheck // nothing was sent
+			conn.Close()
 		case err == nil || want == "" || !strings.Contains(err.Error(), want):
 			t.Errorf("%s: %v", networks, err)
 		}

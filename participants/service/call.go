@@ -129,7 +129,7 @@ func (c *call) writeAheadAndSend(ctx context.Context, at attempt) (*answer, erro
 	}
 	// The access token was revoked or has expired early.
 	if token, err = c.token(ctx, token); err != nil {
-		return a, nil //nolint:nilerr // the 401 shows that the request had no effect
+		return a, nil // the 401 shows that the request had no effect
 	}
 	again, err := c.exchange(ctx, at, token, keys)
 	switch {

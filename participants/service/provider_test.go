@@ -60,7 +60,7 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(a.status)
-	fmt.Fprint(w, a.body) //nolint:errcheck // the client may be gone
+	fmt.Fprint(w, a.body) // the client may be gone
 }
 
 func (p *provider) do(path string, text []byte) stored {

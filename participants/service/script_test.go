@@ -62,7 +62,7 @@ func (s *script) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	code, body, _ := strings.Cut(lines[0], " ")
 	status, _ := strconv.Atoi(code)
 	w.WriteHeader(status)
-	fmt.Fprint(w, body) //nolint:errcheck // the client may be gone
+	fmt.Fprint(w, body) // the client may be gone
 }
 
 func (s *script) onRequest(f func()) {

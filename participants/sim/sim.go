@@ -187,9 +187,9 @@ func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked D
 // random is the source of chance for one attempt at a call.
 func (p *participant) random(o op, b participants.Branch, attempt uint32) *rand.Rand {
 	h := fnv.New64a()
-	h.Write(b.TxID[:]) //nolint:errcheck // a hash never fails to write
+	h.Write(b.TxID[:]) // a hash never fails to write
 	for _, n := range []uint64{uint64(b.Number), uint64(o), uint64(attempt)} {
-		h.Write(binary.BigEndian.AppendUint64(nil, n)) //nolint:errcheck // a hash never fails to write
+		h.Write(binary.BigEndian.AppendUint64(nil, n)) // a hash never fails to write
 	}
 	return rand.New(rand.NewPCG(p.seed, h.Sum64()))
 }

@@ -145,7 +145,7 @@ func (f *File) Watch(ctx context.Context) {
 	for {
 		select {
 		case <-tick.C:
-			f.Reload() //nolint:errcheck,gosec // reported
+			f.Reload()
 		case <-ctx.Done():
 			return
 		}
@@ -181,7 +181,7 @@ func (f *File) Reads() uint64 {
 // NewToken makes a token, and its line for the access file, without a line end.
 func NewToken(who certs.Identity) (token, line string) {
 	secret := make([]byte, tokenBytes)
-	rand.Read(secret) //nolint:errcheck // never fails
+	rand.Read(secret)
 	token = tokenPrefix + base64.RawURLEncoding.EncodeToString(secret)
 	sum := sha256.Sum256([]byte(token))
 	return token, who.String() + " token=" + hashPrefix + hex.EncodeToString(sum[:])

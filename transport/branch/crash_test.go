@@ -47,7 +47,7 @@ func crashAt(call, point string) crash { return crash(call + "/" + point) }
 
 func (c crash) here(call, point string) {
 	if c == crashAt(call, point) {
-		syscall.Kill(os.Getpid(), syscall.SIGKILL) //nolint:errcheck // it cannot fail, nor return
+		syscall.Kill(os.Getpid(), syscall.SIGKILL) // it cannot fail, nor return
 		select {}
 	}
 }
@@ -183,7 +183,7 @@ func runChild(t *testing.T, spec []string) {
 	server, _, _ := site{spec[0], spec[1]}.open(t, where)
 	target, _ := serve(t, server, grpc.UnaryInterceptor(where.intercept), grpc.StreamInterceptor(where.interceptStream))
 	fmt.Println("listening", target)
-	io.Copy(io.Discard, os.Stdin) //nolint:errcheck // ends with the parent, so that nobody is left behind
+	io.Copy(io.Discard, os.Stdin) // ends with the parent, so that nobody is left behind
 }
 
 // startChild runs the service in a process that will kill itself. It returns the
@@ -203,7 +203,7 @@ func startChild(t *testing.T, s site, c crash) (target string, dead func()) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { cmd.Process.Kill() }) //nolint:errcheck // it may have died as it should
+	t.Cleanup(func() { cmd.Process.Kill() })
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
 		if addr, ok := strings.CutPrefix(lines.Text(), "listening "); ok {
@@ -320,7 +320,7 @@ func (k kill) revive(t *testing.T) (driver participants.Participant, shut func()
 	target, stop := serve(t, server)
 	driver = openDriver(t, target)
 	return driver, func() {
-		driver.Close() //nolint:errcheck // a connection
+		driver.Close()
 		stop()
 		shutFiles()
 	}

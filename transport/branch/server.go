@@ -176,7 +176,7 @@ func (s *Server) Recover(r *participantv1.RecoverRequest, out grpc.ServerStreami
 		n := min(recoverPage, len(open))
 		page := make([]*participantv1.Branch, n)
 		for i, b := range open[:n] {
-			page[i] = &participantv1.Branch{Cluster: b.Cluster, Txid: b.TxID, Number: uint32(b.Number)} //nolint:gosec // from 1 to 256
+			page[i] = &participantv1.Branch{Cluster: b.Cluster, Txid: b.TxID, Number: uint32(b.Number)} // from 1 to 256
 		}
 		if err := out.Send(&participantv1.RecoverResponse{Branches: page}); err != nil {
 			return err

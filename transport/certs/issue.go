@@ -165,7 +165,7 @@ func (p Pair) Write(certificate, key string) error {
 }
 
 func writeNew(path string, content []byte, mode os.FileMode) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode) //nolint:gosec // an operator named it
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode) // an operator named it
 	if err != nil {
 		return err
 	}

@@ -185,7 +185,7 @@ func (s *Source) Watch(ctx context.Context) {
 	for {
 		select {
 		case <-tick.C:
-			s.Reload() //nolint:errcheck,gosec // reported
+			s.Reload()
 		case <-ctx.Done():
 			return
 		}
@@ -196,7 +196,7 @@ func (s *Source) Watch(ctx context.Context) {
 func (s *Source) reread() *contents {
 	if s.mu.TryLock() { // one caller reads for all
 		if time.Since(s.readAt) > rereadEvery {
-			s.reload() //nolint:errcheck,gosec // reported
+			s.reload()
 		}
 		s.mu.Unlock()
 	}

@@ -62,7 +62,7 @@ func (s *Source) Peer(protocols ...string) *tls.Config {
 		MinVersion:         tls.VersionTLS13,
 		Certificates:       h.pair,
 		NextProtos:         protocols,
-		InsecureSkipVerify: true, //nolint:gosec // all but the host's name is verified below
+		InsecureSkipVerify: true, // all but the host's name is verified below
 		VerifyConnection: func(c tls.ConnectionState) error {
 			if err := verify(h.pool, c.PeerCertificates, x509.ExtKeyUsageServerAuth); err != nil {
 				return err

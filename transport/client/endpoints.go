@@ -310,9 +310,9 @@ func servesHTTP(ctx context.Context, address string) bool {
 	if err != nil {
 		return false
 	}
-	defer conn.Close() //nolint:errcheck // nothing is under way
+	defer conn.Close()
 	if deadline, ok := ctx.Deadline(); ok {
-		conn.SetDeadline(deadline) //nolint:errcheck,gosec // the read fails then
+		conn.SetDeadline(deadline) // the read fails then
 	}
 	if _, err := io.WriteString(conn, "GET /livez HTTP/1.0\r\n\r\n"); err != nil {
 		return false

@@ -276,7 +276,7 @@ const askGroupPause = 100 * time.Millisecond
 // with [ErrGroupStays] or [ErrTooLateForGroup].
 func (c *Client) SetGroup(ctx context.Context, g Group) error {
 	_, err := do(ctx, c, &call{}, rpc(decreev1.NewGroupsClient, decreev1.GroupsClient.SetGroup, &decreev1.SetGroupRequest{
-		Group:  &decreev1.Group{Number: uint32(max(g.Number, 0)), Of: uint32(max(g.Of, 0))}, //nolint:gosec // the server bounds them
+		Group:  &decreev1.Group{Number: uint32(max(g.Number, 0)), Of: uint32(max(g.Of, 0))}, // the server bounds them
 		Reason: because(ctx),
 	}))
 	return err

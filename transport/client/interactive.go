@@ -180,7 +180,7 @@ func (t *Tx) CommitValue(ctx context.Context, value Value, votes ...BranchVote) 
 		if v.Branch < 1 {
 			return Result{TxID: t.ID}, fmt.Errorf("decree: invalid branch number %d in a vote: branch numbers start at 1", v.Branch)
 		}
-		vote := &decreev1.BranchVote{Branch: uint32(v.Branch), Vote: decreev1.Vote(v.Vote), Reason: text(v.Reason), Retry: v.Retry} //nolint:gosec // checked above; the server bounds it
+		vote := &decreev1.BranchVote{Branch: uint32(v.Branch), Vote: decreev1.Vote(v.Vote), Reason: text(v.Reason), Retry: v.Retry} // checked above; the server bounds it
 		if v.Result != "" {
 			vote.Result = []byte(v.Result)
 		}

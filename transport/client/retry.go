@@ -142,7 +142,7 @@ func (k *call) judge(err error) (again bool, after time.Duration) {
 func (k *call) giveUp(ctx context.Context) error {
 	err := k.err
 	if ended := ctx.Err(); ended != nil {
-		if cause := context.Cause(ctx); cause != ended { //nolint:errorlint // the very same, or the caller's words
+		if cause := context.Cause(ctx); cause != ended {
 			ended = fmt.Errorf("%w: %w", ended, cause)
 		}
 		err = fmt.Errorf("%w (%w)", err, ended)

@@ -66,7 +66,7 @@ func Handler() http.Handler {
 		}
 		w.Header().Set("Content-Type", f.kind)
 		w.Header().Set("Content-Length", fmt.Sprint(len(f.body)))
-		w.Write([]byte(f.body)) //nolint:errcheck,gosec // the reader may be gone
+		w.Write([]byte(f.body)) // the reader may be gone
 	})
 }
 

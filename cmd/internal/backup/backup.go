@@ -128,7 +128,7 @@ func (w *Writer) json(v any) error {
 }
 
 func (w *Writer) frame(p []byte) error {
-	length := binary.BigEndian.AppendUint32(nil, uint32(len(p))) //nolint:gosec // at most maxFrame
+	length := binary.BigEndian.AppendUint32(nil, uint32(len(p)))
 	sum := crc32.Update(crc32.Checksum(length, castagnoli), castagnoli, p)
 	for _, part := range [][]byte{length, p, binary.BigEndian.AppendUint32(nil, sum)} {
 		if _, err := w.to.Write(part); err != nil {

@@ -50,7 +50,7 @@ func (c colouring) check() error {
 // IsTerminal reports whether w is a terminal.
 func IsTerminal(w io.Writer) bool {
 	f, isFile := w.(*os.File)
-	return isFile && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor is small
+	return isFile && term.IsTerminal(int(f.Fd())) // a file descriptor is small
 }
 
 // Colour is a colour from the terminal's own palette, so that it suits both dark and light

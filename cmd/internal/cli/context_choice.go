@@ -93,7 +93,7 @@ func DefaultContext() (string, error) {
 	}
 	contexts, err := config.OpenContexts()
 	if err != nil {
-		return "", nil //nolint:nilerr // there is no home where one could have been chosen
+		return "", nil // there is no home where one could have been chosen
 	}
 	return contexts.Default()
 }

@@ -45,7 +45,7 @@ type durationFlag struct{ pflag.Value }
 func (f durationFlag) Set(s string) error {
 	d, err := input.ParseDuration(s)
 	if err != nil {
-		return err //nolint:wrapcheck // it says what to write
+		return err
 	}
 	return f.Value.Set(d.String())
 }
@@ -56,7 +56,7 @@ type pathFlag struct{ pflag.Value }
 func (f pathFlag) Set(s string) error {
 	path, err := config.Path(s)
 	if err != nil {
-		return err //nolint:wrapcheck // it says what to write
+		return err
 	}
 	return f.Value.Set(path)
 }
@@ -67,7 +67,7 @@ type textFlag struct{ pflag.Value }
 func (f textFlag) Set(s string) error {
 	text, err := input.Text([]byte(s))
 	if err != nil {
-		return err //nolint:wrapcheck // it says what is wrong
+		return err
 	}
 	return f.Value.Set(string(text))
 }

@@ -99,7 +99,7 @@ func ask(env *cli.Env, cmd *cobra.Command, from naming) ([]string, cobra.ShellCo
 	if err != nil {
 		return nil, directive
 	}
-	defer c.Close() //nolint:errcheck // nothing is under way
+	defer c.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), completionPatience)
 	defer cancel()
 	names, err := from(ctx, c)

@@ -132,7 +132,7 @@ func TestDoctorFindsAMachineUnfit(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	mustWrite(t, file, "")
 	open := t.TempDir()
-	if err := os.Chmod(open, 0o777); err != nil { //nolint:gosec // the mistake to find
+	if err := os.Chmod(open, 0o777); err != nil { // the mistake to find
 		t.Fatal(err)
 	}
 	nowhere := ports.ForTest(t)

@@ -36,7 +36,7 @@ func writeManuals(cmd *cobra.Command, dir string) error {
 		return nil
 	}
 	path := filepath.Join(dir, pageName(cmd)+".1")
-	if err := os.WriteFile(path, []byte(manualPage(cmd)), 0o644); err != nil { //nolint:gosec // for everybody
+	if err := os.WriteFile(path, []byte(manualPage(cmd)), 0o644); err != nil {
 		return err
 	}
 	for _, sub := range cmd.Commands() {

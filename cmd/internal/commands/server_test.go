@@ -131,7 +131,7 @@ func postJSON(t *testing.T, url, body string) string {
 
 func postJSONBy(t *testing.T, web *http.Client, url, body string) string {
 	t.Helper()
-	resp, err := web.Post(url, "application/json", strings.NewReader(body)) //nolint:gosec,noctx // ours
+	resp, err := web.Post(url, "application/json", strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +268,7 @@ func signsIn(t *testing.T, said, url string) {
 		return
 	}
 	token, _, _ = strings.Cut(token, "\n")
-	browser := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} //nolint:gosec // as who goes on
+	browser := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	for header, want := range map[string]int{"": http.StatusUnauthorized, "Bearer " + token: http.StatusOK} {
 		asked, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/v1/cluster", nil)
 		if err != nil {

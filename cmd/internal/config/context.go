@@ -228,7 +228,7 @@ func (s Contexts) Delete(name string) error {
 func (s Contexts) Default() (string, error) {
 	content, err := os.ReadFile(s.defaultPath())
 	if err != nil {
-		return "", nil //nolint:nilerr // see above
+		return "", nil
 	}
 	text, err := input.Text(content)
 	return strings.TrimSpace(string(text)), err

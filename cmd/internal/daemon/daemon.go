@@ -262,8 +262,8 @@ func (d *Daemon) Abandon() {
 type listeners struct{ grpc, http net.Listener }
 
 func (l listeners) close() {
-	l.grpc.Close() //nolint:errcheck // nothing was accepted
-	l.http.Close() //nolint:errcheck
+	l.grpc.Close()
+	l.http.Close()
 }
 
 func listen(cfg config.Server) (listeners, error) {
@@ -275,7 +275,7 @@ func listen(cfg config.Server) (listeners, error) {
 	if err := errors.Join(errGRPC, errHTTP); err != nil {
 		for _, l := range []net.Listener{grpc, http} {
 			if l != nil {
-				l.Close() //nolint:errcheck // nothing was accepted
+				l.Close()
 			}
 		}
 		return listeners{}, err

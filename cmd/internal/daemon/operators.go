@@ -30,7 +30,7 @@ func (d *Daemon) serveOperators(levels *logs.Levels) error {
 
 func (d *Daemon) closeOperators() {
 	if d.operators != nil {
-		d.operators.Close() //nolint:errcheck // nothing depends on it
+		d.operators.Close()
 	}
 }
 

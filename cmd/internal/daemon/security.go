@@ -106,9 +106,9 @@ func (d *Daemon) Reload() {
 		return
 	}
 	d.logger.Info("reloading the certificates and the access file", "node", d.cfg.NodeID)
-	d.security.certificates.Reload() //nolint:errcheck,gosec // reported
+	d.security.certificates.Reload()
 	if d.security.access != nil {
-		d.security.access.Reload() //nolint:errcheck,gosec // reported
+		d.security.access.Reload()
 	}
 }
 

@@ -126,7 +126,7 @@ func writable(dir string) error {
 
 func (e *checker) space(dir string) {
 	free, inodes, err := room(dir)
-	headroom, reserve := uint64(max(0, e.Config.DiskHeadroom)), uint64(max(0, e.Config.DiskReserve)) //nolint:gosec // not negative
+	headroom, reserve := uint64(max(0, e.Config.DiskHeadroom)), uint64(max(0, e.Config.DiskReserve))
 	remedy := "free up disk space, or move the data directory to a larger disk"
 	switch {
 	case err != nil:

@@ -20,7 +20,7 @@ func (e *checker) participants(ctx context.Context) {
 		e.report("participant", "", Skip, "start a node and run this command again", "cannot list participants because no node is reachable")
 		return
 	}
-	defer e.client.Close() //nolint:errcheck // nothing is under way
+	defer e.client.Close()
 	asking, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	all, err := e.client.Participants(asking)

@@ -34,7 +34,7 @@ func fileSystemOf(dir string) (string, systemKind) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return err.Error(), unknownSystem
 	}
-	if fs, known := fileSystems[int64(st.Type)]; known { //nolint:unconvert // 32 bits on some systems
+	if fs, known := fileSystems[int64(st.Type)]; known { // 32 bits on some systems
 		return fs.name, fs.kind
 	}
 	return fmt.Sprintf("type %#x", st.Type), unknownSystem
@@ -50,7 +50,7 @@ func room(dir string) (free, files uint64, err error) {
 	if st.Files == 0 {
 		files = 1 << 62 // it makes them as they are needed, as btrfs does
 	}
-	return st.Bavail * uint64(st.Bsize), files, nil //nolint:gosec // not negative
+	return st.Bavail * uint64(st.Bsize), files, nil
 }
 
 // fileLimit is how many files and connections the process may have open. The Go runtime

@@ -37,7 +37,7 @@ type timing struct {
 }
 
 func newTiming(h prometheus.Observer) timing {
-	return timing{h.(prometheus.Histogram), new(atomic.Bool)} //nolint:forcetypeassert // a HistogramVec's
+	return timing{h.(prometheus.Histogram), new(atomic.Bool)}
 }
 
 func (t timing) observe(id txn.TxID, took time.Duration) {
@@ -49,7 +49,7 @@ func (t timing) observe(id txn.TxID, took time.Duration) {
 }
 
 func (t timing) example(id txn.TxID, took time.Duration) {
-	t.Histogram.(prometheus.ExemplarObserver).ObserveWithExemplar( //nolint:forcetypeassert // every histogram is one
+	t.Histogram.(prometheus.ExemplarObserver).ObserveWithExemplar( // every histogram is one
 		took.Seconds(), prometheus.Labels{"txid": id.String()})
 }
 
@@ -99,10 +99,10 @@ func newMeter(r prometheus.Registerer) *meter {
 	m.phases.delivery = newTiming(phase.WithLabelValues("delivery"))
 	for reason := range m.outcomes {
 		outcome := "aborted"
-		if txn.ReasonCode(reason) == txn.ReasonNone { //nolint:gosec // a few
+		if txn.ReasonCode(reason) == txn.ReasonNone {
 			outcome = "committed"
 		}
-		m.outcomes[reason] = outcomes.WithLabelValues(outcome, txn.ReasonCode(reason).String()) //nolint:gosec // a few
+		m.outcomes[reason] = outcomes.WithLabelValues(outcome, txn.ReasonCode(reason).String())
 	}
 	for _, reason := range refusals {
 		m.refused.WithLabelValues(reason.label)
@@ -218,7 +218,7 @@ func (m *meter) newParticipant(name string) *participantMeter {
 		o := &p.kinds[kind]
 		o.latency = m.latency.WithLabelValues(name, operation)
 		for r := range o.results {
-			if result := coordinator.CallResult(r); result.Answers(kind) { //nolint:gosec // a few
+			if result := coordinator.CallResult(r); result.Answers(kind) {
 				o.results[r] = m.calls.WithLabelValues(name, operation, result.String())
 			}
 		}

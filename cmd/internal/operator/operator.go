@@ -72,7 +72,7 @@ func Listen(address string, cfg Config) (*Server, error) {
 	}
 	go func() {
 		defer close(s.ended)
-		s.http.Serve(l) //nolint:errcheck // it ends when it is closed; nothing depends on it
+		s.http.Serve(l) // it ends when it is closed; nothing depends on it
 	}()
 	return s, nil
 }
@@ -86,7 +86,7 @@ func handler(cfg Config) http.Handler {
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") }) //nolint:errcheck // the caller's matter
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", cfg.ready)
 	if cfg.Metrics != nil {
 		mux.Handle("GET /metrics", cfg.Metrics)
@@ -105,12 +105,12 @@ func (c Config) ready(w http.ResponseWriter, _ *http.Request) {
 			return
 		}
 	}
-	io.WriteString(w, "ready\n") //nolint:errcheck // the caller's matter
+	io.WriteString(w, "ready\n")
 }
 
 func (c Config) showLevels(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
-	json.NewEncoder(w).Encode(c.Levels.All()) //nolint:errcheck,errchkjson // the caller's matter
+	json.NewEncoder(w).Encode(c.Levels.All())
 }
 
 // setLevel answers with the levels as they are then.

@@ -108,7 +108,7 @@ func Run(ctx context.Context, env *cli.Env, flags Flags, run func(context.Contex
 		if err != nil {
 			return err
 		}
-		defer operators.Close() //nolint:errcheck // nothing depends on it
+		defer operators.Close()
 	}
 	secured, err := flags.credentials(ctx, log)
 	if err != nil {

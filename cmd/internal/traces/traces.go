@@ -154,7 +154,7 @@ type transaction struct {
 // spanID is that of the calls of a kind to a branch; branch 0 stands for none. Calls
 // leave before their span is made, so that its id is known beforehand.
 func (x *transaction) spanID(kind txn.WorkKind, branch int) (id trace.SpanID) {
-	binary.BigEndian.PutUint64(id[:], x.span+uint64(branch)<<8+uint64(kind)) //nolint:gosec // small
+	binary.BigEndian.PutUint64(id[:], x.span+uint64(branch)<<8+uint64(kind))
 	return id
 }
 
@@ -170,7 +170,7 @@ func (x *transaction) End(tl coordinator.Timeline, branches []txn.Branch, tx *tx
 		ctx = trace.ContextWithRemoteSpanContext(ctx, x.parent)
 	}
 	ctx, whole := x.start(ctx, "decree.transaction", 0, 0, tl.Begun, trace.WithSpanKind(trace.SpanKindServer), trace.WithAttributes(
-		attribute.String("decree.txid", x.id.String()), attribute.Int64("decree.epoch", int64(tl.Epoch)), //nolint:gosec // terms are small
+		attribute.String("decree.txid", x.id.String()), attribute.Int64("decree.epoch", int64(tl.Epoch)),
 		attribute.String("decree.node", x.node), attribute.Bool("decree.taken_over", tl.TakenOver),
 	))
 	for i, b := range tl.Branches {
@@ -179,7 +179,7 @@ func (x *transaction) End(tl coordinator.Timeline, branches []txn.Branch, tx *tx
 	if tl.Deciding != 0 {
 		_, s := x.start(ctx, "decree.decision", txn.AwaitClient, 0, tl.Deciding)
 		if tx != nil && tl.Decided != 0 {
-			s.SetAttributes(attribute.Int64("raft.index", int64(tx.Decided.Index)), attribute.Int64("raft.term", int64(tx.Decided.Epoch))) //nolint:gosec // small
+			s.SetAttributes(attribute.Int64("raft.index", int64(tx.Decided.Index)), attribute.Int64("raft.term", int64(tx.Decided.Epoch)))
 		}
 		end(s, tl.Decided, tl.AsOf)
 	}

@@ -168,7 +168,7 @@ func (s *Store) flushKeys(synced uint64) error {
 func (s *Store) writeKeys(set *keySet) error {
 	return s.use(func() error {
 		b := s.keys.NewBatch()
-		defer b.Close() //nolint:errcheck // it only returns the batch to its pool
+		defer b.Close() // it only returns the batch to its pool
 		err := b.Set([]byte(syncedKey), s.synced.encode(), nil)
 		if set != nil {
 			var key []byte

@@ -268,7 +268,7 @@ func (s *Store) put(records []Record, complete uint64) (keysDue bool, err error)
 	defer s.writing.Unlock()
 	err = s.use(func() error {
 		b := s.records.NewBatch()
-		defer b.Close() //nolint:errcheck // it only returns the batch to its pool
+		defer b.Close() // it only returns the batch to its pool
 		newest := *s.newest.Load()
 		var buf []byte
 		for _, r := range records {

@@ -164,8 +164,8 @@ func (s *Store) deleteChunk(o *pebble.IterOptions, doomed func(Record) bool) (ne
 	sweeping := o.PointKeyFilters == nil
 	err = s.iterate(s.records, o, func(it *pebble.Iterator) error {
 		byID, byKey := s.records.NewBatch(), s.keys.NewBatch()
-		defer byID.Close()   //nolint:errcheck // it only returns the batch to its pool
-		defer byKey.Close()  //nolint:errcheck // as above
+		defer byID.Close() // it only returns the batch to its pool
+		defer byKey.Close()
 		var runs [][2]Record // the first and last of adjacent doomed records
 		adjacent := false
 		it.First()

@@ -32,7 +32,7 @@ var claims struct {
 func Free(n int) ([]string, error) {
 	var found []string
 	for failures := 0; len(found) < n; {
-		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.N(Limit-lowest)) //nolint:gosec // no secret
+		address := fmt.Sprintf("127.0.0.1:%d", lowest+rand.N(Limit-lowest))
 		if err := claim(address); err == nil {
 			found = append(found, address)
 		} else if failures++; failures == tries {

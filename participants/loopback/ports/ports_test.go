@@ -27,7 +27,7 @@ func TestAnAddressInUseIsNotGivenOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close() //nolint:errcheck // the test is over
+	defer l.Close() // the test is over
 	if claim(l.Addr().String()) == nil {
 		t.Errorf("%s is given out", l.Addr())
 	}

@@ -226,7 +226,7 @@ func (s *Server) Start() {
 // Kill ends the server as kill -9 does, and waits for its end.
 func (s *Server) Kill() {
 	s.t.Helper()
-	s.alive.Close() //nolint:errcheck // a pipe
+	s.alive.Close()
 	var exit *exec.ExitError
 	if err := s.guard.Wait(); err != nil && !errors.As(err, &exit) {
 		s.t.Errorf("kill the broker: %v", err)

@@ -196,7 +196,7 @@ func TestABadSettingIsToldFromTheLog(t *testing.T) {
 func reachable(t *testing.T, dir string) string {
 	t.Helper()
 	for up := filepath.Dir(dir); up != os.TempDir() && up != "/"; up = filepath.Dir(up) {
-		must(t, os.Chmod(up, 0o755)) //nolint:gosec // it holds nothing else
+		must(t, os.Chmod(up, 0o755)) // it holds nothing else
 	}
 	return dir
 }
@@ -281,7 +281,7 @@ func TestMissingProgramsAreToldLoudly(t *testing.T) {
 	end := func(short bool, err error) *testOf {
 		test := &testOf{}
 		func() {
-			defer func() { recover() }() //nolint:errcheck // it is the test itself
+			defer func() { recover() }()
 			skipOrFail(test, short, err)
 		}()
 		return test

@@ -129,7 +129,7 @@ func Run(m interface{ Run() int }) int {
 func FreshDatabase(t TB, s *Server) string {
 	t.Helper()
 	var random [6]byte
-	rand.Read(random[:]) //nolint:errcheck // it never fails
+	rand.Read(random[:])
 	name := "test_" + hex.EncodeToString(random[:])
 	if err := s.Create(t.Context(), name); err != nil {
 		t.Fatalf("%v", err)

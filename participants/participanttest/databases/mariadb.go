@@ -97,7 +97,7 @@ func (m mariadb) server(dir string) *exec.Cmd {
 }
 
 func (m mariadb) removeStale(dir string) {
-	os.Remove(filepath.Join(dir, mariadbSocket)) //nolint:errcheck // it may not be there
+	os.Remove(filepath.Join(dir, mariadbSocket))
 }
 
 // ready waits for the greeting that the server sends to every client that may

@@ -22,8 +22,8 @@ func Multiplexer(t TB, server string) (socket string) {
 		t.Fatalf("%v", err)
 	}
 	t.Cleanup(func() {
-		listener.Close()  //nolint:errcheck // the test is over
-		os.RemoveAll(dir) //nolint:errcheck // nothing follows from it
+		listener.Close() // the test is over
+		os.RemoveAll(dir)
 	})
 	go func() {
 		for {
@@ -32,8 +32,8 @@ func Multiplexer(t TB, server string) (socket string) {
 				return
 			}
 			go func() {
-				multiplex(client, server) //nolint:errcheck // it ends with the connection
-				client.Close()            //nolint:errcheck // the same
+				multiplex(client, server) // it ends with the connection
+				client.Close()
 			}()
 		}
 	}()
@@ -66,7 +66,7 @@ func multiplex(client net.Conn, server string) error {
 		return err
 	}
 	for _, s := range sessions {
-		go io.Copy(client, s) //nolint:errcheck // it ends with the connection
+		go io.Copy(client, s) // it ends with the connection
 	}
 	for i := 0; ; i++ {
 		if err := pass(sessions[i%len(sessions)], client); err != nil {

@@ -61,5 +61,5 @@ func (m mysql) configuration(dir string, settings map[string]string) (path, text
 
 func (m mysql) removeStale(dir string) {
 	m.mariadb.removeStale(dir)
-	os.Remove(filepath.Join(dir, mariadbSocket+".lock")) //nolint:errcheck // it may not be there
+	os.Remove(filepath.Join(dir, mariadbSocket+".lock"))
 }

@@ -114,7 +114,7 @@ func TestCancelledStartLeavesNothing(t *testing.T) {
 			if s, err := Start(ctx, e, Options{Dir: dir}); !errors.Is(err, context.Canceled) {
 				t.Errorf("the start ended with %v, want a cancelled one", err)
 				if err == nil {
-					s.Close() //nolint:errcheck // the test has failed
+					s.Close() // the test has failed
 				}
 			}
 		})
@@ -197,7 +197,7 @@ func outlive(t *testing.T, e Engine, moment string) {
 		t.Errorf("the process says %q, want ready", waiting.Text())
 	}
 	must(t, cmd.Process.Kill())
-	cmd.Wait() //nolint:errcheck // it was killed
+	cmd.Wait()
 	nothingOf(t, dir)
 }
 

@@ -96,8 +96,8 @@ func (p postgres) socketPort() string {
 // removeStale removes the pid files of a dead server: their number may be somebody
 // else's by now.
 func (p postgres) removeStale(dir string) {
-	os.Remove(filepath.Join(dir, "data", "postmaster.pid"))           //nolint:errcheck // it may not be there
-	os.Remove(filepath.Join(dir, ".s.PGSQL."+p.socketPort()+".lock")) //nolint:errcheck // the same
+	os.Remove(filepath.Join(dir, "data", "postmaster.pid"))
+	os.Remove(filepath.Join(dir, ".s.PGSQL."+p.socketPort()+".lock"))
 }
 
 // ready looks where pg_ctl looks: the eighth line of the pid file.

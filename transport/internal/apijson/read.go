@@ -94,7 +94,7 @@ func (r *normalizer) message(of protoreflect.MessageDescriptor) {
 		r.copyAny()
 		return
 	}
-	r.in.ReadToken() //nolint:errcheck // it is there
+	r.in.ReadToken()
 	r.out = append(r.out, '{')
 	given := map[string]string{} // protojson's names, and those that were read
 	for r.more('}') {
@@ -127,7 +127,7 @@ func (r *normalizer) message(of protoreflect.MessageDescriptor) {
 		r.out = append(strconv.AppendQuote(r.out, as), ':')
 		r.field(f)
 	}
-	r.in.ReadToken() //nolint:errcheck // it is there
+	r.in.ReadToken()
 	r.out = append(r.out, '}')
 }
 
@@ -191,7 +191,7 @@ func (r *normalizer) field(f protoreflect.FieldDescriptor) {
 		r.copyOnly("an array; wrap the value in [ ]", 'n')
 		return
 	}
-	r.in.ReadToken() //nolint:errcheck // it is there
+	r.in.ReadToken()
 	r.out = append(r.out, '[')
 	for i := 0; r.more(']'); i++ {
 		if i > 0 {
@@ -199,7 +199,7 @@ func (r *normalizer) field(f protoreflect.FieldDescriptor) {
 		}
 		r.value(f)
 	}
-	r.in.ReadToken() //nolint:errcheck // it is there
+	r.in.ReadToken()
 	r.out = append(r.out, ']')
 }
 

@@ -168,7 +168,7 @@ func word(e protoreflect.Enum) string {
 }
 
 func wordOf(v protoreflect.EnumValueDescriptor) string {
-	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0) //nolint:forcetypeassert // a value's parent
+	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
 	prefix := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
 	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix)), "_", "-")
 }
@@ -238,7 +238,7 @@ func (w *answerWriter) summary(s *summary) {
 		return
 	}
 	in := jsontext.NewDecoder(bytes.NewBuffer(text))
-	in.ReadToken() //nolint:errcheck // it is JSON: an object begins
+	in.ReadToken()
 	for in.PeekKind() != jsontext.KindEndObject {
 		w.json(in.ReadValue())
 	}
@@ -264,7 +264,7 @@ func (w *answerWriter) array(f protoreflect.FieldDescriptor, list protoreflect.L
 	for i := range list.Len() {
 		if value := list.Get(i); f.Message() != nil && f.Message().FullName() == transactionName {
 			m := value.Message()
-			w.message(m, summarizeListed(m.Interface().(*decreev1.Transaction))) //nolint:forcetypeassert // by its name
+			w.message(m, summarizeListed(m.Interface().(*decreev1.Transaction)))
 		} else {
 			w.value(f, value)
 		}

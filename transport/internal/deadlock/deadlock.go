@@ -22,7 +22,7 @@ const (
 
 // Caused reports whether a transaction was aborted to end a deadlock. The reason may be nil.
 func Caused(r *decreev1.AbortReason) bool {
-	return r.GetRetry() && txn.Reason{Code: txn.ReasonCode(r.GetCode()), Retry: true, Detail: r.GetDetail()}.Deadlock() //nolint:gosec // the enums have the same numbers
+	return r.GetRetry() && txn.Reason{Code: txn.ReasonCode(r.GetCode()), Retry: true, Detail: r.GetDetail()}.Deadlock() // the enums have the same numbers
 }
 
 // Request is a submission that may be run again.

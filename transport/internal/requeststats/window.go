@@ -101,7 +101,7 @@ func (w *Window) Failing(now time.Time) *decreev1.FailingRequests {
 	if failed <= succeeded {
 		return nil
 	}
-	gap := w.lastFailure.Sub(first) / time.Duration(max(1, failed-1)) //nolint:gosec // a count
+	gap := w.lastFailure.Sub(first) / time.Duration(max(1, failed-1))
 	if now.Sub(w.lastFailure) > max(minQuiet, quietGaps*gap) {
 		return nil
 	}

@@ -96,7 +96,7 @@ func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int)
 		records, err := lastRecords(bounded, c, last, limit)
 		cancel()
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // stopped, as was asked for
+			return nil // stopped, as was asked for
 		}
 		if err != nil {
 			return err

@@ -83,7 +83,7 @@ mind. See docs/operate/deploying.md.`,
 			if err := c.SetGroup(ctx, g); err != nil {
 				return err
 			}
-			return env.ReportChange(&decreev1.SetGroupResponse{Group: &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)}}, //nolint:gosec // valid
+			return env.ReportChange(&decreev1.SetGroupResponse{Group: &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)}},
 				"the cluster is %s and rejects the txids of other groups", g)
 		}),
 	})

@@ -87,7 +87,7 @@ func (r *recoveryFlags) check() error {
 // The lost txids end at the time that the old cluster can have reached. That is the present, unless
 // its time was ahead. Then it is the state's time plus its age.
 func (r *recoveryFlags) restored(state txn.Cluster, seen uint64, now time.Time) (txn.Restored, error) {
-	epoch := max(uint64(now.UnixMilli()), state.Epoch+1, seen+1, r.epoch+1) //nolint:gosec // after 1970
+	epoch := max(uint64(now.UnixMilli()), state.Epoch+1, seen+1, r.epoch+1)
 	reached := txn.Time(now.UnixNano())
 	if r.age > 0 {
 		reached = max(reached, state.Now.Add(r.age))

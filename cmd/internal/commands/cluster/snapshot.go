@@ -153,7 +153,7 @@ func readBackup(path string, load func(io.Reader) error) (*backup.Reader, error)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() //nolint:errcheck // it is only read
+	defer f.Close()
 	r, err := backup.NewReader(f)
 	if err == nil {
 		err = load(r)

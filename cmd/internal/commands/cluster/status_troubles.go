@@ -239,7 +239,7 @@ func (s sighting) stuckTroubles() []trouble {
 func lockRefusals(ctx context.Context, c *client.Client, now time.Time) (locked []troubles.Refusal, err error) {
 	recent, err := readSome(ctx, c, client.Filter{States: cli.DecidedStates})
 	refused := troubles.Refusals(slices.Values(recent), now, func(txid string) *decreev1.Transaction {
-		t, _ := c.Get(ctx, txid) //nolint:errcheck // nil then
+		t, _ := c.Get(ctx, txid)
 		return t
 	})
 	return slices.DeleteFunc(refused, func(r troubles.Refusal) bool { return !r.Locked }), err

@@ -115,7 +115,7 @@ func framePrinter(env *cli.Env) (show func(now, before frame) error, leave func(
 func screenRows(w any) int {
 	const usual = 24
 	if f, ok := w.(*os.File); ok {
-		if _, rows, err := term.GetSize(int(f.Fd())); err == nil && rows > 0 { //nolint:gosec // a descriptor is small
+		if _, rows, err := term.GetSize(int(f.Fd())); err == nil && rows > 0 { // a descriptor is small
 			return rows
 		}
 	}
@@ -217,7 +217,7 @@ func drawFrame(env *cli.Env, now, before frame) []byte {
 	}
 	damaged := ""
 	if n := now.best.GetDamaged(); n > 0 {
-		damaged = cli.Plural(int(n), "transaction") + ": decree tx list --damaged" //nolint:gosec // a count
+		damaged = cli.Plural(int(n), "transaction") + ": decree tx list --damaged"
 	}
 	text := env.Out.RenderFields(
 		"time", cli.FormatTime(now.at),

@@ -49,7 +49,7 @@ MySQL too, put its programs before MariaDB's in PATH.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if !cmd.Flags().Changed("seed") {
-				cfg.Seed = rand.Uint64() //nolint:gosec // traffic, not secrets
+				cfg.Seed = rand.Uint64()
 			}
 			if !cmd.Flags().Changed("mysql") {
 				cfg.MySQL = banktest.WithMySQL()

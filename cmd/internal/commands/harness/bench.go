@@ -261,7 +261,7 @@ func bench(ctx context.Context, env *cli.Env, cfg benchmark.Config, plot string)
 		return err
 	}
 	if plot != "" {
-		if err := os.WriteFile(plot, report.Plot(), 0o644); err != nil { //nolint:gosec // a picture
+		if err := os.WriteFile(plot, report.Plot(), 0o644); err != nil {
 			return err
 		}
 	}

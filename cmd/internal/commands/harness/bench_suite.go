@@ -76,7 +76,7 @@ func benchDatabases(ctx context.Context, cfg suite.Config, page string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(page, results.DatabasesPage(), 0o644), results.Err()) //nolint:gosec // for everybody
+	return errors.Join(os.WriteFile(page, results.DatabasesPage(), 0o644), results.Err())
 }
 
 func benchCoordinator(ctx context.Context, cfg suite.Config, page string) error {
@@ -84,10 +84,10 @@ func benchCoordinator(ctx context.Context, cfg suite.Config, page string) error 
 	if err != nil {
 		return err
 	}
-	err = os.WriteFile(page, results.Page(), 0o644) //nolint:gosec // for everybody
+	err = os.WriteFile(page, results.Page(), 0o644)
 	if ramp := results.Ramp(); ramp != nil {
 		picture := filepath.Join(filepath.Dir(page), suite.Picture)
-		err = errors.Join(err, os.WriteFile(picture, ramp.Plot(), 0o644)) //nolint:gosec // for everybody
+		err = errors.Join(err, os.WriteFile(picture, ramp.Plot(), 0o644))
 	}
 	return errors.Join(err, results.Err())
 }

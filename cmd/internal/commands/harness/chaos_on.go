@@ -38,7 +38,7 @@ skipped.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("seed") {
-				cfg.Seed = rand.Uint64() //nolint:gosec // traffic, not secrets
+				cfg.Seed = rand.Uint64()
 			}
 			return runChaos(cmd.Context(), env, cfg)
 		},

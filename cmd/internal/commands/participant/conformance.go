@@ -272,8 +272,8 @@ func shell(ctx context.Context, command string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		defer file.Close()           //nolint:errcheck // it was read
-		defer os.Remove(file.Name()) //nolint:errcheck // a temporary file
+		defer file.Close()
+		defer os.Remove(file.Name())
 		files[i] = file
 	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", command)

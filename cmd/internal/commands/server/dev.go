@@ -274,7 +274,7 @@ func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir s
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // nothing is under way
+	defer c.Close()
 	bounded, cancel := context.WithTimeout(ctx, cli.DefaultPatience)
 	defer cancel()
 	for _, participant := range devParticipants(dir) {

@@ -87,7 +87,7 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 	if err != nil {
 		return cli.UsageError(err)
 	}
-	defer conn.Close() //nolint:errcheck // it has answered, or never will
+	defer conn.Close()
 	answer, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
 	said := "the node reports " + answer.GetStatus().String()
 	if err != nil {
@@ -107,7 +107,7 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 func dialEither(ctx context.Context, address string) (net.Conn, error) {
 	secured := tls.Dialer{Config: &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"},
-		InsecureSkipVerify: true, //nolint:gosec // see above
+		InsecureSkipVerify: true,
 	}}
 	conn, err := secured.DialContext(ctx, "tcp", address)
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {

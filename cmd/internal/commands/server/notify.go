@@ -23,7 +23,7 @@ func notify(state string) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close() //nolint:errcheck // a datagram is gone when Write returns
+	defer conn.Close() // a datagram is gone when Write returns
 	_, err = conn.Write([]byte(state))
 	return err
 }

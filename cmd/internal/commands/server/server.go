@@ -124,7 +124,7 @@ func openTracer(ctx context.Context, cfg config.Server, logger hclog.Logger) (co
 	return t, func() {
 		ctx, cancel := context.WithTimeout(context.Background(), tracesPatience)
 		defer cancel()
-		t.Close(ctx) //nolint:errcheck // what a collector does not take is lost
+		t.Close(ctx) // what a collector does not take is lost
 	}, nil
 }
 

@@ -23,7 +23,7 @@ func readNode(ctx context.Context, c *testcluster.Cluster, n *testcluster.Node) 
 	if err != nil {
 		return NodeView{}, err
 	}
-	defer one.Close() //nolint:errcheck // nothing is under way
+	defer one.Close()
 	view := NodeView{Node: n.Name(), Transactions: map[string]*decreev1.Transaction{}}
 	for t, err := range one.List(ctx, client.Filter{}) {
 		if err != nil {

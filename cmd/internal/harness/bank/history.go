@@ -59,7 +59,7 @@ const latestInterference = 40 * time.Millisecond
 
 // interference is that with the n-th transfer, by the seed.
 func (r Traffic) interference(n int) (what interference, after time.Duration) {
-	chance := rand.New(rand.NewPCG(^r.Seed, uint64(n))) //nolint:gosec // traffic, not secrets
+	chance := rand.New(rand.NewPCG(^r.Seed, uint64(n)))
 	return interference(chance.IntN(int(interferences))), time.Duration(chance.Int64N(int64(latestInterference)))
 }
 

@@ -127,7 +127,7 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Close() }) //nolint:errcheck // nothing is under way
+	t.Cleanup(func() { c.Close() })
 	b := newBank(t)
 	b.Cluster, b.Timeout, b.History, b.Sim = &testcluster.Cluster{Client: c}, 30*time.Second, linearizability.NewRecorder(), nil
 	return b

@@ -53,7 +53,7 @@ func (o *kvOffice) Read(ctx context.Context, cluster string) (Contents, error) {
 	if err != nil {
 		return Contents{}, err
 	}
-	defer store.Close() //nolint:errcheck // it was only read
+	defer store.Close()
 	c := newContents(o.Name())
 	var malformed error
 	err = store.Read(ctx, func(at kv.Snapshot) error {

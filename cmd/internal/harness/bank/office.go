@@ -119,7 +119,7 @@ func (s *service) copyFile() (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	defer source.Close() //nolint:errcheck // it was only read
+	defer source.Close()
 	target, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return "", err
@@ -142,12 +142,12 @@ func (b *Bank) readSim(ctx context.Context, entries []Entry) (Contents, error) {
 			continue
 		}
 		answer, err := b.Sim.API.Status(ctx, &participantv1.StatusRequest{Branch: &participantv1.Branch{
-			Cluster: b.id, Txid: e.TxID, Number: uint32(number), Epoch: status.GetEpoch(), //nolint:gosec // a handful
+			Cluster: b.id, Txid: e.TxID, Number: uint32(number), Epoch: status.GetEpoch(),
 		}})
 		if err != nil {
 			return c, fmt.Errorf("ask %s for %s: %w", b.Sim.Name(), e.TxID, err)
 		}
-		c.Branches[Branch{e.TxID, number}] = participants.Status(answer.GetStatus()) //nolint:gosec // the same order
+		c.Branches[Branch{e.TxID, number}] = participants.Status(answer.GetStatus())
 	}
 	return c, nil
 }

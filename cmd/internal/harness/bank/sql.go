@@ -95,7 +95,7 @@ func query[T any](ctx context.Context, db interface {
 	if err != nil {
 		return nil, err
 	}
-	defer rows.Close() //nolint:errcheck // Err tells
+	defer rows.Close()
 	var all []T
 	for rows.Next() {
 		one, err := read(rows)
@@ -242,7 +242,7 @@ func (o *sqlOffice) Posted(ctx context.Context, cluster string) (Contents, error
 	if err != nil {
 		return Contents{}, err
 	}
-	defer tx.Rollback() //nolint:errcheck // it only reads
+	defer tx.Rollback()
 	c := newContents(o.name)
 	_, err = query(ctx, tx, `SELECT id, balance FROM account`, func(row *sql.Rows) (struct{}, error) {
 		var id string

@@ -38,7 +38,7 @@ func AskStatus(binary string, c *testcluster.Cluster, env []string) func(context
 	return func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, binary, "status", "--endpoints", strings.Join(c.Endpoints(), ",")) //nolint:gosec // our own binary
+		cmd := exec.CommandContext(ctx, binary, "status", "--endpoints", strings.Join(c.Endpoints(), ","))
 		cmd.Env = append(testcluster.Environment(), env...)
 		out, err := cmd.Output()
 		if cmd.ProcessState == nil {

@@ -54,7 +54,7 @@ const (
 // Transfer is the n-th of a run of transfers that repeats itself with its seed:
 // an account at one office pays accounts at others.
 func (b *Bank) Transfer(seed uint64, n int) Order {
-	chance := rand.New(rand.NewPCG(seed, uint64(n))) //nolint:gosec // traffic, not secrets
+	chance := rand.New(rand.NewPCG(seed, uint64(n)))
 	offices := chance.Perm(len(b.Offices))[:min(len(b.Offices), officesOf(n, len(b.Offices)))]
 	o := Order{Moves: make([]Move, len(offices))}
 	var paid int64

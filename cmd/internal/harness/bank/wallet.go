@@ -155,7 +155,7 @@ func (o *walletOffice) Read(_ context.Context, cluster string) (Contents, error)
 	if err != nil {
 		return Contents{}, fmt.Errorf("open %s: %w", path, err)
 	}
-	defer db.Close() //nolint:errcheck // it was only read
+	defer db.Close()
 	c := newContents(o.Name())
 	err = db.View(func(tx *bbolt.Tx) error {
 		err := tx.Bucket(walletAccounts).ForEach(func(name, value []byte) (err error) {

@@ -151,7 +151,7 @@ func (e evidence) save(dir, command string) (path string, err error) {
 		return "", err
 	}
 	path = filepath.Join(dir, "evidence.txt")
-	file, err := os.Create(path) //nolint:gosec // in our own directory
+	file, err := os.Create(path) // in our own directory
 	if err != nil {
 		return "", err
 	}

@@ -245,7 +245,7 @@ func (r *run) keepLogs() {
 	for name, server := range r.servers {
 		text, err := os.ReadFile(filepath.Join(server.Dir(), "log"))
 		if err == nil {
-			err = os.WriteFile(r.supervisor.Path(name+".log"), text, 0o644) //nolint:gosec // nothing secret is in it
+			err = os.WriteFile(r.supervisor.Path(name+".log"), text, 0o644)
 		}
 		if err != nil {
 			r.out.Say("cannot save the log of %s: %v", name, err)

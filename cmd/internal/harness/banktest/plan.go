@@ -179,7 +179,7 @@ type plan struct {
 }
 
 func newPlan(cfg Config) *plan {
-	p := &plan{chance: rand.New(rand.NewPCG(cfg.Seed, 0x6661756c74)), every: cfg.FaultEvery} //nolint:gosec // no secret
+	p := &plan{chance: rand.New(rand.NewPCG(cfg.Seed, 0x6661756c74)), every: cfg.FaultEvery}
 	for _, t := range profiles {
 		if !slices.Contains(cfg.Faults, t.kind) {
 			continue

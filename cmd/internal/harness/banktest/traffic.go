@@ -200,7 +200,7 @@ func (r *run) settle(ctx context.Context) settling {
 	told := start
 	open := r.bank.AwaitSettled(ctx, func(open string) {
 		for _, n := range r.cluster.Nodes {
-			n.StartEnded() //nolint:errcheck // it was killed when the phase ended, and is waited for
+			n.StartEnded()
 		}
 		if time.Since(told) > progressEvery {
 			told = time.Now()

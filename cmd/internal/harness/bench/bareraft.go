@@ -62,7 +62,7 @@ func (b *bareRaft) leader(ctx context.Context) (control string, err error) {
 			if err != nil {
 				continue // it is starting
 			}
-			answer.Body.Close() //nolint:errcheck // the status said it
+			answer.Body.Close() // the status said it
 			if answer.StatusCode == http.StatusOK {
 				return true, nil
 			}
@@ -91,7 +91,7 @@ func (b *bareRaft) measure(ctx context.Context, cfg Config, callers int) (Bare, 
 	if err != nil {
 		return Bare{}, err
 	}
-	defer answer.Body.Close() //nolint:errcheck // read to its end
+	defer answer.Body.Close() // read to its end
 	if answer.StatusCode != http.StatusOK {
 		why, _ := io.ReadAll(answer.Body)
 		return Bare{}, fmt.Errorf("bare Raft: %s: %s", answer.Status, why)

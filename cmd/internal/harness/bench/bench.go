@@ -208,7 +208,7 @@ func (b *bench) entryBytes(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return max(int(after.GetEntryBytes()-before.GetEntryBytes())/samples, 1), nil //nolint:gosec // some hundred
+	return max(int(after.GetEntryBytes()-before.GetEntryBytes())/samples, 1), nil
 }
 
 // round is the n-th measurement of a step.

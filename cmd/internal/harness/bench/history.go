@@ -311,7 +311,7 @@ func (h *historyRun) catchUp(ctx context.Context, start func(context.Context) (*
 	waiting, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	if err := testcluster.Await(waiting, "the load to start", func(context.Context) (bool, error) {
-		return l.next.Load() > uint64(2*clients), nil //nolint:gosec // validated
+		return l.next.Load() > uint64(2*clients), nil
 	}); err != nil {
 		return c, err
 	}

@@ -84,7 +84,7 @@ func measureRoundTrip(ctx context.Context, address string) (us int64, err error)
 	if err != nil {
 		return 0, err
 	}
-	defer conn.Close() //nolint:errcheck // nothing is under way
+	defer conn.Close()
 	took := newHistogram()
 	for range roundTrips {
 		start := time.Now()
@@ -108,8 +108,8 @@ func measureSync(dir string) (us int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer os.Remove(filepath.Clean(file.Name())) //nolint:errcheck // the directory goes with the run
-	defer file.Close()                           //nolint:errcheck
+	defer os.Remove(filepath.Clean(file.Name())) // the directory goes with the run
+	defer file.Close()
 	page := make([]byte, 4096)
 	took := newHistogram()
 	for range syncs {

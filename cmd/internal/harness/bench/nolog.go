@@ -40,7 +40,7 @@ func (b *bench) measureNoLog(ctx context.Context, step Step) (Measured, error) {
 		ctx, cancel := context.WithTimeout(ctx, callPatience)
 		defer cancel()
 		account := func() string {
-			return accountName(c.worker + step.Clients*rand.IntN(l.transfers.rows/step.Clients)) //nolint:gosec // traffic, not secrets
+			return accountName(c.worker + step.Clients*rand.IntN(l.transfers.rows/step.Clients))
 		}
 		if err := c.transfer(ctx, "nolog-"+strconv.FormatUint(n, 10), [2]string{account(), account()}); err != nil {
 			l.unknown.Add(1)
@@ -158,7 +158,7 @@ func (p *noLogPostgres) commit(ctx context.Context, gid string) error {
 	return err
 }
 
-func (p *noLogPostgres) close() { p.conn.Close(context.Background()) } //nolint:errcheck // the run is over
+func (p *noLogPostgres) close() { p.conn.Close(context.Background()) } // the run is over
 
 // noLogMySQL is a connection to MariaDB or MySQL on which several statements go in one
 // packet. It commits on the connection that prepared, as MariaDB requires.
@@ -214,4 +214,4 @@ func (m *noLogMySQL) commit(ctx context.Context, gid string) error {
 	return err
 }
 
-func (m *noLogMySQL) close() { m.conn.Close() } //nolint:errcheck // the run is over
+func (m *noLogMySQL) close() { m.conn.Close() } // the run is over

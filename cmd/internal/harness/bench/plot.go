@@ -107,7 +107,7 @@ func (p *picture) put(format string, args ...any) { fmt.Fprintf(&p.out, format+"
 
 func (p *picture) text(class string, x, y float64, text string) {
 	var escaped strings.Builder
-	xml.EscapeText(&escaped, []byte(text)) //nolint:errcheck // into memory
+	xml.EscapeText(&escaped, []byte(text))
 	p.put(`<text class="%s" x="%.1f" y="%.1f">%s</text>`, class, x, y, escaped.String())
 }
 

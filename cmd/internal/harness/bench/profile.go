@@ -51,7 +51,7 @@ func fetchProfile(ctx context.Context, address, path string, d time.Duration) er
 	if err != nil {
 		return fmt.Errorf("profile: %w", err)
 	}
-	defer answer.Body.Close() //nolint:errcheck // read to its end
+	defer answer.Body.Close() // read to its end
 	if answer.StatusCode != http.StatusOK {
 		return fmt.Errorf("profile: %s returned %s", address, answer.Status)
 	}

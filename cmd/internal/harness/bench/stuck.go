@@ -169,7 +169,7 @@ func (b *bench) hold(ctx context.Context) (*holding, error) {
 		}
 	}
 	b.say("leaving %d transactions at a participant that never answers, %d at one that takes %s", b.cfg.Stuck-atLate, atLate, lateness)
-	if err := b.settle(ctx, uint64(b.cfg.Stuck)*9/10); err != nil { //nolint:gosec // positive
+	if err := b.settle(ctx, uint64(b.cfg.Stuck)*9/10); err != nil {
 		return h, errors.Join(err, h.release())
 	}
 	async.Sleep(ctx, arrival)
@@ -198,7 +198,7 @@ func (b *bench) wait(ctx context.Context, c *client.Client, at string, again boo
 			Wait: client.WaitDecision, Timeout: silentTimeout,
 			Branches: []client.Branch{client.Bytes(at, payload), client.Bytes(names(1)[0], payload)},
 		}
-		c.Submit(ctx, tx) //nolint:errcheck // that it takes long is the point
+		c.Submit(ctx, tx) // that it takes long is the point
 	}
 }
 
@@ -220,7 +220,7 @@ func (b *bench) leaderMemory(ctx context.Context) (memory, error) {
 	if err != nil {
 		return m, err
 	}
-	defer answer.Body.Close() //nolint:errcheck // read to its end
+	defer answer.Body.Close() // read to its end
 	profile, err := io.ReadAll(answer.Body)
 	if err != nil {
 		return m, err

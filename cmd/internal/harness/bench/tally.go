@@ -87,7 +87,7 @@ func (t *tally) record(a answer, took time.Duration) {
 	defer s.mu.Unlock()
 	s.now.answers[a]++
 	us := min(max(took.Microseconds(), 1), longestLatency)
-	s.now.latency.RecordValue(us) //nolint:errcheck // it is within the bounds
+	s.now.latency.RecordValue(us)
 }
 
 // shedOne counts a transaction that was due and not begun.

@@ -105,7 +105,7 @@ func (t *traffic) transaction(n uint64) client.Transaction {
 	first := n * uint64(t.branches)
 	kind := t.kind(n)
 	for i := range tx.Branches {
-		place := int((first + uint64(i)) % uint64(len(t.names))) //nolint:gosec // below 64
+		place := int((first + uint64(i)) % uint64(len(t.names)))
 		v := kind
 		if kind == no && i < t.branches-1 {
 			v = yes // one no is enough, and the others have to be undone

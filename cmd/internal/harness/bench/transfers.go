@@ -52,7 +52,7 @@ func (t *transfers) row(random *rand.Rand) int {
 // order returns the n-th transfer of a seed. Its two rows are chosen independently, and its
 // branches are listed in random order.
 func (t *transfers) order(seed, n uint64) bank.Order {
-	random := rand.New(rand.NewPCG(seed, scramble(n))) //nolint:gosec // traffic, not secrets
+	random := rand.New(rand.NewPCG(seed, scramble(n)))
 	moves := []bank.Move{
 		{Account: bank.Account{Bank: payer, Name: accountName(t.row(random))}, Amount: -1},
 		{Account: bank.Account{Bank: payee, Name: accountName(t.row(random))}, Amount: 1},

@@ -145,7 +145,7 @@ func (r *Result) print(out *testcluster.Console) {
 			row(cells...)
 		}
 	}
-	t.Flush() //nolint:errcheck // into memory
+	t.Flush()
 	out.Line("%s", strings.TrimSuffix(text.String(), "\n"))
 	r.printReasons(out)
 	out.Line("\nseed %d: %d cells run %d times in %.0fs, %d skipped; %d failovers; %d transactions, %d committed, %d aborted",

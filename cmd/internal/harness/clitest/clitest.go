@@ -25,7 +25,7 @@ type Suite struct {
 func (s Suite) Run() int {
 	dir, err := os.MkdirTemp("", "decree-test-")
 	if err == nil {
-		defer os.RemoveAll(dir) //nolint:errcheck // The directory is temporary.
+		defer os.RemoveAll(dir) // The directory is temporary.
 		err = os.Setenv("XDG_CONFIG_HOME", dir)
 	}
 	if err != nil {

@@ -30,7 +30,7 @@ const commandTimeout = 30 * time.Second
 func run(name string, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput() //nolint:gosec // names are ours
+	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", name, err, strings.TrimSpace(string(out)))
 	}
@@ -112,7 +112,7 @@ func (d *Disk) KeepFull() (Undo, error) {
 			case <-enough:
 				return
 			case <-tick.C:
-				fill(filepath.Join(d.point, ballast)) //nolint:errcheck // again in a moment
+				fill(filepath.Join(d.point, ballast)) // again in a moment
 			}
 		}
 	})
@@ -132,7 +132,7 @@ func fill(path string) error {
 	if err != nil {
 		return err
 	}
-	defer file.Close() //nolint:errcheck // nobody reads it
+	defer file.Close()
 	for piece := 1 << 20; piece > 0; {
 		switch _, err := file.Write(make([]byte, piece)); {
 		case errors.Is(err, syscall.ENOSPC):

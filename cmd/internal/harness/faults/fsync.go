@@ -69,7 +69,7 @@ func Exited(p *testcluster.Process) bool {
 // do: Go calls the kernel directly.
 func inject(p *testcluster.Process, what string) (Undo, error) {
 	cmd := exec.Command("strace", "-f", "-p", fmt.Sprint(p.PID()), "-o", "/dev/null",
-		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) //nolint:gosec // a number of ours
+		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) // a number of ours
 	cmd.Dir = p.Dir() // by which it ends if we die
 	testcluster.Detach(cmd)
 	said, err := cmd.StderrPipe()
@@ -80,17 +80,17 @@ func inject(p *testcluster.Process, what string) (Undo, error) {
 		return nil, fmt.Errorf("trace %s: %w", p.Name(), err)
 	}
 	if err := attached(said); err != nil {
-		cmd.Process.Kill() //nolint:errcheck // it may have ended
+		cmd.Process.Kill()
 		return nil, errors.Join(fmt.Errorf("trace %s: %w", p.Name(), err), cmd.Wait())
 	}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		io.Copy(io.Discard, said) //nolint:errcheck // until it ends
-		cmd.Wait()                //nolint:errcheck // it ends with the process, or by our signal
+		io.Copy(io.Discard, said)
+		cmd.Wait() // it ends with the process, or by our signal
 	}()
 	return undoOnce(func() error {
-		cmd.Process.Signal(syscall.SIGTERM) //nolint:errcheck // it may have ended with the process
+		cmd.Process.Signal(syscall.SIGTERM)
 		timeout := time.AfterFunc(detachTimeout, func() { cmd.Process.Kill() })
 		defer timeout.Stop()
 		<-ended
@@ -100,7 +100,7 @@ func inject(p *testcluster.Process, what string) (Undo, error) {
 
 // attached reads what a tracer says until it has got hold of the process.
 func attached(said io.ReadCloser) error {
-	timeout := time.AfterFunc(attachTimeout, func() { said.Close() }) //nolint:errcheck // ends the read
+	timeout := time.AfterFunc(attachTimeout, func() { said.Close() })
 	defer timeout.Stop()
 	line, err := bufio.NewReader(said).ReadString('\n')
 	if err != nil || !strings.Contains(line, " attached") {

@@ -56,7 +56,7 @@ func (l *Links) Proxy(owner, address string) (string, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.owners[owner] = true
-	context.AfterFunc(l.ctx, func() { listener.Close() }) //nolint:errcheck // nothing can be done
+	context.AfterFunc(l.ctx, func() { listener.Close() })
 	l.work.Go(func() { l.accept(listener, owner, address) })
 	return listener.Addr().String(), nil
 }
@@ -80,8 +80,8 @@ func (l *Links) accept(listener net.Listener, owner, address string) {
 
 // connect joins an accepted connection to the owner's address.
 func (l *Links) connect(near *net.TCPConn, owner, address string) {
-	defer near.Close()                                        //nolint:errcheck // it may be closed already
-	defer context.AfterFunc(l.ctx, func() { near.Close() })() //nolint:errcheck // ends the reads
+	defer near.Close()
+	defer context.AfterFunc(l.ctx, func() { near.Close() })()
 	dialler, err := l.dialler(near)
 	if err != nil {
 		return // it has hung up
@@ -93,12 +93,12 @@ func (l *Links) connect(near *net.TCPConn, owner, address string) {
 	var d net.Dialer
 	c, err := d.DialContext(l.ctx, "tcp", address)
 	if err != nil {
-		near.SetLinger(0) //nolint:errcheck // the dialler sees a reset, or at worst an end
+		near.SetLinger(0) // the dialler sees a reset, or at worst an end
 		return
 	}
 	far := c.(*net.TCPConn)
-	defer far.Close()                                        //nolint:errcheck // it may be closed already
-	defer context.AfterFunc(l.ctx, func() { far.Close() })() //nolint:errcheck // ends the reads
+	defer far.Close()
+	defer context.AfterFunc(l.ctx, func() { far.Close() })()
 	var back sync.WaitGroup
 	back.Go(func() { l.carry(far, near, link{owner, dialler}) })
 	l.carry(near, far, link{dialler, owner})
@@ -119,7 +119,7 @@ func (l *Links) carry(from, to *net.TCPConn, way link) {
 		}
 		if n > 0 {
 			if _, failed := to.Write(buffer[:n]); failed != nil {
-				from.CloseRead() //nolint:errcheck // nobody is there to receive
+				from.CloseRead() // nobody is there to receive
 				from.SetLinger(0)
 				from.Close()
 				return
@@ -127,10 +127,10 @@ func (l *Links) carry(from, to *net.TCPConn, way link) {
 		}
 		switch {
 		case errors.Is(err, io.EOF):
-			to.CloseWrite() //nolint:errcheck // it may be gone
+			to.CloseWrite()
 			return
 		case err != nil: // reset
-			to.SetLinger(0) //nolint:errcheck // it may be gone
+			to.SetLinger(0)
 			to.Close()
 			return
 		}

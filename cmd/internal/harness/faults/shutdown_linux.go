@@ -21,9 +21,9 @@ func shutDown(point string) error {
 	if err != nil {
 		return err
 	}
-	defer dir.Close() //nolint:errcheck // it was only asked
+	defer dir.Close()
 	how := noLogFlush
-	_, _, failed := syscall.Syscall(syscall.SYS_IOCTL, dir.Fd(), shutdownRequest, uintptr(unsafe.Pointer(&how))) //nolint:gosec // an ioctl
+	_, _, failed := syscall.Syscall(syscall.SYS_IOCTL, dir.Fd(), shutdownRequest, uintptr(unsafe.Pointer(&how)))
 	if failed != 0 {
 		return failed
 	}

@@ -78,7 +78,7 @@ func TestErrorsPageListsEveryAbortReason(t *testing.T) {
 	rows := sectionRows(t, errorsPage, "Abort reasons")
 	var codes []string
 	for number := range decreev1.AbortCode_name {
-		code := txn.ReasonCode(number) //nolint:gosec // the enums have the same numbers
+		code := txn.ReasonCode(number) // the enums have the same numbers
 		if code == txn.ReasonNone {
 			continue
 		}
@@ -98,7 +98,7 @@ func TestErrorsPageListsEveryAbortReason(t *testing.T) {
 func TestErrorsPageListsEveryKindOfDamage(t *testing.T) {
 	var kinds []string
 	for number := range decreev1.Receipt_name {
-		if receipt := txn.Receipt(number); receipt.Heuristic() { //nolint:gosec // the enums have the same numbers
+		if receipt := txn.Receipt(number); receipt.Heuristic() { // the enums have the same numbers
 			kinds = append(kinds, receipt.String())
 		}
 	}

@@ -183,7 +183,7 @@ func checkGenerated(t *testing.T, name, want string) {
 	switch {
 	case current == page:
 	case *updateReference:
-		if err := os.WriteFile(filepath.Join(repository, name), []byte(current), 0o644); err != nil { //nolint:gosec // the manual is public
+		if err := os.WriteFile(filepath.Join(repository, name), []byte(current), 0o644); err != nil { // the manual is public
 			t.Fatal(err)
 		}
 	default:

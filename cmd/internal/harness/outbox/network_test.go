@@ -53,7 +53,7 @@ func (n *network) restore() {
 func (n *network) proxy(address string) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(n.t, err)
-	context.AfterFunc(n.t.Context(), func() { listener.Close() }) //nolint:errcheck // This ends Accept.
+	context.AfterFunc(n.t.Context(), func() { listener.Close() })
 	n.running.Go(func() {
 		for {
 			conn, err := listener.Accept()
@@ -71,12 +71,12 @@ func (n *network) relay(near net.Conn, address string) {
 	ctx, cancel := context.WithCancel(n.up)
 	n.mu.Unlock()
 	defer cancel()
-	context.AfterFunc(ctx, func() { near.Close() }) //nolint:errcheck // This ends the reads.
+	context.AfterFunc(ctx, func() { near.Close() }) // This ends the reads.
 	far, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return
 	}
-	context.AfterFunc(ctx, func() { far.Close() }) //nolint:errcheck // This ends the reads.
+	context.AfterFunc(ctx, func() { far.Close() }) // This ends the reads.
 	n.running.Go(func() {
 		defer cancel()
 		n.forward(far, near)
@@ -109,7 +109,7 @@ func (n *network) forward(from, to net.Conn) {
 	})
 	for c := range chunks {
 		time.Sleep(time.Until(c.due))
-		to.Write(c.data) //nolint:errcheck // The other direction fails too, and closes both ends.
+		to.Write(c.data) // The other direction fails too, and closes both ends.
 	}
 }
 

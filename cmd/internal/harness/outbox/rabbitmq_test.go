@@ -34,7 +34,7 @@ func (r *rabbitMQ) open() (channel *amqp.Channel, messages int) {
 		if err != nil {
 			return err
 		}
-		r.t.Cleanup(func() { conn.Close() }) //nolint:errcheck // The server may have been killed.
+		r.t.Cleanup(func() { conn.Close() }) // The server may have been killed.
 		if channel, err = conn.Channel(); err != nil {
 			return err
 		}

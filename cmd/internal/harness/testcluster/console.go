@@ -33,5 +33,5 @@ func (c *Console) Say(format string, args ...any) {
 func (c *Console) Line(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fmt.Fprintf(c.out, format+"\n", args...) //nolint:errcheck // nobody may watch
+	fmt.Fprintf(c.out, format+"\n", args...)
 }

@@ -155,8 +155,8 @@ func (p *Process) launch() error {
 	if err != nil {
 		return err
 	}
-	defer log.Close()                        //nolint:errcheck // the child has its own
-	cmd := exec.Command(p.binary, p.args...) //nolint:gosec // our own binary
+	defer log.Close() // the child has its own
+	cmd := exec.Command(p.binary, p.args...)
 	cmd.Dir, cmd.Env = p.Dir(), append(Environment(), p.env...)
 	cmd.Stdout, cmd.Stderr = log, log
 	Detach(cmd)
@@ -243,7 +243,7 @@ func (p *Process) Stop() error {
 	if err := p.signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	timeout := time.AfterFunc(stopTimeout, func() { p.run.cmd.Process.Kill() }) //nolint:errcheck // it has ended then
+	timeout := time.AfterFunc(stopTimeout, func() { p.run.cmd.Process.Kill() })
 	<-p.run.ended
 	if !timeout.Stop() {
 		return fmt.Errorf("%s did not exit within %s and was killed", p.name, stopTimeout)

@@ -45,7 +45,7 @@ func (r *reaper) keepDirectory() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.cmd != nil {
-		fmt.Fprintln(r.input, "keep") //nolint:errcheck // without a reaper the directory stays anyway
+		fmt.Fprintln(r.input, "keep") // without a reaper the directory stays anyway
 	}
 }
 

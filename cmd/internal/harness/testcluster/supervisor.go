@@ -75,7 +75,7 @@ func makeDirectory(asked string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		return dir, os.Chmod(dir, 0o711) //nolint:gosec // it can be passed, not listed
+		return dir, os.Chmod(dir, 0o711) // it can be passed, not listed
 	}
 	dir, err := filepath.Abs(asked)
 	if err != nil {

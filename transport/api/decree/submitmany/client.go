@@ -263,8 +263,8 @@ func (one *submission) outcome() (*decreev1.Result, error) {
 	}
 	r, why := one.answer.GetResult(), one.answer.GetError()
 	switch {
-	case codes.Code(why.GetCode()) != codes.OK: //nolint:gosec // a code
-		return nil, status.ErrorProto(&spb.Status{Code: why.GetCode(), Message: why.GetMessage(), Details: why.GetDetails()}) //nolint:wrapcheck // the node's own
+	case codes.Code(why.GetCode()) != codes.OK:
+		return nil, status.ErrorProto(&spb.Status{Code: why.GetCode(), Message: why.GetMessage(), Details: why.GetDetails()})
 	case r == nil:
 		return nil, &BrokenError{Sent: true, Err: errNoAnswer}
 	case r.GetTxid() == "":

@@ -167,7 +167,7 @@ func (s *stream) send(ctx context.Context, w wire) {
 			s.cut(err)
 			return
 		case last:
-			w.CloseSend() //nolint:errcheck,gosec // receive gets the error
+			w.CloseSend() // receive gets the error
 			return
 		}
 	}
@@ -182,7 +182,7 @@ func (s *stream) sendWaiting(w wire) (last bool, err error) {
 			return last, err
 		}
 		if err := w.SendMsg(message); err != nil {
-			return false, err //nolint:wrapcheck // its cause comes from receive
+			return false, err // its cause comes from receive
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (s *stream) encode(w wire) (message *grpc.PreparedMsg, last bool, err error
 		return nil, last, nil
 	}
 	message = &grpc.PreparedMsg{}
-	return message, false, message.Encode(w, frame) //nolint:wrapcheck // as above
+	return message, false, message.Encode(w, frame)
 }
 
 // nextFrame takes the next frame from what waits; nil where nothing does, and last
@@ -229,7 +229,7 @@ func patience(now, until time.Time) uint64 {
 	if until.IsZero() {
 		return 0
 	}
-	return uint64(max(1, until.Sub(now).Microseconds())) //nolint:gosec // positive
+	return uint64(max(1, until.Sub(now).Microseconds()))
 }
 
 // receive hands out answers until the stream ends.
@@ -238,7 +238,7 @@ func (s *stream) receive(w wire) error {
 	for {
 		frame, err := w.Recv()
 		if err != nil {
-			return err //nolint:wrapcheck // end judges it
+			return err
 		}
 		if n := frame.GetWindow(); n > 0 {
 			s.setWindow(int(n))
@@ -324,7 +324,7 @@ func classifyEnd(err, cause error, answered bool) (calls time.Duration, unsent, 
 	if cause != nil {
 		err = fmt.Errorf("%w (%w)", cause, err)
 	}
-	broken := fmt.Errorf("the stream broke: %s", err) //nolint:errorlint // not wrapped: it is no answer
+	broken := fmt.Errorf("the stream broke: %s", err) // not wrapped: it is no answer
 	unsent, sent = &BrokenError{Err: broken}, &BrokenError{Sent: true, Err: broken}
 	switch code := status.Code(err); {
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.Unknown:

@@ -137,7 +137,7 @@ func (n *node) serveApply(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	json.NewEncoder(w).Encode(result) //nolint:errcheck // the one who asked has gone
+	json.NewEncoder(w).Encode(result) // the one who asked has gone
 }
 
 // run carries out a request.
@@ -153,7 +153,7 @@ func run(ctx context.Context, member *cluster.Node, req Request) (Result, error)
 	}
 	calling.Wait()
 	return Result{
-		Entries: uint64(c.latency.TotalCount()), Failed: c.failed, //nolint:gosec // a count
+		Entries: uint64(c.latency.TotalCount()), Failed: c.failed,
 		Span: req.Duration, Latency: c.latency.Export(),
 	}, ctx.Err()
 }
@@ -191,7 +191,7 @@ func (c *callers) record(took time.Duration, err error) {
 		c.failed++
 		return
 	}
-	c.latency.RecordValue(min(max(took.Microseconds(), 1), longest)) //nolint:errcheck // it is within the bounds
+	c.latency.RecordValue(min(max(took.Microseconds(), 1), longest))
 }
 
 // nothing is a state machine without a state.

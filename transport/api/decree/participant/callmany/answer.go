@@ -94,7 +94,7 @@ func errorOf(err error) *participantv1.Error {
 	if !ok {
 		s = status.FromContextError(err)
 	}
-	e := &participantv1.Error{Code: int32(s.Code()), Message: clip(s.Message())} //nolint:gosec // a code
+	e := &participantv1.Error{Code: int32(s.Code()), Message: clip(s.Message())}
 	if details := s.Proto().GetDetails(); detailsFit(details) {
 		e.Details = details
 	}
