@@ -54,7 +54,8 @@ func (q *participantQueue) readRegistration() {
 	}
 }
 
-// dispatchDeliveries carries out what the scheduler has made due. It must follow every event.
+// dispatchDeliveries carries out what the scheduler has made due. It must follow every event that can
+// unblock a delivery or free a slot.
 func (q *participantQueue) dispatchDeliveries() {
 	t := q.t
 	if t.ended {
@@ -119,7 +120,7 @@ func (d *drive) expectCommit() {
 
 // sequenceCommits gives the scheduler the log index up to which it has all decisions. A decision can be
 // applied before its drive learns of it, because the log reports the commands of an entry one at a time
-// and reports nothing to a stopped drive. Later commits must not overtake such a decision.
+// and a stopped drive ignores them. Later commits must not overtake such a decision.
 func (q *participantQueue) sequenceCommits() {
 	reported := func(d *drive) bool { return d.Decided() || q.t.live[d.id] != d }
 	for len(q.deciding) > 0 && reported(q.deciding[0]) {
@@ -257,14 +258,15 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 	} else if _, ok := errors.AsType[*participants.Undeliverable](err); ok {
 		result.Outcome = delivery.Undeliverable
 	}
-	if d := q.t.decidedDrive(id); d != nil && d.Wants(c.work) {
+	d := cmp.Or(q.t.decidedDrive(id), c.d)
+	if d.Wants(c.work) {
 		d.recording.Branch(c.work.Branch).DeliveryFailed(result.Error, q.t.clock.At(now))
 	}
 	switch q.deliveries.Finish(c.attempt, result, now) {
 	case delivery.BlameParticipant:
 		if stats := q.deliveries.Stats(); stats.Failures == 1 || stats.Failures == delivery.DownAfter {
 			q.t.logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
-				"attempt", c.d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued, "error", err)
+				"attempt", d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued, "error", err)
 		}
 	case delivery.BlameDelivery:
 		if suppressed, ok := q.asideLog.allow(now, failureLogInterval); ok {

@@ -64,21 +64,24 @@ func (s *Scheduler) Sequence(before uint64) {
 // advanceLanes removes ended entries from the front of an entry's lanes, and rechecks the entries
 // that are first now.
 func (s *Scheduler) advanceLanes(done *entry) {
-	lanes := s.order.lanes
+	var heads []*entry
 	for _, key := range done.Keys {
-		lane := lanes[key]
+		lane := s.order.lanes[key]
+		if len(lane) == 0 || lane[0].state != ended {
+			continue
+		}
 		for len(lane) > 0 && lane[0].state == ended {
 			lane[0], lane = nil, lane[1:]
 		}
 		if len(lane) == 0 {
-			delete(lanes, key)
+			delete(s.order.lanes, key)
 		} else {
-			lanes[key] = lane
+			s.order.lanes[key], heads = lane, append(heads, lane[0])
 		}
 	}
-	for _, key := range done.Keys {
-		if lane := lanes[key]; len(lane) > 0 {
-			s.recheck(lane[0])
+	for _, head := range heads {
+		if s.recheck(head); s.order.failingAhead(head, maxLanesSearched) != nil {
+			s.stallLanes(head) // It waits for a failing entry in another lane.
 		}
 	}
 }
@@ -117,9 +120,9 @@ func (o *keyOrder) failingAhead(e *entry, depth int) *entry {
 	return o.failingAhead(waiting, depth-1)
 }
 
-// stallLanes reports all entries that may be waiting for one that has failed.
-func (s *Scheduler) stallLanes(failed *entry) {
-	keys, seen := slices.Clone(failed.Keys), map[string]bool{}
+// stallLanes reports all entries that may be waiting for an entry that has failed or is stalled.
+func (s *Scheduler) stallLanes(cause *entry) {
+	keys, seen := slices.Clone(cause.Keys), map[string]bool{}
 	for i := 0; i < len(keys); i++ {
 		if seen[keys[i]] {
 			continue

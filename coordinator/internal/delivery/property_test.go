@@ -53,6 +53,7 @@ type model struct {
 type owed struct {
 	Delivery
 	added, suspended, bad bool
+	reported              bool // Acts.Stalled has listed it since it became stalled
 }
 
 func (m *model) duration(n time.Duration) time.Duration {
@@ -201,10 +202,12 @@ func (m *model) dispatch() {
 		}
 		known++
 		status := m.s.Status(o.ID, m.now)
-		isBlocked := slices.Contains([]Reason{Log, Prepare, Read, KeyOrder}, status.Reason)
-		switch {
+		o.reported = status.Stalled && (o.reported || slices.Contains(acts.Stalled, o.ID))
+		switch isBlocked := status.Reason != "" && m.s.entries[o.ID].state == blocked; {
 		case status.Reason == "":
 			m.t.Fatalf("%v was dropped", o.ID)
+		case status.Stalled && !o.reported && status.Reason != Response && o.Index < before:
+			m.t.Fatalf("%v is stalled with %+v, but that was not reported", o.ID, status)
 		case isBlocked && o.Index < before && m.mustWait(o, nil) == "":
 			m.t.Fatalf("%v waits for %q without cause", o.ID, status.Reason)
 		case !isBlocked && len(m.calls) == 0 && !m.wakeAt.After(m.now):

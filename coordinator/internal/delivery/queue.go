@@ -32,7 +32,7 @@ func (s *Scheduler) next(now time.Time) (e *entry, at time.Time) {
 	return e, at
 }
 
-// hasSlot reports whether the share of the slots for this kind of delivery has room.
+// hasSlot reports whether the share of the slots for this kind of delivery has a free one.
 func (s *Scheduler) hasSlot(e *entry) bool {
 	first, unreserved := e.due.IsZero(), s.calls < s.Slots-s.Slots/reservedShare
 	switch {

@@ -142,6 +142,7 @@ func (s *Scheduler) Finish(c Call, r Result, now time.Time) (blame Blame) {
 		blame = s.failed(e, r, now)
 	}
 	s.place(e)
+	s.stalled = append(s.stalled, e.ID)
 	return blame
 }
 
@@ -178,7 +179,7 @@ func (s *Scheduler) failed(e *entry, r Result, now time.Time) (blame Blame) {
 		e.retry = &retryState{}
 		s.stallLanes(e)
 	}
-	e.failed, e.lastError, s.stalled = true, r.Error, append(s.stalled, e.ID)
+	e.failed, e.lastError = true, r.Error
 	wasUnresponsive := h.unresponsive(now)
 	if r.Outcome != Throttled {
 		blame = s.attribute(e, r, now)
@@ -191,8 +192,10 @@ func (s *Scheduler) failed(e *entry, r Result, now time.Time) (blame Blame) {
 		e.due = now.Add(s.Backoff.Pause(e.attempts))
 	}
 	if h.unresponsive(now) && !wasUnresponsive {
-		for _, other := range s.matching(func(e *entry) bool { return e.state == queued || len(e.Keys) > 0 }) {
-			s.stalled = append(s.stalled, other.ID)
+		for _, other := range s.entries {
+			if other.state != inFlight || len(other.Keys) > 0 {
+				s.stalled = append(s.stalled, other.ID)
+			}
 		}
 	}
 	return blame

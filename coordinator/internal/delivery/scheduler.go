@@ -101,7 +101,7 @@ type Scheduler struct {
 type Acts struct {
 	// Calls must be made, and each must be reported to Finish exactly once.
 	Calls []Call
-	// Stalled lists the transactions for which Status.Stalled may have become true.
+	// Stalled lists the transactions for which Status.Stalled may have become true, in no particular order.
 	Stalled []txn.TxID
 	// WakeAt is when Dispatch must be called again if no event comes first. It is zero if there is no need.
 	WakeAt time.Time
@@ -177,12 +177,20 @@ func (s *Scheduler) Hold(position uint64) { s.holds, s.holdPosition = s.holds+1,
 // EndHold ends one hold.
 func (s *Scheduler) EndHold() {
 	s.holds--
-	for _, e := range s.matching(func(e *entry) bool { return e.state == blocked }) {
+	var waiting []*entry
+	for _, e := range s.entries {
+		if e.state == blocked {
+			waiting = append(waiting, e)
+		}
+	}
+	slices.SortFunc(waiting, func(a, b *entry) int { return cmp.Compare(a.serial, b.serial) })
+	for _, e := range waiting {
 		s.place(e)
 	}
 }
 
-// Dispatch returns the calls that may be made now. Call it after every event, and at Acts.WakeAt.
+// Dispatch returns the calls that may be made now. Call it at Acts.WakeAt, and after every event
+// other than Hold and Suspend, which only block.
 func (s *Scheduler) Dispatch(now time.Time) Acts {
 	clear(s.outgoing)
 	a := Acts{Calls: s.outgoing[:0], Stalled: s.stalled}
@@ -260,15 +268,4 @@ func (s *Scheduler) setState(e *entry, to state) {
 func (s *Scheduler) nextSerial() uint64 {
 	s.serial++
 	return s.serial
-}
-
-// matching returns some of the entries, in an order that does not depend on the map's.
-func (s *Scheduler) matching(match func(*entry) bool) (found []*entry) {
-	for _, e := range s.entries {
-		if match(e) {
-			found = append(found, e)
-		}
-	}
-	slices.SortFunc(found, func(a, b *entry) int { return cmp.Compare(a.serial, b.serial) })
-	return found
 }

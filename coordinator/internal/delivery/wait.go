@@ -11,6 +11,9 @@ type Reason string
 
 // The reasons. If several apply, a delivery has the first.
 const (
+	// It is in flight.
+	Response Reason = "response"
+
 	// It is blocked.
 	Log      Reason = "log"       // the leader must learn whether a command for the transaction was logged
 	Prepare  Reason = "prepare"   // the branch's prepare is still in flight
@@ -22,9 +25,6 @@ const (
 	Pause    Reason = "pause"     // the participant is down or has asked for a pause
 	Retry    Reason = "backoff"   // its last attempt failed, and the next one is not due yet
 	Slot     Reason = "slot"      // it is due, but too many calls are in flight
-
-	// It is in flight.
-	Response Reason = "response"
 )
 
 // gates are the rules that block a delivery. To add a reason for waiting, add it here, and call recheck
@@ -36,7 +36,7 @@ var gates = [...]struct {
 	{Log, func(_ *Scheduler, e *entry) bool { return e.suspended }},
 	{Prepare, func(_ *Scheduler, e *entry) bool { return e.Preparing }},
 	{Read, (*Scheduler).isHeld},
-	// KeyOrder must be last, because followers ignores it and no other gate.
+	// This gate must be last: a follower may be sent if KeyOrder is its only closed gate.
 	{KeyOrder, func(s *Scheduler, e *entry) bool { return !s.order.isFirst(e) }},
 }
 

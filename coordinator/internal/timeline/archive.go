@@ -24,10 +24,10 @@ type Archive struct {
 
 // Add keeps a recording, unless it was added before. It ignores the recording's later events.
 func (a *Archive) Add(id txn.TxID, c *Clock, r *Recording) {
-	if r.archived {
+	if r.closed {
 		return
 	}
-	r.archived = true
+	r.closed = true
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if slices.ContainsFunc(r.branches, func(b Branch) bool { return b.trouble != nil }) {

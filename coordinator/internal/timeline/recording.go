@@ -13,7 +13,7 @@ import (
 // allocation unless something fails. It is not safe for concurrent use.
 type Recording struct {
 	takenOver bool
-	archived  bool // later events are discarded, because an Archive shares the branches
+	closed    bool // later events are discarded, because an Archive or another Recording shares the branches
 
 	begun, staging, staged, sealed, deciding, decided, delivered Time
 	branches                                                     []Branch
@@ -44,6 +44,7 @@ func (r *Recording) Begin(now Time, takenOver bool) { r.begun, r.takenOver = now
 // transaction are dropped, because its branches are prepared again.
 func (r *Recording) ContinueFrom(old *Recording, decided bool) {
 	*r = *old
+	old.closed = true
 	for i := range r.branches {
 		if b := &r.branches[i]; !decided {
 			b.voted, b.vote = 0, txn.VoteNone
@@ -77,7 +78,7 @@ func (r *Recording) Delivered(now Time) bool { return r.delivered.setOnce(now) }
 
 // Branch returns the recording of a branch, numbered from 1.
 func (r *Recording) Branch(number int) *Branch {
-	if r.archived {
+	if r.closed {
 		return new(Branch)
 	}
 	return &r.branches[number-1]

@@ -209,9 +209,8 @@ type Delivery struct {
 	// be empty after a leader change.
 	LastError   string                 `protobuf:"bytes,8,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"` // unset if no retry is scheduled
-	// What the delivery is waiting for: "log", "prepare", "read", "key-order", "set-aside",
-	// "pause", "backoff", "slot" or "response". Later releases may add values. It is empty
-	// if the delivery has ended.
+	// What the delivery is waiting for, such as "backoff", "key-order" or "response". The runbook
+	// "Retry or resolve failing deliveries" lists the values. It is empty if the delivery has ended.
 	WaitReason    string `protobuf:"bytes,10,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
