@@ -19,8 +19,8 @@ type BranchID struct {
 	Branch int // from 1
 }
 
-// StuckDelivery is a commit or an abort that has failed, that waits for a participant that is
-// down or throttled, or that waits for a failed one with the same key.
+// StuckDelivery is a commit or an abort that the scheduler reports as stalled: it has failed, its
+// participant is down or throttled, or it waits for a failed one with the same key.
 type StuckDelivery struct {
 	Transaction *txn.Transaction
 	Branch      int // from 1
@@ -96,7 +96,7 @@ func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck
 
 // DeliveryRequest is what a branch's delivery sends.
 type DeliveryRequest struct {
-	StuckDelivery      // only Transaction, Branch and Reason are set unless Stuck is
+	StuckDelivery      // if Stuck is false, only Transaction, Branch and Reason are set
 	Stuck         bool // false for a branch that has ended, with or without damage
 	// Request is the driver's description. It is empty if the driver has none or cannot be opened.
 	Request string

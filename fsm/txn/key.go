@@ -107,7 +107,7 @@ func (t *Transaction) AbortsKey() bool { return t.Fingerprint == noContent }
 func (t *Transaction) NextRun(fingerprint Fingerprint) error {
 	switch {
 	case t.Tombstone() && t.Decision() == Abort:
-		return nil // aborted before staging, so its content was never rejected
+		return nil // It was aborted before staging, so the key is still free for any content.
 	case t.AbortsKey():
 		return ErrKeyHeld
 	case !t.hasContent(fingerprint):
@@ -119,7 +119,7 @@ func (t *Transaction) NextRun(fingerprint Fingerprint) error {
 }
 
 // hasContent is true for an interactive transaction even after an operator's decision has
-// cleared its fingerprint, because its branches were never a part of that.
+// cleared its fingerprint, because that fingerprint never covers the branches.
 func (t *Transaction) hasContent(fingerprint Fingerprint) bool {
 	return t.Fingerprint == fingerprint || t.Tombstone() && t.Interactive && fingerprint == ContentFingerprint(true, nil)
 }
@@ -187,15 +187,15 @@ func (c Cluster) FinalRun(owner Owner, runs []*Transaction) (*Transaction, error
 		func(t *Transaction) bool { return t.Decision() == Commit },
 		func(t *Transaction) bool { return t.Decision() == Undecided },
 		func(t *Transaction) bool { return t.Owner == owner && t.AbortsKey() },
-		// A refusal does not keep another owner's run from being retried, and an operator's abort
-		// may stand in for an abort that was retried.
+		// A final abort does not stop another owner's retry, and an operator's abort may hide a
+		// retryable one that was retried.
 		func(t *Transaction) bool { return !shared && !t.freesKey() && t.Reason.Code != ReasonOperator },
 	} {
 		if i := slices.IndexFunc(runs, decides); i >= 0 {
 			return runs[i], nil
 		}
 	}
-	// Accepting keys lets new requests run. It is no evidence that an old one did not commit.
+	// An operator who accepts the loss of keys lets new requests run. That does not prove that no old one committed.
 	ranSince := slices.ContainsFunc(runs, func(t *Transaction) bool { return t.Staged.Epoch >= c.Restored.Epoch })
 	if c.KeysLost() || c.retainsRestore() && !ranSince {
 		return nil, ErrKeyOutcomeLost
@@ -205,7 +205,7 @@ func (c Cluster) FinalRun(owner Owner, runs []*Transaction) (*Transaction, error
 
 // MayHaveLostRun reports whether a restore may have lost a later run of a transaction's key,
 // which may have committed. That is possible after an abort that allows a retry, and after an
-// operator's abort, which may stand in for such an abort.
+// operator's abort, which may hide such an abort.
 func (c Cluster) MayHaveLostRun(t *Transaction) bool {
 	return c.KeysLost() && (t.freesKey() || t.Reason.Code == ReasonOperator)
 }

@@ -181,7 +181,7 @@ func tombstoneArgs(b branch, reason any) []any {
 
 func tombstoneWritten(a response) (bool, error) {
 	if pgerr.Code(a.err) == pgerr.LockNotAvailable {
-		return false, nil // another session has an uncommitted row, without the lock on the branch's name
+		return false, nil // Another session has an uncommitted row, which it inserted without the advisory lock.
 	}
 	return a.err == nil && a.tag.RowsAffected() == 1, a.err
 }

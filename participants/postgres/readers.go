@@ -137,7 +137,7 @@ func (p *participant) openForWriters(ctx context.Context) error {
 			p.noteLimit(err)
 			return err
 		}
-		defer conn.Release() // it is held until then, so that the pool opens another
+		defer conn.Release() // Hold it until we return, so that the next Acquire opens another.
 	}
 	return nil
 }
@@ -150,7 +150,8 @@ func (p *participant) takeFromWriters(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A prepare counts itself before it reads open (keepSpare), so one of the two sees the other.
+	// A prepare increments preparing before it reads open (keepSpare), and this does the reverse, so they cannot both
+	// take the last connection.
 	if left := p.open.Add(-1); left < minConnections || left <= p.preparing.Load() {
 		p.open.Add(1)
 		conn.Release()
