@@ -61,7 +61,11 @@ in_library() {
   fi
 }
 
+# No linter here reads golangci-lint's directives, so they would only look like reviewed exceptions.
+no_directives() { ! git grep -n '// *nolint' -- '*.go'; }
+
 check gofmt formatted
+check 'no nolint directives' no_directives
 check 'go vet, build tags' go vet -tags failpoints,orm ./...
 for module in . cmd/internal/harness/page cmd/internal/harness/orm/goapp; do
   check "go vet in $module" go vet -C "$module" ./...
