@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -159,7 +160,7 @@ func (t *term) decidedBranch(id BranchID) (*txn.Transaction, error) {
 	case !known:
 		return nil, t.unknownTxError(id.ID)
 	case id.Branch < 1 || id.Branch > len(tx.Branches):
-		return nil, txn.ErrNoSuchBranch
+		return nil, fmt.Errorf("%w: the transaction has %d, numbered from 1", txn.ErrNoSuchBranch, len(tx.Branches))
 	case !tx.State.Decided():
 		return nil, txn.ErrUndecided
 	}
