@@ -5,7 +5,13 @@
 //   - [Driver] checks a configuration and opens a participant.
 //   - [Participant] prepares, commits and aborts one [Branch] of each transaction, and lists prepared branches.
 //
-// A driver that differs from the defaults, for example by not having a first phase, says so in [Traits].
+// Facts about a driver, such as its mode or its own timeout, are fields of [Traits]. A driver that differs
+// from the defaults returns them from a method, which replaces the older ModeDriver, TimeoutDriver and so on:
+//
+//	func (Driver) Traits() participants.Traits {
+//		return participants.Traits{Timeout: func([]byte) time.Duration { return time.Minute }}
+//	}
+//
 // Everything else is an optional operation, which decree uses if it is implemented. On the Driver:
 //   - [Prober] or [WarningProber] checks the resource when it is registered.
 //   - [PayloadChecker] rejects an invalid payload when it is submitted.

@@ -12,8 +12,8 @@ import (
 // native two-phase commit. A fact that depends on the registration is a function of a configuration that has
 // passed [Driver.Check]. Any function may be nil. None may perform I/O.
 type Traits struct {
-	// Mode says what the participant needs in the second phase, and whether it has a first phase. The default
-	// is txn.Prepared.
+	// Mode says what the participant needs in the second phase, and whether it has a first phase. It is
+	// [txn.Prepared] (the default), [txn.WithPayload] or [txn.Deferred].
 	Mode func(config []byte) txn.Mode
 	// KeepsJournal reports whether each branch needs a [Journal], because the resource keeps no record that
 	// decree could ask for.
