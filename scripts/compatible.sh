@@ -44,8 +44,7 @@ done
 
 status=0
 for release in "${releases[@]}"; do
-  mkdir "$work/$release"
-  git archive "$release" | tar -x -C "$work/$release"
+  scripts/release-source.sh "$release" "$work/$release"
   for packages in "${held[@]}"; do
     (cd "$work/$release" && "$work/apidiff" -m -w "$work/released.api" "$module/$packages")
     "$work/apidiff" -m -incompatible "$work/released.api" "$work/${packages//\//-}.api"

@@ -36,7 +36,8 @@ var importRules = []importRule{
 	{"fsm/async", ""},
 	{"fsm/fsmpb", ""},
 	{"fsm/failpoints", ""},
-	{"cluster/internal/storage/...", ""},
+	{"cluster/internal/raftwal", ""},
+	{"cluster/internal/storage/...", "cluster/internal/raftwal"},
 	{"cluster", "cluster/internal/storage"},
 	// The service's end of a stream of calls, for every kind of server.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},

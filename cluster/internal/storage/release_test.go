@@ -15,7 +15,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	wal "github.com/hashicorp/raft-wal"
+	walfs "github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/metadb"
+
+	"github.com/decree-tx/decree/cluster/internal/raftwal"
 )
 
 // releasedDir returns a copy of that directory. It has a snapshot at index 123 and entries 60 to 152.
@@ -39,7 +42,7 @@ func oldReleaseEntries(from, to uint64, size int) []*raft.Log {
 	return ls
 }
 
-// openAsOldRelease opens the log with the unwrapped library, as the old release did.
+// openAsOldRelease opens the log without checksums, as the old release did.
 func openAsOldRelease(t *testing.T, f Dir) raftStore {
 	t.Helper()
 	if f.kind == BoltDB {
@@ -47,7 +50,7 @@ func openAsOldRelease(t *testing.T, f Dir) raftStore {
 		must(t, err)
 		return s
 	}
-	s, err := wal.Open(f.path(walDir), wal.WithSegmentSize(f.segment), wal.WithLogger(hclog.NewNullLogger()))
+	s, err := raftwal.Open(f.path(walDir), &metadb.BoltMetaDB{}, walfs.New(), f.segment, hclog.NewNullLogger())
 	must(t, err)
 	return s
 }

@@ -11,11 +11,12 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	wal "github.com/hashicorp/raft-wal"
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/bbolt"
+
+	"github.com/decree-tx/decree/cluster/internal/raftwal"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 // walStore stores the log, term and vote in hashicorp/raft-wal, with the workarounds that cluster/DESIGN.md
 // lists.
 type walStore struct {
-	*wal.WAL
+	*raftwal.WAL
 	meta      *walMeta
 	snapshots raft.SnapshotStore // if nil, gaps are not checked
 }
@@ -49,9 +50,7 @@ func (d Dir) openWAL(dir string, log hclog.Logger) (_ *walStore, err error) {
 	if err := meta.repair(dir); err != nil {
 		return nil, errors.Join(err, meta.Close())
 	}
-	w, err := wal.Open(dir,
-		wal.WithMetaStore(meta), wal.WithSegmentFiler(segment.NewFiler(dir, segs)),
-		wal.WithSegmentSize(segs.size), wal.WithLogger(log.Named("wal")))
+	w, err := raftwal.Open(dir, meta, segs, segs.size, log.Named("wal"))
 	if err != nil {
 		return nil, errors.Join(classifyWALError(dir, err), meta.Close())
 	}
@@ -67,7 +66,7 @@ func (d Dir) segmentSize() int {
 
 // classifyWALError wraps raft-wal's corruption error in ErrCorruptDir.
 func classifyWALError(dir string, err error) error {
-	if errors.Is(err, wal.ErrCorrupt) {
+	if errors.Is(err, raftwal.ErrCorrupt) {
 		return fmt.Errorf("%w: %s: %w", ErrCorruptDir, dir, err)
 	}
 	return err
@@ -92,7 +91,7 @@ func (w *walStore) GetLog(index uint64, l *raft.Log) error {
 	switch {
 	case err == nil && stripChecksum(l, index):
 		return nil
-	case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, wal.ErrClosed), errors.As(err, &pathErr):
+	case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, raftwal.ErrClosed), errors.As(err, &pathErr):
 		return err
 	default:
 		return fmt.Errorf("%w: %s: entry %d: %w", ErrCorruptDir, w.meta.segments.dir, index, errors.Join(errEntryChecksum, err))

@@ -267,7 +267,7 @@ func crashWithFullSegment(t *testing.T, inside bool) (dir string, last uint64) {
 		err = w.StoreLog(oldReleaseEntries(last, last, 20)[0])
 	}
 	last--
-	must(t, w.Close())
+	must(t, w.Close(), m.Close())
 	if !inside {
 		return dir, last
 	}
@@ -310,7 +310,9 @@ func TestAppendWorksAfterCrashAtSegmentEnd(t *testing.T) {
 		})
 		t.Run(name+", control", func(t *testing.T) {
 			dir, _ := crashWithFullSegment(t, inside)
-			w, err := wal.Open(filepath.Join(dir, walDir), wal.WithSegmentSize(smallSegment), wal.WithLogger(hclog.NewNullLogger()))
+			m := &metadb.BoltMetaDB{}
+			defer m.Close()
+			w, err := wal.Open(filepath.Join(dir, walDir), wal.WithMetaStore(m), wal.WithSegmentSize(smallSegment), wal.WithLogger(hclog.NewNullLogger()))
 			must(t, err)
 			defer w.Close()
 			last, err := w.LastIndex()
