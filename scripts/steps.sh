@@ -59,10 +59,13 @@ run_steps() {
   trap 'stop_step; exit 130' INT TERM HUP
   for name; do
     start=$SECONDS left=$((limit > 0 ? limit - SECONDS : 0))
-    printf '\n=== %s: %s (%s)\n' "$name" "${step_descriptions[$name]}" "${step_commands[$name]//\'/}"
     if ((limit > 0 && left <= 0)); then
-      result='NOT RUN'
-    elif run_step "$name" "$left"; then
+      # Only the table names these steps, so that the output ends with the step that timed out.
+      failed+=("$name") table+=("$(printf '%-18s NOT RUN' "$name")")
+      continue
+    fi
+    printf '\n=== %s: %s (%s)\n' "$name" "${step_descriptions[$name]}" "${step_commands[$name]//\'/}"
+    if run_step "$name" "$left"; then
       result=ok
     elif ((limit > 0 && SECONDS >= limit)); then
       result='TIMED OUT'

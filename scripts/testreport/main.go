@@ -3,18 +3,23 @@
 //
 //	go run ./scripts/testreport go test -json ./fsm/...
 //
+// If it is stopped with SIGTERM, as at CI's time limit, it names the tests that were still running.
+//
 // It fails if the command fails or if no test passed. When the environment variable CI is set, it
 // also fails if a test was skipped that the list of allowed skips does not cover.
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"slices"
+	"syscall"
 )
 
 // options select how the results are judged.
@@ -29,13 +34,16 @@ func main() {
 	flag.StringVar(&o.list, "skips", ".ci/skips.txt", "read the allowed skips from this `file`")
 	flag.BoolVar(&o.allowSkips, "allow-skips", false, "only count skipped tests; use this for a -short run whose packages CI also tests without -short")
 	flag.Parse()
-	if err := run(o, flag.Args(), os.Stdout); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	err := run(ctx, o, flag.Args(), os.Stdout)
+	stop()
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "testreport:", err)
 		os.Exit(1)
 	}
 }
 
-func run(o options, command []string, out io.Writer) error {
+func run(ctx context.Context, o options, command []string, out io.Writer) error {
 	if len(command) == 0 {
 		return errors.New("usage: testreport [flags] go test -json [arguments]")
 	}
@@ -48,7 +56,8 @@ func run(o options, command []string, out io.Writer) error {
 		return fmt.Errorf("%s: %w", o.list, err)
 	}
 
-	cmd := exec.Command(command[0], command[1:]...)
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.Stderr = os.Stderr
 	events, err := cmd.StdoutPipe()
 	if err != nil {
@@ -80,6 +89,7 @@ func summarize(r *report, rules []rule, o options) error {
 		counts += fmt.Sprintf(" (%d not listed in %s)", len(unlisted), o.list)
 	}
 	printFailures(r.out, r.failures)
+	r.printUnfinished()
 	fmt.Fprintln(r.out, counts)
 	switch {
 	case o.ci && len(unlisted) > 0:

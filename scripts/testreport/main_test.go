@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -86,9 +87,9 @@ func TestRun(t *testing.T) {
 			command := strings.Fields("go test -json -vet=off " + tt.args)
 			var out strings.Builder
 			if tt.wantOut == "(cached)" {
-				_ = run(tt.options, command, new(strings.Builder)) // This run only fills the cache.
+				_ = run(t.Context(), tt.options, command, new(strings.Builder)) // This run only fills the cache.
 			}
-			err := run(tt.options, command, &out)
+			err := run(t.Context(), tt.options, command, &out)
 			if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
 				t.Errorf("error = %v, want %q", err, tt.wantErr)
 			}
@@ -100,5 +101,38 @@ func TestRun(t *testing.T) {
 				t.Errorf("the output includes the log of a test that passed:\n%s", &out)
 			}
 		})
+	}
+}
+
+// cancelOn cancels a context when text is written to it.
+type cancelOn struct {
+	strings.Builder
+	text   string
+	cancel context.CancelFunc
+}
+
+func (c *cancelOn) Write(p []byte) (int, error) {
+	if strings.Contains(string(p), c.text) {
+		c.cancel()
+	}
+	return c.Builder.Write(p)
+}
+
+func TestStoppedRunNamesTheRunningTests(t *testing.T) {
+	const events = `{"Action":"start","Package":"done"}
+{"Action":"pass","Package":"done"}
+{"Action":"start","Package":"slow"}
+{"Action":"run","Package":"slow","Test":"TestPassed"}
+{"Action":"pass","Package":"slow","Test":"TestPassed"}
+{"Action":"run","Package":"slow","Test":"TestQueued"}
+{"Action":"pause","Package":"slow","Test":"TestQueued"}
+{"Action":"run","Package":"slow","Test":"TestHangs"}
+no more events`
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	out := &cancelOn{text: "no more events", cancel: cancel}
+	err := run(ctx, options{list: os.DevNull}, []string{"sh", "-c", `echo "$0"; exec sleep 600`, events}, out)
+	if want := "no more events\nunfinished: slow TestHangs\ntests: 1 passed, 0 failed, 0 skipped (0 not listed in /dev/null)\n"; err == nil || out.String() != want {
+		t.Errorf("got %v and\n%s\nwant an error and\n%s", err, out, want)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -34,10 +35,12 @@ type report struct {
 	passed, failed int
 	skips          []skip
 	failures       []failure
+	// running has an entry for each package that has started and not ended, with its running tests.
+	running map[string][]string
 }
 
 func newReport(out io.Writer, verbose bool) *report {
-	return &report{out: out, verbose: verbose, held: map[string][]event{}}
+	return &report{out: out, verbose: verbose, held: map[string][]event{}, running: map[string][]string{}}
 }
 
 // read handles events until the input ends. Lines that are not JSON are printed unchanged.
@@ -65,6 +68,7 @@ func (r *report) read(in io.Reader) error {
 }
 
 func (r *report) handle(e event) {
+	r.trackRunning(e)
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
@@ -81,6 +85,29 @@ func (r *report) handle(e event) {
 		} else {
 			r.endTest(e)
 		}
+	}
+}
+
+func (r *report) trackRunning(e event) {
+	switch e.Action {
+	case "start":
+		r.running[e.Package] = nil
+	case "run", "cont":
+		r.running[e.Package] = append(r.running[e.Package], e.Test)
+	case "pause", "pass", "fail", "skip":
+		if e.Test == "" {
+			delete(r.running, e.Package)
+		} else {
+			r.running[e.Package] = slices.DeleteFunc(r.running[e.Package], func(test string) bool { return test == e.Test })
+		}
+	}
+}
+
+// printUnfinished names the packages and tests that were running when the command was stopped.
+func (r *report) printUnfinished() {
+	for _, pkg := range slices.Sorted(maps.Keys(r.running)) {
+		names := append([]string{strings.TrimPrefix(pkg, modulePrefix)}, r.running[pkg]...)
+		fmt.Fprintf(r.out, "unfinished: %.*s\n", lineLength, strings.Join(names, " "))
 	}
 }
 
