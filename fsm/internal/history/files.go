@@ -15,6 +15,9 @@ import (
 //     are kept in memory, so opening an existing store writes nothing.
 //   - Pebble retries a table that it could not write, but a failed write of its manifest is fatal.
 //     Such a write waits for free space instead.
+//
+// It also syncs the directory before Pebble creates a marker file. Otherwise a power cut could keep the
+// marker and lose the manifest that it names (https://github.com/cockroachdb/pebble/issues/5825).
 type files struct {
 	vfs.FS
 	memory *vfs.MemFS
@@ -71,6 +74,11 @@ func (f files) Create(name string, category vfs.DiskWriteCategory) (file vfs.Fil
 		}
 		return f.memory.Create(name, category)
 	case strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker."):
+		if strings.HasPrefix(base, "marker.") {
+			if err := syncDir(f.FS, f.PathDir(name)); err != nil {
+				return nil, err
+			}
+		}
 		err = f.health.waitForSpace(func() (err error) {
 			file, err = f.FS.Create(name, category)
 			return err
