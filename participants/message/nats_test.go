@@ -48,8 +48,12 @@ func branch(number int, payload string) participants.Branch {
 	return participants.Branch{Cluster: uuid.NewString(), TxID: txn.TxID(uuid.Must(uuid.NewV7())), Number: number, Payload: []byte(payload)}
 }
 
-// deliver commits a branch until it is acknowledged, as the coordinator does.
+// deliver commits a branch until it is acknowledged, as the coordinator does. It does nothing once the
+// test has failed, because hundreds of deliveries would otherwise wait for their timeouts in turn.
 func deliver(t *testing.T, p participants.Participant, b participants.Branch) {
+	if t.Failed() {
+		return
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 	defer cancel()
 	var last error

@@ -121,6 +121,7 @@ func TestRabbitMQ(t *testing.T) {
 
 	t.Run("every message is there though the server dies", func(t *testing.T) {
 		declare("orders", nil)
+		server.SyncDeclarations()
 		const writers, each = 8, 100
 		var all sync.WaitGroup
 		var mu sync.Mutex

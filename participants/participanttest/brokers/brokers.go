@@ -177,6 +177,13 @@ func (s *Server) Control(arguments ...string) {
 	}
 }
 
+// SyncDeclarations writes a RabbitMQ server's queues and bindings to its disk. Call it before Kill:
+// RabbitMQ buffers them, and would otherwise forget a durable queue that was just declared.
+func (s *Server) SyncDeclarations() {
+	s.t.Helper()
+	s.Control("eval", "catch mnesia:sync_log().") // newer servers do not run Mnesia
+}
+
 func write(t testing.TB, dir, name, text string) string {
 	t.Helper()
 	path := filepath.Join(dir, name)

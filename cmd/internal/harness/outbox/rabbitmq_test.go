@@ -23,6 +23,7 @@ func startRabbitMQ(t testing.TB, via route) broker {
 	r := &rabbitMQ{t: t, server: brokers.RabbitMQ(t)}
 	r.address = via(r.server.Address)
 	r.open()
+	r.server.SyncDeclarations()
 	return r
 }
 
