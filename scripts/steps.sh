@@ -24,7 +24,10 @@ list_steps() {
 # stop_step ends whatever is left in the current step's process group. Servers that tests start
 # in groups of their own are ended by their guards when the test process is gone.
 stop_step() {
-  [ -z "$step_pid" ] || kill -TERM -- "-$step_pid" 2>/dev/null
+  if [ -n "$step_pid" ] && kill -TERM -- "-$step_pid" 2>/dev/null; then
+    # testreport needs a moment to name the tests that were still running.
+    for _ in {1..20}; do kill -0 -- "-$step_pid" 2>/dev/null && sleep 0.1; done
+  fi
   step_pid=
 }
 
