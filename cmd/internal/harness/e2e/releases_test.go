@@ -66,7 +66,7 @@ func buildRelease(t *testing.T, commit string) string {
 	}
 	dir := filepath.Join(builds.dir, commit)
 	// With -trimpath the build cache applies, whatever the directory is called.
-	const script = `"$1"/scripts/release-source.sh "$2" "$3"; cd "$3"
+	const script = `rm -rf "$3"; "$1"/scripts/release-source.sh "$2" "$3"; cd "$3"
 		CGO_ENABLED=0 go build -trimpath -buildvcs=false -tags failpoints -o decree ./cmd/decree`
 	if out, err := exec.Command("sh", "-euc", script, "sh", repositoryRoot, commit, dir).CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", commit, err, out)
