@@ -98,6 +98,8 @@ func entryOffsets(file io.ReaderAt) (offsets []uint32, end int64, err error) {
 			offsets = append(offsets, uint32(end))
 			size += padded(int(binary.LittleEndian.Uint32(header[4:])))
 		case segment.FrameCommit:
+		case segment.FrameIndex:
+			return nil, 0, errors.New("the segment is full, and the next one could not be started")
 		default:
 			return nil, 0, fmt.Errorf("%w: unexpected frame of type %d at byte %d", ErrCorrupt, header[0], end)
 		}

@@ -1,8 +1,6 @@
 // Package raftwal makes hashicorp/raft-wal v0.4.0 safe to truncate and to close. Later versions need none of
 // this, but not every module proxy serves them. The files have the same format with either.
 //
-// After an append or a truncation has failed, the caller must not write again until it has reopened the log.
-//
 // The package imports nothing from decree, because scripts/release-source.sh copies it into earlier releases.
 package raftwal
 
@@ -31,10 +29,11 @@ type WAL struct {
 	// writeMu is held during an append, a truncation and Close, so that no append can start a rotation
 	// between awaitRotation and the truncation that follows it.
 	writeMu sync.Mutex
+	failed  error // guarded by writeMu: the first error of an append or a truncation
 }
 
-// Open opens the log in dir. If it succeeds, Close also closes meta. The bytes after the last complete
-// append of the tail segment must be zero.
+// Open opens the log in dir. If it succeeds, Close also closes meta. After a crash, the caller must first
+// zero the remains of a torn append, and complete the rotation of a tail segment that has an index.
 func Open(dir string, meta types.MetaStore, files types.VFS, segmentSize int, log hclog.Logger) (*WAL, error) {
 	w, err := wal.Open(dir,
 		wal.WithMetaStore(&indexingMeta{MetaStore: meta, dir: dir, files: files}),
@@ -51,19 +50,28 @@ func (w *WAL) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements [raft.LogStore].
 func (w *WAL) StoreLogs(ls []*raft.Log) error {
-	w.writeMu.Lock()
-	defer w.writeMu.Unlock()
-	return w.WAL.StoreLogs(ls)
+	return w.write(func() error { return w.WAL.StoreLogs(ls) })
 }
 
 // DeleteRange implements [raft.LogStore].
 func (w *WAL) DeleteRange(from, to uint64) error {
+	return w.write(func() error {
+		if err := w.awaitRotation(); err != nil {
+			return err
+		}
+		return w.WAL.DeleteRange(from, to)
+	})
+}
+
+// write rejects all writes after the first failure, because the library then no longer knows where the tail
+// segment ends.
+func (w *WAL) write(do func() error) error {
 	w.writeMu.Lock()
 	defer w.writeMu.Unlock()
-	if err := w.awaitRotation(); err != nil {
-		return err
+	if w.failed == nil {
+		w.failed = do()
 	}
-	return w.WAL.DeleteRange(from, to)
+	return w.failed
 }
 
 // awaitRotation waits until the library has replaced a full tail segment, which it does in the background.
@@ -80,9 +88,10 @@ func (w *WAL) awaitRotation() error {
 	return nil
 }
 
-// Close closes the segments and the metadata store.
+// Close waits for a pending rotation, and closes the segments and the metadata store.
 func (w *WAL) Close() error {
 	w.writeMu.Lock()
 	defer w.writeMu.Unlock()
+	_ = w.awaitRotation() // this fails if the log is already closed
 	return errors.Join(w.WAL.Close(), w.meta.Close())
 }

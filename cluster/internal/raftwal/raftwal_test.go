@@ -3,6 +3,7 @@ package raftwal
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -10,6 +11,7 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 	"github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/types"
 )
 
 const segmentSize = 4 << 10
@@ -106,7 +108,7 @@ func TestTruncationWaitsForARotation(t *testing.T) {
 	w := open(t, dir)
 	var want []*raft.Log
 	for i := uint64(1); i <= 20; i++ {
-		ls := append(entries(i, i, 1), &raft.Log{Index: i + 1, Data: make([]byte, segmentSize)})
+		ls := append(entries(i, i, 1), fullSegment(i+1))
 		must(t, w.StoreLogs(ls), w.DeleteRange(i+1, i+1))
 		want = append(want, ls[0])
 	}
@@ -139,6 +141,53 @@ func TestCompactionRunsBesideAppends(t *testing.T) {
 	must(t, err, <-compacted, w.Close())
 	w = open(t, dir)
 	must(t, check(w, entries(last-4, last, 1)), w.Close())
+}
+
+func fullSegment(index uint64) *raft.Log {
+	return &raft.Log{Index: index, Data: make([]byte, segmentSize)}
+}
+
+func TestAppendWorksAfterClosingAFullSegment(t *testing.T) {
+	dir := t.TempDir()
+	for index := uint64(1); index <= 10; index++ {
+		w := open(t, dir)
+		must(t, w.StoreLog(fullSegment(index)), w.Close())
+	}
+}
+
+// failingMeta rejects changes to the segment list while failing is set.
+type failingMeta struct {
+	metadb.BoltMetaDB
+	failing atomic.Bool
+}
+
+func (m *failingMeta) CommitState(s types.PersistentState) error {
+	if m.failing.Load() {
+		return errors.New("no space left")
+	}
+	return m.BoltMetaDB.CommitState(s)
+}
+
+// A failed truncation may have written an index, which the next append would overwrite.
+func TestFailedTruncationStopsAllWritesAndIsNotCorruption(t *testing.T) {
+	for name, third := range map[string]*raft.Log{"in an open segment": entries(3, 3, 1)[0], "after a failed rotation": fullSegment(3)} {
+		t.Run(name, func(t *testing.T) {
+			meta, want := &failingMeta{}, append(entries(1, 2, 1), third)
+			w, err := Open(t.TempDir(), meta, fs.New(), segmentSize, hclog.NewNullLogger())
+			must(t, err)
+			meta.failing.Store(true)
+			must(t, w.StoreLogs(want))
+			failure := w.DeleteRange(3, 3)
+			if failure == nil || errors.Is(failure, ErrCorrupt) {
+				t.Fatalf("the truncation returned %v", failure)
+			}
+			meta.failing.Store(false)
+			if err := w.StoreLogs(entries(4, 4, 1)); !errors.Is(err, failure) {
+				t.Errorf("the next append returned %v, want %v", err, failure)
+			}
+			must(t, check(w, want), w.Close())
+		})
+	}
 }
 
 type closeRecorder struct {
