@@ -1,6 +1,16 @@
 package participants
 
-import "context"
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+)
 
 // BranchSQL holds the statements with which an application runs a branch on its
 // own connection. Each is a single statement without parameters, and contains
@@ -15,6 +25,56 @@ type BranchSQL struct {
 	// Rollback runs, with errors ignored, if anything fails before Prepare has
 	// finished. It never ends a prepared branch.
 	Rollback []string
+}
+
+// BranchTemplate has the statements of a branch for any transaction. They contain
+// the placeholders {txid}, {millis} and {lock}.
+type BranchTemplate struct {
+	BranchSQL
+	// Discard rolls back the branch after Prepare has finished, and leaves the session
+	// in an empty read-only transaction. Its statements run one at a time.
+	Discard []string
+	// LockName is the text whose hash is the value of {lock}. It can contain {txid}.
+	LockName string
+	// Scope identifies the database and the marker tables. decree can finish a branch
+	// that was started from an earlier template if that had the same scope.
+	Scope string
+}
+
+// Fill returns a copy of the template with the placeholders replaced for one transaction.
+func (t BranchTemplate) Fill(id txn.TxID) BranchTemplate {
+	sum := sha256.Sum256([]byte(strings.ReplaceAll(t.LockName, "{txid}", id.String())))
+	values := strings.NewReplacer(
+		"{txid}", id.String(),
+		"{millis}", strconv.FormatInt(id.Time().Std().UnixMilli(), 10),
+		"{lock}", strconv.FormatInt(int64(binary.BigEndian.Uint64(sum[:])), 10),
+	)
+	for _, list := range []*[]string{&t.Begin, &t.Prepare, &t.Rollback, &t.Discard} {
+		*list = slices.Clone(*list)
+		for i, statement := range *list {
+			(*list)[i] = values.Replace(statement)
+		}
+	}
+	t.LockName = ""
+	return t
+}
+
+// BranchOptions are an application's settings for the branches that it runs.
+type BranchOptions struct {
+	// Isolation is "READ COMMITTED", "REPEATABLE READ" or "SERIALIZABLE", or empty for
+	// the connection's own level.
+	Isolation string
+	// LockTimeout limits each wait for a lock. Zero means the participant's setting.
+	LockTimeout time.Duration
+}
+
+// TemplateDriver is a SQLDriver whose statements an application can reuse, and so
+// start a branch before decree has heard of its transaction.
+type TemplateDriver interface {
+	SQLDriver
+	// BranchTemplate returns the statements for the branch with this number in any
+	// transaction of a cluster. It performs no I/O and reads no secrets.
+	BranchTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
 }
 
 // SQLDriver is implemented by drivers for databases in which an application can
