@@ -8,8 +8,11 @@ JSON response. DECREE_ENDPOINTS, ORDERS_URL and BILLING_URL name the cluster and
 
 import json
 import os
+import signal
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 from stacks import STACKS
@@ -30,6 +33,34 @@ class UserError(Exception):
     pass
 
 
+class Interrupted(Exception):
+    """Stands for a worker's time limit. SIGUSR2 raises it inside a block."""
+
+    armed = False
+
+    @classmethod
+    def install(cls):
+        # Python runs no handler while mysqlclient waits, so a thread acknowledges the signal.
+        reader, writer = os.pipe()
+        acknowledged = threading.Semaphore(0)
+
+        def acknowledge():
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+            while os.read(reader, 1)[0] == signal.SIGUSR2:
+                emit({"interrupted": True})
+                acknowledged.release()
+
+        def interrupt(*_):
+            acknowledged.acquire()
+            if cls.armed:
+                raise cls("the time limit was exceeded")
+
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer)
+        signal.signal(signal.SIGUSR2, interrupt)
+        threading.Thread(target=acknowledge, daemon=True).start()
+
+
 class Client(decree.Client):
     """A client that can run a function between PREPARE and the ORM's COMMIT."""
 
@@ -42,7 +73,7 @@ class Client(decree.Client):
 
 
 def emit(message):
-    print(json.dumps(message), flush=True)
+    os.write(sys.stdout.fileno(), f"{json.dumps(message)}\n".encode())
 
 
 class Run:
@@ -50,7 +81,7 @@ class Run:
 
     def __init__(self, stack, client, request, offset):
         self.stack, self.client, self.request, self.offset = stack, client, request, offset
-        self.response = {"ran": False, "replayed": False, "reads": [], "hooks": [], "prepared": []}
+        self.response = {"ran": False, "runs": 0, "replayed": False, "reads": [], "hooks": [], "prepared": []}
 
     def step(self, tx, step):
         stack, response = self.stack, self.response
@@ -61,6 +92,11 @@ class Run:
                 stack.insert(db, id, str(response["prepared"][-1][field]) if field else step.get("note", ""))
             case "read":
                 response["reads"].append(stack.read(db, id))
+            case "sql":
+                stack.sql(db, step["sql"])
+            case "query":
+                value = (stack.sql(db, step["sql"]) or [None])[0]
+                response["reads"].append(None if value is None else str(value))
             case "swallow":
                 with suppress(stack.error):
                     stack.insert_now(db, id, "duplicate")
@@ -91,9 +127,15 @@ class Run:
             self.response["late"] = "rejected"
 
     def work(self, tx):
-        self.response.update(ran=True, txid=tx.txid if tx else "")
+        runs = self.response["runs"] + 1
+        self.response.update(ran=True, runs=runs, txid=tx.txid if tx else "")
         for step in self.request.get("steps") or []:
-            self.step(tx, step)
+            try:
+                if (step.get("run") or runs) == runs:
+                    self.step(tx, step)
+            except (decree.Error, UserError, self.stack.error):
+                if not step.get("catch"):
+                    raise
         return self.request.get("value")
 
     def transact(self):
@@ -107,12 +149,17 @@ class Run:
                     outer.enter_context(stack.plain(db))
             if request.get("plain"):
                 return {"outcome": "committed", "value": self.work(None)}
+            if request.get("isolation"):
+                handles["isolation"] = request["isolation"]
+            if request.get("lock_timeout_ms"):
+                handles["lock_timeout"] = request["lock_timeout_ms"] / 1000
+            Interrupted.armed = True
             if request.get("join"):
                 with stack.join(request["join"], client=self.client, **handles) as tx:
                     return {"outcome": "joined", "value": self.work(tx)}
             block = stack.block(client=self.client, timeout=(request.get("timeout_ms") or 30000) / 1000, **handles)
-            if request.get("key"):
-                result = block.run(self.work, key=request["key"])
+            if request.get("key") or request.get("attempts"):
+                result = block.run(self.work, key=request.get("key") or None, attempts=request.get("attempts") or 1)
                 return {"outcome": "committed", **vars(result)}
             with block as tx:
                 value = self.work(tx)
@@ -120,7 +167,12 @@ class Run:
 
     def respond(self):
         try:
-            self.response.update(self.transact())
+            try:
+                self.response.update(self.transact())
+            finally:
+                Interrupted.armed = False
+        except Interrupted as error:
+            self.response.update(outcome="interrupted", error=str(error))
         except decree.Error as error:
             self.response.update(outcome=OUTCOMES[type(error)], error=str(error), txid=error.txid)
         except UserError as error:
@@ -130,22 +182,61 @@ class Run:
         self.client.before_commit = None
         self.stack.end_request()
         for step in self.request.get("after") or []:
-            with self.stack.plain(step["db"]):
-                self.step(None, step)
+            self.stack.reconnect()
+            try:
+                with self.stack.plain(step["db"]):
+                    self.step(None, step)
+            except self.stack.error as error:
+                if not step.get("catch"):
+                    self.response.update(outcome="database_error", error=f"after the block: {error}")
         return self.response
+
+
+def repeat(stack, client, request, offsets):
+    """Runs the request for each offset until it fails, and returns the last response."""
+    for offset in offsets:
+        response = Run(stack, client, request, offset).respond()
+        if response["outcome"] != "committed":
+            break
+    return response
+
+
+def repeat_concurrently(stack, urls, client, request):
+    count, started = min(request["clients"], request["repeat"]), []
+    connected = threading.Barrier(count, lambda: started.append(time.perf_counter()))
+
+    def work(number):
+        try:
+            # Django gives each thread its own connections.
+            own = stack if isinstance(stack, STACKS["django"]) else type(stack)(urls)
+            for db in urls:
+                with own.plain(db):
+                    own.read(db, 0)
+        finally:
+            connected.wait()
+        response = repeat(own, client, request, range(number, request["repeat"], count))
+        response["seconds"] = time.perf_counter() - started[0]
+        own.close()
+        return response
+
+    with ThreadPoolExecutor(count) as pool:
+        return max(pool.map(work, range(count)), key=lambda r: (r["outcome"] != "committed", r["seconds"]))
 
 
 def main():
     urls = {db: url for db in ("orders", "billing") if (url := os.environ.get(f"{db.upper()}_URL"))}
     stack, client = STACKS[sys.argv[1]](urls), Client()
+    Interrupted.install()
     emit({"ready": True})
     while line := sys.stdin.readline():
+        if line.isspace():  # This was meant to resume a pause that was interrupted.
+            continue
+        stack.reconnect()
         request, started = json.loads(line), time.perf_counter()
-        for offset in range(request.get("repeat") or 1):
-            response = Run(stack, client, request, offset).respond()
-            if response["outcome"] != "committed":
-                break
-        if request.get("repeat"):
+        if request.get("repeat") and (request.get("clients") or 1) > 1:
+            response = repeat_concurrently(stack, urls, client, request)
+        else:
+            response = repeat(stack, client, request, range(request.get("repeat") or 1))
             response["seconds"] = time.perf_counter() - started
         emit(response)
     stack.close()

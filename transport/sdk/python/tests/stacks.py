@@ -3,6 +3,7 @@
 Each class takes a database URL for each participant and keeps its connections until close is called.
 """
 
+from contextlib import suppress
 from urllib.parse import unquote, urlsplit
 
 import decree
@@ -18,10 +19,19 @@ class Psycopg:
         self.block, self.join = decree.psycopg.transaction, decree.psycopg.join
         self.error = psycopg.Error
         # Prepared statements are off because they do not work through every version of PgBouncer.
-        self.handles = {db: psycopg.connect(url, prepare_threshold=None) for db, url in urls.items()}
-        self.others = {db: psycopg.connect(url, prepare_threshold=None) for db, url in urls.items()}
-        for connection in self.others.values():
-            connection.autocommit = True
+        self.connect = lambda db, **options: psycopg.connect(urls[db], prepare_threshold=None, **options)
+        self.handles = {db: self.connect(db) for db in urls}
+        self.others = {}
+
+    def reconnect(self):
+        for db, connection in self.handles.items():
+            if connection.closed:
+                with suppress(self.error):
+                    self.handles[db] = self.connect(db)
+
+    def sql(self, db, sql):
+        cursor = self.handles[db].execute(sql)
+        return cursor.fetchone() if cursor.description else None
 
     def plain(self, db):
         return self.handles[db].transaction()
@@ -35,6 +45,8 @@ class Psycopg:
         return (self.handles[db].execute(SELECT, (id,)).fetchone() or [None])[0]
 
     def read_elsewhere(self, db, id):
+        if db not in self.others or self.others[db].closed:
+            self.others[db] = self.connect(db, autocommit=True)
         return (self.others[db].execute(SELECT, (id,)).fetchone() or [None])[0]
 
     def hook(self, tx, db, function):
@@ -75,7 +87,15 @@ class SQLAlchemy:
         self.error, self.event, self.Item = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event, Item
         self.handles = {db: orm.Session(engine(url)) for db, url in urls.items()}
         self.others = {db: engine(url) for db, url in urls.items()}
-        self.listeners = []
+        self.listeners, self.text = [], sqlalchemy.text
+
+    def reconnect(self):
+        pass  # The pool replaces broken connections.
+
+    def sql(self, db, sql):
+        self.handles[db].flush()
+        result = self.handles[db].execute(self.text(sql.replace(":", r"\:")))
+        return result.first() if result.returns_rows else None
 
     def plain(self, db):
         return self.handles[db].begin()
@@ -146,7 +166,24 @@ class Django:
         self.block, self.join = decree.django.atomic, decree.django.join
         self.error, self.transaction, self.Item = Error, transaction, Item
         self.handles = {db: db for db in urls}
-        self.close = connections.close_all
+        self.connections, self.close = connections, connections.close_all
+
+    def reconnect(self):
+        for wrapper in self.connections.all(initialized_only=True):
+            if wrapper.connection is None:
+                continue
+            # On PostgreSQL, is_usable would also reject a live connection with a failed transaction.
+            if (
+                wrapper.connection.closed
+                if wrapper.vendor == "postgresql"
+                else wrapper.errors_occurred and not wrapper.is_usable()
+            ):
+                wrapper.close()
+
+    def sql(self, db, sql):
+        with self.connections[db].cursor() as cursor:
+            cursor.execute(sql)
+            return cursor.fetchone() if cursor.description else None
 
     def plain(self, db):
         return self.transaction.atomic(db)
