@@ -1,9 +1,8 @@
 package marker
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -13,64 +12,123 @@ import (
 //
 // Its statements pass through database libraries that treat %, ?, $1, :name and
 // braces as placeholders, even inside quotes. They contain none of these, and
-// text that the operator chose, such as a database name, is encoded in hex.
+// text that the operator chose, such as a database name, is encoded in hex. No
+// statement returns rows, because some libraries reject those from a command.
 type Application struct {
-	Branch Branch // must be valid
+	Branch Branch // must be valid, except that a Template does not use its TxID
 	// Identity is the identity of the registered database. If it is set, the
-	// branch fails at its first statement in any other database, where decree
-	// could not roll it back once it was prepared.
-	Identity    string
+	// branch fails to begin in any other database, where decree could not roll
+	// it back once it was prepared.
+	Identity string
+	// LockTimeout is rounded up to milliseconds on PostgreSQL, and to seconds on MySQL.
 	LockTimeout time.Duration
+}
+
+// Template holds the statements of an application's branch in any transaction, with the
+// placeholders {txid}, {millis} and {lock}. participants.BranchTemplate describes the fields.
+type Template struct {
+	Begin, Prepare, Rollback, Discard []string
+	LockName                          string
 }
 
 const (
 	wrongDatabase = "this connection does not point at the database that is registered with decree for this participant"
 	alreadyUsed   = "decree has aborted this branch, or it was already started"
+	strayCommit   = "decree refused a COMMIT inside a transaction block, and rolled the branch back"
+	// guardCursor appears in the error `cursor "..." does not exist`. A name has at most 63 bytes.
+	guardCursor = `"decree branch (do not commit or roll back inside the block)"`
+
+	txidNanos = "{millis}000000"
 )
 
-// ApplicationSQL returns the statements that begin and prepare the branch. All of
-// their effects are local to the transaction, so they work through a pooler in
-// transaction mode.
-func (p Postgres) ApplicationSQL(a Application) (begin, prepare []string) {
-	b, gid := a.Branch, quote(a.Branch.GID())
-	var check string
-	if _, place, ok := strings.Cut(a.Identity, ":"); ok {
-		check = fmt.Sprintf(`IF (SELECT encode(convert_to(system_identifier || '/' || current_database(), 'UTF8'), 'hex')`+
-			` FROM pg_control_system()) <> '%x' THEN RAISE '%s'; END IF; `, place, wrongDatabase)
+func (a Application) gid() string {
+	return GIDPrefix(a.Branch.Cluster) + "{txid}_" + strconv.Itoa(a.Branch.Number)
+}
+
+// lockTimeoutIn returns the lock timeout in whole units. Both databases accept 2^30.
+func (a Application) lockTimeoutIn(unit time.Duration) int64 {
+	return min(int64(math.Ceil(float64(a.LockTimeout)/float64(unit))), 1<<30)
+}
+
+// fill replaces the placeholders in statements, and returns the same slice.
+func (b Branch) fill(statements []string) []string {
+	values := strings.NewReplacer(
+		"{txid}", b.TxID.String(),
+		"{millis}", strconv.FormatInt(b.TxID.Time().Std().UnixMilli(), 10),
+		"{lock}", strconv.FormatInt(b.PostgresLock(), 10),
+	)
+	for i, statement := range statements {
+		statements[i] = values.Replace(statement)
 	}
-	insert := strings.NewReplacer(
-		"$1", gid, "$2", "NULL",
-		"$3", strconv.FormatInt(b.PostgresLock(), 10),
-		"$4", strconv.FormatInt(b.PostgresContentLock([32]byte{}), 10),
-		"$5", quote(b.Cluster), "$6", "NULL",
-		"$7", strconv.FormatInt(int64(b.TxID.Time()), 10),
-	).Replace(p.Insert)
-	start := check +
-		fmt.Sprintf(`SET LOCAL lock_timeout = %d; SET LOCAL decree.branch = %s; `, a.LockTimeout.Milliseconds(), gid) +
-		insert + ` ON CONFLICT (gid) DO NOTHING; ` +
-		`IF NOT FOUND THEN RAISE unique_violation USING TABLE = 'decree_branch', MESSAGE = '` + alreadyUsed + `'; END IF;`
+	return statements
+}
 
-	// After a swallowed error, PREPARE TRANSACTION rolls back without an error, but
-	// any other statement fails. synchronous_commit is raised last, so that the
-	// application cannot lower it again: a failover would lose the branch.
-	finish := `IF current_setting('decree.branch', true) IS DISTINCT FROM ` + gid +
-		` THEN RAISE 'the application ended the database transaction of a decree branch; do not commit or roll back inside the block'; END IF; ` +
-		`IF current_setting('synchronous_commit') IN ('off', 'local', 'remote_write') THEN SET LOCAL synchronous_commit = on; END IF;`
+// ApplicationSQL returns the statements of [Postgres.Template] for one transaction.
+func (p Postgres) ApplicationSQL(a Application) (begin, prepare []string) {
+	t := p.Template(a, "")
+	return a.Branch.fill(t.Begin), a.Branch.fill(t.Prepare)
+}
 
-	block := func(body string) string { return "DO " + quote("BEGIN "+body+" END") }
-	return []string{block(start)}, []string{block(finish), "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"}
+// Template returns the branch's statements. All of their effects are local to the
+// transaction, so they work through a pooler in transaction mode. isolation must be a
+// level in SQL, such as "READ COMMITTED", or empty for the connection's own.
+func (p Postgres) Template(a Application, isolation string) Template {
+	// Plain SQL cannot raise an error, but the error for an unknown setting (42704) quotes
+	// its name. Unlike a failing cast, the planner does not evaluate it ahead of time.
+	raise := func(message string) string { return "current_setting(" + quote(message) + ")" }
+	gid := quote(a.gid())
+
+	state := "CASE"
+	if _, place, ok := strings.Cut(a.Identity, ":"); ok {
+		state += fmt.Sprintf(` WHEN concat((pg_control_system()).system_identifier, '/', current_database()) <> convert_from(decode('%x', 'hex'), 'UTF8') THEN %s`,
+			place, raise(wrongDatabase))
+	}
+	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE cluster = '%s') > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,
+		p.qualifier, a.Branch.Cluster, txidNanos, raise(alreadyUsed))
+
+	var begin []string
+	if isolation != "" {
+		begin = append(begin, "SET TRANSACTION ISOLATION LEVEL "+isolation)
+	}
+	return Template{
+		Begin: append(begin,
+			fmt.Sprintf("SET LOCAL lock_timeout = %d", a.lockTimeoutIn(time.Millisecond)),
+			// A COMMIT runs the query of a cursor WITH HOLD, and so fails and rolls back.
+			"DECLARE "+guardCursor+" CURSOR WITH HOLD FOR SELECT "+raise(strayCommit),
+			// A tombstone must not cause a unique violation, which applications take to mean that
+			// their own row exists. The outer INSERT only raises the error.
+			fmt.Sprintf(`WITH marker AS (INSERT INTO %sdecree_branch (gid, state) VALUES (%s, %s) ON CONFLICT DO NOTHING RETURNING 1)`+
+				` INSERT INTO %[1]sdecree_branch SELECT %[4]s WHERE NOT EXISTS (TABLE marker)`, p.qualifier, gid, state, raise(alreadyUsed)),
+		),
+		// CLOSE fails if the transaction was ended, and after a swallowed error, where PREPARE
+		// TRANSACTION would roll back silently. synchronous_commit is set last, so that the
+		// application cannot lower it again: a failover would lose the branch.
+		Prepare:  []string{"CLOSE " + guardCursor, "SET LOCAL synchronous_commit = on", "PREPARE TRANSACTION " + gid, "BEGIN READ ONLY"},
+		Discard:  []string{"ROLLBACK", "ROLLBACK PREPARED " + gid, "BEGIN READ ONLY"},
+		LockName: nameLockPrefix + a.gid(),
+	}
 }
 
 // quote returns an SQL string literal for text without backslashes.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
-// ApplicationSQL returns the statements that begin, prepare and roll back the
-// branch. On MariaDB the first statement fails, because a session that has
-// prepared a branch there is unusable until it is closed.
+// ApplicationSQL returns the statements of [MySQL.Template] for one transaction.
 func (m MySQL) ApplicationSQL(a Application) (begin, prepare, rollback []string) {
-	b, xid := a.Branch, a.Branch.XID().String()
-	sum := sha256.Sum256([]byte(b.GID()))
-	lock := fmt.Sprintf("CONVERT(X'%x' USING ascii)", MySQLLock(hex.EncodeToString(sum[:16])))
+	t := m.Template(a, "")
+	return a.Branch.fill(t.Begin), a.Branch.fill(t.Prepare), a.Branch.fill(t.Rollback)
+}
+
+// Template returns the branch's statements. On MariaDB the first one fails, because a
+// session that has prepared a branch there is unusable until it is closed. isolation is
+// as for [Postgres.Template].
+func (m MySQL) Template(a Application, isolation string) Template {
+	// MySQL has no conditional SIGNAL outside stored programs, but its error for an invalid
+	// setting (1231) quotes the value. A SET that fails assigns none of its variables.
+	raise := func(cases string) string {
+		return "SET SESSION completion_type = CASE " + cases + " ELSE @@completion_type END"
+	}
+	xid := XID{GTRID: "{txid}", BQUAL: a.Branch.XID().BQUAL}.String()
+	lock := fmt.Sprintf("CONCAT(CONVERT(X'%x' USING ascii), '{lock}')", MySQLLock(""))
 
 	checks := `WHEN INSTR(@@version, 'MariaDB') THEN 'MariaDB cannot run a decree branch on a pooled connection, because the session is unusable after XA PREPARE. Use MySQL, or let decree run the statements'` +
 		` /*!80029 WHEN NOT @@xa_detach_on_prepare THEN 'a decree branch needs xa_detach_on_prepare = ON' */`
@@ -78,31 +136,40 @@ func (m MySQL) ApplicationSQL(a Application) (begin, prepare, rollback []string)
 		checks += fmt.Sprintf(` WHEN NOT EXISTS (SELECT 1 FROM %sdecree_resource`+
 			` WHERE HEX(CONCAT(identity, '/', CONVERT(IFNULL(DATABASE(), '') USING utf8mb4))) = '%X') THEN '%s'`, m.qualifier, place, wrongDatabase)
 	}
-	checks += fmt.Sprintf(` WHEN EXISTS (SELECT 1 FROM %sdecree_fence WHERE cluster = '%s' AND horizon > %d) OR NOT GET_LOCK(%s, 0) THEN '%s'`,
-		m.qualifier, b.Cluster, int64(b.TxID.Time()), lock, alreadyUsed)
+	checks += fmt.Sprintf(` WHEN EXISTS (SELECT 1 FROM %sdecree_fence WHERE cluster = '%s' AND horizon > %s) OR NOT GET_LOCK(%s, 0) THEN '%s'`,
+		m.qualifier, a.Branch.Cluster, txidNanos, lock, alreadyUsed)
 
-	// MySQL has no conditional SIGNAL outside stored programs, but its error for an
-	// invalid setting quotes the value. The checks run before the COMMIT, which
-	// releases their locks: a prepared branch must not keep the fence locked.
-	begin = []string{
-		`SET SESSION completion_type = CASE ` + checks + ` ELSE @@completion_type END,` +
-			` @decree_owner = CONCAT_WS(' ', CONNECTION_ID(), ` + MySQLStarted + `, ` + lock + `),` +
-			fmt.Sprintf(` @decree_lock_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = %d`, a.LockTimeout/time.Second),
-		"COMMIT",
-		"XA START " + xid,
-		strings.Replace(m.Insert, "?, 'prepared', ?, ?", quote(b.GID())+", 'prepared', NULL, @decree_owner", 1),
-	}
+	setup := raise(checks) + `, @decree_owner = CONCAT_WS(' ', CONNECTION_ID(), ` + MySQLStarted + `, ` + lock + `),` +
+		fmt.Sprintf(` @decree_lock_wait = IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout), SESSION innodb_lock_wait_timeout = %d`, a.lockTimeoutIn(time.Second))
 	restore := `SET SESSION innodb_lock_wait_timeout = CAST(IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),` +
 		` @decree_lock_wait = NULL, @decree_owner = IF(RELEASE_LOCK(` + lock + `), NULL, NULL)`
-	prepare = []string{"XA END " + xid, "XA PREPARE " + xid, restore, "START TRANSACTION READ ONLY"}
+	if isolation != "" {
+		// Older versions of MariaDB lack the variable, and would fail without giving the reason.
+		const previous = "IFNULL(@decree_isolation, @@transaction_isolation)"
+		setup += ` /*!80000 , @decree_isolation = ` + previous + `, SESSION transaction_isolation = ` + quote(strings.ReplaceAll(isolation, " ", "-")) + ` */`
+		restore += `, SESSION transaction_isolation = ` + previous + `, @decree_isolation = NULL`
+	}
 
 	// Any idle session can roll back a prepared branch, but a session inside another
 	// XA transaction cannot. The second transaction starts only if this session no
 	// longer owns the branch, and so protects a branch that is already prepared.
-	shield := XID{GTRID: b.TxID.String(), BQUAL: "shield_" + hex.EncodeToString(sum[:16])}.String()
-	rollback = []string{
-		"XA END " + xid, "ROLLBACK", "XA START " + shield, "XA ROLLBACK " + xid,
-		"XA END " + shield, "XA ROLLBACK " + shield, restore,
+	shield := XID{GTRID: "{txid}", BQUAL: "shield_{lock}"}.String()
+	const readOnly = "START TRANSACTION READ ONLY"
+	return Template{
+		// The checks run before the COMMIT, which releases their locks: a prepared branch must
+		// not keep the fence locked. A tombstone must not cause a duplicate key error, which
+		// applications take to mean that their own row exists.
+		Begin: []string{
+			setup, "COMMIT", "XA START " + xid,
+			fmt.Sprintf("INSERT IGNORE INTO %sdecree_branch (gid, state, owner) VALUES (%s, 'prepared', @decree_owner)", m.qualifier, quote(a.gid())),
+			raise("WHEN ROW_COUNT() <> 1 THEN " + quote(alreadyUsed)),
+		},
+		Prepare: []string{"XA END " + xid, "XA PREPARE " + xid, restore, readOnly},
+		Rollback: []string{
+			"XA END " + xid, "ROLLBACK", "XA START " + shield, "XA ROLLBACK " + xid,
+			"XA END " + shield, "XA ROLLBACK " + shield, restore, readOnly,
+		},
+		Discard:  []string{"ROLLBACK", "XA ROLLBACK " + xid, readOnly},
+		LockName: nameLockPrefix + a.gid(),
 	}
-	return begin, prepare, rollback
 }

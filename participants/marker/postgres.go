@@ -114,6 +114,8 @@ type Postgres struct {
 	// Forget deletes rows in a range: from, before, limit. It sees only those of
 	// branches that have ended.
 	Forget string
+
+	qualifier string // goes before the name of a marker table
 }
 
 // NewPostgres is the SQL for tables in a schema, PostgresSchema where it is empty.
@@ -137,6 +139,7 @@ func NewPostgres(schema string) (Postgres, error) {
 			` SELECT pid, pg_terminate_backend(pid) FROM worker`
 	}
 	return Postgres{
+		qualifier: in("@"),
 		Tables: []string{
 			// The key's collation compares bytes, so that ranges over it hold what
 			// Horizon says. The digest is what the branch was prepared with.
@@ -255,7 +258,9 @@ func (b Branch) PostgresContentLock(digest txn.Digest) int64 { return contentLoc
 // the branch's own key, so both are deleted at the same horizon.
 func (b Branch) PostgresNoteKey() string { return b.GID() + "_note" }
 
-func nameLock(gid string) int64 { return postgresLock("name\x00" + gid) }
+const nameLockPrefix = "name\x00"
+
+func nameLock(gid string) int64 { return postgresLock(nameLockPrefix + gid) }
 
 func contentLock(gid string, digest txn.Digest) int64 {
 	return postgresLock("content\x00" + gid + "\x00" + string(digest[:]))

@@ -12,28 +12,31 @@ import (
 )
 
 var (
-	_ participants.SQLDriver = Driver{}
-	_ participants.Confirmer = (*participant)(nil)
+	_ participants.TemplateDriver = Driver{}
+	_ participants.Confirmer      = (*participant)(nil)
 )
 
 // BranchSQL implements [participants.SQLDriver]. On MariaDB the first statement
 // fails with the reason. That is not an error here, because a program that manages
 // the connection itself can still run the branch.
-func (Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
+func (d Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
+	return sqldriver.BranchSQL(d, r, b)
+}
+
+// BranchTemplate implements [participants.TemplateDriver].
+func (Driver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
-		return participants.BranchSQL{}, err
+		return participants.BranchTemplate{}, err
 	}
 	sql, err := marker.NewMySQL(cfg.Schema)
 	if err != nil {
-		return participants.BranchSQL{}, err
+		return participants.BranchTemplate{}, err
 	}
-	name, err := sqldriver.NameOf(b)
-	if err != nil {
-		return participants.BranchSQL{}, err
-	}
-	begin, prepare, rollback := sql.ApplicationSQL(marker.Application{Branch: name, Identity: r.Identity, LockTimeout: time.Duration(cfg.LockTimeout)})
-	return participants.BranchSQL{Dialect: "mysql", Begin: begin, Prepare: prepare, Rollback: rollback}, nil
+	return sqldriver.Templates{
+		Dialect: "mysql", Identity: r.Identity, Schema: cfg.Schema,
+		LockTimeout: time.Duration(cfg.LockTimeout), Build: sql.Template,
+	}.For(cluster, number, o)
 }
 
 // ConfirmPrepared implements [participants.Confirmer] in one round trip.

@@ -3,13 +3,18 @@ package mysql
 import (
 	"database/sql"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
+
+// refusedBranch is neither a constraint violation nor a conflict that a library retries.
+const refusedBranch = "1231 (42000): Variable 'completion_type' can't be set to the value of 'decree has aborted this branch"
 
 const insertTea = "INSERT INTO counter VALUES ('tea', 1)"
 
@@ -57,13 +62,14 @@ func (a application) rollBack(branch participants.BranchSQL) {
 	for _, statement := range branch.Rollback {
 		_ = a.try(statement)
 	}
+	a.fail("READ ONLY", "INSERT INTO counter VALUES ('late', 1)")
 	a.run("ROLLBACK")
 }
 
 // state describes everything that a branch changes in its session.
 func (a application) state() (state string) {
 	a.Helper()
-	const ask = `SELECT CONCAT_WS(' ', @@innodb_lock_wait_timeout, @@completion_type, @decree_owner, @decree_lock_wait /*!80000 , RELEASE_ALL_LOCKS() */)`
+	const ask = `SELECT CONCAT_WS(' ', @@innodb_lock_wait_timeout, @@completion_type, @decree_owner, @decree_lock_wait /*!80000 , @@transaction_isolation, @decree_isolation, RELEASE_ALL_LOCKS() */)`
 	if err := a.conn.QueryRowContext(a.Context(), ask).Scan(&state); err != nil {
 		a.Fatal(err)
 	}
@@ -146,7 +152,7 @@ func TestBranchSQL(t *testing.T) {
 
 	b.Epoch++
 	mustAbort(t, p, b)
-	app.fail("Duplicate entry", branch.Begin...)
+	app.fail(refusedBranch, branch.Begin...)
 	app.rollBack(branch)
 	unchanged()
 	wantConfirmation(t, p, b, "already aborted")
@@ -167,5 +173,66 @@ func TestConfirmRequiresTheMarkerRow(t *testing.T) {
 	var damage *participants.Heuristic
 	if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicHazard {
 		t.Fatalf("commit: %v, want a hazard because the branch is still prepared", err)
+	}
+}
+
+func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
+	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	db := newTestDatabase(t, server)
+	r := db.registered(t, server.DSN(db.database), "")
+	p, app, b := openAs(t, r), db.application(t), branchOf("")
+	template, err := Driver{}.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{Isolation: "READ COMMITTED", LockTimeout: 6*time.Second + 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	branch := template.Fill(b.TxID)
+	if !db.isMySQL() {
+		app.fail("MariaDB cannot run a decree branch", branch.Begin...)
+		return
+	}
+	db.exec(t, insertTea)
+	seesNewCommits := func() bool {
+		var n [2]int
+		for i := range n {
+			db.exec(t, "UPDATE counter SET n = n + 1")
+			if err := app.conn.QueryRowContext(t.Context(), "SELECT n FROM counter").Scan(&n[i]); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return n[0] != n[1]
+	}
+	before := app.state()
+	unchanged := func() {
+		t.Helper()
+		app.run("START TRANSACTION")
+		if after := app.state(); after != before || seesNewCommits() {
+			t.Fatalf("the session is %q or not at REPEATABLE READ, and was %q", after, before)
+		}
+	}
+	for _, autocommit := range []string{"1", "0"} {
+		app.run("SET autocommit = "+autocommit, "START TRANSACTION")
+		app.run(branch.Begin...)
+		app.run("DO IF(@@innodb_lock_wait_timeout = 7, 0, (SELECT 1 UNION SELECT 2))")
+		if !seesNewCommits() {
+			t.Fatal("the branch does not run at READ COMMITTED")
+		}
+		app.run(branch.Prepare...)
+		wantConfirmation(t, p, b, "")
+		app.run(branch.Discard...)
+		app.fail("READ ONLY", "DELETE FROM counter")
+		app.run("ROLLBACK")
+		wantConfirmation(t, p, b, "not prepared")
+		unchanged()
+
+		// The block fails after each statement in turn.
+		all := slices.Concat(branch.Begin, branch.Prepare)
+		for n := range len(all) + 1 {
+			app.run(all[:n]...)
+			app.rollBack(branch.BranchSQL)
+			unchanged()
+			if prepared := n > len(branch.Begin)+1; prepared {
+				app.run(branch.Discard...)
+			}
+		}
 	}
 }

@@ -13,26 +13,29 @@ import (
 )
 
 var (
-	_ participants.SQLDriver = Driver{}
-	_ participants.Confirmer = (*participant)(nil)
+	_ participants.TemplateDriver = Driver{}
+	_ participants.Confirmer      = (*participant)(nil)
 )
 
 // BranchSQL implements [participants.SQLDriver].
-func (Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
+func (d Driver) BranchSQL(r participants.Registration, b participants.Branch) (participants.BranchSQL, error) {
+	return sqldriver.BranchSQL(d, r, b)
+}
+
+// BranchTemplate implements [participants.TemplateDriver].
+func (Driver) BranchTemplate(r participants.Registration, cluster string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
-		return participants.BranchSQL{}, err
+		return participants.BranchTemplate{}, err
 	}
 	sql, err := marker.NewPostgres(cfg.Schema)
 	if err != nil {
-		return participants.BranchSQL{}, err
+		return participants.BranchTemplate{}, err
 	}
-	name, err := sqldriver.NameOf(b)
-	if err != nil {
-		return participants.BranchSQL{}, err
-	}
-	begin, prepare := sql.ApplicationSQL(marker.Application{Branch: name, Identity: r.Identity, LockTimeout: time.Duration(cfg.LockTimeout)})
-	return participants.BranchSQL{Dialect: "postgres", Begin: begin, Prepare: prepare}, nil
+	return sqldriver.Templates{
+		Dialect: "postgres", Identity: r.Identity, Schema: cmp.Or(cfg.Schema, marker.PostgresSchema),
+		LockTimeout: time.Duration(cfg.LockTimeout), Build: sql.Template,
+	}.For(cluster, number, o)
 }
 
 // ConfirmPrepared implements [participants.Confirmer]. It takes one round trip for

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -11,6 +12,9 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 )
+
+// refusedBranch is neither a constraint violation nor a conflict that a library retries.
+const refusedBranch = `aborted this branch, or it was already started" (SQLSTATE 42704)`
 
 const insertTea = "INSERT INTO counter VALUES ('tea', 1)"
 
@@ -84,10 +88,13 @@ func TestBranchSQLCommitsAndLeavesTheSessionUnchanged(t *testing.T) {
 	}
 	mustRun(t, conn, "SET synchronous_commit = off", "BEGIN")
 	mustRun(t, conn, sql.Begin...)
-	mustRun(t, conn, insertTea, sql.Prepare[0])
+	mustRun(t, conn, insertTea, "SET CONSTRAINTS ALL IMMEDIATE", "SAVEPOINT a")
+	mustFail(t, conn, "duplicate key", insertTea)
+	mustRun(t, conn, "ROLLBACK TO a", "RELEASE a", "SAVEPOINT b")
+	mustRun(t, conn, sql.Prepare[:2]...)
 	wantSettings("7s off on")
 	wantConfirmation(t, p, b, "not prepared")
-	mustRun(t, conn, sql.Prepare[1:]...)
+	mustRun(t, conn, sql.Prepare[2:]...)
 	mustFail(t, conn, "read-only", "INSERT INTO counter VALUES ('late', 1)")
 	mustRun(t, conn, "COMMIT")
 	wantSettings("0 off off")
@@ -113,19 +120,56 @@ func TestBranchSQLFailsOnMistakes(t *testing.T) {
 		conn, b, sql := begun(t)
 		mustFail(t, conn, "duplicate key", insertTea, insertTea)
 		mustFail(t, conn, "25P02", sql.Prepare...)
-		mustRun(t, conn, sql.Prepare[1])
+		mustRun(t, conn, sql.Prepare[2])
 		wantConfirmation(t, p, b, "caught an SQL error")
 	})
-	t.Run("commit inside the block", func(t *testing.T) {
-		conn, b, sql := begun(t)
-		mustRun(t, conn, "COMMIT", "BEGIN")
-		mustFail(t, conn, "ended the database transaction", sql.Prepare...)
+	for _, end := range []string{"COMMIT", "COMMIT AND CHAIN", "ROLLBACK", "ROLLBACK AND CHAIN"} {
+		t.Run(end, func(t *testing.T) {
+			conn, b, sql := begun(t)
+			mustRun(t, conn, insertTea, "SAVEPOINT a", "ROLLBACK TO a")
+			if strings.HasPrefix(end, "COMMIT") {
+				mustFail(t, conn, "refused a COMMIT", end)
+			} else {
+				mustRun(t, conn, end)
+			}
+			mustRun(t, conn, "BEGIN")
+			mustFail(t, conn, "do not commit or roll back inside the block", sql.Prepare...)
+			wantConfirmation(t, p, b, "not prepared")
+		})
+	}
+	t.Run("commit without the guard", func(t *testing.T) {
+		conn, b, _ := begun(t)
+		mustRun(t, conn, "CLOSE ALL", "COMMIT")
 		wantConfirmation(t, p, b, "committed the branch itself")
+	})
+	t.Run("autocommit", func(t *testing.T) {
+		b, sql := applicationBranch(t, p)
+		mustFail(t, db.connect(), "refused a COMMIT", sql.Begin...)
+		wantConfirmation(t, p, b, "not prepared")
+	})
+	t.Run("started twice", func(t *testing.T) {
+		_, _, sql := begun(t)
+		mustFail(t, db.connect(), refusedBranch, append([]string{"BEGIN"}, sql.Begin...)...)
+	})
+	t.Run("older than the horizon", func(t *testing.T) {
+		db := sharedDatabase(t)
+		p := db.participant()
+		b, sql := applicationBranch(t, p)
+		begin := append([]string{"BEGIN"}, sql.Begin...)
+		setHorizon := func(horizon txn.Time) {
+			if _, err := p.raiseFence(callContext(t), b.Cluster, participants.Fence{Epoch: b.Epoch, Horizon: horizon}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		setHorizon(b.TxID.Time())
+		mustRun(t, db.connect(), append(begin, "ROLLBACK")...)
+		setHorizon(b.TxID.Time() + 1)
+		mustFail(t, db.connect(), refusedBranch, begin...)
 	})
 	t.Run("aborted first", func(t *testing.T) {
 		b, sql := applicationBranch(t, p)
 		mustAbort(t, p, b)
-		mustFail(t, db.connect(), "aborted this branch", append([]string{"BEGIN"}, sql.Begin...)...)
+		mustFail(t, db.connect(), refusedBranch, append([]string{"BEGIN"}, sql.Begin...)...)
 		wantConfirmation(t, p, b, "already aborted")
 	})
 	t.Run("another database", func(t *testing.T) {
@@ -213,5 +257,42 @@ func TestAbortLetsTheApplicationRollBackBeforeItIsDisconnected(t *testing.T) {
 	}
 	if runAll(t, conn, "SELECT 1") == nil {
 		t.Error("the application's session survived the abort")
+	}
+}
+
+func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
+	db := sharedDatabase(t)
+	p := db.participant()
+	for _, level := range []string{"READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"} {
+		branches := []participants.Branch{phaseTwo(branchOf(nil)), phaseTwo(branchOf(nil)), phaseTwo(branchOf(nil))}
+		options := participants.BranchOptions{Isolation: level, LockTimeout: 7*time.Second + 1}
+		template, err := Driver{}.BranchTemplate(p.registration, branches[0].Cluster, branches[0].Number, options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The branches overlap, to show that decree's statements cause no serialization failure.
+		conns := []*pgx.Conn{db.connect(), db.connect(), db.connect()}
+		for i, conn := range conns {
+			if _, err := conn.Exec(t.Context(), "BEGIN;"+strings.Join(template.Fill(branches[i].TxID).Begin, ";")); err != nil {
+				t.Fatal(err)
+			}
+			var got string
+			err := conn.QueryRow(t.Context(), `SELECT upper(current_setting('transaction_isolation')) || ' ' || current_setting('lock_timeout')`).Scan(&got)
+			if want := level + " 7001ms"; err != nil || got != want {
+				t.Fatalf("settings: %q, %v; want %q", got, err, want)
+			}
+		}
+		for i, conn := range conns {
+			mustRun(t, conn, template.Fill(branches[i].TxID).Prepare...)
+			wantConfirmation(t, p, branches[i], "")
+		}
+		for i, conn := range conns {
+			sql := template.Fill(branches[i].TxID)
+			mustRun(t, conn, sql.Discard...)
+			mustFail(t, conn, "read-only", insertTea)
+			wantConfirmation(t, p, branches[i], "not prepared")
+			mustAbort(t, p, branches[i])
+			mustFail(t, conn, refusedBranch, append([]string{"ROLLBACK", "BEGIN"}, sql.Begin...)...)
+		}
 	}
 }
