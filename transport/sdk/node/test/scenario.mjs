@@ -1,15 +1,17 @@
-// The scenario program that cmd/internal/harness/orm drives: node scenario.mjs pg|knex|prisma.
+// The scenario program that cmd/internal/harness/orm drives: node scenario.mjs pg|knex|prisma|prisma7.
 // It reads one JSON request per line, runs it through the ORM and the installed library, and
 // prints one JSON response per line.
 import { subscribe } from "node:diagnostics_channel";
 import { createInterface } from "node:readline";
 import * as decree from "@decree-tx/client";
-import { stacks } from "./stacks.mjs";
+import { POOL_SIZE, stacks } from "./stacks.mjs";
 
 class UserError extends Error {}
+class Interruption extends Error {}
 
 const outcomes = [
   [UserError, "user_error"],
+  [Interruption, "interrupted"],
   [decree.AbortedError, "aborted"],
   [decree.UnknownError, "unknown"],
   [decree.DamagedError, "damaged"],
@@ -20,15 +22,28 @@ const outcomes = [
 ];
 
 const open = stacks[process.argv[2]];
-if (!open) throw new Error("usage: node scenario.mjs pg|knex|prisma");
+if (!open) throw new Error("usage: node scenario.mjs pg|knex|prisma|prisma7");
 const databases = {};
-for (const name of ["orders", "billing"]) {
-  const url = process.env[`${name.toUpperCase()}_URL`];
-  if (url) databases[name] = await open(url);
+let poolSize;
+async function openDatabases(max) {
+  poolSize = max;
+  for (const name of ["orders", "billing"]) {
+    const url = process.env[`${name.toUpperCase()}_URL`];
+    if (url) databases[name] = await open(url, { max });
+  }
 }
+const closeDatabases = () => Promise.all(Object.values(databases).map((database) => database.close()));
+await openDatabases(POOL_SIZE);
 const client = new decree.Client();
-const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const print = (message) => console.log(JSON.stringify(message));
+
+// An interruption makes the function reject at once, while its steps keep running.
+let interrupt, resume;
+process.on("SIGUSR2", () => {
+  print({ interrupted: true });
+  interrupt?.(new Interruption("the time limit has passed"));
+  resume?.();
+});
 
 // A late write starts when the library sends :commit, which is after PREPARE and before the ORM's COMMIT.
 let onCommit;
@@ -42,8 +57,9 @@ async function readNote(name, id, handle = databases[name].root) {
   return (await databases[name].read(handle, id))?.note ?? null;
 }
 
-async function runStep(step, handles, { response, pending, afterBlock }) {
-  const { op, id, participant, json } = step;
+async function runStep(step, handles, { response, offset, pending, afterBlock }) {
+  const { op, participant, json } = step;
+  const id = (step.id ?? 0) + offset;
   const { tx, [step.db]: handle } = handles;
   const database = databases[step.db];
   switch (op) {
@@ -51,6 +67,12 @@ async function runStep(step, handles, { response, pending, afterBlock }) {
       return database.insert(handle, id, step.note_from ? String(response.prepared.at(-1)[step.note_from]) : (step.note ?? ""));
     case "read":
       return response.reads.push(await readNote(step.db, id, handle));
+    case "sql":
+      return database.raw(handle, step.sql);
+    case "query": {
+      const [first = {}] = await database.rows(handle, step.sql);
+      return response.reads.push(Object.values(first)[0]?.toString() ?? null);
+    }
     case "swallow":
       return database.insert(handle, id, "duplicate").catch(() => {});
     case "raise":
@@ -70,7 +92,7 @@ async function runStep(step, handles, { response, pending, afterBlock }) {
       return;
     case "pause":
       print({ paused: tx.header, txid: tx.txid });
-      return lines.next();
+      return new Promise((resolve) => (resume = resolve));
     default:
       throw new Error(`unknown op ${op}`);
   }
@@ -80,11 +102,26 @@ async function runBlock(request, steps, state) {
   const { response } = state;
   if (request.read) return { outcome: "read", ...(await client.read(request.read)) };
   const names = request.databases ?? [];
-  const work = async (handles) => {
+  const runSteps = async (handles) => {
+    const run = ++response.runs;
+    state.afterBlock = [];
     response.ran = true;
     response.txid = handles.tx.txid;
-    for (const step of steps) await runStep(step, handles, state);
+    for (const step of steps) {
+      try {
+        if (!step.run || step.run === run) await runStep(step, handles, state);
+      } catch (error) {
+        if (!step.catch) throw error;
+      }
+    }
     return request.value;
+  };
+  const interrupted = new Promise((_, reject) => (interrupt = reject));
+  interrupted.catch(() => {}); // The function may not be running.
+  const work = request.repeat ? runSteps : (handles) => {
+    const running = runSteps(handles);
+    state.pending.push(running);
+    return Promise.race([interrupted, running]);
   };
   if (request.plain) {
     response.ran = true;
@@ -102,6 +139,9 @@ async function runBlock(request, steps, state) {
   }
   const options = Object.fromEntries(names.map((name) => [name, databases[name].adapter(databases[name].root)]));
   options.timeoutMs = request.timeout_ms || undefined;
+  if (request.attempts) options.attempts = request.attempts;
+  if (request.isolation) options.isolation = request.isolation;
+  if (request.lock_timeout_ms) options.lockTimeoutMs = request.lock_timeout_ms;
   if (request.join) return { outcome: "joined", value: await client.join(request.join, options, work) };
   const { txid, value, replayed } = await client.transactionWithResult({ ...options, key: request.key || undefined }, work);
   for (const hook of state.afterBlock) await hook();
@@ -109,28 +149,52 @@ async function runBlock(request, steps, state) {
 }
 
 async function runOnce(request, offset) {
-  const shift = (steps) => (steps ?? []).map((step) => ({ ...step, id: (step.id ?? 0) + offset }));
-  const response = { ran: false, replayed: false, reads: [], hooks: [], prepared: [] };
-  const state = { response, pending: [], afterBlock: [] };
+  const response = { ran: false, runs: 0, replayed: false, reads: [], hooks: [], prepared: [] };
+  const state = { response, offset, pending: [], afterBlock: [] };
   try {
-    Object.assign(response, await runBlock(request, shift(request.steps), state));
+    Object.assign(response, await runBlock(request, request.steps ?? [], state));
   } catch (error) {
     const [, outcome] = outcomes.find(([type]) => error instanceof type);
     Object.assign(response, { outcome, error: error.message, txid: error.txid ?? response.txid });
   }
-  onCommit = undefined;
-  await Promise.all(state.pending);
-  for (const { db, id } of shift(request.after)) response.reads.push(await readNote(db, id));
+  onCommit = interrupt = undefined;
+  await Promise.allSettled(state.pending);
+  for (const step of request.after ?? []) {
+    const run = (handle) => runStep(step, { [step.db]: handle }, state);
+    await (step.op === "read" ? run() : databases[step.db].plain(run)).catch((error) => {
+      if (!step.catch) Object.assign(response, { outcome: "database_error", error: `after the block: ${error.message}` });
+    });
+  }
   return response;
 }
 
-print({ ready: true });
-for (let line = await lines.next(); !line.done; line = await lines.next()) {
-  const request = JSON.parse(line.value);
+// Returns the response of the last order, or of the first one that did not commit.
+async function repeat(request) {
+  const clients = request.clients || 1;
+  if (clients > poolSize) {
+    await closeDatabases();
+    await openDatabases(clients);
+  }
   const start = performance.now();
-  let response = await runOnce(request, 0);
-  for (let i = 1; i < request.repeat && response.outcome === "committed"; i++) response = await runOnce(request, i);
-  print(request.repeat ? { ...response, seconds: (performance.now() - start) / 1000 } : response);
+  let next = 0, last, failed;
+  await Promise.all(Array.from({ length: clients }, async () => {
+    while (next < request.repeat && !failed) {
+      last = await runOnce(request, next++);
+      if (last.outcome !== "committed") failed ??= last;
+    }
+  }));
+  return { ...(failed ?? last), seconds: (performance.now() - start) / 1000 };
 }
+
+// An empty line resumes a paused function. The program also ends if its input closes during a pause.
+let responded = Promise.resolve();
+print({ ready: true });
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = line && JSON.parse(line);
+  if (request) responded = responded.then(() => (request.repeat ? repeat(request) : runOnce(request, 0))).then(print);
+  else resume?.();
+}
+resume?.();
+await responded;
 client.close();
-await Promise.all(Object.values(databases).map((database) => database.close()));
+await closeDatabases();

@@ -1,0 +1,3 @@
+// In this workspace, these names resolve to Prisma 7.
+export { PrismaPg } from "@prisma/adapter-pg";
+export { PrismaClient } from "@prisma/client";
