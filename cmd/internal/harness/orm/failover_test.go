@@ -3,7 +3,6 @@
 package orm
 
 import (
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -15,14 +14,14 @@ var leaderKills = []struct {
 	step string
 	hold func(w *world, p *program, id int64) *gate
 }{
-	{"BeforeBegin", func(_ *world, p *program, _ int64) *gate { return p.proxy.holdRequest("begin") }},
-	{"AfterBegin", func(_ *world, p *program, _ int64) *gate { return p.proxy.loseResponse("begin") }},
-	{"BeforeEarlyPrepare", func(_ *world, p *program, _ int64) *gate { return p.proxy.holdRequest("enlist") }},
+	{"BeforeBegin", func(_ *world, p *program, _ int64) *gate { return p.tap.holdRequest("begin") }},
+	{"AfterBegin", func(_ *world, p *program, _ int64) *gate { return p.tap.loseResponse("begin") }},
+	{"BeforeEarlyPrepare", func(_ *world, p *program, _ int64) *gate { return p.tap.holdRequest("enlist") }},
 	{"DuringEarlyPrepare", func(w *world, _ *program, id int64) *gate { return w.provider.hold("authorize", id) }},
-	{"AfterEarlyPrepare", func(_ *world, p *program, _ int64) *gate { return p.proxy.loseResponse("enlist") }},
-	{"BeforeCommit", func(_ *world, p *program, _ int64) *gate { return p.proxy.holdRequest("commit") }},
+	{"AfterEarlyPrepare", func(_ *world, p *program, _ int64) *gate { return p.tap.loseResponse("enlist") }},
+	{"BeforeCommit", func(_ *world, p *program, _ int64) *gate { return p.tap.holdRequest("commit") }},
 	{"DuringDelivery", func(w *world, _ *program, id int64) *gate { return w.provider.hold("capture", id) }},
-	{"AfterCommit", func(_ *world, p *program, _ int64) *gate { return p.proxy.loseResponse("commit") }},
+	{"AfterCommit", func(_ *world, p *program, _ int64) *gate { return p.tap.loseResponse("commit") }},
 }
 
 // killLeaderAt sends each program a request, kills the leader when all have reached their gates,
@@ -60,7 +59,7 @@ func testLeaderKills(t *testing.T, w *world, programs []*program) {
 		})
 	}
 	t.Run("AfterBeginWithoutAKey", func(t *testing.T) {
-		hold := func(_ *world, p *program, _ int64) *gate { return p.proxy.loseResponse("begin") }
+		hold := func(_ *world, p *program, _ int64) *gate { return p.tap.loseResponse("begin") }
 		ids := killLeaderAt(t, w, programs, hold, func(id int64) request { return order(id) })
 		w.wantOutcomesTrue(t, ids, expectAll(t, programs, "committed"))
 	})
@@ -70,7 +69,7 @@ func testLeaderKills(t *testing.T, w *world, programs []*program) {
 		w.wantOutcomesTrue(t, ids, expectAll(t, programs, "committed", "aborted"))
 	})
 	t.Run("BeforeAbort", func(t *testing.T) {
-		hold := func(_ *world, p *program, _ int64) *gate { return p.proxy.holdRequest("abort") }
+		hold := func(_ *world, p *program, _ int64) *gate { return p.tap.holdRequest("abort") }
 		ids := killLeaderAt(t, w, programs, hold, func(id int64) request { return paidOrder(id, validCard, raise()) })
 		w.wantOutcomesTrue(t, ids, expectAll(t, programs, "user_error"))
 	})
@@ -117,7 +116,7 @@ func (w *world) wantOutcomesTrue(t *testing.T, ids []int64, responses []response
 // ten has a declined card, one fails in the user's code, and one is sent twice.
 func testOrders(t *testing.T, w *world, programs []*program) {
 	count, failovers := 200, 2
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
+	if full() {
 		count, failovers = 2000, 20
 	}
 	first := w.lastID.Add(int64(count)) - int64(count) + 1

@@ -4,6 +4,7 @@ package orm
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -16,9 +17,21 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 const pythonLibrary, nodeLibrary = "transport/sdk/python", "transport/sdk/node"
+
+// These flags shorten a run while you work on one library.
+var (
+	onlyStacks     = flag.String("stacks", "", "run only these stacks, separated by commas")
+	decreeBinary   = flag.String("decree", "", "the absolute path of a decree binary to use instead of building one")
+	programCommand = flag.String("program", "", "the command of a scenario program to use instead of installing one, with absolute paths")
+	hangTimeout    = flag.Duration("hang", poll.Timeout, "how long to wait before reporting a hang")
+)
+
+// full reports whether the long form of each test runs.
+func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
 
 // installed is set once by TestMain.
 var installed *installation
@@ -57,7 +70,12 @@ type launcher struct {
 func newInstallation(checkout, dir string) *installation {
 	in := &installation{checkout: checkout, dir: dir}
 	in.manual = sync.OnceValues(func() (string, error) { return in.source("docs"), in.copy("docs", in.source("docs")) })
-	in.decree = sync.OnceValues(func() (string, error) { return testcluster.Build(dir) })
+	in.decree = sync.OnceValues(func() (string, error) {
+		if *decreeBinary != "" {
+			return *decreeBinary, nil
+		}
+		return testcluster.Build(dir)
+	})
 	in.mysql = sync.OnceValues(in.installMySQL)
 	in.pgbouncer = sync.OnceValues(func() (string, error) {
 		bin, err := in.script("database-programs.sh", "pgbouncer-1")

@@ -37,6 +37,9 @@ func testJoins(t *testing.T, w *world, programs []*program) {
 	}
 	for i, host := range programs {
 		guest := programs[(i+len(programs)/2)%len(programs)]
+		if host == guest {
+			continue // Only one stack is selected.
+		}
 		t.Run(host.String()+" calls "+guest.String(), func(t *testing.T) {
 			failedJoins(t, w, host, guest)
 			competingAttempts(t, w, host, guest)
@@ -66,7 +69,7 @@ func failedJoins(t *testing.T, w *world, host, guest *program) {
 	w.wantRows(t, id, false)
 
 	// The same call arrives again after the abort. The branch's tombstone keeps it out.
-	if got := guest.run(t, joining(header, id), "aborted", "database_error"); got.Ran {
+	if got := guest.run(t, joining(header, id), "aborted"); got.Ran {
 		t.Error("the function ran although the transaction had aborted")
 	}
 	w.wantRows(t, id, false)
@@ -79,11 +82,11 @@ func competingAttempts(t *testing.T, w *world, first, second *program) {
 	r := withKey(id, order(id, pause()))
 	r.Value = "from " + first.String()
 	first.runUntilPaused(t, r)
-	begin := second.proxy.holdRequest("begin")
+	begin := second.tap.holdRequest("begin")
 	second.send(withKey(id, order(id)))
 	second.await(t, begin)
 	// A second call of Begin shows that the first was refused and that the library keeps trying.
-	retry := second.proxy.holdRequest("begin")
+	retry := second.tap.holdRequest("begin")
 	begin.open()
 	second.await(t, retry)
 	first.resume()

@@ -14,8 +14,8 @@ import (
 
 // allStacks work on PostgreSQL, and mysqlStacks also on MySQL.
 var (
-	allStacks   = []string{"psycopg", "sqlalchemy", "django", "pg", "knex", "prisma", "sql", "gorm"}
-	mysqlStacks = []string{"django", "knex", "gorm"}
+	allStacks   = []string{"psycopg", "sqlalchemy", "django", "pg", "knex", "prisma", "prisma7", "sql", "gorm"}
+	mysqlStacks = []string{"sqlalchemy", "django", "knex", "sql", "gorm"}
 )
 
 func TestPostgreSQL(t *testing.T) {
@@ -30,35 +30,57 @@ func TestMySQL(t *testing.T) {
 }
 
 func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
+	skipIfEmpty(t, stacks)
 	for _, s := range stacks {
 		go s.install() // This only starts the download early; program.start reports its error.
 	}
 	w := newWorld(t, billingEngine)
 	programs := w.startPrograms(t, stacks, true)
 	staging := w.newStaging(t)
+	for _, p := range programs {
+		w.wantUsable(t, p)
+	}
 	ok := t.Run("Scenarios", func(t *testing.T) {
-		t.Run("NodeAdapters", func(t *testing.T) {
-			t.Parallel()
-			testNodeAdapters(t, w)
-		})
-		for _, p := range programs {
-			t.Run(p.String(), func(t *testing.T) {
+		if *programCommand == "" && slices.ContainsFunc(stacks, func(s stack) bool { return s.language == "node" }) {
+			t.Run("NodeAdapters", func(t *testing.T) {
 				t.Parallel()
-				for _, s := range scenarios {
-					t.Run(s.name, func(t *testing.T) { s.run(t, w, p, w.newID()) })
-				}
-				if !p.pgbouncer {
-					t.Run("WrongDatabase", func(t *testing.T) { wrongDatabase(t, w, p.stack, staging) })
-				}
+				testNodeAdapters(t, w)
 			})
 		}
+		forEach(t, programs, func(t *testing.T, p *program) {
+			for _, s := range scenarios {
+				w.subtest(t, p, s.name, func(t *testing.T) { s.run(t, w, p, w.newID()) })
+			}
+			if !p.pgbouncer {
+				t.Run("WrongDatabase", func(t *testing.T) { wrongDatabase(t, w, p.stack, staging) })
+			}
+		})
 	})
-	// After a failure a program may be in the middle of a request, so the later parts cannot run.
+	ok = t.Run("Faults", func(t *testing.T) {
+		forEach(t, programs, func(t *testing.T, p *program) { testFaults(t, w, p) })
+	}) && ok
+	// After a failure a transaction may still be open, so the later parts cannot run.
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
 	ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })
 	if ok {
 		w.audit(t)
+	}
+}
+
+func skipIfEmpty(t *testing.T, stacks []stack) {
+	if len(stacks) == 0 {
+		t.Skip("the flag -stacks selects none of this test's stacks")
+	}
+}
+
+// forEach runs a parallel subtest for each program.
+func forEach(t *testing.T, programs []*program, test func(*testing.T, *program)) {
+	for _, p := range programs {
+		t.Run(p.String(), func(t *testing.T) {
+			t.Parallel()
+			test(t, p)
+		})
 	}
 }
 

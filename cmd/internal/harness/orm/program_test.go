@@ -4,12 +4,15 @@ package orm
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -25,9 +28,14 @@ type request struct {
 	Databases []string `json:"databases"`
 	Value     any      `json:"value,omitempty"` // what the user's function returns
 	Steps     []step   `json:"steps"`
-	After     []step   `json:"after,omitempty"`  // reads that run after the block, on ordinary connections
-	Plain     bool     `json:"plain,omitempty"`  // run the inserts in two plain transactions, without decree
-	Repeat    int      `json:"repeat,omitempty"` // run this many times, adding 1 to each ID every time
+	After     []step   `json:"after,omitempty"`   // steps that run after the block, in ordinary transactions
+	Plain     bool     `json:"plain,omitempty"`   // run the inserts in two plain transactions, without decree
+	Repeat    int      `json:"repeat,omitempty"`  // run this many times, adding 1 to each ID every time
+	Clients   int      `json:"clients,omitempty"` // how many concurrent workers share the repetitions
+
+	Attempts      int    `json:"attempts,omitempty"`
+	Isolation     string `json:"isolation,omitempty"`
+	LockTimeoutMS int64  `json:"lock_timeout_ms,omitempty"`
 
 	Read map[string]any `json:"read,omitempty"` // payloads for a consistent read, which replaces the block
 }
@@ -41,7 +49,16 @@ type step struct {
 	NoteFrom    string `json:"note_from,omitempty"` // take the note from this field of the last prepare's result
 	Participant string `json:"participant,omitempty"`
 	JSON        any    `json:"json,omitempty"`
+	SQL         string `json:"sql,omitempty"`
+	Catch       bool   `json:"catch,omitempty"`
+	Run         int    `json:"run,omitempty"`
 }
+
+// caught makes the user's code ignore the step's error.
+func (s step) caught() step { s.Catch = true; return s }
+
+// once limits the step to the first run of the function.
+func (s step) once() step { s.Run = 1; return s }
 
 // The names of the participants.
 const orders, billing, payments = "orders", "billing", "payments"
@@ -54,6 +71,12 @@ func insert(db string, id int64) step { return step{Op: "insert", DB: db, ID: id
 
 // read appends the row's note, or null, to response.Reads.
 func read(db string, id int64) step { return step{Op: "read", DB: db, ID: id} }
+
+// execute runs raw SQL through the handle.
+func execute(db, sql string) step { return step{Op: "sql", DB: db, SQL: sql} }
+
+// query runs raw SQL, and appends the first column of the first row to response.Reads.
+func query(db, sql string) step { return step{Op: "query", DB: db, SQL: sql} }
 
 // swallow inserts a duplicate of the row, catches the error and continues without a savepoint.
 func swallow(db string, id int64) step { return step{Op: "swallow", DB: db, ID: id} }
@@ -84,9 +107,12 @@ func nested() step { return step{Op: "nested"} }
 // pause writes a response that has only Paused and TxID, and waits for program.resume.
 func pause() step { return step{Op: "pause"} }
 
+// blockTimeout is longer than a test waits, so that it cannot hide a missing abort.
+const blockTimeout = poll.Timeout + time.Minute
+
 // inBoth returns a request that runs the steps in a transaction over both databases.
 func inBoth(steps ...step) request {
-	return request{Databases: []string{orders, billing}, TimeoutMS: poll.Timeout.Milliseconds(), Steps: steps}
+	return request{Databases: []string{orders, billing}, TimeoutMS: blockTimeout.Milliseconds(), Steps: steps}
 }
 
 // order returns a request that inserts one row into each database and then runs more steps.
@@ -100,9 +126,10 @@ type response struct {
 	Paused string // the Decree-Transaction header of a paused transaction
 
 	// Outcome is committed, aborted, unknown, damaged, rejected, refused, user_error,
-	// database_error, joined or read.
+	// database_error, interrupted, joined or read.
 	Outcome  string
 	Ran      bool // whether the user's function ran
+	Runs     int  // how often it started
 	Replayed bool
 	TxID     string
 	Value    any
@@ -119,10 +146,10 @@ type response struct {
 
 // A stack is one way for an application to use decree.
 type stack struct {
-	orm       string
-	install   func() (launcher, error)
-	grpc      bool // the library uses gRPC instead of HTTP
-	pgbouncer bool // the application connects through PgBouncer
+	orm, language string
+	install       func() (launcher, error)
+	grpc          bool // the library uses gRPC instead of HTTP
+	pgbouncer     bool // the application connects through PgBouncer
 }
 
 func (s stack) String() string {
@@ -132,21 +159,27 @@ func (s stack) String() string {
 	return s.orm
 }
 
-// stacks returns the stacks with these names.
+// stacks returns the stacks with these names, without those that the flag -stacks leaves out.
 func stacks(names ...string) []stack {
 	var all []stack
 	for _, name := range names {
+		if *onlyStacks != "" && !slices.Contains(strings.Split(*onlyStacks, ","), name) {
+			continue
+		}
 		var s stack
 		s.orm, s.pgbouncer = strings.CutSuffix(name, "+pgbouncer")
 		switch s.orm {
 		case "psycopg", "sqlalchemy", "django":
-			s.install = installed.python
-		case "pg", "knex", "prisma":
-			s.install = installed.node
+			s.language, s.install = "python", installed.python
+		case "pg", "knex", "prisma", "prisma7":
+			s.language, s.install = "node", installed.node
 		case "sql", "gorm":
-			s.install, s.grpc = installed.goapp, true
+			s.language, s.install, s.grpc = "go", installed.goapp, true
 		default:
 			panic("unknown stack " + name)
+		}
+		if *programCommand != "" {
+			s.install = func() (launcher, error) { return launcher{args: strings.Fields(*programCommand)}, nil }
 		}
 		all = append(all, s)
 	}
@@ -156,8 +189,15 @@ func stacks(names ...string) []stack {
 // A program is a running scenario program. One goroutine uses it at a time.
 type program struct {
 	stack
-	proxy *proxy // nil if the program calls the nodes directly
-	env   []string
+	env []string
+
+	// These are nil if the program connects to the nodes and databases directly.
+	tap         *tap
+	proxy       *proxy
+	wires       []*wireProxy
+	cleanStates []string // of its connections after a plain transaction
+
+	signals atomic.Int64 // how many interruptions the process has not acknowledged yet
 
 	// These belong to the current process, and are replaced by start.
 	cmd       *exec.Cmd
@@ -174,7 +214,8 @@ func (p *program) start() error {
 		return err
 	}
 	cmd := exec.Command(l.args[0], slices.Concat(l.args[1:], []string{p.orm})...)
-	responses := make(chan string)
+	responses := make(chan string, 1) // An unread response must not delay an acknowledgement.
+	p.signals.Store(0)
 	p.stderr = &testcluster.Transcript{}
 	cmd.Dir, cmd.Env, cmd.Stderr = installed.dir, slices.Concat(testcluster.Environment(), l.env, p.env), p.stderr
 	if p.stdin, err = cmd.StdinPipe(); err != nil {
@@ -191,7 +232,11 @@ func (p *program) start() error {
 	go func() {
 		defer close(responses)
 		for lines := bufio.NewScanner(stdout); lines.Scan(); {
-			responses <- lines.Text()
+			if strings.HasPrefix(lines.Text(), `{"interrupted":`) {
+				p.signals.Add(-1)
+			} else {
+				responses <- lines.Text()
+			}
 		}
 		_ = cmd.Wait() // next reports an unexpected exit
 	}()
@@ -212,6 +257,25 @@ func (p *program) kill() {
 	}
 }
 
+// interrupt sends SIGUSR2, which the program acknowledges with the line {"interrupted":true}. Python
+// then raises an exception, Go cancels the context, and Node rejects the function while its steps
+// keep running. The wait for the acknowledgement is limited, because a library may defer signals.
+// A proxy may call interrupt while another goroutine waits for the response.
+func (p *program) interrupt(wait bool) {
+	p.signals.Add(1)
+	_ = p.cmd.Process.Signal(syscall.SIGUSR2) // next reports an exit
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = poll.Wait(ctx, "the acknowledgement", func() (bool, error) { return !wait || p.signalsHandled() == nil, nil })
+}
+
+func (p *program) signalsHandled() error {
+	if n := p.signals.Load(); n > 0 {
+		return fmt.Errorf("%s has not acknowledged %d signals", p, n)
+	}
+	return nil
+}
+
 // send writes one line. If the process has exited, next reports that.
 func (p *program) send(r request) { _ = json.NewEncoder(p.stdin).Encode(r) }
 
@@ -229,8 +293,8 @@ func (p *program) next() (r response, err error) {
 			return r, fmt.Errorf("%s wrote %q: %w", p, line, err)
 		}
 		return r, nil
-	case <-time.After(poll.Timeout):
-		return r, fmt.Errorf("%s did not respond within %s:\n%s", p, poll.Timeout, p.stderr)
+	case <-time.After(*hangTimeout):
+		return r, fmt.Errorf("%s did not respond within %s:\n%s", p, *hangTimeout, p.stderr)
 	}
 }
 
@@ -272,7 +336,7 @@ func (p *program) await(t testing.TB, g *gate) {
 	case <-g.reached:
 	case line := <-p.responses:
 		t.Fatalf("%s responded with %q before it reached the step:\n%s", p, line, p.stderr)
-	case <-time.After(poll.Timeout):
-		t.Fatalf("%s did not reach the step within %s:\n%s", p, poll.Timeout, p.stderr)
+	case <-time.After(*hangTimeout):
+		t.Fatalf("%s did not reach the step within %s:\n%s", p, *hangTimeout, p.stderr)
 	}
 }

@@ -14,16 +14,15 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// scenarios run sequentially on a program that keeps its connections, so each one also
-// checks that the one before it left the sessions usable. Each gets an ID that no row has.
-var scenarios = []struct {
+// A scenario runs on a program that keeps its connections, which must be clean afterwards. It gets
+// an ID that no row has.
+type scenario struct {
 	name string
 	run  func(t *testing.T, w *world, p *program, id int64)
-}{
-	{"Commit", func(t *testing.T, w *world, p *program, id int64) {
-		p.run(t, order(id), "committed")
-		w.wantRows(t, id, true)
-	}},
+}
+
+// scenarios cover the features of a block.
+var scenarios = []scenario{
 	{"ConsistentRead", func(t *testing.T, w *world, p *program, id int64) {
 		if p.grpc {
 			t.Log("the Go SDK's reads are tested with the command line")
@@ -53,13 +52,6 @@ var scenarios = []struct {
 			t.Errorf("the application read %q after the abort", got.Reads)
 		}
 		w.wantRows(t, id, false)
-	}},
-	{"ExceptionInUserCode", func(t *testing.T, w *world, p *program, id int64) {
-		p.run(t, order(id, read(orders, id), read(billing, id), raise()), "user_error")
-		w.wantRows(t, id, false)
-		// The same row can be written again, so the failed attempt holds no lock.
-		p.run(t, order(id), "committed")
-		w.wantRows(t, id, true)
 	}},
 	{"SwallowedSQLError", func(t *testing.T, w *world, p *program, id int64) {
 		p.run(t, order(id, swallow(orders, id)), "database_error", "aborted")
@@ -91,11 +83,6 @@ var scenarios = []struct {
 		equal(t, "the reads in and after the block", p.run(t, r, "committed").Reads, []string{note, note, note, note})
 	}},
 	{"RepeatedKey", repeatedKey},
-	{"Add", func(t *testing.T, w *world, p *program, id int64) {
-		p.run(t, order(id, add(id, validCard)), "committed")
-		w.wantRows(t, id, true)
-		equal(t, "the number of captured payments", len(w.provider.inState("capture")[id]), 1)
-	}},
 	{"Prepare", func(t *testing.T, w *world, p *program, id int64) {
 		p.run(t, paidOrder(id, declinedCard), "aborted")
 		p.run(t, paidOrder(id, validCard, raise()), "user_error")
@@ -182,11 +169,11 @@ func killedAfterPrepare(t *testing.T, w *world, p *program, id int64) {
 		}
 		r := withKey(id, order(id, pause()))
 		r.TimeoutMS = timeout.Milliseconds()
-		commit := p.proxy.holdRequest("commit")
+		commit := p.tap.holdRequest("commit")
 		txid, prepared = reachCommit(t, p, r, commit)
 		p.kill()
 		prepared = prepared && w.orders.hasPrepared(t, txid) && w.billing.hasPrepared(t, txid)
-		p.proxy.clear()
+		p.tap.intercept(nil)
 		check(t, p.start())
 	}
 	poll.Until(t, "decree to roll back the branches", func() bool {

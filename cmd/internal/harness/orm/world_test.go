@@ -58,6 +58,10 @@ func newWorld(t testing.TB, billingEngine databases.Engine) *world {
 	check(t, err)
 	w.orders = startDatabase(t, databases.Postgres, orders)
 	w.billing = startDatabase(t, billingEngine, billing)
+	if billingEngine == databases.MySQL {
+		check(t, w.billing.server.Exec(t.Context(), "", "GRANT SELECT ON performance_schema.events_transactions_current TO app"))
+		check(t, w.billing.cachePassword())
+	}
 	w.register(t, w.orders)
 	w.register(t, w.billing)
 	w.put(t, payments, "service", w.provider.config())
@@ -133,11 +137,18 @@ func (w *world) put(t testing.TB, name, driver string, config map[string]any) {
 	check(t, w.cluster.Register(t.Context(), &decreev1.Participant{Name: name, Driver: driver, Config: fields}))
 }
 
+func (w *world) database(name string) *database {
+	if name == orders {
+		return w.orders
+	}
+	return w.billing
+}
+
 // newID returns an ID that no row has.
 func (w *world) newID() int64 { return w.lastID.Add(1) }
 
-// newProgram returns a program that has not been started. It calls the nodes directly, or through
-// a proxy of its own.
+// newProgram returns a program that has not been started. It connects to the nodes and databases
+// directly, or through proxies of its own.
 func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	p := &program{stack: s}
 	var endpoints []string
@@ -149,7 +160,8 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 		}
 	}
 	if proxied {
-		p.proxy = newProxy(t, endpoints, s.grpc)
+		p.tap = &tap{}
+		p.proxy = newProxy(t, p.tap, endpoints, s.grpc)
 		endpoints = p.proxy.addresses
 	}
 	list := strings.Join(endpoints, ",")
@@ -160,6 +172,10 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	if s.pgbouncer {
 		ordersAt = w.startPgBouncer(t)
 		billingAt = ordersAt
+	}
+	if proxied {
+		p.wires = []*wireProxy{newWireProxy(t, p.tap, w.orders, ordersAt), newWireProxy(t, p.tap, w.billing, billingAt)}
+		ordersAt, billingAt = p.wires[0].address, p.wires[1].address
 	}
 	p.env = []string{"DECREE_ENDPOINTS=" + list, "ORDERS_URL=" + w.orders.url(ordersAt), "BILLING_URL=" + w.billing.url(billingAt)}
 	t.Cleanup(p.kill)
