@@ -136,11 +136,11 @@ bench: build databases ## run the benchmarks (25 minutes on an idle machine), or
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench)
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
-orm-test: databases ## test the Python, Node and Go libraries with real ORMs, or some of them (ORM='-run MySQL')
-	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) $(ORM) ./cmd/internal/harness/orm
+orm-test: databases ## test the Python, Node and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
+	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) ./cmd/internal/harness/orm $(ORM)
 
-orm-bench: databases ## measure what decree adds to an order in each ORM
-	$(GO) test -vet=off -tags orm -run '^$$' -bench . -benchtime 5x ./cmd/internal/harness/orm
+orm-bench: databases ## measure what decree adds to an order in each ORM, or a part (ORM='-bench Order/Delayed -stacks pg')
+	$(GO) test -vet=off -tags orm -run '^$$' -bench . -benchtime 5x ./cmd/internal/harness/orm $(ORM)
 
 messages: databases ## publish 20,000 ordered messages to each broker while it and the leader are killed
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -parallel 3 -timeout $(TIMEOUT) $(OUTBOX)

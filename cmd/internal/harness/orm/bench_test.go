@@ -5,42 +5,81 @@ package orm
 import (
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// batch is the number of orders that a program places and times in one round.
-const batch = 100
+// A load is one part of the benchmark.
+type load struct {
+	name    string
+	batch   int           // the orders that a program places and times in one round
+	clients int           // 0 is a single client
+	delay   time.Duration // added to each round trip on every link
+}
+
+var loads = []load{
+	{name: "Local", batch: 100},
+	{name: "Delayed", batch: 10, delay: 5 * time.Millisecond},
+	{name: "64Clients", batch: 384, clients: 64},
+}
+
+// warmUpOrders is the number of orders of each kind before the first round. V8 optimizes a function
+// only after many calls, while the others need just their connections and caches.
+var warmUpOrders = map[string]int{"node": 1000, "python": 128, "go": 128}
 
 // BenchmarkOrder compares an order that decree commits with the same ORM code and two plain
 // commits. An order inserts one row into each of two PostgreSQL servers. Each iteration is one round
 // of both kinds, so a change in the machine's load affects both. The figures are medians of rounds.
 func BenchmarkOrder(b *testing.B) {
-	w := newWorld(b, databases.Postgres)
-	for _, p := range w.startPrograms(b, stacks(allStacks...), false) {
-		b.Run(p.String(), func(b *testing.B) {
-			millisecondsPerOrder := func(plain bool) float64 {
-				last := w.lastID.Add(batch)
-				r := order(last - batch + 1)
-				r.Plain, r.Repeat = plain, batch
-				got := p.run(b, r, "committed")
-				equal(b, "the number of new rows", len(w.billing.notes(b, last-batch+1, last)), batch)
-				return got.Seconds * 1000 / batch
+	for _, l := range loads {
+		b.Run(l.name, func(b *testing.B) {
+			links := &network{t: b}
+			var config testcluster.Config
+			if l.delay > 0 {
+				config.Proxy = links.proxy
 			}
-			// The first round opens connections and warms up the runtime.
-			millisecondsPerOrder(true)
-			millisecondsPerOrder(false)
-			var plain, atomic []float64
-			for b.Loop() {
-				plain, atomic = append(plain, millisecondsPerOrder(true)), append(atomic, millisecondsPerOrder(false))
+			w := startWorld(b, databases.Postgres, config)
+			for _, s := range stacks(allStacks...) {
+				b.Run(s.String(), func(b *testing.B) { l.measure(b, w, s, links) })
 			}
-			b.ReportMetric(0, "ns/op") // The time of a round means nothing.
-			b.ReportMetric(median(plain), "plain-ms")
-			b.ReportMetric(median(atomic), "decree-ms")
-			b.ReportMetric(median(atomic)/median(plain), "ratio")
+			w.audit(b)
 		})
 	}
-	w.audit(b)
+}
+
+func (l load) measure(b *testing.B, w *world, s stack, links *network) {
+	p := w.startPrograms(b, []stack{s}, false)[0]
+	millisecondsPerOrder := func(plain bool, count int) float64 {
+		last := w.lastID.Add(int64(count))
+		first := last - int64(count) + 1
+		r := order(first)
+		r.Plain, r.Repeat, r.Clients = plain, count, l.clients
+		got := p.run(b, r, "committed")
+		equal(b, "the number of new rows", len(w.billing.notes(b, first, last)), count)
+		return got.Seconds * 1000 / float64(count)
+	}
+	links.delay.Store(0)
+	millisecondsPerOrder(true, warmUpOrders[s.language])
+	millisecondsPerOrder(false, warmUpOrders[s.language])
+	links.delay.Store(int64(l.delay))
+	var plain, atomic []float64
+	for b.Loop() {
+		plain, atomic = append(plain, millisecondsPerOrder(true, l.batch)), append(atomic, millisecondsPerOrder(false, l.batch))
+	}
+	b.ReportMetric(0, "ns/op") // The time of a round means nothing.
+	b.ReportMetric(median(atomic)/median(plain), "ratio")
+	if l.clients > 0 {
+		b.ReportMetric(1000/median(plain), "plain/s")
+		b.ReportMetric(1000/median(atomic), "decree/s")
+	} else {
+		b.ReportMetric(median(plain), "plain-ms")
+		b.ReportMetric(median(atomic), "decree-ms")
+	}
+	if l.delay > 0 {
+		b.ReportMetric(links.measure(b), "link-ms")
+	}
 }
 
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"testing"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 // leaderKills are the steps of a transaction at which the leader is killed. Every program is held
@@ -58,11 +60,22 @@ func testLeaderKills(t *testing.T, w *world, programs []*program) {
 			}
 		})
 	}
-	t.Run("AfterBeginWithoutAKey", func(t *testing.T) {
-		hold := func(_ *world, p *program, _ int64) *gate { return p.tap.loseResponse("begin") }
-		ids := killLeaderAt(t, w, programs, hold, func(id int64) request { return order(id) })
-		w.wantOutcomesTrue(t, ids, expectAll(t, programs, "committed"))
-	})
+	// A block without a key does not wait for :begin, so the leader dies at the :commit that follows.
+	for _, kill := range []struct {
+		step                        string
+		beginArrives, commitArrives bool
+	}{{"AfterBeginWithoutAKey", true, false}, {"BeforeAnyCall", false, false}, {"AfterCommitWithoutBegin", false, true}} {
+		t.Run(kill.step, func(t *testing.T) {
+			for _, p := range programs {
+				w.wantUsable(t, p) // Without an open connection, the library waits for :begin.
+			}
+			hold := func(_ *world, p *program, _ int64) *gate {
+				return holdShortBlock(p, kill.beginArrives, kill.commitArrives)
+			}
+			ids := killLeaderAt(t, w, programs, hold, func(id int64) request { return order(id) })
+			w.wantOutcomesTrue(t, ids, expectAll(t, programs, "committed"))
+		})
+	}
 	t.Run("DuringVoting", func(t *testing.T) {
 		hold := func(w *world, _ *program, id int64) *gate { return w.provider.hold("authorize", id) }
 		ids := killLeaderAt(t, w, programs, hold, func(id int64) request { return order(id, add(id, validCard)) })
@@ -74,6 +87,26 @@ func testLeaderKills(t *testing.T, w *world, programs []*program) {
 		w.wantOutcomesTrue(t, ids, expectAll(t, programs, "user_error"))
 	})
 	t.Run("AfterAServiceJoined", func(t *testing.T) { killLeaderAfterJoin(t, w, programs) })
+}
+
+// holdShortBlock stops :begin and :commit, each either before or after a node has handled it, and
+// loses them when the gate opens. The program reaches the gate with its :commit.
+func holdShortBlock(p *program, beginArrives, commitArrives bool) *gate {
+	g := newGate()
+	p.tap.intercept(func(e exchange) action {
+		if e.to != nodes || async.IsClosed(g.opened) {
+			return action{}
+		}
+		arrives, wait := beginArrives, func() { <-g.opened }
+		if e.isCall("commit") {
+			arrives, wait = commitArrives, func() { g.wait(e.ctx) }
+		}
+		if !arrives {
+			wait()
+		}
+		return action{loseRequest: !arrives, loseResponse: true, responded: wait}
+	})
+	return g
 }
 
 // killLeaderAfterJoin kills the leader while half of the programs wait in their user code, and the

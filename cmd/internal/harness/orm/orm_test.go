@@ -56,13 +56,20 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 			}
 		})
 	})
-	ok = t.Run("Faults", func(t *testing.T) {
-		forEach(t, programs, func(t *testing.T, p *program) { testFaults(t, w, p) })
-	}) && ok
+	for _, part := range []struct {
+		name string
+		test func(*testing.T, *world, *program)
+	}{{"RoundTrips", testRoundTrips}, {"Rules", testRules}, {"Faults", testFaults}} {
+		ok = t.Run(part.name, func(t *testing.T) {
+			forEach(t, programs, func(t *testing.T, p *program) { part.test(t, w, p) })
+		}) && ok
+	}
 	// After a failure a transaction may still be open, so the later parts cannot run.
 	ok = ok && t.Run("Joins", func(t *testing.T) { testJoins(t, w, programs) })
+	ok = ok && t.Run("ChangedRegistration", func(t *testing.T) { testChangedRegistration(t, w, programs, staging) })
 	ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })
+	ok = ok && t.Run("OwedCommit", func(t *testing.T) { testOwedCommit(t, w, programs) })
 	if ok {
 		w.audit(t)
 	}
@@ -96,6 +103,7 @@ func testNodeAdapters(t *testing.T, w *world) {
 // MariaDB keeps a prepared branch attached to its session, so an ORM cannot finish its block.
 func TestMariaDBIsRejected(t *testing.T) {
 	t.Parallel()
+	skipIfEmpty(t, stacks("knex", "gorm"))
 	w := newWorld(t, databases.MariaDB)
 	// Python is missing because the MySQL client library from conda-forge cannot log in to MariaDB.
 	for _, p := range w.startPrograms(t, stacks("knex", "gorm"), false) {

@@ -31,6 +31,7 @@ type world struct {
 	cluster         *testcluster.Cluster
 	orders, billing *database
 	provider        *provider
+	route           func(name, address string) (string, error) // the cluster's Config.Proxy
 	lastID          atomic.Int64
 }
 
@@ -42,6 +43,11 @@ type database struct {
 }
 
 func newWorld(t testing.TB, billingEngine databases.Engine) *world {
+	return startWorld(t, billingEngine, testcluster.Config{})
+}
+
+// startWorld applies config.Proxy to the links of the programs and the databases too.
+func startWorld(t testing.TB, billingEngine databases.Engine, config testcluster.Config) *world {
 	if billingEngine == databases.MySQL {
 		must(t, installed.mysql)
 	}
@@ -53,8 +59,8 @@ func newWorld(t testing.TB, billingEngine databases.Engine) *world {
 		}
 		check(t, supervisor.Close())
 	})
-	w := &world{provider: newProvider(t)}
-	w.cluster, err = supervisor.StartCluster(testcluster.Config{})
+	w := &world{provider: newProvider(t), route: config.Proxy}
+	w.cluster, err = supervisor.StartCluster(config)
 	check(t, err)
 	w.orders = startDatabase(t, databases.Postgres, orders)
 	w.billing = startDatabase(t, billingEngine, billing)
@@ -66,6 +72,16 @@ func newWorld(t testing.TB, billingEngine databases.Engine) *world {
 	w.register(t, w.billing)
 	w.put(t, payments, "service", w.provider.config())
 	return w
+}
+
+// reach returns the address at which other processes connect to a server.
+func (w *world) reach(t testing.TB, address string) string {
+	if w.route == nil {
+		return address
+	}
+	address, err := w.route("", address)
+	check(t, err)
+	return address
 }
 
 func check(t testing.TB, err error) {
@@ -120,15 +136,23 @@ func (d *database) url(address string) string {
 
 // register makes the database a participant. On PostgreSQL decree uses the application's role,
 // because only that role or a superuser can end the application's branches.
-func (w *world) register(t testing.TB, d *database) {
+func (w *world) register(t testing.TB, d *database) { w.registerAs(t, d.name, d, "") }
+
+// registerAs is register with another name, and with a lock timeout unless that is empty.
+func (w *world) registerAs(t testing.TB, name string, d *database, lockTimeout string) {
 	driver, dsn, placeholder := "mysql", d.server.DSN(d.name), "?"
 	if d.isPostgres() {
-		driver, dsn, placeholder = "postgres", d.url(d.address), "$1"
+		driver, dsn, placeholder = "postgres", d.url(w.reach(t, d.address)), "$1"
 	}
 	query := map[string]any{"sql": "SELECT note FROM item WHERE id = " + placeholder, "params": []any{"id"}, "returns": "rows"}
 	file := w.cluster.Path(d.name + ".dsn")
 	check(t, os.WriteFile(file, []byte(dsn), 0o600))
-	w.put(t, d.name, driver, map[string]any{"dsn": "file:" + file, "catalogue": map[string]any{"note": query}})
+	insert := map[string]any{"sql": "INSERT INTO item VALUES (" + placeholder + ", '" + note + "')", "params": []any{"id"}}
+	config := map[string]any{"dsn": "file:" + file, "catalogue": map[string]any{"note": query, "insert": insert}}
+	if lockTimeout != "" {
+		config["lock_timeout"] = lockTimeout
+	}
+	w.put(t, name, driver, config)
 }
 
 func (w *world) put(t testing.TB, name, driver string, config map[string]any) {
@@ -154,9 +178,9 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	var endpoints []string
 	for _, n := range w.cluster.Nodes {
 		if s.grpc {
-			endpoints = append(endpoints, n.Endpoint)
+			endpoints = append(endpoints, w.reach(t, n.Endpoint))
 		} else {
-			endpoints = append(endpoints, n.HTTP)
+			endpoints = append(endpoints, w.reach(t, n.HTTP))
 		}
 	}
 	if proxied {
@@ -168,7 +192,7 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 	if !s.grpc {
 		list = "http://" + strings.Join(endpoints, ",http://")
 	}
-	ordersAt, billingAt := w.orders.address, w.billing.address
+	ordersAt, billingAt := w.reach(t, w.orders.address), w.reach(t, w.billing.address)
 	if s.pgbouncer {
 		ordersAt = w.startPgBouncer(t)
 		billingAt = ordersAt

@@ -1,0 +1,135 @@
+//go:build orm
+
+package orm
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"testing"
+)
+
+// These scenarios use "billing", which is on PostgreSQL in one test and on MySQL in the other.
+
+func updateSQL(id int64) string { return fmt.Sprint("UPDATE item SET note = note WHERE id = ", id) }
+
+func insertSQL(id int64) string { return fmt.Sprintf("INSERT INTO item VALUES (%d, '%s')", id, note) }
+
+// newRow commits a row in both databases and returns its ID.
+func (w *world) newRow(t testing.TB) int64 {
+	id := w.newID()
+	check(t, w.orders.begin(t, insertSQL(id)).Commit())
+	check(t, w.billing.begin(t, insertSQL(id)).Commit())
+	return id
+}
+
+// begin runs statements in a transaction of the test's own, which ends with the test at the latest.
+func (d *database) begin(t testing.TB, statements ...string) *sql.Tx {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), *hangTimeout)
+	t.Cleanup(cancel)
+	tx, err := d.admin.BeginTx(ctx, nil)
+	check(t, err)
+	for _, statement := range statements {
+		if _, err := tx.ExecContext(ctx, statement); err != nil {
+			t.Fatalf("%s in %s: %v", statement, d.name, err)
+		}
+	}
+	return tx
+}
+
+// awaitUnlocked waits until the transaction that inserted a row has been rolled back.
+func (d *database) awaitUnlocked(t testing.TB, id int64) {
+	t.Helper()
+	check(t, d.begin(t, insertSQL(id)).Rollback())
+}
+
+func lockTimeout(t *testing.T, w *world, p *program, id int64) {
+	update := updateSQL(w.newRow(t))
+	w.billing.begin(t, update)
+	r := order(id, execute(billing, update))
+	r.LockTimeoutMS = 500
+	equal(t, "the runs by default", w.verify(t, p, r, "database_error").Runs, 1)
+	r.Attempts = 2
+	equal(t, "the runs when each one fails", w.verify(t, p, r, "database_error").Runs, 2)
+	r.Attempts, r.Steps = 3, order(id, add(id, validCard), execute(billing, update).once()).Steps
+	equal(t, "the runs when the first one fails", w.verify(t, p, withKey(id, r), "committed").Runs, 2)
+}
+
+func deadlock(t *testing.T, w *world, p *program, id int64) {
+	first, second := updateSQL(w.newRow(t)), updateSQL(w.newRow(t))
+	// The victim is the one that looks first on PostgreSQL, and the smaller one on MySQL.
+	survive := []string{"SET LOCAL deadlock_timeout = '1h'"}
+	if !w.billing.isPostgres() {
+		survive = nil
+		for range 30 {
+			survive = append(survive, insertSQL(w.newID()))
+		}
+	}
+	rival := w.billing.begin(t, append(survive, second)...)
+	r := order(id, execute(billing, first).once(), pause().once(), execute(billing, second).once())
+	r.Attempts, r.LockTimeoutMS = 3, 60_000
+	p.runUntilPaused(t, r)
+	updated := make(chan error, 1)
+	go func() {
+		_, err := rival.ExecContext(t.Context(), first)
+		updated <- err
+	}()
+	if w.billing.isPostgres() { // It looks for a deadlock only once in each wait.
+		eventually(t, "the rival to wait", func() error {
+			return w.billing.admin.QueryRow("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query = $1", first).Scan(new(int))
+		})
+	}
+	p.resume()
+	got := p.expect(t, "committed")
+	check(t, <-updated)
+	equal(t, "the runs", got.Runs, 2)
+	w.wantBeliefTrue(t, p, r, got)
+}
+
+// serializationFailure uses "orders", because only PostgreSQL has this error.
+func serializationFailure(t *testing.T, w *world, p *program, id int64) {
+	row := w.newRow(t)
+	r := order(id, read(orders, row), pause().once(), execute(orders, updateSQL(row)))
+	r.Attempts, r.Isolation = 3, "repeatable read"
+	p.runUntilPaused(t, r)
+	check(t, w.orders.begin(t, updateSQL(row)).Commit())
+	p.resume()
+	got := p.expect(t, "committed")
+	equal(t, "the runs", got.Runs, 2)
+	w.wantBeliefTrue(t, p, r, got)
+}
+
+// showSettings returns steps that read the isolation level and the lock timeout of a transaction.
+func (d *database) showSettings() []step {
+	if d.isPostgres() {
+		return []step{query(d.name, "SELECT current_setting('transaction_isolation')"), query(d.name, "SELECT current_setting('lock_timeout')")}
+	}
+	// The variable has only the session's level. Reading a table starts the transaction.
+	return []step{
+		query(d.name, "SELECT LOWER(isolation_level), (SELECT id FROM item WHERE id = 0) FROM performance_schema.events_transactions_current"+
+			" WHERE thread_id = PS_CURRENT_THREAD_ID()"),
+		query(d.name, "SELECT CONCAT(@@innodb_lock_wait_timeout, 's')"),
+	}
+}
+
+func blockSettings(t *testing.T, w *world, p *program, _ int64) {
+	r := inBoth(w.billing.showSettings()...)
+	r.After = r.Steps
+	usual := p.run(t, r, "committed").Reads
+	if len(usual) != 4 {
+		t.Fatalf("the program read %q, want two settings in the block and two after it", usual)
+	}
+	equal(t, "the default settings", usual[:2], []string{usual[2], "2s"})
+	r.LockTimeoutMS = 7000
+	for _, r.Isolation = range []string{"read committed", "repeatable read", "serializable"} {
+		want := []string{r.Isolation, "7s", usual[2], usual[3]}
+		equal(t, "the settings in and after the first block", p.run(t, r, "committed").Reads, want)
+		equal(t, "the settings with a cached template", p.run(t, r, "committed").Reads, want)
+		header, commit := w.host(t)
+		joined := r
+		joined.Join = header
+		equal(t, "the settings of a joined block", p.run(t, joined, "joined").Reads, want)
+		commit()
+	}
+}

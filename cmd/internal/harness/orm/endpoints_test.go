@@ -1,0 +1,61 @@
+//go:build orm
+
+package orm
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/testcerts"
+	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+)
+
+func TestEndpointForms(t *testing.T) {
+	t.Parallel()
+	languages := stacks("psycopg", "pg", "sql")
+	skipIfEmpty(t, languages)
+	for _, scheme := range []string{"http", "https"} {
+		t.Run(scheme, func(t *testing.T) {
+			config := testcluster.Config{Nodes: 1}
+			var paths, texts []string
+			if scheme == "https" {
+				certificates, err := testcerts.New(t.TempDir(), testcerts.LongLife)
+				check(t, err)
+				t.Cleanup(func() { check(t, certificates.Close()) })
+				config.Certs = certificates
+				paths = certificates.OperatorEnv()
+				for _, variable := range paths {
+					name, path, _ := strings.Cut(variable, "=")
+					text, err := os.ReadFile(path)
+					check(t, err)
+					texts = append(texts, name+"="+string(text))
+				}
+			}
+			w := startWorld(t, databases.Postgres, config)
+			node, down := w.cluster.Nodes[0], ports.ForTest(t)
+			for _, form := range []struct {
+				name, endpoints string
+				security        []string
+			}{
+				{"GRPCPort", node.Endpoint, paths},
+				{"HTTPPort", node.HTTP, texts},
+				{"URLOfGRPCPort", scheme + "://" + node.Endpoint, texts},
+				{"URLOfHTTPPortInAList", down + "," + scheme + "://" + node.HTTP, paths},
+			} {
+				for _, s := range languages {
+					t.Run(form.name+"/"+s.String(), func(t *testing.T) {
+						p := w.newProgram(t, s, false)
+						p.env = append(append(p.env, "DECREE_ENDPOINTS="+form.endpoints), form.security...)
+						check(t, p.start())
+						id := w.newID()
+						p.run(t, order(id), "committed")
+						w.wantRows(t, id, true)
+					})
+				}
+			}
+		})
+	}
+}
