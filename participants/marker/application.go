@@ -161,7 +161,7 @@ func (m MySQL) Template(a Application, isolation string) Template {
 		// applications take to mean that their own row exists.
 		Begin: []string{
 			setup, "COMMIT", "XA START " + xid,
-			fmt.Sprintf("INSERT IGNORE INTO %sdecree_branch (gid, state, owner) VALUES (%s, 'prepared', @decree_owner)", m.qualifier, quote(a.gid())),
+			fmt.Sprintf("INSERT IGNORE INTO %sdecree_branch (gid, state, owner, reason) VALUES (%s, 'prepared', @decree_owner, %s)", m.qualifier, quote(a.gid()), m.database),
 			raise("WHEN ROW_COUNT() <> 1 THEN " + quote(alreadyUsed)),
 		},
 		Prepare: []string{"XA END " + xid, "XA PREPARE " + xid, restore, readOnly},

@@ -37,7 +37,7 @@ type MySQL struct {
 	// gid, cluster, epoch, txid time. It answers with two numbers, each 0 or 1: a row
 	// stands under the branch's name; the fence is closed to it.
 	Guard string
-	// Among lists which of n keys have a row; see Look.
+	// Among lists which of n keys have a row that does not name another database; see Look.
 	Among func(n int) string
 	// States is like Among, and returns gid and state.
 	States func(n int) string
@@ -53,6 +53,8 @@ type MySQL struct {
 	// Look reads a row, gid: state, digest, owner, reason. What a branch has inserted
 	// and not committed shows at READ UNCOMMITTED only.
 	Look string
+	// LookOwner is Look with one more column, which is 1 if the owner's lock is free.
+	LookOwner string
 
 	// KeepResult stores a part of what a branch answers with, for whoever prepares it again, in
 	// the branch's own transaction: [Branch.MySQLResultKey], the part.
@@ -80,6 +82,7 @@ type MySQL struct {
 	Identity string
 
 	qualifier string // goes before the name of a marker table
+	database  string // the expression for the reason of a marker row
 }
 
 // The states of a marker row.
@@ -101,8 +104,14 @@ func NewMySQL(schema string) (MySQL, error) {
 		at = "`" + schema + "`."
 	}
 	in := func(sql string) string { return strings.ReplaceAll(sql, "@", at) }
+	// Several databases of a server can share a schema, so its marker rows name their database.
+	database, ours := "''", ""
+	if schema != "" {
+		database, ours = "IFNULL(DATABASE(), '')", " AND (state <> 'prepared' OR reason IN ('', DATABASE()))"
+	}
 	return MySQL{
 		qualifier: at,
+		database:  database,
 		Tables: []string{
 			// The key's collation compares bytes, so that ranges over it hold what
 			// Horizon says. The digest is what the branch was prepared with, the owner
@@ -128,20 +137,22 @@ func NewMySQL(schema string) (MySQL, error) {
 		},
 		Insert:     in(`INSERT INTO @decree_branch (gid, state, digest, owner) VALUES (?, 'prepared', ?, ?)`),
 		InsertHere: in(`INSERT INTO @decree_branch (gid, state, digest, owner) SELECT ?, 'prepared', ?, ? FROM DUAL WHERE CONNECTION_ID() = ?`),
-		InsertOpen: in(`INSERT INTO @decree_branch (gid, digest, owner, state) SELECT ?, UNHEX(?), ?,` +
+		InsertOpen: in(`INSERT INTO @decree_branch (gid, digest, owner, reason, state) SELECT ?, UNHEX(?), ?, ` + database + `,` +
 			` IF(COUNT(*), NULL, 'prepared') FROM @decree_fence WHERE cluster = ? AND (epoch > ? OR horizon > ?)`),
 		Guard: in(`SELECT EXISTS (SELECT 1 FROM @decree_branch WHERE gid = ?),` +
 			` EXISTS (SELECT 1 FROM @decree_fence WHERE cluster = ? AND (epoch > ? OR horizon > ?))`),
-		Tombstone:   in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'aborted', ?)`),
-		Restored:    in(`INSERT IGNORE INTO @decree_branch (gid, state, reason) VALUES ('` + RestoredKey + `', 'note', ?)`),
-		Free:        in(`DO (SELECT COUNT(*) FROM @decree_branch WHERE gid = ? FOR SHARE NOWAIT)`),
-		Look:        in(`SELECT state, digest, owner, reason FROM @decree_branch WHERE gid = ?`),
+		Tombstone: in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'aborted', ?)`),
+		Restored:  in(`INSERT IGNORE INTO @decree_branch (gid, state, reason) VALUES ('` + RestoredKey + `', 'note', ?)`),
+		Free:      in(`DO (SELECT COUNT(*) FROM @decree_branch WHERE gid = ? FOR SHARE NOWAIT)`),
+		Look:      in(`SELECT state, digest, owner, reason FROM @decree_branch WHERE gid = ?`),
+		LookOwner: in(`SELECT state, digest, owner, reason,` +
+			` IF(INSTR(owner, 'decree:'), IS_FREE_LOCK(SUBSTRING(owner, INSTR(owner, 'decree:'), 64)), 0) FROM @decree_branch WHERE gid = ?`),
 		KeepResult:  in(`INSERT INTO @decree_branch (gid, state, reason) VALUES (?, 'result', ?)`),
 		Result:      in(`SELECT reason FROM @decree_branch WHERE gid > ? AND gid < ? ORDER BY gid`),
 		Fence:       in(`SELECT epoch, horizon FROM @decree_fence WHERE cluster = ?`),
 		RaiseFence:  in(`INSERT INTO @decree_fence (cluster, epoch, horizon) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE epoch = GREATEST(epoch, VALUES(epoch)), horizon = GREATEST(horizon, VALUES(horizon))`),
-		Forgettable: in(`SELECT gid FROM @decree_branch WHERE gid >= ? AND gid < ? ORDER BY gid LIMIT ?`),
-		Among:       func(n int) string { return in(`SELECT gid FROM @decree_branch WHERE gid IN `) + keys(n) },
+		Forgettable: in(`SELECT gid FROM @decree_branch WHERE gid >= ? AND gid < ?` + ours + ` ORDER BY gid LIMIT ?`),
+		Among:       func(n int) string { return in(`SELECT gid FROM @decree_branch WHERE gid IN `) + keys(n) + ours },
 		States:      func(n int) string { return in(`SELECT gid, state FROM @decree_branch WHERE gid IN `) + keys(n) },
 		Mark:        in(`INSERT INTO @decree_branch (gid, state) VALUES (?, 'note')`),
 		Forget:      in(`DELETE FROM @decree_branch WHERE gid = ?`),

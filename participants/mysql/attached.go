@@ -7,20 +7,25 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // How a prepared branch is ended. Where this instance prepared it that takes one trip,
 // whose answer is certain: on MariaDB on the branch's own session, on MySQL on any.
 
-// heldBranch is a branch that this instance has prepared.
+// heldBranch is a branch that this instance has prepared, or has found detached.
 type heldBranch struct {
 	// session is the one that the server has attached the branch to; nil where it
 	// attaches none, and anybody may have ended the branch.
 	session *session
 	digest  txn.Digest
 	since   time.Time
+	// foreign means that someone else prepared the branch, so only its row proves a commit.
+	foreign bool
 }
+
+func foreignBranch() *heldBranch { return &heldBranch{since: time.Now(), foreign: true} }
 
 // over reports whether there is no use any more in remembering the branch.
 func (h *heldBranch) over(ctx context.Context, now time.Time) bool {
@@ -58,7 +63,7 @@ func (p *participant) stillHolds(ctx context.Context, e *entry) bool {
 	return false
 }
 
-// endHeld ends a branch that this instance has prepared. False without an error means
+// endHeld ends the entry's heldBranch. False without an error means
 // that this cannot be done any more.
 func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err error) {
 	s := d.entry.held.session
@@ -70,17 +75,23 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 		}
 		defer pool.put(s)
 	}
-	if attached && !s.alive(ctx) {
+	end, proven := s.server.guard+verb+d.name.XID().String(), true
+	switch {
+	case attached && !s.alive(ctx):
 		s.close()
-	} else {
-		_, err = s.exec(ctx, s.server.guard+verb+d.name.XID().String())
+	case d.entry.held.foreign:
+		var after branchState
+		after, err = d.readRow(ctx, s, end+";\n", d.name)
+		proven = after.state == marker.Prepared
+	default:
+		_, err = s.exec(ctx, end)
 	}
 	switch number := mysqlerr.Number(err); {
 	case !s.current():
 		// What the previous primary did no longer counts. The row on the new one decides.
 		s.close()
 	case !s.dead && err == nil:
-		done = true
+		done = proven
 	case attached && s.misdirected:
 		// The branch stays prepared without its session, and the next attempt reconnects.
 		s.close()

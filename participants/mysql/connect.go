@@ -181,9 +181,8 @@ var errReadOnly = errors.New("the server is read-only")
 // checkServer refuses a server that is not the registered one, or cannot write.
 func (d *dialer) checkServer(ctx context.Context, s *session) error {
 	identity, err := readIdentity(ctx, s, d.sql)
-	var failure *mysql.MySQLError
 	switch {
-	case errors.As(err, &failure) && failure.Number == errNoSuchTable:
+	case isMissingTable(err):
 		missing, failed := missingTables(ctx, s, d.sql)
 		return fmt.Errorf("%w: %w", errOtherDatabase, cmp.Or(failed, sqldriver.MissingTables(missing), err))
 	case err != nil:

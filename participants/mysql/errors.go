@@ -17,6 +17,7 @@ const (
 	errDuplicateKey    = 1062 // ER_DUP_ENTRY
 	errNoSuchThread    = 1094 // ER_NO_SUCH_THREAD
 	errKillDenied      = 1095 // ER_KILL_DENIED_ERROR
+	errNoSuchDatabase  = 1049 // ER_BAD_DB_ERROR
 	errNoSuchTable     = 1146 // ER_NO_SUCH_TABLE
 	errNoSavepoint     = 1178 // ER_CHECK_NOT_IMPLEMENTED
 	errUserConnections = 1203 // ER_TOO_MANY_USER_CONNECTIONS

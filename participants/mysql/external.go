@@ -3,7 +3,6 @@ package mysql
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/participants"
@@ -44,57 +43,50 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 // XA RECOVER lists the branches of every database on the server. Only the marker
 // row shows that a branch belongs to this one, and names the session that must be
 // out of the way before the branch can be ended, so the row is required.
-func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch) (vote participants.Vote, err error) {
+func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	var seen preparedState
 	name, err := sqldriver.NameOf(b)
 	if err == nil {
-		err = p.withSession(ctx, func(s *session) (err error) {
-			vote, err = p.confirm(ctx, s, name)
-			return err
-		})
+		seen, err = p.readPrepared(ctx, name)
+	}
+	if err == nil && seen.detached {
+		err = p.rememberDetached(ctx, name)
 	}
 	if err != nil {
 		return participants.Vote{}, fmt.Errorf("confirm %s: %w", b.Name(), err)
 	}
-	return vote, nil
+	return seen.vote(name), nil
 }
 
-func (p *participant) confirm(ctx context.Context, s *session, name marker.Branch) (participants.Vote, error) {
-	results, err := s.queryAll(ctx, "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+p.sql.Look+";\n"+p.sql.Look, name.GID(), name.GID())
+// rememberDetached lets the branch's commit skip the checks that have just passed.
+func (p *participant) rememberDetached(ctx context.Context, name marker.Branch) error {
+	e, err := p.branches.lock(ctx, name.GID())
 	if err != nil {
-		return participants.Vote{}, err
+		return err
 	}
-	if len(results) != 3 {
-		return participants.Vote{}, fmt.Errorf("the server returned %d result sets, expected 3", len(results))
+	defer p.branches.unlock(name.GID(), e)
+	if e.held == nil {
+		e.held = foreignBranch()
 	}
-	prepared, err := parseXIDs(results[0])
-	if err != nil {
-		return participants.Vote{}, err
-	}
-	uncommitted, err := parseRow(results[1])
-	if err != nil {
-		return participants.Vote{}, err
-	}
-	committed, err := parseRow(results[2])
-	if err != nil {
-		return participants.Vote{}, err
-	}
-	listed := slices.Contains(prepared, name.XID())
-	_, hasOwner := marker.ParseMySQLOwner(uncommitted.owner)
+	return nil
+}
+
+func (s preparedState) vote(name marker.Branch) participants.Vote {
+	_, hasOwner := marker.ParseMySQLOwner(s.owner)
 	switch {
-	case committed.known:
-		committed.visible = true
-		return sqldriver.AlreadyEnded(committed.record().Status), nil
-	case !listed && uncommitted.known:
-		return participants.No("the branch was started but is not prepared: the application did not run XA PREPARE, or ignored its error"), nil
-	case !listed:
+	case s.visible:
+		return sqldriver.AlreadyEnded(s.record().Status)
+	case !s.listed && s.known:
+		return participants.No("the branch was started but is not prepared: the application did not run XA PREPARE, or ignored its error")
+	case !s.listed:
 		return participants.No("the branch is not prepared in the registered database: the application ignored an SQL error that rolled it back," +
-			" did not prepare it, or has a pool that points at another server"), nil
-	case !uncommitted.known:
+			" did not prepare it, or has a pool that points at another server")
+	case !s.known:
 		return participants.No("the prepared branch has no marker row here: the pool points at another database, or the begin statements were skipped."+
-			" Run: XA ROLLBACK %s", name.XID()), nil
+			" Run: XA ROLLBACK %s", name.XID())
 	case !hasOwner:
 		return participants.No("decree cannot end the branch, because its marker row names no session: use the begin statements from enlist."+
-			" Run: XA ROLLBACK %s", name.XID()), nil
+			" Run: XA ROLLBACK %s", name.XID())
 	}
-	return participants.Yes(), nil
+	return participants.Yes()
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
@@ -121,6 +122,7 @@ func TestBranchSQL(t *testing.T) {
 		db.exec(t, "DELETE FROM counter")
 		b, branch = applicationBranch(t, r)
 		app.run(begin...)
+		before = app.state()
 		app.run(append(branch.Begin, insertTea)...)
 		if err := app.try("DO IF(@@innodb_lock_wait_timeout = 600, 0, (SELECT 1 UNION SELECT 2))"); err != nil {
 			t.Fatalf("the registration's lock timeout is not set: %v", err)
@@ -150,8 +152,12 @@ func TestBranchSQL(t *testing.T) {
 	unchanged()
 	wantConfirmation(t, p, b, "not prepared in the registered database")
 
+	// The abort arrives after the checks and before the marker row.
+	app.run(branch.Begin[:3]...)
 	b.Epoch++
 	mustAbort(t, p, b)
+	app.fail(refusedBranch, branch.Begin[3:]...)
+	app.rollBack(branch)
 	app.fail(refusedBranch, branch.Begin...)
 	app.rollBack(branch)
 	unchanged()
@@ -224,6 +230,20 @@ func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
 		wantConfirmation(t, p, b, "not prepared")
 		unchanged()
 
+		// Some libraries use the binary protocol, which must preserve ROW_COUNT().
+		app.run(branch.Begin[:3]...)
+		for _, text := range branch.Begin[3:] {
+			statement, err := app.conn.PrepareContext(t.Context(), text)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := statement.ExecContext(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			statement.Close()
+		}
+		app.rollBack(branch.BranchSQL)
+
 		// The block fails after each statement in turn.
 		all := slices.Concat(branch.Begin, branch.Prepare)
 		for n := range len(all) + 1 {
@@ -234,5 +254,44 @@ func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
 				app.run(branch.Discard...)
 			}
 		}
+	}
+}
+
+func TestConfirmationDoesNotProveTheOutcome(t *testing.T) {
+	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	if !db.isMySQL() {
+		return // TestBranchSQL shows that MariaDB refuses these branches
+	}
+	r := db.registered(t, db.server.DSN(db.database), "")
+	p, other, app := openAs(t, r), openAs(t, r), db.application(t)
+	confirmed := func() participants.Branch {
+		b, branch := applicationBranch(t, r)
+		wantDetached := func(want bool) {
+			t.Helper()
+			seen, err := p.readPrepared(withinPatience(t), marker.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number})
+			if err != nil || seen.detached != want {
+				t.Fatalf("state: %+v, %v; want detached = %t", seen, err, want)
+			}
+		}
+		app.run(append(branch.Begin, branch.Prepare[:2]...)...)
+		wantDetached(false) // while the session holds its lock, XA PREPARE may be running
+		app.run(branch.Prepare[2:]...)
+		wantDetached(true)
+		wantConfirmation(t, p, b, "")
+		return b
+	}
+	b := confirmed()
+	mustCommit(t, other, b)
+	mustCommit(t, p, b)
+
+	b = confirmed()
+	mustAbort(t, p, b)
+	wantConfirmation(t, p, b, "already aborted")
+
+	b = confirmed()
+	mustAbort(t, other, b)
+	var damage *participants.Heuristic
+	if err := p.Commit(withinPatience(t), b); !errors.As(err, &damage) || damage.Receipt != txn.HeuristicAbort {
+		t.Fatalf("commit: %v, want a report of the rollback", err)
 	}
 }

@@ -100,12 +100,18 @@ func (d *delivery) repeat(ctx context.Context, try func(context.Context) (settle
 
 // tryCommit looks at the branch and takes one step towards its commit.
 func (d *delivery) tryCommit(ctx context.Context) (settled bool, err error) {
-	seen, err := d.readState(ctx, d.name)
+	seen, err := d.readPrepared(ctx, d.name)
 	if err != nil {
 		return false, err
 	}
+	if seen.detached {
+		d.entry.held = foreignBranch()
+		if done, err := d.endHeld(ctx, "XA COMMIT "); done || err != nil {
+			return done, err
+		}
+	}
 	if seen.known && !seen.visible {
-		return false, d.endElsewhere(ctx, "XA COMMIT ", seen)
+		return false, d.endElsewhere(ctx, "XA COMMIT ", seen.branchState)
 	}
 	next, err := seen.record().Commit(d.fence, d.Branch)
 	if seen.visible || next.Status == participants.StatusUnknown {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
 
@@ -168,7 +167,7 @@ func (p *participant) withSession(ctx context.Context, work func(*session) error
 		return err
 	}
 	defer p.pool.put(s)
-	if err = work(s); mysqlerr.Number(err) == errNoSuchTable {
+	if err = work(s); isMissingTable(err) {
 		return cmp.Or(p.checkTables(ctx, s), err)
 	}
 	if !s.current() {

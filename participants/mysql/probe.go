@@ -276,11 +276,14 @@ func (i inspection) tables(ctx context.Context, registered bool) error {
 	}
 	for _, table := range create {
 		_, err := i.session.exec(ctx, table)
+		if mysqlerr.Number(err) == errNoSuchDatabase {
+			_, err = i.session.exec(ctx, i.createSchema()+table)
+		}
 		for mysqlerr.Number(err) == mysqlerr.Deadlock { // with another node, which goes on
 			_, err = i.session.exec(ctx, table)
 		}
 		if err != nil {
-			return fmt.Errorf("create the marker tables: %w; run as a privileged user:\n%s", err, i.sql.Script())
+			return fmt.Errorf("create the marker tables: %w; run as a privileged user:\n%s", err, i.setupSQL(ctx))
 		}
 	}
 	if registered && slices.Contains(missing, "decree_branch") {
@@ -289,21 +292,40 @@ func (i inspection) tables(ctx context.Context, registered bool) error {
 		}
 	}
 	if _, err := i.session.exec(ctx, i.sql.Identify, uuid.NewString(), int64(marker.MySQLVersion)); err != nil {
-		return fmt.Errorf("store the database's identity: %w; run as a privileged user: %s", err, i.grants())
+		return fmt.Errorf("store the database's identity: %w; run as a privileged user: %s", err, i.grants(dsnUser))
 	}
 	_, err := readIdentity(ctx, i.session, i.sql)
 	return err
 }
 
+// createSchema returns the statement that creates the configured schema, if there is one.
+func (i inspection) createSchema() string {
+	if i.cfg.Schema == "" {
+		return ""
+	}
+	return "CREATE DATABASE IF NOT EXISTS " + quoteName(i.cfg.Schema) + ";\n"
+}
+
+// setupSQL returns the SQL that creates the tables, and gives access to a separate schema.
+func (i inspection) setupSQL(ctx context.Context) string {
+	if i.cfg.Schema == "" {
+		return i.sql.Script()
+	}
+	return i.createSchema() + i.sql.Script() + "\n" + i.grants(i.session.user(ctx))
+}
+
+// dsnUser stands for the account in advice, where the session may be unusable.
+const dsnUser = "<the DSN's user>"
+
 // grants is what gives the rights on the marker tables.
-func (i inspection) grants() string {
+func (i inspection) grants(user string) string {
 	at := ""
 	if i.cfg.Schema != "" {
 		at = "`" + i.cfg.Schema + "`."
 	}
 	var all []string
 	for _, table := range []string{"decree_branch", "decree_fence", "decree_resource"} {
-		all = append(all, "GRANT SELECT, INSERT, UPDATE, DELETE ON "+at+table+" TO <the DSN's user>;")
+		all = append(all, "GRANT SELECT, INSERT, UPDATE, DELETE ON "+at+table+" TO "+user+";")
 	}
 	return strings.Join(all, " ")
 }
@@ -332,7 +354,7 @@ func (i inspection) rehearse(ctx context.Context) error {
 	for _, step := range steps {
 		if _, err := i.session.exec(ctx, step.sql, step.args...); err != nil {
 			i.session.close() // and nothing of it stays
-			return fmt.Errorf("a test branch failed at %.40q: %w; if a privilege is missing, run: %s", step.sql, err, i.grants())
+			return fmt.Errorf("a test branch failed at %.40q: %w; if a privilege is missing, run: %s", step.sql, err, i.grants(dsnUser))
 		}
 	}
 	return nil

@@ -155,6 +155,20 @@ func TestMissingTablesAndRights(t *testing.T) {
 	}
 	b.exec(t, "REVOKE DELETE ON `"+b.database+"`.* FROM "+account)
 	mustBeUnfit(t, r, "GRANT SELECT, INSERT, UPDATE, DELETE ON decree_branch")
+
+	// The user may not create a schema, and the SQL in the error is all that it needs.
+	r.Config = bytes.Replace(r.Config, []byte("{"), []byte(`{"schema": "`+b.database+`_decree", `), 1)
+	_, refusal := (Driver{}).Probe(withinPatience(t), r, logger())
+	if refusal == nil {
+		t.Fatal("the probe succeeded without the schema")
+	}
+	_, script, _ := strings.Cut(refusal.Error(), "run as a privileged user:\n")
+	for statement := range strings.SplitSeq(strings.TrimSuffix(script, ";"), ";") {
+		b.exec(t, statement)
+	}
+	if _, err := (Driver{}).Probe(withinPatience(t), r, logger()); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestCatalogueIsTried(t *testing.T) {

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // waitingConn counts the commands whose answers somebody waits for.
@@ -81,6 +83,39 @@ func TestRoundTrips(t *testing.T) {
 	const margin = 4
 	if all := statements() - before; (all+margin)/branches != want {
 		t.Errorf("the server runs %d statements for %d branches, want %d for each", all, branches, want)
+	}
+}
+
+func TestApplicationBranchTakesTwoRoundTrips(t *testing.T) {
+	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	if !db.isMySQL() {
+		return // TestBranchSQL shows that MariaDB refuses these branches
+	}
+	r := db.registered(t, db.server.DSN(db.database), `, "max_connections": 1`)
+	p, app := openAs(t, r), db.application(t)
+	poll.Until(t, "the first inspection to end", func() bool { return p.nontransactional.Load() != nil })
+	mustAbort(t, p, branchOf("")) // stores the fence
+	var sent atomic.Int64
+	for _, pool := range []*pool{p.pool, p.branchPool} {
+		s, err := pool.take(withinPatience(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.resettable.Conn = waitingConn{s.resettable.Conn, &sent}
+		pool.put(s)
+	}
+	// A new leader commits without a confirmation of its own.
+	for i, confirm := range []bool{true, false} {
+		b, sql := applicationBranch(t, r)
+		app.run(slices.Concat(sql.Begin, []string{insertTea + " ON DUPLICATE KEY UPDATE n = n + 1"}, sql.Prepare)...)
+		sent.Store(0)
+		if confirm {
+			wantConfirmation(t, p, b, "")
+		}
+		mustCommit(t, p, b)
+		if trips, n := sent.Load(), db.count(t, "tea"); trips != 2 || n != i+1 {
+			t.Errorf("confirm=%t: %d round trips and count %d, want 2 and %d", confirm, trips, n, i+1)
+		}
 	}
 }
 

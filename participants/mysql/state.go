@@ -65,6 +65,48 @@ func (p *participant) readState(ctx context.Context, name marker.Branch) (branch
 	return seen, nil
 }
 
+// preparedState is a branch's marker row together with the state of its XA transaction.
+type preparedState struct {
+	branchState
+	listed bool // XA RECOVER lists the branch
+	// detached means that the branch is prepared and that its session is done with it, so any
+	// session can end it. If it is false, release has to find out.
+	detached bool
+}
+
+// readPrepared takes one round trip. It reads the row twice, as readState does, and checks
+// the owner's lock after the listing, as settle does.
+func (p *participant) readPrepared(ctx context.Context, name marker.Branch) (seen preparedState, err error) {
+	err = p.withSession(ctx, func(s *session) error {
+		results, err := s.queryAll(ctx, "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+p.sql.LookOwner+";\n"+p.sql.Look, name.GID(), name.GID())
+		if err != nil {
+			return err
+		}
+		if len(results) != 3 {
+			return fmt.Errorf("the server returned %d result sets, expected 3", len(results))
+		}
+		prepared, err := parseXIDs(results[0])
+		if err != nil {
+			return err
+		}
+		seen.listed = slices.Contains(prepared, name.XID())
+		if committed := results[2]; len(committed) > 0 {
+			seen.branchState, err = parseRow(committed)
+			seen.visible = true
+			return err
+		}
+		var lockFree int64
+		seen.branchState, err = parseRow(results[1], &lockFree)
+		owner, named := marker.ParseMySQLOwner(seen.owner)
+		seen.detached = s.server.detaches && seen.listed && named && !owner.Keeps && lockFree == 1
+		return err
+	})
+	if err != nil {
+		return preparedState{}, fmt.Errorf("read the branch's state: %w", err)
+	}
+	return seen, nil
+}
+
 // readRecord is what the database remembers of a branch. A branch that somebody is
 // still at work on is not remembered.
 func (p *participant) readRecord(ctx context.Context, name marker.Branch) (participants.Record, error) {
@@ -82,22 +124,22 @@ func (p *participant) readRecord(ctx context.Context, name marker.Branch) (parti
 	return participants.Record{Status: participants.StatusPrepared, Digest: seen.digest}, nil
 }
 
-func (p *participant) readRow(ctx context.Context, s *session, level string, name marker.Branch) (branchState, error) {
-	rows, err := s.query(ctx, level+p.sql.Look, name.GID())
+func (p *participant) readRow(ctx context.Context, s *session, before string, name marker.Branch) (branchState, error) {
+	rows, err := s.query(ctx, before+p.sql.Look, name.GID())
 	if err != nil {
 		return branchState{}, err
 	}
 	return parseRow(rows)
 }
 
-// parseRow reads the result of marker.MySQL.Look.
-func parseRow(rows []row) (branchState, error) {
+// parseRow reads the result of marker.MySQL.Look, and any further columns into more.
+func parseRow(rows []row, more ...any) (branchState, error) {
 	if len(rows) == 0 {
 		return branchState{}, nil
 	}
 	seen := branchState{known: true}
 	var digest string
-	err := rows[0].scan(&seen.state, &digest, &seen.owner, &seen.reason)
+	err := rows[0].scan(append([]any{&seen.state, &digest, &seen.owner, &seen.reason}, more...)...)
 	copy(seen.digest[:], digest)
 	return seen, err
 }

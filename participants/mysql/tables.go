@@ -33,13 +33,20 @@ func (p *participant) checkTables(ctx context.Context, s *session) error {
 	return cmp.Or(err, sqldriver.MissingTables(missing))
 }
 
+// isMissingTable reports whether err is about a table that does not exist. MySQL has a
+// separate error if its schema does not exist either.
+func isMissingTable(err error) bool {
+	n := mysqlerr.Number(err)
+	return n == errNoSuchTable || n == errNoSuchDatabase
+}
+
 // missingTables returns the names of the marker tables that do not exist.
 func missingTables(ctx context.Context, s *session, sql marker.MySQL) (names []string, err error) {
 	for _, read := range []struct {
 		table, sql string
 		args       []any
 	}{{"decree_branch", sql.Look, []any{""}}, {"decree_fence", sql.Fence, []any{""}}, {"decree_resource", sql.Identity, nil}} {
-		if _, err := s.query(ctx, read.sql, read.args...); mysqlerr.Number(err) == errNoSuchTable {
+		if _, err := s.query(ctx, read.sql, read.args...); isMissingTable(err) {
 			names = append(names, read.table)
 		} else if err != nil {
 			return nil, err

@@ -41,3 +41,59 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 		t.Errorf("the restored fence has epoch %d, want 1", epoch)
 	}
 }
+
+func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
+	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	db, otherDB := newTestDatabase(t, server), newTestDatabase(t, server)
+	schema := db.database + "_decree"
+	setting := `, "schema": "` + schema + `"`
+	r := db.registered(t, server.DSN(db.database), setting)
+	p, other := openAs(t, r), otherDB.open(t, setting)
+
+	branches := []participants.Branch{branchOf(add("coffee"))}
+	mustPrepare(t, p, branches[0])
+	if db.isMySQL() {
+		b, sql := applicationBranch(t, r)
+		otherDB.application(t).fail("does not point at the database", sql.Begin...)
+		db.application(t).run(append(sql.Begin, sql.Prepare...)...)
+		branches = append(branches, b)
+	}
+	owned := map[*participant]int{p: len(branches), other: 0}
+	for p, want := range owned {
+		if found, err := p.Recover(withinPatience(t), branches[0].Cluster); err != nil || len(found) != want {
+			t.Errorf("recover: %d branches, %v; want %d", len(found), err, want)
+		}
+	}
+	horizon := txn.Time(time.Now().Add(time.Hour).UnixNano())
+	for _, b := range branches {
+		b.Horizon = horizon
+		mustCommit(t, p, b)
+	}
+	for _, p := range []*participant{other, p} {
+		if n, err := p.forget(withinPatience(t), branches[0].Cluster, horizon, 10); err != nil || n != owned[p] {
+			t.Errorf("forget: %d rows, %v; want %d", n, err, owned[p])
+		}
+	}
+
+	db.exec(t, "DROP DATABASE "+schema)
+	if err := p.CheckResource(withinPatience(t)); err == nil || !strings.Contains(err.Error(), "marker tables are missing") {
+		t.Errorf("got %v, want the names of the missing tables", err)
+	}
+}
+
+func TestMovedTablesKeepTheIdentityAndTheProofOfCommits(t *testing.T) {
+	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	r, b := db.registered(t, db.server.DSN(db.database), ""), branchOf(add("tea"))
+	p := openAs(t, r)
+	mustPrepare(t, p, b)
+	mustCommit(t, p, b)
+	schema := databases.FreshDatabase(t, db.server)
+	for _, table := range []string{"decree_branch", "decree_fence", "decree_resource"} {
+		db.exec(t, "RENAME TABLE "+table+" TO "+schema+"."+table)
+	}
+	moved := db.registered(t, db.server.DSN(db.database), `, "schema": "`+schema+`"`)
+	if moved.Identity != r.Identity {
+		t.Fatalf("the identity is %s, and was %s", moved.Identity, r.Identity)
+	}
+	mustCommit(t, openAs(t, moved), b)
+}
