@@ -82,7 +82,7 @@ type Postgres struct {
 	Result string
 
 	// Confirm describes a prepared transaction: gid, the name's lock. It returns no
-	// row if there is none, and otherwise its database, whether that is the current
+	// row if there is none, and otherwise its database, the current
 	// one, its owner, whether the login can end it (after SET ROLE), the current role,
 	// and whether it holds the name's lock, which shows that it ran Insert.
 	Confirm string
@@ -191,10 +191,11 @@ func NewPostgres(schema string) (Postgres, error) {
 		Result: in(`SELECT reason FROM @decree_branch WHERE gid > $1 AND gid < $2 AND split_part(gid, '_', 6)::bigint IN` +
 			` (SELECT classid::bigint << 32 | objid::bigint FROM pg_locks` + postgresAdvisory + `)`),
 
-		Confirm: `SELECT database, database = current_database(), owner,` +
-			` owner = current_user OR pg_has_role(session_user, owner,` +
+		// The joins of the view pg_prepared_xacts cost more than the rest of this query.
+		Confirm: `SELECT (SELECT datname FROM pg_database WHERE oid = dbid), current_database(), pg_get_userbyid(ownerid),` +
+			` pg_get_userbyid(ownerid) = current_user OR pg_has_role(session_user, ownerid,` +
 			` CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END), current_user,` +
-			` NOT pg_try_advisory_xact_lock_shared($2) FROM pg_prepared_xacts WHERE gid = $1`,
+			` NOT pg_try_advisory_xact_lock_shared($2) FROM pg_prepared_xact() WHERE gid = $1`,
 		// The view has only the low 32 bits of the ID. The rest follows from the ID of
 		// this transaction, which is less than 2^31 later.
 		Note: in(`INSERT INTO @decree_branch (gid, state, reason) SELECT $1, 'note',` +

@@ -4,16 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // BenchmarkBranch measures a one-statement branch from prepare to commit, through the driver and through a
@@ -57,6 +61,100 @@ func BenchmarkBranch(b *testing.B) {
 			b.ReportMetric(took[1].Seconds()/took[0].Seconds(), "ratio")
 		})
 	}
+}
+
+// BenchmarkApplicationBranch compares the server's CPU time for an application's branch, including decree's
+// confirmation and commit, with that for a bare PREPARE TRANSACTION and COMMIT PREPARED. Both insert one row.
+func BenchmarkApplicationBranch(b *testing.B) {
+	db := sharedDatabase(b)
+	p := db.participant()
+	waitUsable(b, p)
+	app, coordinator := db.connect(), db.connect()
+	send := func(conn *pgx.Conn, statements ...string) {
+		if _, err := conn.Exec(b.Context(), strings.Join(statements, ";")); err != nil {
+			b.Fatal(err)
+		}
+	}
+	insert := func(id txn.TxID) { send(app, "INSERT INTO counter VALUES ('"+id.String()+"', 1)") }
+	bare := func() {
+		id := branchOf(nil).TxID
+		send(app, "BEGIN")
+		insert(id)
+		send(app, "PREPARE TRANSACTION '"+id.String()+"'")
+		send(coordinator, "COMMIT PREPARED '"+id.String()+"'")
+	}
+	block := func() {
+		br, sql := applicationBranch(b, p)
+		send(app, append([]string{"BEGIN"}, sql.Begin...)...)
+		insert(br.TxID)
+		send(app, sql.Prepare...)
+		wantConfirmation(b, p, br, "")
+		mustCommit(b, p, br)
+		send(app, "COMMIT")
+	}
+	var used [2]time.Duration
+	const turn = 50
+	for left := b.N; left > 0; left -= turn {
+		for i, call := range []func(){bare, block} {
+			used[i] += backendTime(b, db, min(left, turn), call)
+		}
+	}
+	b.ReportMetric(float64(used[0].Microseconds())/float64(b.N), "bare-server-µs")
+	b.ReportMetric(float64(used[1].Microseconds())/float64(b.N), "branch-server-µs")
+	b.ReportMetric(used[1].Seconds()/used[0].Seconds(), "ratio")
+}
+
+// BenchmarkRawSQLBranch measures the server's CPU time with each check for unlogged tables, while another
+// session holds locks.
+func BenchmarkRawSQLBranch(b *testing.B) {
+	db := newTestDatabase(b, databases.ForTest(b, databases.Postgres, databases.Options{Settings: map[string]string{"max_locks_per_transaction": "256"}}))
+	db.exec("CREATE UNLOGGED TABLE cache (line text)")
+	p := mustOpen(b, db.registered(map[string]any{"raw_sql": true}))
+	waitUsable(b, p)
+	holder := db.connect()
+	for _, locks := range []int{0, 10000} {
+		if _, err := holder.Exec(b.Context(), "SELECT pg_advisory_lock(n) FROM generate_series(1, $1::int) n", locks); err != nil {
+			b.Fatal(err)
+		}
+		for _, scan := range []string{"pg_class", "pg_locks"} {
+			b.Run(fmt.Sprintf("locks=%d/%s", locks, scan), func(b *testing.B) {
+				p.scanLocks.Store(scan == "pg_locks")
+				used := backendTime(b, db, b.N, func() {
+					br := branchOf(rawSQL("INSERT INTO counter VALUES (txid_current(), 1)"))
+					mustPrepare(b, p, br)
+					mustCommit(b, p, br)
+				})
+				b.ReportMetric(float64(used.Microseconds())/float64(b.N), "server-µs")
+			})
+		}
+	}
+}
+
+// backendTime makes n calls, and returns the CPU time that the database's open sessions used meanwhile. Unlike
+// ProcessorTime, it is not rounded to clock ticks. It needs Linux.
+func backendTime(b *testing.B, db *testDatabase, n int, call func()) time.Duration {
+	call() // opens any connection that is missing
+	pids := strings.Fields(db.query(`SELECT string_agg(pid::text, ' ') FROM pg_stat_activity` +
+		` WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()`))
+	total := func() (sum time.Duration) {
+		for _, pid := range pids {
+			var used time.Duration
+			stat, err := os.ReadFile("/proc/" + pid + "/schedstat")
+			if err == nil {
+				_, err = fmt.Sscan(string(stat), &used)
+			}
+			if err != nil {
+				b.Fatal(err)
+			}
+			sum += used
+		}
+		return sum
+	}
+	before := total()
+	for range n {
+		call()
+	}
+	return total() - before
 }
 
 // runConcurrently makes n calls in total from the given number of goroutines, and returns the elapsed time.

@@ -106,6 +106,7 @@ type participant struct {
 
 	primary      atomic.Pointer[primary] // never nil
 	severalHosts atomic.Bool             // the DSN listed several hosts when it was last read
+	scanLocks    atomic.Bool             // pg_locks is cheaper to read than pg_class; see unlogged.go
 	noStandby    atomic.Pointer[error]   // set while a synchronous standby is known to be missing
 
 	hints kindHints

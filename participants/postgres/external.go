@@ -56,26 +56,31 @@ func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch
 
 func (p *participant) confirm(ctx context.Context, s *session, b branch) (participants.Vote, error) {
 	gid := b.name.GID()
-	batch := s.batch(ctx)
-	batch.query(p.sql.Confirm, gid, b.name.PostgresLock())
-	batch.query(p.sql.Look, gid, b.Cluster)
-	responses, err := sendAll(batch)
+	found, err := s.query(ctx, p.sql.Confirm, gid, b.name.PostgresLock())
 	if err != nil {
 		return participants.Vote{}, err
 	}
-	ended, err := parseRecord(responses[1].rows[0], 0)
+	var database, owner, role string
+	var here, mayEnd, marked bool
+	for _, r := range found.rows {
+		database, here, owner, mayEnd, role, marked = r.text(0), r.text(0) == r.text(1), r.text(2), r.bool(3), r.text(4), r.bool(5)
+	}
+	if here && mayEnd && marked {
+		return participants.Yes(), nil // its own marker row excludes any other
+	}
+	look, err := s.query(ctx, p.sql.Look, gid, b.Cluster)
+	if err != nil {
+		return participants.Vote{}, err
+	}
+	ended, err := parseRecord(look.rows[0], 0)
 	switch {
 	case err != nil:
 		return participants.Vote{}, err
 	case ended.Status != participants.StatusUnknown:
 		return sqldriver.AlreadyEnded(ended.Status), nil
-	case len(responses[0].rows) == 0:
+	case len(found.rows) == 0:
 		return participants.No("the branch is not prepared in the registered database. If the application caught an SQL error," +
 			" PostgreSQL rolled back at PREPARE TRANSACTION without reporting it. Otherwise, the application did not prepare, or its pool points at another server"), nil
-	}
-	r := responses[0].rows[0]
-	database, here, owner, mayEnd, role, marked := r.text(0), r.bool(1), r.text(2), r.bool(3), r.text(4), r.bool(5)
-	switch {
 	case !here:
 		return participants.No("the application's pool points at another database: the branch was prepared in %q, not in the registered one."+
 			" Run there: ROLLBACK PREPARED '%s'", database, gid), nil
@@ -86,8 +91,6 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 		}
 		return participants.No("role %q prepared the branch, so decree's role %q cannot end it. Run as the first: ROLLBACK PREPARED '%s', or %s",
 			owner, role, gid, cmp.Or(advice, "as a superuser")), nil
-	case marked:
-		return participants.Yes(), nil
 	}
 	// The note must be durable before the decision: once the branch has committed, it
 	// may be the only way to prove that.

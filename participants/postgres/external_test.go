@@ -44,7 +44,7 @@ func mustFail(t *testing.T, conn *pgx.Conn, words string, statements ...string) 
 	}
 }
 
-func applicationBranch(t *testing.T, p *participant) (participants.Branch, participants.BranchSQL) {
+func applicationBranch(t testing.TB, p *participant) (participants.Branch, participants.BranchSQL) {
 	t.Helper()
 	b := phaseTwo(branchOf(nil))
 	sql, err := Driver{}.BranchSQL(p.registration, b)
@@ -55,7 +55,7 @@ func applicationBranch(t *testing.T, p *participant) (participants.Branch, parti
 }
 
 // wantConfirmation expects a yes vote if words is empty, and otherwise a no vote with them.
-func wantConfirmation(t *testing.T, p *participant, b participants.Branch, words string) {
+func wantConfirmation(t testing.TB, p *participant, b participants.Branch, words string) {
 	t.Helper()
 	v, err := p.ConfirmPrepared(callContext(t), b)
 	if err != nil || (v.Kind == txn.VoteCommit) != (words == "") || !strings.Contains(v.Reason, words) {

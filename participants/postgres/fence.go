@@ -21,6 +21,9 @@ func (p *participant) housekeep() {
 	var due map[string]txn.Time
 	for async.Sleep(p.ctx, forgetInterval) {
 		p.readers.closeIdle()
+		if err := p.withSession(p.ctx, func(s *session) error { return p.chooseUnloggedCheck(p.ctx, s) }); err != nil {
+			p.log.Debug("failed to compare the sizes of pg_class and pg_locks; will retry", "error", err)
+		}
 		due = p.fences.Forget(p.ctx, due, p.forget)
 	}
 }

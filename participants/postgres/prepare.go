@@ -238,7 +238,7 @@ func (p *participant) runAndPrepare(ctx context.Context, s *session, w work) (pa
 	b.exec(s.begin)
 	b.exec(p.sql.Insert, w.name.PostgresArgs(w.Digest, &epoch)...)
 	oneRoundTrip := b.statements(w)
-	checks := b.finalChecks(w)
+	checks := b.finalChecks(w, p.unloggedCheck())
 	if oneRoundTrip {
 		b.execOnce(prepare)
 	}

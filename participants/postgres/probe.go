@@ -92,6 +92,9 @@ func (p *participant) inspect(ctx context.Context) error {
 	var found findings
 	err := p.withOwnSession(ctx, func(s *session) (err error) {
 		found, err = probeSession(ctx, s, p.registration, p.registration.Identity, p.cfg, p.severalHosts.Load(), p.log)
+		if err == nil {
+			err = p.chooseUnloggedCheck(ctx, s)
+		}
 		return err
 	})
 	if err != nil {
@@ -308,6 +311,9 @@ func (i *inspection) checkTables(ctx context.Context) error {
 			return nil
 		}
 		i.log.Info("created the marker tables", "schema", i.cfg.Schema)
+		if strings.Trim(i.role, `"`) == i.cfg.Schema {
+			i.warn("the schema has the same name as the role, so by default the role creates its tables there: if your migrations use this role, run: ALTER ROLE %s SET search_path = public;", i.role)
+		}
 	}
 	if err := i.checkTablesLogged(ctx); err != nil {
 		return err
@@ -344,7 +350,7 @@ func script(rows []row) string {
 func (i *inspection) setupSQL() string {
 	var sql []string
 	if i.cfg.Schema != marker.PostgresSchema {
-		sql = append(sql, fmt.Sprintf(`CREATE SCHEMA IF NOT EXISTS "%s"`, i.cfg.Schema))
+		sql = append(sql, i.createSchema())
 	}
 	sql = append(sql, i.sql.Tables...)
 	sql = append(sql, fmt.Sprintf(`GRANT USAGE ON SCHEMA "%s" TO %s`, i.cfg.Schema, i.role))
@@ -356,12 +362,24 @@ func (i *inspection) setupSQL() string {
 	return strings.NewReplacer("\n  ", " ", "\n", " ").Replace(strings.Join(sql, "; ")) + ";"
 }
 
-// makeTables creates the missing tables under a lock, because several nodes may try at once. If the marker rows
+func (i *inspection) createSchema() string {
+	return fmt.Sprintf(`CREATE SCHEMA IF NOT EXISTS "%s"`, i.cfg.Schema)
+}
+
+// makeTables creates the missing schema and tables under a lock, because several nodes may try at once. If the marker rows
 // of earlier branches are lost, it records that in the same transaction.
 func (i *inspection) makeTables(ctx context.Context, rowsLost bool) error {
+	// Even with IF NOT EXISTS, CREATE SCHEMA needs a privilege that the schema's owner may lack.
+	schemas, err := i.query(ctx, `SELECT 1 FROM pg_namespace WHERE nspname = $1`, i.cfg.Schema)
+	if err != nil {
+		return err
+	}
 	b := i.batch(ctx)
 	b.execOnce("BEGIN")
 	b.execOnce(i.sql.LockTables)
+	if len(schemas.rows) == 0 {
+		b.execOnce(i.createSchema())
+	}
 	for _, table := range i.sql.Tables {
 		b.execOnce(table)
 	}
@@ -369,7 +387,7 @@ func (i *inspection) makeTables(ctx context.Context, rowsLost bool) error {
 		b.execOnce(i.sql.Restored, time.Now().UnixNano())
 	}
 	b.execOnce("COMMIT")
-	_, err := sendAll(b)
+	_, err = sendAll(b)
 	i.rollback(ctx)
 	return err
 }

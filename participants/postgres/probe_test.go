@@ -61,13 +61,13 @@ func TestConcurrentProbesCreateTheTablesOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for range 8 {
 		all.Go(func() {
-			if _, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), nil)); err != nil {
+			if _, err := probeOf(t, registrationOf(t, b.server.DSN(b.database), map[string]any{"schema": "decree"})); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	all.Wait()
-	if n := b.query("SELECT count(*) FROM decree_schema"); n != "1" {
+	if n := b.query("SELECT count(*) FROM decree.decree_schema"); n != "1" {
 		t.Errorf("decree_schema has %s rows", n)
 	}
 }
@@ -156,8 +156,6 @@ func TestProbeReportsEveryInvalidCatalogueStatement(t *testing.T) {
 
 func TestMarkerTablesIgnoreTheSearchPath(t *testing.T) {
 	b := sharedDatabase(t)
-	mustBeUnfit(t, registrationOf(t, b.server.DSN(b.database), map[string]any{"schema": "books"}), `CREATE SCHEMA IF NOT EXISTS "books"`)
-	b.exec("CREATE SCHEMA books")
 	r := b.registered(map[string]any{"schema": "books"})
 	b.exec("CREATE SCHEMA astray; CREATE TABLE astray.decree_branch (); ALTER DATABASE " + b.database + " SET search_path = astray, public")
 	p := mustOpen(t, r)

@@ -41,26 +41,18 @@ const (
 		` set_config('session_authorization', $1, false) || set_config('role', $2, false) END`
 	// resetAll is like DISCARD ALL, but keeps the driver's cached statements.
 	resetAll = `CLOSE ALL; RESET SESSION AUTHORIZATION; RESET ROLE; UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; RESET ALL; ` + resetRest
-
-	// unloggedWritten lists the unlogged tables that the transaction has locked for writing.
-	unloggedWritten = `SELECT string_agg(relation::regclass::text, ', ') FROM pg_locks` +
-		` WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')` +
-		` AND (SELECT relpersistence = 'u' AND relkind = 'r' FROM pg_class WHERE oid = relation)`
-	// refuseUnlogged fails if there are any. It casts their names to int, which puts them in the error message.
-	refuseUnlogged = `SELECT ('` + unloggedMark + `' || (` + unloggedWritten + `) || ']')::int`
-	unloggedMark   = `unlogged tables [`
 )
 
 // resetTimeout limits a rollback or reset that no caller waits for. After it, the connection is closed instead.
 const resetTimeout = time.Second
 
 // finalChecks adds the statements that must run just before the prepare, and returns their number.
-func (b *batch) finalChecks(w work) int {
+func (b *batch) finalChecks(w work, unloggedCheck string) int {
 	b.exec(runDeferred)
 	if !w.hasRawSQL() {
 		return 1 + b.resetSession()
 	}
-	b.exec(refuseUnlogged)
+	b.exec(unloggedCheck)
 	return 2 + b.resetSession()
 }
 
@@ -85,8 +77,6 @@ func finalCheckVote(e *pgconn.PgError) participants.Vote {
 	}
 	return abortVote("prepare", e)
 }
-
-const unloggedAdvice = "the table is UNLOGGED, so a server crash would empty it even after the branch voted yes: run ALTER TABLE ... SET LOGGED"
 
 // idle is the server's status for a session that is not in a transaction.
 const idle = 'I'

@@ -3,6 +3,7 @@ package postgres
 import (
 	"bufio"
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
@@ -53,6 +54,12 @@ func TestRoundTripsPerCall(t *testing.T) {
 		{"abort", 1, func() { mustAbort(t, p, quiet) }},
 		{"a second abort", 1, func() { mustAbort(t, p, quiet) }},
 		{"abort of an unknown branch", 1, func() { mustAbort(t, p, gone) }},
+		{"confirm and commit of an application's branch", 2, func() {
+			br, sql := applicationBranch(t, p)
+			mustRun(t, b.connect(), slices.Concat([]string{"BEGIN"}, sql.Begin, sql.Prepare)...)
+			wantConfirmation(t, p, br, "")
+			mustCommit(t, p, br)
+		}},
 		{"a no", 2, func() { mustRefuse(t, p, branchOf(named("take", "x", 1000))) }},
 		{"a branch that reads", 1, func() {
 			if v := voteOf(t, p, branchOf(named("read", "x"))); v.Kind != txn.VoteReadOnly {

@@ -43,3 +43,36 @@ func TestCommitRepeatedAfterTheTablesWereRestoredIsAHazard(t *testing.T) {
 		t.Errorf("the restored fence has epoch %q, want 1", epoch)
 	}
 }
+
+func TestSchemaOfARoleThatMayNotCreateOne(t *testing.T) {
+	db := sharedDatabase(t)
+	role := "schema_" + db.database
+	db.exec("CREATE ROLE " + role + " LOGIN; CREATE SCHEMA AUTHORIZATION " + role)
+	dsn := strings.Replace(db.server.DSN(db.database), "user=postgres", "user="+role, 1)
+
+	r := registrationOf(t, dsn, map[string]any{"schema": "decree"})
+	_, sql, _ := strings.Cut(mustBeUnfit(t, r, "CREATE SCHEMA"), "run as the schema's owner: ")
+	db.exec(sql)
+	if _, err := probeOf(t, r); err != nil {
+		t.Fatalf("after running the suggested SQL: %v", err)
+	}
+
+	r = registrationOf(t, dsn, map[string]any{"schema": role})
+	_, warnings, err := Driver{}.ProbeWarnings(callContext(t), r, hclog.NewNullLogger())
+	if err != nil || !strings.Contains(strings.Join(warnings, " "), "SET search_path") {
+		t.Fatalf("in the role's own schema: %q, %v; want a warning about the search path", warnings, err)
+	}
+}
+
+func TestMovedTablesKeepTheProofOfCommits(t *testing.T) {
+	db := sharedDatabase(t)
+	p, b := db.participant(), branchOf(named("add", "tea"))
+	waitUsable(t, p)
+	mustPrepare(t, p, b)
+	mustCommit(t, p, b)
+	db.exec("CREATE SCHEMA decree")
+	for _, table := range []string{"decree_branch", "decree_fence", "decree_schema"} {
+		db.exec("ALTER TABLE " + table + " SET SCHEMA decree")
+	}
+	mustCommit(t, mustOpen(t, db.registered(map[string]any{"schema": "decree"})), b)
+}
