@@ -4,7 +4,7 @@
 set -euo pipefail
 
 # The Python environment comes from conda-forge, because Debian 12 has neither SQLAlchemy 2 nor ruff.
-python_packages=(python=3.12 pip setuptools psycopg=3.3 sqlalchemy=2.1 django=6.0 mysqlclient=2.2 ruff=0.16 mypy=1.20)
+python_packages=(python=3.12 pip setuptools psycopg=3.3 sqlalchemy=2.1 django=6.0 mysqlclient=2.2 psycopg2=2.9 alembic=1 ruff=0.16 mypy=1.20)
 # The system's Node is used if it is at least this version and has npm.
 node_version=20
 
@@ -14,7 +14,7 @@ Usage: scripts/orm-programs.sh python | node
 
 Prints a directory for PATH:
 
-  python   has python (with pip, psycopg, SQLAlchemy and Django), ruff and mypy
+  python   has python (with pip, psycopg, psycopg2, SQLAlchemy, Alembic and Django), ruff and mypy
   node     has node and npm
 
   PATH=$(scripts/orm-programs.sh python):$PATH ruff check transport/sdk/python

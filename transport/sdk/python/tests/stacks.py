@@ -64,7 +64,7 @@ class Psycopg:
 
 
 class SQLAlchemy:
-    def __init__(self, urls):
+    def __init__(self, urls, driver="psycopg"):
         import sqlalchemy
         from sqlalchemy import orm
 
@@ -80,8 +80,8 @@ class SQLAlchemy:
             scheme, rest = url.split("://")
             if scheme == "mysql":
                 return sqlalchemy.create_engine(f"mysql+mysqldb://{rest}", pool_size=1)
-            options = {"prepare_threshold": None}
-            return sqlalchemy.create_engine(f"postgresql+psycopg://{rest}", pool_size=1, connect_args=options)
+            options = {"prepare_threshold": None} if driver == "psycopg" else {}
+            return sqlalchemy.create_engine(f"postgresql+{driver}://{rest}", pool_size=1, connect_args=options)
 
         self.block, self.join = decree.sqlalchemy.transaction, decree.sqlalchemy.join
         self.error, self.event, self.Item = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event, Item

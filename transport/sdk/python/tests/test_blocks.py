@@ -8,6 +8,7 @@ import itertools
 import json
 import os
 import tempfile
+import threading
 import unittest
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -17,6 +18,9 @@ import psycopg
 import sqlalchemy
 import sqlalchemy.orm
 import stacks
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from block_rules import Rules, requests
 from decree_fixture import throwaway_decree
 
 import decree
@@ -47,11 +51,17 @@ def setUpModule():
     apply = resources.enter_context(throwaway_decree(file))
 
 
+def dropped_by_alembic(engine, **options):
+    with engine.connect() as connection:
+        changes = compare_metadata(MigrationContext.configure(connection, opts=options), sqlalchemy.MetaData())
+    return {change[1].name for change in changes if change[0] == "remove_table"}
+
+
 def deposit(account, amount):
     return {"ops": [{"op": "add", "key": account, "amount": amount, "min": 0}, {"op": "get", "key": account}]}
 
 
-class EveryStack:
+class EveryStack(Rules):
     urls = URLS
 
     @classmethod
@@ -60,7 +70,8 @@ class EveryStack:
         cls.addClassCleanup(cls.stack.close)
 
     def setUp(self):
-        self.id = next(ids)
+        self.id, self.admin = next(ids), admin
+        self.stack.reconnect()
         self.addCleanup(self.stack.end_request)
 
     def block(self, **options):
@@ -74,11 +85,6 @@ class EveryStack:
         notes = [self.stack.read_elsewhere(db, self.id) for db in self.urls]
         self.assertEqual(notes, ["note" if written else None] * len(notes))
         self.assertEqual(admin.execute(PREPARED).fetchall(), [])
-
-    def use_disposable_connections(self):
-        if isinstance(self.stack, stacks.Psycopg):  # The other stacks reconnect by themselves.
-            self.stack = stacks.Psycopg(self.urls)
-            self.addCleanup(self.stack.close)
 
     def intercept_commit(self, function):
         """Returns a client that calls function(send) instead of sending :commit."""
@@ -193,7 +199,6 @@ class EveryStack:
             self.assertEqual(killed.fetchall(), [(True,)])
             return answer
 
-        self.use_disposable_connections()
         seen = []
         with self.block(client=self.intercept_commit(disconnect)) as tx:
             self.write()
@@ -241,11 +246,44 @@ class Psycopg(EveryStack, unittest.TestCase):
     urls = {"orders": URLS["orders"]}  # noqa: RUF012
 
     def test_an_abort_from_elsewhere_is_raised_with_its_reason(self):
-        self.use_disposable_connections()
         with self.assertRaisesRegex(decree.Aborted, "by an operator"), self.block() as tx:
             self.write()
             self.enterContext(decree.Client())._post(f"/{tx.txid}:abort", {"reason": "by an operator"}, tx.txid)
         self.assert_written(False)
+
+    def test_an_older_cursor_cannot_commit_on_an_autocommit_connection(self):
+        connection = self.enterContext(psycopg.connect(URLS["orders"], autocommit=True))
+        cursor = connection.cursor()
+        with self.assertRaises(decree.Refused), decree.psycopg.transaction(orders=connection):
+            self.assertRaises(psycopg.ProgrammingError, connection.commit)
+            cursor.execute("ROLLBACK")
+            self.assertRaises(decree.Refused, cursor.execute, stacks.INSERT, (self.id, "note"))
+        self.assert_written(False)
+        self.assertEqual((connection.autocommit, connection.cursor_factory), (True, psycopg.Cursor))
+
+    def test_keeps_the_isolation_level_of_the_connection_and_allows_savepoints(self):
+        connection = self.enterContext(psycopg.connect(URLS["orders"]))
+        connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        with decree.psycopg.transaction(orders=connection):
+            with suppress(psycopg.Error), connection.transaction():
+                connection.execute("SELECT 1/0")
+            self.assertEqual(connection.execute("SHOW transaction_isolation").fetchone(), ("serializable",))
+
+    def test_a_lost_begin_is_repeated_while_the_function_hangs(self):
+        client, repeated = self.warm_client(), threading.Event()
+        with requests(lambda _: len(sent) == 1 or repeated.set()) as sent, self.block(client=client):
+            self.assertTrue(repeated.wait(60))
+            self.assertEqual(sent[0], sent[1])
+
+    def test_a_template_of_another_cluster_is_a_retryable_abort(self):
+        client = self.warm_client()
+        ((shape, template),) = client._templates.items()
+        client._templates[shape] = template._replace(id=template.id[::-1])
+        with self.assertRaises(decree.Aborted) as caught:
+            self.block(client=client).run(self.write)
+        self.assertTrue(caught.exception.retry)
+        self.assert_written(False)
+        self.block(client=client).run(self.write)
 
     def test_the_fixture_recovers_from_a_schema_reset(self):
         admin.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public; " + TABLE)
@@ -284,6 +322,64 @@ class SQLAlchemy(EveryStack, unittest.TestCase):
         with self.block():
             pass
         self.assert_written(True)
+
+    def test_listeners_can_write_to_a_session_that_was_already_flushed(self):
+        def audit(*_):
+            self.stack.insert("orders", self.id, "note")
+
+        for name in ("before_flush", "before_commit"):
+            self.id = next(ids)
+            sqlalchemy.event.listen(self.stack.handles["billing"], name, audit, once=True)
+            with self.block():
+                self.stack.insert("billing", self.id, "note")
+            self.assert_written(True)
+
+    def test_connections_are_taken_by_name_and_hooks_run_in_keyword_order(self):
+        seen = []
+        for (db, session), name in itertools.product(self.stack.handles.items(), ("after_begin", "after_commit")):
+            sqlalchemy.event.listen(session, name, lambda *_, db=db: seen.append(db), once=True)
+        self.block().run(self.write)
+        self.assertEqual(seen, ["billing", "orders", "orders", "billing"])
+
+    def test_nothing_commits_after_a_caught_attempt_to_end_the_transaction(self):
+        insert = f"INSERT INTO item VALUES ({self.id}, 'note')"
+        for (db, session), end in itertools.product(self.stack.handles.items(), ("commit", "rollback")):
+            with self.assertRaises((decree.Refused, self.stack.error)), self.block():
+                with suppress(decree.Refused):
+                    getattr(session.connection() if end == "commit" else session, end)()
+                for sql in (insert, insert, "COMMIT"):
+                    self.assertRaises((decree.Refused, self.stack.error), self.stack.sql, db, sql)
+            self.assert_written(False)
+
+    def test_works_with_psycopg2(self):
+        self.stack = stacks.SQLAlchemy(self.urls, "psycopg2")
+        self.addCleanup(self.stack.close)
+        for test in (
+            self.test_commits_with_prepared_and_added_branches,
+            self.test_nothing_commits_after_a_stray_commit_or_rollback,
+            self.test_a_conflict_at_prepare_is_retried,
+            self.test_prepared_branches_are_discarded_if_decree_never_heard_of_them,
+        ):
+            self.id = next(ids)
+            test()
+            self.stack.end_request()
+
+    def test_alembic_does_not_see_the_tables_in_their_own_schema(self):
+        admin.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public; " + TABLE)
+        self.addCleanup(apply)
+        self.addCleanup(admin.execute, "DROP SCHEMA decree CASCADE")
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "participants.yaml")
+        file.write_text('orders: {driver: postgres, dsn: "env:ORDERS_URL", schema: decree, catalogue: {}}')
+        with throwaway_decree(file), self.stack.block(orders=self.stack.handles["orders"]):
+            self.stack.insert("orders", self.id, "note")
+        self.assertEqual(dropped_by_alembic(self.stack.others["orders"]), {"item"})
+
+    def test_the_filter_in_the_manual_hides_the_tables_from_alembic(self):
+        page, names = (Path(__file__).resolve().parents[4] / "docs/build/python.md").read_text(), {}
+        exec(page[page.index("def include_name") :].partition("\n\n")[0], names)
+        for engine in self.stack.others.values():
+            self.assertIn("decree_branch", dropped_by_alembic(engine))
+            self.assertEqual(dropped_by_alembic(engine, include_name=names["include_name"]), {"item"})
 
     def test_refuses_autocommit_and_twophase(self):
         engine = self.stack.others["orders"]

@@ -24,6 +24,7 @@ import decree
 from decree._client import encode
 
 COMMITTED = 200, {"outcome": "committed", "txid": "t", "results": {"a": 1}}
+BEGUN = 200, {"txid": "t", "join": "t.secret"}
 DROP, HANG = "drop", "hang"
 
 
@@ -57,6 +58,7 @@ class Node(ThreadingHTTPServer):
     def __init__(self, script):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
+        self.follower, self.headers = False, []
         self.script, self.bodies, self.sockets = list(script), [], []
 
 
@@ -71,6 +73,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         node = self.server
         node.bodies.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        node.headers.append(self.headers)
         step = node.script.pop(0) if len(node.script) > 1 else node.script[0]
         if step in (DROP, HANG):
             if step == HANG:
@@ -83,6 +86,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(data)))
         for seconds in retry_after:
             self.send_header("Retry-After", seconds)
+        if node.follower:
+            self.send_header("Decree-Follower", "true")
         self.end_headers()
         self.wfile.write(data)
 
@@ -131,6 +136,35 @@ class ScriptedNodes(unittest.TestCase):
         client.submit({"a": {}})
         self.assertEqual([node.bodies for node in failing], [good.bodies[:1]] * 4)
         self.assertEqual(uuid.UUID(good.bodies[0]["txid"]).version, 7)
+
+    def test_finds_the_leader_and_skips_a_node_that_failed(self):
+        nodes = _, first, second = self.node(DROP), self.node(COMMITTED), self.node(COMMITTED)
+        client = self.client(*nodes)
+        for leader, counts in ((second, [1, 1, 2]), (first, [1, 3, 3])):
+            first.follower, second.follower = leader is second, leader is first
+            for _ in range(3):
+                client.submit({"a": {}})
+            self.assertEqual([len(node.bodies) for node in nodes], counts)
+
+    def test_a_block_uses_the_basic_calls_with_an_older_cluster(self):
+        node = self.node(*[BEGUN, DROP, (200, {}), COMMITTED] * 2)
+        client = self.client(node)
+        for _ in range(2):
+            decree.psycopg.transaction(client=client).run(lambda tx: tx.add("a", {}))
+        fields = [["external", "secret", "timeout", "txid"], ["branch"], ["branch"], ["votes"]]
+        self.assertEqual([sorted(body) for body in node.bodies], fields * 2)
+        self.assertEqual(node.headers[1]["Decree-Call-Id"], node.headers[2]["Decree-Call-Id"])
+        self.assertNotEqual(node.headers[1]["Decree-Call-Id"], node.headers[5]["Decree-Call-Id"])
+        self.assertEqual(node.headers[3]["Grpc-Timeout"], "9000m")
+
+    def test_a_rejection_after_a_lost_commit_is_not_taken_for_an_abort(self):
+        def run(*later):
+            node = self.node(BEGUN, DROP, rejection(404, "UNKNOWN_PARTICIPANT"), *later)
+            return decree.psycopg.transaction(client=self.client(node)).run(lambda _: None)
+
+        self.assertEqual(run(rejection(409, "TRANSACTION_COMMITTED"), COMMITTED).results, {"a": 1})
+        self.assertRaises(decree.Rejected, run, aborted(False))
+        self.assertRaises(decree.Unknown, run, DROP)
 
     def test_leaves_a_silent_node(self):
         client = self.client(self.node(HANG), self.node(COMMITTED), request_timeout=0.2)
@@ -267,6 +301,12 @@ class SecuredCluster(unittest.TestCase):
         env |= {"CERT": self.dev["certificate"], "KEY": self.dev["key"]}
         with mock.patch.dict(os.environ, {f"DECREE_{k}": v for k, v in env.items()}), decree.Client() as client:
             self.assertEqual(self.add(client, "cert").results, {"bank-a": {"cert": "1"}})
+
+    def test_pem_text_and_the_addresses_of_the_command_line(self):
+        ca, cert, key = (Path(self.dev[name]).read_text() for name in ("ca", "certificate", "key"))
+        self.enterContext(mock.patch.dict(os.environ, DECREE_ENDPOINTS=", ".join(n["grpc"] for n in self.dev["nodes"])))
+        with decree.Client(ca=ca, cert=cert, key=key) as client:
+            self.assertEqual(self.add(client, "text").results, {"bank-a": {"text": "1"}})
 
     def test_token_file_is_read_again(self):
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "token")

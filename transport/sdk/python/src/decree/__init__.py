@@ -9,9 +9,10 @@ with decree.django.atomic(orders="default", billing="billing") as tx:
 import importlib
 from typing import TYPE_CHECKING
 
-from ._block import HEADER, Block, Transaction
+from ._block import HEADER, Block
 from ._client import Client, KeyOutcome, ReadResult, Result
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown
+from ._transaction import Transaction
 
 __all__ = [
     "HEADER",

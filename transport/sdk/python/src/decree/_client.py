@@ -1,15 +1,10 @@
-"""The HTTP client: connections, failover, retries, one-shot transactions and consistent reads."""
+"""The HTTP client: failover, retries, one-shot transactions and consistent reads."""
 
-import http.client
 import json
 import os
 import random
-import secrets
-import selectors
 import ssl
 import time
-import uuid
-from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,13 +14,11 @@ from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from ._errors import Aborted, Damaged, Rejected, Unavailable, Unknown
+from ._http import CONNECT_TIMEOUT, PEM, Connection, Node, Response, is_network_error, tls_context
+from ._protocol import JSON, Templates, is_permanent
 
-JSON = dict[str, Any]
-
-# A node that is down may drop packets silently, and the next node should be tried soon.
-CONNECT_TIMEOUT = 3.0
-# Connections beyond this number are closed after a burst of concurrent requests.
-MAX_IDLE_PER_NODE = 32
+# The search for the leader skips a node for this many seconds after it has failed.
+AVOID_FAILED_NODE = 30.0
 # These rejections prove that an earlier attempt did not commit either. Others, such as an expired
 # token, say nothing about an attempt whose response was lost.
 CONCLUSIVE = {"TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE"}
@@ -90,8 +83,9 @@ def identify(key: str | None) -> JSON:
         raise ValueError("the idempotency key is empty; pass None to run without one")
     if key is not None:
         return {"key": key}
-    bits = time.time_ns() // 1_000_000 << 80 | 7 << 76 | secrets.randbits(12) << 64
-    return {"txid": str(uuid.UUID(int=bits | 2 << 62 | secrets.randbits(62)))}
+    millis, bits = f"{time.time_ns() // 1_000_000:012x}", os.urandom(10).hex()
+    variant = "89ab"[int(bits[18], 16) % 4]
+    return {"txid": f"{millis[:8]}-{millis[8:]}-7{bits[:3]}-{variant}{bits[3:6]}-{bits[6:18]}"}
 
 
 def backoff(failures: int) -> float:
@@ -99,61 +93,35 @@ def backoff(failures: int) -> float:
     return min(1.0, 0.025 * 2.0 ** min(failures, 6)) * random.uniform(0.5, 1)
 
 
-class _Node:
-    """One endpoint and its idle connections. A connection is used by one thread at a time."""
+@dataclass(frozen=True)
+class Encoded:
+    """JSON text that encode copies unchanged."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError(f"endpoint {url!r} must be the http:// or https:// URL of a node's HTTP port")
-        self.url, self.prefix = url, parts.path.rstrip("/")
-        self.tls = tls if parts.scheme == "https" else None
-        self.address = parts.hostname, parts.port or (443 if self.tls else 80)
-        self.idle: deque[tuple[int, http.client.HTTPConnection]] = deque()  # pop and append are atomic
+    text: str
 
-    def take(self, timeout: float) -> http.client.HTTPConnection:
-        with suppress(IndexError):
-            while True:
-                pid, connection = self.idle.pop()
-                # A forked process must not share its parent's sockets. An idle socket is
-                # readable only if the node has closed it.
-                with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
-                    selector.register(connection.sock, selectors.EVENT_READ)
-                    if pid == os.getpid() and not selector.select(0):
-                        return connection
-                connection.close()
-        if self.tls:
-            connection = http.client.HTTPSConnection(*self.address, timeout=timeout, context=self.tls)
-        else:
-            connection = http.client.HTTPConnection(*self.address, timeout=timeout)
-        try:
-            connection.connect()
-        except BaseException:
-            connection.close()
-            raise
-        return connection
 
-    def release(self, connection: http.client.HTTPConnection) -> None:
-        if connection.sock is not None and len(self.idle) < MAX_IDLE_PER_NODE:
-            self.idle.append((os.getpid(), connection))
-        else:
-            connection.close()
+_plain_encoder = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
 def encode(body: JSON) -> bytes:
     """Encodes a request. A Decimal becomes a JSON number with exactly its digits."""
-    # The json module cannot write a number from text, so it writes a marked string that is then unquoted.
-    mark = secrets.token_hex(16)
+    try:
+        return _plain_encoder.encode(body).encode()
+    except TypeError:
+        pass
+    # The json module cannot write text unchanged, so it writes a mark that is then replaced.
+    mark, texts = os.urandom(16).hex(), [""]
 
-    def number(value: object) -> str:
-        if not isinstance(value, Decimal):
+    def verbatim(value: object) -> str:
+        if not isinstance(value, Decimal | Encoded):
             raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
-        if not value.is_finite():
+        if isinstance(value, Decimal) and not value.is_finite():
             raise ValueError(f"JSON cannot represent {value}")
-        return f"{mark}{value:f}{mark}"
+        texts.append(value.text if isinstance(value, Encoded) else f"{value:f}")
+        return mark
 
-    text = json.dumps(body, allow_nan=False, separators=(",", ":"), default=number)
-    return text.replace(f'"{mark}', "").replace(f'{mark}"', "").encode()
+    parts = json.dumps(body, allow_nan=False, separators=(",", ":"), default=verbatim).split(f'"{mark}"')
+    return "".join(text + part for text, part in zip(texts, parts, strict=True)).encode()
 
 
 class Client:
@@ -170,16 +138,15 @@ class Client:
         *,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
-        ca: str | os.PathLike[str] | None = None,
-        cert: str | os.PathLike[str] | None = None,
-        key: str | os.PathLike[str] | None = None,
+        ca: PEM = None,
+        cert: PEM = None,
+        key: PEM = None,
         patience: float = 30,
         request_timeout: float = 10,
     ) -> None:
         env = os.environ.get
-        if endpoints is None:
-            endpoints = env("DECREE_ENDPOINTS", "")
-        urls = [u.strip() for u in (endpoints.split(",") if isinstance(endpoints, str) else endpoints) if u]
+        listed = env("DECREE_ENDPOINTS", "") if endpoints is None else endpoints
+        urls = [u.strip() for u in (listed.split(",") if isinstance(listed, str) else listed) if u.strip()]
         if not urls:
             raise ValueError("no endpoints: pass the nodes' URLs to Client, or set DECREE_ENDPOINTS")
         if patience <= 0 or request_timeout <= 0:
@@ -187,24 +154,24 @@ class Client:
         if token is None and token_file is None:
             token, token_file = env("DECREE_TOKEN"), env("DECREE_TOKEN_FILE")
         ca, cert, key = ca or env("DECREE_CA"), cert or env("DECREE_CERT"), key or env("DECREE_KEY")
-        tls = None
-        if any(urlsplit(url).scheme == "https" for url in urls):
-            tls = ssl.create_default_context(cafile=ca or None)
-            if cert:
-                tls.load_cert_chain(cert, key or None)
-        self._nodes = [_Node(url, tls) for url in urls]
-        if (token or token_file or ca or cert) and not all(node.tls for node in self._nodes):
+        secure = token or token_file or ca or cert
+        if listed == env("DECREE_ENDPOINTS"):
+            urls = [url if "://" in url else f"{'https' if secure else 'http'}://{url}" for url in urls]
+        tls = tls_context(ca, cert, key) if any(urlsplit(url).scheme == "https" for url in urls) else None
+        self._nodes = [Node(url, tls) for url in urls]
+        if secure and not all(node.tls for node in self._nodes):
             raise ValueError("tokens and certificates require TLS: use https:// in every endpoint")
         self._token, self._token_file = token, token_file
         self._patience, self._request_timeout = patience, min(request_timeout, patience)
-        self._preferred = 0  # The node to try first. It is only a hint, so it needs no lock.
+        self._preferred = self._nodes[0]  # The node to try first. It is only a hint, so it needs no lock.
+        self._templates = Templates()
 
     def close(self) -> None:
         """Closes the idle connections. A later call opens new ones."""
         for node in self._nodes:
             with suppress(IndexError):
                 while True:
-                    node.idle.pop()[1].close()
+                    node.idle.pop().close()
 
     def __enter__(self) -> "Client":
         return self
@@ -284,57 +251,97 @@ class Client:
             raise Rejected(message, "", "UNIMPLEMENTED", error.status) from error
         return ReadResult(answer["position"], answer.get("results") or {}, tuple(answer.get("damaged") or ()))
 
-    def _post(self, path: str, body: JSON, txid: str, *, commits: bool = False) -> JSON:
+    def _post(self, path: str, body: JSON, txid: str, **options: Any) -> JSON:
         """Sends a request about a transaction."""
-        return self._send(f"/v1/transactions{path}", body, txid, commits=commits)
+        return self._send(f"/v1/transactions{path}", body, txid, **options)
 
-    def _send(self, path: str, body: JSON, txid: str, *, commits: bool = False, extra: float = 0) -> JSON:
+    def _headers(self) -> str:
+        # The file is read for every call, so that the token can be rotated without a restart.
+        if not (token := self._token or (self._token_file and Path(self._token_file).read_text().strip())):
+            return ""
+        if "\r" in str(token) or "\n" in str(token):
+            raise ValueError("the token contains a line break")
+        return f"Authorization: Bearer {token}\r\n"
+
+    def _nodes_after(self, node: Node) -> list[Node]:
+        index = self._nodes.index(node) + 1
+        return self._nodes[index:] + self._nodes[:index]
+
+    def _failed(self, node: Node) -> Node:
+        """Records that a call failed, and returns the node to try next."""
+        node.failed_at = time.monotonic()
+        following = self._nodes_after(node)[0]
+        if self._preferred is node:
+            self._preferred = following
+        return following
+
+    def _answered(self, node: Node, response: Response) -> None:
+        """Stays with a node that leads, and otherwise moves on to look for the leader."""
+        if response.headers.get(b"decree-follower") != b"true":
+            self._preferred = node
+        elif self._preferred is node:
+            recently = time.monotonic() - AVOID_FAILED_NODE
+            self._preferred = next((n for n in self._nodes_after(node) if n.failed_at < recently), node)
+
+    def _send(
+        self,
+        path: str,
+        body: JSON,
+        txid: str,
+        *,
+        commits: bool = False,
+        extra: float = 0,
+        headers: str = "",
+        patience: float | None = None,
+    ) -> JSON:
         """Sends a request that is safe to repeat, until a node answers it or the patience ends.
 
         If the request can commit a transaction and an attempt may have run, failure raises Unknown.
         `extra` is how many seconds a healthy node may work on it. It extends both time limits.
         """
-        headers = {"Content-Type": "application/json"}
-        # The file is read for every call, so that the token can be rotated without a restart.
-        if token := self._token or (self._token_file and Path(self._token_file).read_text().strip()):
-            headers["Authorization"] = f"Bearer {token}"
+        patience = min(patience or self._patience, self._patience)
+        timeout, deadline = min(self._request_timeout, patience) + extra, time.monotonic() + patience + extra
+        headers += self._headers()
+        conclusive = CONCLUSIVE
+        if path.endswith((":commit", ":abort")):
+            # The node then answers in time with what it knows, even if a database is down.
+            headers += f"Grpc-Timeout: {min(max(int(timeout * 900), 1), 99_999_999)}m\r\n"
+            conclusive = {"TRANSACTION_ABORTED"}
         data = encode(body)
-        deadline = time.monotonic() + self._patience + extra
-        index, failures, uncertain, untrusted = self._preferred, 0, False, set()
+        following, failures, uncertain, untrusted = self._preferred, 0, False, set()
         while True:
-            node, connection, wait = self._nodes[index], None, 0.0
-            last: Exception
+            node, connection, wait, started = following, None, 0.0, time.perf_counter()
+            last: BaseException
             try:
-                connection = node.take(min(self._request_timeout, CONNECT_TIMEOUT))
-                connection.sock.settimeout(self._request_timeout + extra)
-                connection.request("POST", node.prefix + path, data, headers)
-                response = connection.getresponse()
-                answer = _decode(response.status, response.read())
-            except (OSError, http.client.HTTPException) as error:
+                connection = node.take_idle() or Connection(node, timeout)
+                connection.send(path, headers, data, timeout)
+                response = connection.receive()
+                answer = decode(response)
+            except BaseException as error:
                 last = error
                 if connection:
                     connection.close()
                     uncertain = True
                 elif isinstance(error, ssl.SSLCertVerificationError):
-                    untrusted.add(index)
+                    untrusted.add(node)
+                if not is_network_error(error, started, timeout if connection else min(timeout, CONNECT_TIMEOUT)):
+                    raise
             else:
-                node.release(connection)
+                connection.release()
                 if response.status == 200:
-                    self._preferred = index
+                    self._answered(node, response)
                     return answer
-                reason, txid = answer.get("reason", ""), answer.get("txid") or txid
-                message = answer.get("message") or f"HTTP status {response.status}"
-                last = Rejected(message, txid, reason, response.status)
-                permanent = response.status == 501 or (response.status < 499 and response.status not in (408, 429))
-                if permanent and reason != "KEY_IN_PROGRESS":
-                    if commits and uncertain and reason not in CONCLUSIVE:
+                last = rejection(response, answer, txid)
+                txid = last.txid
+                if is_permanent(last):
+                    if commits and uncertain and last.reason not in conclusive:
                         break
                     raise last
-                uncertain |= reason not in ("NOT_LEADER", "BUSY")
-                if (seconds := response.getheader("Retry-After", "")).isdecimal():
+                uncertain |= last.reason not in ("NOT_LEADER", "BUSY")
+                if (seconds := response.headers.get(b"retry-after", b"")).isdigit():
                     wait = float(seconds)
             failures += 1
-            index = self._preferred = (index + 1) % len(self._nodes)
+            following = self._failed(node)
             if failures % len(self._nodes) == 0:
                 wait = max(wait, backoff(failures // len(self._nodes)))
             if time.monotonic() + wait >= deadline or len(untrusted) == len(self._nodes):
@@ -355,11 +362,18 @@ def _request(branches: Mapping[str, Any], timeout: float) -> JSON:
     }
 
 
-def _decode(status: int, data: bytes) -> JSON:
+def decode(response: Response) -> JSON:
     """Parses a response. An error that comes from a proxy may not be JSON."""
-    with suppress(ValueError):
-        if isinstance(answer := json.loads(data), dict):
+    try:
+        if isinstance(answer := json.loads(response.body.decode()), dict):
             return answer
-    if status == 200:
-        raise http.client.HTTPException("the response is not a JSON object")
+    except ValueError:
+        pass
+    if response.status == 200:
+        raise ConnectionError("the response is not a JSON object")
     return {}
+
+
+def rejection(response: Response, answer: JSON, txid: str) -> Rejected:
+    message = answer.get("message") or f"HTTP status {response.status}"
+    return Rejected(message, answer.get("txid") or txid, answer.get("reason", ""), response.status)

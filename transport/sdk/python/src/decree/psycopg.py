@@ -1,51 +1,113 @@
 """Transaction blocks for psycopg 3."""
 
+import functools
 from contextlib import AbstractContextManager
 from typing import Any
 
-from psycopg import Connection, Rollback
-from psycopg.pq import TransactionStatus
+from psycopg import Connection
+from psycopg.sql import Composable
 
 from . import _block
+from ._branch import Branch
 from ._client import Client
+from ._drivers import IDLE, UNKNOWN, Psycopg
 from ._errors import Refused
+from ._transaction import Transaction
 
 
-class _Branch(_block.Branch):
+@functools.lru_cache(maxsize=32)
+def _screening(factory: type[Any]) -> type[Any]:
+    """Returns a cursor class that lets its connection's branch screen each statement."""
+
+    class Cursor(factory):  # type: ignore[misc]
+        def execute(self, query: Any, *args: Any, **options: Any) -> Any:
+            if branch := getattr(self.connection, "_decree_branch", None):
+                branch.screen(query.as_bytes(self) if isinstance(query, Composable) else query)
+            return super().execute(query, *args, **options)
+
+    return Cursor
+
+
+class _Branch(Branch):
+    """It does the bookkeeping of Connection.transaction itself, which would send BEGIN separately."""
+
     def __init__(self, connection: Connection[Any]) -> None:
         if not isinstance(connection, Connection):
             raise TypeError(f"expected a synchronous psycopg.Connection, not {type(connection).__name__}")
-        self.connection = connection
+        self.connection: Any = connection
 
     def check(self) -> None:
         # A broken connection has the status UNKNOWN, and psycopg reports it in open.
-        if self.connection.info.transaction_status not in (TransactionStatus.IDLE, TransactionStatus.UNKNOWN):
+        status = self.connection.pgconn.transaction_status
+        if status != UNKNOWN and (status != IDLE or self.connection._num_transactions):
             raise Refused("the connection is already in a transaction; commit or roll back first")
 
     def open(self) -> None:
-        self.block = self.connection.transaction()
-        self.block.__enter__()
+        connection = self.connection
+        connection._check_connection_ok()
+        self.saved = connection._autocommit, connection.cursor_factory
+        self.driver = Psycopg(connection)
+        connection._num_transactions = 1  # psycopg now rejects commit() and rollback().
 
-    def execute(self, sql: str) -> None:
-        self.connection.execute(sql.encode(), prepare=False)
+    def guard(self) -> None:
+        connection = self.connection
+        connection._decree_branch = self
+        if isinstance(connection.cursor_factory, type):
+            connection.cursor_factory = _screening(connection.cursor_factory)
+        # A cursor that is older than the block is not screened. If it ends the transaction,
+        # psycopg asks for a BEGIN statement before it runs anything else.
+        connection._autocommit, connection._get_tx_start_command = False, self.refuse
+
+    def release(self) -> None:
+        if self.driver:
+            connection = self.connection
+            connection._autocommit, connection.cursor_factory = self.saved
+            connection._num_transactions, connection._decree_branch = 0, None
+            vars(connection).pop("_get_tx_start_command", None)
 
     def rollback(self) -> None:
-        # PostgreSQL has no undo statements.
-        self.block.__exit__(Rollback, Rollback(), None)
+        self.release()
+        self.run_undo()
+
+    def close(self) -> None:
+        if self.driver:
+            self.connection.pgconn.finish()  # Connection.close can return it to its pool instead.
+            self.commit()
 
     def commit(self) -> None:
-        self.block.__exit__(None, None, None)
+        self.release()
+        self.driver = None
+
+
+def _is_database(value: object) -> bool:
+    return isinstance(value, Connection)
 
 
 def transaction(
-    *, client: Client | None = None, timeout: float = 30, **connections: Connection[Any]
+    *,
+    client: Client | None = None,
+    timeout: float = 30,
+    isolation: str | Connection[Any] | None = None,
+    lock_timeout: float | Connection[Any] | None = None,
+    **connections: Connection[Any],
 ) -> _block.Block[Connection[Any]]:
-    """Returns a block that commits on all connections or on none. The keywords name the participants."""
-    return _block.Block(_Branch, connections, client, timeout)
+    """Returns a block that commits on all connections or on none. The other keywords name the participants.
+
+    The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
+    """
+    settings = _block.settings(connections, _is_database, isolation=isolation, lock_timeout=lock_timeout)
+    return _block.Block(_Branch, connections, client, timeout, settings)
 
 
 def join(
-    header: str, /, *, client: Client | None = None, **connections: Connection[Any]
-) -> AbstractContextManager[_block.Transaction]:
+    header: str,
+    /,
+    *,
+    client: Client | None = None,
+    isolation: str | Connection[Any] | None = None,
+    lock_timeout: float | Connection[Any] | None = None,
+    **connections: Connection[Any],
+) -> AbstractContextManager[Transaction]:
     """Returns a block that prepares its work as part of the calling service's transaction."""
-    return _block.join(_Branch, connections, client, header)
+    settings = _block.settings(connections, _is_database, isolation=isolation, lock_timeout=lock_timeout)
+    return _block.join(_Branch, connections, client, header, settings)

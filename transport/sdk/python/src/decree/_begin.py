@@ -1,0 +1,172 @@
+"""A :begin whose response the block does not wait for.
+
+A block normally reads the response itself, when it is about to prepare or has ended. One thread
+for the whole process checks on the blocks that take longer, and has a lost request repeated.
+"""
+
+import os
+import threading
+import time
+from contextlib import suppress
+
+from ._client import Client, decode, encode, rejection
+from ._errors import Rejected, Unavailable
+from ._http import Connection, is_network_error
+from ._protocol import JSON, Template, is_permanent
+
+PATH = "/v1/transactions:begin"
+# The watcher wakes this often, in seconds, so that a block never has to wake it.
+TICK = 0.1
+# A request without a response after this many seconds is sent again.
+SILENCE = 1.0
+# While it repeats a request, the library checks this often whether the block is still open.
+REPEAT_PATIENCE = 3.0
+# The watcher ends after this many ticks without a new block.
+IDLE_TICKS = 50
+
+
+class Begin:
+    def __init__(self, client: Client, request: JSON, shape: object, template: Template) -> None:
+        self.client, self.request, self.shape, self.template = client, request, shape, template
+        self.succeeded = False
+        self.rejection: Rejected | None = None
+        self.closed = False
+        self.sent_at = time.perf_counter()
+        # This belongs to the thread that has removed self from the watcher's pending requests.
+        self.connection: Connection | None = None
+
+    def send(self) -> bool:
+        """Sends the request and returns True, unless that would need a new connection."""
+        client = self.client
+        headers = client._headers()
+        if not (connection := client._preferred.take_idle()):
+            return False
+        try:
+            connection.send(PATH, headers, encode(self.request), client._request_timeout)
+            self.connection = connection
+            _watcher.add(self)
+        except BaseException as error:
+            _watcher.pending.pop(self, None)
+            connection.close()
+            if is_network_error(error, self.sent_at, client._request_timeout):
+                return False
+            raise
+        return True
+
+    def poll(self) -> None:
+        """Reads the response if it has arrived."""
+        if _watcher.pending.pop(self, False):
+            try:
+                self._receive()
+            finally:
+                self._hand_back()
+
+    def close(self) -> None:
+        """Stops repeating the request."""
+        self.closed = True
+        self.poll()
+
+    def drop_template(self) -> None:
+        self.client._templates.pop(self.shape, None)
+
+    def check(self) -> None:
+        """Starts to repeat the request if it has failed or is overdue. The watcher calls it."""
+        age = time.perf_counter() - self.sent_at
+        if age < TICK or not _watcher.pending.pop(self, False):
+            return
+        self._receive()
+        if self.connection and age > SILENCE:
+            self._fail(self.connection)
+        if self.connection or self._done():
+            self._hand_back()
+        else:
+            threading.Thread(target=self._repeat, name="decree-begin", daemon=True).start()
+
+    def _done(self) -> bool:
+        return self.succeeded or self.closed or self.rejection is not None
+
+    def _hand_back(self) -> None:
+        if not self._done():
+            _watcher.add(self)
+        elif self.connection:
+            self.connection.close()
+
+    def _fail(self, connection: Connection) -> None:
+        self.connection = None
+        connection.close()
+        self.client._failed(connection.node)
+        self.drop_template()
+
+    def _succeed(self, answer: JSON) -> None:
+        self.client._templates.learn(self.shape, self.template, answer)
+        self.succeeded = True
+
+    def _receive(self) -> None:
+        if not (connection := self.connection) or not connection.readable():
+            return
+        self.connection, started = None, time.perf_counter()
+        try:
+            response = connection.receive()
+            answer = decode(response)
+        except BaseException as error:
+            self._fail(connection)
+            if is_network_error(error, started, self.client._request_timeout):
+                return
+            raise
+        if response.status == 200:
+            connection.release()
+            self.client._answered(connection.node, response)
+            self._succeed(answer)
+        elif is_permanent(rejected := rejection(response, answer, self.request["txid"])):
+            connection.release()
+            self.drop_template()
+            self.rejection = rejected
+        else:
+            self._fail(connection)
+
+    def _repeat(self) -> None:
+        while not self._done():
+            try:
+                self._succeed(self.client._send(PATH, self.request, self.request["txid"], patience=REPEAT_PATIENCE))
+            except Rejected as error:
+                self.rejection = error
+            except (Unavailable, OSError):  # OSError means that the token file is unreadable.
+                time.sleep(SILENCE / 2)
+
+
+class _Watcher:
+    """It uses no locks, because an exception from a signal handler or a fork could leave one locked."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.pending: dict[Begin, bool] = {}
+        self.idle_ticks = 0
+        self.thread: threading.Thread | None = None
+
+    def add(self, begin: Begin) -> None:
+        self.pending[begin] = True
+        self.idle_ticks = 0
+        # A race can start a second thread, which ends at its first tick.
+        if not (thread := self.thread) or not thread.is_alive():
+            thread = self.thread = threading.Thread(target=self.run, name="decree-watcher", daemon=True)
+            # Python starts no threads while it shuts down. The :commit still carries the request then.
+            with suppress(RuntimeError):
+                thread.start()
+
+    def run(self) -> None:
+        me, never = threading.current_thread(), threading.Event()
+        while not never.wait(TICK) and self.thread is me:
+            for begin in self.pending.copy():
+                begin.check()
+            self.idle_ticks += 1
+            if self.idle_ticks > IDLE_TICKS:
+                self.thread = None
+                if self.pending:  # A block was added just now, and counts on this thread.
+                    self.thread = me
+
+
+_watcher = _Watcher()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_watcher.reset)

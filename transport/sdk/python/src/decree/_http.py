@@ -1,0 +1,193 @@
+"""Connections to the nodes. The standard library's HTTP client costs more CPU than the rest of a block."""
+
+import os
+import re
+import select
+import socket
+import ssl
+import tempfile
+import time
+from collections import deque
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote, urlsplit
+
+#: The path of a PEM file, or its text.
+PEM = str | os.PathLike[str] | None
+
+# A node that is down may drop packets silently, and the next node should be tried soon.
+CONNECT_TIMEOUT = 3.0
+# Connections beyond this number are closed after a burst of concurrent requests. A block uses two.
+MAX_IDLE_PER_NODE = 128
+# Longer headers mean that the peer does not speak HTTP.
+MAX_HEADER_BYTES = 1 << 20
+
+_STATUS = re.compile(rb"http/1\.([01]) (\d{3})\b")
+_HEADERS = re.compile(
+    rb"\r\n(content-length|transfer-encoding|connection|retry-after|decree-follower):[ \t]*([^\r]*[^\s])"
+)
+_CHUNK_SIZE = re.compile(rb"[0-9a-fA-F]+")
+
+
+class Response(NamedTuple):
+    status: int
+    #: Only the headers that the library uses, in lower case.
+    headers: dict[bytes, bytes]
+    body: bytes
+
+
+class Connection:
+    """An HTTP/1.1 connection, used by one thread at a time. It must be closed after any exception."""
+
+    def __init__(self, node: "Node", timeout: float) -> None:
+        self.node, self.pid, self.reusable = node, os.getpid(), True
+        self.buffer = bytearray()
+        self.socket = socket.create_connection(node.address, min(timeout, CONNECT_TIMEOUT))
+        try:
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if node.tls:
+                self.socket = node.tls.wrap_socket(self.socket, server_hostname=node.address[0])
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        self.socket.close()
+
+    def release(self) -> None:
+        """Keeps the connection for another request, if that is possible."""
+        if self.reusable and not self.buffer and len(self.node.idle) < MAX_IDLE_PER_NODE:
+            self.node.idle.append(self)
+        else:
+            self.close()
+
+    def readable(self) -> bool:
+        if not hasattr(select, "poll"):  # Windows and eventlet lack it.
+            return bool(select.select([self.socket], [], [], 0)[0])
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN)
+        return bool(poll.poll(0))
+
+    def send(self, path: str, headers: str, body: bytes, timeout: float) -> None:
+        """Sends a POST request. The timeout also applies to each wait for its response."""
+        if self.socket.gettimeout() != timeout:
+            self.socket.settimeout(timeout)
+        head = (
+            f"POST {self.node.prefix}{path} HTTP/1.1\r\nHost: {self.node.host}\r\n{headers}"
+            f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+        )
+        self.socket.sendall(head.encode("latin-1") + body)
+
+    def receive(self) -> Response:
+        """Reads a response. It raises OSError if the response is incomplete or malformed."""
+        status = 100
+        while status < 200:
+            head = self._read_until(b"\r\n\r\n").lower()
+            if not (match := _STATUS.match(head)):
+                raise ConnectionError("the response is not HTTP/1.1")
+            status, self.reusable = int(match[2]), match[1] == b"1"
+        headers = dict(_HEADERS.findall(head))
+        if b"close" in headers.get(b"connection", b""):
+            self.reusable = False
+        if status in (204, 304):
+            body = b""
+        elif b"chunked" in headers.get(b"transfer-encoding", b""):
+            body = self._read_chunks()
+        elif (length := headers.get(b"content-length", b"")).isdigit():
+            body = self._read(int(length))
+        else:
+            self.reusable = False
+            body = self._read(len(self.buffer)) + b"".join(iter(lambda: self.socket.recv(65536), b""))
+        return Response(status, headers, body)
+
+    def _read_chunks(self) -> bytes:
+        chunks: list[bytes] = []
+        while match := _CHUNK_SIZE.match(self._read_until(b"\r\n")):
+            if not (size := int(match[0], 16)):
+                while self._read_until(b"\r\n"):  # These are the trailers.
+                    pass
+                return b"".join(chunks)
+            chunks.append(self._read(size, skip=2))
+        raise ConnectionError("the response has a malformed chunk")
+
+    def _read_until(self, separator: bytes) -> bytes:
+        while (end := self.buffer.find(separator)) < 0:
+            if len(self.buffer) > MAX_HEADER_BYTES:
+                raise ConnectionError("the response's headers are too long")
+            self._fill()
+        return self._read(end, len(separator))
+
+    def _read(self, size: int, skip: int = 0) -> bytes:
+        while len(self.buffer) < size + skip:
+            self._fill()
+        data = bytes(self.buffer[:size])
+        del self.buffer[: size + skip]
+        return data
+
+    def _fill(self) -> None:
+        if not (data := self.socket.recv(65536)):
+            raise ConnectionError("the connection was closed before the response was complete")
+        self.buffer += data
+
+
+class Node:
+    """One endpoint and its idle connections."""
+
+    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
+        parts = urlsplit(url)
+        if parts.scheme not in ("http", "https") or not parts.hostname:
+            raise ValueError(f"endpoint {url!r} must have the form http://HOST:PORT or https://HOST:PORT")
+        self.url, self.prefix = url, quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
+        self.tls = tls if parts.scheme == "https" else None
+        self.address = parts.hostname, parts.port or (443 if self.tls else 80)
+        name, port = self.address
+        self.host = f"[{name.partition('%')[0]}]" if ":" in name else name.encode("idna").decode()
+        if port != (443 if self.tls else 80):
+            self.host += f":{port}"
+        self.idle: deque[Connection] = deque()  # pop and append are atomic
+        #: When a call last failed here, by time.monotonic.
+        self.failed_at = float("-inf")
+
+    def take_idle(self) -> Connection | None:
+        with suppress(IndexError):
+            while True:
+                connection = self.idle.pop()
+                # A forked process must not share its parent's sockets. An idle socket is
+                # readable only if the node has closed it.
+                if connection.pid == os.getpid() and not connection.readable():
+                    return connection
+                connection.close()
+        return None
+
+
+def is_network_error(error: BaseException, started: float, timeout: float) -> bool:
+    """Tells a failed request from an interrupted one. started is a value of time.perf_counter."""
+    # Signal handlers often raise TimeoutError too, but a socket does not raise it early.
+    if isinstance(error, TimeoutError) and error.errno is None:
+        return time.perf_counter() - started > 0.9 * timeout
+    return isinstance(error, OSError)
+
+
+def tls_context(ca: PEM, cert: PEM, key: PEM) -> ssl.SSLContext:
+    def is_text(pem: PEM) -> bool:
+        return isinstance(pem, str) and "-----BEGIN " in pem
+
+    def path_of(pem: str | os.PathLike[str]) -> str | os.PathLike[str]:
+        if not is_text(pem):
+            return pem
+        # The ssl module loads a client certificate only from files. Only this user can read the directory.
+        path = Path(files.enter_context(tempfile.TemporaryDirectory()), "client.pem")
+        path.write_text(str(pem))
+        return path
+
+    if is_text(ca):
+        # Bundles have comments that are not ASCII, which cadata rejects.
+        context = ssl.create_default_context(cadata=str(ca).encode("ascii", "ignore").decode())
+    else:
+        context = ssl.create_default_context(cafile=ca or None)
+    context.set_alpn_protocols(["http/1.1"])
+    if cert:
+        with ExitStack() as files:
+            context.load_cert_chain(path_of(cert), path_of(key) if key else None)
+    return context

@@ -1,0 +1,133 @@
+"""The parts of docs/reference/blocks.md that need no I/O: settings, templates and the kinds of errors."""
+
+import hashlib
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from ._errors import Error, Rejected
+
+JSON = dict[str, Any]
+
+ISOLATION_LEVELS = ("read committed", "repeatable read", "serializable")
+# These are the codes for a deadlock, a lock timeout and a serialization failure.
+CONFLICTS = ("40001", "40P01", "55P03", 1205, 1213, 1614, 3572)
+# After a deadlock, MySQL rejects the ORM's ROLLBACK TO SAVEPOINT with one of these.
+SAVEPOINT_LOST = (1305, 1399)
+# An application has few combinations of participants and settings, unless it computes its lock timeouts.
+MAX_TEMPLATES = 256
+
+
+def settings(isolation: object, lock_timeout: Any) -> dict[str, str]:
+    """Checks a block's settings, and returns their fields for :begin or :enlist."""
+    fields = {}
+    if isolation is not None:
+        if not isinstance(isolation, str) or isolation.lower() not in ISOLATION_LEVELS:
+            raise ValueError(f"isolation must be one of {ISOLATION_LEVELS}, not {isolation!r}")
+        fields["isolation"] = isolation.lower()
+    if lock_timeout is not None:
+        if not isinstance(lock_timeout, int | float) or not 0 < lock_timeout < float("inf"):
+            raise ValueError(f"lock_timeout must be a positive number of seconds, not {lock_timeout!r}")
+        fields["lock_timeout"] = f"{max(lock_timeout, 0.001):.3f}s"
+    return fields
+
+
+class Template(NamedTuple):
+    id: str
+    branches: Sequence[JSON]
+
+
+class Templates(dict[object, Template]):
+    """A client's templates by participants and settings. Threads share it without a lock."""
+
+    def learn(self, shape: object, sent: Template | None, answer: JSON) -> Template | None:
+        """Returns the current template according to a response to :begin. Older clusters have none."""
+        if not (received := answer.get("template")):
+            self.pop(shape, None)
+            return None
+        if sent and sent.id == received["id"]:
+            return sent
+        if len(self) >= MAX_TEMPLATES:
+            self.clear()
+        template = self[shape] = Template(received["id"], received.get("branches") or ())
+        return template
+
+
+class Statements:
+    """The statements of one branch, from a template or from a response."""
+
+    def __init__(self, sql: JSON, txid: str) -> None:
+        self.sql, self.txid = sql, txid
+        self.postgres = sql["dialect"] == "postgres"
+
+    def __getitem__(self, step: str) -> list[str]:
+        statements = self.sql.get(step) or ()
+        if self.postgres and step in ("begin", "prepare"):
+            return [self._fill("; ".join(statements))]  # PostgreSQL runs them in one round trip.
+        return [self._fill(statement) for statement in statements]
+
+    def _fill(self, text: str) -> str:
+        txid = self.txid
+        text = text.replace("{txid}", txid)
+        if "{" not in text:
+            return text
+        digest = hashlib.sha256(self.sql.get("lock_name", "").replace("{txid}", txid).encode()).digest()
+        lock = int.from_bytes(digest[:8], "big", signed=True)
+        return text.replace("{lock}", str(lock)).replace("{millis}", str(int(txid[:8] + txid[9:13], 16)))
+
+
+def rejected_with(error: BaseException | None, reason: str) -> bool:
+    return isinstance(error, Rejected) and error.reason == reason
+
+
+def is_permanent(error: BaseException | None) -> bool:
+    """Reports whether decree rejected a request in a way that repeating it cannot change."""
+    if not isinstance(error, Rejected) or error.reason == "KEY_IN_PROGRESS":
+        return False
+    return error.status == 501 or (error.status < 499 and error.status not in (408, 429))
+
+
+def has_class(error: BaseException, *names: str) -> bool:
+    """Drivers and ORMs share the names of the exceptions in PEP 249, but not the classes."""
+    return any(kind.__name__ in names for kind in type(error).__mro__)
+
+
+def is_database_error(error: BaseException) -> bool:
+    return has_class(error, "DatabaseError", "InterfaceError", "DBAPIError", "PendingRollbackError")
+
+
+def is_conflict(error: BaseException | None) -> bool:
+    """Reports whether the error or one of its causes is a conflict with another transaction."""
+    seen = set()
+    while isinstance(error, Exception) and not isinstance(error, Error) and id(error) not in seen:
+        seen.add(id(error))
+        code = None
+        if is_database_error(error):
+            code = error.args[0] if error.args else None  # The MySQL drivers put the number first.
+            if isinstance(code, dict):  # pg8000
+                code = code.get("C")
+            if any(c in CONFLICTS for c in (code, getattr(error, "sqlstate", ""), getattr(error, "pgcode", ""))):
+                return True
+        error = error.__cause__ or (error.__context__ if code in SAVEPOINT_LOST else None)
+    return False
+
+
+_COMMENT = r"--[^\n]*|/\*.*?\*/"
+_QUOTED = re.compile(
+    rf"""{_COMMENT}|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1""", re.IGNORECASE | re.DOTALL
+)
+_END = r"\s*(?:commit|abort|rollback(?!\s+(?:work\s+|transaction\s+)?to\b))\b"
+_MAY_END = re.compile(r"\s*(?:commit|abort|rollback|end|--|/\*)", re.IGNORECASE)
+# After a semicolon, END can also close the body of a function.
+_FIRST_ENDS, _LATER_ENDS = re.compile(rf"{_END}|\s*end\b", re.IGNORECASE), re.compile(f";{_END}", re.IGNORECASE)
+
+
+def ends_transaction(sql: str, postgres: bool) -> bool:
+    """Reports whether the text has a COMMIT or ROLLBACK.
+
+    On MySQL it checks only the first statement, because the server rejects both in a branch.
+    """
+    if ";" not in sql and not _MAY_END.match(sql):
+        return False
+    sql = _QUOTED.sub(" ", sql)
+    return bool(_FIRST_ENDS.match(sql) or (postgres and _LATER_ENDS.search(sql)))

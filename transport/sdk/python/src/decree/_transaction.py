@@ -1,0 +1,160 @@
+"""An open transaction, and its calls to decree."""
+
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NoReturn
+
+from ._begin import Begin
+from ._client import Client, Encoded, Result, encode, result_of
+from ._errors import Aborted, Damaged, Refused, Rejected, Unavailable, Unknown
+from ._protocol import JSON, rejected_with
+
+# After an interruption, each call to decree gets this many seconds. The caller has already run out of time.
+GRACE = 5.0
+
+log = logging.getLogger("decree")
+
+
+class Transaction:
+    """An open transaction. Use it only inside its block, from one thread."""
+
+    def __init__(self, client: Client, txid: str, header: str, secret: str | None = None) -> None:
+        self.txid = txid
+        #: The value of the Decree-Transaction header. Whoever has it can join or abort the transaction.
+        self.header = header
+        #: The result, once the transaction has committed. It stays None in a joined transaction.
+        self.result: Result | None = None
+        self._client = client
+        self._joined = {"secret": secret} if secret else {}
+        # This is set if the block did not wait for :begin.
+        self._begin: Begin | None = None
+        # The body of :commit. It has the field "branches" if the cluster supports that.
+        self._commit_request: JSON = {}
+        self._hooks: list[Callable[[], object]] = []
+        self._enlisted: set[str] = set()
+        self._failure: BaseException | None = None
+        self._open = True
+
+    def add(self, participant: str, payload: Any) -> None:
+        """Adds a branch that decree runs when the transaction commits."""
+        self._enlist(participant, {"json": payload})
+
+    def prepare(self, participant: str, payload: Any) -> Any:
+        """Prepares a branch now and returns its result. Raises Aborted if the participant votes no."""
+        return self._enlist(participant, {"json": payload}, prepare=True).get("result")
+
+    def on_commit(self, hook: Callable[[], object]) -> None:
+        """Calls hook after the transaction has committed. A joined transaction cannot have hooks."""
+        self._check_open()
+        self._hooks.append(hook)
+
+    def _check_open(self) -> None:
+        if not self._open:
+            raise Refused(f"the block of transaction {self.txid} has ended", self.txid)
+
+    def _enlist(self, participant: str, branch: JSON, **options: object) -> JSON:
+        self._check_open()
+        try:
+            # An older cluster would take a second identical branch for a retry, and run it only once.
+            if participant in self._enlisted:
+                message = f"participant {participant!r} already has a branch; combine its work into one"
+                raise Refused(message, self.txid)
+            self._enlisted.add(participant)
+            branch = {"participant": participant, **branch}
+            if not options and "branches" in self._commit_request:
+                self._commit_request["branches"].append(Encoded(encode(branch).decode()))
+                return {}
+            self._check_begin()
+            headers = f"Decree-Call-Id: {os.urandom(16).hex()}\r\n"
+            try:
+                return self._call("enlist", {"branch": branch, **options}, headers=headers)
+            except Rejected as error:
+                self._raise(error)
+        except BaseException as error:
+            # Even if the application catches this, the rest must not commit without the branch.
+            self._failure = self._failure or error
+            raise
+
+    def _call(self, verb: str, body: JSON, **options: Any) -> JSON:
+        begin = self._begin
+        if begin and not begin.succeeded and not begin.rejection:
+            body = body | {"begin": begin.request}
+        try:
+            return self._client._post(f"/{self.txid}:{verb}", body | self._joined, self.txid, **options)
+        except Rejected as error:
+            if begin and ("begin" in body or error.reason == "TEMPLATE_STALE"):
+                begin.drop_template()
+            raise
+
+    def _check_begin(self) -> None:
+        """Raises the error of :begin if that is known to have failed."""
+        if self._begin:
+            self._begin.poll()
+            if self._begin.rejection:
+                self._raise(self._begin.rejection)
+
+    def _raise(self, error: Rejected) -> NoReturn:
+        """Raises a rejection, as Aborted if that is what it means."""
+        if error.reason == "TEMPLATE_STALE":
+            raise Aborted(error.message, self.txid, "refused", "", error.message, retry=True) from error
+        if error.reason != "TRANSACTION_ABORTED":
+            raise error
+        # Only :abort returns the reason. Delivery could wait for this thread's own open branches.
+        with suppress(Rejected, Unavailable, Unknown):
+            raise self._abort(None, wait="decision") from None
+        raise Aborted(error.message, self.txid) from None
+
+    def _commit(self, patience: float | None = None) -> None:
+        try:
+            answer = self._call("commit", self._commit_request, commits=True, patience=patience)
+        except Rejected as error:
+            self._raise(error)
+        self.result = result_of(answer | {"replayed": False})
+
+    def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
+        """Aborts the transaction and returns decree's confirmation. Without one, it raises an error."""
+        if cause is not None:
+            body["reason"] = abort_reason(cause)
+        try:
+            result_of(self._call("abort", body, patience=patience))
+        except Aborted as aborted:
+            return aborted
+        except Rejected as error:
+            begin = self._begin
+            if not begin or begin.succeeded or begin.rejection or error.reason == "TRANSACTION_COMMITTED":
+                raise
+            # decree may have rejected only the :begin that the call carried.
+            begin.rejection = error
+            return self._abort(cause, patience, **body)
+        raise Rejected(f"transaction {self.txid} has committed", self.txid, "TRANSACTION_COMMITTED", 409)
+
+    def _resolve(self, cause: BaseException) -> None:
+        """Ends the doubt after a :commit that was cut short.
+
+        If it returns, either result is set, or decree has confirmed an abort.
+        """
+        try:
+            self._abort(cause, GRACE, wait="decision")
+            return
+        except Damaged:
+            raise
+        except Exception as error:
+            if not rejected_with(error, "TRANSACTION_COMMITTED"):
+                message = f"the transaction may or may not have committed after {cause!r}: {error}"
+                raise Unknown(message, self.txid) from cause
+        # Repeating the :commit adds the branches' results, and waits until the writes are visible.
+        self.result = Result(self.txid, owed=tuple(sorted(self._enlisted)))
+        try:
+            self._commit(GRACE)
+        except Damaged:
+            self.result = None
+            raise
+        except Exception as error:
+            log.warning("transaction %s has committed, but its results are unavailable: %r", self.txid, error)
+
+
+def abort_reason(cause: BaseException) -> str:
+    # The exception's text could contain private data, so only its type is recorded.
+    return f"the application raised {type(cause).__name__}"

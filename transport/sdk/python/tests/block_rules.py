@@ -1,0 +1,196 @@
+"""Tests of the rules in docs/reference/blocks.md. test_blocks runs them on every stack."""
+
+import itertools
+import json
+import logging
+import threading
+from contextlib import ExitStack, contextmanager, suppress
+from unittest import mock
+
+import decree
+from decree import _drivers, _http
+
+WAITS = [(_drivers.Driver, "finish"), (_drivers.Psycopg, "finish"), (_http.Connection, "receive")]
+
+
+@contextmanager
+def interrupting(number, error):
+    """Raises the error at the start or the end of one of the library's waits, and yields whether it has."""
+    counter, raised = itertools.count(), threading.Event()
+
+    def point():
+        if threading.current_thread() is threading.main_thread() and next(counter) == number:
+            raised.set()
+            raise error
+
+    def around(wait):
+        return lambda self: (point(), wait(self), point())[1]
+
+    with ExitStack() as patches:
+        patches.enter_context(mock.patch.object(logging.getLogger("decree"), "disabled", True))
+        for owner, name in WAITS:
+            patches.enter_context(mock.patch.object(owner, name, around(getattr(owner, name))))
+        yield raised
+
+
+@contextmanager
+def requests(lose=lambda verb: False):
+    """Yields the list of the calls to decree, and loses those that `lose` selects."""
+    sent, send = [], _http.Connection.send
+
+    def record(connection, path, headers, body, timeout):
+        verb = path.rpartition(":")[2]
+        sent.append((verb, json.loads(body)))
+        if not lose(verb):
+            send(connection, path, headers, body, timeout)
+
+    with mock.patch.object(_http.Connection, "send", record):
+        yield sent
+
+
+class Rules:
+    def warm_client(self):
+        """Returns a client that has a template, and a connection to the leader."""
+        client = self.enterContext(decree.Client())
+        for _ in range(2):
+            self.block(client=client).run(lambda _: None)
+        return client
+
+    def test_an_interruption_at_any_wait_leaves_a_true_belief(self):
+        for kind in (TimeoutError, KeyboardInterrupt):
+            for number in itertools.count():
+                self.setUp()
+                hook, error, committed = mock.Mock(), kind(), True
+                try:
+                    with interrupting(number, error) as raised, self.block() as tx:
+                        self.write()
+                        tx.on_commit(hook)
+                except kind:
+                    committed = kind is KeyboardInterrupt and getattr(error, "decree_outcome", "") == "committed"
+                else:
+                    self.assertFalse(raised.is_set() and kind is KeyboardInterrupt)
+                with self.subTest(kind=kind, number=number):
+                    self.assert_written(committed)
+                    self.assertEqual(hook.call_count, int(committed))
+                if not raised.is_set():
+                    break
+
+    def test_an_interrupted_commit_is_unknown_without_an_answer(self):
+        client = self.enterContext(decree.Client())
+
+        def interrupt(path, *args, **options):
+            if path.endswith(":commit"):
+                decree.Client._post(client, path, *args, **options)
+            raise TimeoutError
+
+        with self.assertRaises(decree.Unknown), self.block(client=client):
+            self.write()
+            client._post = interrupt
+        self.assert_written(True)
+
+    def test_nothing_commits_after_a_stray_commit_or_rollback(self):
+        insert = f"INSERT INTO item VALUES ({self.id}, 'note')"
+        cases = [(db, sql) for db in self.urls for sql in ("COMMIT", "rollback and chain")]
+        for db, stray in [*cases, ("orders", f"SELECT 1; ROLLBACK; {insert}")]:
+            with self.subTest(db=db, stray=stray), self.assertRaises(decree.Refused), self.block():
+                for sql in (stray, insert, "COMMIT"):
+                    with suppress(decree.Refused):
+                        self.stack.sql(db, sql)
+            self.assert_written(False)
+
+    def test_conflicts_are_retried_and_other_errors_are_not(self):
+        fail = "DO $$ BEGIN RAISE SQLSTATE '{}'; END $$"
+        cases = [("orders", fail.format(code), runs) for code, runs in (("40P01", 2), ("55P03", 2), ("23505", 1))]
+        if self.urls.get("billing", "").startswith("mysql:"):
+            cases.append(("billing", "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205", 2))
+        for db, sql, runs in cases:
+            work = mock.Mock(side_effect=lambda _, db=db, sql=sql: self.stack.sql(db, sql))
+            self.assertRaises(self.stack.error, self.block().run, work, attempts=2)
+            self.assertEqual(work.call_count, runs, sql)
+
+    def test_a_conflict_at_prepare_is_retried(self):
+        runs = []
+
+        def work(tx):
+            runs.append(tx.txid)
+            self.stack.read("orders", -self.id)
+            self.stack.insert_now("orders", self.id, "note")
+            if len(runs) == 1:
+                self.admin.execute(
+                    f"BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT FROM item WHERE id = {self.id};"
+                    f"INSERT INTO item VALUES ({-self.id}, 'note'); COMMIT"
+                )
+
+        self.block(isolation="serializable").run(work, attempts=2)
+        self.assertEqual(len(runs), 2)
+
+    def test_settings_apply_to_blocks_and_joins_and_do_not_outlive_them(self):
+        def current():
+            return [self.stack.sql("orders", f"SHOW {name}")[0] for name in ("transaction_isolation", "lock_timeout")]
+
+        options = {"isolation": "repeatable read", "lock_timeout": 0.25}
+        with self.block(**options):
+            self.assertEqual(current(), ["repeatable read", "250ms"])
+        with self.stack.block() as caller, self.stack.join(caller.header, **self.stack.handles, **options):
+            self.assertEqual(current(), ["repeatable read", "250ms"])
+        with self.block():
+            self.assertEqual(current(), ["read committed", "2s"])
+        self.assertRaises(ValueError, self.block, isolation="snapshot")
+        self.assertRaises(ValueError, self.block, lock_timeout=0)
+
+    def test_a_participant_can_have_the_name_of_a_setting(self):
+        for name in ("isolation", "lock_timeout"):
+            with self.assertRaisesRegex(decree.Rejected, name) as caught:
+                self.stack.block(**{name: self.stack.handles["orders"]}).run(self.fail)
+            self.assertEqual(caught.exception.reason, "UNKNOWN_PARTICIPANT")
+
+    def test_an_inner_block_is_refused_or_independent(self):
+        others = {db: handle for db, handle in self.stack.handles.items() if db != "orders"}
+        with self.assertRaises(ZeroDivisionError), self.stack.block(orders=self.stack.handles["orders"]):
+            self.assertRaises(decree.Refused, self.block().run, self.fail)
+            self.stack.insert_now("orders", self.id, "note")
+            with self.stack.block(**others) as inner:
+                inner.add("courier", {})
+                for db in others:
+                    self.stack.insert(db, self.id, "note")
+            raise ZeroDivisionError
+        self.assertIsNotNone(inner.result)
+        for db in self.urls:
+            self.assertEqual(self.stack.read_elsewhere(db, self.id), "note" if db in others else None)
+
+    def test_a_block_needs_only_the_response_to_its_commit(self):
+        client, payload = self.warm_client(), {"n": 1}
+        with requests(lambda verb: verb == "begin") as sent, self.block(client=client) as tx:
+            self.write()
+            tx.add("courier", payload)
+            payload.clear()
+        self.assertEqual({verb for verb, _ in sent}, {"begin", "commit"})
+        self.assertEqual(dict(sent)["commit"]["branches"], [{"participant": "courier", "json": {"n": 1}}])
+        self.assert_written(True)
+
+    def test_prepared_branches_are_discarded_if_decree_never_heard_of_them(self):
+        client = self.warm_client()
+        client._post = mock.Mock(side_effect=decree.Unavailable("down"))
+        with requests(lambda _: True), self.assertLogs("decree"):
+            self.assertRaises(decree.Unavailable, self.block(client=client).run, self.write)
+        self.assert_written(False)
+        self.block().run(self.write)  # This needs the locks of the first block.
+
+    def test_a_template_whose_statements_fail_is_replaced(self):
+        client, work = self.warm_client(), mock.Mock(side_effect=self.write)
+        (template,) = client._templates.values()
+        template.branches[-1]["begin"].append("SELECT * FROM missing")
+        self.block(client=client).run(work)
+        self.assertEqual(work.call_count, 1)
+        self.assert_written(True)
+
+    def test_an_abort_before_the_branch_begins_is_not_a_constraint_violation(self):
+        client = self.enterContext(decree.Client())
+
+        def abort_at_once(path, body, txid, **options):
+            answer = decree.Client._post(client, path, body, txid, **options)
+            decree.Client._post(client, f"/{txid}:abort", {"reason": "too late"}, txid)
+            return answer
+
+        client._post = abort_at_once
+        self.assertRaisesRegex(decree.Aborted, "too late", self.block(client=client).run, self.fail)

@@ -1,0 +1,59 @@
+"""Tests of the parts that need no server."""
+
+import hashlib
+import socket
+import unittest
+
+from decree._http import Connection, Node
+from decree._protocol import MAX_TEMPLATES, Statements, Templates, ends_transaction
+
+
+class Protocol(unittest.TestCase):
+    def test_fills_the_placeholders(self):
+        txid = "01890a5d-ac96-774b-bcce-b302099a8057"
+        sql = Statements({"dialect": "postgres", "begin": ["{txid}", "{millis} {lock}"], "lock_name": "a{txid}"}, txid)
+        lock = int.from_bytes(hashlib.sha256(f"a{txid}".encode()).digest()[:8], "big", signed=True)
+        self.assertEqual(sql["begin"], [f"{txid}; {0x01890A5DAC96} {lock}"])
+
+    def test_keeps_a_bounded_number_of_templates(self):
+        templates = Templates()
+        for shape in range(2 * MAX_TEMPLATES):
+            templates.learn(shape, None, {"template": {"id": "x"}})
+        self.assertLessEqual(len(templates), MAX_TEMPLATES)
+
+    def test_recognizes_the_end_of_a_transaction(self):
+        for sql in ("end", " Abort;", "/* x */ COMMIT", "-- x\nROLLBACK WORK", r"SELECT '\'; ROLLBACK; SELECT ''"):
+            self.assertTrue(ends_transaction(sql, postgres=True), sql)
+        for sql in (
+            "ROLLBACK TO a",
+            "rollback work /* x */ to savepoint a",
+            "SELECT 'it''s; COMMIT', \"; COMMIT\" -- ; COMMIT",
+            r"SELECT E'\'; COMMIT'",
+            "CREATE PROCEDURE p() LANGUAGE plpgsql AS $a$ BEGIN NULL; COMMIT; END $a$",
+            "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END",
+        ):
+            self.assertFalse(ends_transaction(sql, postgres=True), sql)
+
+
+class Responses(unittest.TestCase):
+    def receive(self, data):
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            connection = Connection(Node(f"http://127.0.0.1:{server.getsockname()[1]}", None), 60)
+            self.addCleanup(connection.close)
+            with server.accept()[0] as peer:
+                peer.sendall(data)
+        return connection.receive().body, connection.reusable
+
+    def test_reads_every_framing(self):
+        for data, reusable in (
+            (b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length:3 \r\n\r\nabc", True),
+            (b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\na\r\n2\r\nbc\r\n0\r\nA: b\r\n\r\n", True),
+            (b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc", False),
+            (b"HTTP/1.0 200 OK\r\n\r\nabc", False),
+        ):
+            self.assertEqual(self.receive(data), (b"abc", reusable))
+            for length in range(len(data) if reusable else 0):
+                self.assertRaises(ConnectionError, self.receive, data[:length])
+
+    def test_rejects_another_protocol(self):
+        self.assertRaises(ConnectionError, self.receive, b"SSH-2.0\r\n\r\n")
