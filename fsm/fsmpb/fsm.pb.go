@@ -678,12 +678,14 @@ func (x *Enlist) GetBranch() *Branch {
 }
 
 type Prepare struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
-	Votes         []*BranchVote          `protobuf:"bytes,2,rep,name=votes,proto3" json:"votes,omitempty"`
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"` // from version 11
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Txid           []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Votes          []*BranchVote          `protobuf:"bytes,2,rep,name=votes,proto3" json:"votes,omitempty"`
+	Value          []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`                                          // from version 11
+	Branches       []*Branch              `protobuf:"bytes,4,rep,name=branches,proto3" json:"branches,omitempty"`                                    // from version 17
+	CommitBranches uint32                 `protobuf:"varint,5,opt,name=commit_branches,json=commitBranches,proto3" json:"commit_branches,omitempty"` // from version 17
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Prepare) Reset() {
@@ -735,6 +737,20 @@ func (x *Prepare) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *Prepare) GetBranches() []*Branch {
+	if x != nil {
+		return x.Branches
+	}
+	return nil
+}
+
+func (x *Prepare) GetCommitBranches() uint32 {
+	if x != nil {
+		return x.CommitBranches
+	}
+	return 0
 }
 
 // RecordVote records the vote of a branch that was prepared before its transaction was sealed.
@@ -3134,11 +3150,13 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05abort\x18\b \x01(\v2\x12.decree.fsm.ReasonR\x05abort\"H\n" +
 	"\x06Enlist\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12*\n" +
-	"\x06branch\x18\x02 \x01(\v2\x12.decree.fsm.BranchR\x06branch\"a\n" +
+	"\x06branch\x18\x02 \x01(\v2\x12.decree.fsm.BranchR\x06branch\"\xba\x01\n" +
 	"\aPrepare\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12,\n" +
 	"\x05votes\x18\x02 \x03(\v2\x16.decree.fsm.BranchVoteR\x05votes\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"L\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\x12.\n" +
+	"\bbranches\x18\x04 \x03(\v2\x12.decree.fsm.BranchR\bbranches\x12'\n" +
+	"\x0fcommit_branches\x18\x05 \x01(\rR\x0ecommitBranches\"L\n" +
 	"\n" +
 	"RecordVote\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12*\n" +
@@ -3401,36 +3419,37 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	28, // 22: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
 	27, // 23: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
 	8,  // 24: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	8,  // 25: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	28, // 26: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	27, // 27: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	10, // 28: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	15, // 29: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	17, // 30: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	17, // 31: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	24, // 32: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 33: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	27, // 34: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	28, // 35: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	29, // 36: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	29, // 37: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	29, // 38: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	10, // 39: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	17, // 40: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 41: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	31, // 42: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	30, // 43: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	37, // 44: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	32, // 45: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	35, // 46: decree.fsm.Record.history:type_name -> decree.fsm.History
-	24, // 47: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	36, // 48: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	36, // 49: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	27, // 25: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	8,  // 26: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	28, // 27: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	27, // 28: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	10, // 29: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	15, // 30: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	17, // 31: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	17, // 32: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	24, // 33: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 34: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	27, // 35: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	28, // 36: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	29, // 37: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	29, // 38: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	29, // 39: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	10, // 40: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	17, // 41: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	34, // 42: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	31, // 43: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	30, // 44: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	37, // 45: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	32, // 46: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	35, // 47: decree.fsm.Record.history:type_name -> decree.fsm.History
+	24, // 48: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	36, // 49: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	36, // 50: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }

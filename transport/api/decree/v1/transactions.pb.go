@@ -1222,7 +1222,21 @@ type BeginRequest struct {
 	Secret string `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`
 	// The participants whose branches the application runs itself. They are enlisted in this
 	// order, as by Enlist with external set.
-	External      []string `protobuf:"bytes,5,rep,name=external,proto3" json:"external,omitempty"`
+	External []string `protobuf:"bytes,5,rep,name=external,proto3" json:"external,omitempty"`
+	// The isolation level of these branches: "read committed", "repeatable read" or
+	// "serializable". The default is that of the application's connections.
+	Isolation string `protobuf:"bytes,6,opt,name=isolation,proto3" json:"isolation,omitempty"`
+	// How long each statement of these branches may wait for a lock. MySQL rounds it up to
+	// whole seconds. The default is each participant's lock_timeout.
+	LockTimeout *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_timeout,json=lockTimeout,proto3" json:"lock_timeout,omitempty"`
+	// The ID of the template that the client has for this external, isolation and
+	// lock_timeout. If it is still current, the response omits the statements.
+	Template string `protobuf:"bytes,8,opt,name=template,proto3" json:"template,omitempty"`
+	// True if the application starts its branches from the template without waiting for the
+	// response. It requires txid, secret and template. The leader may then delay the
+	// response briefly, so that the whole transaction fits into one log entry. If the template
+	// is for another cluster or database, the call fails with TEMPLATE_STALE.
+	Started       bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1292,6 +1306,34 @@ func (x *BeginRequest) GetExternal() []string {
 	return nil
 }
 
+func (x *BeginRequest) GetIsolation() string {
+	if x != nil {
+		return x.Isolation
+	}
+	return ""
+}
+
+func (x *BeginRequest) GetLockTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.LockTimeout
+	}
+	return nil
+}
+
+func (x *BeginRequest) GetTemplate() string {
+	if x != nil {
+		return x.Template
+	}
+	return ""
+}
+
+func (x *BeginRequest) GetStarted() bool {
+	if x != nil {
+		return x.Started
+	}
+	return false
+}
+
 type BeginResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Txid     string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
@@ -1302,7 +1344,10 @@ type BeginResponse struct {
 	Branches []*EnlistResponse `protobuf:"bytes,4,rep,name=branches,proto3" json:"branches,omitempty"` // one for each name in BeginRequest.external
 	// Set if the key belongs to a transaction that has already ended. Nothing was opened, and
 	// the application must not do its work again.
-	Result        *Result `protobuf:"bytes,5,opt,name=result,proto3" json:"result,omitempty"`
+	Result *Result `protobuf:"bytes,5,opt,name=result,proto3" json:"result,omitempty"`
+	// Set once all nodes support templates, CommitRequest.branches and the begin field of
+	// Enlist, Commit and Abort.
+	Template      *Template `protobuf:"bytes,6,opt,name=template,proto3" json:"template,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1372,6 +1417,69 @@ func (x *BeginResponse) GetResult() *Result {
 	return nil
 }
 
+func (x *BeginResponse) GetTemplate() *Template {
+	if x != nil {
+		return x.Template
+	}
+	return nil
+}
+
+// The statements for every transaction with the same external, isolation and lock_timeout.
+// The client replaces {txid} with the txid, {millis} with its first 48 bits in decimal, and
+// {lock} as BranchSQL.lock_name describes.
+type Template struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// One for each name in BeginRequest.external. It is empty if the request had this ID.
+	Branches      []*BranchSQL `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Template) Reset() {
+	*x = Template{}
+	mi := &file_decree_v1_transactions_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Template) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Template) ProtoMessage() {}
+
+func (x *Template) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_transactions_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Template.ProtoReflect.Descriptor instead.
+func (*Template) Descriptor() ([]byte, []int) {
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Template) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Template) GetBranches() []*BranchSQL {
+	if x != nil {
+		return x.Branches
+	}
+	return nil
+}
+
 type EnlistRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Txid   string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
@@ -1386,14 +1494,22 @@ type EnlistRequest struct {
 	// The secret from BeginResponse.join. A service sets it to join a transaction that
 	// another service began. It sends no vote for its external branch: at Commit, decree asks
 	// the database whether the branch is prepared.
-	Secret        string `protobuf:"bytes,5,opt,name=secret,proto3" json:"secret,omitempty"`
+	Secret string `protobuf:"bytes,5,opt,name=secret,proto3" json:"secret,omitempty"`
+	// For an external branch, as in BeginRequest.
+	Isolation   string               `protobuf:"bytes,6,opt,name=isolation,proto3" json:"isolation,omitempty"`
+	LockTimeout *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_timeout,json=lockTimeout,proto3" json:"lock_timeout,omitempty"`
+	// A random string of up to 64 bytes that stays the same when this call is retried. With
+	// it, a second call with the same content fails with DUPLICATE_BRANCH instead of counting
+	// as a retry. Over HTTP, the Decree-Call-Id header works too, and older nodes ignore that.
+	CallId        string        `protobuf:"bytes,8,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	Begin         *BeginRequest `protobuf:"bytes,9,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EnlistRequest) Reset() {
 	*x = EnlistRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[13]
+	mi := &file_decree_v1_transactions_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1405,7 +1521,7 @@ func (x *EnlistRequest) String() string {
 func (*EnlistRequest) ProtoMessage() {}
 
 func (x *EnlistRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[13]
+	mi := &file_decree_v1_transactions_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1418,7 +1534,7 @@ func (x *EnlistRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnlistRequest.ProtoReflect.Descriptor instead.
 func (*EnlistRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{13}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EnlistRequest) GetTxid() string {
@@ -1456,6 +1572,34 @@ func (x *EnlistRequest) GetSecret() string {
 	return ""
 }
 
+func (x *EnlistRequest) GetIsolation() string {
+	if x != nil {
+		return x.Isolation
+	}
+	return ""
+}
+
+func (x *EnlistRequest) GetLockTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.LockTimeout
+	}
+	return nil
+}
+
+func (x *EnlistRequest) GetCallId() string {
+	if x != nil {
+		return x.CallId
+	}
+	return ""
+}
+
+func (x *EnlistRequest) GetBegin() *BeginRequest {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
 type EnlistResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Branch uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // the branch number, starting at 1
@@ -1472,7 +1616,7 @@ type EnlistResponse struct {
 
 func (x *EnlistResponse) Reset() {
 	*x = EnlistResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[14]
+	mi := &file_decree_v1_transactions_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1628,7 @@ func (x *EnlistResponse) String() string {
 func (*EnlistResponse) ProtoMessage() {}
 
 func (x *EnlistResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[14]
+	mi := &file_decree_v1_transactions_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1641,7 @@ func (x *EnlistResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnlistResponse.ProtoReflect.Descriptor instead.
 func (*EnlistResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{14}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EnlistResponse) GetBranch() uint32 {
@@ -1555,14 +1699,20 @@ type BranchSQL struct {
 	Prepare []string `protobuf:"bytes,3,rep,name=prepare,proto3" json:"prepare,omitempty"`
 	// Run these, ignoring errors, if anything fails before prepare has finished, and then
 	// roll back as usual. They never end a prepared branch.
-	Rollback      []string `protobuf:"bytes,4,rep,name=rollback,proto3" json:"rollback,omitempty"`
+	Rollback []string `protobuf:"bytes,4,rep,name=rollback,proto3" json:"rollback,omitempty"`
+	// These roll back the branch after prepare has finished. Run them one at a time, ignoring
+	// errors, only if decree may not know the transaction and no Commit can have taken effect.
+	Discard []string `protobuf:"bytes,5,rep,name=discard,proto3" json:"discard,omitempty"`
+	// Set only in a template. Replace {txid} in this text and take its SHA-256. The value of
+	// {lock} is the first eight bytes as a signed big-endian integer, in decimal.
+	LockName      string `protobuf:"bytes,6,opt,name=lock_name,json=lockName,proto3" json:"lock_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BranchSQL) Reset() {
 	*x = BranchSQL{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[15]
+	mi := &file_decree_v1_transactions_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +1724,7 @@ func (x *BranchSQL) String() string {
 func (*BranchSQL) ProtoMessage() {}
 
 func (x *BranchSQL) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[15]
+	mi := &file_decree_v1_transactions_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +1737,7 @@ func (x *BranchSQL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchSQL.ProtoReflect.Descriptor instead.
 func (*BranchSQL) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{15}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BranchSQL) GetDialect() string {
@@ -1618,6 +1768,20 @@ func (x *BranchSQL) GetRollback() []string {
 	return nil
 }
 
+func (x *BranchSQL) GetDiscard() []string {
+	if x != nil {
+		return x.Discard
+	}
+	return nil
+}
+
+func (x *BranchSQL) GetLockName() string {
+	if x != nil {
+		return x.LockName
+	}
+	return ""
+}
+
 type BranchVote struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Branch uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
@@ -1635,7 +1799,7 @@ type BranchVote struct {
 
 func (x *BranchVote) Reset() {
 	*x = BranchVote{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[16]
+	mi := &file_decree_v1_transactions_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1811,7 @@ func (x *BranchVote) String() string {
 func (*BranchVote) ProtoMessage() {}
 
 func (x *BranchVote) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[16]
+	mi := &file_decree_v1_transactions_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1824,7 @@ func (x *BranchVote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchVote.ProtoReflect.Descriptor instead.
 func (*BranchVote) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{16}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BranchVote) GetBranch() uint32 {
@@ -1712,14 +1876,20 @@ type CommitRequest struct {
 	//
 	//	*CommitRequest_Value
 	//	*CommitRequest_RawValue
-	Stored        isCommitRequest_Stored `protobuf_oneof:"stored"`
+	Stored isCommitRequest_Stored `protobuf_oneof:"stored"`
+	// More branches for decree to run, as if each had been enlisted just before this call.
+	// If one is rejected, none is added and the transaction stays open.
+	Branches []*NewBranch `protobuf:"bytes,6,rep,name=branches,proto3" json:"branches,omitempty"`
+	// The transaction's Begin request, if it had started set and its response has not arrived.
+	// The leader handles it first, so this call does not depend on the order of the two.
+	Begin         *BeginRequest `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[17]
+	mi := &file_decree_v1_transactions_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1901,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[17]
+	mi := &file_decree_v1_transactions_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1914,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{17}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CommitRequest) GetTxid() string {
@@ -1793,6 +1963,20 @@ func (x *CommitRequest) GetRawValue() []byte {
 	return nil
 }
 
+func (x *CommitRequest) GetBranches() []*NewBranch {
+	if x != nil {
+		return x.Branches
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetBegin() *BeginRequest {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
 type isCommitRequest_Stored interface {
 	isCommitRequest_Stored()
 }
@@ -1820,7 +2004,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[18]
+	mi := &file_decree_v1_transactions_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2016,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[18]
+	mi := &file_decree_v1_transactions_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2029,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{18}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CommitResponse) GetResult() *Result {
@@ -1867,14 +2051,15 @@ type AbortRequest struct {
 	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	// With a key, the identity that uses it, such as "client/shop". The default is the caller.
 	// Only an operator may name another identity.
-	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner         string        `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
+	Begin         *BeginRequest `protobuf:"bytes,7,opt,name=begin,proto3" json:"begin,omitempty"` // see CommitRequest.begin
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[19]
+	mi := &file_decree_v1_transactions_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +2071,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[19]
+	mi := &file_decree_v1_transactions_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +2084,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{19}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AbortRequest) GetTxid() string {
@@ -1944,6 +2129,13 @@ func (x *AbortRequest) GetOwner() string {
 	return ""
 }
 
+func (x *AbortRequest) GetBegin() *BeginRequest {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
 type AbortResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
@@ -1953,7 +2145,7 @@ type AbortResponse struct {
 
 func (x *AbortResponse) Reset() {
 	*x = AbortResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[20]
+	mi := &file_decree_v1_transactions_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2157,7 @@ func (x *AbortResponse) String() string {
 func (*AbortResponse) ProtoMessage() {}
 
 func (x *AbortResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[20]
+	mi := &file_decree_v1_transactions_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2170,7 @@ func (x *AbortResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortResponse.ProtoReflect.Descriptor instead.
 func (*AbortResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{20}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AbortResponse) GetResult() *Result {
@@ -2002,7 +2194,7 @@ type InquireRequest struct {
 
 func (x *InquireRequest) Reset() {
 	*x = InquireRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[21]
+	mi := &file_decree_v1_transactions_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2206,7 @@ func (x *InquireRequest) String() string {
 func (*InquireRequest) ProtoMessage() {}
 
 func (x *InquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[21]
+	mi := &file_decree_v1_transactions_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2219,7 @@ func (x *InquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InquireRequest.ProtoReflect.Descriptor instead.
 func (*InquireRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{21}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *InquireRequest) GetTxid() string {
@@ -2060,7 +2252,7 @@ type InquireResponse struct {
 
 func (x *InquireResponse) Reset() {
 	*x = InquireResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[22]
+	mi := &file_decree_v1_transactions_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2264,7 @@ func (x *InquireResponse) String() string {
 func (*InquireResponse) ProtoMessage() {}
 
 func (x *InquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[22]
+	mi := &file_decree_v1_transactions_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2277,7 @@ func (x *InquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InquireResponse.ProtoReflect.Descriptor instead.
 func (*InquireResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{22}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InquireResponse) GetResult() *Result {
@@ -2104,7 +2296,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[23]
+	mi := &file_decree_v1_transactions_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2116,7 +2308,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[23]
+	mi := &file_decree_v1_transactions_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2129,7 +2321,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{23}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetRequest) GetTxid() string {
@@ -2148,7 +2340,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[24]
+	mi := &file_decree_v1_transactions_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2352,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[24]
+	mi := &file_decree_v1_transactions_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2365,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{24}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetResponse) GetTransaction() *Transaction {
@@ -2206,7 +2398,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[25]
+	mi := &file_decree_v1_transactions_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2410,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[25]
+	mi := &file_decree_v1_transactions_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2423,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{25}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Branch) GetNumber() uint32 {
@@ -2323,7 +2515,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[26]
+	mi := &file_decree_v1_transactions_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2527,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[26]
+	mi := &file_decree_v1_transactions_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2540,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{26}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2391,7 +2583,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[27]
+	mi := &file_decree_v1_transactions_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2403,7 +2595,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[27]
+	mi := &file_decree_v1_transactions_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2416,7 +2608,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{27}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Transaction) GetTxid() string {
@@ -2510,7 +2702,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[28]
+	mi := &file_decree_v1_transactions_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2714,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[28]
+	mi := &file_decree_v1_transactions_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2727,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{28}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListRequest) GetStates() []State {
@@ -2590,7 +2782,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[29]
+	mi := &file_decree_v1_transactions_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2602,7 +2794,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[29]
+	mi := &file_decree_v1_transactions_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2615,7 +2807,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{29}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListResponse) GetTransactions() []*Transaction {
@@ -2641,7 +2833,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[30]
+	mi := &file_decree_v1_transactions_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2653,7 +2845,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[30]
+	mi := &file_decree_v1_transactions_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2666,7 +2858,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{30}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WatchRequest) GetTxid() string {
@@ -2685,7 +2877,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_decree_v1_transactions_proto_msgTypes[31]
+	mi := &file_decree_v1_transactions_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2697,7 +2889,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_transactions_proto_msgTypes[31]
+	mi := &file_decree_v1_transactions_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2710,7 +2902,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{31}
+	return file_decree_v1_transactions_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchResponse) GetTransaction() *Transaction {
@@ -2785,60 +2977,77 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x12SubmitManyResponse\x125\n" +
 	"\aanswers\x18\x01 \x03(\v2\x1b.decree.v1.SubmissionAnswerR\aanswers\x12\x1a\n" +
 	"\bdraining\x18\x02 \x01(\bR\bdraining\x12\x16\n" +
-	"\x06window\x18\x03 \x01(\rR\x06window\"\x9d\x01\n" +
+	"\x06window\x18\x03 \x01(\rR\x06window\"\xaf\x02\n" +
 	"\fBeginRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x123\n" +
 	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x16\n" +
 	"\x06secret\x18\x04 \x01(\tR\x06secret\x12\x1a\n" +
-	"\bexternal\x18\x05 \x03(\tR\bexternal\"\xd1\x01\n" +
+	"\bexternal\x18\x05 \x03(\tR\bexternal\x12\x1c\n" +
+	"\tisolation\x18\x06 \x01(\tR\tisolation\x12<\n" +
+	"\flock_timeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\vlockTimeout\x12\x1a\n" +
+	"\btemplate\x18\b \x01(\tR\btemplate\x12\x18\n" +
+	"\astarted\x18\t \x01(\bR\astarted\"\x82\x02\n" +
 	"\rBeginResponse\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x126\n" +
 	"\bdeadline\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x12\n" +
 	"\x04join\x18\x03 \x01(\tR\x04join\x125\n" +
 	"\bbranches\x18\x04 \x03(\v2\x19.decree.v1.EnlistResponseR\bbranches\x12)\n" +
-	"\x06result\x18\x05 \x01(\v2\x11.decree.v1.ResultR\x06result\"\x9f\x01\n" +
+	"\x06result\x18\x05 \x01(\v2\x11.decree.v1.ResultR\x06result\x12/\n" +
+	"\btemplate\x18\x06 \x01(\v2\x13.decree.v1.TemplateR\btemplate\"L\n" +
+	"\bTemplate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
+	"\bbranches\x18\x02 \x03(\v2\x14.decree.v1.BranchSQLR\bbranches\"\xc3\x02\n" +
 	"\rEnlistRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\x06branch\x18\x02 \x01(\v2\x14.decree.v1.NewBranchR\x06branch\x12\x1a\n" +
 	"\bexternal\x18\x03 \x01(\bR\bexternal\x12\x18\n" +
 	"\aprepare\x18\x04 \x01(\bR\aprepare\x12\x16\n" +
-	"\x06secret\x18\x05 \x01(\tR\x06secret\"\xba\x01\n" +
+	"\x06secret\x18\x05 \x01(\tR\x06secret\x12\x1c\n" +
+	"\tisolation\x18\x06 \x01(\tR\tisolation\x12<\n" +
+	"\flock_timeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\vlockTimeout\x12\x17\n" +
+	"\acall_id\x18\b \x01(\tR\x06callId\x12-\n" +
+	"\x05begin\x18\t \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\"\xba\x01\n" +
 	"\x0eEnlistResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12 \n" +
 	"\vparticipant\x18\x04 \x01(\tR\vparticipant\x12&\n" +
 	"\x03sql\x18\x05 \x01(\v2\x14.decree.v1.BranchSQLR\x03sql\x12\x16\n" +
-	"\x06result\x18\x06 \x01(\fR\x06result\"q\n" +
+	"\x06result\x18\x06 \x01(\fR\x06result\"\xa8\x01\n" +
 	"\tBranchSQL\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x14\n" +
 	"\x05begin\x18\x02 \x03(\tR\x05begin\x12\x18\n" +
 	"\aprepare\x18\x03 \x03(\tR\aprepare\x12\x1a\n" +
-	"\brollback\x18\x04 \x03(\tR\brollback\"\x8f\x01\n" +
+	"\brollback\x18\x04 \x03(\tR\brollback\x12\x18\n" +
+	"\adiscard\x18\x05 \x03(\tR\adiscard\x12\x1b\n" +
+	"\tlock_name\x18\x06 \x01(\tR\blockName\"\x8f\x01\n" +
 	"\n" +
 	"BranchVote\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
 	"\x04vote\x18\x02 \x01(\x0e2\x0f.decree.v1.VoteR\x04vote\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06result\x18\x04 \x01(\fR\x06result\x12\x14\n" +
-	"\x05retry\x18\x05 \x01(\bR\x05retry\"\xce\x01\n" +
+	"\x05retry\x18\x05 \x01(\bR\x05retry\"\xaf\x02\n" +
 	"\rCommitRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12+\n" +
 	"\x05votes\x18\x02 \x03(\v2\x15.decree.v1.BranchVoteR\x05votes\x12#\n" +
 	"\x04wait\x18\x03 \x01(\x0e2\x0f.decree.v1.WaitR\x04wait\x12.\n" +
 	"\x05value\x18\x04 \x01(\v2\x16.google.protobuf.ValueH\x00R\x05value\x12\x1d\n" +
-	"\traw_value\x18\x05 \x01(\fH\x00R\brawValueB\b\n" +
+	"\traw_value\x18\x05 \x01(\fH\x00R\brawValue\x120\n" +
+	"\bbranches\x18\x06 \x03(\v2\x14.decree.v1.NewBranchR\bbranches\x12-\n" +
+	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05beginB\b\n" +
 	"\x06stored\";\n" +
 	"\x0eCommitResponse\x12)\n" +
-	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"\x9f\x01\n" +
+	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"\xce\x01\n" +
 	"\fAbortRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12#\n" +
 	"\x04wait\x18\x03 \x01(\x0e2\x0f.decree.v1.WaitR\x04wait\x12\x16\n" +
 	"\x06secret\x18\x04 \x01(\tR\x06secret\x12\x10\n" +
 	"\x03key\x18\x05 \x01(\tR\x03key\x12\x14\n" +
-	"\x05owner\x18\x06 \x01(\tR\x05owner\":\n" +
+	"\x05owner\x18\x06 \x01(\tR\x05owner\x12-\n" +
+	"\x05begin\x18\a \x01(\v2\x17.decree.v1.BeginRequestR\x05begin\":\n" +
 	"\rAbortResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.decree.v1.ResultR\x06result\"L\n" +
 	"\x0eInquireRequest\x12\x12\n" +
@@ -2961,7 +3170,7 @@ func file_decree_v1_transactions_proto_rawDescGZIP() []byte {
 }
 
 var file_decree_v1_transactions_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_decree_v1_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_decree_v1_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_decree_v1_transactions_proto_goTypes = []any{
 	(Wait)(0),                     // 0: decree.v1.Wait
 	(Outcome)(0),                  // 1: decree.v1.Outcome
@@ -2982,105 +3191,114 @@ var file_decree_v1_transactions_proto_goTypes = []any{
 	(*SubmitManyResponse)(nil),    // 16: decree.v1.SubmitManyResponse
 	(*BeginRequest)(nil),          // 17: decree.v1.BeginRequest
 	(*BeginResponse)(nil),         // 18: decree.v1.BeginResponse
-	(*EnlistRequest)(nil),         // 19: decree.v1.EnlistRequest
-	(*EnlistResponse)(nil),        // 20: decree.v1.EnlistResponse
-	(*BranchSQL)(nil),             // 21: decree.v1.BranchSQL
-	(*BranchVote)(nil),            // 22: decree.v1.BranchVote
-	(*CommitRequest)(nil),         // 23: decree.v1.CommitRequest
-	(*CommitResponse)(nil),        // 24: decree.v1.CommitResponse
-	(*AbortRequest)(nil),          // 25: decree.v1.AbortRequest
-	(*AbortResponse)(nil),         // 26: decree.v1.AbortResponse
-	(*InquireRequest)(nil),        // 27: decree.v1.InquireRequest
-	(*InquireResponse)(nil),       // 28: decree.v1.InquireResponse
-	(*GetRequest)(nil),            // 29: decree.v1.GetRequest
-	(*GetResponse)(nil),           // 30: decree.v1.GetResponse
-	(*Branch)(nil),                // 31: decree.v1.Branch
-	(*Stamp)(nil),                 // 32: decree.v1.Stamp
-	(*Transaction)(nil),           // 33: decree.v1.Transaction
-	(*ListRequest)(nil),           // 34: decree.v1.ListRequest
-	(*ListResponse)(nil),          // 35: decree.v1.ListResponse
-	(*WatchRequest)(nil),          // 36: decree.v1.WatchRequest
-	(*WatchResponse)(nil),         // 37: decree.v1.WatchResponse
-	nil,                           // 38: decree.v1.Result.ResultsEntry
-	(*structpb.Value)(nil),        // 39: google.protobuf.Value
-	(*durationpb.Duration)(nil),   // 40: google.protobuf.Duration
-	(*anypb.Any)(nil),             // 41: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(*Template)(nil),              // 19: decree.v1.Template
+	(*EnlistRequest)(nil),         // 20: decree.v1.EnlistRequest
+	(*EnlistResponse)(nil),        // 21: decree.v1.EnlistResponse
+	(*BranchSQL)(nil),             // 22: decree.v1.BranchSQL
+	(*BranchVote)(nil),            // 23: decree.v1.BranchVote
+	(*CommitRequest)(nil),         // 24: decree.v1.CommitRequest
+	(*CommitResponse)(nil),        // 25: decree.v1.CommitResponse
+	(*AbortRequest)(nil),          // 26: decree.v1.AbortRequest
+	(*AbortResponse)(nil),         // 27: decree.v1.AbortResponse
+	(*InquireRequest)(nil),        // 28: decree.v1.InquireRequest
+	(*InquireResponse)(nil),       // 29: decree.v1.InquireResponse
+	(*GetRequest)(nil),            // 30: decree.v1.GetRequest
+	(*GetResponse)(nil),           // 31: decree.v1.GetResponse
+	(*Branch)(nil),                // 32: decree.v1.Branch
+	(*Stamp)(nil),                 // 33: decree.v1.Stamp
+	(*Transaction)(nil),           // 34: decree.v1.Transaction
+	(*ListRequest)(nil),           // 35: decree.v1.ListRequest
+	(*ListResponse)(nil),          // 36: decree.v1.ListResponse
+	(*WatchRequest)(nil),          // 37: decree.v1.WatchRequest
+	(*WatchResponse)(nil),         // 38: decree.v1.WatchResponse
+	nil,                           // 39: decree.v1.Result.ResultsEntry
+	(*structpb.Value)(nil),        // 40: google.protobuf.Value
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(*anypb.Any)(nil),             // 42: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 43: google.protobuf.Timestamp
 }
 var file_decree_v1_transactions_proto_depIdxs = []int32{
-	39, // 0: decree.v1.NewBranch.json:type_name -> google.protobuf.Value
+	40, // 0: decree.v1.NewBranch.json:type_name -> google.protobuf.Value
 	5,  // 1: decree.v1.AbortReason.code:type_name -> decree.v1.AbortCode
 	1,  // 2: decree.v1.Result.outcome:type_name -> decree.v1.Outcome
 	7,  // 3: decree.v1.Result.reason:type_name -> decree.v1.AbortReason
 	4,  // 4: decree.v1.Result.damage:type_name -> decree.v1.Receipt
 	9,  // 5: decree.v1.Result.owed:type_name -> decree.v1.Owed
-	38, // 6: decree.v1.Result.results:type_name -> decree.v1.Result.ResultsEntry
+	39, // 6: decree.v1.Result.results:type_name -> decree.v1.Result.ResultsEntry
 	6,  // 7: decree.v1.SubmitRequest.branches:type_name -> decree.v1.NewBranch
-	40, // 8: decree.v1.SubmitRequest.timeout:type_name -> google.protobuf.Duration
+	41, // 8: decree.v1.SubmitRequest.timeout:type_name -> google.protobuf.Duration
 	0,  // 9: decree.v1.SubmitRequest.wait:type_name -> decree.v1.Wait
 	8,  // 10: decree.v1.SubmitResponse.result:type_name -> decree.v1.Result
 	10, // 11: decree.v1.Submission.request:type_name -> decree.v1.SubmitRequest
 	8,  // 12: decree.v1.SubmissionAnswer.result:type_name -> decree.v1.Result
 	14, // 13: decree.v1.SubmissionAnswer.error:type_name -> decree.v1.Error
-	41, // 14: decree.v1.Error.details:type_name -> google.protobuf.Any
+	42, // 14: decree.v1.Error.details:type_name -> google.protobuf.Any
 	12, // 15: decree.v1.SubmitManyRequest.submissions:type_name -> decree.v1.Submission
 	13, // 16: decree.v1.SubmitManyResponse.answers:type_name -> decree.v1.SubmissionAnswer
-	40, // 17: decree.v1.BeginRequest.timeout:type_name -> google.protobuf.Duration
-	42, // 18: decree.v1.BeginResponse.deadline:type_name -> google.protobuf.Timestamp
-	20, // 19: decree.v1.BeginResponse.branches:type_name -> decree.v1.EnlistResponse
-	8,  // 20: decree.v1.BeginResponse.result:type_name -> decree.v1.Result
-	6,  // 21: decree.v1.EnlistRequest.branch:type_name -> decree.v1.NewBranch
-	21, // 22: decree.v1.EnlistResponse.sql:type_name -> decree.v1.BranchSQL
-	3,  // 23: decree.v1.BranchVote.vote:type_name -> decree.v1.Vote
-	22, // 24: decree.v1.CommitRequest.votes:type_name -> decree.v1.BranchVote
-	0,  // 25: decree.v1.CommitRequest.wait:type_name -> decree.v1.Wait
-	39, // 26: decree.v1.CommitRequest.value:type_name -> google.protobuf.Value
-	8,  // 27: decree.v1.CommitResponse.result:type_name -> decree.v1.Result
-	0,  // 28: decree.v1.AbortRequest.wait:type_name -> decree.v1.Wait
-	8,  // 29: decree.v1.AbortResponse.result:type_name -> decree.v1.Result
-	8,  // 30: decree.v1.InquireResponse.result:type_name -> decree.v1.Result
-	33, // 31: decree.v1.GetResponse.transaction:type_name -> decree.v1.Transaction
-	3,  // 32: decree.v1.Branch.vote:type_name -> decree.v1.Vote
-	4,  // 33: decree.v1.Branch.receipt:type_name -> decree.v1.Receipt
-	42, // 34: decree.v1.Branch.next_attempt:type_name -> google.protobuf.Timestamp
-	1,  // 35: decree.v1.Branch.resolved:type_name -> decree.v1.Outcome
-	42, // 36: decree.v1.Stamp.time:type_name -> google.protobuf.Timestamp
-	2,  // 37: decree.v1.Transaction.state:type_name -> decree.v1.State
-	31, // 38: decree.v1.Transaction.branches:type_name -> decree.v1.Branch
-	40, // 39: decree.v1.Transaction.timeout:type_name -> google.protobuf.Duration
-	7,  // 40: decree.v1.Transaction.reason:type_name -> decree.v1.AbortReason
-	4,  // 41: decree.v1.Transaction.damage:type_name -> decree.v1.Receipt
-	32, // 42: decree.v1.Transaction.staged:type_name -> decree.v1.Stamp
-	32, // 43: decree.v1.Transaction.decided:type_name -> decree.v1.Stamp
-	32, // 44: decree.v1.Transaction.finished:type_name -> decree.v1.Stamp
-	2,  // 45: decree.v1.ListRequest.states:type_name -> decree.v1.State
-	33, // 46: decree.v1.ListResponse.transactions:type_name -> decree.v1.Transaction
-	33, // 47: decree.v1.WatchResponse.transaction:type_name -> decree.v1.Transaction
-	10, // 48: decree.v1.Transactions.Submit:input_type -> decree.v1.SubmitRequest
-	15, // 49: decree.v1.Transactions.SubmitMany:input_type -> decree.v1.SubmitManyRequest
-	17, // 50: decree.v1.Transactions.Begin:input_type -> decree.v1.BeginRequest
-	19, // 51: decree.v1.Transactions.Enlist:input_type -> decree.v1.EnlistRequest
-	23, // 52: decree.v1.Transactions.Commit:input_type -> decree.v1.CommitRequest
-	25, // 53: decree.v1.Transactions.Abort:input_type -> decree.v1.AbortRequest
-	27, // 54: decree.v1.Transactions.Inquire:input_type -> decree.v1.InquireRequest
-	29, // 55: decree.v1.Transactions.Get:input_type -> decree.v1.GetRequest
-	34, // 56: decree.v1.Transactions.List:input_type -> decree.v1.ListRequest
-	36, // 57: decree.v1.Transactions.Watch:input_type -> decree.v1.WatchRequest
-	11, // 58: decree.v1.Transactions.Submit:output_type -> decree.v1.SubmitResponse
-	16, // 59: decree.v1.Transactions.SubmitMany:output_type -> decree.v1.SubmitManyResponse
-	18, // 60: decree.v1.Transactions.Begin:output_type -> decree.v1.BeginResponse
-	20, // 61: decree.v1.Transactions.Enlist:output_type -> decree.v1.EnlistResponse
-	24, // 62: decree.v1.Transactions.Commit:output_type -> decree.v1.CommitResponse
-	26, // 63: decree.v1.Transactions.Abort:output_type -> decree.v1.AbortResponse
-	28, // 64: decree.v1.Transactions.Inquire:output_type -> decree.v1.InquireResponse
-	30, // 65: decree.v1.Transactions.Get:output_type -> decree.v1.GetResponse
-	35, // 66: decree.v1.Transactions.List:output_type -> decree.v1.ListResponse
-	37, // 67: decree.v1.Transactions.Watch:output_type -> decree.v1.WatchResponse
-	58, // [58:68] is the sub-list for method output_type
-	48, // [48:58] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	41, // 17: decree.v1.BeginRequest.timeout:type_name -> google.protobuf.Duration
+	41, // 18: decree.v1.BeginRequest.lock_timeout:type_name -> google.protobuf.Duration
+	43, // 19: decree.v1.BeginResponse.deadline:type_name -> google.protobuf.Timestamp
+	21, // 20: decree.v1.BeginResponse.branches:type_name -> decree.v1.EnlistResponse
+	8,  // 21: decree.v1.BeginResponse.result:type_name -> decree.v1.Result
+	19, // 22: decree.v1.BeginResponse.template:type_name -> decree.v1.Template
+	22, // 23: decree.v1.Template.branches:type_name -> decree.v1.BranchSQL
+	6,  // 24: decree.v1.EnlistRequest.branch:type_name -> decree.v1.NewBranch
+	41, // 25: decree.v1.EnlistRequest.lock_timeout:type_name -> google.protobuf.Duration
+	17, // 26: decree.v1.EnlistRequest.begin:type_name -> decree.v1.BeginRequest
+	22, // 27: decree.v1.EnlistResponse.sql:type_name -> decree.v1.BranchSQL
+	3,  // 28: decree.v1.BranchVote.vote:type_name -> decree.v1.Vote
+	23, // 29: decree.v1.CommitRequest.votes:type_name -> decree.v1.BranchVote
+	0,  // 30: decree.v1.CommitRequest.wait:type_name -> decree.v1.Wait
+	40, // 31: decree.v1.CommitRequest.value:type_name -> google.protobuf.Value
+	6,  // 32: decree.v1.CommitRequest.branches:type_name -> decree.v1.NewBranch
+	17, // 33: decree.v1.CommitRequest.begin:type_name -> decree.v1.BeginRequest
+	8,  // 34: decree.v1.CommitResponse.result:type_name -> decree.v1.Result
+	0,  // 35: decree.v1.AbortRequest.wait:type_name -> decree.v1.Wait
+	17, // 36: decree.v1.AbortRequest.begin:type_name -> decree.v1.BeginRequest
+	8,  // 37: decree.v1.AbortResponse.result:type_name -> decree.v1.Result
+	8,  // 38: decree.v1.InquireResponse.result:type_name -> decree.v1.Result
+	34, // 39: decree.v1.GetResponse.transaction:type_name -> decree.v1.Transaction
+	3,  // 40: decree.v1.Branch.vote:type_name -> decree.v1.Vote
+	4,  // 41: decree.v1.Branch.receipt:type_name -> decree.v1.Receipt
+	43, // 42: decree.v1.Branch.next_attempt:type_name -> google.protobuf.Timestamp
+	1,  // 43: decree.v1.Branch.resolved:type_name -> decree.v1.Outcome
+	43, // 44: decree.v1.Stamp.time:type_name -> google.protobuf.Timestamp
+	2,  // 45: decree.v1.Transaction.state:type_name -> decree.v1.State
+	32, // 46: decree.v1.Transaction.branches:type_name -> decree.v1.Branch
+	41, // 47: decree.v1.Transaction.timeout:type_name -> google.protobuf.Duration
+	7,  // 48: decree.v1.Transaction.reason:type_name -> decree.v1.AbortReason
+	4,  // 49: decree.v1.Transaction.damage:type_name -> decree.v1.Receipt
+	33, // 50: decree.v1.Transaction.staged:type_name -> decree.v1.Stamp
+	33, // 51: decree.v1.Transaction.decided:type_name -> decree.v1.Stamp
+	33, // 52: decree.v1.Transaction.finished:type_name -> decree.v1.Stamp
+	2,  // 53: decree.v1.ListRequest.states:type_name -> decree.v1.State
+	34, // 54: decree.v1.ListResponse.transactions:type_name -> decree.v1.Transaction
+	34, // 55: decree.v1.WatchResponse.transaction:type_name -> decree.v1.Transaction
+	10, // 56: decree.v1.Transactions.Submit:input_type -> decree.v1.SubmitRequest
+	15, // 57: decree.v1.Transactions.SubmitMany:input_type -> decree.v1.SubmitManyRequest
+	17, // 58: decree.v1.Transactions.Begin:input_type -> decree.v1.BeginRequest
+	20, // 59: decree.v1.Transactions.Enlist:input_type -> decree.v1.EnlistRequest
+	24, // 60: decree.v1.Transactions.Commit:input_type -> decree.v1.CommitRequest
+	26, // 61: decree.v1.Transactions.Abort:input_type -> decree.v1.AbortRequest
+	28, // 62: decree.v1.Transactions.Inquire:input_type -> decree.v1.InquireRequest
+	30, // 63: decree.v1.Transactions.Get:input_type -> decree.v1.GetRequest
+	35, // 64: decree.v1.Transactions.List:input_type -> decree.v1.ListRequest
+	37, // 65: decree.v1.Transactions.Watch:input_type -> decree.v1.WatchRequest
+	11, // 66: decree.v1.Transactions.Submit:output_type -> decree.v1.SubmitResponse
+	16, // 67: decree.v1.Transactions.SubmitMany:output_type -> decree.v1.SubmitManyResponse
+	18, // 68: decree.v1.Transactions.Begin:output_type -> decree.v1.BeginResponse
+	21, // 69: decree.v1.Transactions.Enlist:output_type -> decree.v1.EnlistResponse
+	25, // 70: decree.v1.Transactions.Commit:output_type -> decree.v1.CommitResponse
+	27, // 71: decree.v1.Transactions.Abort:output_type -> decree.v1.AbortResponse
+	29, // 72: decree.v1.Transactions.Inquire:output_type -> decree.v1.InquireResponse
+	31, // 73: decree.v1.Transactions.Get:output_type -> decree.v1.GetResponse
+	36, // 74: decree.v1.Transactions.List:output_type -> decree.v1.ListResponse
+	38, // 75: decree.v1.Transactions.Watch:output_type -> decree.v1.WatchResponse
+	66, // [66:76] is the sub-list for method output_type
+	56, // [56:66] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_transactions_proto_init() }
@@ -3092,7 +3310,7 @@ func file_decree_v1_transactions_proto_init() {
 		(*NewBranch_Payload)(nil),
 		(*NewBranch_Json)(nil),
 	}
-	file_decree_v1_transactions_proto_msgTypes[17].OneofWrappers = []any{
+	file_decree_v1_transactions_proto_msgTypes[18].OneofWrappers = []any{
 		(*CommitRequest_Value)(nil),
 		(*CommitRequest_RawValue)(nil),
 	}
@@ -3102,7 +3320,7 @@ func file_decree_v1_transactions_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_transactions_proto_rawDesc), len(file_decree_v1_transactions_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
