@@ -1,10 +1,14 @@
-import { randomBytes, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Database } from "./adapters.js";
-import { backoffMs, type ClientOptions, Connection, milliseconds } from "./connection.js";
-import { AbortedError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { backoffMs, type ClientOptions, Connection } from "./connection.js";
+import type { Database } from "./database.js";
+import { DamagedError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { type BlockSettings, checkKey, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, type KeyOutcome, type Result, resultOf } from "./outcome.js";
-import { Attempt, type Enlisted, type Transaction } from "./transaction.js";
+import { Protocol } from "./protocol.js";
+import { isRetryable } from "./retry.js";
+import { Templates } from "./templates.js";
+import { Attempt, type Transaction } from "./transaction.js";
 
 export interface SubmitOptions {
   /** The idempotency key. Without one, a random key covers only the retries of this call. */
@@ -30,32 +34,13 @@ export interface ReadResult<R = Record<string, unknown>> {
   damaged: string[];
 }
 
-/** Every other property names a participant and holds its adapter. */
-export interface TransactionOptions {
-  /** The idempotency key. If it has committed, the function does not run and its stored value is returned. */
-  key?: string;
-  /** The transaction aborts if it is not decided in this time. The default is 60,000. */
-  timeoutMs?: number;
-  [participant: string]: Database | string | number | undefined;
-}
-
-/** Every other property names a participant and holds its adapter. */
-export interface JoinOptions {
-  /** How long the function may need. It only sets Prisma's time limit. The default is 60,000. */
-  timeoutMs?: number;
-  [participant: string]: Database | number | undefined;
-}
-
 /** The argument of your function: each ORM's own transaction object, and tx. */
 export type Handles<O> = {
   [K in keyof O as O[K] extends Database ? K : never]: O[K] extends Database<infer H> ? H : never;
 } & { tx: Transaction };
 
 type Work<O, T> = (handles: Handles<O>) => T | Promise<T>;
-type Begun = Decision | { outcome?: undefined; txid: string; join: string; branches: Enlisted[] };
 
-// This is the server's default for interactive transactions. Prisma needs to know the value.
-const DEFAULT_TIMEOUT_MS = 60_000;
 // The server's limit for a stored value, which is checked here before anything is prepared.
 const MAX_VALUE_BYTES = 4096;
 // A request gets one of these reasons if the node, or the leader behind it, is too old to have the route.
@@ -65,6 +50,7 @@ const HEADER_VALUE = /^([0-9a-f-]{36})\.([\w-]{16,64})$/i;
 /** A client for one cluster. Create one for the whole process; concurrent calls are safe. */
 export class Client {
   readonly #connection: Connection;
+  readonly #templates = new Templates();
 
   constructor(options: ClientOptions = {}) {
     this.#connection = new Connection(options);
@@ -136,29 +122,35 @@ export class Client {
 
   /** Like transaction, but also returns the txid, the results, and whether the commit was replayed or is still owed. */
   async transactionWithResult<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Result<T>> {
-    const { key, timeoutMs = DEFAULT_TIMEOUT_MS, ...rest } = options;
-    const databases = databasesOf(rest);
-    const request = {
-      ...(checkKey(key) === undefined ? { txid: uuidv7() } : { key }),
-      secret: randomBytes(24).toString("base64url"),
-      timeout: duration(timeoutMs),
-      external: databases.map(([name]) => name),
-    };
-    const begun = await this.#connection.post<Begun>(":begin", request).catch((error: unknown) => {
-      const keyAborted = key !== undefined && error instanceof RejectedError && error.reason === "TRANSACTION_ABORTED";
-      throw keyAborted ? new AbortedError(error.txid ?? "", { code: "client", detail: error.message, retry: false }) : error;
-    });
-    if (begun.outcome) return resultOf(begun, begun.value as T);
+    const settings = settingsOf(options, false);
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await this.#runOnce(settings, work);
+      } catch (error) {
+        if (attempt >= settings.attempts || !isRetryable(error)) throw error;
+      }
+      await sleep(backoffMs(attempt));
+    }
+  }
 
-    const attempt = new Attempt(this.#connection, begun.txid, begun.join);
+  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<Result<T>> {
+    const protocol = new Protocol(this.#connection, this.#templates, settings);
+    wait ||= protocol.mustWait;
+    const replay = await (wait ? protocol.begin() : protocol.beginWithoutWaiting());
+    if (replay) return resultOf(replay, replay.value as T);
+
+    const attempt = new Attempt(protocol, settings);
     let value: T, stored: unknown;
     try {
-      for (const [i, [name, database]] of databases.entries()) await attempt.open(name, database, begun.branches[i]!, timeoutMs);
+      await attempt.open();
       value = await attempt.run(work);
-      if (key !== undefined) stored = storable(value);
+      if (settings.key !== undefined) stored = storable(value);
       await attempt.prepare();
     } catch (error) {
-      throw await attempt.fail(error);
+      const reported = await attempt.fail(error);
+      if (wait || !attempt.suspectsTemplate || reported instanceof DamagedError) throw reported;
+      protocol.dropTemplate();
+      return this.#runOnce(settings, work, true);
     }
     return { ...resultOf(await attempt.commit(stored), value), replayed: false };
   }
@@ -168,18 +160,18 @@ export class Client {
    * When this returns, the work is prepared but not committed: the other service decides later.
    */
   async join<O extends JoinOptions, T>(header: string | string[] | null | undefined, options: O, work: Work<O, T>): Promise<T> {
-    const { timeoutMs = DEFAULT_TIMEOUT_MS, ...rest } = options;
-    const databases = databasesOf(rest);
-    milliseconds("timeoutMs", timeoutMs);
-    const [whole, txid, secret] = HEADER_VALUE.exec(String(header)) ?? [];
-    if (!whole || !txid) throw new RejectedError("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed");
+    const settings = settingsOf(options, true);
+    const [, txid, secret] = HEADER_VALUE.exec(String(header)) ?? [];
+    if (!txid || !secret) throw new RejectedError("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed");
 
-    const attempt = new Attempt(this.#connection, txid, whole, secret);
+    const protocol = new Protocol(this.#connection, this.#templates, settings);
+    protocol.join(txid, secret);
+    const attempt = new Attempt(protocol, settings);
     try {
-      for (const [participant, database] of databases) {
-        const enlisted = await attempt.enlist<Enlisted>({ branch: { participant }, external: true });
-        await attempt.open(participant, database, enlisted, timeoutMs);
+      for (const [participant] of settings.databases) {
+        protocol.branches.push(await protocol.enlist({ branch: { participant }, external: true, ...settings.branchOptions }));
       }
+      await attempt.open();
       const value = await attempt.run(work);
       await attempt.prepare();
       await attempt.close();
@@ -199,22 +191,6 @@ function branchesOf(payloads: Record<string, unknown>): { participant: string; j
   return Object.entries(payloads).map(([participant, json]) => ({ participant, json }));
 }
 
-/** Sorts by name, so that concurrent transactions take connections in one order and cannot deadlock on the pools. */
-function databasesOf(options: object): [string, Database][] {
-  const entries = Object.entries(options);
-  for (const [name, value] of entries) {
-    if (name === "tx") throw new TypeError('"tx" is reserved and cannot name a participant');
-    if (!(value instanceof Database)) throw new TypeError(`"${name}" is not an option; wrap a database in pg(), knex() or prisma()`);
-  }
-  return (entries as [string, Database][]).sort(([a], [b]) => (a < b ? -1 : 1));
-}
-
-/** An empty key would mean no key to the server, and a retry could then commit twice. */
-function checkKey(key: string | undefined): string | undefined {
-  if (key === undefined || (typeof key === "string" && /^(?! )[ -~]{1,255}(?<! )$/.test(key))) return key;
-  throw new TypeError("key must be 1 to 255 printable ASCII characters, without a space at either end");
-}
-
 /** Returns the JSON form of the value that a replay will return. */
 function storable(value: unknown): unknown {
   const problem = "with a key, the function's return value is stored for replays and must be JSON of at most 4 KiB";
@@ -227,14 +203,4 @@ function storable(value: unknown): unknown {
   if (text === undefined) return undefined;
   if (Buffer.byteLength(text) > MAX_VALUE_BYTES) throw new RefusedError(problem);
   return JSON.parse(text);
-}
-
-function duration(timeoutMs: number): string {
-  return `${milliseconds("timeoutMs", timeoutMs) / 1000}s`;
-}
-
-/** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
-function uuidv7(): string {
-  const time = Date.now().toString(16).padStart(12, "0");
-  return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
 }

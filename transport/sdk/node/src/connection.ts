@@ -1,22 +1,23 @@
-import { readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import http from "node:http";
 import https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
+import { type Endpoint, Endpoints } from "./endpoints.js";
 import { RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { milliseconds } from "./options.js";
 
 export interface ClientOptions {
-  /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS. */
+  /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
   endpoints?: string[];
   /** A bearer token, which requires TLS. The default is DECREE_TOKEN. */
   token?: string;
   /** A file with the token. It is read for every call, so that it can be rotated. The default is DECREE_TOKEN_FILE. */
   tokenFile?: string;
-  /** The CA certificates in PEM format. The default is the file DECREE_CA, or else Node's own list. */
+  /** The CA certificates, as PEM text or the path of a file. The default is DECREE_CA, or else Node's own list. */
   ca?: string | Uint8Array;
-  /** The client certificate in PEM format. The default is the file DECREE_CERT. */
+  /** The client certificate, as PEM text or the path of a file. The default is DECREE_CERT. */
   cert?: string | Uint8Array;
-  /** The client certificate's private key in PEM format. The default is the file DECREE_KEY. */
+  /** The client certificate's private key, as PEM text or the path of a file. The default is DECREE_KEY. */
   key?: string | Uint8Array;
   /** How long one call to the cluster may take, including its retries. The default is 30,000. */
   patienceMs?: number;
@@ -24,7 +25,7 @@ export interface ClientOptions {
   requestTimeoutMs?: number;
 }
 
-interface Call {
+export interface Call {
   /** Whether the request can commit the transaction, so that a lost response leaves the outcome unknown. */
   commits?: boolean;
   /** Time that the request needs in addition to patienceMs. */
@@ -32,6 +33,15 @@ interface Call {
   /** Time that a healthy node may work on the request, in addition to requestTimeoutMs. */
   workMs?: number;
   txid?: string;
+  headers?: Record<string, string>;
+  /** The rejections that end the doubt after a lost response. The default is CONCLUSIVE. */
+  conclusive?: string[];
+  /** Whether to ask the node to respond with what it knows before the client stops waiting. */
+  sendsTimeout?: boolean;
+  /** Called each time that the request has been handed to the operating system. */
+  onSent?: () => void;
+  /** Ends the retries when it returns true. */
+  abandoned?: () => boolean;
 }
 
 /** A failed request to one node. */
@@ -45,107 +55,96 @@ interface Failure {
 // The pause between attempts doubles from the first value to the second, which is about one election.
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
-// Nodes close idle connections after two minutes. Closing them sooner avoids sending on a dead one.
-const IDLE_MS = 60_000;
+// A node gets this share of the time that the client waits for it. Grpc-Timeout has at most eight digits.
+const NODE_SHARE = 0.9;
+const MAX_GRPC_TIMEOUT = 99_999_999;
 // These reasons prove that a temporary failure happened before the request ran.
 const NOT_RUN = ["NOT_LEADER", "BUSY", "KEY_IN_PROGRESS"];
 // These rejections also settle what happened to an earlier attempt whose response was lost.
-const CONCLUSIVE = ["TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE"];
+export const CONCLUSIVE = ["TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE"];
 
 /** Sends requests to a cluster over kept-alive connections, and moves to the next node when one fails. */
 export class Connection {
   readonly #patienceMs: number;
   readonly #requestTimeoutMs: number;
-  readonly #endpoints: string[];
-  readonly #tls: boolean;
-  readonly #agent: http.Agent;
+  readonly #endpoints: Endpoints;
   readonly #token?: string;
   readonly #tokenFile?: string;
-  #current = 0;
 
   constructor(options: ClientOptions) {
-    const endpoints = options.endpoints ?? process.env.DECREE_ENDPOINTS?.split(",") ?? [];
-    this.#endpoints = endpoints.map((url) => url.trim().replace(/\/+$/, "")).filter(Boolean);
-    if (this.#endpoints.length === 0) throw new TypeError("no endpoints: pass endpoints or set DECREE_ENDPOINTS");
-    this.#tls = this.#endpoints.some((url) => url.startsWith("https://"));
-    const scheme = this.#tls ? "https://" : "http://";
-    for (const url of this.#endpoints) {
-      if (!url.startsWith(scheme) || !URL.canParse(url)) {
-        throw new TypeError(`invalid endpoint "${url}": use the URL of the node's HTTP API, such as ${scheme}HOST:7201`);
-      }
-    }
     this.#token = options.token ?? (options.tokenFile ? undefined : process.env.DECREE_TOKEN);
     this.#tokenFile = options.tokenFile ?? process.env.DECREE_TOKEN_FILE;
-    const ca = pem(options.ca, "DECREE_CA");
-    const cert = pem(options.cert, "DECREE_CERT");
-    const key = pem(options.key, "DECREE_KEY");
-    if (!this.#tls && (this.#token || this.#tokenFile || ca || cert)) {
-      throw new TypeError("tokens and certificates require https:// endpoints");
-    }
-    if (!cert !== !key) throw new TypeError("a client certificate needs both cert and key");
-    const pooling = { keepAlive: true, timeout: IDLE_MS };
-    this.#agent = this.#tls ? new https.Agent({ ...pooling, ca, cert, key }) : new http.Agent(pooling);
+    this.#endpoints = new Endpoints(options, Boolean(this.#token || this.#tokenFile));
     this.#patienceMs = milliseconds("patienceMs", options.patienceMs ?? 30_000);
     this.#requestTimeoutMs = milliseconds("requestTimeoutMs", options.requestTimeoutMs ?? 10_000);
   }
 
-  /** Sends a request about a transaction. */
-  post<T>(path: string, request: object, call: Call = {}): Promise<T> {
+  /** Whether the next request can be written without connecting first. */
+  get isOpen(): boolean {
+    return Object.values(this.#endpoints.current.options.agent.freeSockets).some((sockets) => sockets?.some(({ writable }) => writable));
+  }
+
+  /** Sends a request about a transaction. A string is taken as JSON text. */
+  post<T>(path: string, request: object | string, call: Call = {}): Promise<T> {
     return this.send(`/v1/transactions${path}`, request, call);
   }
 
   /** Posts a request, which must be safe to repeat, until a node answers it or patienceMs has passed. */
-  async send<T>(path: string, request: object, call: Call): Promise<T> {
-    const body = JSON.stringify(request);
+  async send<T>(path: string, request: object | string, call: Call): Promise<T> {
+    const body = typeof request === "string" ? request : JSON.stringify(request);
     const token = (this.#token || (this.#tokenFile && (await readFile(this.#tokenFile, "utf8"))))?.trim();
-    const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
+    const headers: Record<string, string> = { "content-type": "application/json", ...call.headers };
+    if (token) headers.authorization = `Bearer ${token}`;
     const deadline = performance.now() + this.#patienceMs + (call.extraMs ?? 0);
     let { txid } = call;
     let inDoubt = false;
     for (let attempt = 0; ; attempt++) {
-      const node = this.#current;
+      const node = this.#endpoints.current;
       const timeoutMs = Math.max(1, Math.min(this.#requestTimeoutMs + (call.workMs ?? 0), deadline - performance.now()));
-      const reply = await this.#attempt(`${this.#endpoints[node]}${path}`, headers, body, timeoutMs);
+      if (call.sendsTimeout) headers["grpc-timeout"] = `${Math.min(Math.ceil(timeoutMs * NODE_SHARE), MAX_GRPC_TIMEOUT)}m`;
+      const reply = await this.#attempt(node, { ...node.options, path: node.pathPrefix + path, headers }, body, timeoutMs, call.onSent);
       if ("response" in reply) return reply.response as T;
 
       const { error, temporary, mayHaveRun, retryAfterMs = 0 } = reply;
       txid = error.txid ?? txid;
       inDoubt ||= mayHaveRun;
-      // Calls that fail on the same node at the same time all move to the same next node.
-      if (temporary && this.#current === node) this.#current = (node + 1) % this.#endpoints.length;
+      if (temporary) this.#endpoints.onFailure(node);
       const pauseMs = Math.max(backoffMs(attempt), retryAfterMs);
       if (!temporary || performance.now() + pauseMs >= deadline) {
-        if (call.commits && inDoubt && !CONCLUSIVE.includes(error.reason)) throw new UnknownError(txid, error);
+        if (call.commits && inDoubt && !(call.conclusive ?? CONCLUSIVE).includes(error.reason)) throw new UnknownError(txid, error);
         throw temporary && error.reason !== "KEY_IN_PROGRESS" ? new UnavailableError(txid, error) : error;
       }
       await sleep(pauseMs);
+      if (call.abandoned?.()) throw new UnavailableError(txid, error);
     }
   }
 
   close(): void {
-    this.#agent.destroy();
+    this.#endpoints.close();
   }
 
-  #attempt(url: string, headers: http.OutgoingHttpHeaders, body: string, timeoutMs: number): Promise<{ response: object } | Failure> {
+  #attempt(node: Endpoint, options: http.RequestOptions, body: string, timeoutMs: number, onSent?: () => void): Promise<{ response: object } | Failure> {
     return new Promise((resolve) => {
-      const request = (this.#tls ? https : http).request(url, { method: "POST", agent: this.#agent, headers });
+      const request = (node.tls ? https : http).request(options);
       const timer = setTimeout(() => request.destroy(new Error(`no response in ${Math.round(timeoutMs)} ms`)), timeoutMs);
       let connected = false;
       const fail = (cause: Error & { code?: string }) => {
-        const message = `cannot reach ${new URL(url).origin}: ${cause.message || cause.code}`;
+        const message = `cannot reach ${node.origin}: ${cause.message || cause.code}`;
         resolve({ error: new RejectedError("UNAVAILABLE", message), temporary: true, mayHaveRun: connected });
       };
       request.on("socket", (socket) => {
         if (request.reusedSocket) connected = true;
-        else socket.once(this.#tls ? "secureConnect" : "connect", () => (connected = true));
+        else socket.once(node.tls ? "secureConnect" : "connect", () => (connected = true));
       });
       request.on("response", (response) => {
+        if (response.headers["decree-follower"] === "true") this.#endpoints.onFollower(node);
         let text = "";
         response.setEncoding("utf8").on("data", (chunk: string) => (text += chunk));
         response.on("end", () => resolve(interpret(response, text))).on("error", fail);
       });
       request.on("error", fail).on("close", () => clearTimeout(timer));
-      request.end(body);
+      // Node also calls this after a failed write.
+      request.end(body, () => connected && !request.socket?.errored && onSent?.());
     });
   }
 }
@@ -173,17 +172,4 @@ function interpret(response: http.IncomingMessage, text: string): { response: ob
     mayHaveRun: (temporary && !NOT_RUN.includes(reason)) || reason === "TXID_LOST" || reason === "KEYS_LOST",
     retryAfterMs: Number(response.headers["retry-after"]) * 1000 || 0,
   };
-}
-
-/** Returns the option as text, or else the file that the environment variable names. */
-function pem(option: string | Uint8Array | undefined, variable: string): string | undefined {
-  if (option !== undefined) return Buffer.from(option).toString();
-  const path = process.env[variable];
-  return path ? readFileSync(path, "utf8") : undefined;
-}
-
-/** Validates a duration and rounds it up to whole milliseconds. */
-export function milliseconds(name: string, value: number): number {
-  if (!Number.isFinite(value) || value <= 0) throw new TypeError(`${name} must be a positive number, not ${value}`);
-  return Math.ceil(value);
 }

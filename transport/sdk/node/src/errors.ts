@@ -46,3 +46,8 @@ export class UnavailableError extends DecreeError {
 
 /** The library was used in a way that cannot be atomic, such as inside an open ORM transaction. */
 export class RefusedError extends DecreeError {}
+
+/** Reports whether the cluster rejected a request for one of these reasons. */
+export function isRejection(error: unknown, ...reasons: string[]): error is RejectedError {
+  return error instanceof RejectedError && reasons.includes(error.reason);
+}

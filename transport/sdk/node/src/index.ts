@@ -1,9 +1,12 @@
-export { knex, pg, prisma } from "./adapters.js";
-export type { Database } from "./adapters.js";
+export { knex } from "./adapters/knex.js";
+export { pg } from "./adapters/pg.js";
+export { prisma } from "./adapters/prisma.js";
 export { Client } from "./client.js";
-export type { Handles, JoinOptions, ReadOptions, ReadResult, SubmitOptions, TransactionOptions } from "./client.js";
+export type { Handles, ReadOptions, ReadResult, SubmitOptions } from "./client.js";
 export type { ClientOptions } from "./connection.js";
+export type { Database } from "./database.js";
 export { AbortedError, DamagedError, DecreeError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
+export type { Isolation, JoinOptions, TransactionOptions } from "./options.js";
 export type { AbortReason, KeyOutcome, Result } from "./outcome.js";
 export { HEADER } from "./transaction.js";
 export type { Transaction } from "./transaction.js";

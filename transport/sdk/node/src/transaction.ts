@@ -1,7 +1,11 @@
-import type { Database, Session } from "./adapters.js";
-import type { Connection } from "./connection.js";
-import { AbortedError, RefusedError, RejectedError, UnknownError } from "./errors.js";
+import { Branch } from "./branch.js";
+import { CONCLUSIVE } from "./connection.js";
+import type { BlockContext } from "./database.js";
+import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError } from "./errors.js";
+import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf } from "./outcome.js";
+import type { Protocol } from "./protocol.js";
+import { endsTransaction } from "./sql.js";
 
 /** The HTTP header that carries a transaction to another service. It is in lower case, as in Node's request.headers. */
 export const HEADER = "decree-transaction";
@@ -11,160 +15,222 @@ export interface Transaction {
   readonly txid: string;
   /** The value of the Decree-Transaction header. It contains a secret, so do not log it. */
   readonly header: string;
-  /** Adds a branch that decree runs at commit. */
+  /** Adds a branch that decree runs at commit. An unknown participant or an invalid payload may be reported only then. */
   add(participant: string, payload: unknown): Promise<void>;
   /** Prepares a branch now and returns its result. Throws AbortedError if the participant votes no. */
   prepare<T = unknown>(participant: string, payload: unknown): Promise<T>;
 }
 
-/** The API's description of a branch that the application runs. */
-export interface Enlisted {
-  branch: number;
-  sql?: { dialect: string; begin?: string[]; prepare?: string[]; rollback?: string[] };
-}
-
-interface Branch {
-  number: number;
-  session: Session;
-  sql: NonNullable<Enlisted["sql"]>;
-  prepared: boolean;
-}
-
-// An ORM's own time limit ends this long after decree's. That is before decree terminates the
+// The library rolls back this long after decree's timeout. That is before decree terminates the
 // connection, two seconds after the abort, which would cost Prisma 6 a slot in its pool.
 const GRACE_MS = 1000;
 
 /** One attempt at a transaction in this process, which either began it or joined it with a secret. */
 export class Attempt {
-  readonly #handles: Record<string, unknown> = {};
+  /** Whether the attempt failed before the function ran, in a way that an outdated template can cause. */
+  suspectsTemplate = false;
+
   readonly #branches: Branch[] = [];
+  readonly #participants = new Set<string>();
   readonly #calls: Promise<unknown>[] = [];
-  #sealed = false;
-  #preparing = false;
+  /** The JSON of the branches that :commit carries. */
+  readonly #added: string[] = [];
+  /** While it is "returning", the handles are closed, but statements that the ORM has accepted still reach the driver. */
+  #phase: "opening" | "running" | "returning" | "ended" | "preparing" | "committing" = "opening";
+  /** The first error that rules out a commit, whatever the function does. */
+  #failure?: Error;
+  #timer?: NodeJS.Timeout;
 
   constructor(
-    private readonly connection: Connection,
-    private readonly txid: string,
-    private readonly header: string,
-    private readonly secret?: string,
-  ) {}
-
-  async enlist<T>(request: object): Promise<T> {
-    try {
-      return await this.#post<T>("enlist", { ...request, secret: this.secret });
-    } catch (error) {
-      if (!wasAborted(error)) throw error;
-      // Delivery of the abort could wait for the locks that this process still holds.
-      throw await this.#explain(error, "decision");
-    }
+    private readonly protocol: Protocol,
+    private readonly settings: BlockSettings,
+  ) {
+    this.#failure = protocol.beginError;
+    protocol.onBeginError = (error) => this.#cancel(error);
   }
 
-  /** Opens the ORM's transaction and makes it a branch. */
-  async open(name: string, database: Database, { branch, sql }: Enlisted, timeoutMs: number): Promise<void> {
-    if (sql?.dialect !== database.dialect) {
-      const registered = sql ? `a ${sql.dialect} database` : "something other than a SQL database";
-      throw new RefusedError(`participant "${name}" is registered as ${registered}, but its adapter is for ${database.dialect}`, this.txid);
+  /** Takes the connections, and begins each branch as soon as it has one. */
+  async open(): Promise<void> {
+    const { txid, joined, branches } = this.protocol;
+    const limitMs = Math.min(this.settings.timeoutMs + GRACE_MS, LONGEST_TIMER_MS);
+    for (const [i, [name, database]] of this.settings.databases.entries()) {
+      const sql = branches[i]?.sql;
+      if (sql?.dialect !== database.dialect) {
+        this.suspectsTemplate = true;
+        const registered = sql?.dialect ? `a ${sql.dialect} database` : "something other than a SQL database";
+        throw new RefusedError(`participant "${name}" is registered as ${registered}, but its adapter is for ${database.dialect}`, txid);
+      }
+      this.#participants.add(name);
+      this.#branches.push(new Branch(name, database, sql, txid, this.#context(sql.dialect, limitMs)));
     }
-    const session = await database.open({ limitMs: timeoutMs + GRACE_MS, joined: this.secret !== undefined });
-    this.#branches.push({ number: branch, session, sql, prepared: false });
-    this.#handles[name] = guard(session.handle, () => this.#checkRunning());
-    for (const statement of batches(sql.dialect, sql.begin)) await session.execute(statement);
+    // A joined block does not know the transaction's timeout, so it only replaces the limit of an ORM that has one.
+    if (this.#branches.some(({ database }) => !joined || database.managed)) {
+      const expire = () => this.#cancel(new AbortedError(txid, { code: "timeout", detail: "the transaction has timed out", retry: true }));
+      this.#timer = setTimeout(expire, limitMs).unref();
+    }
+
+    let earlier: Promise<void> | undefined;
+    const firstManaged = this.#branches.findIndex(({ database }) => database.managed);
+    await allOrFirstError(this.#branches.map(async (branch, i) => {
+      // A managed session arrives only after its BEGIN, so waiting for one before asking for the next would add a round trip.
+      await (earlier = branch.connect(earlier, branch.database.managed && i > firstManaged));
+      await branch.begin().catch((error: unknown) => {
+        this.suspectsTemplate = true;
+        throw this.#failure ?? error;
+      });
+    }));
   }
 
   /** Runs the application's function and waits for the calls that it made on tx. */
   async run<H, T>(work: (handles: H) => T | Promise<T>): Promise<T> {
-    const call = <R>(request: object, read: (response: { result?: unknown }) => R): Promise<R> => {
-      this.#checkRunning();
-      const response = this.enlist<{ result?: unknown }>(request).then(read);
+    if (this.#failure) throw this.#failure;
+    const checkRunning = () => {
+      if (this.#phase !== "running") throw this.#tooLate();
+    };
+    const call = <R>(participant: string, json: unknown, prepare?: true): Promise<R> => {
+      checkRunning();
+      const response = this.#enlist(participant, json, prepare);
       response.catch(() => {}); // The failure is reported below if the application does not await it.
       this.#calls.push(response);
-      return response;
+      return response as Promise<R>;
     };
     const tx: Transaction = {
-      txid: this.txid,
-      header: this.header,
-      add: (participant, json) => call({ branch: { participant, json } }, () => undefined),
-      prepare: <R>(participant: string, json: unknown) => call({ branch: { participant, json }, prepare: true }, (r) => r.result as R),
+      txid: this.protocol.txid,
+      header: this.protocol.header,
+      add: (participant, json) => call(participant, json),
+      prepare: (participant, json) => call(participant, json, true),
     };
+    const handles: Record<string, unknown> = { tx };
+    for (const { name, handle } of this.#branches) handles[name] = guard(handle, checkRunning);
     let value: T;
     try {
-      value = await work({ ...this.#handles, tx } as H);
+      this.#phase = "running";
+      value = await work(handles as H);
+      // A query that was started but not awaited takes a few microtasks to pass through its ORM.
+      this.#phase = "returning";
+      await new Promise((resolve) => process.nextTick(resolve));
     } finally {
-      this.#sealed = true;
+      this.#phase = "ended";
     }
     await Promise.all(this.#calls);
     return value;
   }
 
   async prepare(): Promise<void> {
-    this.#preparing = true;
-    await allOrFirstError(this.#branches.map(async (branch) => {
-      // The statements are queued together. Otherwise, a query that is still in progress
-      // could continue between PREPARE and the read-only transaction, and commit on its own.
-      await allOrFirstError(batches(branch.sql.dialect, branch.sql.prepare).map((sql) => branch.session.execute(sql)));
-      branch.prepared = true;
-    }));
+    if (this.#failure) throw this.#failure;
+    this.#phase = "preparing";
+    clearTimeout(this.#timer);
+    await allOrFirstError(this.#branches.map((branch) => branch.prepare()));
+    if (this.#failure) throw this.#failure as Error;
   }
 
   /** Asks for the commit, and ends the ORM's transactions only afterwards, so that their hooks follow the decision. */
   async commit(value: unknown): Promise<Decision> {
-    const votes = this.#branches.map(({ number }) => ({ branch: number, vote: "commit" }));
+    this.#phase = "committing";
+    // Managed sessions have no hooks. Their empty COMMIT overlaps with the call, and nothing waits for it.
+    const closeManaged = () => {
+      for (const branch of this.#branches) if (branch.database.managed) void branch.close();
+    };
     let decision: Decision;
     try {
-      decision = await this.#post<Decision>("commit", { votes, value }, true);
+      decision = await this.protocol.commit(value, this.#added, closeManaged);
     } catch (error) {
-      if (!(error instanceof UnknownError)) throw await this.fail(error);
-      await this.close(error);
-      throw error;
+      throw await (error instanceof UnknownError ? this.#failInDoubt(error) : this.fail(error));
     }
-    await this.close(errorOf(decision));
+    this.protocol.end();
+    closeManaged();
+    const failure = errorOf(decision);
+    await Promise.all(this.#branches.filter(({ database }) => !database.managed).map((branch) => branch.close(failure)));
     return decision;
   }
 
   /** Rolls back and aborts a transaction that cannot have committed, and returns the error to throw. */
   async fail(error: unknown): Promise<unknown> {
-    const failure = error instanceof Error ? error : new Error("the transaction failed", { cause: error });
-    await this.close(failure);
-    if (wasAborted(error)) return this.#explain(error, "delivery");
+    const { confirmed, joined, beginError } = this.protocol;
+    const failure = asError(error);
+    await this.close(failure, !confirmed);
+    if (isRejection(error, "TRANSACTION_ABORTED")) return this.#explain(error, "delivery");
+    const inLibrary = this.#phase === "opening" || this.#phase === "preparing";
     // The error's message is not sent, because it can contain the application's data.
-    const decision = await this.#abort(`the application failed with ${failure.name}`, "delivery");
-    // A PREPARE that failed because the time was up reports only a closed connection or transaction.
-    const expired = this.#preparing && decision?.reason?.code === "timeout";
-    return decision && (decision.damage || expired) ? errorOf(decision, error) : error;
+    const reason = `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
+    const decision = await this.protocol.abort(reason, "delivery");
+    // After an abort by decree, the library's statements report only a closed connection or a used branch.
+    const abortedEarlier = inLibrary && !beginError && decision?.reason && !decision.reason.detail?.includes(reason);
+    if (abortedEarlier) this.suspectsTemplate = false;
+    else if (beginError && this.#phase === "opening") this.suspectsTemplate = true;
+    return decision && (decision.damage || abortedEarlier) ? errorOf(decision, error) : error;
   }
 
-  /** Ends the ORM's transactions. Errors are ignored because they cannot change the outcome. */
-  async close(failure?: Error): Promise<void> {
-    await Promise.allSettled(this.#branches.splice(0).map(async ({ session, sql, prepared }) => {
-      if (!prepared) await Promise.allSettled((sql.rollback ?? []).map((statement) => session.execute(statement)));
-      await session.close(failure);
-    }));
+  /** Ends the ORM's transactions. With discard, it also rolls back the branches that are prepared. */
+  async close(failure?: Error, discard = false): Promise<void> {
+    clearTimeout(this.#timer);
+    await Promise.all(this.#branches.map((branch) => branch.close(failure, discard)));
+    this.protocol.end();
   }
 
-  #checkRunning(): void {
-    if (this.#sealed) throw new RefusedError("the transaction's function has ended; await every call that it makes", this.txid);
+  /** The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does. */
+  async #failInDoubt(error: UnknownError): Promise<Error> {
+    const { cause } = error;
+    await this.close(error);
+    if (isRejection(cause, "TEMPLATE_STALE")) this.protocol.dropTemplate();
+    if (!isRejection(cause, ...CONCLUSIVE)) return error;
+    const decision = await this.protocol.abort(`the commit was rejected with ${cause.reason}`, "delivery");
+    if (decision?.damage) return errorOf(decision, cause)!;
+    return decision?.outcome === "aborted" ? cause : error;
+  }
+
+  async #enlist(participant: string, json: unknown, prepare?: true): Promise<unknown> {
+    if (this.#failure) throw this.#failure;
+    if (this.#participants.has(participant)) {
+      throw new RejectedError("DUPLICATE_BRANCH", `participant "${participant}" already has a branch; combine its work into one payload`, this.protocol.txid);
+    }
+    this.#participants.add(participant);
+    const branch = { participant, json };
+    if (!prepare && this.protocol.defersBranches) return void this.#added.push(JSON.stringify(branch));
+    try {
+      const { result } = await this.protocol.enlist<{ result?: unknown }>({ branch, prepare });
+      return prepare && result;
+    } catch (error) {
+      // Delivery of the abort could wait for the locks that this process still holds.
+      throw isRejection(error, "TRANSACTION_ABORTED") ? await this.#explain(error, "decision") : error;
+    }
+  }
+
+  #context(dialect: string, limitMs: number): BlockContext {
+    const fail = (error: unknown) => {
+      this.#failure ??= asError(error);
+      throw error;
+    };
+    const check = (sql?: string) => {
+      if (this.#failure) throw this.#failure;
+      if (this.#phase !== "opening" && this.#phase !== "running" && this.#phase !== "returning") throw this.#tooLate();
+      if (sql && endsTransaction(dialect, sql)) {
+        fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
+      }
+    };
+    return { limitMs, joined: this.protocol.joined, check, fail };
+  }
+
+  /** Frees the locks without waiting for the function, which may hang while decree does not know the transaction. */
+  #cancel(error: Error): void {
+    this.#failure ??= error;
+    if (this.#phase !== "preparing" && this.#phase !== "committing") void this.close(error);
+  }
+
+  #tooLate(): Error {
+    return new RefusedError("the transaction's function has ended; await every call that it makes", this.protocol.txid);
   }
 
   /** Fetches the reason for an abort, which a TRANSACTION_ABORTED error does not include. */
-  async #explain(error: RejectedError, wait: string): Promise<Error> {
-    const decision = await this.#abort("the transaction was already aborted", wait);
-    return (decision && errorOf(decision)) ?? new AbortedError(this.txid, { code: "unknown", detail: error.message, retry: false });
-  }
-
-  /** Returns undefined if the call fails. The transaction then aborts at its timeout. */
-  #abort(reason: string, wait: string): Promise<Decision | undefined> {
-    return this.#post<Decision>("abort", { reason, wait, secret: this.secret }).catch(() => undefined);
-  }
-
-  #post<T>(verb: string, request: object, commits = false): Promise<T> {
-    return this.connection.post<T>(`/${this.txid}:${verb}`, request, { txid: this.txid, commits });
+  async #explain(error: RejectedError, wait: "decision" | "delivery"): Promise<Error> {
+    const decision = await this.protocol.abort("the transaction was already aborted", wait);
+    return (decision && errorOf(decision)) ?? new AbortedError(this.protocol.txid, { code: "unknown", detail: error.message, retry: false });
   }
 }
 
 /**
  * Returns the ORM's object with a check before each use. Code can keep running after the function has
- * ended, for example in a Promise.all that failed. The read-only transaction stops its writes after a
- * successful PREPARE, but after a failed one, or on a pg client that is back in its pool, they would commit.
+ * ended, for example in a Promise.all that failed, and by then the connection may belong to someone else.
  */
 function guard<H extends object>(handle: H, check: () => void): H {
   const apply = (target: object, _: unknown, args: unknown[]): unknown => {
@@ -181,13 +247,8 @@ function guard<H extends object>(handle: H, check: () => void): H {
   });
 }
 
-function wasAborted(error: unknown): error is RejectedError {
-  return error instanceof RejectedError && error.reason === "TRANSACTION_ABORTED";
-}
-
-/** PostgreSQL takes several statements in one round trip and stops at the first error. MySQL drivers do not allow that. */
-function batches(dialect: string, statements: string[] = []): string[] {
-  return dialect === "postgres" ? [statements.join(";\n")] : statements;
+function asError(error: unknown): Error {
+  return error instanceof Error ? error : new Error("the transaction failed", { cause: error });
 }
 
 /** Unlike Promise.all, this waits for every promise, so that no statement is still running during a rollback. */

@@ -51,6 +51,42 @@ for (const name of onMySQL ? ["knex"] : Object.keys(stacks)) {
       await run(({ billing }) => db.insert(billing, id, "tea"));
     });
 
+    test("statements that are queued behind a COMMIT or ROLLBACK do not commit", async () => {
+      const [first, second] = [newID(), newID()];
+      for (const sql of ["COMMIT", "ROLLBACK", `ROLLBACK; INSERT INTO item VALUES (${second}, 'tea')`]) {
+        const work = ({ billing }) => Promise.allSettled([db.insert(billing, first, "tea"), db.raw(billing, sql), db.insert(billing, second, "tea")]);
+        await assert.rejects(run(work), { name: "RefusedError" });
+        assert.deepEqual([await exists(first), await exists(second)], [false, false]);
+      }
+    });
+
+    test("a write that was started but not awaited is part of the transaction", async () => {
+      const id = newID();
+      await run(({ billing }) => void db.insert(billing, id, "tea"));
+      assert.ok(await exists(id));
+    });
+
+    test("a block inside another block commits independently", async () => {
+      const [outer, inner] = [newID(), newID()];
+      await assert.rejects(run(async ({ billing }) => {
+        await db.insert(billing, outer, "tea");
+        await run((handles) => db.insert(handles.billing, inner, "tea"));
+        throw new Error("out of stock");
+      }), /out of stock/);
+      assert.deepEqual([await exists(outer), await exists(inner)], [false, true]);
+    });
+
+    test("a lock timeout is retried", async () => {
+      const id = newID();
+      let runs = 0;
+      await db.plain(async (holder) => {
+        await db.insert(holder, id, "tea");
+        const options = { billing: db.adapter(db.root), attempts: 2, lockTimeoutMs: 200 };
+        await decree.transaction(options, ({ billing }) => ++runs === 1 && db.insert(billing, id, "blocked"));
+      });
+      assert.equal(runs, 2);
+    });
+
     test("more transactions than connections all commit", async () => {
       const ids = Array.from({ length: 8 }, newID);
       await Promise.all(ids.map((id) => run(({ billing }) => db.insert(billing, id, "tea"))));
@@ -80,15 +116,84 @@ for (const name of onMySQL ? ["knex"] : Object.keys(stacks)) {
         assert.ok(await exists(id));
       });
 
+      test("a batchInsert that outlives a failed function does not commit", async () => {
+        const rows = Array.from({ length: 50 }, () => ({ id: newID(), note: "late" }));
+        let writing;
+        await assert.rejects(run(({ billing }) => new Promise((_, reject) => {
+          writing = assert.rejects(billing.batchInsert("item", rows, 1));
+          db.root.once("query-response", () => reject(new Error("out of stock")));
+        })), /out of stock/);
+        await writing;
+        assert.deepEqual(await db.root("item").whereIn("id", rows.map(({ id }) => id)), []);
+      });
+
       test("a joined transaction refuses after-commit hooks", async () => {
         const join = ({ tx }) => decree.join(tx.header, { billing: db.adapter(db.root) }, ({ billing }) => billing.executionPromise);
         await assert.rejects(decree.transaction({}, join), { name: "RefusedError", message: /executionPromise/ });
       });
     }
 
-    if (name === "prisma") {
+    const create = (client, id) => client.item.create({ data: { id, note: "tea" } });
+
+    if (name === "prisma7") {
+      for (const [form, write] of Object.entries({
+        batch: (handle, id) => handle.$transaction([create(handle, id)]),
+        callback: (handle, id) => handle.$transaction((nested) => create(nested, id)),
+        "nested batch": (handle, id) => handle.$transaction((nested) => nested.$transaction([create(nested, id)])),
+      })) {
+        test(`the ${form} form of $transaction runs in the branch`, async () => {
+          const id = newID();
+          await assert.rejects(run(({ billing }) => write(billing, id).then(() => Promise.reject(new Error("out of stock")))), /out of stock/);
+          assert.equal(await exists(id), false);
+          await run(({ billing }) => write(billing, id));
+          assert.ok(await exists(id));
+        });
+      }
+
+      test("a failed callback rolls back to its savepoint, and a failed batch aborts", async () => {
+        const [kept, undone] = [newID(), newID()];
+        await run(async ({ billing }) => {
+          await create(billing, kept);
+          await assert.rejects(billing.$transaction((nested) => create(nested, undone).then(() => create(nested, kept))));
+        });
+        const batch = ({ billing }) => billing.$transaction([create(billing, undone), billing.item.delete({ where: { id: -1 } })]).catch(() => {});
+        await assert.rejects(run(batch), { code: "P2025" });
+        assert.deepEqual([await exists(kept), await exists(undone)], [true, false]);
+      });
+    }
+
+    if (name.startsWith("prisma")) {
+      test("the client's own batch refuses a handle's query, and still runs others", async () => {
+        const id = newID();
+        await assert.rejects(run(({ billing }) => db.root.$transaction([create(billing, id)]).catch(() => {})), { name: "RefusedError" });
+        assert.equal(await exists(id), false);
+        await db.root.$transaction([create(db.root, id)]);
+      });
+
+      test("extensions work, but cannot end the transaction", async () => {
+        const extended = db.root.$extends({
+          query: { $allOperations: ({ args, query }) => query(args) },
+          model: { item: { undo() { return this.$parent.$executeRaw`ROLLBACK`; } } },
+        });
+        const runExtended = (work) => decree.transaction({ billing: db.adapter(extended) }, work);
+        await runExtended(({ billing }) => create(billing, newID()));
+        await assert.rejects(runExtended(({ billing }) => billing.item.undo()), { name: "RefusedError" });
+      });
+
+      test("a connection that was taken out of order is given back while an earlier pool is busy", async (t) => {
+        const [billing, orders] = await Promise.all([url, process.env.ORDERS_URL].map((each) => stacks[name](each, { max: 1 })));
+        t.after(() => Promise.all([billing.close(), orders.close()]));
+        let waiting;
+        await billing.plain(async () => {
+          waiting = decree.transaction({ billing: db.adapter(billing.root), orders: db.adapter(orders.root) }, () => {});
+          // This function can get the only connection to orders at any time, although the block has asked for it.
+          for (let i = 0; i < 5; i++) await decree.transaction({ orders: db.adapter(orders.root) }, () => {});
+        });
+        await waiting;
+      });
+
       test("decree's timeout replaces Prisma's time limit", async (t) => {
-        const hasty = await stacks.prisma(url, { transactionOptions: { timeout: 1 } });
+        const hasty = await stacks[name](url, { transactionOptions: { timeout: 1 } });
         t.after(() => hasty.close());
         const id = newID();
         await decree.transaction({ billing: db.adapter(hasty.root) }, ({ billing }) => sleep(50).then(() => db.insert(billing, id, "tea")));

@@ -85,6 +85,12 @@ test("a cluster with TLS", async (t) => {
     assert.deepEqual((await submit(client)).results, { "bank-a": { carol: "3" } });
   });
 
+  await t.test("takes the command line's endpoints, and paths for certificates", async (t) => {
+    process.env.DECREE_ENDPOINTS = report.nodes.map((node) => node.grpc).join();
+    t.after(() => delete process.env.DECREE_ENDPOINTS);
+    await submit(new Client({ ca: report.ca, cert: report.certificate, key: key.toString() }));
+  });
+
   await t.test("is not trusted without its authority", async () => {
     const client = new Client({ endpoints, token: report.token, patienceMs: 300 });
     await assert.rejects(client.submit({ "bank-a": deposit(1) }, { timeoutMs: 1 }), { name: "UnavailableError" });

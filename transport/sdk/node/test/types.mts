@@ -22,6 +22,18 @@ export function placeOrder(decree: Client, db: PrismaClient, k: Knex, pool: Pool
   });
 }
 
+export async function settings(decree: Client, pool: Pool): Promise<void> {
+  await decree.transaction({ attempts: 3, isolation: "serializable", lockTimeoutMs: 500, stock: pg(pool) }, (handles) => {
+    true satisfies Same<keyof typeof handles, "stock" | "tx">;
+  });
+  await decree.join("", { isolation: "serializable", lockTimeoutMs: 500, stock: pg(pool) }, ({ stock }) => stock satisfies PoolClient);
+  // @ts-expect-error There is no such level.
+  await decree.transaction({ isolation: "snapshot" }, () => {});
+  const participants = { attempts: pg(pool), isolation: pg(pool), lockTimeoutMs: pg(pool) };
+  await decree.transaction(participants, (handles) => handles satisfies Record<keyof typeof participants, PoolClient>);
+  await decree.join("", participants, (handles) => handles satisfies Record<keyof typeof participants, PoolClient>);
+}
+
 export async function total(decree: Client): Promise<string | undefined> {
   const { results } = await decree.read<{ orders: { sum: { total: string }[] } }>({ orders: { name: "sum" } });
   // @ts-expect-error The read has no such participant.

@@ -1,0 +1,131 @@
+// Prisma gives no access to its connection. Its public hook, a query extension, is bypassed by $parent and changes what
+// $parent means to other extensions. This adapter therefore wraps two internal methods, which Prisma 6 and 7 share.
+import { type BlockContext, Database, type Session } from "../database.js";
+import { RefusedError } from "../errors.js";
+import { LONGEST_TIMER_MS } from "../options.js";
+import { sqlOf } from "./driver.js";
+
+interface TransactionInfo {
+  kind: "itx" | "batch";
+  id: unknown;
+}
+
+/** An operation that starts when it is awaited, or when it is given a transaction. */
+interface PrismaPromise {
+  requestTransaction(transaction?: TransactionInfo): Promise<unknown>;
+}
+
+interface PrismaClient {
+  $connect(): unknown;
+  $transaction(run: (tx: Internals) => Promise<void>, options: { timeout: number; maxWait: number }): Promise<unknown>;
+  $executeRawUnsafe(sql: string): PrismaPromise;
+}
+
+interface Internals extends PrismaClient {
+  /** The client from which extended clients and transaction handles inherit. */
+  _originalClient?: Internals;
+  _createPrismaPromise(run: (transaction?: TransactionInfo) => unknown): PrismaPromise;
+  _executeRequest: (this: Internals, request: { transaction?: TransactionInfo; action: string; args: unknown }) => Promise<unknown>;
+  _transactionWithArray: (this: Internals, batch: { promises: PrismaPromise[] }) => Promise<unknown>;
+}
+
+type PrismaTransaction<P> = P extends { $transaction(run: (tx: infer T extends object) => never): unknown } ? T : never;
+
+interface OpenBranch {
+  block: BlockContext;
+  /** A copy of the transaction's description, whose identity marks the library's statements. */
+  library: TransactionInfo;
+  /** An operation can have several statements, and Prisma keeps sending them after the transaction has ended. */
+  running: Set<Promise<unknown>>;
+}
+
+/** The open branches of one client, by the ID of Prisma's transaction. */
+type Branches = Map<unknown, OpenBranch>;
+const intercepted = new WeakMap<Internals, Branches>();
+
+/**
+ * Runs a branch in an interactive Prisma transaction. The client must use the driver adapter for
+ * PostgreSQL. The handle is a Prisma.TransactionClient, with the client's extensions.
+ */
+export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Database<PrismaTransaction<P>> {
+  if (typeof db.$connect !== "function") {
+    throw new RefusedError("prisma() needs the PrismaClient, not a transaction that is already open");
+  }
+  const client = db as unknown as Internals;
+  const root = client._originalClient;
+  if (!root?._executeRequest || !root._transactionWithArray || !root._createPrismaPromise) {
+    throw new RefusedError("prisma() does not support this version of Prisma; use Prisma 6 or 7");
+  }
+  const branches = intercepted.get(root) ?? intercept(root);
+  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, true);
+}
+
+function open(client: Internals, branches: Branches, block: BlockContext): Promise<Session> {
+  return new Promise((opened, failed) => {
+    // Prisma has only the callback form, so the callback stays pending until the session is closed.
+    const callback = (tx: Internals) => new Promise<void>((commit, rollback) => {
+      const library = { ...transactionOf(tx)! };
+      const running = new Set<Promise<unknown>>();
+      branches.set(library.id, { block, library, running });
+      opened({
+        handle: tx,
+        async execute(sql) {
+          await Promise.allSettled(running);
+          return tx.$executeRawUnsafe(sql).requestTransaction(library);
+        },
+        async close(failure) {
+          await Promise.allSettled(running);
+          if (failure) rollback(failure);
+          else commit();
+          return ended.finally(() => branches.delete(library.id));
+        },
+      });
+    });
+    // Prisma's own time limit is turned off. Its default of five seconds is too short, and in
+    // Prisma 6 it crashes the process if the connection has broken by the time it expires.
+    const ended = client.$transaction(callback, { timeout: LONGEST_TIMER_MS, maxWait: block.limitMs });
+    ended.catch(failed);
+  });
+}
+
+/** Checks the operations of blocks on this client. All others pass through unchanged. */
+function intercept(root: Internals): Branches {
+  const branches: Branches = new Map();
+  intercepted.set(root, branches);
+  const { _executeRequest: execute, _transactionWithArray: runBatch } = root;
+
+  root._executeRequest = async function (request) {
+    const { transaction, action, args } = request;
+    if (transaction?.kind === "batch") {
+      const problem = "the client's $transaction([...]) would run this query outside the transaction; await the query instead";
+      branches.get(transactionOf(this)?.id)?.block.fail(new RefusedError(problem));
+    }
+    const branch = branches.get(transaction?.id);
+    if (!branch || transaction === branch.library) return execute.call(this, request);
+    branch.block.check(action.endsWith("Raw") ? sqlOf(Array.isArray(args) ? args[0] : args) : undefined);
+    const operation = execute.call(this, request);
+    branch.running.add(operation);
+    return operation.finally(() => branch.running.delete(operation));
+  };
+
+  // Prisma 7 offers the batch form on a transaction's handle, but would run it on another connection.
+  root._transactionWithArray = function (batch) {
+    const transaction = transactionOf(this);
+    const branch = branches.get(transaction?.id);
+    return branch ? runInOrder(batch.promises, transaction).catch((error) => branch.block.fail(error)) : runBatch.call(this, batch);
+  };
+  return branches;
+}
+
+async function runInOrder(operations: PrismaPromise[], transaction?: TransactionInfo): Promise<unknown[]> {
+  const results = [];
+  for (const operation of operations) results.push(await operation.requestTransaction(transaction));
+  return results;
+}
+
+/** Returns the transaction to which a handle belongs, or undefined for a client. */
+function transactionOf(client: Internals): TransactionInfo | undefined {
+  let found: TransactionInfo | undefined;
+  void client._createPrismaPromise((transaction) => Promise.resolve((found = transaction))).requestTransaction();
+  return found;
+}

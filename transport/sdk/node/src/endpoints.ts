@@ -1,0 +1,77 @@
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { urlToHttpOptions } from "node:url";
+import type { ClientOptions } from "./connection.js";
+
+/** One node, with its kept-alive connections. */
+export interface Endpoint {
+  readonly origin: string;
+  readonly tls: boolean;
+  readonly pathPrefix: string;
+  readonly options: http.RequestOptions & { agent: http.Agent };
+  failedAt: number;
+}
+
+// Nodes close idle connections after two minutes. Closing them sooner avoids sending on a dead one.
+const IDLE_MS = 60_000;
+// The search for the leader skips a node for this long after it has failed.
+const AVOID_MS = 30_000;
+
+/** Chooses the node for the next request. */
+export class Endpoints {
+  readonly #all: Endpoint[];
+  current: Endpoint;
+
+  constructor(options: ClientOptions, hasToken: boolean) {
+    const ca = pem(options.ca ?? process.env.DECREE_CA);
+    const cert = pem(options.cert ?? process.env.DECREE_CERT);
+    const key = pem(options.key ?? process.env.DECREE_KEY);
+    const secure = Boolean(hasToken || ca || cert);
+    let urls = (options.endpoints ?? process.env.DECREE_ENDPOINTS?.split(",") ?? []).map((url) => url.trim()).filter(Boolean);
+    if (urls.length === 0) throw new TypeError("no endpoints: pass endpoints or set DECREE_ENDPOINTS");
+    if (!options.endpoints) urls = urls.map((url) => (url.includes("://") ? url : `${secure ? "https" : "http"}://${url}`));
+    const tls = urls.some((url) => url.startsWith("https://"));
+    const scheme = tls ? "https://" : "http://";
+    this.#all = urls.map((text) => {
+      if (!text.startsWith(scheme) || !URL.canParse(text)) {
+        throw new TypeError(`invalid endpoint "${text}": use the URL of the node's HTTP API, such as ${scheme}HOST:7201`);
+      }
+      const url = new URL(text);
+      const { hostname, port, auth } = urlToHttpOptions(url);
+      const pooling = { keepAlive: true, timeout: IDLE_MS };
+      const agent = tls ? new https.Agent({ ...pooling, ca, cert, key }) : new http.Agent(pooling);
+      const pathPrefix = url.pathname.replace(/\/+$/, "");
+      return { origin: url.origin, tls, pathPrefix, options: { method: "POST", hostname, port, auth, agent }, failedAt: -Infinity };
+    });
+    if (secure && !tls) throw new TypeError("tokens and certificates require https:// endpoints");
+    if (!cert !== !key) throw new TypeError("a client certificate needs both cert and key");
+    this.current = this.#all[0]!;
+  }
+
+  /** Calls that fail on the same node at the same time all move to the same next node. */
+  onFailure(node: Endpoint): void {
+    node.failedAt = performance.now();
+    if (this.current === node) this.current = this.#after(node)[0] ?? node;
+  }
+
+  onFollower(node: Endpoint): void {
+    if (this.current === node) this.current = this.#after(node).find(({ failedAt }) => performance.now() - failedAt > AVOID_MS) ?? node;
+  }
+
+  close(): void {
+    for (const { options } of this.#all) options.agent.destroy();
+  }
+
+  #after(node: Endpoint): Endpoint[] {
+    const i = this.#all.indexOf(node);
+    return [...this.#all.slice(i + 1), ...this.#all.slice(0, i)];
+  }
+}
+
+/** Returns the PEM text of a setting that is either that text or the path of a file. */
+function pem(setting: string | Uint8Array | undefined): string | undefined {
+  if (!setting) return undefined;
+  if (typeof setting !== "string") return Buffer.from(setting).toString();
+  return setting.includes("-----BEGIN") ? setting : readFileSync(setting, "utf8");
+}

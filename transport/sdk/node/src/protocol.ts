@@ -1,0 +1,183 @@
+import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import { backoffMs, type Call, type Connection } from "./connection.js";
+import { AbortedError, isRejection, UnavailableError } from "./errors.js";
+import type { BlockSettings } from "./options.js";
+import type { Decision } from "./outcome.js";
+import type { Enlisted, Template, Templates } from "./templates.js";
+
+type Opened = { outcome?: undefined; txid: string; join: string; branches?: Enlisted[]; template?: Template };
+
+/** Makes the calls to decree for one transaction. It starts with begin, beginWithoutWaiting or join. */
+export class Protocol {
+  txid = "";
+  header = "";
+  branches: Enlisted[] = [];
+  /** Whether :commit can carry branches. */
+  defersBranches = false;
+  /** Whether decree is known to have the transaction and its branches. */
+  confirmed = true;
+  /** The error of a :begin that was not awaited. */
+  beginError?: Error;
+  onBeginError?: (error: Error) => void;
+
+  readonly #templateKey: string;
+  #pendingBegin?: object;
+  #joinSecret?: string;
+  #ended = false;
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly templates: Templates,
+    private readonly settings: BlockSettings,
+  ) {
+    this.#templateKey = JSON.stringify([settings.databases.map(([name]) => name), settings.branchOptions]);
+  }
+
+  get joined(): boolean {
+    return this.#joinSecret !== undefined;
+  }
+
+  get mustWait(): boolean {
+    return this.settings.key !== undefined || !this.templates.has(this.#templateKey) || !this.connection.isOpen;
+  }
+
+  join(txid: string, secret: string): void {
+    this.txid = txid;
+    this.header = `${txid}.${secret}`;
+    this.#joinSecret = secret;
+  }
+
+  /** Opens the transaction, or returns the decision of an earlier one with the same key. */
+  async begin(): Promise<Decision | undefined> {
+    const known = this.templates.get(this.#templateKey);
+    const response = await this.connection.post<Decision | Opened>(":begin", this.#beginRequest(known)).catch((error: unknown) => {
+      this.dropTemplate();
+      const keyAborted = this.settings.key !== undefined && isRejection(error, "TRANSACTION_ABORTED");
+      throw keyAborted ? new AbortedError(error.txid ?? "", { code: "client", detail: error.message, retry: false }) : error;
+    });
+    if (response.outcome) return response;
+    this.txid = response.txid;
+    this.header = response.join;
+    const template = this.#remember(response, known);
+    if (template) this.#use(template);
+    else this.branches = response.branches ?? [];
+  }
+
+  /** Returns once :begin is written to its socket, so that decree enforces the timeout even if the event loop then blocks. */
+  beginWithoutWaiting(): Promise<void> {
+    const template = this.templates.get(this.#templateKey)!;
+    const request = { ...this.#beginRequest(template), started: true };
+    this.txid = request.txid!;
+    this.header = `${this.txid}.${request.secret}`;
+    this.confirmed = false;
+    this.#pendingBegin = request;
+    this.#use(template);
+    return new Promise((onSent, failed) => {
+      this.#deliverBegin(request, template, onSent).catch((error: Error) => {
+        // A :begin that was overtaken by the end of its transaction says nothing about the template.
+        if (!isRejection(error, "TRANSACTION_COMMITTED", "TRANSACTION_ABORTED")) this.dropTemplate();
+        this.#pendingBegin = undefined;
+        this.beginError = this.#translate(error);
+        this.onBeginError?.(this.beginError);
+        failed(this.beginError);
+      });
+    });
+  }
+
+  async #deliverBegin(request: object, template: Template, onSent: () => void): Promise<void> {
+    let sent = false;
+    const call: Call = {
+      txid: this.txid,
+      abandoned: () => this.#ended,
+      onSent() {
+        sent = true;
+        onSent();
+      },
+    };
+    for (let round = 0; !this.confirmed; round++) {
+      try {
+        this.#remember(await this.connection.post<Opened>(":begin", request, call), template);
+        this.confirmed = true;
+      } catch (error) {
+        if (!(error instanceof UnavailableError) || !sent) throw error;
+        await sleep(backoffMs(round), undefined, { ref: false });
+        if (this.#ended) throw error;
+      }
+    }
+    this.#pendingBegin = undefined;
+    onSent();
+  }
+
+  enlist<T>(request: object): Promise<T> {
+    return this.#post("enlist", request, { headers: { "decree-call-id": randomUUID() } });
+  }
+
+  /** Each added branch is JSON text. Parsing it again could change its numbers. */
+  commit(value: unknown, added: string[], onSent: () => void): Promise<Decision> {
+    const votes = this.branches.map(({ branch }) => ({ branch, vote: "commit" }));
+    const members = added.length > 0 ? `,"branches":[${added.join()}]` : "";
+    return this.#post("commit", { votes, value }, { commits: true, conclusive: ["TRANSACTION_ABORTED"], sendsTimeout: true, onSent }, members);
+  }
+
+  /** Returns undefined if the call fails. The transaction then aborts at its timeout. */
+  abort(reason: string, wait: "decision" | "delivery"): Promise<Decision | undefined> {
+    return this.#post<Decision>("abort", { reason, wait }).catch(() => undefined);
+  }
+
+  dropTemplate(): void {
+    this.templates.delete(this.#templateKey);
+  }
+
+  /** Stops repeating :begin. */
+  end(): void {
+    this.#ended = true;
+  }
+
+  #beginRequest(template?: Template) {
+    const { key, timeoutMs, databases, branchOptions } = this.settings;
+    return {
+      key,
+      txid: key === undefined ? uuidv7() : undefined,
+      // Unlike randomBytes, randomUUID draws from a buffer. Together, these have more than 200 random bits.
+      secret: (randomUUID() + randomUUID()).slice(0, 64),
+      timeout: `${timeoutMs / 1000}s`,
+      external: databases.map(([name]) => name),
+      template: template?.id,
+      ...branchOptions,
+    };
+  }
+
+  #remember({ template }: Opened, known?: Template): Template | undefined {
+    if (template?.id === known?.id) return known;
+    if (template) this.templates.set(this.#templateKey, template);
+    else this.dropTemplate();
+    return template;
+  }
+
+  #use({ branches = [] }: Template): void {
+    this.branches = branches.map((sql, i) => ({ branch: i + 1, sql }));
+    this.defersBranches = true;
+  }
+
+  async #post<T>(verb: string, request: object, call: Call = {}, members = ""): Promise<T> {
+    const body = JSON.stringify({ ...request, secret: this.#joinSecret, begin: this.#pendingBegin });
+    try {
+      return await this.connection.post<T>(`/${this.txid}:${verb}`, `${body.slice(0, -1)}${members}}`, { ...call, txid: this.txid });
+    } catch (error) {
+      throw this.#translate(error as Error);
+    }
+  }
+
+  #translate(error: Error): Error {
+    if (!isRejection(error, "TEMPLATE_STALE")) return error;
+    this.dropTemplate();
+    return new AbortedError(this.txid, { code: "refused", detail: error.message, retry: true });
+  }
+}
+
+/** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
+function uuidv7(): string {
+  const time = Date.now().toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
+}

@@ -1,0 +1,57 @@
+// Most statements contain none of these words, and need no closer look.
+const KEYWORD = /\b(?:commit|rollback|end|abort|prepare)\b/i;
+const ENDING = /^(?:commit|end|abort|prepare transaction(?! as | \()|rollback(?!(?: work| transaction)? to )) /;
+const NAME_START = String.raw`a-z_\u0080-\uffff`;
+// A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character.
+const TOKEN = new RegExp(String.raw`--[^\r\n]*|/\*|e'|\$(?:[${NAME_START}][${NAME_START}\d]*)?\$|[${NAME_START}][${NAME_START}\d$]*|\S`, "gi");
+// ENDING needs no more than the first few words of a statement.
+const HEAD_LENGTH = 40;
+
+/**
+ * Reports whether SQL has a statement that would end the transaction. PostgreSQL commits whatever follows one, even
+ * in the same query, so it has to be found before it is sent. MySQL rejects it inside a branch, and quotes strings
+ * differently, so only the first statement is read there.
+ */
+export function endsTransaction(dialect: string, sql: string): boolean {
+  if (!KEYWORD.test(sql)) return false;
+  let head = "";
+  let previous = "";
+  let inFunctionBody = false;
+  for (const token of tokens(sql)) {
+    if (token === ";") {
+      if (ENDING.test(head) || dialect !== "postgres") break;
+      if (!inFunctionBody) head = "";
+    } else if (head.length < HEAD_LENGTH) {
+      head += `${token} `;
+    }
+    // The semicolons and the END of CREATE FUNCTION ... BEGIN ATOMIC belong to that statement.
+    if (previous === "begin" && token === "atomic") inFunctionBody = /^create (or replace )?(function|procedure) /.test(head);
+    if (token === "end" && (previous === ";" || previous === "atomic")) inFunctionBody = false;
+    previous = token;
+  }
+  return ENDING.test(head);
+}
+
+/** Yields PostgreSQL's tokens in lower case, without comments. Of quoted text, it yields only the opening quote. */
+function* tokens(sql: string): Generator<string> {
+  let at = 0;
+  const next = (pattern: RegExp) => {
+    pattern.lastIndex = at;
+    const match = pattern.exec(sql);
+    at = match ? pattern.lastIndex : sql.length;
+    return match?.[0];
+  };
+  for (let token = next(TOKEN); token; token = next(TOKEN)) {
+    if (token === "/*") {
+      for (let depth = 1; depth > 0; ) depth += next(/\/\*|\*\//g) === "/*" ? 1 : -1;
+    } else if (!token.startsWith("--")) {
+      yield token.toLowerCase();
+    }
+    if (token === "e'" || token === "E'") {
+      while (next(/\\.|''|'/gs)?.length === 2) continue;
+    } else if (/^(['"]|\$.*\$)$/.test(token)) {
+      const end = sql.indexOf(token, at);
+      at = end < 0 ? sql.length : end + token.length;
+    }
+  }
+}

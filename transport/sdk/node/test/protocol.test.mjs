@@ -1,0 +1,154 @@
+// These tests cover the protocol with templates. transaction.test.mjs covers the basic calls, which older nodes need.
+import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import { test } from "node:test";
+import { Client, pg } from "../dist/index.js";
+import { filler, Templates } from "../dist/templates.js";
+import { aborted, committed, disconnect, failure, fakePool, SECRET, silence, startNode, TXID } from "./fakes.mjs";
+
+const sql = { dialect: "postgres", begin: ["MARK"], prepare: ["PREPARE", "BEGIN READ ONLY"], discard: ["DISCARD"] };
+const begun = { txid: TXID, join: `${TXID}.${SECRET}`, template: { id: "t1", branches: [sql] } };
+const defaults = { begin: begun, commit: committed, abort: { outcome: "aborted", txid: TXID }, enlist: { branch: 1, sql } };
+
+// Returns a client that has run one block, and so has a template. The script lists the next replies for each call.
+async function setUp(t, script = {}) {
+  let replies = {};
+  const log = [], calls = { begin: [], commit: [], abort: [], enlist: [] };
+  const node = await startNode(t, [(response) => {
+    const verb = response.req.url.split(":")[1];
+    const count = calls[verb].push({ ...node.requests.at(-1), headers: response.req.headers });
+    const reply = replies[verb]?.[count - 1] ?? defaults[verb];
+    return typeof reply === "function" ? reply(response) : response.end(JSON.stringify(reply));
+  }]);
+  const client = new Client({ endpoints: [node.url], requestTimeoutMs: 20_000 });
+  const orders = pg(fakePool(log));
+  const run = (work, options) => client.transaction({ orders, ...options }, work);
+  await run(() => {});
+  for (const list of [log, ...Object.values(calls)]) list.length = 0;
+  replies = script;
+  return { client, orders, run, calls, log };
+}
+
+// Returns a pool, and a promise that resolves when its connection is released.
+function watchedPool() {
+  let orders;
+  const released = new Promise((resolve) => (orders = pg(fakePool({ push: (step) => step === "release" && resolve() }))));
+  return { orders, released };
+}
+
+test("a block waits only for :commit, which carries :begin and the added branches", async (t) => {
+  const { run, calls, log } = await setUp(t, { begin: [silence] });
+  await run(async ({ tx }) => {
+    const payload = { id: 1 };
+    await tx.add("events", payload);
+    payload.id = 2;
+  });
+  const [{ begin, branches, headers }] = calls.commit;
+  assert.deepEqual([begin.started, begin.template, headers["grpc-timeout"]], [true, "t1", "18000m"]);
+  assert.deepEqual(branches, [{ participant: "events", json: { id: 1 } }]);
+  assert.deepEqual(log, ["BEGIN;\nMARK", "PREPARE", "release"]);
+});
+
+test(":begin is written before the function runs", async (t) => {
+  const { run } = await setUp(t);
+  let last;
+  const record = ({ request }) => (last = request);
+  subscribe("http.client.request.start", record);
+  t.after(() => unsubscribe("http.client.request.start", record));
+  await run(() => assert.deepEqual([last.path, last.writableFinished, last.socket.writableLength], ["/v1/transactions:begin", true, 0]));
+});
+
+test("a lost :begin is repeated while the function runs", async (t) => {
+  const begin = [disconnect];
+  const repeated = new Promise((resolve) => begin.push(resolve));
+  const { run, calls } = await setUp(t, { begin });
+  await run(() => repeated);
+  assert.deepEqual(calls.begin[1], calls.begin[0]);
+});
+
+for (const [name, reply, timeoutMs, error] of [
+  ["a rejected :begin", failure(403, "PERMISSION_DENIED"), 60_000, { reason: "PERMISSION_DENIED" }],
+  ["a timeout that decree does not know of", silence, 1, { name: "AbortedError", message: /timed out/ }],
+]) {
+  test(`${name} frees the connection of a function that hangs`, async (t) => {
+    const { run, calls } = await setUp(t, { begin: [reply] });
+    const { orders, released } = watchedPool();
+    await assert.rejects(run(() => released, { orders, timeoutMs }), error);
+    assert.deepEqual(calls.commit, []);
+  });
+}
+
+test("a stale template is dropped, and its prepared branch is discarded", async (t) => {
+  const { run, calls, log } = await setUp(t, { begin: [silence], commit: [failure(409, "TEMPLATE_STALE")] });
+  await run(() => {}, { attempts: 2 });
+  assert.deepEqual(log.slice(1, 5), ["PREPARE", "DISCARD", "ROLLBACK", "release"]);
+  assert.deepEqual(calls.begin.map(({ template }) => template), ["t1", undefined]);
+});
+
+test("after a lost :commit, a rejection counts only if decree confirms the abort", async (t) => {
+  for (const [abort, name] of [[aborted(), "RejectedError"], [failure(409, "TRANSACTION_COMMITTED"), "UnknownError"]]) {
+    const { run, log } = await setUp(t, { begin: [silence], commit: [disconnect, failure(404, "UNKNOWN_PARTICIPANT")], abort: [abort] });
+    await assert.rejects(run(() => {}, { attempts: 2 }), { name });
+    assert.ok(!log.includes("DISCARD"));
+  }
+});
+
+test("if sql.begin fails, the block starts once more and waits", async (t) => {
+  const { run, calls } = await setUp(t);
+  await assert.rejects(run(assert.fail, { orders: pg(fakePool([], "BEGIN;\nMARK")) }), /MARK failed/);
+  assert.deepEqual(calls.begin.map(({ started }) => started), [true, undefined]);
+});
+
+test("if sql.begin fails because decree has aborted, the abort is reported", async (t) => {
+  const { run } = await setUp(t, { abort: [aborted()] });
+  await assert.rejects(run(assert.fail, { orders: pg(fakePool([], "BEGIN;\nMARK")) }), { name: "AbortedError", reason: aborted().reason });
+});
+
+test("a second branch or a payload that is not JSON aborts, even if the error is caught", async (t) => {
+  const { run, calls } = await setUp(t);
+  await assert.rejects(run(({ tx }) => Promise.allSettled([tx.add("bank", 5), tx.add("bank", 5)])), { reason: "DUPLICATE_BRANCH" });
+  await assert.rejects(run(({ tx }) => tx.add("bank", 5n).catch(() => {})), TypeError);
+  assert.deepEqual(calls.commit, []);
+});
+
+test("only conflicts are retried, and the last error is thrown unchanged", async (t) => {
+  const { run } = await setUp(t);
+  for (const [cause, expected] of [[{ code: "40P01" }, 2], [{ errno: 1205 }, 2], [{ code: "23505" }, 1]]) {
+    const error = new Error("the query failed", { cause });
+    let runs = 0;
+    await assert.rejects(run(() => ++runs && Promise.reject(error), { attempts: 2 }), (thrown) => thrown === error);
+    assert.equal(runs, expected);
+  }
+});
+
+test("settings reach :begin and :enlist, and a repeated :enlist keeps its ID", async (t) => {
+  const { client, orders, run, calls } = await setUp(t, { enlist: [disconnect] });
+  const options = { orders, isolation: "serializable", lockTimeoutMs: 1500 };
+  await run(({ tx }) => client.join(tx.header, options, (joined) => joined.tx.add("events", {})), options);
+  for (const [call] of [calls.begin, calls.enlist]) assert.deepEqual([call.isolation, call.lock_timeout, call.template], ["serializable", "1.5s", undefined]);
+  const [first, repeated, second] = calls.enlist.map(({ headers }) => headers["decree-call-id"]);
+  assert.ok(first === repeated && first !== second);
+});
+
+test("a participant can have the name of an option", async (t) => {
+  const { client, orders, run } = await setUp(t);
+  for (const name of ["attempts", "isolation", "lockTimeoutMs"]) {
+    await client.transaction({ [name]: orders }, (handles) => handles[name].query("INSERT"));
+    await assert.rejects(run(assert.fail, { [name]: 0 }), new RegExp(`${name} must be`));
+  }
+});
+
+test("the client looks for the leader among the nodes that have not failed", async (t) => {
+  const follower = (response) => response.writeHead(200, { "decree-follower": "true" }).end(JSON.stringify(committed));
+  const nodes = await Promise.all([[disconnect], [follower, committed], [follower]].map((replies) => startNode(t, replies)));
+  const client = new Client({ endpoints: nodes.map(({ url }) => url) });
+  for (let i = 0; i < 4; i++) await client.submit({});
+  assert.deepEqual(nodes.map(({ requests }) => requests.length), [1, 3, 1]);
+});
+
+test("placeholders are replaced, and the number of templates is bounded", () => {
+  assert.equal(filler({ lock_name: "a{txid}" }, TXID)("{txid} {millis} {lock}"), `${TXID} 1688096058518 6282991161092605074`);
+  const templates = new Templates();
+  for (let i = 0; i < 300; i++) templates.set(String(i), begun.template);
+  assert.equal(templates.size, 256);
+});
