@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -50,7 +52,7 @@ func TestAnswersToPeople(t *testing.T) {
 			`{"outcome":"undecided","txid":"t",` +
 				`"result":{"txid":"t","outcome":"OUTCOME_UNSPECIFIED","delivered":false,"damage":"RECEIPT_UNSPECIFIED"}}`},
 	} {
-		got, err := (&jsonMessages{}).Marshal(tt.answer)
+		got, err := WriteJSON(tt.answer.(proto.Message))
 		if err != nil || string(got) != tt.want+"\n" {
 			t.Errorf("%s:\n got %s%v\nwant %s", tt.what, got, err, tt.want)
 		}

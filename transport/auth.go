@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -24,8 +25,7 @@ import (
 //
 // A caller is known by a bearer token, or else by the certificate of the connection. A
 // node that forwards a call names the original caller in metadata, which is believed from
-// nodes alone. The gateway, whose calls stay in this process, finds the caller of an HTTP
-// request in the same way, and names it in the same metadata.
+// nodes alone. The caller of an HTTP request is found in the same way, before its body is read.
 
 // Security is how a node's API is secured. Its zero value is plain text for everybody.
 type Security struct {
@@ -37,7 +37,7 @@ type Security struct {
 	Limits access.Limits
 }
 
-// metadataCaller carries an identity from node to node, and from the gateway.
+// metadataCaller carries an identity from node to node.
 const metadataCaller = "decree-caller"
 
 // Errors of callers who are refused.
@@ -134,22 +134,21 @@ func deny(who certs.Identity, method string, row roles) error {
 
 // identify finds the caller.
 func (g *guard) identify(ctx context.Context) (admission, error) {
+	if a, ok := ctx.Value(httpCallerKey{}).(*admission); ok {
+		err := g.checkToken(a) // It may have been revoked while the body was arriving.
+		return *a, err
+	}
 	p, _ := peer.FromContext(ctx)
 	if p == nil {
 		return admission{}, errUnauthenticated
 	}
-	_, fromGateway := p.AuthInfo.(gatewayInfo)
 	named := len(metadata.ValueFromIncomingContext(ctx, metadataCaller)) > 0
 	if sent := metadata.ValueFromIncomingContext(ctx, "authorization"); len(sent) > 0 {
-		a, err := g.bearer(sent) // the gateway's too, so that its streams end with the token
-		if err == nil && named && !fromGateway {
+		a, err := g.bearer(sent)
+		if err == nil && named {
 			err = forged(a.who)
 		}
 		return a, err
-	}
-	if fromGateway {
-		who, err := callerSent(ctx)
-		return admission{who: who}, err
 	}
 	info, _ := p.AuthInfo.(certificateInfo)
 	switch {
@@ -169,7 +168,7 @@ func forged(by certs.Identity) error {
 	return fmt.Errorf("%w: only nodes may set %s, but the caller is %s", errDenied, metadataCaller, by)
 }
 
-// callerSent reads the caller that a node or the gateway names.
+// callerSent reads the caller that a node names.
 func callerSent(ctx context.Context) (certs.Identity, error) {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataCaller)
 	if len(sent) != 1 {
@@ -281,20 +280,29 @@ func admissionOf(ctx context.Context) *admission {
 	return a
 }
 
+type (
+	certificateKey struct{} // for the *certificateInfo in an HTTP connection's context
+	httpCallerKey  struct{} // for the *admission in an HTTP request's context
+)
+
+// withCertificate reads the client's certificate once for all HTTP requests on a connection.
+func withCertificate(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, certificateKey{}, new(readCertificate(conn)))
+}
+
 // httpCaller finds the caller of an HTTP request, as identify does.
-func (g *guard) httpCaller(r *http.Request) (certs.Identity, error) {
+func (g *guard) httpCaller(r *http.Request) (admission, error) {
 	if sent := r.Header.Values("Authorization"); len(sent) > 0 {
-		a, err := g.bearer(sent)
-		return a.who, err
+		return g.bearer(sent)
 	}
-	if r.TLS == nil {
-		return certs.Identity{}, errUnauthenticated
+	info, ok := r.Context().Value(certificateKey{}).(*certificateInfo)
+	if !ok {
+		return admission{}, errUnauthenticated
 	}
-	info := readCertificate(*r.TLS)
 	if info.err == nil && info.who.Role == certs.Node {
-		return certs.Identity{}, fmt.Errorf("%w: node certificates cannot be used with the HTTP API", errDenied)
+		return admission{}, fmt.Errorf("%w: node certificates cannot be used with the HTTP API", errDenied)
 	}
-	return info.who, info.err
+	return admission{who: info.who}, info.err
 }
 
 // authenticated refuses requests of unknown callers, and puts the caller into the request's
@@ -304,7 +312,7 @@ func (s *Server) authenticated(next http.Handler) http.Handler {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, err := s.guard.httpCaller(r)
+		caller, err := s.guard.httpCaller(r)
 		if err != nil {
 			if errors.Is(err, errUnauthenticated) {
 				w.Header().Set("WWW-Authenticate", `Bearer realm="decree"`)
@@ -312,15 +320,6 @@ func (s *Server) authenticated(next http.Handler) http.Handler {
 			writeError(w, status.Convert(refuse(err, "")))
 			return
 		}
-		next.ServeHTTP(w, r.WithContext(asCaller(r.Context(), who)))
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), httpCallerKey{}, &caller)))
 	})
-}
-
-// gatewayMetadata passes the caller and the trace context of an HTTP request to the gRPC server.
-func gatewayMetadata(_ context.Context, r *http.Request) metadata.MD {
-	md := metadata.Pairs(tracePairs(traceFromHeaders(r.Header.Values))...)
-	if who := callerOf(r.Context()); who != (certs.Identity{}) {
-		md.Set(metadataCaller, who.String())
-	}
-	return md
 }

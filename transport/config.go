@@ -98,6 +98,9 @@ type Config struct {
 	// reads the API as any client does.
 	Page http.Handler
 
+	// DisableHTTP turns off the HTTP API and Page, so that both listeners serve only gRPC.
+	DisableHTTP bool
+
 	// Security of the API; the zero value is plain text for everybody.
 	Security Security
 

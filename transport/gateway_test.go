@@ -387,12 +387,9 @@ func (w *timedWriter) FlushError() error {
 // In HTTP/2 a write's deadline that is left set ends a stream without events.
 func TestOnlyWritesHaveADeadline(t *testing.T) {
 	under := &timedWriter{ResponseWriter: httptest.NewRecorder()}
-	w := &boundedWriter{ResponseWriter: under, control: http.NewResponseController(under)}
-	if _, err := w.Write([]byte("an event")); err != nil || !under.deadline.IsZero() {
-		t.Errorf("after a write: %v, a deadline at %s", err, under.deadline)
-	}
-	if err := http.NewResponseController(w).Flush(); err != nil || !under.deadline.IsZero() {
-		t.Errorf("after a flush: %v, a deadline at %s", err, under.deadline)
+	stream := &httpStream{w: under, request: &httpRequest{}}
+	if err := stream.send([]byte("an event")); err != nil || !under.deadline.IsZero() {
+		t.Errorf("after an event: %v, a deadline at %s", err, under.deadline)
 	}
 	if !slices.Equal(under.bounded, []bool{true, true}) {
 		t.Errorf("writes had a deadline: %v", under.bounded)

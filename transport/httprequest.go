@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -14,6 +15,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"github.com/grpc-ecosystem/grpc-gateway/v2/utilities"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -22,8 +25,108 @@ import (
 	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
-// This file looks at an HTTP request before the gateway reads it: at what people send in the place
-// of JSON, and at parameters.
+// This file turns an HTTP request into the message of a gRPC method, and explains its mistakes.
+
+// httpRequest is a request to the API.
+type httpRequest struct {
+	*http.Request
+	server *Server
+
+	// set by read
+	route   *route
+	values  []string // of the route's parameters
+	rpc     string   // the full gRPC method
+	query   url.Values
+	body    []byte        // valid JSON, or empty
+	timeout time.Duration // zero if the client set none
+	events  bool          // whether the client asked for server-sent events
+
+	decoded bool // set by decode
+}
+
+var errNoRoute = errors.New("no such route")
+
+// read receives the body, and checks what does not depend on the message's type.
+func (r *httpRequest) read(w http.ResponseWriter) (err error) {
+	r.route, r.values = findRoute(r.URL.Path)
+	r.rpc, r.events = r.route.rpcs[r.Method], slices.Contains(r.Header["Accept"], eventStream)
+	if r.body, err = r.server.readBody(w, r.Request); err != nil {
+		return err
+	}
+	if r.query, err = checkTarget(r.Request); err != nil {
+		return err
+	}
+	if _, ok := r.server.handlers[r.rpc]; !ok {
+		return errNoRoute
+	}
+	r.timeout, err = parseTimeout(r.Header.Get(timeoutHeader))
+	return err
+}
+
+// decode fills the method's message. The path overrides the body. The error is a status.
+func (r *httpRequest) decode(message any) error {
+	m := message.(proto.Message)
+	resource := m // what the body and the path describe
+	if put, ok := m.(*decreev1.PutRequest); ok {
+		put.Participant = &decreev1.Participant{}
+		resource = put.Participant
+	}
+	var bad invalidError
+	if r.Method == http.MethodPost || r.Method == http.MethodPut {
+		bad = decodeBody(r.body, r.Header, resource)
+	}
+	for i, name := range r.route.parameters {
+		if runtime.PopulateFieldFromPath(resource, name, r.values[i]) != nil {
+			bad.add(reasonInvalidRequest, name, "must be an integer") // A string cannot fail.
+		}
+	}
+	if len(r.query) > 0 {
+		if err := runtime.PopulateQueryParameters(m, r.query, &utilities.DoubleArray{}); err != nil {
+			bad.add(reasonInvalidRequest, "query", "%v", err)
+		}
+	}
+	// A branch's JSON is kept in two forms, so the message can be larger than the body.
+	if limit := r.server.cfg.MaxRequestBytes; proto.Size(m) > limit {
+		bad.add(reasonTooLarge, "body", "must be at most %d bytes after decoding", limit)
+	}
+	if len(bad) > 0 {
+		return r.reject(bad)
+	}
+	r.decoded = true
+	return nil
+}
+
+// reject counts a request that will not reach its handler, and returns err as a status.
+func (r *httpRequest) reject(err error) error {
+	r.server.requests.rejectedHTTP(r.rpc, r.Request, err)
+	return refuse(err, "")
+}
+
+func (r *httpRequest) responseType() string {
+	if r.events {
+		return eventStream
+	}
+	return "application/json"
+}
+
+// timeoutHeader says how long the client will wait, in gRPC's format.
+const timeoutHeader = "Grpc-Timeout"
+
+var timeoutUnits = map[byte]time.Duration{
+	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
+}
+
+func parseTimeout(text string) (time.Duration, error) {
+	if text == "" {
+		return 0, nil
+	}
+	unit, known := timeoutUnits[text[len(text)-1]]
+	count, err := strconv.ParseUint(text[:len(text)-1], 10, 64)
+	if !known || err != nil {
+		return 0, invalidError{{reasonInvalidRequest, timeoutHeader, "must be an integer and a unit, such as 9S or 9000m for nine seconds"}}
+	}
+	return time.Duration(min(count, uint64(math.MaxInt64/unit))) * unit, nil
+}
 
 func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	sent, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(s.cfg.MaxRequestBytes)))
@@ -76,11 +179,15 @@ func explainBody(r *http.Request, body []byte, err error) error {
 	return bad
 }
 
-// checkTarget refuses what gRPC could not carry, and parameters that mean nothing.
-func checkTarget(r *http.Request) error {
+// checkTarget refuses what gRPC could not carry, and parameters that mean nothing. It returns the
+// query parameters.
+func checkTarget(r *http.Request) (url.Values, error) {
 	var bad invalidError
 	if !utf8.ValidString(r.URL.Path) {
 		bad.add(reasonInvalidRequest, "path", "not UTF-8")
+	}
+	if r.URL.RawQuery == "" {
+		return nil, bad.err()
 	}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	known := parametersOf(r)
@@ -97,10 +204,10 @@ func checkTarget(r *http.Request) error {
 			}
 		}
 	}
-	if err == nil { // else the gateway reports it
-		r.URL.RawQuery = query.Encode()
+	if err != nil && len(known) > 0 {
+		bad.add(reasonInvalidRequest, "query", "%v", err)
 	}
-	return bad.err()
+	return query, bad.err()
 }
 
 // parametersOf returns the fields that a request may have as parameters.

@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
-	"reflect"
+	"net/http"
 	"regexp"
 	"strings"
 
-	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -33,46 +31,21 @@ func ReadJSON(saved []byte, into proto.Message) error {
 // WriteJSON writes a message on one line, as the HTTP API does.
 func WriteJSON(m proto.Message) ([]byte, error) { return apijson.Write(m) }
 
-// requestBody carries a request's JSON through the gateway, with the keys that its header gives,
-// and the mistakes in them, of which the gateway would keep only the text.
-type requestBody struct {
-	text    []byte
-	keys    []string
-	mistake error
-}
-
-// Read reports the end, for callers that check whether there is more.
-func (*requestBody) Read([]byte) (int, error) { return 0, io.EOF }
-func (*requestBody) Close() error             { return nil }
-
-// NewDecoder implements runtime.Marshaler.
-func (j *jsonMessages) NewDecoder(r io.Reader) runtime.Decoder {
-	body, ok := r.(*requestBody)
-	if !ok {
-		return j.JSONPb.NewDecoder(r)
+// decodeBody fills a request from its JSON, and from the headers that stand for fields.
+func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidError) {
+	if len(text) > 0 {
+		bad = invalidBody(apijson.Read(text, m))
 	}
-	return runtime.DecoderFunc(func(v any) error {
-		m, ok := v.(proto.Message)
-		if !ok { // a pointer to a message's field
-			field := reflect.ValueOf(v).Elem()
-			field.Set(reflect.New(field.Type().Elem()))
-			m = field.Interface().(proto.Message) // the API's bodies are messages
-		}
-		var bad invalidError
-		req, submits := m.(*decreev1.SubmitRequest)
-		if len(body.text) > 0 {
-			bad = invalidBody(apijson.Read(body.text, m))
-		} else if submits {
+	switch req := m.(type) {
+	case *decreev1.SubmitRequest:
+		if len(text) == 0 {
 			bad.add(reasonEmpty, "body", "is empty; expected JSON, "+bodyExample)
 		}
-		if submits {
-			req.Key = takeKey(req, body.keys, &bad)
-		} else if begin, ok := m.(*decreev1.BeginRequest); ok {
-			begin.Key = takeKey(begin, body.keys, &bad)
-		}
-		body.mistake = bad.err()
-		return body.mistake
-	})
+		req.Key = takeKey(req, header[keyHeader], &bad)
+	case *decreev1.BeginRequest:
+		req.Key = takeKey(req, header[keyHeader], &bad)
+	}
+	return bad
 }
 
 // keyHeader is an alternative to the field key of Submit and Begin. Some HTTP libraries send it with

@@ -25,12 +25,13 @@ func serveOpenAPI(w http.ResponseWriter, _ *http.Request) {
 
 // route is a path of the API, with the methods that it takes.
 type route struct {
-	path    *regexp.Regexp
-	methods []string
-	rpcs    map[string]string // the full gRPC method for each of methods
+	// The path is literals[0], the value of parameters[0], literals[1], and so on.
+	literals, parameters []string
+	methods              []string
+	rpcs                 map[string]string // the full gRPC method for each of methods
 }
 
-var inPath = regexp.MustCompile(`\\\{\w+\\\}`)
+var inPath = regexp.MustCompile(`\{(\w+)\}`)
 
 // routes are those of the document.
 var routes = sync.OnceValue(func() (all []route) {
@@ -43,36 +44,62 @@ var routes = sync.OnceValue(func() (all []route) {
 		panic(fmt.Sprintf("the embedded OpenAPI document: %v", err)) // a test reads it
 	}
 	for path, operations := range document.Paths {
-		pattern := inPath.ReplaceAllString(regexp.QuoteMeta(path), `[^/:]+`)
+		var parameters []string
+		for _, m := range inPath.FindAllStringSubmatch(path, -1) {
+			parameters = append(parameters, m[1])
+		}
 		methods := slices.Sorted(maps.Keys(operations))
 		rpcs := map[string]string{}
 		for i, method := range methods {
 			methods[i] = strings.ToUpper(method)
-			rpcs[methods[i]] = "/decree.v1." + strings.Replace(operations[method].ID, "_", "/", 1)
+			rpcs[methods[i]] = "/decree.v1." + strings.Replace(strings.TrimSuffix(operations[method].ID, "ByKey"), "_", "/", 1)
 		}
-		all = append(all, route{regexp.MustCompile("^" + pattern + "$"), methods, rpcs})
+		all = append(all, route{inPath.Split(path, -1), parameters, methods, rpcs})
 	}
+	// {txid}:commit must come before {txid}, which matches the same paths.
+	slices.SortFunc(all, func(a, b route) int { return slices.Compare(b.literals, a.literals) })
 	return all
 })
 
-// methodsOf returns the methods that a path takes: none where there is no such path.
-func methodsOf(path string) []string {
-	for _, r := range routes() {
-		if r.path.MatchString(path) {
-			return r.methods
-		}
+// match returns the values of the route's parameters in a path.
+func (r *route) match(path string) (values []string, ok bool) {
+	if path, ok = strings.CutPrefix(path, r.literals[0]); !ok || len(r.parameters) == 0 {
+		return nil, ok && path == ""
 	}
-	return nil
+	for i, literal := range r.literals[1:] {
+		var value string
+		if i == len(r.parameters)-1 {
+			value, ok = strings.CutSuffix(path, literal)
+		} else {
+			value, path, ok = strings.Cut(path, literal)
+		}
+		if !ok || value == "" || strings.Contains(value, "/") {
+			return nil, false
+		}
+		values = append(values, value)
+	}
+	return values, true
 }
 
-// rpcOf returns the full gRPC method behind an HTTP request, or "" if there is none.
-func rpcOf(method, path string) string {
-	for _, r := range routes() {
-		if r.path.MatchString(path) {
-			return r.rpcs[method]
+// findRoute returns a path's route and the values of its parameters. Without a match, the route
+// has no methods.
+func findRoute(path string) (*route, []string) {
+	all := routes()
+	for i := range all {
+		if values, ok := all[i].match(path); ok {
+			return &all[i], values
 		}
 	}
-	return ""
+	return &route{}, nil
+}
+
+// methodsOf returns the methods that a path takes: none where there is no such path.
+func methodsOf(path string) []string {
+	r, values := findRoute(path)
+	if strings.Contains(strings.Join(values, ""), ":") {
+		return nil // It is probably a misspelled verb, as in {txid}:comit.
+	}
+	return r.methods
 }
 
 var singular = regexp.MustCompile(`/(transaction|participant|node)\b`)

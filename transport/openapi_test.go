@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"slices"
 	"strings"
@@ -219,11 +220,12 @@ func answerOf(t *testing.T, m proto.Message, stream bool) []byte {
 	if err := proto.Unmarshal(binary, answer); err != nil {
 		t.Fatal(err)
 	}
-	var v any = answer
+	text, err := WriteJSON(answer)
 	if stream {
-		v = map[string]any{"result": answer}
+		w := recorder{httptest.NewRecorder()}
+		err = (&httpStream{w: w, request: &httpRequest{}}).SendMsg(answer)
+		text = w.Body.Bytes()
 	}
-	text, err := (&jsonMessages{}).Marshal(v)
 	if err != nil {
 		t.Fatal(err)
 	}

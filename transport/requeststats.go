@@ -131,8 +131,8 @@ func (r requestCounters) tap(admit tap.ServerInHandle) tap.ServerInHandle {
 }
 
 // rejectedHTTP counts an HTTP request that was rejected before it became a gRPC call.
-func (r requestCounters) rejectedHTTP(req *http.Request, err error) {
-	if c := r[rpcOf(req.Method, req.URL.Path)]; c != nil {
+func (r requestCounters) rejectedHTTP(method string, req *http.Request, err error) {
+	if c := r[method]; c != nil {
 		c.count(time.Now(), req.Header.Get(keyHeader) != "", nil, err)
 	}
 }

@@ -9,13 +9,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
-	"google.golang.org/grpc/peer"
 )
 
 // securedCluster is nodes whose API is secured, and the authority that they trust.
@@ -151,6 +149,9 @@ func beginning(id txn.TxID) *txn.Transaction {
 
 // gatewayContext is the context of a call that came through the gateway.
 func gatewayContext(t *testing.T, who string) context.Context {
-	ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: gatewayInfo{}})
-	return metadata.NewIncomingContext(ctx, metadata.Pairs(metadataCaller, who))
+	id, err := certs.Parse(who)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return context.WithValue(t.Context(), httpCallerKey{}, &admission{who: id})
 }

@@ -18,12 +18,12 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/reflection"
-	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/async"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/portmux"
 )
 
 const (
@@ -52,32 +52,32 @@ const (
 // Server serves one node's API.
 type Server struct {
 	// set once by New
-	cfg         Config
-	logger      hclog.Logger
-	grpc        *grpc.Server
-	http        *http.Server
-	health      *health.Server
-	observer    *observer
-	leaderLink  *peerLink
-	peers       peerLinks
-	history     history
-	requests    requestCounters
-	guard       *guard            // nil where the API is not secured
-	fromGateway *bufconn.Listener // the gateway's way to grpc
-	gateway     *grpc.ClientConn
-	calls       chan struct{}   // a token for each mutating call under way
-	watches     chan struct{}   // a token for each watch
-	workers     *async.Pool     // runs submissions that come by streams
-	stopping    context.Context // ends when Stop begins; streams end with it
-	stop        context.CancelFunc
-	drained     context.Context // ends when no call is left: until then they follow the leader
-	release     context.CancelFunc
+	cfg        Config
+	logger     hclog.Logger
+	grpc       *grpc.Server
+	http       *http.Server
+	health     *health.Server
+	observer   *observer
+	leaderLink *peerLink
+	peers      peerLinks
+	history    history
+	requests   requestCounters
+	guard      *guard                // nil where the API is not secured
+	handlers   map[string]rpcHandler // for calls over HTTP
+	calls      chan struct{}         // a token for each mutating call under way
+	watches    chan struct{}         // a token for each watch
+	workers    *async.Pool           // runs submissions that come by streams
+	stopping   context.Context       // ends when Stop begins; streams end with it
+	stop       context.CancelFunc
+	drained    context.Context // ends when no call is left: until then they follow the leader
+	release    context.CancelFunc
 
-	starting sync.Mutex     // held while Serve or Stop begins
-	work     sync.WaitGroup // every goroutine of Serve's
-	retired  atomic.Bool    // health is off
-	stopOnce sync.Once
-	stopped  chan struct{} // closed when Stop is through
+	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it for good
+	starting  sync.Mutex     // held while Serve or Stop begins
+	work      sync.WaitGroup // every goroutine of Serve's
+	retired   atomic.Bool    // health is off
+	stopOnce  sync.Once
+	stopped   chan struct{} // closed when Stop is through
 }
 
 // New makes a server. It starts nothing.
@@ -87,33 +87,30 @@ func New(cfg Config) (*Server, error) {
 	}
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg:         cfg,
-		logger:      cfg.Logger.Named("transport"),
-		health:      health.NewServer(),
-		leaderLink:  newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security),
-		requests:    newRequestCounters(),
-		guard:       newGuard(cfg.Security),
-		fromGateway: bufconn.Listen(gatewayBuffer),
-		calls:       make(chan struct{}, cfg.MaxCalls),
-		watches:     make(chan struct{}, cfg.MaxWatches),
-		workers:     &async.Pool{MaxIdle: maxIdleWorkers},
-		stopped:     make(chan struct{}),
+		cfg:        cfg,
+		logger:     cfg.Logger.Named("transport"),
+		health:     health.NewServer(),
+		leaderLink: newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security),
+		requests:   newRequestCounters(),
+		guard:      newGuard(cfg.Security),
+		handlers:   map[string]rpcHandler{},
+		calls:      make(chan struct{}, cfg.MaxCalls),
+		watches:    make(chan struct{}, cfg.MaxWatches),
+		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
+		stopped:    make(chan struct{}),
 	}
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
 	s.observer = newObserver(cfg.Node, cfg.Coordinator.Leads, s.showLeadership)
 	s.showLeadership(false)
-	s.grpc = s.newGRPC()
-	if err := s.openGateway(); err != nil {
-		return nil, err
-	}
+	s.grpc, s.http = s.newGRPC(), s.newHTTP()
 	return s, nil
 }
 
 func (s *Server) newGRPC() *grpc.Server {
 	options := append(window.Serve(),
-		grpc.Creds(newServerCredentials(s.cfg.Security, s.logger)),
+		grpc.Creds(&serverCredentials{secured: s.guard != nil}),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(maxAnswerBytes),
@@ -123,16 +120,14 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: idleConnection, Time: pingAfter, Timeout: pingTimeout,
 		}),
-		grpc.StreamInterceptor(s.endStream),
-		grpc.ChainUnaryInterceptor(s.requests.unary), // before the guard, to count what it rejects
-		grpc.ChainStreamInterceptor(s.requests.stream),
+		grpc.UnaryInterceptor(s.interceptUnary),
+		grpc.StreamInterceptor(s.interceptStream),
 		grpc.WaitForHandlers(true), // Stop returns after the last of them
 	)
 	if s.guard != nil {
-		options = append(options, grpc.ChainUnaryInterceptor(s.guard.unary), grpc.ChainStreamInterceptor(s.guard.stream),
-			grpc.InTapHandle(s.requests.tap(s.guard.admitHeaders)))
+		options = append(options, grpc.InTapHandle(s.requests.tap(s.guard.admitHeaders)))
 	}
-	g := grpc.NewServer(options...)
+	g := recordingServer{grpc.NewServer(options...), s.handlers}
 	decreev1.RegisterTransactionsServer(g, &transactions{Server: s})
 	decreev1.RegisterReadsServer(g, &reads{Server: s})
 	decreev1.RegisterTimelinesServer(g, &timelines{Server: s})
@@ -148,7 +143,29 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
 	healthv1.RegisterHealthServer(g, s.health)
 	reflection.Register(g)
-	return g
+	return g.Server
+}
+
+// interceptUnary runs around every unary call, over gRPC or HTTP. The counters come before the
+// guard, so that they include the calls that it rejects.
+func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if s.guard == nil {
+		return s.requests.unary(ctx, req, info, handler)
+	}
+	return s.requests.unary(ctx, req, info, func(ctx context.Context, req any) (any, error) {
+		return s.guard.unary(ctx, req, info, handler)
+	})
+}
+
+// interceptStream does the same for every stream.
+func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	guarded := handler
+	if s.guard != nil {
+		guarded = func(srv any, stream grpc.ServerStream) error { return s.guard.stream(srv, stream, info, handler) }
+	}
+	return s.endStream(srv, stream, info, func(srv any, stream grpc.ServerStream) error {
+		return s.requests.stream(srv, stream, info, guarded)
+	})
 }
 
 // endStream ends every stream when Stop begins: a watch has no end of its own, and Stop would
@@ -180,24 +197,28 @@ func (s *Server) showLeadership(leads bool) {
 	s.health.SetServingStatus(leaderService, state)
 }
 
-// Serve serves gRPC and HTTP on the two listeners until Stop, which makes it
+// Serve serves both gRPC and HTTP on each of the two listeners until Stop, which makes it
 // return nil, or until one of them fails. It closes both. It is called once.
 func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
-	grpcListener = netutil.LimitListener(grpcListener, s.cfg.MaxConnections)
-	httpListener = netutil.LimitListener(httpListener, s.cfg.MaxConnections)
+	cfg := portmux.Config{OnlyGRPC: s.cfg.DisableHTTP, HandshakeTimeout: handshakeTimeout, IdleTimeout: httpIdleTimeout, Logger: s.logger}
+	if c := s.cfg.Security.Certificates; c != nil {
+		cfg.TLS = c.Server("h2", "http/1.1")
+	}
+	mux := portmux.New(cfg)
 
-	failed := make(chan error, 3)
+	failed := make(chan error, 4)
 	if !s.begin(func() { s.observer.run(s.drained) },
 		func() { s.probeLeader(s.drained) },
 		func() { (&live{Server: s}).recordHistory(s.stopping) },
-		func() { failed <- s.serveGRPC(gatewayListener{s.fromGateway}) },
-		func() { failed <- s.serveGRPC(grpcListener) },
-		func() { failed <- s.serveHTTP(httpListener) }) {
+		func() { failed <- s.grpc.Serve(mux.Listener(portmux.GRPC)) },
+		func() { failed <- s.http.Serve(mux.Listener(portmux.HTTP)) },
+		func() { failed <- s.servePort(mux, grpcListener, portmux.GRPC) },
+		func() { failed <- s.servePort(mux, httpListener, portmux.HTTP) }) {
 		return errors.Join(grpcListener.Close(), httpListener.Close())
 	}
 	select {
 	case err := <-failed:
-		if err != nil {
+		if s.stopping.Err() == nil {
 			s.Abort()
 			return err
 		}
@@ -221,20 +242,9 @@ func (s *Server) begin(work ...func()) bool {
 	return true
 }
 
-func (s *Server) serveGRPC(l net.Listener) error {
-	if err := s.grpc.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) && s.stopping.Err() == nil {
-		return fmt.Errorf("serve gRPC on %s: %w", l.Addr(), err)
-	}
-	return nil
-}
-
-func (s *Server) serveHTTP(l net.Listener) error {
-	serve := s.http.Serve
-	if s.http.TLSConfig != nil {
-		serve = func(l net.Listener) error { return s.http.ServeTLS(l, "", "") }
-	}
-	if err := serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
+func (s *Server) servePort(mux *portmux.Mux, l net.Listener, usual portmux.Protocol) error {
+	if err := mux.Serve(s.stopping, netutil.LimitListener(l, s.cfg.MaxConnections), usual); err != nil {
+		return fmt.Errorf("serve %s on %s: %w", usual, l.Addr(), err)
 	}
 	return nil
 }
@@ -260,8 +270,7 @@ func (s *Server) Stop(ctx context.Context) error {
 		s.starting.Unlock()
 		err = s.drain(ctx)
 		s.release()
-		s.gateway.Close()
-		s.fromGateway.Close()
+		s.httpCalls.Lock() // waits for the handlers of calls that were cut
 		s.leaderLink.close()
 		s.peers.close()
 		s.workers.Close()
@@ -278,15 +287,17 @@ func (s *Server) Abort() {
 	s.Stop(ctx)
 }
 
-// drain waits for the calls under way. HTTP goes first, for its calls arrive
-// through gRPC.
-func (s *Server) drain(ctx context.Context) error {
-	err := s.http.Shutdown(ctx)
-	if err != nil {
-		s.http.Close() // the error above says enough
-	}
+// drain waits for the calls under way.
+func (s *Server) drain(ctx context.Context) (err error) {
+	var shutdown sync.WaitGroup
+	shutdown.Go(func() {
+		if err = s.http.Shutdown(ctx); err != nil {
+			s.http.Close() // the error above says enough
+		}
+	})
 	cut := context.AfterFunc(ctx, s.grpc.Stop)
 	s.grpc.GracefulStop()
+	shutdown.Wait()
 	if !cut() && err == nil {
 		err = ctx.Err()
 	}

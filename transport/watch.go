@@ -12,7 +12,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// metadataSubscribed is the response header of a watch that has been accepted. It lets the gateway
+// metadataSubscribed is the response header of a watch that has been accepted. It lets a client
 // distinguish that from a rejection, whose headers are empty.
 const metadataSubscribed = "decree-subscribed"
 

@@ -81,6 +81,7 @@ var importRules = []importRule{
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
+	{"transport/internal/portmux", ""},
 	{"transport/internal/requeststats", "transport/api/..."},
 	// What the page and the command line say alike.
 	{"transport/troubles", "transport/api/... transport/internal/deadlock transport/internal/requeststats"},
@@ -116,7 +117,7 @@ var importRules = []importRule{
 	// Command groups share code through cli and the packages below, never through each other.
 	{"cmd/internal/commands/harness", libraries + " cmd/internal/* cmd/internal/harness/..."},
 	{"cmd/internal/commands/*", libraries + " cmd/internal/*"},
-	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs participants/input transport transport/api/... transport/client transport/troubles"},
+	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs participants/input transport transport/api/... transport/certs transport/client transport/troubles"},
 	{"cmd/internal/*", libraries + " cmd/internal/*"},
 }
 

@@ -172,7 +172,7 @@ func (c *Server) settings() []setting {
 		{"raft-advertise", text(&c.RaftAdvertise), "Raft `host:port` that other nodes dial (default: this node's entry in peers, or raft-addr)"},
 		{"grpc-addr", text(&c.GRPCAddr), "serve gRPC at `host:port`"},
 		{"grpc-advertise", text(&c.GRPCAdvertise), "gRPC `host:port` that other nodes forward requests to (default: grpc-addr)"},
-		{"http-addr", text(&c.HTTPAddr), "serve the HTTP API and the web UI at `host:port`; empty disables them"},
+		{"http-addr", text(&c.HTTPAddr), "serve the HTTP API and the web UI at `host:port`; empty disables them on both API ports"},
 		{"operator-addr", text(&c.OperatorAddr), "serve metrics, health checks, profiles and log levels at this loopback `host:port`; empty disables them"},
 		{"operator-public", boolean(&c.OperatorPublic), "allow a non-loopback operator-addr; profiles can expose memory contents"},
 		{"tls-cert", path(&c.TLSCert), "PEM `file` with the node's certificate (see decree cert issue node)"},

@@ -115,6 +115,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		return nameSetting(err, cfg)
 	}
 	d.server, err = transport.New(transport.Config{
+		DisableHTTP:    d.cfg.HTTPAddr == "",
 		Coordinator:    d.metrics.TimeReads(d.node.Coordinator),
 		Node:           d.node.Cluster,
 		Machine:        d.node.Machine,
