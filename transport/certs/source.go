@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,7 +31,8 @@ const (
 	maxFile = 1 << 20
 )
 
-// Files are where a certificate, its key and the authorities lie, as PEM.
+// Files are where a certificate, its key and the authorities lie, as PEM. For [Open], a field
+// may also hold the PEM text itself.
 type Files struct {
 	// CA holds the certificates of the authorities that others are verified against.
 	// While an authority is replaced it holds the old one and the new. Empty means the
@@ -42,12 +44,17 @@ type Files struct {
 	Key         string
 }
 
+// IsPEM reports whether a setting holds PEM text instead of a path. Such a value can be a private
+// key, so it must not appear in any output.
+func IsPEM(setting string) bool { return strings.Contains(setting, "-----BEGIN") }
+
 // Source holds the last valid content of Files. Files that cannot be read, or do not fit each
 // other, leave the old content in use, because several files are replaced one after the other.
 // Its methods may be called concurrently.
 type Source struct {
 	// set once
-	files Files
+	files Files     // with a description in place of any PEM text
+	text  [3][]byte // the PEM text of each field of files, or nil for a path
 	log   hclog.Logger
 	check func(*contents) error // of what was read; further conditions
 
@@ -76,6 +83,9 @@ func Open(files Files, log hclog.Logger) (*Source, error) {
 func OpenNode(files Files, log hclog.Logger) (*Source, error) {
 	if files.CA == "" || files.Certificate == "" {
 		return nil, errors.New("a node needs a certificate, its key and a CA certificate")
+	}
+	if IsPEM(files.CA) || IsPEM(files.Certificate) || IsPEM(files.Key) {
+		return nil, errors.New("a node needs the paths of PEM files, not PEM text, so that it can reload them")
 	}
 	return open(files, log, checkNode)
 }
@@ -113,6 +123,11 @@ func open(files Files, log hclog.Logger, fit func(*contents) error) (*Source, er
 		return nil, errors.New("the certificate and key must be set together")
 	}
 	s := &Source{files: files, log: log, check: fit}
+	for i, setting := range []*string{&s.files.CA, &s.files.Certificate, &s.files.Key} {
+		if IsPEM(*setting) {
+			s.text[i], *setting = bytes.TrimSpace(input.Unmark([]byte(*setting))), "(PEM text)"
+		}
+	}
 	err := s.Reload()
 	for tries := 0; tries < openTries && errors.As(err, new(mismatchError)); tries++ {
 		time.Sleep(openPause)
@@ -134,7 +149,7 @@ func (s *Source) Reload() error {
 // reload is Reload with mu held.
 func (s *Source) reload() error {
 	s.readAt = time.Now()
-	raw, err := s.files.read()
+	raw, err := s.read()
 	if err == nil && s.current.Load() != nil && slices.EqualFunc(raw[:], s.raw[:], bytes.Equal) {
 		s.report(nil)
 		return nil
@@ -236,10 +251,11 @@ func (h *contents) expires() string {
 	return h.pair[0].Leaf.NotAfter.UTC().Format(time.RFC3339)
 }
 
-func (f Files) read() (raw [3][]byte, err error) {
+func (s *Source) read() (raw [3][]byte, err error) {
 	var problems []error
-	for i, path := range []string{f.CA, f.Certificate, f.Key} {
-		if path == "" {
+	for i, path := range []string{s.files.CA, s.files.Certificate, s.files.Key} {
+		if path == "" || s.text[i] != nil {
+			raw[i] = s.text[i]
 			continue
 		}
 		content, err := input.ReadFile(path, maxFile)

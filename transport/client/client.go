@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync/atomic"
 	"time"
 
@@ -19,8 +18,9 @@ import (
 
 // A Config describes how to connect to a cluster.
 type Config struct {
-	// Endpoints lists the gRPC addresses of the nodes, as host:port. One reachable node is
-	// enough, but it is best to list them all.
+	// Endpoints lists the nodes as host:port, http://host:port or https://host:port, with either
+	// of a node's two API ports. Without a scheme, TLS is used if Security is set. One reachable
+	// node is enough, but it is best to list them all.
 	Endpoints []string
 	// Security configures TLS and authentication. The zero value means plaintext.
 	Security Security
@@ -36,8 +36,8 @@ func (c Config) Validate() error {
 	var errs []error
 	seen := make(map[string]bool)
 	for _, e := range c.Endpoints {
-		if _, _, err := net.SplitHostPort(e); err != nil {
-			errs = append(errs, fmt.Errorf("decree: endpoint %q must have the form host:port", e))
+		if _, _, err := parseEndpoint(e, c.Security); err != nil {
+			errs = append(errs, err)
 		}
 		if seen[e] {
 			errs = append(errs, fmt.Errorf("decree: endpoint %q is given twice", e))
@@ -62,11 +62,7 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	secured, err := cfg.Security.dialOptions()
-	if err != nil {
-		return nil, err
-	}
-	p, err := newEndpoints(cfg.Endpoints, append(secured, cfg.DialOptions...))
+	p, err := newEndpoints(cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -1,13 +1,14 @@
 package client
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
+	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials/insecure"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
@@ -54,7 +56,8 @@ const (
 
 // endpoint is one node's API.
 type endpoint struct {
-	address   string
+	address   string // as in Config.Endpoints
+	hostPort  string
 	conn      *grpc.ClientConn
 	submitter *submitmany.Client
 
@@ -85,18 +88,27 @@ type endpoints struct {
 // errDeposed cancels an attempt whose endpoint no longer leads.
 var errDeposed = errors.New("another node is now the leader")
 
-func newEndpoints(addresses []string, options []grpc.DialOption) (*endpoints, error) {
+func newEndpoints(cfg Config) (*endpoints, error) {
+	withTLS, err := cfg.Security.dialOptions()
+	if err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &endpoints{alive: ctx, cancel: cancel, leaderChanged: make(chan struct{})}
 	p.untilDeposed, p.depose = context.WithCancel(context.Background())
 	p.searching, p.found = context.WithTimeout(ctx, firstLeaderTimeout)
-	for _, address := range addresses {
-		conn, err := grpc.NewClient(targetOf(address), append(dialOptions(), options...)...)
+	for _, address := range cfg.Endpoints {
+		hostPort, useTLS, _ := parseEndpoint(address, cfg.Security) // Validate has checked it.
+		security := withTLS
+		if !useTLS {
+			security = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
+		}
+		conn, err := grpc.NewClient(targetOf(hostPort), slices.Concat(dialOptions(), security, cfg.DialOptions)...)
 		if err != nil {
 			p.close()
 			return nil, fmt.Errorf("decree: endpoint %q: %w", address, err)
 		}
-		e := &endpoint{address: address, conn: conn}
+		e := &endpoint{address: address, hostPort: hostPort, conn: conn}
 		e.submitter = submitmany.New(ctx, conn, e.ready)
 		p.all = append(p.all, e)
 	}
@@ -105,6 +117,28 @@ func newEndpoints(addresses []string, options []grpc.DialOption) (*endpoints, er
 		p.watches.Go(func() { p.follow(ctx, e) })
 	}
 	return p, nil
+}
+
+// parseEndpoint returns the address to dial for one of Config.Endpoints, and whether to use TLS.
+func parseEndpoint(endpoint string, s Security) (hostPort string, useTLS bool, err error) {
+	malformed := fmt.Errorf("decree: endpoint %q must have the form host:port, http://host:port or https://host:port", endpoint)
+	secured := s != Security{}
+	scheme, _, isURL := strings.Cut(strings.ToLower(endpoint), "://")
+	defaultPort := map[string]string{"http": "80", "https": "443"}[scheme]
+	if !isURL || defaultPort == "" { // This includes gRPC's own targets, such as unix:///path.
+		if _, _, err := net.SplitHostPort(endpoint); err != nil {
+			return "", false, malformed
+		}
+		return endpoint, secured, nil
+	}
+	u, err := url.Parse(strings.TrimRight(endpoint, "/"))
+	switch {
+	case err != nil || u.Hostname() == "" || u.User != nil || u.Path+u.RawQuery+u.Fragment != "":
+		return "", false, malformed
+	case scheme == "http" && secured:
+		return "", false, fmt.Errorf("decree: endpoint %q does not use TLS, which tokens and certificates require; use https://", endpoint)
+	}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort)), scheme == "https", nil
 }
 
 // targetOf has a host's name looked up for each connection. gRPC's own resolver, which any
@@ -287,39 +321,17 @@ func (e *endpoint) connectError(ctx context.Context) string {
 		return ""
 	}
 	why := status.Convert(err).Message()
-	for _, wrapping := range []string{"connection error: desc = ", `"`, "transport: ", "Error while dialing: ", "dial tcp " + e.address + ": ", "connect: "} {
+	for _, wrapping := range []string{"connection error: desc = ", `"`, "transport: ", "Error while dialing: ", "dial tcp " + e.hostPort + ": ", "connect: "} {
 		why = strings.TrimPrefix(why, wrapping) // gRPC's and the system's
 	}
 	why = strings.ReplaceAll(strings.TrimSuffix(why, `"`), `\"`, `"`)
 	if strings.Contains(why, "looked like an HTTP/1.1 header") { // what a node answers to plain text
-		if servesHTTP(ctx, e.address) {
-			return "this is an HTTP port; gRPC has another port (with decree dev, use 7101 instead of 7201)"
-		}
 		return "it speaks TLS, but this client uses plaintext; configure the cluster's CA certificate"
 	}
 	if strings.Contains(why, "reading server preface") || strings.HasSuffix(why, "broken pipe") || strings.HasSuffix(why, "reset by peer") {
 		return "the connection was closed, so this may be a Raft port; gRPC has another port (with decree dev, use 7101 instead of 7301)"
 	}
 	return why
-}
-
-// servesHTTP reports whether a port that answered in HTTP/1.1 means it: one that speaks TLS
-// says so to whoever does not.
-func servesHTTP(ctx context.Context, address string) bool {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
-	if err != nil {
-		return false
-	}
-	defer conn.Close()
-	if deadline, ok := ctx.Deadline(); ok {
-		conn.SetDeadline(deadline) // the read fails then
-	}
-	if _, err := io.WriteString(conn, "GET /livez HTTP/1.0\r\n\r\n"); err != nil {
-		return false
-	}
-	answer, err := io.ReadAll(io.LimitReader(conn, 4<<10))
-	return err == nil && bytes.HasPrefix(answer, []byte("HTTP/1.")) &&
-		!bytes.Contains(answer, []byte("speaks TLS")) && !bytes.Contains(answer, []byte("HTTPS server"))
 }
 
 // unreachableError is definite: nothing was sent.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/decree-tx/decree/participants/input"
 	"github.com/decree-tx/decree/transport/certs"
@@ -21,10 +20,10 @@ import (
 // runs, so you can rotate them without downtime. If the new files cannot be read, it keeps
 // using the previous ones.
 type Security struct {
-	// CA is the path of a PEM file with the cluster's CA certificates. If it is empty, the
-	// system's roots are used.
+	// CA holds the cluster's CA certificates, as the path of a PEM file or as PEM text. If it is
+	// empty, the system's roots are used.
 	CA string
-	// Certificate and Key are the paths of the PEM files that identify the caller.
+	// Certificate and Key identify the caller. Each is the path of a PEM file, or PEM text.
 	Certificate, Key string
 	// Token is a bearer token to use instead of a certificate. Alternatively, TokenFile is
 	// the path of a file that contains the token.
@@ -34,11 +33,8 @@ type Security struct {
 // tokenReread is how long a token's file is taken for the same.
 const tokenReread = 2 * time.Second
 
-// dialOptions are the credentials of connections.
+// dialOptions are the credentials of connections with TLS.
 func (s Security) dialOptions() ([]grpc.DialOption, error) {
-	if s == (Security{}) {
-		return []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}, nil
-	}
 	if s.Token != "" && s.TokenFile != "" {
 		return nil, errors.New("decree: set either a token or a token file, not both")
 	}

@@ -19,11 +19,12 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/participants/input"
+	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 )
 
 const (
-	// EndpointsEnv lists the gRPC addresses of the nodes.
+	// EndpointsEnv lists the addresses of the nodes.
 	EndpointsEnv = "DECREE_ENDPOINTS"
 	// OperatorEnv is the address of a node's operator port.
 	OperatorEnv = "DECREE_OPERATOR"
@@ -68,7 +69,7 @@ func (d *ConnectionFlags) Register(cmd *cobra.Command) {
 // RegisterSaved adds only the flags that a context can save.
 func (d *ConnectionFlags) RegisterSaved(cmd *cobra.Command) {
 	def := strings.Split(cmp.Or(os.Getenv(EndpointsEnv), DefaultEndpoints), ",")
-	cmd.PersistentFlags().StringSliceVar(&d.Endpoints, "endpoints", def, "gRPC `addresses` of some or all of the nodes (env "+EndpointsEnv+")")
+	cmd.PersistentFlags().StringSliceVar(&d.Endpoints, "endpoints", def, "`addresses` of some or all of the nodes, as host:port or URLs (env "+EndpointsEnv+")")
 	d.registerSecurity(cmd)
 }
 
@@ -76,11 +77,16 @@ func (d *ConnectionFlags) RegisterSaved(cmd *cobra.Command) {
 // default that would be printed, since all users of the machine see command lines.
 func (d *ConnectionFlags) registerSecurity(cmd *cobra.Command) {
 	flags, s := cmd.PersistentFlags(), &d.Security
-	flags.StringVar(&s.CA, "ca", fileVariable(CAEnv), "PEM `file` with the cluster's CA certificates; enables TLS (env "+CAEnv+")")
-	flags.StringVar(&s.Certificate, "cert", fileVariable(CertEnv), "PEM `file` with your client certificate (env "+CertEnv+")")
-	flags.StringVar(&s.Key, "key", fileVariable(KeyEnv), "PEM `file` with the client certificate's private key (env "+KeyEnv+")")
+	flags.StringVar(&s.CA, "ca", fileVariable(CAEnv), "PEM `file` or text with the cluster's CA certificates; enables TLS (env "+CAEnv+")")
+	flags.StringVar(&s.Certificate, "cert", fileVariable(CertEnv), "PEM `file` or text with your client certificate (env "+CertEnv+")")
+	flags.StringVar(&s.Key, "key", fileVariable(KeyEnv), "PEM `file` or text with the client certificate's private key (env "+KeyEnv+")")
 	flags.StringVar(&s.Token, "token", "", "bearer `token` to use instead of a certificate; prefer --token-file or the variable (env "+TokenEnv+")")
 	flags.StringVar(&s.TokenFile, "token-file", fileVariable(TokenFileEnv), "`file` that contains the bearer token (env "+TokenFileEnv+")")
+	for _, name := range []string{"ca", "cert", "key"} {
+		if f := flags.Lookup(name); certs.IsPEM(f.DefValue) {
+			f.DefValue = "" // The help must not print a private key.
+		}
+	}
 }
 
 // fileVariable is a variable that names a file. A wrong path fails where the file is
@@ -214,11 +220,11 @@ func IsUnsupported(err error) bool {
 	return errors.As(err, &refusal) && (refusal.Code == codes.Unimplemented || refusal.Reason == client.ErrDenied)
 }
 
-// ReadCertificate returns the certificate in a PEM file, or nil if the file has none.
-func ReadCertificate(path string) *x509.Certificate {
-	content, err := os.ReadFile(path)
-	if err != nil {
-		return nil
+// ReadCertificate returns the certificate in a PEM file or in PEM text, or nil if there is none.
+func ReadCertificate(pathOrText string) *x509.Certificate {
+	content := []byte(pathOrText)
+	if !certs.IsPEM(pathOrText) {
+		content, _ = os.ReadFile(pathOrText) // An unreadable file has no certificate.
 	}
 	block, _ := pem.Decode(input.Unmark(content))
 	if block == nil {

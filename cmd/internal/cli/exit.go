@@ -248,7 +248,7 @@ func hintFor(err error) string {
 	case errors.Is(err, client.ErrNotLeader):
 		return "run decree status to see why there is no leader and what to do"
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "does not speak TLS"):
-		return "this cluster does not use TLS; remove --ca, --cert, --key and --token, and unset their environment variables"
+		return "this cluster does not use TLS; remove --ca, --cert, --key and --token, unset their environment variables, and do not use https:// endpoints"
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "it speaks TLS"):
 		return "pass the cluster's CA with --ca, and authenticate with --cert and --key, or with --token-file (DECREE_CA, DECREE_CERT, ...)"
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "gRPC has another"):

@@ -24,8 +24,10 @@ func TestMistakesOfTheFirstHour(t *testing.T) {
 			t.Errorf("%v: exit %d, want %d with %q:\n%s%s", args, got.exit, exit, want, got.stdout, got.stderr)
 		}
 	}
-	if got := run(t, nil, "", "tx", "list", "--endpoints", node.http); got.exit != cli.ExitUnavailable || !strings.Contains(got.stderr, "this is an HTTP port; gRPC has another") {
-		t.Errorf("the HTTP port: exit %d, %s", got.exit, got.stderr)
+	for _, endpoint := range []string{node.http, "http://" + node.http + "/", "http://" + node.grpc} {
+		if got := run(t, nil, "", "tx", "list", "--endpoints", endpoint); got.exit != cli.ExitOK {
+			t.Errorf("%s: exit %d, %s", endpoint, got.exit, got.stderr)
+		}
 	}
 	try(cli.ExitUsage, "use single quotes, as in 'bank-a={...}'", "tx", "submit", "--branch", "bank-a={ops:[{op:add,key:alice,amount:1}]}")
 

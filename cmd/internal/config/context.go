@@ -18,7 +18,7 @@ import (
 // Context is a connection that has a name: where a cluster is, and by what it knows the caller.
 // It holds no secret, only the files that do.
 type Context struct {
-	Endpoints                []string // gRPC addresses
+	Endpoints                []string // as in client.Config
 	CA, Cert, Key, TokenFile string   // files
 }
 
@@ -40,7 +40,7 @@ func parseEndpoints(s string) (all []string, err error) {
 		if one == "" {
 			continue // a trailing comma
 		}
-		if _, err := splitAddress(one); err != nil {
+		if _, err := splitAddress(one); err != nil && !endpointURL.MatchString(one) {
 			return nil, errWantEndpoints
 		}
 		all = append(all, one)
@@ -51,7 +51,10 @@ func parseEndpoints(s string) (all []string, err error) {
 	return all, nil
 }
 
-var errWantEndpoints = errors.New("expected the nodes' gRPC addresses, such as 10.0.0.1:7101,10.0.0.2:7101")
+// endpointURL matches the start of a URL. The client checks the rest.
+var endpointURL = regexp.MustCompile(`(?i)^https?://`)
+
+var errWantEndpoints = errors.New("expected the nodes' addresses, such as 10.0.0.1:7101,10.0.0.2:7101")
 
 // Contexts are those of one person: a YAML file for each, contexts/NAME.yaml, and the name of
 // the default in the file context.
@@ -117,7 +120,7 @@ func (s Contexts) Read(name string) (Context, error) {
 	r := &reading{settings: c.settings(), origins: map[string]origin{}}
 	r.fromFile(file)
 	if len(c.Endpoints) == 0 && len(r.problems) == 0 {
-		r.complain(origin{place: file}, errors.New("endpoints is required: list the nodes' gRPC addresses as host:port"))
+		r.complain(origin{place: file}, errors.New("endpoints is required: list the nodes' addresses as host:port"))
 	}
 	var errs []error
 	for _, p := range r.problems {

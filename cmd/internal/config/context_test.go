@@ -96,10 +96,10 @@ func TestBadContextsSayWhy(t *testing.T) {
 	reads("other", "available contexts: staging")
 	reads("../contexts/staging", "unknown context")
 	for text, want := range map[string]string{
-		"endpoint: a:1\n":                 "bad.yaml:1: endpoint: unknown setting; did you mean endpoints?",
-		"ca: x\nendpoints: http://a:1/\n": `bad.yaml:2: endpoints: "http://a:1/": expected the nodes' gRPC addresses`,
-		"ca: x\n":                         "endpoints is required",
-		"endpoints: a:1\ntoken: abc\n":    "bad.yaml:2: token: unknown setting; did you mean token_file?",
+		"endpoint: a:1\n":                "bad.yaml:1: endpoint: unknown setting; did you mean endpoints?",
+		"ca: x\nendpoints: ftp://a:1/\n": `bad.yaml:2: endpoints: "ftp://a:1/": expected the nodes' addresses`,
+		"ca: x\n":                        "endpoints is required",
+		"endpoints: a:1\ntoken: abc\n":   "bad.yaml:2: token: unknown setting; did you mean token_file?",
 	} {
 		writeContext(t, s, "bad", text)
 		reads("bad", want)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -86,6 +87,9 @@ exists, only the settings that you pass as flags are changed.`,
 		} {
 			if !take(flag) {
 				continue
+			}
+			if certs.IsPEM(*file.from) {
+				return cli.Usagef("a context cannot store PEM text; save it in a file, and pass the file's path with --%s", flag)
 			}
 			if *file.to = *file.from; *file.to != "" {
 				if *file.to, err = filepath.Abs(*file.from); err != nil {

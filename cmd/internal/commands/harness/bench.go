@@ -132,7 +132,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&c.Binary, "binary", "", "run nodes and participants from this `file`, to compare versions (default: this program)")
 	flags.BoolVar(&c.TLS, "tls", false, "use TLS between nodes and clients, with temporary certificates")
 	flags.StringArrayVar(&c.ServerArgs, "server-arg", nil, "extra `argument` for every node, such as --heartbeat-timeout=200ms")
-	flags.StringSliceVar(&c.Endpoints, "endpoints", nil, "measure the cluster at these gRPC `addresses` instead")
+	flags.StringSliceVar(&c.Endpoints, "endpoints", nil, "measure the cluster at these `addresses` instead")
 	flags.StringArrayVar(&f.targets, "participant", nil, "a participant of that cluster and its payload, as `name=payload`; {n} is replaced by the transaction's number")
 	flags.DurationVar(&c.KillLeaderAt, "kill-leader-at", 0, "kill -9 the leader at this `time` into the measurement, and report when decisions resume")
 	flags.DurationVar(&c.TransferLeaderAt, "transfer-leader-at", 0, "transfer leadership at this `time` into the measurement")

@@ -10,6 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/config"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -22,11 +23,13 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 	var either string
 	flags := cmd.Flags()
 	flags.StringVar(key, cli.IdempotencyKeyFlag, "", usage)
-	flags.StringVar(&either, certKeyFlag, "", "with --cert, the PEM file of its private key; otherwise short for --idempotency-key (env "+cli.KeyEnv+")")
+	flags.StringVar(&either, certKeyFlag, "", "with --cert, the PEM file or text of its private key; otherwise short for --idempotency-key (env "+cli.KeyEnv+")")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		named := flags.Changed(cli.IdempotencyKeyFlag)
 		switch {
 		case !flags.Changed(certKeyFlag):
+		case certs.IsPEM(either): // A private key must never be sent or quoted as an idempotency key.
+			env.Conn.Security.Key = either
 		case !named && env.Conn.ContextKeyFile != "": // the certificate's is known from a context
 			*key, named = either, true
 			env.Conn.Security.Key = env.Conn.ContextKeyFile
@@ -52,7 +55,7 @@ func useCertKey(env *cli.Env, file string) error {
 		return cli.Usagef("--%s %q: %w", certKeyFlag, file, err)
 	}
 	env.Conn.Security.Key = path
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) && !certs.IsPEM(path) {
 		env.Advice = "when a certificate is set, --" + certKeyFlag + " is its private key file; pass the request's key with --" + cli.IdempotencyKeyFlag
 	}
 	return nil
