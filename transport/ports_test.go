@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -98,10 +99,14 @@ func TestBothPortsServeBothProtocolsWithTLS(t *testing.T) {
 		}
 		return string(content)
 	}
-	for _, port := range c.leaderNode("n1").ports() {
+	n := c.leaderNode("n1")
+	for _, port := range n.ports() {
 		checkSDKSubmits(t, port, client.Security{CA: files.CA, Certificate: files.Certificate, Key: files.Key})
 		checkSDKSubmits(t, "https://"+port, client.Security{CA: text(files.CA), Certificate: text(files.Certificate), Key: text(files.Key)})
 		for _, offer := range alpnOffers {
+			if port != n.api && slices.Contains(offer, "http/1.1") {
+				continue // This client counts as an HTTP client.
+			}
 			cfg := c.source("nobody/x").Client("")
 			cfg.NextProtos = offer // gRPC adds h2.
 			conn, err := grpc.NewClient(port, grpc.WithTransportCredentials(credentials.NewTLS(cfg)))

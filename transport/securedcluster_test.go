@@ -91,9 +91,9 @@ func (c *securedCluster) files(who string) certs.Files {
 
 func (c *securedCluster) source(who string) *certs.Source {
 	c.t.Helper()
-	files := c.files(who)
-	if who == "nobody/x" {
-		files.Certificate, files.Key = "", ""
+	files := certs.Files{CA: c.path("ca.pem")}
+	if who != "nobody/x" {
+		files = c.files(who)
 	}
 	s, err := certs.Open(files, nil)
 	if err != nil {

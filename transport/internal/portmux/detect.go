@@ -96,14 +96,15 @@ const (
 
 // peekRequest detects the protocol from the content type of the first HTTP/2 request.
 //
-// gRPC clients send no request until they have the server's settings, so peekRequest sends empty
-// ones. It removes their acknowledgement, which the real server would not expect.
+// gRPC clients send no request until they have the server's settings, so peekRequest sends its
+// own. It removes their acknowledgement, which the real server would not expect.
 func (c *Conn) peekRequest() (Protocol, error) {
 	peeked := bytes.NewBuffer(c.peeked)
 	frames := http2.NewFramer(c.Conn, io.TeeReader(io.LimitReader(c.Conn, maxPeeked), peeked))
 	frames.SetMaxReadFrameSize(initialFrameSize)
 	frames.ReadMetaHeaders, frames.MaxHeaderListSize = hpack.NewDecoder(initialTableSize, nil), maxPeeked
-	if err := frames.WriteSettings(); err != nil {
+	// A server may announce this setting only in its first frame (RFC 9218), and neither one needs priorities.
+	if err := frames.WriteSettings(http2.Setting{ID: http2.SettingNoRFC7540Priorities, Val: 1}); err != nil {
 		return "", fmt.Errorf("send HTTP/2 settings: %w", err)
 	}
 	var protocol Protocol
