@@ -31,7 +31,30 @@ type BeginOptions struct {
 	External []string
 	// Wait is what Commit and Abort wait for.
 	Wait Wait
+	// Isolation is the isolation level that the statements in [ExternalBranch.SQL] set: "read
+	// committed", "repeatable read" or "serializable". Empty means the connection's level.
+	Isolation string
+	// LockTimeout is the limit on each wait for a lock that those statements set. Zero means
+	// the participant's lock_timeout, which is 2 seconds by default.
+	LockTimeout time.Duration
+	// Attempts is how often [Transact] may run its function, each time in a new transaction.
+	// It tries again after a retryable abort, and if the function's error wraps a PostgreSQL
+	// deadlock, lock timeout or serialization failure. Zero means 1. BeginWith ignores it.
+	Attempts int
+
+	// start is part of the options so that it passes through any implementation of Cluster.
+	start startMode
 }
+
+// A startMode says which parts of the protocol for blocks a transaction may use. Each mode
+// includes those before it.
+type startMode uint8
+
+const (
+	startBlock        startMode = iota + 1 // Commit carries the branches from Add
+	startFromTemplate                      // the external branches need only their statements
+	startEarly                             // they can start before Begin has returned
+)
 
 const (
 	// defaultInteractiveTimeout is the servers' default. The client does not know their
@@ -85,6 +108,9 @@ func (c *Client) BeginWith(ctx context.Context, o BeginOptions) (*Tx, error) {
 	case o.TxID != "":
 		return c.begin(ctx, o, "")
 	}
+	if t := c.earlyTemplate(o); t != nil {
+		return c.beginEarly(o, t)
+	}
 	return underNewID(c, func(txid string) (*Tx, error) {
 		o.TxID = txid
 		return c.begin(ctx, o, "")
@@ -110,30 +136,60 @@ func (c *Client) beginKeyed(ctx context.Context, o BeginOptions) (*Tx, error) {
 	}
 }
 
-func (c *Client) begin(ctx context.Context, o BeginOptions, secret string) (*Tx, error) {
-	req := &decreev1.BeginRequest{Txid: text(o.TxID), Key: text(o.Key), Secret: secret, Timeout: durationProto(o.Timeout)}
+func (o BeginOptions) request(secret string) *decreev1.BeginRequest {
+	req := &decreev1.BeginRequest{
+		Txid: text(o.TxID), Key: text(o.Key), Secret: secret, Timeout: durationProto(o.Timeout),
+		Isolation: text(o.Isolation), LockTimeout: durationProto(o.LockTimeout),
+	}
 	if o.Key != "" {
 		req.Txid = noTxID
 	}
 	for _, participant := range o.External {
 		req.External = append(req.External, text(participant))
 	}
-	answer, err := do(withTraceMetadata(ctx), c, &call{txid: o.TxID, key: o.Key}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Begin, req))
-	if err != nil {
-		return nil, err
+	return req
+}
+
+func (c *Client) begin(ctx context.Context, o BeginOptions, secret string) (*Tx, error) {
+	req := o.request(secret)
+	var t *template
+	if o.start >= startFromTemplate {
+		if t = c.templates.get(o); t != nil {
+			req.Template = t.id
+		}
 	}
+	answer, err := do(withTraceMetadata(ctx), c, &call{txid: o.TxID, key: o.Key}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Begin, req))
 	if r := answer.GetResult(); r != nil {
 		return nil, &ReplayedError{Result: resultOf(r)}
 	}
-	tx := c.Resume(cmp.Or(o.TxID, answer.GetTxid()))
-	tx.Deadline, tx.Wait, tx.header = answer.GetDeadline().AsTime(), o.Wait, answer.GetJoin()
+	if o.start >= startFromTemplate {
+		t = c.templates.update(o, t, answer)
+	}
+	if err != nil {
+		return nil, err
+	}
+	tx := c.opened(o, cmp.Or(o.TxID, answer.GetTxid()), answer.GetJoin(), answer.GetDeadline().AsTime())
+	tx.batches = o.start >= startBlock && answer.GetTemplate() != nil
+	if id, err := uuid.Parse(tx.ID); err == nil && t != nil {
+		tx.external.list = t.fill(id, o.External)
+		return tx, nil
+	}
 	if len(answer.GetBranches()) != len(o.External) {
 		return nil, tx.fail(ctx, tooOld("enlist branches in Begin"))
 	}
 	for _, b := range answer.GetBranches() {
-		tx.external.add(tx.ID, b)
+		if err := tx.addExternal(ctx, b); err != nil {
+			return nil, err
+		}
 	}
 	return tx, nil
+}
+
+func (c *Client) opened(o BeginOptions, txid, header string, deadline time.Time) *Tx {
+	tx := c.Resume(txid)
+	tx.Deadline, tx.Wait, tx.header = deadline, o.Wait, header
+	tx.isolation, tx.lockTimeout = o.Isolation, o.LockTimeout
+	return tx
 }
 
 // tooOld is the error for a request of which an older node ignored a part.
@@ -144,7 +200,7 @@ func tooOld(feature string) error {
 // Resume returns a Tx for an interactive transaction that was started elsewhere. It does
 // not contact the cluster.
 func (c *Client) Resume(txid string) *Tx {
-	return &Tx{ID: txid, client: c, external: &externalBranches{}}
+	return &Tx{ID: txid, client: c, external: &externalBranches{}, added: &additions{}}
 }
 
 // JoinHeader is the HTTP header or gRPC metadata key that carries [Tx.Header] to another

@@ -50,7 +50,8 @@ func (c Config) Validate() error {
 // A Client is a connection to a decree cluster. It is safe for concurrent use, and a
 // process needs only one.
 type Client struct {
-	endpoints *endpoints // set once by New
+	endpoints *endpoints     // set once by New
+	templates *templateCache // set once by New
 	// group is the cluster's, if it is one of several, once a refusal has named it. From
 	// then on the client makes txids of that group.
 	group atomic.Pointer[Group]
@@ -66,7 +67,7 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{endpoints: p}, nil
+	return &Client{endpoints: p, templates: &templateCache{}}, nil
 }
 
 // Close closes the client's connections and waits for its goroutines to exit. Calls in

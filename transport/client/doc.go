@@ -58,6 +58,7 @@
 // # Interactive transactions
 //
 // [Transact] runs a function in a transaction to which it adds branches one at a time.
+// [Tx.Add] sends a branch with the commit, and [BeginOptions.Attempts] retries conflicts.
 // [Tx.Prepare] returns a branch's result at once, so that later branches can use it. With
 // an idempotency key, the function's value is stored and a repeated call returns it without
 // running the function. [Tx.Header] and [Client.Join] let another service add its own

@@ -81,6 +81,10 @@ const (
 	// [Client.BeginWith] waits for that attempt before it returns this error.
 	ErrKeyInProgress = Reason("KEY_IN_PROGRESS")
 
+	// ErrTemplateStale means that a block started from statements for another cluster or
+	// database. The block reports it as a retryable *[AbortedError].
+	ErrTemplateStale = Reason("TEMPLATE_STALE")
+
 	// ErrReadRejected means that a consistent read cannot succeed, for example because it
 	// writes or a participant cannot take a snapshot.
 	ErrReadRejected = Reason("READ_REJECTED")

@@ -12,17 +12,23 @@ import (
 )
 
 // A Tx is an interactive transaction. Its methods retry in the same way as
-// [Client.Submit]. They are idempotent, so it is safe to call them again after an error.
+// [Client.Submit]. Except for Add and AddPrepared they are idempotent, so it is safe to call
+// them again after an error.
 type Tx struct {
 	ID       string
 	Deadline time.Time // when the transaction aborts if undecided; zero after Resume
 	Wait     Wait      // what Commit and Abort wait for
 
 	// These are set once, when the Tx is created.
-	client   *Client
-	header   string
-	secret   string // only in a Tx from Join
-	external *externalBranches
+	client      *Client
+	header      string
+	secret      string // only in a Tx from Join
+	external    *externalBranches
+	added       *additions
+	early       *earlyBegin // nil unless the block started before Begin returned
+	batches     bool        // whether Commit can carry the branches from Add
+	isolation   string
+	lockTimeout time.Duration
 }
 
 // Header returns the value of the [JoinHeader] header, with which another service can join
@@ -60,6 +66,16 @@ func (e *externalBranches) add(txid string, answer *decreev1.EnlistResponse) {
 	}
 }
 
+// addExternal records an external branch. It aborts the transaction if the branch's statements
+// are from an older node, which ignores the settings and supplies no discard statements.
+func (t *Tx) addExternal(ctx context.Context, answer *decreev1.EnlistResponse) error {
+	if sql := answer.GetSql(); (t.isolation != "" || t.lockTimeout != 0) && sql != nil && len(sql.GetDiscard()) == 0 {
+		return t.fail(ctx, tooOld("set the isolation level or the lock timeout of a branch"))
+	}
+	t.external.add(t.ID, answer)
+	return nil
+}
+
 // An Enlistment identifies an enlisted branch. An application prepares an external branch
 // under a name made of Cluster, the txid and Branch.
 type Enlistment struct {
@@ -93,22 +109,30 @@ func (e Enlistment) Voted(v interface{ Wire() decreev1.Vote }) BranchVote {
 
 // Enlist adds a branch to the transaction. If it returns a nil error, the branch has been
 // replicated. An external branch must not start its work before then.
-func (t *Tx) Enlist(ctx context.Context, b Branch) (Enlistment, error) {
-	answer, err := t.enlist(ctx, b, false)
-	if err != nil {
-		return Enlistment{}, err
-	}
-	if b.external {
-		t.external.add(t.ID, answer)
-	}
-	return enlistmentOf(t.ID, answer), nil
+func (t *Tx) Enlist(ctx context.Context, b Branch) (e Enlistment, err error) {
+	err = t.added.record(b.participant, true, func() error {
+		answer, err := t.enlist(ctx, b, false, "")
+		if err == nil {
+			e = enlistmentOf(t.ID, answer)
+		}
+		return err
+	})
+	return e, err
 }
 
 // Prepare adds a branch, has decree prepare it now instead of at Commit, and returns its
 // result, such as a generated ID. Repeating the call returns the same result. If the branch
 // votes no, the transaction aborts and the error is an *[AbortedError].
-func (t *Tx) Prepare(ctx context.Context, b Branch) (Enlistment, Value, error) {
-	answer, err := t.enlist(ctx, b, true)
+func (t *Tx) Prepare(ctx context.Context, b Branch) (e Enlistment, result Value, err error) {
+	err = t.added.record(b.participant, true, func() (err error) {
+		e, result, err = t.prepare(ctx, b, "")
+		return err
+	})
+	return e, result, err
+}
+
+func (t *Tx) prepare(ctx context.Context, b Branch, callID string) (Enlistment, Value, error) {
+	answer, err := t.enlist(ctx, b, true, callID)
 	switch {
 	case errors.Is(err, ErrAborted):
 		return Enlistment{}, "", t.fail(ctx, err) // The response to Abort has the reason.
@@ -120,18 +144,22 @@ func (t *Tx) Prepare(ctx context.Context, b Branch) (Enlistment, Value, error) {
 	return enlistmentOf(t.ID, answer), Value(answer.GetResult()), nil
 }
 
-func (t *Tx) enlist(ctx context.Context, b Branch, prepare bool) (*decreev1.EnlistResponse, error) {
+func (t *Tx) enlist(ctx context.Context, b Branch, prepare bool, callID string) (*decreev1.EnlistResponse, error) {
 	if b.err != nil {
 		return nil, b.err
 	}
 	req := &decreev1.EnlistRequest{
 		Txid: text(t.ID), Secret: t.secret, External: b.external, Prepare: prepare,
-		Branch: &decreev1.NewBranch{Participant: b.participant, WrittenJson: b.written},
+		Branch: b.proto(), CallId: callID, Begin: t.early.unconfirmed(),
 	}
-	if !b.external {
-		req.Branch.Content = &decreev1.NewBranch_Payload{Payload: b.payload}
+	if b.external {
+		req.Isolation, req.LockTimeout = text(t.isolation), durationProto(t.lockTimeout)
 	}
-	return do(withTraceMetadata(ctx), t.client, &call{txid: t.ID}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Enlist, req))
+	answer, err := do(withTraceMetadata(ctx), t.client, &call{txid: t.ID}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Enlist, req))
+	if err == nil && b.external {
+		err = t.addExternal(ctx, answer)
+	}
+	return answer, err
 }
 
 func enlistmentOf(txid string, answer *decreev1.EnlistResponse) Enlistment {
@@ -169,10 +197,14 @@ func (t *Tx) Commit(ctx context.Context, votes ...BranchVote) (Result, error) {
 // CommitValue is like [Tx.Commit], but also stores a value of at most 4 KiB with the
 // transaction. A later BeginWith with the same key returns it in [Result.Value].
 func (t *Tx) CommitValue(ctx context.Context, value Value, votes ...BranchVote) (Result, error) {
+	return t.commit(ctx, &call{txid: t.ID}, value, votes)
+}
+
+func (t *Tx) commit(ctx context.Context, k *call, value Value, votes []BranchVote) (Result, error) {
 	if t.secret != "" {
 		return Result{TxID: t.ID}, &Error{Reason: ErrDenied, TxID: t.ID, Message: "a service that joined a transaction cannot commit it"}
 	}
-	req := &decreev1.CommitRequest{Txid: text(t.ID), Wait: t.Wait.proto()}
+	req := &decreev1.CommitRequest{Txid: text(t.ID), Wait: t.Wait.proto(), Branches: t.added.heldBranches(), Begin: t.early.unconfirmed()}
 	if value != "" {
 		req.Stored = &decreev1.CommitRequest_RawValue{RawValue: []byte(value)}
 	}
@@ -186,8 +218,7 @@ func (t *Tx) CommitValue(ctx context.Context, value Value, votes ...BranchVote) 
 		}
 		req.Votes = append(req.Votes, vote)
 	}
-	k := &call{txid: t.ID}
-	answer, err := do(ctx, t.client, k, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Commit, req))
+	answer, err := do(withTraceMetadata(ctx), t.client, k, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Commit, req))
 	switch {
 	case err == nil:
 		return resultOf(answer.GetResult()), nil
@@ -202,8 +233,19 @@ func (t *Tx) CommitValue(ctx context.Context, value Value, votes ...BranchVote) 
 // Abort aborts the transaction. It returns [ErrCommitted] if the transaction has already
 // committed. Aborting a txid that never began prevents it from ever running.
 func (t *Tx) Abort(ctx context.Context, reason string) (Result, error) {
-	req := &decreev1.AbortRequest{Txid: text(t.ID), Secret: t.secret, Reason: text(reason), Wait: t.Wait.proto()}
-	answer, err := do(ctx, t.client, &call{txid: t.ID}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Abort, req))
+	return t.abort(ctx, reason, t.Wait)
+}
+
+func (t *Tx) abort(ctx context.Context, reason string, wait Wait) (Result, error) {
+	send := func(begin *decreev1.BeginRequest) (*decreev1.AbortResponse, error) {
+		req := &decreev1.AbortRequest{Txid: text(t.ID), Secret: t.secret, Reason: text(reason), Wait: wait.proto(), Begin: begin}
+		return do(ctx, t.client, &call{txid: t.ID}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Abort, req))
+	}
+	begin := t.early.unconfirmed()
+	answer, err := send(begin)
+	if begin != nil && err != nil && ctx.Err() == nil && !errors.Is(err, ErrCommitted) {
+		answer, err = send(nil) // The cluster may have rejected only the Begin request.
+	}
 	if err != nil {
 		return Result{TxID: t.ID}, err
 	}

@@ -1,11 +1,15 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
+
+// This file implements docs/reference/blocks.md, apart from the work on the databases.
 
 // A Cluster opens and joins interactive transactions. *[Client] and *[Groups] implement it.
 type Cluster interface {
@@ -13,23 +17,11 @@ type Cluster interface {
 	Join(ctx context.Context, header string) (*Tx, error)
 }
 
-// A DamagedError reports that a branch ended contrary to the decision, or may have. It
-// matches [ErrDamaged]. Do not retry the transaction: an operator must repair the data.
-type DamagedError struct {
-	Result Result // its Outcome is the decision, which can be a commit or an abort
-}
-
-func (e *DamagedError) Error() string {
-	return fmt.Sprintf("decree: %s %s, but a branch ended contrary to the decision (%s)", e.Result.TxID, e.Result.Outcome, e.Result.Damage)
-}
-
-// Is reports whether target is [ErrDamaged].
-func (e *DamagedError) Is(target error) bool { return target == ErrDamaged }
-
 // Transact calls f in an interactive transaction, and commits if f returns nil. If f fails
-// or panics, Transact aborts. f must not call Commit or Abort, and by returning nil it
-// states that it has prepared every branch in [Tx.External]. The packages decreesql and
-// decreegorm do that for you.
+// or panics, Transact aborts. It also aborts if a branch could not be added and f ignored the
+// error. f must not call Commit or Abort, and by returning nil it states that it has prepared
+// every branch in [Tx.External]. The packages decreesql and decreegorm do that for you.
+// A Transact inside another block is a separate transaction, and commits independently.
 //
 // With a key, f's value is stored with the commit as JSON of at most 4 KiB. If the key has
 // already committed, f does not run, the stored value is returned and [Result.Replayed] is
@@ -41,92 +33,214 @@ func (e *DamagedError) Is(target error) bool { return target == ErrDamaged }
 //   - f's own error, or one that wraps it. The transaction does not commit.
 //   - An *[AbortedError], if decree aborted the transaction.
 //   - An *[UnknownError], if the transaction may have committed. Call Transact again with
-//     the same key, or [Client.Inquire] with the txid.
+//     the same key, or [Client.Inquire] with the txid. It can wrap the context's error, so
+//     test for it first.
 //   - A *[DamagedError], if a branch ended contrary to the decision.
 //   - An *[Error], if the cluster rejected a request or could not be reached.
 //
-// If ctx has no deadline, Transact gives up 30 seconds after the transaction's timeout.
+// If ctx ends during the commit, Transact takes up to two more seconds to abort the
+// transaction or to learn that it has committed. If ctx has no deadline, each attempt gives up
+// 30 seconds after the transaction's timeout.
 func Transact[T any](ctx context.Context, c Cluster, o BeginOptions, f func(context.Context, *Tx) (T, error)) (T, Result, error) {
+	o.start = startBlock
+	return transact(ctx, c, o, noSessions{}, f)
+}
+
+// Sessions runs the external branches of one block on database connections, using only the
+// statements in [ExternalBranch.SQL]. It is for adapters such as decreesql, and applications
+// do not need it. Its methods are called from one goroutine.
+type Sessions interface {
+	// Run begins the branches in tx.External, calls work, and prepares them if work returns
+	// nil. It returns work's error unchanged. It rolls back the branches that are not prepared
+	// when it returns or panics, and as soon as ctx ends. It is called once for each attempt.
+	Run(ctx context.Context, tx *Tx, work func(context.Context) error) error
+	// Discard tries to roll back the branches that the last Run may have prepared, even if
+	// ctx is done.
+	Discard(ctx context.Context)
+	// Conflict reports whether the last Run's error is a deadlock, a lock timeout or a
+	// serialization failure. PostgreSQL's SQLSTATEs for these are recognized without it.
+	Conflict(err error) bool
+}
+
+// noSessions leaves the external branches to the application's function.
+type noSessions struct{}
+
+func (noSessions) Run(ctx context.Context, _ *Tx, work func(context.Context) error) error {
+	return work(ctx)
+}
+func (noSessions) Discard(context.Context) {}
+func (noSessions) Conflict(error) bool     { return false }
+
+// TransactOn is like [Transact], but s runs the branches in o.External. They may start before
+// the cluster has heard of the transaction, so their [Enlistment] can lack Cluster and Epoch.
+func TransactOn[T any](ctx context.Context, c Cluster, o BeginOptions, s Sessions, f func(context.Context, *Tx) (T, error)) (T, Result, error) {
+	o.start = startEarly
+	return transact(ctx, c, o, s, f)
+}
+
+// JoinOn is like [TransactOn], but adds the branches to the transaction in a [JoinHeader]
+// header, and does not commit. It uses only o.External, o.Isolation and o.LockTimeout.
+func JoinOn(ctx context.Context, c Cluster, header string, o BeginOptions, s Sessions, f func(context.Context, *Tx) error) error {
+	tx, err := c.Join(ctx, header)
+	if err != nil {
+		return err
+	}
+	tx.isolation, tx.lockTimeout = o.Isolation, o.LockTimeout
+	return tx.Do(ctx, func(ctx context.Context) error {
+		for _, participant := range o.External {
+			if err := tx.Add(ctx, External(participant)); err != nil {
+				return err
+			}
+		}
+		return tx.runOn(ctx, s, func(ctx context.Context) error { return f(ctx, tx) })
+	})
+}
+
+func transact[T any](ctx context.Context, c Cluster, o BeginOptions, s Sessions, f func(context.Context, *Tx) (T, error)) (T, Result, error) {
 	var none T
-	beginCtx, cancel := withDefaultTimeout(ctx, o.longestWait())
-	defer cancel()
-	tx, err := c.BeginWith(beginCtx, o)
-	var replayed *ReplayedError
-	if errors.As(err, &replayed) {
-		return replay[T](replayed.Result)
+	if o.Attempts < 0 || o.Attempts > 1 && o.TxID != "" {
+		return none, Result{}, &Error{Reason: ErrInvalidRequest, Message: fmt.Sprintf("Attempts is %d, but it cannot be negative, or more than 1 with a TxID", o.Attempts)}
+	}
+	for n := 0; ; {
+		a := blockAttempt[T]{options: o, sessions: s, f: f}
+		r, err := a.run(ctx, c)
+		switch {
+		case err == nil:
+			return a.value, r, nil
+		case a.tx == nil || ctx.Err() != nil || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrDamaged):
+			return none, r, err
+		case a.tx.early != nil && !a.ran:
+			// The template may be out of date. This does not count as an attempt.
+			a.tx.client.templates.set(a.tx.early.options, nil)
+			o.start = startFromTemplate
+		case n+1 < o.Attempts && a.retryable(err) && pause(ctx, n, 0, nil):
+			n++
+		default:
+			return none, r, err
+		}
+	}
+}
+
+// A blockAttempt is one transaction of a block.
+type blockAttempt[T any] struct {
+	options  BeginOptions
+	sessions Sessions
+	f        func(context.Context, *Tx) (T, error)
+
+	tx     *Tx  // nil if no transaction was opened
+	ran    bool // whether f was called
+	value  T
+	stored Value
+}
+
+func (a *blockAttempt[T]) run(ctx context.Context, c Cluster) (r Result, err error) {
+	beginCtx, cancel := withDefaultTimeout(ctx, a.options.longestWait())
+	a.tx, err = c.BeginWith(beginCtx, a.options)
+	cancel()
+	if replayed, ok := errors.AsType[*ReplayedError](err); ok {
+		return replayed.Result, a.replay(replayed.Result)
 	}
 	if err != nil {
-		return none, Result{}, err
+		return Result{}, err
 	}
 
-	ctx, cancel = withDefaultTimeout(ctx, max(o.longestWait(), time.Until(tx.Deadline)+timeoutGrace))
+	ctx, cancel = withDefaultTimeout(ctx, max(a.options.longestWait(), time.Until(a.tx.Deadline)+timeoutGrace))
 	defer cancel()
-	var value T
-	var stored Value
-	err = tx.Do(ctx, func(ctx context.Context) (err error) {
-		if value, err = f(ctx, tx); err == nil && o.Key != "" {
-			stored, err = ValueOf(value)
+	work := ctx
+	if a.tx.early != nil {
+		var stop func()
+		work, stop = a.tx.early.start(ctx, a.tx)
+		defer stop()
+	}
+	if err = a.tx.Do(work, a.prepare); err != nil {
+		r.TxID = a.tx.ID
+	} else {
+		r, err = a.tx.commitPrepared(ctx, a.stored)
+	}
+	// decree cannot roll back branches that it has not heard of.
+	if err != nil && r.Outcome != Committed && !errors.Is(err, ErrOutcomeUnknown) && a.tx.early.unconfirmed() != nil {
+		a.sessions.Discard(ctx)
+	}
+	return r, err
+}
+
+// prepare runs the function and prepares the external branches.
+func (a *blockAttempt[T]) prepare(ctx context.Context) error {
+	err := a.tx.runOn(ctx, a.sessions, func(ctx context.Context) (err error) {
+		if a.tx.early != nil {
+			<-a.tx.early.sending
+		}
+		if err := a.tx.early.failure(); err != nil {
+			return err
+		}
+		a.ran = true
+		if a.value, err = a.f(ctx, a.tx); err == nil && a.options.Key != "" {
+			a.stored, err = ValueOf(a.value)
 		}
 		return err
 	})
-	if err != nil {
-		return none, Result{TxID: tx.ID}, err
+	if expired := context.Cause(ctx); err != nil && errors.Is(expired, ErrAborted) && !errors.Is(err, ErrAborted) {
+		return fmt.Errorf("%w: %w", expired, err) // See earlyBegin.start.
 	}
-	r, err := tx.commitPrepared(ctx, stored)
-	if err != nil {
-		return none, r, err
-	}
-	return value, r, nil
+	return err
 }
+
+// replay restores the value and the error of the attempt that produced r.
+func (a *blockAttempt[T]) replay(r Result) (err error) {
+	if err = errorOf(r); err == nil && r.Value != "" {
+		if err = r.Value.Decode(&a.value); err != nil {
+			err = fmt.Errorf("%w; transaction %s has committed", err, r.TxID)
+		}
+	}
+	return err
+}
+
+// sqlStateError is implemented by the errors of pgx and lib/pq.
+type sqlStateError interface {
+	error
+	SQLState() string
+}
+
+// retryable reports whether the function may succeed in a new transaction.
+func (a *blockAttempt[T]) retryable(err error) bool {
+	if aborted, ok := errors.AsType[*AbortedError](err); ok && aborted.TxID == a.tx.ID {
+		return aborted.Reason.Retry
+	}
+	state, ok := errors.AsType[sqlStateError](err)
+	return ok && slices.Contains([]string{"40001", "40P01", "55P03"}, state.SQLState()) || a.sessions.Conflict(err)
+}
+
+// errGaveUp is the cause of a deadline that the caller did not set.
+var errGaveUp = fmt.Errorf("the transaction's timeout has passed: %w", context.DeadlineExceeded)
 
 func withDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, d)
+	return context.WithTimeoutCause(ctx, d, errGaveUp)
 }
 
-// replay returns what Transact returned when it produced r.
-func replay[T any](r Result) (value T, _ Result, err error) {
-	if err = errorOf(r); err == nil && r.Value != "" {
-		if err = r.Value.Decode(&value); err != nil {
-			err = fmt.Errorf("%w; transaction %s has committed", err, r.TxID)
-		}
+// runOn has s run f, and keeps it from preparing a transaction that cannot commit.
+func (t *Tx) runOn(ctx context.Context, s Sessions, f func(context.Context) error) error {
+	defer t.added.close() // in case f panics
+	var workErr error
+	err := s.Run(ctx, t, func(ctx context.Context) error {
+		workErr = f(ctx)
+		t.added.close()
+		workErr = cmp.Or(workErr, t.added.missing(), t.early.failure(), context.Cause(ctx))
+		return workErr
+	})
+	if err != nil && workErr == nil {
+		return sessionsError{err}
 	}
-	return value, r, err
+	return err
 }
 
-// errorOf is like [Result.Err], but never reports damage as an abort, which callers retry.
-func errorOf(r Result) error {
-	if r.Damage != NoDamage {
-		return &DamagedError{Result: r}
-	}
-	return r.Err()
-}
-
-// commitPrepared commits with a yes vote for every external branch.
-func (t *Tx) commitPrepared(ctx context.Context, value Value) (Result, error) {
-	var votes []BranchVote
-	for _, b := range t.External() {
-		votes = append(votes, BranchVote{Branch: b.Branch, Vote: VoteCommit})
-	}
-	r, err := t.CommitValue(ctx, value, votes...)
-	switch {
-	case err == nil:
-		return r, errorOf(r)
-	case errors.Is(err, ErrOutcomeUnknown):
-		return r, err
-	}
-	// The commit was rejected, so the prepared branches would hold their locks until the
-	// timeout. If an earlier attempt of the call has committed, the abort fails.
-	return r, t.fail(ctx, err)
-}
-
-// Do calls f, and aborts the transaction if f returns an error or panics, or if ctx is done
-// when f returns. It does not commit. A service uses it for its part of a transaction that
-// it has joined. The error is as for [Transact].
+// Do calls f, and aborts the transaction if f returns an error or panics, if a branch could
+// not be added, or if ctx is done when f returns. It does not commit. A service uses it for its
+// part of a transaction that it has joined. The error is as for [Transact].
 func (t *Tx) Do(ctx context.Context, f func(context.Context) error) (err error) {
-	err = errors.New("the application panicked")
+	err = errPanicked
 	defer func() {
 		if err != nil {
 			err = t.fail(ctx, err)
@@ -135,39 +249,7 @@ func (t *Tx) Do(ctx context.Context, f func(context.Context) error) (err error) 
 	if err := f(ctx); err != nil {
 		return err
 	}
-	return context.Cause(ctx)
+	return cmp.Or(t.added.missing(), context.Cause(ctx))
 }
 
-// abortTimeout bounds the abort after a failure, and is long enough for a failover. If the
-// abort does not arrive, the transaction's timeout has the same effect.
-const abortTimeout = 10 * time.Second
-
-// fail aborts the transaction because of cause, even if ctx is done. It returns the error
-// that best explains the outcome.
-func (t *Tx) fail(ctx context.Context, cause error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
-	defer cancel()
-	r, err := t.Abort(ctx, cause.Error())
-	switch {
-	case errors.Is(err, ErrCommitted) && t.secret == "":
-		return &UnknownError{TxID: t.ID, Err: err}
-	case err != nil:
-		return cause
-	case r.Damage != NoDamage, t.endedCall(cause):
-		return errorOf(r)
-	case r.Reason.Code != AbortClient && r.Reason.Code != AbortUnspecified && !errors.Is(cause, ErrAborted):
-		// decree had already aborted, which is probably why the application failed.
-		return fmt.Errorf("%w: %w", r.Err(), cause)
-	}
-	return cause
-}
-
-// endedCall reports whether err is from a call on t that was refused because t was aborted,
-// or whose outcome is unknown. The result of Abort says more than either.
-func (t *Tx) endedCall(err error) bool {
-	var refused *Error
-	var unknown *UnknownError
-	return errors.As(err, &unknown) && unknown.TxID == t.ID ||
-		errors.As(err, &refused) && (refused.Reason == ErrAborted || refused.Reason == ErrSealed) &&
-			(refused.TxID == t.ID || refused.TxID == "")
-}
+var errPanicked = errors.New("the application panicked")

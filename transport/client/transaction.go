@@ -49,6 +49,14 @@ type Branch struct {
 // Participant returns the name of the branch's participant.
 func (b Branch) Participant() string { return b.participant }
 
+func (b Branch) proto() *decreev1.NewBranch {
+	m := &decreev1.NewBranch{Participant: b.participant, WrittenJson: b.written}
+	if !b.external {
+		m.Content = &decreev1.NewBranch_Payload{Payload: b.payload}
+	}
+	return m
+}
+
 // JSON returns a branch whose payload is v encoded with encoding/json. 64-bit integers
 // stay exact, and a json.RawMessage is passed through. If v contains a string that is not
 // valid UTF-8, Submit and Enlist return an error.

@@ -31,6 +31,9 @@ type Databases map[string]*gorm.DB
 // Options configures a call to [Transact].
 type Options = decreesql.Options
 
+// JoinOptions configures a call to [JoinWith].
+type JoinOptions = decreesql.JoinOptions
+
 // A Tx is a [decreesql.Tx] whose databases are GORM handles.
 type Tx struct {
 	*decreesql.Tx
@@ -62,11 +65,16 @@ func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Opt
 // Join is [decreesql.Join] for GORM. It returns [decreesql.ErrNested] if one of the handles
 // is already in a transaction.
 func Join(ctx context.Context, c client.Cluster, dbs Databases, header string, f func(context.Context, *Tx) error) error {
+	return JoinWith(ctx, c, dbs, header, JoinOptions{}, f)
+}
+
+// JoinWith is like [Join], but takes options.
+func JoinWith(ctx context.Context, c client.Cluster, dbs Databases, header string, o JoinOptions, f func(context.Context, *Tx) error) error {
 	pools, err := dbs.pools()
 	if err != nil {
 		return err
 	}
-	return decreesql.Join(ctx, c, pools, header, func(ctx context.Context, tx *decreesql.Tx) error {
+	return decreesql.JoinWith(ctx, c, pools, header, o, func(ctx context.Context, tx *decreesql.Tx) error {
 		return f(ctx, dbs.bind(ctx, tx))
 	})
 }

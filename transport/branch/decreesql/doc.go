@@ -19,9 +19,13 @@
 //
 // [Join] does the same in a service that received another service's transaction in a
 // header. decree supplies the statements that begin and prepare each branch, so the schema
-// and the lock timeout come from the participant's registration. Blocks are tested with
-// pgx's stdlib driver and go-sql-driver/mysql, and are rejected on MariaDB. Package
-// decreegorm adapts them to GORM, and docs/build/go-sdk.md describes the database setup.
+// comes from the participant's registration. A wait for a lock ends after 2 seconds, unless
+// the registration or [Options.LockTimeout] sets another limit. With [Options.Attempts], such
+// a conflict runs the function again. Transact returns [ErrNested] inside another block.
+//
+// Blocks are tested with pgx's stdlib driver, lib/pq and go-sql-driver/mysql, and are rejected
+// on MariaDB. Package decreegorm adapts them to GORM. docs/build/go-sdk.md describes the
+// database setup, and docs/reference/blocks.md states the guarantees.
 //
 // The rest of this package is only for MariaDB 10.5 or MySQL 8.0.29 or later, with
 // go-sql-driver/mysql. It has been tested with MariaDB 10.11 and MySQL 9.7.

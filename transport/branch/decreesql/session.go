@@ -9,6 +9,8 @@ import (
 	"reflect"
 	"regexp"
 	"sync"
+
+	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
 // session lends a connection, in which a transaction is open, to a function that
@@ -34,6 +36,9 @@ type session struct {
 	tx    *sql.Tx
 	// savepoints lets ROLLBACK TO SAVEPOINT undo a failure. It is set before the first statement.
 	savepoints bool
+	// postgres makes the session refuse statements that end the transaction, as MySQL itself
+	// does in an XA transaction. It is set before the first statement.
+	postgres bool
 
 	mu       sync.Mutex
 	failed   error // the first error of a statement, or ended
@@ -42,6 +47,11 @@ type session struct {
 	// failedEarlier is set once a savepoint follows the failure. Rolling back to that
 	// savepoint would not undo the work that the failed statement belongs to.
 	failedEarlier bool
+	// timedOut is a lock timeout on MySQL, which ends the transaction if the server runs with
+	// innodb_rollback_on_timeout. Statements are refused until a rollback to a savepoint
+	// proves that the transaction still exists.
+	timedOut  error
+	connected bool // db has taken its only connection
 }
 
 // openSession opens a session on a connection. The caller finishes it before it ends the
@@ -49,7 +59,6 @@ type session struct {
 func openSession(ctx context.Context, conn *sql.Conn, fatal func(error) bool) (*session, error) {
 	s := &session{conn: conn, fatal: fatal}
 	s.db = sql.OpenDB(s)
-	s.db.SetMaxOpenConns(1)
 	var err error
 	if s.tx, err = s.db.BeginTx(ctx, nil); err != nil {
 		s.finish()
@@ -78,11 +87,17 @@ var errFinished = errors.New("the transaction was used after its function return
 
 // onConn makes one call on the driver's connection.
 func (s *session) onConn(call func(driver.Conn) error) error {
-	if err := s.refused(); err != nil {
-		return err
+	// The check is under the connection's lock, so that no call can pass it and then run
+	// after the transaction has been ended.
+	err := s.conn.Raw(func(c any) error {
+		if err := s.refused(); err != nil {
+			return err
+		}
+		return call(c.(driver.Conn))
+	})
+	if !errors.Is(err, errFinished) {
+		s.note(err)
 	}
-	err := s.conn.Raw(func(c any) error { return call(c.(driver.Conn)) })
-	s.note(err)
 	return err
 }
 
@@ -93,6 +108,20 @@ func (s *session) refused() error {
 		return errFinished
 	}
 	return s.ended
+}
+
+// onStatement is onConn for a call that runs the statement in query.
+func (s *session) onStatement(query string, call func(driver.Conn) error) error {
+	if s.postgres && endsTransaction(query) {
+		_ = ending{s}.refuse(errEndStatement) // onConn returns it.
+	}
+	s.mu.Lock()
+	timedOut := s.timedOut
+	s.mu.Unlock()
+	if timedOut != nil && !rollsBackToSavepoint.MatchString(query) {
+		return timedOut
+	}
+	return s.onConn(call)
 }
 
 // note remembers the first error. Three of the driver's errors are none.
@@ -108,12 +137,24 @@ func (s *session) note(err error) {
 	if s.ended == nil && s.fatal != nil && s.fatal(err) {
 		s.ended = err
 	}
+	if s.fatal != nil && is(err, mysqlerr.LockWaitTimeout) {
+		s.timedOut = err
+	}
 }
 
 // Connect, Driver and Close make the session the connector of its own sql.DB.
-func (s *session) Connect(context.Context) (driver.Conn, error) { return s, nil }
-func (s *session) Driver() driver.Driver                        { return nil }
-func (s *session) Close() error                                 { return nil }
+func (s *session) Connect(context.Context) (driver.Conn, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.connected { // GORM's DB and Connection methods find the pool behind a *sql.Tx.
+		return nil, errors.New("a branch's transaction has no connection pool; run the statement on the transaction itself")
+	}
+	s.connected = true
+	return s, nil
+}
+
+func (s *session) Driver() driver.Driver { return nil }
+func (s *session) Close() error          { return nil }
 
 // Begin is here for the interface; database/sql calls BeginTx.
 func (s *session) Begin() (driver.Tx, error) { return ending{s}, nil }
@@ -146,6 +187,7 @@ func (e ending) refuse(why error) error {
 
 var (
 	errNotCommitted = errors.New("do not call Commit on a branch's transaction; decree ends it")
+	errEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
 	errGivenUp      = errors.New("the function rolled its transaction back, or its context ended")
 )
 
@@ -159,7 +201,7 @@ func (s *session) CheckNamedValue(v *driver.NamedValue) error {
 }
 
 func (s *session) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (result driver.Result, err error) {
-	err = s.onConn(func(c driver.Conn) (err error) {
+	err = s.onStatement(query, func(c driver.Conn) (err error) {
 		if e, ok := c.(driver.ExecerContext); ok {
 			result, err = e.ExecContext(ctx, query, args)
 			return err
@@ -187,12 +229,12 @@ func (s *session) noteSavepoint(query string) {
 	case setsSavepoint.MatchString(query):
 		s.failedEarlier = true
 	case rollsBackToSavepoint.MatchString(query):
-		s.failed = nil
+		s.failed, s.timedOut = nil, nil
 	}
 }
 
 func (s *session) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (result driver.Rows, err error) {
-	err = s.onConn(func(c driver.Conn) error {
+	err = s.onStatement(query, func(c driver.Conn) error {
 		q, ok := c.(driver.QueryerContext)
 		if !ok {
 			return driver.ErrSkip
@@ -216,7 +258,7 @@ func (s *session) PrepareContext(ctx context.Context, query string) (result driv
 			prepare = p.PrepareContext
 		}
 		stmt, err := prepare(ctx, query)
-		result = watchedStmt{stmt, s}
+		result = watchedStmt{stmt, s, query}
 		return err
 	})
 	return result, err
@@ -225,7 +267,8 @@ func (s *session) PrepareContext(ctx context.Context, query string) (result driv
 // watchedStmt is a prepared statement whose errors are seen.
 type watchedStmt struct {
 	driver.Stmt
-	s *session
+	s     *session
+	query string
 }
 
 var errOldDriver = errors.New("the database driver does not support contexts in statements; upgrade it")
@@ -242,7 +285,7 @@ func (w watchedStmt) CheckNamedValue(v *driver.NamedValue) error {
 }
 
 func (w watchedStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (result driver.Result, err error) {
-	err = w.s.onConn(func(driver.Conn) (err error) {
+	err = w.s.onStatement(w.query, func(driver.Conn) (err error) {
 		if e, ok := w.Stmt.(driver.StmtExecContext); ok {
 			result, err = e.ExecContext(ctx, args)
 			return err
@@ -253,7 +296,7 @@ func (w watchedStmt) ExecContext(ctx context.Context, args []driver.NamedValue) 
 }
 
 func (w watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (result driver.Rows, err error) {
-	err = w.s.onConn(func(driver.Conn) error {
+	err = w.s.onStatement(w.query, func(driver.Conn) error {
 		q, ok := w.Stmt.(driver.StmtQueryContext)
 		if !ok {
 			return errOldDriver

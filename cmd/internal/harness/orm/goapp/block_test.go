@@ -54,11 +54,11 @@ func openShop(t *testing.T) gormStack {
 	pools := sqlStack{dbs: decreesql.Databases{}, mysql: map[string]bool{"stock": true}}
 	var participants strings.Builder
 	for _, name := range []string{"orders", "billing", "stock"} {
-		engine, sqlDriver, driver := databases.Postgres, "pgx", "postgres"
+		server, sqlDriver, driver := databases.Shared(t, databases.Postgres), "pgx", "postgres"
 		if pools.mysql[name] {
-			engine, sqlDriver, driver = databases.MySQLOrMariaDB(), "mysql", "mysql"
+			options := databases.Options{Settings: map[string]string{"innodb_rollback_on_timeout": "ON"}}
+			server, sqlDriver, driver = databases.ForTest(t, databases.MySQLOrMariaDB(), options), "mysql", "mysql"
 		}
-		server := databases.Shared(t, engine)
 		database := databases.FreshDatabase(t, server)
 		check(t, server.Exec(t.Context(), database, "CREATE TABLE item (id bigint PRIMARY KEY, note varchar(200) NOT NULL)"))
 		pool, err := sql.Open(sqlDriver, server.DSN(database))
@@ -116,6 +116,9 @@ var blocks = map[string]struct {
 		db.Commit()
 		return err
 	}},
+	"another connection": {fails: "no connection pool", work: func(db *gorm.DB, id int64) error {
+		return db.Connection(func(db *gorm.DB) error { return create(db, id) })
+	}},
 	"manual begin": {fails: gorm.ErrInvalidTransaction.Error(), work: func(db *gorm.DB, id int64) error {
 		return create(db.Begin(), id)
 	}},
@@ -157,6 +160,8 @@ func (s *shopTest) wantRow(t *testing.T, id int64, want bool) {
 func TestBlocks(t *testing.T) {
 	s := &shopTest{gormStack: openShop(t), other: "billing"}
 	t.Run("PostgreSQL", s.testGORM)
+	t.Run("pgx", func(t *testing.T) { s.testDriver(t, "pgx") })
+	t.Run("pq", func(t *testing.T) { s.testDriver(t, "postgres") })
 	t.Run("key", s.testKey)
 	t.Run("panic", s.testPanic)
 	t.Run("nesting", s.testNesting)
@@ -169,6 +174,7 @@ func TestBlocks(t *testing.T) {
 	s.other = "stock"
 	if databases.MySQLOrMariaDB() == databases.MySQL {
 		t.Run("MySQL", s.testGORM)
+		t.Run("MySQL driver", func(t *testing.T) { s.testDriver(t, "mysql") })
 	} else {
 		t.Run("MariaDB", s.testMariaDB)
 	}

@@ -1,17 +1,23 @@
 // Command goapp is the Go application that the ORM scenario suite drives. Its argument is the
-// stack, sql or gorm. It reads one JSON request per line, runs it through the public packages,
-// and writes one JSON response per line.
+// stack: sql (with pgx), pq (with lib/pq) or gorm. It reads one JSON request per line, runs it
+// through the public packages, and writes one JSON response per line.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,15 +28,19 @@ import (
 )
 
 type request struct {
-	Key       string
-	TimeoutMS int `json:"timeout_ms"`
-	Join      string
-	Databases []string
-	Plain     bool
-	Repeat    int
-	Value     json.RawMessage
-	Steps     []step
-	After     []step
+	Key           string
+	TimeoutMS     int `json:"timeout_ms"`
+	Join          string
+	Databases     []string
+	Plain         bool
+	Repeat        int
+	Clients       int
+	Attempts      int
+	Isolation     string
+	LockTimeoutMS int `json:"lock_timeout_ms"`
+	Value         json.RawMessage
+	Steps         []step
+	After         []step
 }
 
 type step struct {
@@ -41,11 +51,15 @@ type step struct {
 	NoteFrom    string `json:"note_from"`
 	Participant string
 	JSON        json.RawMessage
+	SQL         string
+	Catch       bool
+	Run         int
 }
 
 type response struct {
 	Outcome  string            `json:"outcome"`
 	Ran      bool              `json:"ran"`
+	Runs     int               `json:"runs"`
 	Replayed bool              `json:"replayed"`
 	TxID     string            `json:"txid,omitempty"`
 	Value    json.RawMessage   `json:"value,omitempty"`
@@ -63,9 +77,39 @@ var errUser = errors.New("the application raised its own error")
 type app struct {
 	stack stack
 	in    *bufio.Scanner
-	out   *json.Encoder
+
+	mu     sync.Mutex
+	out    *json.Encoder      // guarded by mu
+	cancel context.CancelFunc // guarded by mu; interrupts the blocks of the latest request
+
 	// beforeCommit runs when the library is about to send Commit, after the branches are prepared.
-	beforeCommit func()
+	beforeCommit atomic.Pointer[func()]
+}
+
+func (a *app) write(line any) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.out.Encode(line)
+}
+
+// watchSignals interrupts the current block on each SIGUSR2, until stop is called.
+func (a *app) watchSignals() (stop func()) {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGUSR2)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for range signals {
+			a.mu.Lock() // The block's response must follow this line.
+			a.cancel()
+			_ = a.out.Encode(map[string]bool{"interrupted": true}) // The next write reports a failure.
+			a.mu.Unlock()
+		}
+	})
+	return func() {
+		signal.Stop(signals)
+		close(signals)
+		watcher.Wait()
+	}
 }
 
 func main() {
@@ -76,9 +120,10 @@ func main() {
 
 func serve(ctx context.Context) error {
 	if len(os.Args) != 2 {
-		return errors.New("usage: goapp sql|gorm")
+		return errors.New("usage: goapp sql|pq|gorm")
 	}
-	a := &app{in: bufio.NewScanner(os.Stdin), out: json.NewEncoder(os.Stdout)}
+	a := &app{in: bufio.NewScanner(os.Stdin), out: json.NewEncoder(os.Stdout), cancel: func() {}}
+	defer a.watchSignals()()
 	decree, err := client.New(client.Config{
 		Endpoints:   strings.Split(os.Getenv("DECREE_ENDPOINTS"), ","),
 		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(a.intercept)},
@@ -91,7 +136,7 @@ func serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := a.out.Encode(map[string]bool{"ready": true}); err != nil {
+	if err := a.write(map[string]bool{"ready": true}); err != nil {
 		return err
 	}
 	for a.in.Scan() {
@@ -99,7 +144,7 @@ func serve(ctx context.Context) error {
 		if err := json.Unmarshal(a.in.Bytes(), &req); err != nil {
 			return fmt.Errorf("read a request: %w", err)
 		}
-		if err := a.out.Encode(a.handle(ctx, req)); err != nil {
+		if err := a.write(a.handle(ctx, req)); err != nil {
 			return err
 		}
 	}
@@ -107,31 +152,56 @@ func serve(ctx context.Context) error {
 }
 
 func (a *app) intercept(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	if method == decreev1.Transactions_Commit_FullMethodName && a.beforeCommit != nil {
-		a.beforeCommit()
-		a.beforeCommit = nil
+	if method == decreev1.Transactions_Commit_FullMethodName {
+		if f := a.beforeCommit.Swap(nil); f != nil {
+			(*f)()
+		}
 	}
 	return invoke(ctx, method, req, reply, conn, options...)
 }
 
 // handle runs a request as often as it asks, stopping at the first failure.
 func (a *app) handle(ctx context.Context, req request) response {
+	blockCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	a.mu.Lock()
+	a.cancel = cancel
+	a.mu.Unlock()
+	a.beforeCommit.Store(nil)
+	a.stack.resize(max(poolSize, req.Clients))
+
+	var next atomic.Int64
+	var last, failed atomic.Pointer[run]
+	var clients sync.WaitGroup
 	start := time.Now()
-	var r *run
-	for offset := range int64(max(req.Repeat, 1)) {
-		r = &run{app: a, req: req, offset: offset, response: response{Reads: []*string{}, Hooks: []*string{}, Prepared: []json.RawMessage{}}}
-		a.beforeCommit = nil
-		err := r.block(ctx)
-		r.Outcome = outcome(req, err)
-		if err = errors.Join(err, r.steps(ctx, nil, a.stack.table, req.After)); err != nil {
-			r.Error = err.Error()
-			break
-		}
+	for range max(req.Clients, 1) {
+		clients.Go(func() {
+			for n := next.Add(1); n <= int64(max(req.Repeat, 1)) && failed.Load() == nil; n = next.Add(1) {
+				r := &run{app: a, req: req, offset: n - 1, response: response{Reads: []*string{}, Hooks: []*string{}, Prepared: []json.RawMessage{}}}
+				err := r.block(blockCtx)
+				r.Outcome = outcome(req, err)
+				if err = errors.Join(err, r.after(ctx)); err != nil {
+					r.Error = err.Error()
+					failed.CompareAndSwap(nil, r)
+				}
+				last.Store(r)
+			}
+		})
 	}
+	clients.Wait()
+	r := cmp.Or(failed.Load(), last.Load())
 	if req.Repeat > 0 {
 		r.Seconds = time.Since(start).Seconds()
 	}
 	return r.response
+}
+
+func isolationLevel(name string) sql.IsolationLevel {
+	level := sql.LevelDefault
+	for name != "" && level < sql.LevelLinearizable && !strings.EqualFold(level.String(), name) {
+		level++ // An unknown name becomes the last level, which decree rejects.
+	}
+	return level
 }
 
 func outcome(req request, err error) string {
@@ -151,6 +221,8 @@ func outcome(req request, err error) string {
 		return "aborted"
 	case errors.Is(err, client.ErrOutcomeUnknown):
 		return "unknown"
+	case errors.Is(err, context.Canceled):
+		return "interrupted"
 	case errors.As(err, &rejected):
 		return "rejected"
 	}
@@ -168,11 +240,15 @@ type run struct {
 
 func (r *run) block(ctx context.Context) error {
 	body := func(ctx context.Context, tx *decreesql.Tx, tables tables) (json.RawMessage, error) {
-		r.Ran = true
+		r.Ran, r.Runs, r.hooks = true, r.Runs+1, nil
 		if tx != nil {
 			r.TxID = tx.ID()
 		}
 		return r.req.Value, r.steps(ctx, tx, tables, r.req.Steps)
+	}
+	options := decreesql.Options{
+		Key: r.req.Key, Timeout: time.Duration(r.req.TimeoutMS) * time.Millisecond, Attempts: r.req.Attempts,
+		Isolation: isolationLevel(r.req.Isolation), LockTimeout: time.Duration(r.req.LockTimeoutMS) * time.Millisecond,
 	}
 	switch {
 	case r.req.Plain:
@@ -180,13 +256,17 @@ func (r *run) block(ctx context.Context) error {
 	case len(r.req.Steps) == 1 && r.req.Steps[0].Op == "nested":
 		return r.stack.nested(ctx, r.req.Databases, body)
 	case r.req.Join != "":
-		return r.stack.join(ctx, r.req.Databases, r.req.Join, body)
+		return r.stack.join(ctx, r.req.Databases, r.req.Join, decreesql.JoinOptions{Isolation: options.Isolation, LockTimeout: options.LockTimeout}, body)
 	}
-	options := decreesql.Options{Key: r.req.Key, Timeout: time.Duration(r.req.TimeoutMS) * time.Millisecond}
 	value, result, err := r.stack.transact(ctx, r.req.Databases, options, body)
 	r.Value, r.TxID, r.Replayed = value, result.TxID, result.Replayed
-	if err != nil {
-		return err
+	return err
+}
+
+// after runs the hooks and the steps that follow the block.
+func (r *run) after(ctx context.Context) error {
+	if r.Outcome != "committed" {
+		r.hooks = nil
 	}
 	// Neither stack has after-commit hooks. Applications put such code after the block.
 	for _, hook := range r.hooks {
@@ -196,13 +276,25 @@ func (r *run) block(ctx context.Context) error {
 		}
 		r.Hooks = append(r.Hooks, note)
 	}
+	for _, s := range r.req.After {
+		s.ID += r.offset
+		err := r.stack.plain(ctx, []string{s.DB}, func(ctx context.Context, _ *decreesql.Tx, tables tables) (json.RawMessage, error) {
+			return nil, r.step(ctx, nil, tables, s)
+		})
+		if err != nil && !s.Catch {
+			return err
+		}
+	}
 	return nil
 }
 
 func (r *run) steps(ctx context.Context, tx *decreesql.Tx, tables tables, steps []step) error {
 	for _, s := range steps {
 		s.ID += r.offset
-		if err := r.step(ctx, tx, tables, s); err != nil {
+		if s.Run != 0 && s.Run != r.Runs {
+			continue
+		}
+		if err := r.step(ctx, tx, tables, s); err != nil && !s.Catch {
 			return err
 		}
 	}
@@ -221,6 +313,14 @@ func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step)
 		note, err := tables(s.DB).read(ctx, s.ID)
 		r.Reads = append(r.Reads, note)
 		return err
+	case "sql":
+		return tables(s.DB).exec(ctx, s.SQL)
+	case "query":
+		value, err := firstValue(tables(s.DB).query(ctx, s.SQL))
+		if err != nil {
+			return err
+		}
+		r.Reads = append(r.Reads, value)
 	case "swallow":
 		_ = tables(s.DB).insert(ctx, s.ID, "duplicate")
 	case "raise":
@@ -237,14 +337,14 @@ func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step)
 		r.hooks = append(r.hooks, s)
 	case "late_write":
 		branch := tables(s.DB)
-		r.beforeCommit = func() {
+		r.beforeCommit.Store(new(func() {
 			r.Late = "accepted"
 			if branch.insert(ctx, s.ID, "late") != nil {
 				r.Late = "rejected"
 			}
-		}
+		}))
 	case "pause":
-		if err := r.out.Encode(map[string]string{"paused": tx.Header(), "txid": tx.ID()}); err != nil {
+		if err := r.write(map[string]string{"paused": tx.Header(), "txid": tx.ID()}); err != nil {
 			return err
 		}
 		if !r.in.Scan() {
@@ -254,6 +354,25 @@ func (r *run) step(ctx context.Context, tx *decreesql.Tx, tables tables, s step)
 		return fmt.Errorf("unknown op %q", s.Op)
 	}
 	return nil
+}
+
+// firstValue returns the first column of the first row, or nil if there is no row.
+func firstValue(rows *sql.Rows, err error) (*string, error) {
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	columns, err := rows.Columns()
+	if err != nil || !rows.Next() {
+		return nil, cmp.Or(err, rows.Err())
+	}
+	var value *string
+	targets := []any{&value}
+	for len(targets) < len(columns) {
+		targets = append(targets, new(any))
+	}
+	err = rows.Scan(targets...)
+	return value, err
 }
 
 // note returns the text to insert, which may be a field of the last prepared branch's result.

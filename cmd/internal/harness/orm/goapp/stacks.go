@@ -12,6 +12,7 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 	_ "github.com/jackc/pgx/v5/stdlib" // the driver "pgx"
+	_ "github.com/lib/pq"              // the driver "postgres"
 	"gorm.io/driver/mysql"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
@@ -27,6 +28,8 @@ type table interface {
 	insert(ctx context.Context, id int64, note string) error
 	// read returns nil if the row does not exist.
 	read(ctx context.Context, id int64) (*string, error)
+	exec(ctx context.Context, statement string) error
+	query(ctx context.Context, statement string) (*sql.Rows, error)
 }
 
 // tables returns the table of a participant's database.
@@ -38,8 +41,10 @@ type body func(context.Context, *decreesql.Tx, tables) (json.RawMessage, error)
 // A stack has one method for each way of running a body on some of its databases.
 type stack interface {
 	table(participant string) table
+	// resize sets the number of connections in each pool.
+	resize(connections int)
 	transact(ctx context.Context, names []string, o decreesql.Options, f body) (json.RawMessage, client.Result, error)
-	join(ctx context.Context, names []string, header string, f body) error
+	join(ctx context.Context, names []string, header string, o decreesql.JoinOptions, f body) error
 	// plain uses ordinary transactions, without decree.
 	plain(ctx context.Context, names []string, f body) error
 	// nested calls transact inside a transaction that is already open.
@@ -56,20 +61,22 @@ func openStack(name string, decree *client.Client, urls map[string]string) (stac
 		if err != nil {
 			return nil, fmt.Errorf("the URL of %s: %w", participant, err)
 		}
+		if name == "pq" && driver == "pgx" {
+			driver = "postgres"
+		}
 		db, err := sql.Open(driver, dsn)
 		if err != nil {
 			return nil, fmt.Errorf("open %s: %w", participant, err)
 		}
-		db.SetMaxOpenConns(poolSize)
 		s.dbs[participant], s.mysql[participant] = db, driver == "mysql"
 	}
 	switch name {
-	case "sql":
+	case "sql", "pq":
 		return s, nil
 	case "gorm":
 		return openGORM(s)
 	}
-	return nil, fmt.Errorf("unknown stack %q: expected sql or gorm", name)
+	return nil, fmt.Errorf("unknown stack %q: expected sql, pq or gorm", name)
 }
 
 func dataSource(address string) (driver, dsn string, err error) {
@@ -105,6 +112,7 @@ type sqlStack struct {
 type sqlTable struct {
 	db interface {
 		ExecContext(context.Context, string, ...any) (sql.Result, error)
+		QueryContext(context.Context, string, ...any) (*sql.Rows, error)
 		QueryRowContext(context.Context, string, ...any) *sql.Row
 	}
 	mysql bool
@@ -130,6 +138,22 @@ func (t sqlTable) read(ctx context.Context, id int64) (note *string, err error) 
 	return note, err
 }
 
+func (t sqlTable) exec(ctx context.Context, statement string) error {
+	_, err := t.db.ExecContext(ctx, statement)
+	return err
+}
+
+func (t sqlTable) query(ctx context.Context, statement string) (*sql.Rows, error) {
+	return t.db.QueryContext(ctx, statement)
+}
+
+func (s sqlStack) resize(connections int) {
+	for _, db := range s.dbs {
+		db.SetMaxOpenConns(connections)
+		db.SetMaxIdleConns(connections)
+	}
+}
+
 func (s sqlStack) table(name string) table { return sqlTable{s.dbs[name], s.mysql[name]} }
 
 func (s sqlStack) call(ctx context.Context, tx *decreesql.Tx, f body) (json.RawMessage, error) {
@@ -142,8 +166,8 @@ func (s sqlStack) transact(ctx context.Context, names []string, o decreesql.Opti
 	})
 }
 
-func (s sqlStack) join(ctx context.Context, names []string, header string, f body) error {
-	return decreesql.Join(ctx, s.decree, only(s.dbs, names), header, func(ctx context.Context, tx *decreesql.Tx) error {
+func (s sqlStack) join(ctx context.Context, names []string, header string, o decreesql.JoinOptions, f body) error {
+	return decreesql.JoinWith(ctx, s.decree, only(s.dbs, names), header, o, func(ctx context.Context, tx *decreesql.Tx) error {
 		_, err := s.call(ctx, tx, f)
 		return err
 	})
@@ -183,11 +207,12 @@ func (s sqlStack) nested(ctx context.Context, names []string, f body) error {
 type gormStack struct {
 	decree *client.Client
 	dbs    decreegorm.Databases
+	pools  sqlStack
 }
 
 // openGORM keeps GORM's default of one transaction for each write.
 func openGORM(s sqlStack) (stack, error) {
-	g := gormStack{decree: s.decree, dbs: decreegorm.Databases{}}
+	g := gormStack{decree: s.decree, dbs: decreegorm.Databases{}, pools: s}
 	for name, pool := range s.dbs {
 		dialect := postgres.New(postgres.Config{Conn: pool})
 		if s.mysql[name] {
@@ -224,6 +249,16 @@ func (t gormTable) read(ctx context.Context, id int64) (*string, error) {
 	return &found[0].Note, nil
 }
 
+func (t gormTable) exec(ctx context.Context, statement string) error {
+	return t.db.WithContext(ctx).Exec(statement).Error
+}
+
+func (t gormTable) query(ctx context.Context, statement string) (*sql.Rows, error) {
+	return t.db.WithContext(ctx).Raw(statement).Rows()
+}
+
+func (s gormStack) resize(connections int) { s.pools.resize(connections) }
+
 func (s gormStack) table(name string) table { return gormTable{s.dbs[name]} }
 
 func (s gormStack) call(ctx context.Context, tx *decreegorm.Tx, f body) (json.RawMessage, error) {
@@ -236,8 +271,8 @@ func (s gormStack) transact(ctx context.Context, names []string, o decreesql.Opt
 	})
 }
 
-func (s gormStack) join(ctx context.Context, names []string, header string, f body) error {
-	return decreegorm.Join(ctx, s.decree, only(s.dbs, names), header, func(ctx context.Context, tx *decreegorm.Tx) error {
+func (s gormStack) join(ctx context.Context, names []string, header string, o decreesql.JoinOptions, f body) error {
+	return decreegorm.JoinWith(ctx, s.decree, only(s.dbs, names), header, o, func(ctx context.Context, tx *decreegorm.Tx) error {
 		_, err := s.call(ctx, tx, f)
 		return err
 	})

@@ -1,0 +1,144 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+)
+
+// Add adds a branch that decree runs at commit, such as a message. Unlike [Tx.Enlist], it must
+// not be repeated: a second branch for one participant is an [ErrDuplicateBranch] even if it
+// is identical. If Add fails, [Transact] and [Tx.Do] abort even if the error is ignored.
+//
+// In Transact, Add normally makes no call. The branch is sent with the commit, so Transact is
+// what reports an unknown participant or an invalid payload.
+func (t *Tx) Add(ctx context.Context, b Branch) error {
+	return t.addOnce(b, func() error {
+		if t.batches && !b.external {
+			b.payload, b.written = bytes.Clone(b.payload), bytes.Clone(b.written)
+			t.added.hold(b.proto())
+			return nil
+		}
+		_, err := t.enlist(ctx, b, false, rand.Text())
+		return err
+	})
+}
+
+// AddPrepared is like [Tx.Add], but has decree prepare the branch now, and decodes its JSON
+// result into result, unless that is nil. If the branch votes no, the error is an
+// *[AbortedError].
+func (t *Tx) AddPrepared(ctx context.Context, b Branch, result any) error {
+	return t.addOnce(b, func() error {
+		_, value, err := t.prepare(ctx, b, rand.Text())
+		switch {
+		case err != nil || result == nil:
+			return err
+		case value == "":
+			return fmt.Errorf("decree: %q returned no result", b.participant)
+		}
+		return value.Decode(result)
+	})
+}
+
+// addOnce calls add if b is valid and is its participant's first branch, and records the result.
+func (t *Tx) addOnce(b Branch, add func() error) error {
+	return t.added.record(b.participant, false, func() error {
+		if slices.ContainsFunc(t.External(), func(e ExternalBranch) bool { return e.Participant == b.participant }) {
+			return duplicateBranch(b.participant)
+		}
+		if b.err != nil {
+			return b.err
+		}
+		return add()
+	})
+}
+
+func duplicateBranch(participant string) error {
+	return &Error{Reason: ErrDuplicateBranch, Message: fmt.Sprintf("%q already has a branch in this transaction; combine the work in one payload", participant)}
+}
+
+// additions records every call that adds a branch, so that a block never commits without one.
+type additions struct {
+	mu     sync.Mutex
+	calls  []*addition           // guarded by mu
+	held   []*decreev1.NewBranch // guarded by mu; to be sent with Commit
+	closed bool                  // guarded by mu; the block's function has returned
+}
+
+type addition struct {
+	participant string
+	repeatable  bool  // the call was Enlist or Prepare
+	err         error // guarded by additions.mu
+}
+
+var errStillAdding = errors.New("the call has not returned yet")
+
+// record runs a call that adds a branch for the participant.
+func (a *additions) record(participant string, repeatable bool, call func() error) error {
+	this := &addition{participant: participant, repeatable: repeatable, err: errStillAdding}
+	err := a.admit(this)
+	if err == nil {
+		err = call()
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	this.err = err
+	return err
+}
+
+func (a *additions) admit(this *addition) (err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed && !this.repeatable {
+		return &Error{Reason: ErrSealed, Message: "cannot add a branch after the transaction's function has returned"}
+	}
+	for _, earlier := range a.calls {
+		if earlier.participant == this.participant && !(earlier.repeatable && this.repeatable) {
+			err = duplicateBranch(this.participant)
+		}
+	}
+	a.calls = append(a.calls, this)
+	return err
+}
+
+func (a *additions) hold(b *decreev1.NewBranch) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.held = append(a.held, b)
+}
+
+func (a *additions) heldBranches() []*decreev1.NewBranch {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.held)
+}
+
+func (a *additions) close() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.closed = true
+}
+
+// missing returns an error if a call has not added its branch. A repeatable call may fail as
+// long as another attempt of it succeeded.
+func (a *additions) missing() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, c := range a.calls {
+		if errors.Is(c.err, errStillAdding) && !a.closed {
+			continue // It may belong to a concurrent call of Do.
+		}
+		succeeded := func(other *addition) bool { return other.participant == c.participant && other.err == nil }
+		if c.err == nil || c.repeatable && !errors.Is(c.err, ErrDuplicateBranch) && slices.ContainsFunc(a.calls, succeeded) {
+			continue
+		}
+		return fmt.Errorf("decree: the branch for %q was not added, but the function returned no error: %w", c.participant, c.err)
+	}
+	return nil
+}
