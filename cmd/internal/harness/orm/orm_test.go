@@ -20,7 +20,11 @@ var (
 
 func TestPostgreSQL(t *testing.T) {
 	t.Parallel()
-	testStacks(t, databases.Postgres, append(stacks(allStacks...), stacks("django+pgbouncer")...))
+	variants := stacks("django+pgbouncer")
+	if full() || *onlyStacks != "" {
+		variants = append(variants, stacks("pq")...) // database/sql with lib/pq instead of pgx
+	}
+	testStacks(t, databases.Postgres, append(stacks(allStacks...), variants...))
 }
 
 // In this test "billing" is on MySQL, and "orders" stays on PostgreSQL.

@@ -173,7 +173,7 @@ func stacks(names ...string) []stack {
 			s.language, s.install = "python", installed.python
 		case "pg", "knex", "prisma", "prisma7":
 			s.language, s.install = "node", installed.node
-		case "sql", "gorm":
+		case "sql", "gorm", "pq":
 			s.language, s.install, s.grpc = "go", installed.goapp, true
 		default:
 			panic("unknown stack " + name)

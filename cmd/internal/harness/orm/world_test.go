@@ -202,6 +202,7 @@ func (w *world) newProgram(t testing.TB, s stack, proxied bool) *program {
 		ordersAt, billingAt = p.wires[0].address, p.wires[1].address
 	}
 	p.env = []string{"DECREE_ENDPOINTS=" + list, "ORDERS_URL=" + w.orders.url(ordersAt), "BILLING_URL=" + w.billing.url(billingAt)}
+	p.env = append(p.env, "PGSSLMODE=disable") // lib/pq requires TLS by default.
 	t.Cleanup(p.kill)
 	return p
 }
