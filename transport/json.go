@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
@@ -44,9 +45,18 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 		req.Key = takeKey(req, header[keyHeader], &bad)
 	case *decreev1.BeginRequest:
 		req.Key = takeKey(req, header[keyHeader], &bad)
+	case *decreev1.EnlistRequest:
+		req.CallId = cmp.Or(req.GetCallId(), header.Get(callIDHeader))
+		if !utf8.ValidString(req.GetCallId()) {
+			bad.add(reasonInvalidRequest, callIDHeader, "not UTF-8")
+		}
 	}
 	return bad
 }
+
+// callIDHeader is the default for the field call_id of Enlist. Older nodes reject the field, but
+// ignore the header.
+const callIDHeader = "Decree-Call-Id"
 
 // keyHeader is an alternative to the field key of Submit and Begin. Some HTTP libraries send it with
 // every POST, so it is ignored in other requests, and in a request that has its own txid.

@@ -5,6 +5,7 @@ package transport
 
 import (
 	"errors"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -114,5 +115,33 @@ func TestOneFormOfJSON(t *testing.T) {
 		if here, err := input.Canonical([]byte(text)); err != nil || string(here) != string(over) {
 			t.Errorf("%s: %s as text (%v), %s as a Value", text, here, err, over)
 		}
+	}
+}
+
+func TestCommitReadsBranchesAsSubmitDoes(t *testing.T) {
+	const branches = `"branches":[{"participant":"a","json":{"b": 9007199254740993, "a": 1.0}},{"participant":"b","payload":"Yg=="}]`
+	var submit decreev1.SubmitRequest
+	var commit decreev1.CommitRequest
+	err := errors.Join(
+		ReadJSON([]byte(`{`+branches+`}`), &submit),
+		ReadJSON([]byte(`{`+branches+`,"begin":{"external":["c"],"lock_timeout":"500ms","template":"t","started":true}}`), &commit),
+	)
+	want := &decreev1.CommitRequest{Branches: submit.GetBranches(), Begin: &decreev1.BeginRequest{
+		External: []string{"c"}, LockTimeout: durationpb.New(time.Second / 2), Template: "t", Started: true,
+	}}
+	if err != nil || !proto.Equal(&commit, want) {
+		t.Errorf("got %v, %v; want %v", &commit, err, want)
+	}
+}
+
+func TestCallIDHeaderFillsTheField(t *testing.T) {
+	for body, want := range map[string]string{`{}`: "header", `{"call_id":"field"}`: "field"} {
+		var req decreev1.EnlistRequest
+		if bad := decodeBody([]byte(body), http.Header{"Decree-Call-Id": {"header"}}, &req); bad != nil || req.GetCallId() != want {
+			t.Errorf("%s: got %q, %v", body, req.GetCallId(), bad)
+		}
+	}
+	if decodeBody(nil, http.Header{"Decree-Call-Id": {"\xff"}}, &decreev1.EnlistRequest{}) == nil {
+		t.Error("accepted an ID that gRPC cannot forward")
 	}
 }

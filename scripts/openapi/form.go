@@ -10,6 +10,13 @@ var keyHeader = of(
 	"example", "order-4711",
 )
 
+// callIDHeader is a header of Enlist.
+var callIDHeader = of(
+	"name", "Decree-Call-Id", "in", "header",
+	"description", "The default for the field `call_id`.",
+	"schema", of("type", "string", "maxLength", 64),
+)
+
 // replayedHeader is a header of Submit's response.
 var replayedHeader = of("Idempotent-Replayed", of(
 	"description", "Present if the response has `replayed`.",

@@ -168,6 +168,9 @@ func (d *document) addOperation(r rule, variant string, method *protogen.Method)
 		parameters = append(parameters, keyHeader)
 		response = append(response, field{"headers", replayedHeader})
 	}
+	if method.Desc.FullName() == "decree.v1.Transactions.Enlist" {
+		parameters = append(parameters, callIDHeader)
+	}
 	if len(parameters) > 0 {
 		operation = append(operation, field{"parameters", parameters})
 	}

@@ -91,7 +91,7 @@ var leftOut = []protoreflect.FullName{
 	"decree.v1.AbortReason.retry", "decree.v1.Branch.result", "decree.v1.CheckResponse.warnings",
 	"decree.v1.Participant.warnings", "decree.v1.Result.replayed", "decree.v1.Result.results", "decree.v1.Transaction.key",
 	"decree.v1.BeginResponse.branches", "decree.v1.BeginResponse.join", "decree.v1.EnlistResponse.result", "decree.v1.Result.value",
-	"decree.v1.ReadResponse.damaged",
+	"decree.v1.ReadResponse.damaged", "decree.v1.BranchSQL.discard", "decree.v1.BranchSQL.lock_name",
 }
 
 // beginResponse has a summary only when it replays a result, and has its own txid field.

@@ -28,6 +28,8 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.AbortReason.retry":      true,
 	"decree.v1.BeginResponse.branches": true,
 	"decree.v1.BeginResponse.join":     true,
+	"decree.v1.BranchSQL.discard":      true,
+	"decree.v1.BranchSQL.lock_name":    true,
 	"decree.v1.Branch.result":          true,
 	"decree.v1.EnlistResponse.result":  true,
 	"decree.v1.Result.value":           true,
