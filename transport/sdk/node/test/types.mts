@@ -25,6 +25,7 @@ export function placeOrder(decree: Client, db: PrismaClient, k: Knex, pool: Pool
 export async function settings(decree: Client, pool: Pool): Promise<void> {
   await decree.transaction({ attempts: 3, isolation: "serializable", lockTimeoutMs: 500, stock: pg(pool) }, (handles) => {
     true satisfies Same<keyof typeof handles, "stock" | "tx">;
+    return handles.stock.query("SELECT 1");
   });
   await decree.join("", { isolation: "serializable", lockTimeoutMs: 500, stock: pg(pool) }, ({ stock }) => stock satisfies PoolClient);
   // @ts-expect-error There is no such level.

@@ -18,14 +18,21 @@ interface PrismaPromise {
 interface PrismaClient {
   $connect(): unknown;
   $transaction(run: (tx: Internals) => Promise<void>, options: { timeout: number; maxWait: number }): Promise<unknown>;
-  $executeRawUnsafe(sql: string): PrismaPromise;
+}
+
+interface Request {
+  transaction?: TransactionInfo;
+  action: string;
+  args: unknown;
+  clientMethod: string;
+  dataPath: string[];
 }
 
 interface Internals extends PrismaClient {
   /** The client from which extended clients and transaction handles inherit. */
   _originalClient?: Internals;
   _createPrismaPromise(run: (transaction?: TransactionInfo) => unknown): PrismaPromise;
-  _executeRequest: (this: Internals, request: { transaction?: TransactionInfo; action: string; args: unknown }) => Promise<unknown>;
+  _executeRequest: (this: Internals, request: Request) => Promise<unknown>;
   _transactionWithArray: (this: Internals, batch: { promises: PrismaPromise[] }) => Promise<unknown>;
 }
 
@@ -71,7 +78,9 @@ function open(client: Internals, branches: Branches, block: BlockContext): Promi
         handle: tx,
         async execute(sql) {
           await Promise.allSettled(running);
-          return tx.$executeRawUnsafe(sql).requestTransaction(library);
+          // This is $executeRawUnsafe without the application's extensions, which could change or repeat the statement.
+          const args = { query: sql, parameters: "[]" };
+          return tx._executeRequest({ transaction: library, action: "executeRaw", args, clientMethod: "$executeRawUnsafe", dataPath: [] });
         },
         async close(failure) {
           await Promise.allSettled(running);
