@@ -15,7 +15,7 @@ func endsTransaction(query string) bool {
 		} else if startsEnding(token, s) {
 			return true
 		}
-		if !strings.Contains(s.rest, ";") {
+		if token != ";" && !strings.Contains(s.rest, ";") {
 			return false
 		}
 		creates := isKeyword(token, "CREATE")
