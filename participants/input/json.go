@@ -37,6 +37,9 @@ func JSON(saved []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if jsontext.Value(text).IsValid() { // This does not allocate, but it cannot explain a mistake.
+		return text, nil
+	}
 	d := jsontext.NewDecoder(bytes.NewBuffer(text))
 	if err := d.SkipValue(); err != nil {
 		return nil, explain(text, err)
@@ -199,6 +202,13 @@ func Marshal(v any) ([]byte, error) {
 // changes, because a branch's digest is made of it. A number that a float64 holds exactly is
 // written as encoding/json writes it, and any other stays as it is.
 func Canonical(saved []byte) ([]byte, error) {
+	if canonical, ok := canonicalBySorting(saved); ok {
+		return canonical, nil
+	}
+	return canonicalByDecoding(saved)
+}
+
+func canonicalByDecoding(saved []byte) ([]byte, error) {
 	var v any
 	if err := decode(saved, &v, json.WithUnmarshalers(exactNumbers)); err != nil {
 		return nil, err

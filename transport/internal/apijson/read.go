@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -21,9 +23,9 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// This file reads messages of the API from the JSON that people write. protojson does it,
-// after a pass that puts each value into the one form which protojson knows: a timeout may
-// be "1m30s", and a wait "decision". A branch's json becomes its payload there, so that a
+// This file reads messages of the API from the JSON that people write. It accepts more than
+// protojson does, to which it leaves only the rare forms: a timeout may
+// be "1m30s", and a wait "decision". A branch's json becomes its payload, so that a
 // number keeps every digit, which a google.protobuf.Value would round.
 
 // MaxNesting bounds how deep values lie in each other in what stays a
@@ -34,35 +36,51 @@ const MaxNesting = 1000
 // Read reads a message from a text that input.JSON has accepted. Each mistake in it is an
 // *input.Mistake in the error.
 func Read(text []byte, into proto.Message) error {
-	r := normalizer{text: text, in: jsontext.NewDecoder(bytes.NewBuffer(text))}
-	r.message(into.ProtoReflect().Descriptor())
-	if err := errors.Join(r.mistakes...); err != nil {
-		return err
-	}
-	if err := protojson.Unmarshal(r.out, into); err != nil {
-		return &input.Mistake{Text: protojsonPlace.ReplaceAllString(err.Error(), "")}
-	}
-	return nil
+	r := readers.Get().(*reader)
+	defer r.release()
+	r.reset(text)
+	proto.Reset(into)
+	r.message(into.ProtoReflect())
+	return cmp.Or(errors.Join(r.mistakes...), r.rejected)
 }
 
-// protojsonPlace matches the place of a mistake in normalized text, which the caller never saw.
+// protojsonPlace matches the place of a mistake in the fragment that protojson was given.
 var protojsonPlace = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
 
-// normalizer writes a JSON text anew, in protojson's forms.
-type normalizer struct {
+// reader fills a message from a JSON text.
+type reader struct {
 	text     []byte
-	in       *jsontext.Decoder // of text, which is JSON: it does not fail
-	out      []byte
+	buffer   bytes.Buffer
+	in       jsontext.Decoder // of text, which is JSON: it does not fail
 	mistakes []error
+	rejected error // protojson's first error, which is reported only if there is no other
 }
 
-func (r *normalizer) next() jsontext.Value {
+var readers = sync.Pool{New: func() any { return new(reader) }}
+
+func (r *reader) reset(text []byte) {
+	r.text, r.buffer, r.mistakes, r.rejected = text, *bytes.NewBuffer(text), nil, nil
+	r.in.Reset(&r.buffer, jsontext.AllowDuplicateNames(true)) // input.JSON has checked the names.
+}
+
+func (r *reader) release() {
+	r.reset(nil)
+	readers.Put(r)
+}
+
+// unquote returns the content of a JSON string, or "" for any other value.
+func unquote(value jsontext.Value) string {
+	text, _ := input.String(value)
+	return text
+}
+
+func (r *reader) next() jsontext.Value {
 	value, _ := r.in.ReadValue()
 	return value
 }
 
 // more reports whether an object or an array goes on, up to its closing bracket.
-func (r *normalizer) more(closing jsontext.Kind) bool {
+func (r *reader) more(closing jsontext.Kind) bool {
 	next := r.in.PeekKind()
 	return next != closing && next != jsontext.KindInvalid
 }
@@ -71,7 +89,7 @@ func (r *normalizer) more(closing jsontext.Kind) bool {
 const maxMistakes = 20
 
 // mistake records what is wrong with the value or name that was read last.
-func (r *normalizer) mistake(last jsontext.Value, format string, args ...any) {
+func (r *reader) mistake(last jsontext.Value, format string, args ...any) {
 	if len(r.mistakes) == maxMistakes {
 		return
 	}
@@ -79,30 +97,48 @@ func (r *normalizer) mistake(last jsontext.Value, format string, args ...any) {
 	r.mistakes = append(r.mistakes, input.At(r.text, at, r.in.StackPointer(), fmt.Sprintf(format, args...)))
 }
 
-func (r *normalizer) message(of protoreflect.MessageDescriptor) {
-	switch name := of.FullName(); {
-	case name == "google.protobuf.Duration":
-		r.duration()
-		return
-	case name == "google.protobuf.Value":
-		r.copyAny()
-		return
-	case r.in.PeekKind() != '{':
-		r.copyOnly(wantObject(of), 'n')
-		return
-	case name == "google.protobuf.Struct":
-		r.copyAny()
-		return
+// delegate lets protojson read a message.
+func (r *reader) delegate(text []byte, into proto.Message) {
+	if err := protojson.Unmarshal(text, into); err != nil && r.rejected == nil {
+		r.rejected = &input.Mistake{Text: protojsonPlace.ReplaceAllString(err.Error(), "")}
 	}
+}
+
+// delegateField lets protojson read one value of a field.
+func (r *reader) delegateField(m protoreflect.Message, f protoreflect.FieldDescriptor, value jsontext.Value) {
+	format := `{%q:%s}`
+	if f.IsList() && value.Kind() != 'n' {
+		format = `{%q:[%s]}`
+	}
+	part := m.New().Interface()
+	r.delegate(fmt.Appendf(nil, format, f.JSONName(), value), part)
+	proto.Merge(m.Interface(), part)
+}
+
+func (r *reader) message(m protoreflect.Message) {
+	of := m.Descriptor()
+	switch name := of.FullName(); {
+	case name == durationName:
+		r.duration(m, r.next())
+	case name != valueName && r.in.PeekKind() != '{':
+		r.mistake(r.next(), "must be %s", wantObject(of))
+	case of.ParentFile().Package() == "google.protobuf":
+		r.delegate(r.anyValue(), m.Interface())
+	default:
+		r.members(m)
+	}
+}
+
+func (r *reader) members(m protoreflect.Message) {
+	of := m.Descriptor()
+	given := make([]protoreflect.FieldDescriptor, 0, 8)
 	r.in.ReadToken()
-	r.out = append(r.out, '{')
-	given := map[string]string{} // protojson's names, and those that were read
 	for r.more('}') {
-		key := r.next().Clone()
-		name, _ := jsontext.AppendUnquote(nil, key)
-		f := fieldOf(of, string(name))
+		key := r.next()
+		name := unquote(key)
+		f := fieldOf(of, name)
 		if f == nil {
-			if near := input.Near(string(name), fieldNames(of)); near != "" {
+			if near := input.Near(name, fieldNames(of)); near != "" {
 				r.mistake(key, "unknown field; did you mean %s?", near)
 			} else {
 				r.mistake(key, "unknown field; valid fields are %s", strings.Join(fieldNames(of), ", "))
@@ -110,26 +146,28 @@ func (r *normalizer) message(of protoreflect.MessageDescriptor) {
 			r.next()
 			continue
 		}
-		as := f.JSONName()
-		switch f.FullName() {
-		case branchJSON:
-			as = "payload"
-		case commitValue:
-			as = "rawValue"
+		other := slices.IndexFunc(given, func(g protoreflect.FieldDescriptor) bool {
+			return g == f || f.ContainingOneof() != nil && f.ContainingOneof() == g.ContainingOneof()
+		})
+		switch {
+		case other >= 0:
+			r.mistake(key, conflict, given[other].TextName())
+		case f.FullName() == branchWritten && m.Has(f):
+			r.mistake(key, conflict, branchJSON.Name())
+		default:
+			given = append(given, f)
 		}
-		if other := given[as]; other != "" {
-			r.mistake(key, "cannot be combined with %s; send only one of them", other)
-		}
-		if len(given) > 0 {
-			r.out = append(r.out, ',')
-		}
-		given[as] = f.TextName()
-		r.out = append(strconv.AppendQuote(r.out, as), ':')
-		r.field(f)
+		r.field(m, f)
 	}
 	r.in.ReadToken()
-	r.out = append(r.out, '}')
 }
+
+const conflict = "cannot be combined with %s; send only one of them"
+
+const (
+	durationName protoreflect.FullName = "google.protobuf.Duration"
+	valueName    protoreflect.FullName = "google.protobuf.Value"
+)
 
 // branchJSON is what a branch is asked to do as JSON.
 const branchJSON protoreflect.FullName = "decree.v1.NewBranch.json"
@@ -182,139 +220,138 @@ func wantObject(of protoreflect.MessageDescriptor) string {
 	return "an object with " + strings.Join(fieldNames(of), ", ")
 }
 
-func (r *normalizer) field(f protoreflect.FieldDescriptor) {
-	if !f.IsList() {
-		r.value(f)
-		return
-	}
-	if r.in.PeekKind() != '[' {
-		r.copyOnly("an array; wrap the value in [ ]", 'n')
-		return
-	}
-	r.in.ReadToken()
-	r.out = append(r.out, '[')
-	for i := 0; r.more(']'); i++ {
-		if i > 0 {
-			r.out = append(r.out, ',')
+func (r *reader) field(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+	switch name, kind := f.FullName(), r.in.PeekKind(); {
+	case name == branchJSON:
+		r.payload(m)
+	case name == commitValue:
+		m.Set(m.Descriptor().Fields().ByName("raw_value"), protoreflect.ValueOfBytes(r.next().Clone()))
+	case name == submissionKey || name == beginKey:
+		m.Set(f, protoreflect.ValueOfString(r.key()))
+	case kind == 'n' || f.IsMap():
+		r.delegateField(m, f, r.next())
+	case name == voteResult && kind != '"':
+		m.Set(f, protoreflect.ValueOfBytes(r.next().Clone()))
+	case f.IsList():
+		r.list(m, f)
+	case f.Message() == nil:
+		if v := r.scalar(m, f); v.IsValid() {
+			m.Set(f, v)
 		}
-		r.value(f)
-	}
-	r.in.ReadToken()
-	r.out = append(r.out, ']')
-}
-
-func (r *normalizer) value(f protoreflect.FieldDescriptor) {
-	switch {
-	case f.FullName() == branchJSON:
-		r.payload()
-	case f.FullName() == commitValue:
-		r.base64(r.next())
-	case f.FullName() == voteResult && r.in.PeekKind() != '"' && r.in.PeekKind() != 'n':
-		r.base64(r.next())
-	case f.Message() != nil:
-		r.message(f.Message())
-	case f.Enum() != nil:
-		r.enum(f.Enum())
-	case f.FullName() == submissionKey || f.FullName() == beginKey:
-		r.key()
-	case f.Kind() == protoreflect.StringKind:
-		r.copyOnly("a string", '"', 'n')
-	case f.FullName() == voteResult:
-		r.bytes("a JSON value other than a string, or a base64 string")
-	case f.Kind() == protoreflect.BytesKind:
-		r.bytes("a base64 string; to send JSON, use the json field")
-	case f.Kind() == protoreflect.BoolKind:
-		r.copyOnly("true or false", 't', 'f', 'n')
+	case f.Message().FullName() == durationName:
+		if value := r.next(); string(value) != `""` { // An empty string means the default.
+			r.duration(m.Mutable(f).Message(), value)
+		}
 	default:
-		r.copyOnly("a number", '0', '"', 'n')
+		r.message(m.Mutable(f).Message())
 	}
 }
 
-// copyOnly copies a value that is of one of the kinds.
-func (r *normalizer) copyOnly(want string, kinds ...jsontext.Kind) {
-	value := r.next()
-	for _, k := range kinds {
-		if value.Kind() == k {
-			r.out = append(r.out, value...)
-			return
+func (r *reader) list(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+	if r.in.PeekKind() != '[' {
+		r.mistake(r.next(), "must be an array; wrap the value in [ ]")
+		return
+	}
+	list := m.Mutable(f).List()
+	r.in.ReadToken()
+	for r.more(']') {
+		if f.Message() != nil {
+			r.message(list.AppendMutable().Message())
+		} else if v := r.scalar(m, f); v.IsValid() {
+			list.Append(v)
 		}
+	}
+	r.in.ReadToken()
+}
+
+// scalar reads one value of a field. The result is invalid after a mistake, and if protojson has
+// already stored the value in m.
+func (r *reader) scalar(m protoreflect.Message, f protoreflect.FieldDescriptor) (v protoreflect.Value) {
+	value := r.next()
+	var want string
+	switch kind := value.Kind(); {
+	case f.Kind() == protoreflect.StringKind:
+		if want = "a string"; kind == '"' {
+			return protoreflect.ValueOfString(unquote(value))
+		}
+	case f.Kind() == protoreflect.BoolKind:
+		if want = "true or false"; kind == 't' || kind == 'f' {
+			return protoreflect.ValueOfBool(kind == 't')
+		}
+	case f.Kind() == protoreflect.BytesKind:
+		if content, err := decodeBase64(unquote(value)); err == nil && kind == '"' {
+			return protoreflect.ValueOfBytes(content)
+		}
+		if want = "a base64 string; to send JSON, use the json field"; f.FullName() == voteResult {
+			want = "a JSON value other than a string, or a base64 string"
+		}
+	case f.Enum() != nil && kind != '0':
+		name, words := FindValue(f.Enum(), unquote(value))
+		if name != "" {
+			return protoreflect.ValueOfEnum(f.Enum().Values().ByName(protoreflect.Name(name)).Number())
+		}
+		want = "one of " + words
+	case kind != '0' && kind != '"':
+		want = "a number"
+	default:
+		if n, err := strconv.ParseUint(string(value), 10, 32); err == nil && f.Kind() == protoreflect.Uint32Kind {
+			return protoreflect.ValueOfUint32(uint32(n))
+		}
+		r.delegateField(m, f, value)
+		return v
 	}
 	r.mistake(value, "must be %s", want)
+	return v
 }
 
-// key copies a key, which is never empty: who sends one relies on it.
-func (r *normalizer) key() {
+// key reads a key, which is never empty: who sends one relies on it.
+func (r *reader) key() string {
 	value := r.next()
-	if value.Kind() != '"' || string(value) == `""` {
+	key := unquote(value)
+	if key == "" {
 		r.mistake(value, "must be a non-empty string; omit it if you will not retry the request")
 	}
-	r.out = append(r.out, value...)
+	return key
 }
 
-// payload writes a branch's json as its payload, followed by written_json if the two differ.
-func (r *normalizer) payload() {
-	content, written, err := input.Forms(r.next())
+// payload stores a branch's json as its payload, and as written_json too if the two differ.
+func (r *reader) payload(branch protoreflect.Message) {
+	value := r.next()
+	content, written, err := input.Forms(value)
 	if err != nil {
 		r.mistake(nil, "%v", err)
 	}
-	r.base64(content)
-	if written != nil {
-		r.out = append(r.out, `,"writtenJson":`...)
-		r.base64(written)
-	}
-}
-
-// bytes copies base64 of any kind.
-func (r *normalizer) bytes(want string) {
-	value := r.next()
-	if value.Kind() != 'n' {
-		text, _ := jsontext.AppendUnquote(nil, value)
-		plain := strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(string(text), "="))
-		if _, err := base64.RawStdEncoding.DecodeString(plain); err != nil || value.Kind() != '"' {
-			r.mistake(value, "must be %s", want)
+	fields := branch.Descriptor().Fields()
+	branch.Set(fields.ByName("payload"), protoreflect.ValueOfBytes(content))
+	if f := fields.ByName(branchWritten.Name()); written != nil {
+		if branch.Has(f) {
+			r.mistake(value, conflict, f.Name())
 		}
+		branch.Set(f, protoreflect.ValueOfBytes(written))
 	}
-	r.out = append(r.out, value...)
 }
 
-func (r *normalizer) base64(content []byte) {
-	r.out = append(r.out, '"')
-	r.out = append(base64.StdEncoding.AppendEncode(r.out, content), '"')
+// decodeBase64 accepts either alphabet, with or without padding.
+func decodeBase64(text string) ([]byte, error) {
+	if text = strings.TrimRight(text, "="); strings.ContainsAny(text, "-_") {
+		return base64.RawURLEncoding.DecodeString(text)
+	}
+	return base64.RawStdEncoding.DecodeString(text)
 }
 
 // plainDuration is protojson's own form, which reaches further than a time.Duration.
-var plainDuration = regexp.MustCompile(`^("-?[0-9]+(\.[0-9]{1,9})?s"|null)$`)
+var plainDuration = regexp.MustCompile(`^"-?[0-9]+(\.[0-9]{1,9})?s"$`)
 
-func (r *normalizer) duration() {
-	value := r.next()
+func (r *reader) duration(m protoreflect.Message, value jsontext.Value) {
 	if plainDuration.Match(value) {
-		r.out = append(r.out, value...)
-		return
-	}
-	if string(value) == `""` { // the default
-		r.out = append(r.out, "null"...)
+		r.delegate(value, m.Interface())
 		return
 	}
 	var d input.Duration
 	if err := d.UnmarshalJSON(value); err != nil {
 		r.mistake(value, "%v", err)
 	}
-	whole, _ := protojson.Marshal(durationpb.New(time.Duration(d))) // it is in range
-	r.out = append(r.out, whole...)
-}
-
-func (r *normalizer) enum(of protoreflect.EnumDescriptor) {
-	value := r.next()
-	if kind := value.Kind(); kind == '0' || kind == 'n' {
-		r.out = append(r.out, value...)
-		return
-	}
-	given, _ := jsontext.AppendUnquote(nil, value)
-	name, words := FindValue(of, string(given))
-	if name == "" {
-		r.mistake(value, "must be one of %s", words)
-	}
-	r.out = strconv.AppendQuote(r.out, name)
+	proto.Merge(m.Interface(), durationpb.New(time.Duration(d)))
 }
 
 // FindValue finds a value of an enum by its full name, such as WAIT_DECISION, or by the word that
@@ -331,21 +368,20 @@ func FindValue(of protoreflect.EnumDescriptor, given string) (name, words string
 	return "", strings.Join(all[1:], ", ")
 }
 
-// copyAny copies any JSON, which is a google.protobuf.Value to the API.
-func (r *normalizer) copyAny() {
+// anyValue reads any JSON, which is a google.protobuf.Value to the API.
+func (r *reader) anyValue() jsontext.Value {
 	value := r.next()
-	r.out = append(r.out, value...)
 	for d := jsontext.NewDecoder(bytes.NewBuffer(value)); ; {
 		token, err := d.ReadToken()
 		switch {
 		case err != nil:
-			return
+			return value
 		case d.StackDepth() > MaxNesting:
 			r.mistake(value, "values are nested more than %d levels deep", MaxNesting)
-			return
+			return nil
 		case token.Kind() == '0' && !input.FitsFloat(token.String()):
 			r.mistake(value, "the number %.40s would be rounded: write it as a string", token)
-			return
+			return nil
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -169,26 +170,49 @@ func word(e protoreflect.Enum) string {
 	return ""
 }
 
+// words caches the result of wordOf for each enum value.
+var words sync.Map
+
 func wordOf(v protoreflect.EnumValueDescriptor) string {
+	if known, ok := words.Load(v); ok {
+		return known.(string)
+	}
 	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
 	prefix := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
-	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix)), "_", "-")
+	word := strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix)), "_", "-")
+	words.Store(v, word)
+	return word
 }
 
 // Write writes a message on one line, as the HTTP API does.
 func Write(m proto.Message) ([]byte, error) {
-	var b bytes.Buffer
-	w := answerWriter{out: jsontext.NewEncoder(&b)}
+	w := writers.Get().(*answerWriter)
+	defer w.release()
+	w.out.Reset(&w.buffer, jsontext.AllowDuplicateNames(true)) // The names are unique, and checking them is slow.
 	w.message(m.ProtoReflect(), summaryOf(m))
 	if w.err != nil {
 		return nil, fmt.Errorf("write %s as JSON: %w", m.ProtoReflect().Descriptor().Name(), w.err)
 	}
-	return b.Bytes(), nil
+	return bytes.Clone(w.buffer.Bytes()), nil
 }
 
 type answerWriter struct {
-	out *jsontext.Encoder
-	err error // the first
+	buffer bytes.Buffer
+	out    jsontext.Encoder
+	in     jsontext.Decoder // of a summary
+	err    error            // the first
+}
+
+var writers = sync.Pool{New: func() any { return new(answerWriter) }}
+
+// maxPooled keeps the buffer of a rare large response out of the pool.
+const maxPooled = 64 << 10
+
+func (w *answerWriter) release() {
+	if w.err == nil && w.buffer.Cap() <= maxPooled {
+		w.buffer.Reset()
+		writers.Put(w)
+	}
 }
 
 func (w *answerWriter) token(t jsontext.Token) {
@@ -239,10 +263,10 @@ func (w *answerWriter) summary(s *summary) {
 		w.json(nil, err)
 		return
 	}
-	in := jsontext.NewDecoder(bytes.NewBuffer(text))
-	in.ReadToken()
-	for in.PeekKind() != jsontext.KindEndObject {
-		w.json(in.ReadValue())
+	w.in.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true))
+	w.in.ReadToken()
+	for w.in.PeekKind() != jsontext.KindEndObject {
+		w.json(w.in.ReadValue())
 	}
 }
 
