@@ -4,6 +4,7 @@ package orm
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func eventually(t testing.TB, description string, condition func() error) {
 }
 
 // A reply has the fields of decree's HTTP responses that the tests use.
-type reply struct{ TxID, Header, Outcome string }
+type reply struct{ TxID string }
 
 // post calls the transactions API until the answer is not a temporary error.
 func (w *world) post(t testing.TB, path, body string) (r reply) {
@@ -55,11 +56,12 @@ func (w *world) post(t testing.TB, path, body string) (r reply) {
 // host begins a transaction for programs to join. commit tries to commit it, as a calling service
 // would that ignores their errors.
 func (w *world) host(t testing.TB) (header string, commit func()) {
-	r := w.post(t, ":begin", fmt.Sprintf(`{"timeout": "%.0fs"}`, blockTimeout.Seconds()))
-	if r.Header == "" {
+	secret := rand.Text()
+	r := w.post(t, ":begin", fmt.Sprintf(`{"timeout": "%.0fs", "secret": %q}`, blockTimeout.Seconds(), secret))
+	if r.TxID == "" {
 		t.Fatalf("decree responded to :begin with %+v", r)
 	}
-	return r.Header, func() { w.post(t, "/"+r.TxID+":commit", "{}") }
+	return r.TxID + "." + secret, func() { w.post(t, "/"+r.TxID+":commit", "{}") }
 }
 
 func (w *world) abort(t testing.TB, txid string) { w.post(t, "/"+txid+":abort", `{"reason": "test"}`) }

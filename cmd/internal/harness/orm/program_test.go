@@ -144,6 +144,11 @@ type response struct {
 	Results  map[string]struct{ Rows []struct{ Note string } } // of a consistent read
 }
 
+// String has the fields that explain most failures.
+func (r response) String() string {
+	return fmt.Sprintf("{%s, %d runs, error %q, replayed %t, value %v, txid %s}", r.Outcome, r.Runs, r.Error, r.Replayed, r.Value, r.TxID)
+}
+
 // A stack is one way for an application to use decree.
 type stack struct {
 	orm, language string
