@@ -51,12 +51,29 @@ export const stacks = {
     };
   },
 
-  prisma: async (...args) => openPrisma({ ...(await import("@prisma/client")), ...(await import("@prisma/adapter-pg")) }, ...args),
-  prisma7: async (...args) => openPrisma(await import("./prisma7/index.mjs"), ...args),
+  async prisma(url, { max = POOL_SIZE, ...options } = {}) {
+    const { PrismaClient } = await import("@prisma/client");
+    const { PrismaPg } = await import("@prisma/adapter-pg");
+    const { Client } = (await import("pg")).default;
+    // Prisma 6.19 never releases a connection whose COMMIT or ROLLBACK has failed, with or without decree.
+    // The injected faults would soon empty its pool.
+    class ReleasingClient extends Client {
+      query(config, ...rest) {
+        const result = super.query(config, ...rest);
+        if (config.text === "COMMIT" || config.text === "ROLLBACK") result?.catch(() => this.release(true));
+        return result;
+      }
+    }
+    return prismaStack(new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max, Client: ReleasingClient }), ...options }));
+  },
+
+  async prisma7(url, { max = POOL_SIZE, ...options } = {}) {
+    const { PrismaClient, PrismaPg } = await import("./prisma7/index.mjs");
+    return prismaStack(new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max }), ...options }));
+  },
 };
 
-function openPrisma({ PrismaClient, PrismaPg }, url, { max = POOL_SIZE, ...options } = {}) {
-  const root = new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max }), ...options });
+function prismaStack(root) {
   return {
     root,
     adapter: decree.prisma,
