@@ -19,7 +19,7 @@ import (
 // In Transact, Add normally makes no call. The branch is sent with the commit, so Transact is
 // what reports an unknown participant or an invalid payload.
 func (t *Tx) Add(ctx context.Context, b Branch) error {
-	return t.addOnce(b, func() error {
+	return t.addOnce(ctx, b, func() error {
 		if t.batches && !b.external {
 			b.payload, b.written = bytes.Clone(b.payload), bytes.Clone(b.written)
 			t.added.hold(b.proto())
@@ -34,7 +34,7 @@ func (t *Tx) Add(ctx context.Context, b Branch) error {
 // result into result, unless that is nil. If the branch votes no, the error is an
 // *[AbortedError].
 func (t *Tx) AddPrepared(ctx context.Context, b Branch, result any) error {
-	return t.addOnce(b, func() error {
+	return t.addOnce(ctx, b, func() error {
 		_, value, err := t.prepare(ctx, b, rand.Text())
 		switch {
 		case err != nil || result == nil:
@@ -47,7 +47,7 @@ func (t *Tx) AddPrepared(ctx context.Context, b Branch, result any) error {
 }
 
 // addOnce calls add if b is valid and is its participant's first branch, and records the result.
-func (t *Tx) addOnce(b Branch, add func() error) error {
+func (t *Tx) addOnce(ctx context.Context, b Branch, add func() error) error {
 	return t.added.record(b.participant, false, func() error {
 		if slices.ContainsFunc(t.External(), func(e ExternalBranch) bool { return e.Participant == b.participant }) {
 			return duplicateBranch(b.participant)
@@ -55,7 +55,10 @@ func (t *Tx) addOnce(b Branch, add func() error) error {
 		if b.err != nil {
 			return b.err
 		}
-		return add()
+		if t.secret != "" {
+			return add() // The service that began the transaction may still commit it.
+		}
+		return beforeCommit(ctx, add())
 	})
 }
 

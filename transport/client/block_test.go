@@ -301,6 +301,17 @@ func TestInterruptedCommitReportsOnlyWhatDecreeConfirms(t *testing.T) {
 	}
 }
 
+func TestOutcomeIsNotUnknownBeforeCommit(t *testing.T) {
+	testBlocks(t, func(b *blockTest) {
+		b.fault = func(context.Context, any) error { return outcomeUnknown }
+		for range 2 { // Only the first block starts without waiting for Begin.
+			b.want(b.transact(within(b.T, time.Second), client.BeginOptions{}, func(ctx context.Context, tx *client.Tx) error {
+				return tx.AddPrepared(ctx, client.JSON("payments", 1), nil)
+			}), context.DeadlineExceeded)
+		}
+	})
+}
+
 type sqlState string
 
 func (s sqlState) Error() string    { return "SQLSTATE " + string(s) }

@@ -93,7 +93,7 @@ func (e *earlyBegin) send(ctx context.Context, c *Client) error {
 	case err == nil && current == nil:
 		return &Error{Reason: ErrTemplateStale, TxID: e.options.TxID, Message: "the cluster no longer supplies templates"}
 	}
-	return err
+	return beforeCommit(ctx, err)
 }
 
 func (e *earlyBegin) timedOut() error {

@@ -31,6 +31,19 @@ func errorOf(r Result) error {
 	return r.Err()
 }
 
+// beforeCommit converts the error of a call whose failure keeps a block from committing. The
+// call's own result may be unknown, but the block's outcome is not.
+func beforeCommit(ctx context.Context, err error) error {
+	unknown, ok := errors.AsType[*UnknownError](err)
+	switch {
+	case !ok:
+		return err
+	case !errors.Is(unknown.Err, ErrOutcomeUnknown):
+		return unknown.Err
+	}
+	return errors.Join(&Error{Reason: ErrUnavailable, TxID: unknown.TxID, Message: "the cluster did not complete the call in time"}, ctx.Err())
+}
+
 const (
 	// abortTimeout bounds the abort after a failure, and is long enough for a failover. If the
 	// abort does not arrive, the transaction's timeout has the same effect.

@@ -136,6 +136,7 @@ type blockAttempt[T any] struct {
 func (a *blockAttempt[T]) run(ctx context.Context, c Cluster) (r Result, err error) {
 	beginCtx, cancel := withDefaultTimeout(ctx, a.options.longestWait())
 	a.tx, err = c.BeginWith(beginCtx, a.options)
+	err = beforeCommit(beginCtx, err)
 	cancel()
 	if replayed, ok := errors.AsType[*ReplayedError](err); ok {
 		return replayed.Result, a.replay(replayed.Result)
