@@ -165,7 +165,7 @@ func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
 	if err := t.checkID(s.ID); err != nil {
 		return nil, err
 	}
-	d := t.begin(s, "")
+	d := t.begin(s, "", false)
 	d.registerKey()
 	return d, nil
 }

@@ -43,6 +43,9 @@ type Opening struct {
 	External []string         // the participants at which the application runs a branch itself
 	Timeout  time.Duration    // from the opening to the decision; 0 means Config.DefaultTimeout
 	Trace    txn.TraceContext // the client's span; empty for none
+	// StartedFrom is the ID of the [Template] from which the application starts its branches without waiting
+	// for the opening. It is empty if the application waits, as it must with a key.
+	StartedFrom string
 }
 
 // Result is the response to a client. Only Inquire, InquireKey and Open return undecided results.
@@ -126,6 +129,8 @@ type View interface {
 	HoldsTraces() bool
 	// HoldsAbortedKeys reports whether the log can store runs that abort their key.
 	HoldsAbortedKeys() bool
+	// HoldsBlocks reports whether the log can store a Prepare command that adds branches or commits.
+	HoldsBlocks() bool
 	// Open calls yield for every unfinished transaction in a snapshot of the state, oldest txid first, until
 	// yield returns false.
 	Open(yield func(*txn.Transaction) bool)
@@ -157,6 +162,8 @@ var (
 	ErrCommitted = errors.New("the transaction is committed")
 	// ErrKeyInProgress is returned by Open while another attempt with the same key has not ended.
 	ErrKeyInProgress = errors.New("another attempt with this key is in progress; retry when it has ended")
+	// ErrTemplateStale means that an application has started branches that this cluster could not finish.
+	ErrTemplateStale = errors.New("the block's statements were made for another cluster or an earlier registration; run the block again")
 	// ErrTooLarge means that a payload or a transaction exceeds its size limit.
 	ErrTooLarge = errors.New("too large")
 )

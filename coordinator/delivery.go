@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
@@ -106,8 +107,8 @@ func (q *participantQueue) deliveryStatus(id txn.TxID) delivery.Status {
 }
 
 // expectCommit is called when a drive proposes a commit. See sequenceCommits.
-func (d *drive) expectCommit() {
-	for _, b := range d.Branches() {
+func (d *drive) expectCommit(branches []txn.Branch) {
+	for _, b := range branches {
 		if b.Mode != txn.Deferred {
 			continue
 		}
@@ -115,6 +116,13 @@ func (d *drive) expectCommit() {
 		if q.readRegistration(); q.keys != nil {
 			q.deciding = append(q.deciding, d)
 		}
+	}
+}
+
+// withdrawCommit undoes expectCommit after a proposal that has left the transaction undecided.
+func (d *drive) withdrawCommit() {
+	for _, q := range d.t.queues {
+		q.deciding = slices.DeleteFunc(q.deciding, func(other *drive) bool { return other == d })
 	}
 }
 

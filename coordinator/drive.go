@@ -30,6 +30,7 @@ type drive struct {
 	deadlineTimer   *time.Timer
 	heldStaging     txn.Command          // see holdStaging; nil if none is held
 	holdTimer       *time.Timer          // writes heldStaging
+	sealCommits     bool                 // a Prepare command that also commits is being replicated
 	prepareCtx      context.Context      // shared by the blocking prepares; nil before the first
 	cancelPrepares  []context.CancelFunc // cancel prepareCtx and the contexts of early prepares
 	startedPrepares []*call              // the asynchronous prepares, including those that have ended
@@ -42,6 +43,7 @@ type drive struct {
 	changed   chan struct{} // closed at the next applied state or failure; nil while no goroutine waits for it
 	decided   bool          // the decision is applied, so it may be reported to clients
 	delivered bool          // every branch has acknowledged the decision
+	graceEnds time.Time     // see graceOver; zero until the grace period starts
 	failure   error         // if set, the drive will report no further progress to clients
 
 	// For reports. No decision depends on these.
@@ -55,18 +57,21 @@ func newDrive(t *term, id txn.TxID, core *txn.Drive) *drive { return &drive{Driv
 
 // begin starts a drive for a new transaction. If every participant can list its prepared branches, the
 // prepares are sent immediately, because the orphan scan would find them if the staging were lost. Otherwise
-// they are sent once the staging is applied (R4). mu is held.
-func (t *term) begin(s txn.Stage, client txn.TraceContext) *drive {
+// they are sent once the staging is applied (R4). running means that an application has already started the
+// branches of an interactive transaction. mu is held.
+func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool) *drive {
 	t.advanceContention()
 	d := newDrive(t, s.ID, nil)
 	d.beginTrace(client)
 	s.Branches = d.withTrace(s.Branches)
-	core, acts := t.contention.Open(s, t.allRecover(s.Branches))
+	core, acts := t.contention.Open(s, running || !s.Interactive && t.allRecover(s.Branches))
 	d.Drive = core
 	d.recording.Begin(t.clock.Now(), false)
 	d.register()
 	d.setDeadline(s.Timeout)
-	d.holdStaging(&acts)
+	if running || len(acts.Calls) > 0 && (d.PreparedSequentially() || t.expectFastVotes(s.Branches)) {
+		d.holdStaging(&acts)
+	}
 	d.carryOut(acts, nil)
 	return d
 }
@@ -124,7 +129,7 @@ func (d *drive) write(c txn.Command) {
 	})
 	if decision, decides := c.(txn.Decide); decides {
 		if decision.Decision == txn.Commit {
-			d.expectCommit()
+			d.expectCommit(d.Branches())
 		}
 		d.t.piggybackReceipts()
 		d.t.writeSequentialStagings()
@@ -321,7 +326,7 @@ func (d *drive) stopPreparing() {
 // on a busy disk. The transaction becomes visible to queries up to that much later.
 const stagingHold = 20 * time.Millisecond
 
-// holdStaging delays a staging if its prepares are sent immediately and their votes are expected soon. The
+// holdStaging delays the staging of branches that are already running and are expected to vote soon. The
 // staging and the commit then share a log entry, and saving a replicated write on every node is worth more
 // than an earlier staging. After a no vote or after stagingHold, the staging is written alone. If the leader
 // fails meanwhile, the prepared branches become orphans, just as they would while the staging is being
@@ -330,9 +335,6 @@ const stagingHold = 20 * time.Millisecond
 // A transaction with sequential prepares is probably waiting for a lock, so its staging is written with the
 // next decision of any transaction. An entry of its own would delay the lock's holder. mu is held.
 func (d *drive) holdStaging(a *txn.Acts) {
-	if len(a.Calls) == 0 || !d.PreparedSequentially() && !d.t.expectFastVotes(d.Branches()) {
-		return
-	}
 	if d.PreparedSequentially() {
 		d.t.sequentialStagings = append(d.t.sequentialStagings, d)
 	}

@@ -11,25 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file handles external branches, which applications run themselves. The leader supplies their SQL and
-// confirms their votes.
-
-// BranchSQL returns the statements with which an application runs an external branch. They are
-// empty if the participant is not a SQL database.
-func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int) (participants.BranchSQL, error) {
-	t := c.current()
-	if t == nil {
-		return participants.BranchSQL{}, ErrNotLeader
-	}
-	b := tx.Branches[number-1]
-	r, _ := t.view.Participant(b.Participant)
-	driver, ok := t.drivers[r.Driver].(participants.SQLDriver)
-	if !ok || !b.External {
-		return participants.BranchSQL{}, nil
-	}
-	_, branch := t.externalBranch(tx, number)
-	return driver.BranchSQL(r, branch)
-}
+// This file confirms the votes of external branches, which applications run themselves.
 
 // externalBranch returns the queue of a branch's participant, and the branch in the form that drivers take.
 func (t *term) externalBranch(tx *txn.Transaction, number int) (*participantQueue, participants.Branch) {

@@ -417,6 +417,7 @@ func (l *memLog) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 
 func (l *memLog) HoldsResults() bool { return !l.hasOldNode }
 func (l *memLog) HoldsRecords() bool { return !l.hasOldNode }
+func (l *memLog) HoldsBlocks() bool  { return !l.hasOldNode }
 func (l *memLog) HoldsTraces() bool  { return !l.hasOldNode }
 
 func (l *memLog) HoldsAbortedKeys() bool { return !l.hasOldNode && !l.noAbortedKeys }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
@@ -22,6 +23,8 @@ func (c *Coordinator) Begin(ctx context.Context, id txn.TxID, timeout time.Durat
 // With a key, it instead returns the outcome of an earlier attempt that committed or has damage,
 // and ErrKeyInProgress while an attempt with another secret has not ended. It returns ErrAborted
 // if the key was aborted.
+//
+// With StartedFrom, the opening may be logged together with the decision, so a decision is not an error.
 func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 	t := c.current()
 	if t == nil {
@@ -30,6 +33,9 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
 	tx := a.finished
 	if a.drive != nil {
+		if o.StartedFrom != "" {
+			a.drive.waitStaged(ctx) // unlike awaitStaged, this leaves the staging held
+		}
 		tx, err = a.drive.awaitStaged(ctx)
 	}
 	repeatsKey := o.Key != "" && !a.started
@@ -45,17 +51,79 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 		return Result{}, fmt.Errorf("its key was aborted and cannot be used again: %w", abortedError(tx))
 	case repeatsKey && (tx.State != txn.Active || !tx.HasSecret(o.Secret)):
 		return Result{}, ErrKeyInProgress
+	case o.StartedFrom != "" && !tx.Tombstone():
 	case tx.Decision() == txn.Abort:
 		return Result{}, abortedError(tx)
 	case tx.Decision() == txn.Commit:
 		return Result{}, ErrCommitted
 	}
-	for i, name := range o.External {
-		if tx.Branch(name) != i+1 || !tx.Branches[i].External {
-			return Result{}, txn.ErrContentMismatch
-		}
+	if err := o.checkBranches(tx.Branches); err != nil {
+		return Result{}, err
 	}
 	return Result{Transaction: tx}, nil
+}
+
+// Start is Open without the wait, for an opening with StartedFrom. If it returns nil, this leader knows the
+// transaction, so Enlist, Seal or Abort can follow.
+func (c *Coordinator) Start(ctx context.Context, o Opening) error {
+	t := c.current()
+	if t == nil {
+		return ErrNotLeader
+	}
+	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case a.drive != nil && !a.drive.Tombstone():
+		return o.checkBranches(a.drive.Branches())
+	case a.finished != nil && !a.finished.Tombstone():
+		return o.checkBranches(a.finished.Branches)
+	}
+	return err
+}
+
+// checkBranches returns an error unless a transaction's first branches are those of the opening.
+func (o Opening) checkBranches(branches []txn.Branch) error {
+	for i, name := range o.External {
+		if i >= len(branches) || branches[i].Participant != name || !branches[i].External {
+			return txn.ErrContentMismatch
+		}
+	}
+	return nil
+}
+
+const (
+	// openingDelay is how long after other signs of a block its opening may arrive. It covers the longest
+	// pause between a library's retries.
+	openingDelay = 2 * time.Second
+	// openingPoll is how often awaitOpening looks. Such waits are rare, so they need no notification.
+	openingPoll = 5 * time.Millisecond
+)
+
+// awaitOpening waits for up to openingDelay until a txid is known, and returns its drive if it has one.
+func (t *term) awaitOpening(ctx context.Context, id txn.TxID) *drive {
+	ctx, cancel := context.WithTimeout(ctx, openingDelay)
+	defer cancel()
+	for {
+		t.mu.Lock()
+		d, _, err := t.lookup(id)
+		t.mu.Unlock()
+		if !errors.Is(err, txn.ErrUnknown) || errors.Is(err, txn.ErrExpired) || !async.Sleep(ctx, openingPoll) {
+			return d
+		}
+	}
+}
+
+// awaitJoinable lets a service that joins wait until the transaction and its secret are in the log. A block
+// can pass on its header before that.
+func (t *term) awaitJoinable(ctx context.Context, id txn.TxID) (err error) {
+	if CallerOf(ctx).Secret == "" {
+		return nil
+	}
+	if d := t.awaitOpening(ctx, id); d != nil {
+		_, err = d.awaitStaged(ctx)
+	}
+	return err
 }
 
 func (t *term) admitOpening(o Opening, by txn.Owner) (admission, error) {
@@ -68,10 +136,13 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (admission, error) {
 		b.External = true
 		s.Branches = append(s.Branches, b)
 	}
-	if o.Key != "" {
+	switch {
+	case o.Key != "":
 		return t.admitKeyed(s, o.Trace, nil)
+	case o.StartedFrom != "":
+		return t.admit(s, o.Trace, true, t.checkTemplate(o))
 	}
-	return t.admit(s, o.Trace, nil)
+	return t.admit(s, o.Trace, false, nil)
 }
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch
@@ -116,6 +187,9 @@ func (c *Coordinator) findToEnlist(ctx context.Context, id txn.TxID, b txn.Branc
 		return nil, nil, ErrNotLeader
 	}
 	if err := c.checkBranch(b); err != nil {
+		return nil, nil, err
+	}
+	if err := t.awaitJoinable(ctx, id); err != nil {
 		return nil, nil, err
 	}
 	d, finished, err := t.findBegun(ctx, id)
@@ -191,78 +265,18 @@ func (d *drive) checkEnlist(b *txn.Branch, payloadErr error) error {
 		b.Mode = d.Transaction().Branches[n-1].Mode
 		return nil // a retry, or a duplicate that the state machine rejects
 	}
-	if err := d.t.checkAdmission(); err != nil {
+	return cmp.Or(d.t.checkNewBranch(d.Branches(), b), payloadErr)
+}
+
+// checkNewBranch checks a branch that is to follow others in a transaction, and sets its mode. mu is held.
+func (t *term) checkNewBranch(others []txn.Branch, b *txn.Branch) error {
+	if err := t.checkAdmission(); err != nil {
 		return err
 	}
-	if n := payloadBytes(d.Branches()) + len(b.Payload); n > d.t.cfg.MaxTransactionBytes {
-		return fmt.Errorf("%w: the payloads total %d bytes; the limit is %d", ErrTooLarge, n, d.t.cfg.MaxTransactionBytes)
+	if n := payloadBytes(others) + len(b.Payload); n > t.cfg.MaxTransactionBytes {
+		return fmt.Errorf("%w: the payloads total %d bytes; the limit is %d", ErrTooLarge, n, t.cfg.MaxTransactionBytes)
 	}
-	return cmp.Or(d.t.checkParticipant(b), payloadErr)
-}
-
-// Commit seals an interactive transaction with the votes of its external branches, and waits as Submit does.
-// It returns ErrAborted if the transaction was already aborted. If it was already sealed, Commit returns its
-// outcome.
-func (c *Coordinator) Commit(ctx context.Context, id txn.TxID, votes []txn.BranchVote, until Wait) (Result, error) {
-	return c.Seal(ctx, txn.Prepare{ID: id, Votes: votes}, until)
-}
-
-// Seal is Commit with a value to store.
-func (c *Coordinator) Seal(ctx context.Context, p txn.Prepare, until Wait) (Result, error) {
-	t := c.current()
-	if t == nil {
-		return Result{}, ErrNotLeader
-	}
-	d, finished, err := t.findBegun(ctx, p.ID)
-	switch {
-	case err != nil:
-		return Result{}, err
-	case finished != nil && finished.Decision() == txn.Abort:
-		return Result{}, abortedError(finished)
-	case finished != nil:
-		return ResultOf(finished), nil
-	}
-	tx, err := d.awaitStaged(ctx)
-	switch {
-	case err != nil:
-		return Result{}, err
-	case tx.Decision() == txn.Abort:
-		return Result{}, abortedError(tx)
-	case tx.State == txn.Active:
-		if err := d.seal(ctx, tx, p); err != nil {
-			return Result{}, err
-		}
-	}
-	return d.await(ctx, until, false)
-}
-
-// seal confirms the votes of an Active transaction and replicates them. It asks for an abort
-// instead if a vote is not confirmed.
-func (d *drive) seal(ctx context.Context, tx *txn.Transaction, p txn.Prepare) error {
-	t := d.t
-	p.Votes = withJoined(tx, p.Votes)
-	why, err := t.confirmVotes(ctx, tx, p.Votes)
-	if err != nil {
-		return err
-	}
-	if !t.view.HoldsResults() { // older nodes cannot read these flags
-		why.Retry = false
-		for i := range p.Votes {
-			p.Votes[i].Retry = false
-		}
-	}
-	t.mu.Lock()
-	if why.Code != txn.ReasonNone {
-		defer t.mu.Unlock()
-		if !t.ended {
-			d.carryOut(d.RequestAbort(why), nil)
-		}
-		return nil
-	}
-	d.SetRejectionReasons(p.Votes)
-	t.mu.Unlock()
-	_, err = t.propose(ctx, p)
-	return err
+	return t.checkParticipant(b)
 }
 
 // Abort aborts a transaction, or returns ErrCommitted if it has committed. An unknown txid gets a tombstone,
@@ -272,6 +286,9 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 	t := c.current()
 	if t == nil {
 		return Result{}, ErrNotLeader
+	}
+	if err := t.awaitJoinable(ctx, id); err != nil {
+		return Result{}, err
 	}
 	why := txn.Reason{Code: txn.ReasonClient, Detail: truncateDetail(reason)}
 	t.mu.Lock()
@@ -283,7 +300,7 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 		}
 	}
 	if d != nil {
-		d.carryOut(d.RequestAbort(why), nil)
+		d.abort(why)
 	}
 	t.mu.Unlock()
 	switch {
@@ -308,6 +325,12 @@ func (c *Coordinator) Abort(ctx context.Context, id txn.TxID, reason string, unt
 		return d.await(ctx, until, false)
 	}
 	return r, nil
+}
+
+// abort requests an abort, which can be proposed only after the staging is applied. mu is held.
+func (d *drive) abort(why txn.Reason) {
+	d.writeHeldStaging()
+	d.carryOut(d.RequestAbort(why), nil)
 }
 
 // mayAbortJoined takes the result of a lookup, and returns an error if a service that has joined may not
@@ -385,12 +408,14 @@ func abortedError(tx *txn.Transaction) error {
 	return fmt.Errorf("%w: %s", ErrAborted, why)
 }
 
-// awaitStaged waits until a drive's staging is applied, and returns the transaction's current state.
+// awaitStaged writes a held staging, waits until it is applied, and returns the transaction's current state.
 func (d *drive) awaitStaged(ctx context.Context) (*txn.Transaction, error) {
-	staged := d.waitStaged(ctx)
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
-	if !staged {
+	if !d.t.ended {
+		d.writeHeldStaging()
+	}
+	if !d.waitUntil(ctx, func() bool { return d.staged }) {
 		return nil, d.undecidedError(ctx)
 	}
 	return d.Transaction(), nil

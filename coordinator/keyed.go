@@ -46,7 +46,7 @@ func (t *term) admitKeyed(s txn.Stage, client txn.TraceContext, payloadErr error
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
-	d := t.begin(s, client)
+	d := t.begin(s, client, false)
 	d.registerKey()
 	t.orphans.runStarted(d)
 	return admission{drive: d, started: true}, nil

@@ -125,12 +125,26 @@ func (s *orphanScanner) scan(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	s.awaitOpenings(ctx, prepared)
 	orphans, err := s.confirm(ctx, q, prepared)
 	if err != nil {
 		return err
 	}
 	s.recordResult(name, len(orphans))
 	return s.endAll(ctx, q, orphans)
+}
+
+// awaitOpenings keeps the scan from aborting a new block that has prepared a branch before its opening arrived.
+// A txid has the time of the client's clock, so this is not certain, but such an abort is safe and retryable.
+func (s *orphanScanner) awaitOpenings(ctx context.Context, prepared []participants.Branch) {
+	ctx, cancel := context.WithTimeout(ctx, openingDelay)
+	defer cancel()
+	now := s.t.log.Now()
+	for _, b := range prepared {
+		if now.Sub(b.TxID.Time()).Abs() < min(openingDelay, s.t.cfg.OrphanGrace) {
+			s.t.awaitOpening(ctx, b.TxID)
+		}
+	}
 }
 
 // confirm finds the orphans in a list of prepared branches. It passes a barrier, lists the branches again,

@@ -81,7 +81,7 @@ func (c *Coordinator) accept(s *Submission) (admission, error) {
 	if s.Key != "" {
 		return t.admitKeyed(stage, client, payloadErr)
 	}
-	return t.admit(stage, client, payloadErr)
+	return t.admit(stage, client, false, payloadErr)
 }
 
 // verbatimBranches returns the branches of s with the payloads that their drivers get. It does not modify the
@@ -120,8 +120,8 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 
 // admit starts a drive for a transaction, or returns the existing drive or finished transaction with its
 // txid. payloadErr is the result of validating the payloads, and rejects only a new transaction. If admit
-// returns an error, nothing was proposed or sent to a participant.
-func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (admission, error) {
+// returns an error, nothing was proposed or sent to a participant. running is as for begin.
+func (t *term) admit(s txn.Stage, client txn.TraceContext, running bool, payloadErr error) (admission, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -133,6 +133,8 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (ad
 			t.cfg.Meter.Refused(err)
 		}
 		return admission{}, err
+	case running && finished != nil && finished.Tombstone() && finished.Decision() == txn.Abort && len(finished.Branches) == 0:
+		// An abort has overtaken the opening. The new drive delivers it to the application's branches (R4).
 	case !sameContent(d, finished, s.Owner, fingerprint):
 		return admission{}, txn.ErrContentMismatch
 	default:
@@ -146,7 +148,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, payloadErr error) (ad
 		return admission{}, err
 	}
 	failpoint("before-stage")
-	return admission{drive: t.begin(s, client), started: true}, nil
+	return admission{drive: t.begin(s, client, running), started: true}, nil
 }
 
 // sameContent reports whether a submission has the same content and owner as the existing transaction with

@@ -30,6 +30,7 @@ type term struct {
 	work      sync.WaitGroup
 	workers   async.Pool
 	orphans   *orphanScanner
+	templates templateCache
 	endedDone chan struct{} // closed when ended is set
 
 	mu     sync.Mutex // guards the fields below
@@ -359,73 +360,6 @@ func (t *term) settle(batch []*drive) {
 		d.recording.ContinueFrom(&old.recording, core.Decided())
 		d.addResumed(now, acts)
 	}
-}
-
-// maxCallerCommands limits the commands from propose that are being replicated. While the log is stalled,
-// callers time out and retry, and their commands would otherwise pile up. Admission limits the commands of
-// drives.
-const maxCallerCommands = 16384
-
-// propose writes a caller's command to the log and waits until it is applied. If the transaction has a drive,
-// that drive receives the new state in log order, before propose returns.
-func (t *term) propose(ctx context.Context, c txn.Command) (*txn.Transaction, error) {
-	type answer struct {
-		tx  *txn.Transaction
-		err error
-	}
-	t.mu.Lock()
-	err := t.reserveCommand(c)
-	t.mu.Unlock()
-	if err != nil {
-		return nil, err
-	}
-	answers := make(chan answer, 1)
-	t.log.Propose(t.epoch, c, func(tx *txn.Transaction, err error) {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.finishCommand(c)
-		t.noteTombstone(c, tx, err)
-		if d := t.live[c.Transaction()]; d != nil && !t.ended {
-			d.carryOut(d.OnOtherCommand(fateOf(err), tx), err)
-		}
-		answers <- answer{tx, err}
-	})
-	select {
-	case a := <-answers:
-		return a.tx, a.err
-	case <-ctx.Done():
-		return nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, context.Cause(ctx))
-	case <-t.endedDone:
-		return nil, ErrOutcomeUnknown
-	}
-}
-
-// reserveCommand counts a caller's command against the limits until finishCommand, or rejects it. mu is held.
-func (t *term) reserveCommand(c txn.Command) error {
-	switch {
-	case t.ended:
-		return ErrNotLeader
-	case t.callerCommands >= maxCallerCommands:
-		return &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
-	case enlistedBytes(c) > 0 && t.bytes+enlistedBytes(c) > t.cfg.MaxUndecidedBytes:
-		return &BusyError{What: "too many payload bytes in undecided transactions", RetryAfter: time.Second}
-	}
-	t.callerCommands++
-	t.bytes += enlistedBytes(c)
-	return nil
-}
-
-// finishCommand undoes reserveCommand. From now on, the drive counts an enlisted payload. mu is held.
-func (t *term) finishCommand(c txn.Command) {
-	t.callerCommands--
-	t.bytes -= enlistedBytes(c)
-}
-
-func enlistedBytes(c txn.Command) int {
-	if e, ok := c.(txn.Enlist); ok {
-		return len(e.Branch.Payload)
-	}
-	return 0
 }
 
 // enter ties a caller's work to the term, so that it cannot outlive the term (R3). termCtx is canceled when

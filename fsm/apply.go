@@ -248,6 +248,10 @@ func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 		if err := s.registered([]txn.Branch{c.Branch}); err != nil {
 			return err
 		}
+	case txn.Prepare:
+		if err := s.registered(c.Branches); err != nil {
+			return err
+		}
 	case txn.SaveRecord:
 	default:
 		return nil

@@ -229,6 +229,13 @@ func prepareFromProto(pb *fsmpb.Prepare) (c txn.Prepare, err error) {
 	if c.Value, err = valueFromProto(pb.Value); err != nil {
 		return c, err
 	}
+	if c.Branches, err = branchesFromProto(pb.Branches, addedBranchFromProto); err != nil {
+		return c, err
+	}
+	c.CommitBranches = int(pb.CommitBranches)
+	if err := atMostBranches(c.CommitBranches, "branches"); err != nil {
+		return c, err
+	}
 	size := 0
 	for _, v := range pb.Votes {
 		if size += len(v.Result); size > txn.MaxResults {

@@ -39,6 +39,14 @@ func newBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 	return branchFromProto(pb)
 }
 
+// addedBranchFromProto reads a branch of a Prepare command.
+func addedBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
+	if pb.External {
+		return txn.Branch{}, errors.New("an external branch must be enlisted before its vote")
+	}
+	return newBranchFromProto(pb)
+}
+
 func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 	err := cmp.Or(known(pb), checkName("participant", pb.Participant), checkVote(pb.Vote), checkReceipt(pb.Receipt), checkResolved(pb.Resolved), checkMode(pb.Mode))
 	if err != nil {

@@ -23,7 +23,10 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 	case txn.Enlist:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Enlist{Enlist: &fsmpb.Enlist{Txid: c.ID[:], Branch: branchToProto(&c.Branch)}}}, nil
 	case txn.Prepare:
-		return &fsmpb.Command{Kind: &fsmpb.Command_Prepare{Prepare: &fsmpb.Prepare{Txid: c.ID[:], Votes: votesToProto(c.Votes), Value: c.Value}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_Prepare{Prepare: &fsmpb.Prepare{
+			Txid: c.ID[:], Votes: votesToProto(c.Votes), Value: c.Value,
+			Branches: branchesToProto(c.Branches), CommitBranches: number(c.CommitBranches),
+		}}}, nil
 	case txn.RecordVote:
 		return &fsmpb.Command{Kind: &fsmpb.Command_RecordVote{RecordVote: &fsmpb.RecordVote{
 			Txid: c.ID[:], Vote: &fsmpb.BranchVote{Branch: number(c.Branch), Vote: uint32(c.Vote), Result: c.Result},

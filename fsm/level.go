@@ -70,9 +70,12 @@ const (
 	LevelAbortKey Level = 15
 	// LevelChecksums brings the checksums of the history, in snapshots and in transfers.
 	LevelChecksums Level = 16
+	// LevelBlock lets one command end a transaction block: Prepare's Branches and CommitBranches.
+	// Nodes at this level also understand templates and call IDs in the API.
+	LevelBlock Level = 17
 
 	// Newest is this binary's.
-	Newest = LevelChecksums
+	Newest = LevelBlock
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -160,6 +163,9 @@ func NeededLevel(c Command) Level {
 		}
 		return LevelFirst
 	case txn.Prepare:
+		if len(c.Branches) > 0 || c.CommitBranches != 0 {
+			return LevelBlock
+		}
 		if len(c.Value) > 0 {
 			return LevelJoin
 		}

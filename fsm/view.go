@@ -25,6 +25,9 @@ func (m *Machine) HoldsRecords() bool { return m.Level() >= LevelJournal }
 // HoldsAbortedKeys reports whether the cluster's level has runs that abort their key.
 func (m *Machine) HoldsAbortedKeys() bool { return m.Level() >= LevelAbortKey }
 
+// HoldsBlocks reports whether the cluster's level lets a Prepare command add branches and commit.
+func (m *Machine) HoldsBlocks() bool { return m.Level() >= LevelBlock }
+
 // HoldsTraces reports whether the cluster's level has the trace context of branches.
 func (m *Machine) HoldsTraces() bool { return m.Level() >= LevelTrace }
 

@@ -26,7 +26,9 @@ type Coordinator interface {
 	Open(ctx context.Context, o coordinator.Opening) (coordinator.Result, error)
 	Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error)
 	EnlistPrepared(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error)
-	BranchSQL(tx *txn.Transaction, branch int) (participants.BranchSQL, error)
+	Start(ctx context.Context, o coordinator.Opening) error
+	Template(external []string, o participants.BranchOptions) (coordinator.Template, error)
+	BranchSQL(tx *txn.Transaction, branch int, o participants.BranchOptions) (participants.BranchTemplate, error)
 	Seal(ctx context.Context, p txn.Prepare, w coordinator.Wait) (coordinator.Result, error)
 	Abort(ctx context.Context, id txn.TxID, reason string, w coordinator.Wait) (coordinator.Result, error)
 	Inquire(ctx context.Context, id txn.TxID) (coordinator.Result, error)

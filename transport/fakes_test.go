@@ -114,8 +114,14 @@ func (c *fakeCoordinator) EnlistPrepared(ctx context.Context, id txn.TxID, b txn
 	return c.Enlist(ctx, id, b)
 }
 
-func (c *fakeCoordinator) BranchSQL(*txn.Transaction, int) (participants.BranchSQL, error) {
-	return participants.BranchSQL{}, nil
+func (c *fakeCoordinator) BranchSQL(*txn.Transaction, int, participants.BranchOptions) (participants.BranchTemplate, error) {
+	return participants.BranchTemplate{}, nil
+}
+
+func (c *fakeCoordinator) Start(context.Context, coordinator.Opening) error { return nil }
+
+func (c *fakeCoordinator) Template([]string, participants.BranchOptions) (coordinator.Template, error) {
+	return coordinator.Template{}, nil
 }
 
 func (c *fakeCoordinator) Enlist(ctx context.Context, id txn.TxID, b txn.Branch) (*txn.Transaction, error) {

@@ -1,8 +1,10 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -23,7 +26,7 @@ const defaultInteractiveTimeout = time.Minute
 
 // Begin implements the RPC.
 func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*decreev1.BeginResponse, error) {
-	o, err := s.parseOpening(req)
+	o, options, err := s.parseOpening(req)
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
@@ -35,11 +38,15 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 			if err := s.checkOwners(coordinator.CallerOf(ctx).Owner); err != nil {
 				return nil, err
 			}
+			template, err := s.cfg.Coordinator.Template(o.External, options)
+			if err != nil {
+				return nil, err
+			}
 			r, err := s.cfg.Coordinator.Open(ctx, o)
 			if err != nil {
 				return nil, err
 			}
-			return s.beginMessage(r, len(o.External))
+			return s.beginMessage(req, r, template, options)
 		},
 		remote: rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Begin, req),
 	})
@@ -47,32 +54,33 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 
 // parseOpening checks a request, and adds the txid and the secret that it lacks, so that every
 // attempt of this node is for the same transaction.
-func (s *Server) parseOpening(req *decreev1.BeginRequest) (o coordinator.Opening, err error) {
+func (s *Server) parseOpening(req *decreev1.BeginRequest) (o coordinator.Opening, options participants.BranchOptions, err error) {
 	if req.GetKey() != "" && req.GetTxid() == noTxID {
 		req.Txid = ""
 	}
 	var bad invalidError
 	o.Key, o.External = parseKey(req, &bad), parseExternal(req.GetExternal(), &bad)
 	o.Timeout = orDefault(durationOf("timeout", req.GetTimeout(), s.cfg.MaxInteractiveTimeout, &bad), defaultInteractiveTimeout)
-	o.Secret = parseSecret(req.GetSecret(), &bad)
+	o.Secret, o.StartedFrom = parseSecret(req.GetSecret(), &bad), parseStarted(req, &bad)
+	options = s.parseBranchOptions(req.GetIsolation(), req.GetLockTimeout(), &bad)
 	switch {
 	case o.Key != "":
 	case req.GetTxid() != "":
 		o.ID = parseTxID(req.GetTxid(), &bad)
 	default:
 		if o.ID, err = newTxID(s.cfg.Machine.Cluster().Group); err != nil {
-			return o, err
+			return o, options, err
 		}
 		req.Txid = o.ID.String()
 	}
 	if err := s.checkJoinLevel(o.Key != "" || o.Secret != "" || len(o.External) > 0, bad); err != nil {
-		return o, err
+		return o, options, err
 	}
 	if o.Secret == "" && s.cfg.Machine.Level() >= fsm.LevelJoin {
 		o.Secret = rand.Text()
 		req.Secret = o.Secret
 	}
-	return o, nil
+	return o, options, s.checkBlockLevel(req.GetStarted() || options != participants.BranchOptions{})
 }
 
 // checkJoinLevel returns a request's mistakes, or else rejects it if it uses fields that the log
@@ -111,7 +119,7 @@ func parseExternal(names []string, bad *invalidError) []string {
 }
 
 // beginMessage describes an opened transaction with its first branches, or a replayed result.
-func (s *Server) beginMessage(r coordinator.Result, branches int) (*decreev1.BeginResponse, error) {
+func (s *Server) beginMessage(req *decreev1.BeginRequest, r coordinator.Result, template coordinator.Template, o participants.BranchOptions) (*decreev1.BeginResponse, error) {
 	t := r.Transaction
 	m := &decreev1.BeginResponse{Txid: t.ID.String(), Deadline: timestamppb.New(t.Deadline().Std())}
 	if r.Replayed {
@@ -121,8 +129,11 @@ func (s *Server) beginMessage(r coordinator.Result, branches int) (*decreev1.Beg
 	if t.Secret() != "" {
 		m.Join = m.Txid + "." + t.Secret()
 	}
-	for i := range branches {
-		b, err := s.enlistMessage(t, i+1)
+	if m.Template = templateMessage(template, req.GetTemplate()); m.Template != nil && template.ID == req.GetTemplate() {
+		return m, nil
+	}
+	for i := range req.GetExternal() {
+		b, err := s.enlistMessage(t, i+1, o)
 		if err != nil {
 			return nil, err
 		}
@@ -131,7 +142,7 @@ func (s *Server) beginMessage(r coordinator.Result, branches int) (*decreev1.Beg
 	return m, nil
 }
 
-func (s *Server) enlistMessage(t *txn.Transaction, number int) (*decreev1.EnlistResponse, error) {
+func (s *Server) enlistMessage(t *txn.Transaction, number int, o participants.BranchOptions) (*decreev1.EnlistResponse, error) {
 	m := &decreev1.EnlistResponse{
 		Branch:      uint32(number),
 		Cluster:     s.cfg.Machine.ClusterID(),
@@ -141,10 +152,8 @@ func (s *Server) enlistMessage(t *txn.Transaction, number int) (*decreev1.Enlist
 	if !t.Branches[number-1].External {
 		return m, nil
 	}
-	sql, err := s.cfg.Coordinator.BranchSQL(t, number)
-	if sql.Dialect != "" {
-		m.Sql = &decreev1.BranchSQL{Dialect: sql.Dialect, Begin: sql.Begin, Prepare: sql.Prepare, Rollback: sql.Rollback}
-	}
+	sql, err := s.cfg.Coordinator.BranchSQL(t, number, o)
+	m.Sql = sqlMessage(sql)
 	return m, err
 }
 
@@ -172,7 +181,16 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 	var bad invalidError
 	id := parseTxID(req.GetTxid(), &bad)
 	branch, secret := parseEnlisted(req, &bad), parseSecret(req.GetSecret(), &bad)
-	if err := s.checkJoinLevel(req.GetPrepare() || secret != "", bad); err != nil {
+	options := s.parseBranchOptions(req.GetIsolation(), req.GetLockTimeout(), &bad)
+	hasOptions := options != participants.BranchOptions{}
+	if hasOptions && !branch.External {
+		bad.add(reasonInvalidRequest, "external", "must be true with isolation or lock_timeout; other branches use their participant's settings")
+	}
+	if n := len(req.GetCallId()); n > maxCallID {
+		bad.add(reasonInvalidRequest, "call_id", "%d bytes exceeds the limit of %d", n, maxCallID)
+	}
+	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
+	if err := cmp.Or(s.checkJoinLevel(req.GetPrepare() || secret != "", bad), err, s.checkBlockLevel(hasOptions)); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	branch.Trace = incomingTrace(ctx)
@@ -184,16 +202,22 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 		txid:   req.GetTxid(),
 		budget: budget,
 		local: func(ctx context.Context) (*decreev1.EnlistResponse, error) {
+			if err := start(ctx); err != nil {
+				return nil, err
+			}
 			branch, err := s.asWritten(branch, req.GetBranch().GetWrittenJson())
 			if err != nil {
 				return nil, err
+			}
+			if req.GetCallId() != "" && s.cfg.Machine.HoldsBlocks() { // an older leader would reject the retry
+				branch = branch.WithCallID(req.GetCallId())
 			}
 			t, err := enlist(joining(ctx, secret), id, branch)
 			if err != nil {
 				return nil, err
 			}
 			number := t.Branch(branch.Participant)
-			m, err := s.enlistMessage(t, number)
+			m, err := s.enlistMessage(t, number, options)
 			if req.GetPrepare() {
 				m.Result = t.Result(number)
 			}
@@ -224,14 +248,25 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 	id := parseTxID(req.GetTxid(), &bad)
 	seal := txn.Prepare{ID: id, Votes: parseVotes(req.GetVotes(), &bad), Value: parseValue(req, &bad)}
 	wait := parseWait(req.GetWait(), &bad)
-	if err := s.checkJoinLevel(len(seal.Value) > 0, bad); err != nil {
+	var added []txn.Branch
+	if len(req.GetBranches()) > 0 {
+		added = parseBranches(req.GetBranches(), &bad)
+	}
+	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
+	if err := cmp.Or(s.checkJoinLevel(len(seal.Value) > 0, bad), err, s.checkBlockLevel(len(added) > 0)); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	call := &leaderCall[*decreev1.CommitResponse]{
 		txid:   req.GetTxid(),
 		budget: s.cfg.DefaultTimeout + callBudget,
-		local: func(ctx context.Context) (*decreev1.CommitResponse, error) {
-			if err := s.auditOverride(ctx, "commit", id, ""); err != nil {
+		local: func(ctx context.Context) (_ *decreev1.CommitResponse, err error) {
+			if err := start(ctx); err != nil {
+				return nil, err
+			}
+			if err := s.auditEnding(ctx, req.GetBegin() != nil, "commit", id, ""); err != nil {
+				return nil, err
+			}
+			if seal.Branches, err = s.addedBranches(ctx, added, req); err != nil {
 				return nil, err
 			}
 			r, err := s.cfg.Coordinator.Seal(ctx, seal, wait)
@@ -244,7 +279,7 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 	}
 	call.fromState = func() (*decreev1.CommitResponse, bool) {
 		r, ok := s.applied(ctx, id)
-		if !ok || (r.Decision() == txn.Abort && !call.mayHaveRun) {
+		if !ok || (r.Decision() == txn.Abort && !call.mayHaveRun) || r.CheckBranches(added) != nil {
 			return nil, false
 		}
 		return &decreev1.CommitResponse{Result: resultMessage(r)}, true
@@ -270,7 +305,8 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 	var bad invalidError
 	id := parseTxID(req.GetTxid(), &bad)
 	wait, secret := parseWait(req.GetWait(), &bad), parseSecret(req.GetSecret(), &bad)
-	if err := s.checkJoinLevel(secret != "", bad); err != nil {
+	start, err := s.carriedBegin(ctx, req.GetBegin(), id)
+	if err := cmp.Or(s.checkJoinLevel(secret != "", bad), err); err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
 	if secret != "" {
@@ -282,7 +318,12 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.AbortResponse, error) {
 			why := clip(req.GetReason(), txn.MaxReasonDetail)
-			if err := s.auditOverride(ctx, "abort", id, why); err != nil {
+			// If the opening is rejected, a tombstone still makes the abort final.
+			opening := start(ctx)
+			if errors.Is(opening, coordinator.ErrNotLeader) {
+				return nil, opening
+			}
+			if err := s.auditEnding(ctx, req.GetBegin() != nil && opening == nil, "abort", id, why); err != nil {
 				return nil, err
 			}
 			r, err := s.cfg.Coordinator.Abort(joining(ctx, secret), id, why, wait)

@@ -75,6 +75,7 @@ const (
 	reasonDuplicateBranch     = "DUPLICATE_BRANCH"
 	reasonNoSuchBranch        = "NO_SUCH_BRANCH"
 	reasonTooLarge            = "PAYLOAD_TOO_LARGE"
+	reasonTemplateStale       = "TEMPLATE_STALE"
 	reasonSealed              = "SEALED"
 	reasonAborted             = "TRANSACTION_ABORTED"
 	reasonCommitted           = "TRANSACTION_COMMITTED"
@@ -144,6 +145,7 @@ var refusals = [...]refusal{
 	{txn.ErrResolved, codes.FailedPrecondition, reasonResolved},
 	{txn.ErrSettled, codes.FailedPrecondition, reasonSettled},
 	{txn.ErrVotedTwice, codes.InvalidArgument, reasonInvalidRequest},
+	{coordinator.ErrTemplateStale, codes.FailedPrecondition, reasonTemplateStale},
 	{txn.ErrSealed, codes.FailedPrecondition, reasonSealed},
 	{txn.ErrUnknown, codes.NotFound, reasonNotFound},
 	{coordinator.ErrNotTheirs, codes.NotFound, reasonNotFound},

@@ -26,6 +26,13 @@ func NewBallot(branches []Branch) Ballot {
 	return b
 }
 
+// allVotedYes reports whether the replicated votes of a sealed transaction are enough to commit it.
+func allVotedYes(branches []Branch) bool {
+	ballot := NewBallot(branches)
+	verdict, _ := ballot.Verdict()
+	return verdict.Decision == Commit
+}
+
 // setRejectionReason replaces the generic reason for an external branch's no vote with the application's own.
 func (b *Ballot) setRejectionReason(votes []BranchVote) {
 	for _, v := range votes {

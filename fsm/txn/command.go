@@ -35,6 +35,12 @@ type Prepare struct {
 	ID    TxID
 	Votes []BranchVote
 	Value []byte // stored for the client; at most MaxValue bytes
+	// Branches are enlisted first. None is external, and no participant may have a branch already.
+	Branches []Branch
+	// CommitBranches, unless it is zero, also commits the transaction if it then has this many branches and
+	// none of them still has to vote or has voted no. The count keeps the leader from committing a branch
+	// that it has not seen, which a service may have enlisted meanwhile.
+	CommitBranches int
 }
 
 // RecordVote replicates the yes or read-only vote of a branch that the leader prepared while its

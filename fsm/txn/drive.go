@@ -22,6 +22,7 @@ type Drive struct {
 	branches    []Branch // as proposed or as last applied
 
 	tx        *Transaction // as last applied; nil until staged
+	opening   *Transaction // what the Stage entry of an interactive transaction is expected to create
 	ballot    Ballot
 	eager     bool // prepares may have been sent before the Stage entry was applied
 	proposing bool // a decision has been proposed, possibly before the Stage entry was applied
@@ -70,7 +71,8 @@ const (
 
 // Open starts a new transaction. If eager is set, the prepares are sent in parallel with the Stage entry. That
 // is safe only if every participant can list its prepared branches, because the orphan scan must find them if
-// the entry is lost (R4). An interactive transaction has nothing to prepare yet.
+// the entry is lost (R4). For an interactive transaction, eager means that the application may already be
+// preparing its external branches.
 func Open(s Stage, eager bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, eager) }
 
 // Open is like the function [Open], but the drive prepares contended participants sequentially.
@@ -81,9 +83,11 @@ func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
 		d.began = c.clock
 	}
 	a := Acts{Propose: s}
+	d.eager = eager && len(s.Branches) > 0
 	if s.Interactive {
 		d.ballot = NewBallot(nil)
-	} else if d.eager = eager && len(s.Branches) > 0; d.eager {
+		d.opening = &Transaction{ID: s.ID, State: Active, Interactive: true, Branches: s.Branches}
+	} else if d.eager {
 		for i := range s.Branches {
 			if s.Branches[i].Mode != Deferred {
 				a.Calls = d.request(a.Calls, Work{PrepareBranch, i + 1})
@@ -102,7 +106,7 @@ func (d *Drive) Expire() Acts { return d.RequestAbort(d.timeoutReason()) }
 
 func (d *Drive) timeoutReason() Reason {
 	why := TimeIsUp
-	if d.active() {
+	if d.Unsealed() != nil {
 		why.Detail = fmt.Sprintf("it was not committed within its timeout of %s", d.timeout)
 		return why
 	}
@@ -341,7 +345,7 @@ func (d *Drive) decide(c Decide) Command {
 // replicate. Call it before proposing that command. It does nothing once the transaction is sealed, so a late
 // retry cannot overwrite the results that branches have returned since.
 func (d *Drive) SetRejectionReasons(votes []BranchVote) {
-	if d.active() {
+	if d.Unsealed() != nil {
 		d.voteDetails = slices.Clone(votes)
 	}
 }

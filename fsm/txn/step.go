@@ -152,11 +152,13 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 		return nil, ErrLost
 	case t.State != Active:
 		return t, nil
-	case len(t.Branches) == 0:
-		return nil, ErrEmpty
 	}
 	next := t.clone()
 	next.State = Preparing
+	next.Branches = append(next.Branches, c.Branches...)
+	if err := checkBranches(next.Branches); err != nil {
+		return nil, err
+	}
 	extra := t.extra()
 	extra.Value = c.Value
 	next.setExtra(extra)
@@ -181,6 +183,9 @@ func prepare(at At, t *Transaction, c Prepare) (*Transaction, error) {
 		if b.External && b.Vote == VoteNone {
 			next.Branches[i].Vote = VoteAbort // the vote can no longer arrive
 		}
+	}
+	if c.CommitBranches == len(next.Branches) && allVotedYes(next.Branches) {
+		return decideCommit(at, next, Decide{})
 	}
 	return next, nil
 }

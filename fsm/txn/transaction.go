@@ -188,6 +188,13 @@ func NewBranch(participant string, payload []byte) Branch {
 	return Branch{Participant: participant, Payload: payload, Digest: contentDigest(participant, payload)}
 }
 
+// WithCallID returns b with a digest that also covers the ID of the call that enlists it. A retry of that call
+// still matches the branch, but another call with the same content does not.
+func (b Branch) WithCallID(id string) Branch {
+	b.Digest = contentDigest(id, b.Digest[:])
+	return b
+}
+
 // contentDigest hashes the participant and payload as length-prefixed fields. Small inputs avoid an allocation.
 func contentDigest(participant string, payload []byte) Digest {
 	var small [512]byte

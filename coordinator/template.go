@@ -1,0 +1,126 @@
+package coordinator
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+	"sync"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file supplies the SQL with which applications run their own branches.
+
+// Template has the statements for every transaction that begins with the same external branches.
+type Template struct {
+	// ID is a hash of the cluster and the branches' scopes, a dot, and a hash of the statements. If only the
+	// second part changes, the cluster can still finish the branches that an application started earlier.
+	ID       string
+	Branches []participants.BranchTemplate // must not be modified
+}
+
+// Template returns the template for some participants. It is zero until all nodes are upgraded, and if one of
+// the participants has no [participants.TemplateDriver].
+func (c *Coordinator) Template(external []string, o participants.BranchOptions) (Template, error) {
+	t := c.current()
+	if t == nil {
+		return Template{}, ErrNotLeader
+	}
+	return t.template(external, o)
+}
+
+func (t *term) template(external []string, o participants.BranchOptions) (Template, error) {
+	if !t.view.HoldsBlocks() {
+		return Template{}, nil
+	}
+	var template Template
+	scope, statements := []byte(t.view.ClusterID()), []byte{}
+	for i, name := range external {
+		b, err := t.branchTemplate(name, i+1, o)
+		if b == nil {
+			return Template{}, err
+		}
+		template.Branches = append(template.Branches, b.BranchTemplate)
+		scope, statements = fmt.Appendf(scope, "%q%q", name, b.Scope), append(statements, b.sum[:]...)
+	}
+	template.ID = fmt.Sprintf("%.12x.%.12x", sha256.Sum256(scope), sha256.Sum256(statements))
+	return template, nil
+}
+
+// checkTemplate returns an error unless the cluster can finish the branches that an application has started.
+func (t *term) checkTemplate(o Opening) error {
+	current, err := t.template(o.External, participants.BranchOptions{})
+	if scope, _, _ := strings.Cut(o.StartedFrom, "."); err == nil && !strings.HasPrefix(current.ID, scope+".") {
+		return ErrTemplateStale
+	}
+	return err
+}
+
+// BranchSQL returns the statements with which an application runs an external branch, without placeholders.
+// They are empty if the participant is not a SQL database.
+func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int, o participants.BranchOptions) (sql participants.BranchTemplate, err error) {
+	t := c.current()
+	if t == nil {
+		return sql, ErrNotLeader
+	}
+	name := tx.Branches[number-1].Participant
+	b, err := t.branchTemplate(name, number, o)
+	if b != nil {
+		return b.Fill(tx.ID), nil
+	}
+	r, _ := t.view.Participant(name)
+	if driver, ok := t.drivers[r.Driver].(participants.SQLDriver); ok && err == nil {
+		_, branch := t.externalBranch(tx, number)
+		sql.BranchSQL, err = driver.BranchSQL(r, branch)
+	}
+	return sql, err
+}
+
+// templateCache saves the leader from parsing a registration, with its whole catalogue, for every block.
+type templateCache struct {
+	mu      sync.Mutex
+	entries map[templateKey]*cachedTemplate // guarded by mu
+}
+
+// maxCachedTemplates bounds the cache, because clients choose a part of its keys. A full cache is emptied.
+const maxCachedTemplates = 4096
+
+type templateKey struct {
+	participant string
+	revision    uint64
+	number      int
+	options     participants.BranchOptions
+}
+
+type cachedTemplate struct {
+	participants.BranchTemplate
+	sum [sha256.Size]byte
+}
+
+// branchTemplate returns the template of one branch, or nil if the participant has none.
+func (t *term) branchTemplate(participant string, number int, o participants.BranchOptions) (*cachedTemplate, error) {
+	r, registered := t.view.Participant(participant)
+	driver, ok := t.drivers[r.Driver].(participants.TemplateDriver)
+	switch {
+	case !ok && registered && o != participants.BranchOptions{}:
+		return nil, fmt.Errorf("%w: isolation and lock_timeout need a PostgreSQL or MySQL participant, and %q is not one", ErrInvalid, participant)
+	case !ok:
+		return nil, nil
+	}
+	cache, key := &t.templates, templateKey{participant, r.Revision, number, o}
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	if b := cache.entries[key]; b != nil {
+		return b, nil
+	}
+	template, err := driver.BranchTemplate(r, t.view.ClusterID(), number, o)
+	if err != nil {
+		return nil, fmt.Errorf("%w: statements for %q: %w", ErrInvalid, participant, err)
+	}
+	if cache.entries == nil || len(cache.entries) == maxCachedTemplates {
+		cache.entries = make(map[templateKey]*cachedTemplate)
+	}
+	cache.entries[key] = &cachedTemplate{template, sha256.Sum256(fmt.Appendf(nil, "%q", template))}
+	return cache.entries[key], nil
+}
