@@ -77,8 +77,8 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	ctx := r.Context()
-	if trace := traceFromHeaders(r.Header.Values); trace != "" {
-		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(tracePairs(trace)...))
+	if r.Header["Traceparent"] != nil {
+		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(tracePairs(traceFromHeaders(r.Header.Values))...))
 	}
 	if req.timeout > 0 {
 		var cancel context.CancelFunc

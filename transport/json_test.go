@@ -145,3 +145,10 @@ func TestCallIDHeaderFillsTheField(t *testing.T) {
 		t.Error("accepted an ID that gRPC cannot forward")
 	}
 }
+
+func TestSummaryDoesNotRepeatTheTxID(t *testing.T) {
+	text, err := WriteJSON(&decreev1.UnresolvedTransaction{Txid: "t", Transaction: &decreev1.Transaction{Txid: "t"}})
+	if _, invalid := input.JSON(text); err != nil || invalid != nil {
+		t.Errorf("%s: %v, %v", text, err, invalid)
+	}
+}

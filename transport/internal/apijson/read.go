@@ -24,9 +24,9 @@ import (
 )
 
 // This file reads messages of the API from the JSON that people write. It accepts more than
-// protojson does, to which it leaves only the rare forms: a timeout may
-// be "1m30s", and a wait "decision". A branch's json becomes its payload, so that a
-// number keeps every digit, which a google.protobuf.Value would round.
+// protojson does, to which it leaves only the rare forms: a timeout may be "1m30s", and a wait
+// "decision". A branch's json becomes its payload, so that a number keeps every digit, which a
+// google.protobuf.Value would round.
 
 // MaxNesting bounds how deep values lie in each other in what stays a
 // google.protobuf.Struct. Protobuf ends at 10,000 messages and takes up to three for a

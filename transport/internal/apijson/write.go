@@ -1,11 +1,12 @@
 package apijson
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -93,6 +94,9 @@ func summaryOf(m proto.Message) *summary {
 		s := summarizeListed(t)
 		s.TxID, s.State, s.Key = t.GetTxid(), word(t.GetState()), t.GetKey()
 		s.Reason, s.Damage = summarizeReason(t.GetReason()), word(t.GetDamage())
+		if _, own := m.(interface{ GetTxid() string }); own {
+			s.TxID = ""
+		}
 		return s
 	}
 	return nil
@@ -186,52 +190,49 @@ func wordOf(v protoreflect.EnumValueDescriptor) string {
 
 // Write writes a message on one line, as the HTTP API does.
 func Write(m proto.Message) ([]byte, error) {
-	w := writers.Get().(*answerWriter)
-	defer w.release()
-	w.out.Reset(&w.buffer, jsontext.AllowDuplicateNames(true)) // The names are unique, and checking them is slow.
+	w := answerWriter{out: make([]byte, 0, 384)} // room for a typical result
 	w.message(m.ProtoReflect(), summaryOf(m))
 	if w.err != nil {
 		return nil, fmt.Errorf("write %s as JSON: %w", m.ProtoReflect().Descriptor().Name(), w.err)
 	}
-	return bytes.Clone(w.buffer.Bytes()), nil
+	return append(w.out, '\n'), nil
 }
 
+// answerWriter appends JSON to out. A jsontext.Encoder would spend most of its time on checking
+// the structure.
 type answerWriter struct {
-	buffer bytes.Buffer
-	out    jsontext.Encoder
-	in     jsontext.Decoder // of a summary
-	err    error            // the first
+	out []byte
+	err error // the first
 }
 
-var writers = sync.Pool{New: func() any { return new(answerWriter) }}
+// keep takes the result of a function that appends to w.out.
+func (w *answerWriter) keep(out []byte, err error) { w.out, w.err = out, cmp.Or(w.err, err) }
 
-// maxPooled keeps the buffer of a rare large response out of the pool.
-const maxPooled = 64 << 10
+func (w *answerWriter) raw(text string) { w.out = append(w.out, text...) }
 
-func (w *answerWriter) release() {
-	if w.err == nil && w.buffer.Cap() <= maxPooled {
-		w.buffer.Reset()
-		writers.Put(w)
+func (w *answerWriter) quote(text string) { w.keep(jsontext.AppendQuote(w.out, text)) }
+
+// json writes a JSON text without its spaces.
+func (w *answerWriter) json(text []byte, err error) {
+	w.err = cmp.Or(w.err, err)
+	w.keep(jsontext.AppendFormat(w.out, text))
+}
+
+// comma starts a member of an object or an array.
+func (w *answerWriter) comma() {
+	if last := w.out[len(w.out)-1]; last != '{' && last != '[' {
+		w.raw(",")
 	}
 }
 
-func (w *answerWriter) token(t jsontext.Token) {
-	if w.err == nil {
-		w.err = w.out.WriteToken(t)
-	}
-}
-
-func (w *answerWriter) json(v jsontext.Value, err error) {
-	if w.err == nil {
-		w.err = err
-	}
-	if w.err == nil {
-		w.err = w.out.WriteValue(v)
-	}
+func (w *answerWriter) name(name string) {
+	w.comma()
+	w.quote(name)
+	w.raw(":")
 }
 
 func (w *answerWriter) message(m protoreflect.Message, s *summary) {
-	w.token(jsontext.BeginObject)
+	w.raw("{")
 	if s != nil {
 		w.summary(s)
 	}
@@ -241,10 +242,10 @@ func (w *answerWriter) message(m protoreflect.Message, s *summary) {
 		if !m.Has(f) && (f.HasPresence() || newFields[f.FullName()]) {
 			continue
 		}
-		w.token(jsontext.String(f.TextName()))
+		w.name(f.TextName())
 		switch value := m.Get(f); {
 		case f.FullName() == readPosition:
-			w.token(jsontext.Uint(value.Uint()))
+			w.out = strconv.AppendUint(w.out, value.Uint(), 10)
 		case f.IsMap():
 			w.object(f.MapValue(), value.Map())
 		case f.IsList():
@@ -253,21 +254,17 @@ func (w *answerWriter) message(m protoreflect.Message, s *summary) {
 			w.value(f, value)
 		}
 	}
-	w.token(jsontext.EndObject)
+	w.raw("}")
 }
 
 // summary writes its fields into the object that has begun.
 func (w *answerWriter) summary(s *summary) {
 	text, err := json.Marshal(s, json.Deterministic(true))
 	if err != nil {
-		w.json(nil, err)
+		w.err = cmp.Or(w.err, err)
 		return
 	}
-	w.in.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true))
-	w.in.ReadToken()
-	for w.in.PeekKind() != jsontext.KindEndObject {
-		w.json(w.in.ReadValue())
-	}
+	w.out = append(w.out, text[1:len(text)-1]...)
 }
 
 // object writes a map, whose keys are strings in this API.
@@ -277,17 +274,18 @@ func (w *answerWriter) object(of protoreflect.FieldDescriptor, entries protorefl
 		values[key.String()] = value
 		return true
 	})
-	w.token(jsontext.BeginObject)
+	w.raw("{")
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		w.token(jsontext.String(key))
+		w.name(key)
 		w.value(of, values[key])
 	}
-	w.token(jsontext.EndObject)
+	w.raw("}")
 }
 
 func (w *answerWriter) array(f protoreflect.FieldDescriptor, list protoreflect.List) {
-	w.token(jsontext.BeginArray)
+	w.raw("[")
 	for i := range list.Len() {
+		w.comma()
 		if value := list.Get(i); f.Message() != nil && f.Message().FullName() == transactionName {
 			m := value.Message()
 			w.message(m, summarizeListed(m.Interface().(*decreev1.Transaction)))
@@ -295,7 +293,7 @@ func (w *answerWriter) array(f protoreflect.FieldDescriptor, list protoreflect.L
 			w.value(f, value)
 		}
 	}
-	w.token(jsontext.EndArray)
+	w.raw("]")
 }
 
 const transactionName protoreflect.FullName = "decree.v1.Transaction"
@@ -310,25 +308,29 @@ func (w *answerWriter) value(f protoreflect.FieldDescriptor, value protoreflect.
 		}
 	case protoreflect.EnumKind:
 		if v := f.Enum().Values().ByNumber(value.Enum()); v != nil {
-			w.token(jsontext.String(string(v.Name())))
+			w.quote(string(v.Name()))
 		} else { // from a newer node
-			w.token(jsontext.Int(int64(value.Enum())))
+			w.out = strconv.AppendInt(w.out, int64(value.Enum()), 10)
 		}
 	case protoreflect.BytesKind:
 		if resultFields[f.FullName()] {
 			w.json(resultJSON(value.Bytes()), nil)
 		} else {
-			w.token(jsontext.String(base64.StdEncoding.EncodeToString(value.Bytes())))
+			w.quote(base64.StdEncoding.EncodeToString(value.Bytes()))
 		}
 	case protoreflect.BoolKind:
-		w.token(jsontext.Bool(value.Bool()))
+		w.raw(strconv.FormatBool(value.Bool()))
 	case protoreflect.Int32Kind:
-		w.token(jsontext.Int(value.Int()))
+		w.out = strconv.AppendInt(w.out, value.Int(), 10)
 	case protoreflect.Uint32Kind:
-		w.token(jsontext.Uint(value.Uint()))
+		w.out = strconv.AppendUint(w.out, value.Uint(), 10)
 	case protoreflect.DoubleKind:
-		w.token(jsontext.Float(value.Float()))
+		if number := jsontext.Float(value.Float()); number.Kind() == '0' {
+			w.raw(number.String())
+		} else { // NaN or infinite
+			w.quote(number.String())
+		}
 	default: // a string, or a number of 64 bits, which JavaScript would round
-		w.token(jsontext.String(value.String()))
+		w.quote(value.String())
 	}
 }
