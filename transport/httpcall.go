@@ -27,7 +27,7 @@ import (
 const (
 	// replayedHeader marks the response to a repeated submission, as the field replayed does.
 	replayedHeader = "Idempotent-Replayed"
-	// followerHeader tells a client that another node can answer without forwarding.
+	// followerHeader indicates that another node can answer without forwarding.
 	followerHeader = "Decree-Follower"
 
 	eventStream = "text/event-stream"

@@ -72,7 +72,7 @@ type Server struct {
 	drained    context.Context // ends when no call is left: until then they follow the leader
 	release    context.CancelFunc
 
-	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it for good
+	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it permanently
 	starting  sync.Mutex     // held while Serve or Stop begins
 	work      sync.WaitGroup // every goroutine of Serve's
 	retired   atomic.Bool    // health is off

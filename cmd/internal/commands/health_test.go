@@ -25,8 +25,8 @@ func TestHealth(t *testing.T) {
 	if got := run(t, nil, "", append(check, "-o", "json")...); got.stdout != `{"endpoint":"`+node.grpc+`","serving":true}`+"\n" {
 		t.Error(got.stdout)
 	}
-	both := []string{"health", "--endpoints", node.grpc + "," + node.http}
-	if got := run(t, nil, "", both...); got.exit == cli.ExitOK || !strings.Contains(got.stdout, node.grpc) || !strings.Contains(got.stderr, node.http) {
+	both := []string{"health", "--endpoints", node.grpc + "," + node.raft}
+	if got := run(t, nil, "", both...); got.exit == cli.ExitOK || !strings.Contains(got.stdout, node.grpc) || !strings.Contains(got.stderr, node.raft) {
 		t.Errorf("exit %d, %s%s", got.exit, got.stdout, got.stderr)
 	}
 	r.end()

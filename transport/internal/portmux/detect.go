@@ -86,7 +86,7 @@ func (c *Conn) peekPreface() (bool, error) {
 }
 
 const (
-	// maxPeeked has room for the largest headers that the servers accept, and for the 64 KiB of
+	// maxPeeked is enough for the largest headers that the servers accept, and for the 64 KiB of
 	// data that HTTP/2 lets a client send at first.
 	maxPeeked = 192 << 10
 	// These are the initial values of two HTTP/2 settings (RFC 9113, section 6.5.2).
@@ -145,11 +145,11 @@ func protocolOf(headers []hpack.HeaderField) Protocol {
 }
 
 const (
-	// plainAnswer is for whoever speaks plain text to a port that speaks TLS. gRPC clients
+	// plainAnswer is for a client that speaks plain text to a port that speaks TLS. gRPC clients
 	// show that it is HTTP/1.1, and the SDK knows what that means.
 	plainAnswer = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n" +
 		"This port speaks TLS. Connect with the cluster's CA certificate (--ca, DECREE_CA).\n"
-	// plainTimeout bounds sending it, and plainBytes what the caller may go on to send.
+	// plainTimeout bounds sending it, and plainBytes what the caller may still send.
 	plainTimeout = time.Second
 	plainBytes   = 64 << 10
 )

@@ -31,7 +31,7 @@ var (
 // Two rows show what no tuning of the gateway can remove. healthz is an HTTP request that does nothing.
 // submit-floor is such a request followed by a submission on the stream.
 //
-//	make build && go test ./cmd/internal/harness/bench -run '^$' -bench LeaderCPU -benchtime 3s
+//	make build && go test ./cmd/internal/harness/bench -run '^$' -bench LeaderCPU -benchtime 5s
 func BenchmarkLeaderCPU(b *testing.B) {
 	for _, clients := range []int{1, 8, 64} {
 		for _, way := range []struct {
