@@ -43,7 +43,7 @@ type drive struct {
 	changed   chan struct{} // closed at the next applied state or failure; nil while no goroutine waits for it
 	decided   bool          // the decision is applied, so it may be reported to clients
 	delivered bool          // every branch has acknowledged the decision
-	graceEnds time.Time     // see graceOver; zero until the grace period starts
+	graceEnds time.Time     // the end of the latest grace period; see graceOver
 	failure   error         // if set, the drive will report no further progress to clients
 
 	// For reports. No decision depends on these.

@@ -341,7 +341,7 @@ func (l *memLog) run() {
 		batch := l.queue
 		l.queue = nil
 		latency, batches := l.latency, l.batches
-		if batches {
+		if batches && len(batch) > 0 {
 			l.index++
 		}
 		l.mu.Unlock()

@@ -42,15 +42,18 @@ func (s *orphanScanner) run() {
 	s.each(participantNames(s.t.view), func(ctx context.Context, name string) error {
 		return s.t.queueFor(name).driver.call(ctx, func(participants.Participant) error { return nil })
 	})
+	scan := func(ctx context.Context, name string) error {
+		return s.scan(ctx, name, min(openingDelay, s.t.cfg.OrphanGrace))
+	}
 	for pause := s.t.cfg.OrphanGrace; async.Sleep(s.t.ctx, pause); {
 		s.closeUnregistered()
-		unreachable := s.each(participantNames(s.t.view), s.scan)
+		unreachable := s.each(participantNames(s.t.view), scan)
 		s.stopKeyedScans()
 		pause = s.t.cfg.ScanInterval
 		// Only the scan frees the locks of orphans, so unreachable participants are retried early.
 		for len(unreachable) > 0 && pause > s.t.cfg.OrphanGrace && async.Sleep(s.t.ctx, s.t.cfg.OrphanGrace) {
 			pause -= s.t.cfg.OrphanGrace
-			unreachable = s.each(unreachable, s.scan)
+			unreachable = s.each(unreachable, scan)
 		}
 	}
 }
@@ -61,7 +64,7 @@ func (s *orphanScanner) scanNow(ctx context.Context) {
 	scanned := make(chan struct{})
 	s.t.work.Go(func() {
 		defer close(scanned)
-		s.each(participantNames(s.t.view), s.scan)
+		s.each(participantNames(s.t.view), func(ctx context.Context, name string) error { return s.scan(ctx, name, 0) })
 	})
 	select {
 	case <-scanned:
@@ -118,14 +121,14 @@ type orphan struct {
 	ownerErr   error // why it is unknown whose branch this is
 }
 
-// scan ends all orphans at a participant.
-func (s *orphanScanner) scan(ctx context.Context, name string) error {
+// scan ends all orphans at a participant. It waits up to grace for the openings of new transactions.
+func (s *orphanScanner) scan(ctx context.Context, name string, grace time.Duration) error {
 	q := s.t.queueFor(name)
 	prepared, err := q.listPrepared(ctx)
 	if err != nil {
 		return err
 	}
-	s.awaitOpenings(ctx, prepared)
+	s.awaitOpenings(ctx, prepared, grace)
 	orphans, err := s.confirm(ctx, q, prepared)
 	if err != nil {
 		return err
@@ -136,12 +139,12 @@ func (s *orphanScanner) scan(ctx context.Context, name string) error {
 
 // awaitOpenings keeps the scan from aborting a new block that has prepared a branch before its opening arrived.
 // A txid has the time of the client's clock, so this is not certain, but such an abort is safe and retryable.
-func (s *orphanScanner) awaitOpenings(ctx context.Context, prepared []participants.Branch) {
-	ctx, cancel := context.WithTimeout(ctx, openingDelay)
+func (s *orphanScanner) awaitOpenings(ctx context.Context, prepared []participants.Branch, grace time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
 	now := s.t.log.Now()
 	for _, b := range prepared {
-		if now.Sub(b.TxID.Time()).Abs() < min(openingDelay, s.t.cfg.OrphanGrace) {
+		if now.Sub(b.TxID.Time()).Abs() < grace {
 			s.t.awaitOpening(ctx, b.TxID)
 		}
 	}

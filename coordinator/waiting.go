@@ -24,7 +24,8 @@ type Waiter struct {
 	// guarded by term.mu
 	waiting    bool // it is in the drive's waiters, between prev and next
 	prev, next *Waiter
-	graceTimer *time.Timer // fires at the drive's graceEnds
+	graceEnds  time.Time   // see graceOver; zero until the grace period starts
+	graceTimer *time.Timer // fires at graceEnds
 }
 
 // Listener receives the result of SubmitAsync.
@@ -65,7 +66,7 @@ func (c resultChan) Answered(r Result, err error) { c <- waitResult{r, err} }
 func (d *drive) addWaiter(w *Waiter, until Wait, replayed bool, to Listener) {
 	d.t.mu.Lock()
 	defer d.t.mu.Unlock()
-	w.until, w.replayed, w.to = until, replayed, to
+	w.until, w.replayed, w.to, w.graceEnds = until, replayed, to, time.Time{}
 	w.drive.Store(d)
 	if !w.tryAnswer(d) {
 		d.waiters.add(w)
@@ -127,18 +128,20 @@ func (w *Waiter) finish(r Result, err error) {
 // graceOver reports whether a client can stop waiting for unreachable participants. A client never waits for
 // them after an abort. After a commit it expects to read its writes, so it waits for a participant that may
 // be restarting, for one maximum backoff plus one delivery timeout. It does not wait for deferred branches,
-// set-aside deliveries, or participants that are throttled for longer than that. All clients of a transaction
-// share that period, so that one whose requests time out sooner gets its response to a retry. mu is held.
+// set-aside deliveries, or participants that are throttled for longer than that. A request that arrives during
+// this period waits only for the rest of it, so a client whose requests time out sooner gets its response to a
+// retry. mu is held.
 func (w *Waiter) graceOver(d *drive) bool {
 	now, grace := time.Now(), d.t.cfg.BackoffCap+d.t.cfg.DeliveryTimeout
 	if d.Transaction().Decision() == txn.Abort || !d.expectsAnswerBy(now.Add(grace)) {
 		return true
 	}
-	if d.graceEnds.IsZero() {
-		d.graceEnds = now.Add(grace)
-	}
-	if w.graceTimer == nil && now.Before(d.graceEnds) {
-		w.graceTimer = time.AfterFunc(d.graceEnds.Sub(now), func() {
+	if w.graceEnds.IsZero() {
+		if !now.Before(d.graceEnds) {
+			d.graceEnds = now.Add(grace)
+		}
+		w.graceEnds = d.graceEnds
+		w.graceTimer = time.AfterFunc(w.graceEnds.Sub(now), func() {
 			d.t.mu.Lock()
 			defer d.t.mu.Unlock()
 			if w.waiting {
@@ -146,7 +149,7 @@ func (w *Waiter) graceOver(d *drive) bool {
 			}
 		})
 	}
-	return !now.Before(d.graceEnds)
+	return !now.Before(w.graceEnds)
 }
 
 // owesAny reports whether a branch of a mode has yet to acknowledge the decision. mu is held.

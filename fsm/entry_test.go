@@ -70,6 +70,7 @@ func everyCommand() []Command {
 		txn.Enlist{ID: someID, Branch: traced},
 		SetLineage{Participant: "a", Identity: "db", Old: Lineage{Record: "1", Since: 3}, New: Lineage{Record: "2", Since: 3, Unchecked: 9, Accept: true}},
 		txn.ReportLoss{ID: someID, Branch: 2},
+		txn.Prepare{ID: someID, Branches: []txn.Branch{traced}, CommitBranches: 2},
 	}
 }
 
@@ -164,6 +165,8 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 		"vote far out":        {txn.Prepare{ID: someID, Votes: []txn.BranchVote{{Branch: 1<<32 + 1}}}, "branch number 4294967295"},
 		"an unknown vote":     {txn.Prepare{ID: someID, Votes: []txn.BranchVote{{Branch: 1, Vote: 4}}}, "vote 4"},
 		"too many votes":      {txn.Prepare{ID: someID, Votes: make([]txn.BranchVote, 257)}, "257 votes"},
+		"adds an external":    {txn.Prepare{ID: someID, Branches: []txn.Branch{with(func(b *txn.Branch) { b.External = true })}}, "external"},
+		"commits too many":    {txn.Prepare{ID: someID, CommitBranches: 257}, "257 branches"},
 		"undecided":           {txn.Decide{ID: someID}, "decision 0"},
 		"an unknown decision": {txn.Decide{ID: someID, Decision: 3}, "decision 3"},
 		"commit with reason":  {txn.Decide{ID: someID, Decision: txn.Commit, Reason: abort}, "must not have a reason"},

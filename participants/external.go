@@ -69,7 +69,8 @@ type BranchOptions struct {
 }
 
 // TemplateDriver is a SQLDriver whose statements an application can reuse, and so
-// start a branch before decree has heard of its transaction.
+// start a branch before decree has heard of its transaction. Its participants must
+// support Recover, because only the orphan scan finds such a branch after a crash.
 type TemplateDriver interface {
 	SQLDriver
 	// BranchTemplate returns the statements for the branch with this number in any

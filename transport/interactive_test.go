@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/uuid"
+
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -13,13 +15,13 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-func TestKeyedInteractiveTransactionOverHTTPThroughAFollower(t *testing.T) {
-	x := newTestCluster(t)
+// followerPoster returns a function that posts to a follower and checks the response's status.
+func followerPoster(t *testing.T, x *testCluster) func(path, body string, want int) map[string]any {
 	for _, m := range x.members {
-		poll.Until(t, m.id+" to reach the level", func() bool { return m.node.Machine.Level() >= fsm.LevelJoin })
+		poll.Until(t, m.id+" to reach the level", func() bool { return m.node.Machine.Level() >= fsm.LevelBlock })
 	}
 	follower := x.follower()
-	post := func(path, body string, want int) map[string]any {
+	return func(path, body string, want int) map[string]any {
 		t.Helper()
 		code, answer, err := follower.curl(x.ctx(), "/v1/transactions"+path, body)
 		if err != nil || code != want {
@@ -27,6 +29,45 @@ func TestKeyedInteractiveTransactionOverHTTPThroughAFollower(t *testing.T) {
 		}
 		return answer
 	}
+}
+
+func TestCommitCarriesItsBeginAndBranches(t *testing.T) {
+	post := followerPoster(t, newTestCluster(t))
+	template := post(":begin", `{}`, http.StatusOK)["template"].(map[string]any)["id"]
+	txid := uuid.Must(uuid.NewV7()).String()
+	commit := func(begunTxID string, template any, want int) map[string]any {
+		t.Helper()
+		return post("/"+txid+":commit", fmt.Sprintf(`{"branches": [{"participant": "a", "json": 1}],
+			"begin": {"txid": %q, "secret": "0123456789abcdef", "started": true, "template": %q}}`, begunTxID, template), want)
+	}
+	commit(uuid.Must(uuid.NewV7()).String(), template, http.StatusBadRequest)
+	commit(txid, "", http.StatusBadRequest)
+	if got := commit(txid, "another.cluster", http.StatusConflict); got["reason"] != "TEMPLATE_STALE" {
+		t.Errorf("another cluster's template got %v", got)
+	}
+	for range 2 {
+		if got := commit(txid, template, http.StatusOK); got["outcome"] != "committed" {
+			t.Errorf("the commit got %v", got)
+		}
+	}
+	for _, options := range []string{`{"isolation": "snapshot"}`, `{"lock_timeout": "-1s"}`, `{"external": ["a"], "isolation": "serializable"}`} {
+		post(":begin", options, http.StatusBadRequest)
+	}
+}
+
+func TestCallIDTellsARetryFromASecondBranch(t *testing.T) {
+	post := followerPoster(t, newTestCluster(t))
+	path := "/" + post(":begin", `{}`, http.StatusOK)["txid"].(string)
+	const branch = `{"participant": "a", "json": 5}`
+	post(path+":enlist", `{"call_id": "first", "branch": `+branch+`}`, http.StatusOK)
+	post(path+":enlist", `{"call_id": "first", "branch": `+branch+`}`, http.StatusOK)
+	post(path+":enlist", `{"call_id": "second", "branch": `+branch+`}`, http.StatusConflict)
+	post(path+":commit", `{"branches": [`+branch+`]}`, http.StatusConflict)
+}
+
+func TestKeyedInteractiveTransactionOverHTTPThroughAFollower(t *testing.T) {
+	x := newTestCluster(t)
+	post := followerPoster(t, x)
 	const begin = `{"key": "order-1", "timeout": "10m"}`
 	begun := post(":begin", begin, http.StatusOK)
 	txid, secret, _ := strings.Cut(begun["join"].(string), ".")

@@ -185,6 +185,7 @@ func (w *World) auditTransaction(id txn.TxID, contents []content, tx *txn.Transa
 		w.violation("%s is %s at the end", id, tx.State)
 	case tx.Decision() == txn.Commit:
 		w.Committed++
+		w.countBlock(tx)
 		if w.neverSealed[id] {
 			w.violation("%s is committed, but no client requested the commit", id)
 		}

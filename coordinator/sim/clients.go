@@ -46,8 +46,12 @@ func (w *World) startClients(in time.Duration) {
 	if count >= maxClients {
 		return
 	}
-	id, c, kind := w.newID(), w.newContent("x"), w.rng.IntN(20)
+	id, c, kind := w.newID(), w.newContent("x"), w.rng.IntN(25)
 	c.interactive = kind >= 15
+	if kind >= 20 {
+		w.startBlock(in, id, c)
+		return
+	}
 	w.script(id, c)
 	switch kind {
 	case 0: // the same request twice

@@ -236,6 +236,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && (t.InOrder == 0 || t.Deadlocks == 0 || t.LockTimeouts == 0) {
 		test.Error("no prepares were sequential, no deadlock was broken, or no lock wait timed out")
 	}
+	if t.Failovers >= 2000 && (t.OneEntryBlocks == 0 || t.OneEntryBlocks == t.Blocks) {
+		test.Errorf("%d of %d blocks took one log entry; want some that did and some that did not", t.OneEntryBlocks, t.Blocks)
+	}
 	if t.Failovers >= 2000 && t.DeposedReads == 0 {
 		test.Error("no consistent read ever began at a deposed leader")
 	}
@@ -257,6 +260,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d histories of %d calls checked: %d committed, %d aborted, %d never known; clients received %v\n",
 		total.Histories, total.Calls, total.Committed, total.Aborted, total.Never, total.Told)
 	fmt.Fprintf(&b, "%d keyed requests took %d runs\n", total.Orders, total.Runs)
+	fmt.Fprintf(&b, "%d blocks committed, %d of them in one log entry\n", total.Blocks, total.OneEntryBlocks)
 	fmt.Fprintf(&b, "%d transactions had sequential prepares and %d were aborted for a deadlock; %d prepares ended in a lock timeout\n",
 		total.InOrder, total.Deadlocks, total.LockTimeouts)
 	fmt.Fprintf(&b, "%d of %d consistent reads succeeded; %d began at a deposed leader\n", total.ReadsServed, total.Reads, total.DeposedReads)

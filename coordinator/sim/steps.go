@@ -65,6 +65,7 @@ type Tally struct {
 	Committed, Aborted, Never int
 	Histories, Calls          int
 	Orders, Runs              int // keyed requests, and their runs
+	Blocks, OneEntryBlocks    int // committed blocks, and those that took one log entry
 	// Transactions with sequential prepares, deadlock aborts, and prepares that timed out on a lock.
 	InOrder, Deadlocks, LockTimeouts int
 	// Consistent reads that were attempted, that succeeded, and that began at a deposed leader.
@@ -105,6 +106,8 @@ func (t *Tally) Add(o Tally) {
 	t.Calls += o.Calls
 	t.Orders += o.Orders
 	t.Runs += o.Runs
+	t.Blocks += o.Blocks
+	t.OneEntryBlocks += o.OneEntryBlocks
 	t.InOrder += o.InOrder
 	t.Deadlocks += o.Deadlocks
 	t.LockTimeouts += o.LockTimeouts

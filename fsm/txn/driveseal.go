@@ -16,7 +16,7 @@ func (d *Drive) Unsealed() *Transaction {
 // was requested. Like any commit, the command may be proposed right behind the Stage entry (R4). The caller
 // proposes it and passes the result to [Drive.OnOtherCommand].
 func (d *Drive) WithCommit(c Prepare) Prepare {
-	if d.stopped || d.proposing || d.ballot.abort.Code != ReasonNone {
+	if d.stopped || d.proposing || d.Unsealed() == nil || d.ballot.abort.Code != ReasonNone {
 		return c
 	}
 	if sealed, err := prepare(At{}, d.Unsealed(), c); err == nil && allVotedYes(sealed.Branches) {

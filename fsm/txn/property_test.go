@@ -143,7 +143,10 @@ func anyCommand(t *rapid.T, id txn.TxID) txn.Command {
 		b.External = rapid.Bool().Draw(t, "external")
 		return txn.Enlist{ID: id, Branch: b}
 	case 2:
-		c := txn.Prepare{ID: id}
+		c := txn.Prepare{ID: id, CommitBranches: rapid.IntRange(0, 3).Draw(t, "branches to commit")}
+		if rapid.Bool().Draw(t, "adds") {
+			c.Branches = anyBranches(t)
+		}
 		for range rapid.IntRange(0, 3).Draw(t, "votes") {
 			c.Votes = append(c.Votes, txn.BranchVote{Branch: anyBranchNumber(t), Vote: txn.Vote(rapid.IntRange(0, 3).Draw(t, "vote"))})
 		}

@@ -286,7 +286,7 @@ func (l *leader) seal(id txn.TxID, votes []txn.BranchVote, until milestone, resp
 			d.await(until, respond)
 			return
 		}
-		l.request(txn.Prepare{ID: id, Votes: votes}, func(a answer) {
+		l.request(d.WithCommit(txn.Prepare{ID: id, Votes: votes}), func(a answer) {
 			switch d := l.find(id); {
 			case a.err != nil:
 				respond(a)

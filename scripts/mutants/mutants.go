@@ -53,6 +53,11 @@ var mutants = []mutant{
 			return a`,
 	},
 	{
+		name: "block-commits-without-a-vote", rules: "R4", levels: "13", test: "TestPrepareCommitsOnlyWithEveryVote",
+		breaks: "A block commits although a branch that it added has not been prepared.",
+		in:     "fsm/txn allVotedYes", from: "verdict.Decision == Commit", to: "verdict.Decision == Commit || !votedNo(branches)",
+	},
+	{
 		name: "entry-of-another-epoch", rules: "R3", levels: "12", test: "TestTranscripts",
 		breaks: "The state machine accepts entries from any epoch.",
 		in:     "fsm/txn Cluster.Admit", from: "h.Epoch != c.Epoch", to: "h.Epoch == 0",

@@ -1,0 +1,266 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+func (databases) BranchTemplate(r participants.Registration, _ string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
+	begin := fmt.Sprint("begin {txid} ", number, r.Revision, o)
+	return participants.BranchTemplate{BranchSQL: participants.BranchSQL{Dialect: "postgres", Begin: []string{begin}}, Scope: r.Identity}, nil
+}
+
+// preparedBlock returns the opening of a block that has prepared its branches at a and b without a call.
+func (r *rig) preparedBlock() Opening {
+	r.t.Helper()
+	o := Opening{ID: r.id(), Secret: someSecret, External: []string{"a", "b"}, Timeout: 3 * time.Second}
+	template, err := r.c.Template(o.External, participants.BranchOptions{})
+	if o.StartedFrom = template.ID; err != nil || template.ID == "" {
+		r.t.Fatalf("the template is %+v, %v", template, err)
+	}
+	for i, name := range o.External {
+		r.fakes[name].Stage(r.branch(o.ID, i+1))
+	}
+	return o
+}
+
+// commitBlock is a Commit request that carries its Begin.
+func (r *rig) commitBlock(o Opening, added ...txn.Branch) (Result, error) {
+	if err := r.c.Start(background, o); err != nil {
+		return Result{}, err
+	}
+	votes := []txn.BranchVote{{Branch: 1, Vote: txn.VoteCommit}, {Branch: 2, Vote: txn.VoteCommit}}
+	return r.c.Seal(background, txn.Prepare{ID: o.ID, Votes: votes, Branches: added}, WaitDelivery)
+}
+
+func (r *rig) wantBlock(o Opening, want participants.Status) {
+	r.t.Helper()
+	synctest.Wait()
+	for i, name := range o.External {
+		if got := r.fakes[name].State(r.branch(o.ID, i+1)); got != want {
+			r.t.Errorf("the branch at %s is %s, want %s", name, got, want)
+		}
+	}
+}
+
+// inBackground starts a call, and returns once it is blocked. The result waits for its error.
+func inBackground[T any](call func() (T, error)) (wait func() error) {
+	done := make(chan error, 1)
+	go func() {
+		_, err := call()
+		done <- err
+	}()
+	synctest.Wait()
+	return func() error { return <-done }
+}
+
+var receiptMail = txn.NewBranch("mail", []byte("receipt"))
+
+func TestBlockTakesOneLogEntry(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		r.log.batches = true
+		for n := range uint64(5) {
+			o := r.preparedBlock()
+			begun := inBackground(func() (Result, error) { return r.c.Open(background, o) })
+			time.Sleep(2 * time.Millisecond)
+			res, err := r.commitBlock(o, receiptMail)
+			r.mustDecide(res, err, txn.Commit)
+			r.wantBlock(o, participants.StatusCommitted)
+			if err := begun(); err != nil || res.Transaction.Branch("mail") != 3 || !res.Delivered {
+				t.Errorf("Open returned %v, and Seal %+v", err, res)
+			}
+			if got := r.log.AppliedIndex(); got != n+1 {
+				t.Fatalf("%d blocks took %d entries", n+1, got)
+			}
+		}
+	})
+}
+
+func TestVotesAndDecisionShareACommandOnceAllNodesAreUpgraded(t *testing.T) {
+	for hasOldNode, decisions := range map[bool]int{false: 0, true: 1} {
+		runWithDatabases(t, func(r *rig) {
+			r.log.hasOldNode = hasOldNode
+			id := r.beginInteractive()
+			res, err := r.c.Commit(background, id, []txn.BranchVote{r.enlistExternal(background, id, "a", true)}, WaitDelivery)
+			r.mustDecide(res, err, txn.Commit)
+			template, _ := r.c.Template([]string{"a"}, participants.BranchOptions{})
+			if n := r.written("txn.Decide"); n != decisions || (template.ID == "") != hasOldNode {
+				t.Errorf("with an old node %t: %d separate decisions and the template %q", hasOldNode, n, template.ID)
+			}
+		})
+	}
+}
+
+func TestAddedBranchMustVote(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		r.fakes["c"].Script(prepareOp, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
+		res, err := r.commitBlock(o, txn.NewBranch("c", nil), receiptMail)
+		r.mustDecide(res, err, txn.Abort)
+		r.wantBlock(o, participants.StatusAborted)
+	})
+}
+
+func TestBranchThatIsEnlistedDuringTheCommitMustVote(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		if _, err := r.c.Open(background, o); err != nil {
+			t.Fatal(err)
+		}
+		r.fakes["c"].Script(prepareOp, o.ID, participanttest.Answer{Vote: participants.No("sold out")})
+		enlisted := inBackground(func() (*txn.Transaction, error) { return r.c.Enlist(background, o.ID, txn.NewBranch("c", nil)) })
+		res, err := r.commitBlock(o)
+		r.mustDecide(res, errors.Join(err, enlisted()), txn.Abort)
+	})
+}
+
+func TestRejectedBranchLeavesTheBlockOpen(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		for name, want := range map[string]error{"missing": ErrUnknownParticipant, "a": txn.ErrDuplicateBranch, "mail": txn.ErrDuplicateBranch} {
+			if _, err := r.commitBlock(o, receiptMail, txn.NewBranch(name, receiptMail.Payload)); !errors.Is(err, want) {
+				t.Errorf("adding a branch at %s: %v, want %v", name, err, want)
+			}
+		}
+		res, err := r.commitBlock(o)
+		r.mustDecide(res, err, txn.Commit)
+		if _, err := r.commitBlock(o, receiptMail); !errors.Is(err, txn.ErrSealed) {
+			t.Errorf("a commit without the caller's branch was reported as %v", err)
+		}
+	})
+}
+
+func TestRepeatedCommitOfABlockCommitsOnce(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		runWithDatabases(t, func(r *rig) {
+			o := r.preparedBlock()
+			commit := func() (Result, error) { return r.commitBlock(o, receiptMail) }
+			r.log.injectFaults(func(txn.Command) fault { return fault{lost: lost, err: ErrOutcomeUnknown} })
+			if _, err := commit(); !errors.Is(err, ErrOutcomeUnknown) {
+				t.Fatalf("got %v, want an unknown outcome", err)
+			}
+			r.depose()
+			r.log.injectFaults(nil)
+			r.lead()
+			other := inBackground(commit)
+			res, err := commit()
+			r.mustDecide(res, errors.Join(err, other()), txn.Commit)
+			r.wantBlock(o, participants.StatusCommitted)
+			if n := r.written("txn.Prepare"); n != 1 {
+				t.Errorf("the votes were logged %d times", n)
+			}
+		})
+	}
+}
+
+func TestTimeoutRollsBackABlockThatDidNotWait(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		gone, cancel := context.WithCancel(background)
+		cancel()
+		if _, err := r.c.Open(gone, o); !errors.Is(err, ErrOutcomeUnknown) {
+			t.Fatalf("Open returned %v", err)
+		}
+		time.Sleep(o.Timeout + 10*r.log.latency)
+		r.wantBlock(o, participants.StatusAborted)
+	})
+}
+
+func TestAbortThatOvertakesTheOpeningReachesTheBranches(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		res, err := r.c.Inquire(background, o.ID)
+		r.mustDecide(res, err, txn.Abort)
+		res, err = r.commitBlock(o)
+		r.mustDecide(res, err, txn.Abort)
+		r.wantBlock(o, participants.StatusAborted)
+	})
+}
+
+func TestScanAndJoinWaitForALateOpening(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		time.Sleep(r.c.cfg.OrphanGrace - time.Millisecond)
+		o, abandoned := r.preparedBlock(), r.preparedBlock()
+		joined := inBackground(func() (*txn.Transaction, error) {
+			return r.c.Enlist(As(background, Caller{Secret: o.Secret}), o.ID, receiptMail)
+		})
+		time.Sleep(openingDelay / 2)
+		if err := errors.Join(r.c.Start(background, o), joined()); err != nil {
+			t.Fatal(err)
+		}
+		res, err := r.commitBlock(o)
+		r.mustDecide(res, err, txn.Commit)
+		time.Sleep(openingDelay)
+		r.wantBlock(abandoned, participants.StatusAborted)
+	})
+}
+
+func TestTemplateIsStaleOnlyForAnotherDatabase(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		first, second := r.preparedBlock(), r.preparedBlock()
+		r.register("a", 2)
+		if now, _ := r.c.Template(first.External, participants.BranchOptions{}); now.ID == first.StartedFrom {
+			t.Error("other statements have the same ID")
+		}
+		res, err := r.commitBlock(first)
+		r.mustDecide(res, err, txn.Commit)
+
+		r.log.mu.Lock()
+		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 3, Identity: "another"}
+		r.log.mu.Unlock()
+		if _, err := r.commitBlock(second); !errors.Is(err, ErrTemplateStale) {
+			t.Errorf("a block for the old database got %v", err)
+		}
+		res, err = r.commitBlock(first)
+		r.mustDecide(res, err, txn.Commit)
+		time.Sleep(time.Minute)
+		r.wantBlock(second, participants.StatusAborted)
+	})
+}
+
+// The released libraries give up on a request after ten seconds and repeat it.
+func TestRetryLearnsOfACommitThatIsOwed(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		for range 100 {
+			r.fakes["b"].Script(participanttest.Commit, o.ID, participanttest.Answer{Err: errors.New("connection refused")})
+		}
+		first := inBackground(func() (Result, error) { return r.commitBlock(o) })
+		time.Sleep(10 * time.Second)
+		retried := time.Now()
+		res, err := r.commitBlock(o)
+		r.mustDecide(res, errors.Join(err, first()), txn.Commit)
+		if took := time.Since(retried); took >= 10*time.Second || !slices.Equal(res.Owed, []string{"b"}) {
+			t.Errorf("the retry was answered after %s of virtual time, with %v owed", took, res.Owed)
+		}
+	})
+}
+
+func TestAddedMessagesKeepTheOrderOfTheirDecisions(t *testing.T) {
+	runWithBroker(t, 1, func(r *rig, b *broker) {
+		r.log.batches = true
+		var commits []func() error
+		ids := []txn.TxID{r.beginInteractive(), r.beginInteractive(), r.beginInteractive()}
+		for i, id := range slices.Backward(ids) { // Decisions in one entry are ordered by txid.
+			p := txn.Prepare{ID: id, Branches: []txn.Branch{txn.NewBranch("events", fmt.Append(nil, "k:", i))}}
+			commits = append(commits, inBackground(func() (Result, error) { return r.c.Seal(background, p, WaitDelivery) }))
+		}
+		for _, wait := range commits {
+			if err := wait(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := b.received("k"); !slices.Equal(got, []string{"k:0", "k:1", "k:2"}) {
+			t.Errorf("the consumer received %v", got)
+		}
+	})
+}
