@@ -3,6 +3,7 @@ package marker
 import (
 	"fmt"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -12,7 +13,7 @@ import (
 //
 // Its statements pass through database libraries that treat %, ?, $1, :name and
 // braces as placeholders, even inside quotes. They contain none of these, and
-// text that the operator chose, such as a database name, is encoded in hex. No
+// a database name that could contain them is encoded in hex. No
 // statement returns rows, because some libraries reject those from a command.
 type Application struct {
 	Branch Branch // must be valid, except that a Template does not use its TxID
@@ -80,10 +81,11 @@ func (p Postgres) Template(a Application, isolation string) Template {
 
 	state := "CASE"
 	if _, place, ok := strings.Cut(a.Identity, ":"); ok {
-		state += fmt.Sprintf(` WHEN concat((pg_control_system()).system_identifier, '/', current_database()) <> convert_from(decode('%x', 'hex'), 'UTF8') THEN %s`,
-			place, raise(wrongDatabase))
+		state += fmt.Sprintf(` WHEN concat((pg_control_system()).system_identifier, '/', current_database()) <> %s THEN %s`,
+			postgresText(place), raise(wrongDatabase))
 	}
-	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE cluster = '%s') > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,
+	// Unlike =, texteq keeps the planner from considering an index for this tiny table.
+	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE texteq(cluster, '%s')) > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,
 		p.qualifier, a.Branch.Cluster, txidNanos, raise(alreadyUsed))
 
 	var begin []string
@@ -107,6 +109,16 @@ func (p Postgres) Template(a Application, isolation string) Template {
 		Discard:  []string{"ROLLBACK", "ROLLBACK PREPARED " + gid, "BEGIN READ ONLY"},
 		LockName: nameLockPrefix + a.gid(),
 	}
+}
+
+var plainText = regexp.MustCompile(`^[\w/-]*$`)
+
+// postgresText returns an expression for any text. It prefers a literal, which costs the server less.
+func postgresText(text string) string {
+	if plainText.MatchString(text) {
+		return quote(text)
+	}
+	return fmt.Sprintf("convert_from(decode('%x', 'hex'), 'UTF8')", text)
 }
 
 // quote returns an SQL string literal for text without backslashes.

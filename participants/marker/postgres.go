@@ -82,8 +82,8 @@ type Postgres struct {
 	Result string
 
 	// Confirm describes a prepared transaction: gid, the name's lock. It returns no
-	// row if there is none, and otherwise its database, the current
-	// one, its owner, whether the login can end it (after SET ROLE), the current role,
+	// row if there is none, and otherwise the OID of its database,
+	// its owner, whether the login can end it (after SET ROLE), the current role,
 	// and whether it holds the name's lock, which shows that it ran Insert.
 	Confirm string
 	// Note records the server's identifier and the 64-bit transaction ID of a prepared
@@ -192,7 +192,7 @@ func NewPostgres(schema string) (Postgres, error) {
 			` (SELECT classid::bigint << 32 | objid::bigint FROM pg_locks` + postgresAdvisory + `)`),
 
 		// The joins of the view pg_prepared_xacts cost more than the rest of this query.
-		Confirm: `SELECT (SELECT datname FROM pg_database WHERE oid = dbid), current_database(), pg_get_userbyid(ownerid),` +
+		Confirm: `SELECT dbid, pg_get_userbyid(ownerid),` +
 			` pg_get_userbyid(ownerid) = current_user OR pg_has_role(session_user, ownerid,` +
 			` CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END), current_user,` +
 			` NOT pg_try_advisory_xact_lock_shared($2) FROM pg_prepared_xact() WHERE gid = $1`,

@@ -67,7 +67,8 @@ func milliseconds(d time.Duration) string { return strconv.FormatInt(d.Milliseco
 const serverQuery = `SELECT 'postgresql:' || system_identifier || '/' || current_database(),` +
 	` pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',` +
 	` current_setting('default_transaction_isolation'), pg_backend_pid(),` +
-	` session_user, current_setting('role') FROM pg_control_system()`
+	` session_user, current_setting('role'),` +
+	` (SELECT oid FROM pg_database WHERE datname = current_database()) FROM pg_control_system()`
 
 // configure returns the settings for a connection to the current primary. pgx tries each host of the DSN until
 // setUp accepts one, which makes target_session_attrs unnecessary.
@@ -180,7 +181,7 @@ func (s *session) identify(ctx context.Context, isolation string) (serverInfo, e
 	if isolation == "" {
 		isolation = r.text(3)
 	}
-	s.user, s.role = r.text(5), r.text(6)
+	s.user, s.role, s.databaseOID = r.text(5), r.text(6), r.text(7)
 	s.begin = "BEGIN"
 	if isolation != "read committed" { // the session's default, and naming it costs the server time
 		s.begin += " ISOLATION LEVEL " + isolation

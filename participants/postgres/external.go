@@ -63,7 +63,7 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 	var database, owner, role string
 	var here, mayEnd, marked bool
 	for _, r := range found.rows {
-		database, here, owner, mayEnd, role, marked = r.text(0), r.text(0) == r.text(1), r.text(2), r.bool(3), r.text(4), r.bool(5)
+		database, here, owner, mayEnd, role, marked = r.text(0), r.text(0) == s.databaseOID, r.text(1), r.bool(2), r.text(3), r.bool(4)
 	}
 	if here && mayEnd && marked {
 		return participants.Yes(), nil // its own marker row excludes any other
@@ -82,8 +82,12 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 		return participants.No("the branch is not prepared in the registered database. If the application caught an SQL error," +
 			" PostgreSQL rolled back at PREPARE TRANSACTION without reporting it. Otherwise, the application did not prepare, or its pool points at another server"), nil
 	case !here:
+		name, err := s.query(ctx, `SELECT (SELECT datname FROM pg_database WHERE oid = $1)`, database)
+		if err != nil {
+			return participants.Vote{}, err
+		}
 		return participants.No("the application's pool points at another database: the branch was prepared in %q, not in the registered one."+
-			" Run there: ROLLBACK PREPARED '%s'", database, gid), nil
+			" Run there: ROLLBACK PREPARED '%s'", name.rows[0].text(0), gid), nil
 	case !mayEnd:
 		advice, err := s.adviceToFinish(ctx, gid)
 		if err != nil {

@@ -296,3 +296,24 @@ func TestTemplateAppliesOptionsAndDiscards(t *testing.T) {
 		}
 	}
 }
+
+func TestBranchSQLAcceptsAnyDatabaseName(t *testing.T) {
+	db := sharedDatabase(t)
+	odd := db.database + "%?:{txid}é"
+	db.exec(`CREATE DATABASE "` + odd + `"`)
+	r := registrationOf(t, db.server.DSN(odd), map[string]any{"catalogue": map[string]any{}, "raw_sql": true})
+	var err error
+	if r.Identity, err = probeOf(t, r); err != nil {
+		t.Fatal(err)
+	}
+	sql, err := Driver{}.BranchSQL(r, branchOf(nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := pgx.Connect(t.Context(), db.server.DSN(odd))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	mustRun(t, conn, append([]string{"BEGIN"}, sql.Begin...)...)
+}

@@ -29,6 +29,7 @@ type session struct {
 	begin, beginReadOnly string
 	serializable         bool
 	user, role           string
+	databaseOID          string // set by identify
 	// The configured timeouts, for error messages; set by setUp.
 	lockTimeout, statementTimeout Duration
 	// The server's timeline, and the period in which it is the primary; set by setUp.
