@@ -4,6 +4,7 @@ package orm
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ func TestEndpointForms(t *testing.T) {
 			config := testcluster.Config{Nodes: 1}
 			var paths, texts []string
 			if scheme == "https" {
-				certificates, err := testcerts.New(t.TempDir(), testcerts.LongLife)
+				certificates, err := testcerts.New(filepath.Join(t.TempDir(), "certs"), testcerts.LongLife)
 				check(t, err)
 				t.Cleanup(func() { check(t, certificates.Close()) })
 				config.Certs = certificates
