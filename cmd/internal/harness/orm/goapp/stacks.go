@@ -62,7 +62,13 @@ func openStack(name string, decree *client.Client, urls map[string]string) (stac
 			return nil, fmt.Errorf("the URL of %s: %w", participant, err)
 		}
 		if name == "pq" && driver == "pgx" {
-			driver = "postgres"
+			// By default, lib/pq takes two round trips for each of the application's statements
+			// that has parameters, which the suite would count against the block.
+			separator := "?"
+			if strings.Contains(dsn, "?") {
+				separator = "&"
+			}
+			driver, dsn = "postgres", dsn+separator+"binary_parameters=yes"
 		}
 		db, err := sql.Open(driver, dsn)
 		if err != nil {
