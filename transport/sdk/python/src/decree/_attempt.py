@@ -3,7 +3,7 @@
 decree decides while the ORM's own transactions are still open. An abort therefore reaches the ORM
 as a rollback, and its after-commit hooks run only when the data is visible.
 
-A signal handler can raise any exception at any wait. What the caller is told therefore depends on
+A signal handler can raise any exception at any wait. The reported outcome therefore depends on
 how far the attempt has come, and each phase is recorded before its first request is sent.
 """
 
@@ -179,7 +179,7 @@ class Attempt:
                 self._try(branch.close)
 
     def _abort(self, error: BaseException) -> BaseException:
-        """Tells decree, and returns what to report. If decree is unreachable, the timeout aborts the transaction."""
+        """Sends :abort, and returns what to report. If decree is unreachable, the timeout aborts the transaction."""
         confirmed = None
         for patience in (None, GRACE):
             try:

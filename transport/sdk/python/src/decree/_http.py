@@ -162,7 +162,7 @@ class Node:
 
 
 def is_network_error(error: BaseException, started: float, timeout: float) -> bool:
-    """Tells a failed request from an interrupted one. started is a value of time.perf_counter."""
+    """Distinguishes a failed request from an interrupted one. started is a value of time.perf_counter."""
     # Signal handlers often raise TimeoutError too, but a socket does not raise it early.
     if isinstance(error, TimeoutError) and error.errno is None:
         return time.perf_counter() - started > 0.9 * timeout

@@ -22,7 +22,7 @@ class Transaction:
 
     def __init__(self, client: Client, txid: str, header: str, secret: str | None = None) -> None:
         self.txid = txid
-        #: The value of the Decree-Transaction header. Whoever has it can join or abort the transaction.
+        #: The value of the Decree-Transaction header. Anyone who has it can join or abort the transaction.
         self.header = header
         #: The result, once the transaction has committed. It stays None in a joined transaction.
         self.result: Result | None = None
