@@ -176,6 +176,19 @@ class Rules:
         self.assert_written(False)
         self.block().run(self.write)  # This needs the locks of the first block.
 
+    def test_the_timeout_frees_the_locks_if_begin_never_arrives(self):
+        client = self.warm_client()
+        lost = requests(lambda verb: verb == "begin")
+        with lost, self.assertRaises(decree.Aborted) as caught, self.block(client=client) as tx:
+            for db in self.urls:
+                self.stack.insert_now(db, self.id, "hung")
+            tx._begin.deadline = 0
+            for engine in (self.engines[db] for db in self.urls):
+                with engine.connect() as other:  # This waits for the block's lock.
+                    other.exec_driver_sql(f"INSERT INTO item VALUES ({self.id}, 'other')")
+        self.assertEqual((caught.exception.code, caught.exception.retry), ("timeout", True))
+        self.assert_written(False)
+
     def test_a_template_whose_statements_fail_is_replaced(self):
         client, work = self.warm_client(), mock.Mock(side_effect=self.write)
         (template,) = client._templates.values()

@@ -41,7 +41,8 @@ def setUpModule():
         with engine.begin() as connection:
             connection.exec_driver_sql(TABLE)
             connection.exec_driver_sql("DELETE FROM item")
-    setup.close()
+    resources.callback(setup.close)
+    EveryStack.engines = setup.others
     participants = {"flaky": {"driver": "sim", "prepare_success_rate": 0}}
     for db, url in URLS.items():
         driver = "mysql" if url.startswith("mysql:") else "postgres"
@@ -337,7 +338,8 @@ class SQLAlchemy(EveryStack, unittest.TestCase):
     def test_connections_are_taken_by_name_and_hooks_run_in_keyword_order(self):
         seen = []
         for (db, session), name in itertools.product(self.stack.handles.items(), ("after_begin", "after_commit")):
-            sqlalchemy.event.listen(session, name, lambda *_, db=db: seen.append(db), once=True)
+            self.stack.listeners.append((session, name, lambda *_, db=db: seen.append(db)))
+            sqlalchemy.event.listen(*self.stack.listeners[-1])
         self.block().run(self.write)
         self.assertEqual(seen, ["billing", "orders", "orders", "billing"])
 

@@ -166,6 +166,13 @@ class ScriptedNodes(unittest.TestCase):
         self.assertRaises(decree.Rejected, run, aborted(False))
         self.assertRaises(decree.Unknown, run, DROP)
 
+    def test_a_commit_by_another_caller_is_unknown(self):
+        sealed, committed = rejection(409, "SEALED"), rejection(409, "TRANSACTION_COMMITTED")
+        invalid = rejection(400, "INVALID_REQUEST")
+        for script in ([sealed], [DROP, sealed], [invalid, committed], [DROP, invalid, committed, sealed]):
+            block = decree.psycopg.transaction(client=self.client(self.node(BEGUN, *script)))
+            self.assertRaises(decree.Unknown, block.run, lambda _: None)
+
     def test_leaves_a_silent_node(self):
         client = self.client(self.node(HANG), self.node(COMMITTED), request_timeout=0.2)
         self.assertEqual(client.submit({"a": {}}).txid, "t")

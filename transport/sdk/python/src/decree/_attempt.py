@@ -7,6 +7,7 @@ A signal handler can raise any exception at any wait. The reported outcome there
 how far the attempt has come, and each phase is recorded before its first request is sent.
 """
 
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import IntEnum
@@ -50,6 +51,8 @@ class Attempt:
                 self.named[name].check()  # This fails if two participants were given the same connection.
                 self.named[name].open()
             self.phase = Phase.BEGINNING
+            if tx._begin:
+                tx._begin.on_expiry = self._disconnect
             execute(self.branches, "begin")
             for branch in self.branches:
                 branch.guard()
@@ -108,6 +111,19 @@ class Attempt:
         elif verdict is not error:
             raise verdict from (None if error.__cause__ is verdict else error)
         return False
+
+    def _disconnect(self) -> None:
+        """Frees the locks of a block that hangs. It runs in the watcher's thread."""
+        for branch in self.branches:
+            if not (driver := branch.driver):
+                continue
+            try:
+                with driver.copy_socket() as copy:
+                    # If the block ends after this check, it closes the connection instead of reusing it.
+                    if self.tx._open and branch.driver:
+                        copy.shutdown(socket.SHUT_RDWR)
+            except Exception as error:
+                log.warning("transaction %s: cannot disconnect a branch at the timeout: %r", self.tx.txid, error)
 
     def _outcome(self, verdict: BaseException) -> str:
         if isinstance(verdict, Unknown | Damaged) and verdict.txid == self.tx.txid:
@@ -175,6 +191,8 @@ class Attempt:
         for branch in reversed(self.branches):
             if aborted and begin and not begin.succeeded and self.phase >= Phase.PREPARING:
                 branch.undo = (*branch.undo, "discard")  # decree may not know the branch.
+            elif begin and begin.expired and self.phase < Phase.PREPARING:
+                self._try(branch.close)
             if not self._try(branch.rollback):
                 self._try(branch.close)
 
@@ -187,6 +205,8 @@ class Attempt:
             except Damaged as damaged:
                 return damaged
             except (Rejected, Unavailable, Unknown) as failure:
+                if rejected_with(failure, "TRANSACTION_COMMITTED") and not self.tx._joined:
+                    return self.tx._taken_over()
                 log.warning("cannot abort transaction %s: %s", self.tx.txid, failure)
             except BaseException as interruption:
                 self._note(interruption)
@@ -200,6 +220,8 @@ class Attempt:
         tx = self.tx
         if tx._joined and self.phase >= Phase.PREPARING and not confirmed:
             return Unknown("the abort is unconfirmed, so the calling service may still commit this work", tx.txid)
+        if tx._begin and tx._begin.expired:
+            confirmed = tx._timed_out()
         retryable = restartable = False
         if is_database_error(error):
             # decree disconnects the open branches of an aborted transaction, for example at its

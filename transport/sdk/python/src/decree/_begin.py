@@ -2,11 +2,13 @@
 
 A block normally reads the response itself, when it is about to prepare or has ended. One thread
 for the whole process checks on the blocks that take longer, and has a lost request repeated.
+Unless the first request succeeds, decree cannot enforce the timeout on time, so this thread does.
 """
 
 import os
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from ._client import Client, decode, encode, rejection
@@ -32,6 +34,12 @@ class Begin:
         self.rejection: Rejected | None = None
         self.closed = False
         self.sent_at = time.perf_counter()
+        self.deadline = self.sent_at + float(request["timeout"].removesuffix("s"))
+        #: Whether the first request succeeded, so that decree has the same deadline.
+        self.punctual = False
+        #: Whether the watcher has enforced the deadline, by calling on_expiry.
+        self.expired = False
+        self.on_expiry: Callable[[], None] | None = None
         # This belongs to the thread that has removed self from the watcher's pending requests.
         self.connection: Connection | None = None
 
@@ -44,8 +52,10 @@ class Begin:
         try:
             connection.send(PATH, headers, encode(self.request), client._request_timeout)
             self.connection = connection
+            _watcher.unconfirmed[self] = True
             _watcher.add(self)
         except BaseException as error:
+            self.closed = True
             _watcher.pending.pop(self, None)
             connection.close()
             if is_network_error(error, self.sent_at, client._request_timeout):
@@ -63,8 +73,21 @@ class Begin:
 
     def close(self) -> None:
         """Stops repeating the request."""
-        self.closed = True
+        self.closed, self.on_expiry = True, None
+        _watcher.unconfirmed.pop(self, None)
         self.poll()
+
+    def overdue(self) -> bool:
+        return not self.punctual and time.perf_counter() > self.deadline
+
+    def enforce_deadline(self) -> None:
+        """The watcher calls this after check."""
+        if self.punctual or self.closed:
+            _watcher.unconfirmed.pop(self, None)
+        elif (on_expiry := self.on_expiry) and self.overdue():
+            _watcher.unconfirmed.pop(self, None)
+            self.expired = True
+            on_expiry()
 
     def drop_template(self) -> None:
         self.client._templates.pop(self.shape, None)
@@ -83,7 +106,7 @@ class Begin:
             threading.Thread(target=self._repeat, name="decree-begin", daemon=True).start()
 
     def _done(self) -> bool:
-        return self.succeeded or self.closed or self.rejection is not None
+        return self.succeeded or self.closed or self.expired or self.rejection is not None
 
     def _hand_back(self) -> None:
         if not self._done():
@@ -117,6 +140,7 @@ class Begin:
             connection.release()
             self.client._answered(connection.node, response)
             self._succeed(answer)
+            self.punctual = True
         elif is_permanent(rejected := rejection(response, answer, self.request["txid"])):
             connection.release()
             self.drop_template()
@@ -142,6 +166,7 @@ class _Watcher:
 
     def reset(self) -> None:
         self.pending: dict[Begin, bool] = {}
+        self.unconfirmed: dict[Begin, bool] = {}
         self.idle_ticks = 0
         self.thread: threading.Thread | None = None
 
@@ -160,10 +185,12 @@ class _Watcher:
         while not never.wait(TICK) and self.thread is me:
             for begin in self.pending.copy():
                 begin.check()
+            for begin in self.unconfirmed.copy():
+                begin.enforce_deadline()
             self.idle_ticks += 1
             if self.idle_ticks > IDLE_TICKS:
                 self.thread = None
-                if self.pending:  # A block was added just now, and counts on this thread.
+                if self.pending or self.unconfirmed:  # This comes last, because a block may be added at any time.
                     self.thread = me
 
 

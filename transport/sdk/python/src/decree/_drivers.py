@@ -1,5 +1,6 @@
 """Runs decree's statements on the driver's connection, below the ORM."""
 
+import socket
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -33,6 +34,12 @@ class Driver:
         """Returns libpq's transaction status, or None if the driver does not use libpq."""
         status = getattr(self.connection, "get_transaction_status", None)  # psycopg2
         return status() if status else None
+
+    def copy_socket(self) -> socket.socket:
+        """Returns a duplicate of the connection's socket. Another thread may call it."""
+        # PyMySQL and pg8000 have no fileno method.
+        owner = getattr(self.connection, "_usock", None) or getattr(self.connection, "_sock", self.connection)
+        return socket.socket(fileno=socket.dup(owner.fileno()))
 
 
 class Psycopg(Driver):

@@ -94,6 +94,16 @@ class Transaction:
             self._begin.poll()
             if self._begin.rejection:
                 self._raise(self._begin.rejection)
+            if self._begin.expired or self._begin.overdue():
+                raise self._timed_out()
+
+    def _timed_out(self) -> Aborted:
+        return Aborted(f"transaction {self.txid} was aborted: timeout", self.txid, "timeout", retry=True)
+
+    def _taken_over(self) -> Unknown:
+        return Unknown(
+            f"another caller requested the commit of {self.txid}, which may lack some of this block's work", self.txid
+        )
 
     def _raise(self, error: Rejected) -> NoReturn:
         """Raises a rejection, as Aborted if that is what it means."""
@@ -109,8 +119,13 @@ class Transaction:
     def _commit(self, patience: float | None = None) -> None:
         try:
             answer = self._call("commit", self._commit_request, commits=True, patience=patience)
-        except Rejected as error:
-            self._raise(error)
+        except (Rejected, Unknown) as error:
+            if rejected_with(error, "SEALED") or rejected_with(error.__cause__, "SEALED"):
+                self.result = None
+                raise self._taken_over() from None
+            if isinstance(error, Rejected):
+                self._raise(error)
+            raise
         self.result = result_of(answer | {"replayed": False})
 
     def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
@@ -152,6 +167,8 @@ class Transaction:
             self.result = None
             raise
         except Exception as error:
+            if not self.result:
+                raise
             log.warning("transaction %s has committed, but its results are unavailable: %r", self.txid, error)
 
 
