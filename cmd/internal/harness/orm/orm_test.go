@@ -122,6 +122,7 @@ func TestMariaDBIsRejected(t *testing.T) {
 // pip installs the last commit here, so this test does not see uncommitted changes.
 func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 	t.Parallel()
+	skipIfEmpty(t, stacks("psycopg"))
 	w := newWorld(t, databases.Postgres)
 	p := w.startPrograms(t, []stack{{orm: "psycopg", install: installed.pythonFromGit}}, false)[0]
 	id := w.newID()
@@ -132,6 +133,7 @@ func TestPythonLibraryInstallsFromAGitURL(t *testing.T) {
 // TestPythonUnitTests runs the library's own tests, which need a decree binary and two databases.
 func TestPythonUnitTests(t *testing.T) {
 	t.Parallel()
+	skipIfEmpty(t, stacks("psycopg", "sqlalchemy", "django"))
 	python := must(t, installed.python)
 	must(t, installed.manual) // A test compares the manual's fixture with its own.
 	must(t, installed.mysql)
@@ -154,6 +156,7 @@ func TestPythonUnitTests(t *testing.T) {
 // TestNodeUnitTests runs the library's own tests, which need a decree binary.
 func TestNodeUnitTests(t *testing.T) {
 	t.Parallel()
+	skipIfEmpty(t, stacks("pg", "knex", "prisma", "prisma7"))
 	node := must(t, installed.node)
 	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
 	_, err := run(installed.source(nodeLibrary), env, filepath.Join(filepath.Dir(node.args[0]), "npm"), "test")

@@ -65,7 +65,12 @@ func countRoundTrips(t *testing.T, w *world, p *program) {
 
 // commitsWithOneCall checks that the only call that a block waits for is its :commit.
 func commitsWithOneCall(t *testing.T, w *world, p *program) {
-	begin := newGate()
+	epoch := func() uint64 {
+		_, epoch, err := w.cluster.AwaitLeader(t.Context(), 0, nil)
+		check(t, err)
+		return epoch
+	}
+	before, begin := epoch(), newGate()
 	defer begin.open()
 	p.tap.intercept(func(e exchange) action {
 		if e.isCall("begin") {
@@ -78,7 +83,9 @@ func commitsWithOneCall(t *testing.T, w *world, p *program) {
 	got := p.run(t, r, "committed")
 	p.await(t, begin)
 	equal(t, "the calls of :enlist and :abort", p.tap.count("enlist")+p.tap.count("abort"), 0)
-	equal(t, "the calls of :commit", p.tap.count("commit"), 1)
+	if epoch() == before { // A busy machine can cause an election, and so a retry.
+		equal(t, "the calls of :commit", p.tap.count("commit"), 1)
+	}
 	begin.open() // The late :begin must change nothing.
 	w.wantBeliefTrue(t, p, r, got)
 }
