@@ -26,6 +26,10 @@ export class Branch {
     this.#fill = filler(sql, txid);
   }
 
+  get prepared(): boolean {
+    return this.#state === "prepared";
+  }
+
   get handle(): object {
     return this.#session!.handle;
   }
@@ -80,7 +84,7 @@ export class Branch {
     discard &&= this.#state === "preparing" || this.#state === "prepared";
     if (session) this.#closed = this.#close(session, failure, discard);
     await this.#closed;
-    // A managed session was closed while :commit was on its way.
+    // The session is already closed if it was managed, or if sql.prepare failed.
     if (discard && !session) await quietly(async () => this.#close(await this.database.open(this.block), failure, true));
   }
 

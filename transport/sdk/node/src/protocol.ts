@@ -78,7 +78,7 @@ export class Protocol {
         // A :begin that was overtaken by the end of its transaction says nothing about the template.
         if (!isRejection(error, "TRANSACTION_COMMITTED", "TRANSACTION_ABORTED")) this.dropTemplate();
         this.#pendingBegin = undefined;
-        this.beginError = this.#translate(error);
+        this.beginError = this.translate(error);
         this.onBeginError?.(this.beginError);
         failed(this.beginError);
       });
@@ -122,7 +122,9 @@ export class Protocol {
 
   /** Returns undefined if the call fails. The transaction then aborts at its timeout. */
   abort(reason: string, wait: "decision" | "delivery"): Promise<Decision | undefined> {
-    return this.#post<Decision>("abort", { reason, wait }).catch(() => undefined);
+    return this.#post<Decision>("abort", { reason, wait }).catch((error: unknown) => {
+      return isRejection(error, "TRANSACTION_COMMITTED") ? { txid: this.txid, outcome: "committed" as const } : undefined;
+    });
   }
 
   dropTemplate(): void {
@@ -165,13 +167,16 @@ export class Protocol {
     try {
       return await this.connection.post<T>(`/${this.txid}:${verb}`, `${body.slice(0, -1)}${members}}`, { ...call, txid: this.txid });
     } catch (error) {
-      throw this.#translate(error as Error);
+      throw this.translate(error as Error);
     }
   }
 
-  #translate(error: Error): Error {
+  /** Reports a stale template as a retryable abort, and returns other errors unchanged. */
+  translate(error: Error): Error {
     if (!isRejection(error, "TEMPLATE_STALE")) return error;
     this.dropTemplate();
+    // A later call that carried this request would be rejected too.
+    this.#pendingBegin = undefined;
     return new AbortedError(this.txid, { code: "refused", detail: error.message, retry: true });
   }
 }

@@ -135,7 +135,7 @@ export class Attempt {
     try {
       decision = await this.protocol.commit(value, this.#added, closeManaged);
     } catch (error) {
-      throw await (error instanceof UnknownError ? this.#failInDoubt(error) : this.fail(error));
+      throw await this.#failCommit(error);
     }
     this.protocol.end();
     closeManaged();
@@ -144,16 +144,18 @@ export class Attempt {
     return decision;
   }
 
-  /** Rolls back and aborts a transaction that cannot have committed, and returns the error to throw. */
+  /** Rolls back and aborts a transaction that this process cannot have committed, and returns the error to throw. */
   async fail(error: unknown): Promise<unknown> {
-    const { confirmed, joined, beginError } = this.protocol;
+    const { txid, joined, beginError } = this.protocol;
     const failure = asError(error);
-    await this.close(failure, !confirmed);
-    if (isRejection(error, "TRANSACTION_ABORTED")) return this.#explain(error, "delivery");
     const inLibrary = this.#phase === "opening" || this.#phase === "preparing";
     // The error's message is not sent, because it can contain the application's data.
     const reason = `${inLibrary ? `${this.#phase} a ${joined ? "joined " : ""}branch` : "the application"} failed with ${failure.name}`;
-    const decision = await this.protocol.abort(reason, "delivery");
+    const decision = await this.#abort(failure, reason);
+    await this.close(failure, !this.protocol.confirmed && decision?.outcome !== "committed");
+    if (isRejection(error, "TRANSACTION_ABORTED")) return this.#explain(error, decision);
+    // The calling service can still commit a joined branch that may be prepared.
+    if (decision ? decision.outcome === "committed" : joined && this.#phase === "preparing") return new UnknownError(txid, failure);
     // After an abort by decree, the library's statements report only a closed connection or a used branch.
     const abortedEarlier = inLibrary && !beginError && decision?.reason && !decision.reason.detail?.includes(reason);
     if (abortedEarlier) this.suspectsTemplate = false;
@@ -169,14 +171,23 @@ export class Attempt {
   }
 
   /** The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does. */
-  async #failInDoubt(error: UnknownError): Promise<Error> {
-    const { cause } = error;
-    await this.close(error);
-    if (isRejection(cause, "TEMPLATE_STALE")) this.protocol.dropTemplate();
-    if (!isRejection(cause, ...CONCLUSIVE)) return error;
-    const decision = await this.protocol.abort(`the commit was rejected with ${cause.reason}`, "delivery");
-    if (decision?.damage) return errorOf(decision, cause)!;
-    return decision?.outcome === "aborted" ? cause : error;
+  async #failCommit(thrown: unknown): Promise<unknown> {
+    const error = isRejection(thrown, "SEALED", "TRANSACTION_COMMITTED") ? new UnknownError(this.protocol.txid, thrown) : thrown;
+    if (!(error instanceof UnknownError)) return this.fail(error);
+    const cause = this.protocol.translate(asError(error.cause));
+    const rejected = isRejection(error.cause, "TEMPLATE_STALE", ...CONCLUSIVE);
+    const decision = rejected ? await this.#abort(error, "the commit was rejected") : undefined;
+    const aborted = decision?.outcome === "aborted";
+    await this.close(error, aborted && !this.protocol.confirmed);
+    if (decision?.damage) return errorOf(decision, cause);
+    return aborted ? cause : error;
+  }
+
+  /** Rolls back first, because delivery would wait for the locks. A branch that may have to be discarded keeps its connection. */
+  async #abort(failure: Error, reason: string): Promise<Decision | undefined> {
+    const closing = this.#branches.filter(({ prepared }) => this.protocol.confirmed || !prepared);
+    await Promise.all(closing.map((branch) => branch.close(failure)));
+    return this.protocol.abort(reason, "delivery");
   }
 
   async #enlist(participant: string, json: unknown, prepare?: true): Promise<unknown> {
@@ -191,8 +202,9 @@ export class Attempt {
       const { result } = await this.protocol.enlist<{ result?: unknown }>({ branch, prepare });
       return prepare && result;
     } catch (error) {
+      if (!isRejection(error, "TRANSACTION_ABORTED")) throw error;
       // Delivery of the abort could wait for the locks that this process still holds.
-      throw isRejection(error, "TRANSACTION_ABORTED") ? await this.#explain(error, "decision") : error;
+      throw this.#explain(error, await this.protocol.abort("the transaction was already aborted", "decision"));
     }
   }
 
@@ -221,9 +233,8 @@ export class Attempt {
     return new RefusedError("the transaction's function has ended; await every call that it makes", this.protocol.txid);
   }
 
-  /** Fetches the reason for an abort, which a TRANSACTION_ABORTED error does not include. */
-  async #explain(error: RejectedError, wait: "decision" | "delivery"): Promise<Error> {
-    const decision = await this.protocol.abort("the transaction was already aborted", wait);
+  /** Adds the reason for an abort, which a TRANSACTION_ABORTED error does not include. */
+  #explain(error: RejectedError, decision?: Decision): Error {
     return (decision && errorOf(decision)) ?? new AbortedError(this.protocol.txid, { code: "unknown", detail: error.message, retry: false });
   }
 }

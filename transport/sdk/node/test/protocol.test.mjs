@@ -85,12 +85,27 @@ test("a stale template is dropped, and its prepared branch is discarded", async 
   assert.deepEqual(calls.begin.map(({ template }) => template), ["t1", undefined]);
 });
 
-test("after a lost :commit, a rejection counts only if decree confirms the abort", async (t) => {
-  for (const [abort, name] of [[aborted(), "RejectedError"], [failure(409, "TRANSACTION_COMMITTED"), "UnknownError"]]) {
-    const { run, log } = await setUp(t, { begin: [silence], commit: [disconnect, failure(404, "UNKNOWN_PARTICIPANT")], abort: [abort] });
-    await assert.rejects(run(() => {}, { attempts: 2 }), { name });
-    assert.ok(!log.includes("DISCARD"));
+test("a rejected :commit is reported and discarded only if the transaction cannot commit", async (t) => {
+  const [rejected, tooLate] = [failure(404, "UNKNOWN_PARTICIPANT"), failure(409, "TRANSACTION_COMMITTED")];
+  for (const [commit, abort, name] of [
+    [[disconnect, rejected], aborted(), "RejectedError"],
+    [[disconnect, failure(409, "TEMPLATE_STALE")], aborted(), "AbortedError"],
+    [[disconnect, rejected], failure(404, "NOT_FOUND"), "UnknownError"],
+    [[disconnect, rejected], tooLate, "UnknownError"],
+    [[rejected], tooLate, "UnknownError"],
+    [[failure(409, "SEALED")], aborted(), "UnknownError"],
+  ]) {
+    const { run, log } = await setUp(t, { begin: [silence], commit, abort: [abort] });
+    await assert.rejects(run(() => {}), { name });
+    assert.deepEqual([log.includes("DISCARD"), log.at(-1)], [name !== "UnknownError", "release"]);
   }
+});
+
+test("a joined block that may have prepared is unknown unless its abort is confirmed", async (t) => {
+  const { client } = await setUp(t, { abort: [failure(401, "UNAUTHENTICATED")] });
+  const join = () => client.join(begun.join, { orders: pg(fakePool([], "PREPARE")) }, () => {});
+  await assert.rejects(join(), { name: "UnknownError" });
+  await assert.rejects(join(), { name: "Error", message: "PREPARE failed" });
 });
 
 test("if sql.begin fails, the block starts once more and waits", async (t) => {
