@@ -227,6 +227,24 @@ func TestTemplateIsStaleOnlyForAnotherDatabase(t *testing.T) {
 	})
 }
 
+func TestRepointFollowsTheHeldStagings(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		held, late := r.preparedBlock(), r.preparedBlock()
+		err := errors.Join(r.c.Start(background, held), r.c.Repoint(background, "a", func(context.Context) error {
+			if r.stored(held.ID) == nil {
+				t.Error("the registration can change before the log has the block")
+			}
+			if _, busy := errors.AsType[*BusyError](r.c.Start(background, late)); !busy {
+				t.Error("a block was admitted during the change")
+			}
+			return nil
+		}))
+		if err = errors.Join(err, r.c.Start(background, late)); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // The released libraries give up on a request after ten seconds and repeat it.
 func TestRetryLearnsOfACommitThatIsOwed(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {

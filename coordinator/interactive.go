@@ -140,9 +140,9 @@ func (t *term) admitOpening(o Opening, by txn.Owner) (admission, error) {
 	case o.Key != "":
 		return t.admitKeyed(s, o.Trace, nil)
 	case o.StartedFrom != "":
-		return t.admit(s, o.Trace, true, t.checkTemplate(o))
+		return t.admit(s, o.Trace, &o, nil)
 	}
-	return t.admit(s, o.Trace, false, nil)
+	return t.admit(s, o.Trace, nil, nil)
 }
 
 // Enlist adds a branch to an Active transaction and returns once that is replicated. Transaction.Branch

@@ -149,12 +149,32 @@ func (c *Coordinator) Replace(ctx context.Context, participant string, change fu
 	return r.deliver(ctx), nil
 }
 
+// Repoint switches a participant to another resource. change must write the new registration to the log, where
+// it is rejected if the participant has unfinished transactions. Repoint makes sure that the log has all of
+// them first, because a branch can be prepared in the old resource before its transaction is staged.
+func (c *Coordinator) Repoint(ctx context.Context, participant string, change func(context.Context) error) error {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	r := replacement{t, t.queueFor(participant)}
+	if !r.setReplacing(true) {
+		return busyReplacing(participant)
+	}
+	defer r.setReplacing(false)
+	for _, d := range r.drives() {
+		_, _ = d.awaitStaged(ctx) // A transaction whose staging fails cannot commit.
+	}
+	return change(ctx)
+}
+
 // busyReplacing refuses new transactions at a participant whose resource is being replaced.
 func busyReplacing(participant string) error {
 	return &BusyError{What: fmt.Sprintf("the resource of %q is being replaced", participant), RetryAfter: time.Second}
 }
 
-// replacement is one call of Replace. It owns participantQueue.replacing.
+// replacement is one call of Replace or Repoint. It owns participantQueue.replacing.
 type replacement struct {
 	t     *term
 	queue *participantQueue
@@ -176,7 +196,7 @@ func (r replacement) abortUndecided() (found bool) {
 		r.t.mu.Lock()
 		if !r.t.ended && !d.Decided() {
 			found = true
-			d.carryOut(d.RequestAbort(why), nil)
+			d.abort(why)
 		}
 		r.t.mu.Unlock()
 	}

@@ -81,7 +81,7 @@ func (c *Coordinator) accept(s *Submission) (admission, error) {
 	if s.Key != "" {
 		return t.admitKeyed(stage, client, payloadErr)
 	}
-	return t.admit(stage, client, false, payloadErr)
+	return t.admit(stage, client, nil, payloadErr)
 }
 
 // verbatimBranches returns the branches of s with the payloads that their drivers get. It does not modify the
@@ -120,8 +120,9 @@ func (t *term) checkPayloads(branches []txn.Branch) error {
 
 // admit starts a drive for a transaction, or returns the existing drive or finished transaction with its
 // txid. payloadErr is the result of validating the payloads, and rejects only a new transaction. If admit
-// returns an error, nothing was proposed or sent to a participant. running is as for begin.
-func (t *term) admit(s txn.Stage, client txn.TraceContext, running bool, payloadErr error) (admission, error) {
+// returns an error, nothing was proposed or sent to a participant. started is the opening of a block whose
+// branches are already running, or nil.
+func (t *term) admit(s txn.Stage, client txn.TraceContext, started *Opening, payloadErr error) (admission, error) {
 	fingerprint := txn.ContentFingerprint(s.Interactive, s.Branches)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -133,7 +134,7 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, running bool, payload
 			t.cfg.Meter.Refused(err)
 		}
 		return admission{}, err
-	case running && finished != nil && finished.Tombstone() && finished.Decision() == txn.Abort && len(finished.Branches) == 0:
+	case started != nil && finished != nil && finished.Tombstone() && finished.Decision() == txn.Abort && len(finished.Branches) == 0:
 		// An abort has overtaken the opening. The new drive delivers it to the application's branches (R4).
 	case !sameContent(d, finished, s.Owner, fingerprint):
 		return admission{}, txn.ErrContentMismatch
@@ -143,12 +144,12 @@ func (t *term) admit(s txn.Stage, client txn.TraceContext, running bool, payload
 		}
 		return admission{drive: d, finished: finished}, nil
 	}
-	if err := cmp.Or(t.checkNewTransaction(s), payloadErr); err != nil {
+	if err := cmp.Or(t.checkNewTransaction(s), payloadErr, t.checkTemplate(started)); err != nil {
 		t.cfg.Meter.Refused(err)
 		return admission{}, err
 	}
 	failpoint("before-stage")
-	return admission{drive: t.begin(s, client, running), started: true}, nil
+	return admission{drive: t.begin(s, client, started != nil), started: true}, nil
 }
 
 // sameContent reports whether a submission has the same content and owner as the existing transaction with

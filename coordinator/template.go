@@ -48,8 +48,12 @@ func (t *term) template(external []string, o participants.BranchOptions) (Templa
 	return template, nil
 }
 
-// checkTemplate returns an error unless the cluster can finish the branches that an application has started.
-func (t *term) checkTemplate(o Opening) error {
+// checkTemplate returns an error unless the cluster can finish the branches that an application has started. o may
+// be nil. mu is held, so that no participant is replaced between this check and the admission.
+func (t *term) checkTemplate(o *Opening) error {
+	if o == nil {
+		return nil
+	}
 	current, err := t.template(o.External, participants.BranchOptions{})
 	if scope, _, _ := strings.Cut(o.StartedFrom, "."); err == nil && !strings.HasPrefix(current.ID, scope+".") {
 		return ErrTemplateStale

@@ -294,6 +294,11 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 		}
 		return &decreev1.CommitResponse{Result: told.GetResult()}, nil
 	}
+	if err != nil && call.mayHaveRun && (len(added) > 0 || req.GetBegin() != nil) && reasonOf(err) != reasonOutcomeUnknown {
+		// These fields can be rejected after a change of registration, although an earlier attempt has committed.
+		answer, err = giveUp(call, err)
+		err = refuse(err, req.GetTxid())
+	}
 	return answer, err
 }
 

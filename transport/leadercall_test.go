@@ -327,6 +327,23 @@ func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
 	wantReason(t, err, codes.FailedPrecondition, reasonAborted)
 }
 
+func TestRejectedBranchAfterAnAttemptThatMayHaveRunIsUnknown(t *testing.T) {
+	n := (&testNetwork{}).leader(t, "n1")
+	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelBlock})
+	attempts := 0
+	n.coordinator.commit = func(context.Context, txn.TxID, []txn.BranchVote, coordinator.Wait) (coordinator.Result, error) {
+		if attempts++; attempts == 1 {
+			return coordinator.Result{}, coordinator.ErrOutcomeUnknown
+		}
+		return coordinator.Result{}, coordinator.ErrUnknownParticipant
+	}
+	c, req := n.client(t), &decreev1.CommitRequest{Txid: someTxID, Branches: []*decreev1.NewBranch{{Participant: "mail"}}}
+	_, err := c.Commit(t.Context(), req)
+	wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
+	_, err = c.Commit(t.Context(), req)
+	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
+}
+
 func TestRepeatedDeleteIsTold(t *testing.T) {
 	w := &testNetwork{}
 	n := w.leader(t, "n1")

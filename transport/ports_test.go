@@ -150,6 +150,29 @@ func TestDisabledHTTPIsNotServedOnTheGRPCPort(t *testing.T) {
 	}
 }
 
+// wildcardListener listens on loopback, but reports the address of all interfaces.
+type wildcardListener struct{ net.Listener }
+
+func (wildcardListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} }
+
+func TestHTTPWithoutTLSStaysOnItsOwnAddress(t *testing.T) {
+	s, err := New((&testNetwork{}).leader(t, "n1").cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, h, served := listen(t), listen(t), make(chan error, 1)
+	go func() { served <- s.Serve(wildcardListener{g}, h) }()
+	for l, want := range map[net.Listener]int{g: 0, h: http.StatusOK} {
+		if got := postStatus(http.DefaultClient, "http://"+l.Addr().String(), twoBranches); got != want {
+			t.Errorf("status %d, want %d", got, want)
+		}
+	}
+	s.Abort()
+	if err := <-served; err != nil {
+		t.Error(err)
+	}
+}
+
 func TestClosedConnectionsDoNotCountAgainstTheLimit(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxConnections = 1 })
 	n.coordinator.lead(true)

@@ -203,6 +203,9 @@ func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 	cfg := portmux.Config{OnlyGRPC: s.cfg.DisableHTTP, HandshakeTimeout: handshakeTimeout, IdleTimeout: httpIdleTimeout, Logger: s.logger}
 	if c := s.cfg.Security.Certificates; c != nil {
 		cfg.TLS = c.Server("h2", "http/1.1")
+	} else {
+		// Without authentication, an API's address is all that protects it.
+		cfg.Separate = listenHost(grpcListener) != listenHost(httpListener)
 	}
 	mux := portmux.New(cfg)
 
@@ -247,6 +250,11 @@ func (s *Server) servePort(mux *portmux.Mux, l net.Listener, usual portmux.Proto
 		return fmt.Errorf("serve %s on %s: %w", usual, l.Addr(), err)
 	}
 	return nil
+}
+
+func listenHost(l net.Listener) string {
+	host, _, _ := net.SplitHostPort(l.Addr().String()) // empty for a listener in memory
+	return host
 }
 
 // Retire turns the node's health off for good, so that clients go to other nodes, while calls

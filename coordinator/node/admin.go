@@ -69,7 +69,15 @@ func (n *Node) PutParticipant(ctx context.Context, by fsm.Operator, r participan
 	if err != nil {
 		return participants.Registration{}, err
 	}
-	return n.put(ctx, by, r, "")
+	if old.Identity == "" || old.Identity == r.Identity {
+		return n.put(ctx, by, r, "")
+	}
+	var put participants.Registration
+	err = n.Coordinator.Repoint(ctx, r.Name, func(ctx context.Context) (err error) {
+		put, err = n.put(ctx, by, r, "")
+		return err
+	})
+	return put, err
 }
 
 // DeleteParticipant removes a participant that has no unfinished transactions. It returns

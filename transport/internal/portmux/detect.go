@@ -35,6 +35,9 @@ func (m *Mux) detect(c *Conn, usual Protocol) (Protocol, error) {
 	if m.cfg.OnlyGRPC {
 		return GRPC, nil
 	}
+	if m.cfg.Separate {
+		return usual, nil
+	}
 	switch isHTTP2, err := c.peekPreface(); {
 	case !isHTTP2:
 		return HTTP, err

@@ -31,6 +31,8 @@ type Config struct {
 	TLS *tls.Config
 	// OnlyGRPC sends every connection to the gRPC server.
 	OnlyGRPC bool
+	// Separate makes each listener serve only its usual protocol.
+	Separate bool
 	// HandshakeTimeout limits the wait for the handshake and the client's first bytes.
 	HandshakeTimeout time.Duration
 	// IdleTimeout limits the wait for a first request, if only that can reveal the protocol.
