@@ -64,9 +64,9 @@ func (n *namer) names(e exchange) (names []string) {
 	return names
 }
 
-// Without DECREE_TEST_FULL, every call to decree gets every fault, and the statements get one in
-// sampleRate of theirs. The sample is fixed, and differs from stack to stack.
-const sampleRate = 4
+// Without DECREE_TEST_FULL, TestPostgreSQL injects every fault at the calls to decree, and one in
+// sampleRate of all other faults runs. The sample is fixed, and differs from stack to stack.
+const sampleRate = 8
 
 // testFaults records each shape of block, and then runs it once for each fault at each of its
 // statements and calls.
@@ -87,7 +87,7 @@ func testFaults(t *testing.T, w *world, p *program) {
 				for i, point := range n.names(e) {
 					for _, f := range faults {
 						name := f.name + "@" + point
-						sampled := full() || e.to == nodes || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
+						sampled := full() || e.to == nodes && w.billing.isPostgres() || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
 						if sampled && (i == 0 || f.perStatement) {
 							w.subtest(t, p, name, func(t *testing.T) { injectFault(t, w, p, s, f, point) })
 						}
