@@ -312,6 +312,37 @@ func TestOutcomeIsNotUnknownBeforeCommit(t *testing.T) {
 	})
 }
 
+func TestCommitByAnotherCallerIsNotASuccess(t *testing.T) {
+	for _, abortErr := range []error{alreadyCommitted, notLeader} {
+		testBlocks(t, func(b *blockTest) {
+			b.fault = func(_ context.Context, req any) error {
+				switch req.(type) {
+				case *decreev1.CommitRequest:
+					return refusal(codes.FailedPrecondition, "SEALED", 0)
+				case *decreev1.AbortRequest:
+					return abortErr
+				}
+				return nil
+			}
+			b.want(b.transact(b.Context(), client.BeginOptions{}, addEvent), client.ErrOutcomeUnknown)
+		})
+	}
+}
+
+func TestJoinThatMayHavePreparedNeedsAConfirmedAbort(t *testing.T) {
+	errLost := errors.New("the connection was lost")
+	for abortErr, want := range map[error]error{nil: errLost, notLeader: client.ErrOutcomeUnknown, alreadyCommitted: client.ErrOutcomeUnknown} {
+		testBlocks(t, func(b *blockTest) {
+			b.prepareErr = errLost
+			o := client.BeginOptions{External: []string{"billing"}}
+			b.want(client.JoinOn(b.Context(), b.decree, uuid.NewString()+".secret", o, b, func(context.Context, *client.Tx) error {
+				b.fault = func(context.Context, any) error { return abortErr }
+				return nil
+			}), want)
+		})
+	}
+}
+
 type sqlState string
 
 func (s sqlState) Error() string    { return "SQLSTATE " + string(s) }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -53,6 +54,8 @@ type ExternalBranch struct {
 }
 
 type externalBranches struct {
+	mayBePrepared atomic.Bool // a block has let its Sessions prepare them
+
 	mu   sync.Mutex
 	list []ExternalBranch // guarded by mu
 }

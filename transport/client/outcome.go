@@ -79,14 +79,15 @@ func (t *Tx) commitPrepared(ctx context.Context, value Value) (Result, error) {
 	defer cancel()
 	r, err := t.abort(ctx, cause.Error(), wait)
 	switch {
-	case errors.Is(err, ErrCommitted):
+	case errors.Is(err, ErrCommitted) && errors.Is(cause, ErrOutcomeUnknown):
 		if r, err = t.client.Inquire(ctx, t.ID); err != nil {
 			r = Result{TxID: t.ID, Outcome: Committed}
 		}
 		return r, errorOf(r)
 	case err != nil && errors.Is(cause, ErrOutcomeUnknown):
 		return r, cause
-	case err != nil && k.mayHaveRun:
+	case err != nil && (k.mayHaveRun || errors.Is(err, ErrCommitted) || errors.Is(cause, ErrSealed) || errors.Is(cause, ErrCommitted)):
+		// If another caller's commit came first, it lacks the branches that this one carried.
 		return r, &UnknownError{TxID: t.ID, Err: errors.New(cause.Error())}
 	case err == nil && interruption != nil:
 		return r, fmt.Errorf("%w: %w", errorOf(r), interruption)
@@ -102,6 +103,10 @@ func (t *Tx) fail(ctx context.Context, cause error) error {
 	r, err := t.Abort(ctx, cause.Error())
 	if errors.Is(err, ErrCommitted) && t.secret == "" {
 		return &UnknownError{TxID: t.ID, Err: err}
+	}
+	if err != nil && t.secret != "" && t.external.mayBePrepared.Load() {
+		// The service that began the transaction can commit these branches without a vote.
+		return &UnknownError{TxID: t.ID, Err: cause}
 	}
 	return t.explain(r, cause)
 }

@@ -229,6 +229,7 @@ func (t *Tx) runOn(ctx context.Context, s Sessions, f func(context.Context) erro
 		workErr = f(ctx)
 		t.added.close()
 		workErr = cmp.Or(workErr, t.added.missing(), t.early.failure(), context.Cause(ctx))
+		t.external.mayBePrepared.Store(workErr == nil)
 		return workErr
 	})
 	if err != nil && workErr == nil {

@@ -4,7 +4,7 @@ import "strings"
 
 // endsTransaction reports whether any of the PostgreSQL statements in query would end the open
 // transaction. This must be known before the query is sent, because the statements after a
-// ROLLBACK commit by themselves, even those in the same query. A procedure or a DO block cannot
+// ROLLBACK commit automatically, even those in the same query. A procedure or a DO block cannot
 // end a transaction that began with BEGIN.
 func endsTransaction(query string) bool {
 	s := pgScanner{query}

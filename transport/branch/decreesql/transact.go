@@ -82,7 +82,8 @@ func Transact[T any](ctx context.Context, c client.Cluster, dbs Databases, o Opt
 //
 // A nil error means that the branches are prepared. They commit only if the other service
 // commits, so do nothing irreversible after Join returns. If f fails, Join aborts the whole
-// transaction.
+// transaction. If it fails once the branches may be prepared, and decree does not confirm the
+// abort, the error is a *[client.UnknownError].
 func Join(ctx context.Context, c client.Cluster, dbs Databases, header string, f func(context.Context, *Tx) error) error {
 	return JoinWith(ctx, c, dbs, header, JoinOptions{}, f)
 }
