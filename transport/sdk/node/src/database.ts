@@ -21,7 +21,7 @@ export interface Session<H = object> {
   handle: H;
   /** Runs the library's SQL, after every statement that has passed the check. Calls do not overlap. */
   execute(sql: string): Promise<unknown>;
-  /** Tells the ORM of the commit, or of the failure, and frees the connection. A dirty connection must not be reused. */
+  /** Reports the commit or the failure to the ORM, and frees the connection. A dirty connection must not be reused. */
   close(failure?: Error, dirty?: boolean): Promise<unknown> | void;
 }
 
