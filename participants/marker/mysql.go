@@ -105,9 +105,10 @@ func NewMySQL(schema string) (MySQL, error) {
 	}
 	in := func(sql string) string { return strings.ReplaceAll(sql, "@", at) }
 	// Several databases of a server can share a schema, so its marker rows name their database.
-	database, ours := "''", ""
+	// In a user's session, MariaDB's EMPTY_STRING_IS_NULL can turn the literal '' into NULL.
+	database, ours := "SPACE(0)", ""
 	if schema != "" {
-		database, ours = "IFNULL(DATABASE(), '')", " AND (state <> 'prepared' OR reason IN ('', DATABASE()))"
+		database, ours = "IFNULL(DATABASE(), SPACE(0))", " AND (state <> 'prepared' OR reason IN ('', DATABASE()))"
 	}
 	return MySQL{
 		qualifier: at,
