@@ -142,7 +142,7 @@ export class Protocol {
       key,
       txid: key === undefined ? uuidv7() : undefined,
       // Unlike randomBytes, randomUUID draws from a buffer. Together, these have more than 200 random bits.
-      secret: (randomUUID() + randomUUID()).slice(0, 64),
+      secret: (randomUUID() + randomUUID()).replaceAll("-", ""),
       timeout: `${timeoutMs / 1000}s`,
       external: databases.map(([name]) => name),
       template: template?.id,
