@@ -62,7 +62,7 @@ func (p *proxy) close() {
 }
 
 var (
-	txidPattern = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+	txidPattern = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`) // UUID version 7
 	errLost     = errors.New("the test dropped the message")
 )
 

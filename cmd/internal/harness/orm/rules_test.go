@@ -173,6 +173,7 @@ func decreeUnreachable(t *testing.T, w *world, s stack) {
 	w.wantUsable(t, p)
 	p.tap.holdRequest("begin")
 	r := order(w.newID(), pause())
+	r.TimeoutMS = 20_000 // The Go library keeps trying until after the timeout.
 	p.runUntilPaused(t, r)
 	p.proxy.close()
 	p.resume()
