@@ -31,7 +31,17 @@ func testChangedRegistration(t *testing.T, w *world, programs []*program, stagin
 	moveTo(staging)
 	for _, p := range programs {
 		t.Run(p.String(), func(t *testing.T) {
-			p.tap.intercept(nil)
+			// Without the gate, a library could learn of the change before it prepares.
+			committing := newGate()
+			defer committing.open()
+			p.tap.intercept(func(e exchange) action {
+				if e.isCall("begin") {
+					committing.wait(e.ctx)
+				} else if e.isCall("commit") {
+					committing.open()
+				}
+				return action{}
+			})
 			w.verify(t, p, order(w.newID()), "aborted")
 			w.verify(t, p, order(w.newID()), "aborted", "database_error")
 		})

@@ -147,8 +147,11 @@ func (w *world) registerAs(t testing.TB, name string, d *database, lockTimeout s
 	query := map[string]any{"sql": "SELECT note FROM item WHERE id = " + placeholder, "params": []any{"id"}, "returns": "rows"}
 	file := w.cluster.Path(d.name + ".dsn")
 	check(t, os.WriteFile(file, []byte(dsn), 0o600))
-	insert := map[string]any{"sql": "INSERT INTO item VALUES (" + placeholder + ", '" + note + "')", "params": []any{"id"}}
-	config := map[string]any{"dsn": "file:" + file, "catalogue": map[string]any{"note": query, "insert": insert}}
+	catalogue := map[string]any{"note": query}
+	if d.isPostgres() {
+		catalogue["insert"] = map[string]any{"sql": "INSERT INTO item VALUES ($1, '" + note + "') RETURNING note", "params": []any{"id"}, "returns": "rows"}
+	}
+	config := map[string]any{"dsn": "file:" + file, "catalogue": catalogue}
 	if lockTimeout != "" {
 		config["lock_timeout"] = lockTimeout
 	}
