@@ -68,7 +68,7 @@ var receiptMail = txn.NewBranch("mail", []byte("receipt"))
 func TestBlockTakesOneLogEntry(t *testing.T) {
 	runWithDatabases(t, func(r *rig) {
 		r.log.batches = true
-		for n := range uint64(5) {
+		for n := range uint64(50) {
 			o := r.preparedBlock()
 			begun := inBackground(func() (Result, error) { return r.c.Open(background, o) })
 			time.Sleep(2 * time.Millisecond)

@@ -33,14 +33,13 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 }
 
 func (t *term) scheduleFlush() {
-	if t.flushing || t.ended {
+	if t.flushTimer != nil || t.ended {
 		return
 	}
-	t.flushing = true
-	time.AfterFunc(t.cfg.ReceiptDelay, func() {
+	t.flushTimer = time.AfterFunc(t.cfg.ReceiptDelay, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.flushing = false
+		t.flushTimer = nil
 		t.flushReceipts()
 	})
 }
@@ -71,6 +70,10 @@ func (t *term) piggybackReceipts() {
 		if _, waits := t.receipts[d]; waits {
 			d.writeReceipts()
 		}
+	}
+	// The old timer would give the next receipts an entry of their own, before they have waited for a decision.
+	if len(t.receipts) == 0 && t.flushTimer != nil && t.flushTimer.Stop() {
+		t.flushTimer = nil
 	}
 }
 

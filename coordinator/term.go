@@ -49,7 +49,7 @@ type term struct {
 	settling           bool                // settleStopped is running
 	receipts           map[*drive]struct{} // drives with unlogged receipts
 	delivered          []*drive            // those among them that have all their receipts
-	flushing           bool                // the timer of scheduleFlush is set
+	flushTimer         *time.Timer         // see scheduleFlush; nil if no flush is scheduled
 	slowLog            logLimiter
 	reads              readRounds
 }
