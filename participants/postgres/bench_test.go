@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
@@ -65,6 +66,7 @@ func BenchmarkBranch(b *testing.B) {
 
 // BenchmarkApplicationBranch compares the server's CPU time for an application's branch, including decree's
 // confirmation and commit, with that for a bare PREPARE TRANSACTION and COMMIT PREPARED. Both insert one row.
+// The floor adds only the marker row and the confirmation to the latter, without any check or guard.
 func BenchmarkApplicationBranch(b *testing.B) {
 	db := sharedDatabase(b)
 	p := db.participant()
@@ -92,16 +94,27 @@ func BenchmarkApplicationBranch(b *testing.B) {
 		mustCommit(b, p, br)
 		send(app, "COMMIT")
 	}
-	var used [2]time.Duration
+	floor := func() {
+		br, _ := applicationBranch(b, p)
+		name := marker.Branch{Cluster: br.Cluster, TxID: br.TxID, Number: br.Number}
+		send(app, "BEGIN", fmt.Sprintf("INSERT INTO decree_branch (gid, state) VALUES ('%s', CASE WHEN pg_try_advisory_xact_lock(%d) THEN 'prepared' END)",
+			name.GID(), name.PostgresLock()))
+		insert(br.TxID)
+		send(app, "PREPARE TRANSACTION '"+name.GID()+"'")
+		wantConfirmation(b, p, br, "")
+		mustCommit(b, p, br)
+	}
+	var used [3]time.Duration
 	const turn = 50
 	for left := b.N; left > 0; left -= turn {
-		for i, call := range []func(){bare, block} {
+		for i, call := range []func(){bare, block, floor} {
 			used[i] += backendTime(b, db, min(left, turn), call)
 		}
 	}
 	b.ReportMetric(float64(used[0].Microseconds())/float64(b.N), "bare-server-µs")
 	b.ReportMetric(float64(used[1].Microseconds())/float64(b.N), "branch-server-µs")
 	b.ReportMetric(used[1].Seconds()/used[0].Seconds(), "ratio")
+	b.ReportMetric(used[2].Seconds()/used[0].Seconds(), "floor-ratio")
 }
 
 // BenchmarkRawSQLBranch measures the server's CPU time with each check for unlogged tables, while another
