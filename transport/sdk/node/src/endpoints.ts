@@ -73,5 +73,7 @@ export class Endpoints {
 function pem(setting: string | Uint8Array | undefined): string | undefined {
   if (!setting) return undefined;
   if (typeof setting !== "string") return Buffer.from(setting).toString();
-  return setting.includes("-----BEGIN") ? setting : readFileSync(setting, "utf8");
+  const text = setting.includes("-----BEGIN") ? setting : readFileSync(setting, "utf8");
+  if (text && !text.includes("-----BEGIN")) throw new TypeError(`"${setting}" is not a PEM file`);
+  return text;
 }

@@ -286,6 +286,14 @@ class Psycopg(EveryStack, unittest.TestCase):
         self.assert_written(False)
         self.block(client=client).run(self.write)
 
+    def test_a_closed_connection_is_not_retried_and_its_error_names_the_timeout(self):
+        self.use_disposable_connections()
+        with self.assertRaises((psycopg.OperationalError, decree.Aborted)) as caught:
+            self.block(timeout=0.5).run(
+                lambda _: self.stack.handles["orders"].execute("SELECT pg_sleep(120)"), attempts=2
+            )
+        self.assertRegex(str(getattr(caught.exception, "__notes__", caught.exception)), "timeout|timed out")
+
     def test_the_fixture_recovers_from_a_schema_reset(self):
         admin.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public; " + TABLE)
         apply()

@@ -22,6 +22,7 @@ interface Knex<T> {
 
 /** Runs a branch in a knex transaction, on PostgreSQL or MySQL. The handle is a Knex.Transaction. */
 export function knex<T extends KnexTransaction>(db: Knex<T>): Database<T> {
+  if (!db.client) throw new TypeError("knex() needs a knex instance; use pg() for a pg Pool");
   if (db.isTransaction) throw new RefusedError("knex() needs the knex instance, not a transaction that is already open");
   return new Database(db.client.dialect.replace("postgresql", "postgres"), (block) => open(db, block));
 }

@@ -230,6 +230,8 @@ class Attempt:
                 retryable = confirmed.retry
                 if self.phase != Phase.WORKING:
                     error = confirmed
+                elif hasattr(error, "add_note"):  # Python 3.10 has no notes.
+                    error.add_note(str(confirmed))
             elif self.phase == Phase.BEGINNING:
                 restartable = tx._begin is not None
                 if has_class(error, "IntegrityError"):  # This is how older clusters reject an aborted branch.
@@ -237,7 +239,7 @@ class Attempt:
         if isinstance(error, Aborted):
             # The abort of another transaction, raised by the function, is not retried.
             retryable = error.retry and error.txid == tx.txid
-        if not self.interruptions:
+        if not self.interruptions and all(branch.can_reopen() for branch in self.branches):
             self.retryable, self.restartable = retryable or is_conflict(error), restartable
         return error
 

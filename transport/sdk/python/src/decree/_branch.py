@@ -38,6 +38,10 @@ class Branch(ABC):
     def guard(self) -> None:
         """Makes the application's statements pass through screen. The branch has begun."""
 
+    def can_reopen(self) -> bool:
+        """Reports whether another attempt could get a connection."""
+        return True
+
     def translate(self, error: Exception) -> None:  # noqa: B027
         """Raises the ORM's exception for a driver's error, if it has one."""
 

@@ -181,6 +181,9 @@ def tls_context(ca: PEM, cert: PEM, key: PEM) -> ssl.SSLContext:
         path.write_text(str(pem))
         return path
 
+    for pem in (ca, cert, cert and key):
+        if pem and not is_text(pem):
+            os.stat(pem)  # Unlike the ssl module, this names a file that is missing.
     if is_text(ca):
         # Bundles have comments that are not ASCII, which cadata rejects.
         context = ssl.create_default_context(cadata=str(ca).encode("ascii", "ignore").decode())

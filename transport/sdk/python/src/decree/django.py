@@ -20,6 +20,8 @@ class _Branch(Branch):
     hooks: Sequence[Any] = ()
 
     def __init__(self, alias: str) -> None:
+        if not isinstance(alias, str):
+            raise TypeError(f"expected an alias in DATABASES, not {alias!r}; attempts is an argument of run")
         self.alias, self.connection = alias, connections[alias]
 
     def check(self) -> None:

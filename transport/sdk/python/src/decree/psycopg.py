@@ -40,7 +40,7 @@ class _Branch(Branch):
         # A broken connection has the status UNKNOWN, and psycopg reports it in open.
         status = self.connection.pgconn.transaction_status
         if status != UNKNOWN and (status != IDLE or self.connection._num_transactions):
-            raise Refused("the connection is already in a transaction; commit or roll back first")
+            raise Refused("the connection is already in a transaction; end that one first, or use another connection")
 
     def open(self) -> None:
         connection = self.connection
@@ -48,6 +48,9 @@ class _Branch(Branch):
         self.saved = connection._autocommit, connection.cursor_factory
         self.driver = Psycopg(connection)
         connection._num_transactions = 1  # psycopg now rejects commit() and rollback().
+
+    def can_reopen(self) -> bool:
+        return not self.connection.closed
 
     def guard(self) -> None:
         connection = self.connection
