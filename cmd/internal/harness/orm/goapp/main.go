@@ -124,10 +124,9 @@ func serve(ctx context.Context) error {
 	}
 	a := &app{in: bufio.NewScanner(os.Stdin), out: json.NewEncoder(os.Stdout), cancel: func() {}}
 	defer a.watchSignals()()
-	decree, err := client.New(client.Config{
-		Endpoints:   strings.Split(os.Getenv("DECREE_ENDPOINTS"), ","),
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(a.intercept)},
-	})
+	config := client.ConfigFromEnv()
+	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(a.intercept)}
+	decree, err := client.New(config)
 	if err != nil {
 		return err
 	}
