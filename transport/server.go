@@ -253,8 +253,10 @@ func (s *Server) servePort(mux *portmux.Mux, l net.Listener, usual portmux.Proto
 }
 
 func listenHost(l net.Listener) string {
-	host, _, _ := net.SplitHostPort(l.Addr().String()) // empty for a listener in memory
-	return host
+	if addr, ok := l.Addr().(*net.TCPAddr); ok {
+		return addr.IP.String()
+	}
+	return ""
 }
 
 // Retire turns the node's health off for good, so that clients go to other nodes, while calls
