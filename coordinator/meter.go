@@ -114,9 +114,6 @@ func (d *drive) noteProposal(c txn.Command) {
 		if c.Decision == txn.Commit {
 			failpoint("after-votes")
 		}
-	case txn.Prepare: // one that also commits
-		d.recording.DecisionProposed(d.t.clock.Now())
-		failpoint("after-votes")
 	case txn.Acknowledge:
 		failpoint("before-receipts")
 	}

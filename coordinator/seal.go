@@ -134,7 +134,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, why txn.Reason) (<
 		p = d.WithCommit(p)
 	}
 	if d.sealCommits = p.CommitBranches != 0; d.sealCommits {
-		d.noteProposal(p)
+		d.noteProposal(txn.Decide{ID: d.id, Decision: txn.Commit})
 		d.expectCommit(all)
 	}
 	d.writeHeldStaging()
