@@ -35,7 +35,8 @@ func (m *Mux) detect(c *Conn, usual Protocol) (Protocol, error) {
 	if m.cfg.OnlyGRPC {
 		return GRPC, nil
 	}
-	if m.cfg.Separate {
+	// A client that has negotiated h2 may wait for the server to send first.
+	if m.cfg.Separate || likely == usual && c.TLS.NegotiatedProtocol == http2.NextProtoTLS {
 		return usual, nil
 	}
 	switch isHTTP2, err := c.peekPreface(); {
