@@ -287,7 +287,6 @@ class Psycopg(EveryStack, unittest.TestCase):
         self.block(client=client).run(self.write)
 
     def test_a_closed_connection_is_not_retried_and_its_error_names_the_timeout(self):
-        self.use_disposable_connections()
         with self.assertRaises((psycopg.OperationalError, decree.Aborted)) as caught:
             self.block(timeout=0.5).run(
                 lambda _: self.stack.handles["orders"].execute("SELECT pg_sleep(120)"), attempts=2
