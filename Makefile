@@ -20,6 +20,9 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics)
 # Packages whose tests mostly wait for decree commands and processes.
 PROCESS := ./cmd/decree ./cmd/internal/commands/... ./cmd/internal/harness/e2e ./cmd/internal/harness/manual
+# The race detector would add several minutes for these simulations and enumerations, so make
+# test-race runs them without it, and make test-race-slow with it.
+SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # This application and the tests of the web UI are separate modules, which ./... does not match.
@@ -33,7 +36,7 @@ QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/h
 TIMEOUT ?= 30m
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race whole databases databases-matrix nats-versions failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -53,12 +56,15 @@ test-short: ## run the quick tests, skipping those whose databases are not insta
 # The process tests run beside the others and without the race detector, which would add minutes.
 # One of them builds its servers with -race. Results are not cached, because go test cannot see the
 # sources of a binary that a test builds.
-test-race: databases ## run all tests, including the long ones, with the race detector
-	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) & processes=$$!; \
-	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(OUTBOX))"); \
+test-race: databases ## run all tests, including the long ones, most with the race detector
+	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
+	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
 	others=$$?; \
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
+
+test-race-slow: ## run the simulations and storage tests with the race detector
+	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW)
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
