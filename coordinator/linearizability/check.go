@@ -1,6 +1,7 @@
 package linearizability
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -77,17 +78,26 @@ func Check(ops []Op) []Violation {
 	return found
 }
 
-func operations(ops []Op) []porcupine.Operation {
-	list := make([]porcupine.Operation, len(ops))
-	for i, o := range ops {
-		end := o.Return
-		if end == 0 {
-			end = math.MaxInt64
+// operations converts the calls on one transaction. Of the calls that never got an answer, it keeps only the
+// earliest of each kind, which can have every effect that a later one can. Each would double the search.
+func operations(ops []Op) (list []porcupine.Operation) {
+	earliest := map[Kind]int64{}
+	for _, o := range ops {
+		if first, ok := earliest[o.Kind]; o.unanswered() && (!ok || o.Call < first) {
+			earliest[o.Kind] = o.Call
 		}
-		list[i] = porcupine.Operation{ClientId: o.Client, Input: o, Call: o.Call, Output: o, Return: end, Metadata: o.String()}
+	}
+	for _, o := range ops {
+		if o.unanswered() && o.Call != earliest[o.Kind] {
+			continue
+		}
+		end := cmp.Or(o.Return, math.MaxInt64)
+		list = append(list, porcupine.Operation{ClientId: o.Client, Input: o, Call: o.Call, Output: o, Return: end, Metadata: o.String()})
 	}
 	return list
 }
+
+func (o Op) unanswered() bool { return o.Answer == Unknown && o.Return == 0 }
 
 // Visualize writes an HTML page with a timeline of the calls and their longest partial linearizations.
 func (v Violation) Visualize(w io.Writer) error {

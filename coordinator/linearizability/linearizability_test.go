@@ -14,6 +14,12 @@ func op(k Kind, a Answer, from, to int64) Op {
 }
 
 func TestCheckAcceptsOnlyLinearizableHistories(t *testing.T) {
+	withRetries := func(ops ...Op) []Op {
+		for at := int64(200); at >= 100; at-- {
+			ops = append(ops, op(Abort, Unknown, at, 0))
+		}
+		return ops
+	}
 	tests := []struct {
 		name  string
 		ops   []Op
@@ -37,6 +43,10 @@ func TestCheckAcceptsOnlyLinearizableHistories(t *testing.T) {
 		{"an inquiry commits nothing", []Op{op(Inquire, Committed, 1, 2)}, true},
 		{"an abort commits nothing", []Op{op(Abort, Unknown, 1, 0), op(Observe, Committed, 3, 4)}, true},
 		{"an unknown abort took effect", []Op{op(Abort, Unknown, 1, 0), op(Run, Aborted, 3, 4)}, false},
+		{"many retries, and the first took effect", withRetries(op(Observe, Aborted, 1, 100)), false},
+		{"many retries, and one took effect late", withRetries(op(Inquire, Undecided, 301, 302), op(Observe, Aborted, 303, 304)), false},
+		{"many retries, and an unknown run", withRetries(op(Run, Unknown, 301, 0), op(Observe, Committed, 303, 304)), false},
+		{"many retries, and a flip", withRetries(op(Run, Committed, 301, 302), op(Run, Aborted, 303, 304)), true},
 		{"aborted without any request", []Op{op(Observe, Aborted, 1, 2)}, true},
 	}
 	for _, tt := range tests {
