@@ -132,6 +132,8 @@ func (c *client) abortOrInquireRun(req *keyedRequest) {
 		case c.rng.IntN(2) == 0:
 			return n.Coordinator.Inquire(ctx, tx.ID)
 		default:
+			// This also aborts the key if the request is still in progress, but the response does not say so.
+			c.recorder.Begin(c.n, linearizability.Abort, req.String())(linearizability.Unknown, "", "by the txid of a run")
 			return n.Coordinator.Abort(ctx, tx.ID, "changed my mind", coordinator.WaitDecision)
 		}
 	})
