@@ -22,7 +22,8 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 PROCESS := ./cmd/decree ./cmd/internal/commands/... ./cmd/internal/harness/e2e ./cmd/internal/harness/manual
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
-SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history
+SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
+	./coordinator/internal/delivery ./fsm/txn
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # This application and the tests of the web UI are separate modules, which ./... does not match.
@@ -137,7 +138,7 @@ bank-chaos: build ## move money for 200 failovers, while nodes, databases, servi
 chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)
 
-bench: build databases ## run the benchmarks (25 minutes on an idle machine), or some of them (BENCH='--only databases')
+bench: build databases ## run the benchmarks (35 minutes on an idle machine), or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench)
 
