@@ -184,6 +184,8 @@ func readFresh(ctx context.Context, s *session) (map[uint64]bool, error) {
 			isFresh = isFresh || strings.Contains(query, token)
 		}
 		if isFresh {
+			// The reader holds no branch, but a marker row from another server can have its connection ID.
+			delete(attached, s.owner.Connection)
 			return attached, nil
 		}
 		if !async.Sleep(ctx, rereadPause) {

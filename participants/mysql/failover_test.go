@@ -238,3 +238,24 @@ func TestAnotherLoginEndsBranches(t *testing.T) {
 		t.Errorf("%d branches committed, want 2", n)
 	}
 }
+
+// A replica that started in the same second as its primary can give the connection ID in a replicated
+// marker row to the session that reads InnoDB's transactions. That session must not wait for itself.
+func TestTransactionListOmitsItsReader(t *testing.T) {
+	b := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
+	p := b.open(t, "")
+	reader, err := p.pool.take(withinPatience(t))
+	must(t, err)
+	defer p.pool.put(reader)
+	other, err := p.branchPool.take(withinPatience(t))
+	must(t, err)
+	defer p.branchPool.put(other)
+	_, err = other.exec(withinPatience(t), "START TRANSACTION; DELETE FROM counter")
+	must(t, err)
+
+	attached, err := readFresh(withinPatience(t), reader)
+	must(t, err)
+	if attached[reader.owner.Connection] || !attached[other.owner.Connection] {
+		t.Errorf("the list is %v, want connection %d and not the reader's, %d", attached, other.owner.Connection, reader.owner.Connection)
+	}
+}
