@@ -138,7 +138,7 @@ bank-chaos: build ## move money for 200 failovers, while nodes, databases, servi
 chaos: ## inject faults at every protocol step for 500 failovers, and audit the result
 	scripts/chaos.sh --failovers 500 $(CHAOS)
 
-bench: build databases ## run the benchmarks (35 minutes on an idle machine), or some of them (BENCH='--only databases')
+bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench)
 
