@@ -131,6 +131,12 @@ type View interface {
 	HoldsAbortedKeys() bool
 	// HoldsBlocks reports whether the log can store a Prepare command that adds branches or commits.
 	HoldsBlocks() bool
+	// HoldsResends reports whether the log can store resendable branches, branches that are prepared last, and
+	// the values of a rejection.
+	HoldsResends() bool
+	// DamagedBytes returns the size of the payloads that finished transactions keep for a participant's damaged
+	// branches.
+	DamagedBytes(participant string) int
 	// Open calls yield for every unfinished transaction in a snapshot of the state, oldest txid first, until
 	// yield returns false.
 	Open(yield func(*txn.Transaction) bool)

@@ -34,6 +34,7 @@ func (q *participantQueue) addDelivery(d *drive, w txn.Work) {
 	owed := delivery.Delivery{
 		ID: d.id, Work: w, Index: tx.Decided.Index,
 		Deferred: branch.Mode == txn.Deferred, Inherited: tx.Decided.Epoch != q.t.epoch, Preparing: preparing,
+		Databases: d.databasesOf(w.Branch),
 	}
 	if q.keys != nil && w.Kind == txn.CommitBranch {
 		owed.Keys = q.keys(branch.Payload)
@@ -49,6 +50,7 @@ func (q *participantQueue) readRegistration() {
 	}
 	traits := q.t.drivers.Traits(r.Driver)
 	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.drivers.Timeout(r), q.t.drivers.KeepsJournal(r)
+	q.last = q.t.drivers.PreparesLast(r)
 	q.deliveries.Slots, q.deliveries.MaxRun = q.t.cfg.DeliveriesInFlight, traits.MaxRun
 	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots
@@ -69,7 +71,10 @@ func (q *participantQueue) dispatchDeliveries() {
 		q.sendDelivery(attempt, now)
 	}
 	for _, id := range acts.Stalled {
-		if d := t.live[id]; d != nil {
+		if d := t.decidedDrive(id); d != nil {
+			if n := d.Transaction().Branch(q.name); n > 0 && d.Branches()[n-1].Mode == txn.Prepared {
+				d.updateDeferred() // it dispatches only other queues, so acts stays valid
+			}
 			d.notifyWaiters()
 		}
 	}
@@ -80,6 +85,32 @@ func (q *participantQueue) dispatchDeliveries() {
 			defer t.mu.Unlock()
 			q.dispatchDeliveries()
 		})
+	}
+}
+
+// databasesOf returns the state of the commits that a branch must follow (see txn.Drive.AwaitedBy).
+func (d *drive) databasesOf(branch int) delivery.Databases {
+	state := delivery.Committed
+	for _, n := range d.AwaitedBy(branch) {
+		if !d.Owes(n) || d.t.queue(d.Branches()[n-1].Participant).deliveryStatus(d.id).Stalled {
+			return delivery.Stalled
+		}
+		state = delivery.Committing
+	}
+	return state
+}
+
+// updateDeferred passes databasesOf to the schedulers of the deferred branches, after an event that may have
+// changed it.
+func (d *drive) updateDeferred() {
+	branches := d.Branches()
+	for i := range branches {
+		if branches[i].Mode != txn.Deferred {
+			continue
+		}
+		if q := d.t.queue(branches[i].Participant); q.deliveries.SetDatabases(d.id, d.databasesOf(i+1)) {
+			q.dispatchDeliveries()
+		}
 	}
 }
 
@@ -249,7 +280,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 		result, receipt = CallHeuristic, damage.Receipt
 		d.recording.Branch(c.work.Branch).Damaged(truncateDetail(damage.Detail))
 		q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
-			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", damage.Detail)
+			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.WithoutQuotes(damage.Detail))
 		if report := q.t.cfg.OnDamage; report != nil {
 			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
 		}
@@ -263,6 +294,8 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: truncateDetail(err.Error())}
 	if throttled, ok := errors.AsType[*participants.Throttled](err); ok && throttled.Wait > 0 {
 		result.Outcome, result.Wait = delivery.Throttled, throttled.Wait
+	} else if postponed, ok := errors.AsType[*participants.Postponed](err); ok {
+		result.Outcome, result.Wait = delivery.Postponed, postponed.Wait
 	} else if _, ok := errors.AsType[*participants.Undeliverable](err); ok {
 		result.Outcome = delivery.Undeliverable
 	}
@@ -274,12 +307,13 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 	case delivery.BlameParticipant:
 		if stats := q.deliveries.Stats(); stats.Failures == 1 || stats.Failures == delivery.DownAfter {
 			q.t.logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
-				"attempt", d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued, "error", err)
+				"attempt", d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued,
+				"error", participants.WithoutQuotes(err.Error()))
 		}
 	case delivery.BlameDelivery:
 		if suppressed, ok := q.asideLog.allow(now, failureLogInterval); ok {
 			q.t.logger.Warn("delivery keeps failing and was set aside; see decree delivery list", "txid", id, "participant", q.name,
-				"branch", c.work.Branch, "delivery", c.work.Kind, "error", err, "suppressed", suppressed)
+				"branch", c.work.Branch, "delivery", c.work.Kind, "error", participants.WithoutQuotes(err.Error()), "suppressed", suppressed)
 		}
 	}
 }

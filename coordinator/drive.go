@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -100,7 +101,7 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	for _, w := range a.Calls {
 		d.t.queue(d.Branches()[w.Branch-1].Participant).add(d, w)
 	}
-	if d.PreparedSequentially() {
+	if d.HoldsBack() {
 		d.noteHeldBack()
 	}
 	switch a.End {
@@ -163,7 +164,7 @@ func (d *drive) onVote(number int, v participants.Vote, err error) {
 		return
 	}
 	v = d.storableVote(number, v)
-	why := txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: truncateDetail(v.Reason), Retry: v.Retry}
+	why := txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: truncateDetail(v.Reason), Retry: v.Retry, Values: v.Values}
 	if err != nil {
 		v = participants.Vote{Kind: txn.VoteAbort}
 		why = prepareFailedReason(d.id, number, err)
@@ -190,6 +191,9 @@ const omittedResultLogInterval = time.Minute
 func (d *drive) storableVote(number int, v participants.Vote) participants.Vote {
 	upgraded := d.t.view.HoldsResults()
 	v.Retry = v.Retry && upgraded
+	if v.Values != "" && (len(v.Values) > txn.MaxResult || !json.Valid([]byte(v.Values)) || !d.t.view.HoldsResends()) {
+		v.Values = ""
+	}
 	if v.Result == "" {
 		return v
 	}
@@ -247,12 +251,15 @@ func (d *drive) catchUp() {
 	}
 	d.countOwed(tx.Branches)
 	for _, b := range tx.Branches {
-		if !b.Owed() {
-			q := d.t.queue(b.Participant)
+		if q := d.t.queue(b.Participant); !b.Owed() {
 			q.branchEnded(d.id)
 			q.removeDelivery(d.id)
+		} else if b.Resends > 0 {
+			q.unfinished.ReplaceOrInsert(d.id)
+			d.delivered = d.Delivered()
 		}
 	}
+	d.updateDeferred()
 	if !d.decided {
 		d.stopPreparing()
 		d.uncountPayloads()
@@ -291,9 +298,9 @@ func (d *drive) prepareDeadline(now time.Time) time.Time {
 
 // prepareContext returns the context for the drive's blocking prepares. They share one, because the first
 // that times out aborts the transaction anyway. An early prepare gets its own, because the others may be sent
-// much later. mu is held.
-func (d *drive) prepareContext() context.Context {
-	if d.prepareCtx != nil {
+// much later, and so does one that is prepared last. mu is held.
+func (d *drive) prepareContext(branch int) context.Context {
+	if d.prepareCtx != nil && !d.Branches()[branch-1].Last {
 		return d.prepareCtx
 	}
 	ctx, cancel := context.WithDeadlineCause(d.t.ctx, d.prepareDeadline(time.Now()), d.t.timeoutErrorFor(txn.PrepareBranch))

@@ -420,6 +420,19 @@ func (l *memLog) HoldsRecords() bool { return !l.hasOldNode }
 func (l *memLog) HoldsBlocks() bool  { return !l.hasOldNode }
 func (l *memLog) HoldsTraces() bool  { return !l.hasOldNode }
 
+func (l *memLog) HoldsResends() bool { return !l.hasOldNode }
+
+func (l *memLog) DamagedBytes(participant string) (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, tx := range l.state {
+		if i := tx.Branch(participant); i > 0 && tx.State.Finished() {
+			n += len(tx.Branches[i-1].Payload)
+		}
+	}
+	return n
+}
+
 func (l *memLog) HoldsAbortedKeys() bool { return !l.hasOldNode && !l.noAbortedKeys }
 
 func (l *memLog) Runs(key string) (runs []*txn.Transaction) {

@@ -128,9 +128,9 @@ func (d *drive) noteHeldBack() {
 	}
 }
 
-// noteDecision counts a decision once, unless an earlier leader made it. mu is held.
+// noteDecision counts a decision once, unless an earlier leader or drive has done so. mu is held.
 func (d *drive) noteDecision(tx *txn.Transaction) {
-	if tx.Decided.Epoch != d.t.epoch || !d.recording.Decided(d.t.clock.Now()) {
+	if tx.Decided.Epoch != d.t.epoch || tx.Resends() > 0 || !d.recording.Decided(d.t.clock.Now()) {
 		return
 	}
 	phases, prepares := d.recording.Phases(), d.recording.Prepares(make([]timeline.PrepareSummary, 0, 8))
@@ -249,6 +249,7 @@ func (l *logLimiter) allow(now time.Time, interval time.Duration) (suppressed in
 func (d *drive) logPrepareFailed(branch int, err error) {
 	participant := d.Branches()[branch-1].Participant
 	if suppressed, ok := d.t.queue(participant).failureLog.allow(time.Now(), failureLogInterval); ok {
-		d.t.logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch, "error", err, "suppressed", suppressed)
+		d.t.logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch,
+			"error", participants.WithoutQuotes(err.Error()), "suppressed", suppressed)
 	}
 }

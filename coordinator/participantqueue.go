@@ -29,6 +29,7 @@ type participantQueue struct {
 	revision uint64
 	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
 	journal  bool                          // new branches need a journal
+	last     bool                          // new branches are prepared last
 	keys     func(payload []byte) []string // nil unless commits are ordered by key
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended
@@ -144,8 +145,9 @@ func (q *participantQueue) start(c *call) bool {
 func (q *participantQueue) runOnWorker(c *call) {
 	j := &workerCall{c: c, branch: q.branchFor(c.d, c.work)}
 	if c.work.Kind == txn.PrepareBranch {
-		j.ctx = c.d.prepareContext()
+		j.ctx = c.d.prepareContext(c.work.Branch)
 	} else {
+		j.branch.Retried = c.attempt.Retried
 		j.ctx, j.cancel = q.deliveryContext()
 	}
 	if len(c.attempt.Followers) > 0 {
@@ -284,9 +286,8 @@ func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 		if q.keys != nil {
 			b.Sequence = sequenceOf(d.Transaction())
 		}
-		if tx := d.Transaction(); tx.Extra != nil {
-			b.Result = string(tx.Result(w.Branch))
-		}
+		tx := d.Transaction()
+		b.Result, b.MayRerun = string(tx.Result(w.Branch)), tx.Reason.MayRetry()
 	}
 	return b
 }
@@ -307,6 +308,7 @@ func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) partici
 		Horizon: horizon,
 		Digest:  b.Digest,
 		Payload: b.Payload,
+		Legacy:  b.Mode != txn.Prepared && !b.Resendable,
 	}
 }
 

@@ -48,6 +48,8 @@ func (t *term) writeCommand(c txn.Command) <-chan commandResult {
 				d.sealEnded()
 			}
 			d.carryOut(acts, err)
+		} else if _, resends := c.(txn.Resend); resends && !t.ended {
+			t.resumeResent(c.Transaction(), fateOf(err))
 		}
 		answers <- commandResult{tx, err}
 	})

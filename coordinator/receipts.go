@@ -27,6 +27,7 @@ func (d *drive) acknowledged(number int, r txn.Receipt) {
 	if d.HasAllReceipts() {
 		d.t.delivered = append(d.t.delivered, d)
 	}
+	d.updateDeferred()
 	d.notifyDelivered()
 	d.t.scheduleFlush()
 	failpoint("between-deliveries")

@@ -84,15 +84,31 @@ func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck
 	s.Transaction, s.Branch = d.Transaction(), d.Transaction().Branch(q.name)
 	s.SetAside, s.Attempts, s.Next = status.SetAside, d.recording.Branch(s.Branch).Attempts(), q.t.clock.ClusterTime(status.Next)
 	switch stats := q.deliveries.Stats(); {
+	case status.Reason == delivery.Database:
+		s.LastError = q.whyWaiting(id)
 	case status.Behind != nil && !status.Failing:
 		s.LastError = "waits for an earlier message with the same key, in transaction " + status.Behind.ID.String() +
-			": " + q.deliveryStatus(status.Behind.ID).LastError
+			": " + q.whyWaiting(status.Behind.ID)
 	case status.LastError == "" && stats.Failures >= delivery.DownAfter:
 		s.LastError = stats.LastError
 	default:
 		s.LastError = status.LastError
 	}
 	return s, true
+}
+
+// whyWaiting names the database that a delivery waits for, or else returns the delivery's last error. mu is held.
+func (q *participantQueue) whyWaiting(id txn.TxID) string {
+	if d := q.t.decidedDrive(id); d != nil {
+		for _, n := range d.AwaitedBy(d.Transaction().Branch(q.name)) {
+			if name := d.Branches()[n-1].Participant; !d.Owes(n) {
+				return fmt.Sprintf("waits for %s, which may have lost the commit: repair it and resolve its branch as committed, or resend or discard this delivery", name)
+			} else if q.t.queue(name).deliveryStatus(id).Stalled {
+				return fmt.Sprintf("waits for %s to acknowledge the commit", name)
+			}
+		}
+	}
+	return q.deliveryStatus(id).LastError
 }
 
 // DeliveryRequest is what a branch's delivery sends.
@@ -118,14 +134,12 @@ func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (Delive
 	}
 	var found DeliveryRequest
 	stored := tx.Branches[id.Branch-1]
-	if _, registered := t.view.Participant(stored.Participant); registered && (stored.Owed() || stored.Record != "") {
+	if _, registered := t.view.Participant(stored.Participant); registered && (stored.Owed() || stored.Record != "" || stored.CheckResend() == nil) {
 		t.mu.Lock()
 		q := t.queue(stored.Participant)
 		found.StuckDelivery, found.Stuck = q.describeDelivery(id.ID)
-		b := q.branch(id.ID, id.Branch, stored)
 		t.mu.Unlock()
-		b.Journal, b.Result = t.journalOf(id.ID, id.Branch, stored.Journaled), string(tx.Result(id.Branch))
-		found.Request = q.describeRequest(ctx, tx.Decision(), b)
+		found.Request = q.describeRequest(ctx, tx, id.Branch)
 	}
 	found.Transaction, found.Branch = tx, id.Branch
 	return found, nil
@@ -134,13 +148,10 @@ func (c *Coordinator) DescribeDelivery(ctx context.Context, id BranchID) (Delive
 // describeTimeout bounds the wait for a driver to open. Without it the operator still gets the payload.
 const describeTimeout = 2 * time.Second
 
-func (q *participantQueue) describeRequest(ctx context.Context, decision txn.Decision, b participants.Branch) (request string) {
+func (q *participantQueue) describeRequest(ctx context.Context, tx *txn.Transaction, branch int) (request string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
-	kind := txn.CommitBranch
-	if decision == txn.Abort {
-		kind = txn.AbortBranch
-	}
+	kind, b := q.storedDelivery(tx, branch)
 	err := q.driver.call(ctx, func(p participants.Participant) error {
 		if describer, ok := p.(participants.Describer); ok {
 			request = describer.Describe(kind, b)
@@ -151,6 +162,19 @@ func (q *participantQueue) describeRequest(ctx context.Context, decision txn.Dec
 		q.t.logger.Debug("cannot open a participant's driver to describe a delivery", "participant", q.name, "error", err)
 	}
 	return request
+}
+
+// storedDelivery builds the delivery to a branch of a decided transaction, which need not have a drive. It takes mu.
+func (q *participantQueue) storedDelivery(tx *txn.Transaction, branch int) (txn.WorkKind, participants.Branch) {
+	q.t.mu.Lock()
+	b := q.branch(tx.ID, branch, tx.Branches[branch-1])
+	q.t.mu.Unlock()
+	b.Journal = q.t.journalOf(tx.ID, branch, tx.Branches[branch-1].Journaled)
+	b.Result, b.MayRerun = string(tx.Result(branch)), tx.Reason.MayRetry()
+	if tx.Decision() == txn.Abort {
+		return txn.AbortBranch, b
+	}
+	return txn.CommitBranch, b
 }
 
 // decidedBranch returns the transaction of a branch, if the branch exists and is decided.
@@ -194,6 +218,8 @@ func notOwed(b txn.Branch) error {
 		return notOwedError("an operator has resolved the branch as committed")
 	case b.Resolved == txn.Abort:
 		return notOwedError("an operator has resolved the branch as aborted")
+	case b.CheckResend() == nil:
+		return notOwedError("the branch is damaged, so decree no longer delivers to it; check the service's records, and then run decree delivery resend or decree delivery resolve")
 	case b.Receipt == txn.HeuristicCommit:
 		return notOwedError("the branch is damaged: it committed although the decision was to abort" + repair)
 	case b.Receipt == txn.HeuristicAbort:
@@ -224,11 +250,8 @@ func (c *Coordinator) RedirectDeliveries(ctx context.Context, ids []BranchID, fr
 		if !stored.Owed() {
 			return notOwed(stored)
 		}
-		t.mu.Lock()
-		q := t.queue(stored.Participant)
-		b := q.branch(tx.ID, branch, stored)
-		t.mu.Unlock()
-		b.Journal = t.journalOf(tx.ID, branch, stored.Journaled)
+		q := t.queueFor(stored.Participant)
+		_, b := q.storedDelivery(tx, branch)
 		err := q.driver.call(ctx, func(p participants.Participant) error {
 			if redirector, ok := p.(participants.Redirector); ok {
 				return redirector.Redirect(b, from, to)

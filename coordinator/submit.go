@@ -193,10 +193,11 @@ func (t *term) checkNewTransaction(s txn.Stage) error {
 	return t.view.Cluster().CheckGroup(s.ID)
 }
 
-// maxOwedBytes bounds the payloads that wait for one participant after the decision.
+// maxOwedBytes bounds the payloads that wait for one participant after the decision, and separately those that
+// are kept for its damaged branches.
 const maxOwedBytes = 64 << 20
 
-// checkParticipant checks the participant of one branch, and sets the branch's Mode and Journaled. mu is held.
+// checkParticipant checks the participant of one branch, and copies its traits to the branch. mu is held.
 func (t *term) checkParticipant(b *txn.Branch) error {
 	participant := b.Participant
 	r, ok := t.view.Participant(participant)
@@ -210,6 +211,10 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 		b.Journaled = journaled
 	}
 	q := t.queue(participant)
+	upgraded := t.view.HoldsResends()
+	if last, resendable := upgraded && q.last && b.Journaled, upgraded && b.Mode != txn.Prepared; b.Last != last || b.Resendable != resendable {
+		b.Last, b.Resendable = last, resendable
+	}
 	switch {
 	case q.replacing:
 		return busyReplacing(participant)
@@ -217,6 +222,8 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 		return &BusyError{What: fmt.Sprintf("too many unfinished transactions at %q", participant), RetryAfter: 2 * time.Second}
 	case q.owedBytes+len(b.Payload) > maxOwedBytes:
 		return &BusyError{What: fmt.Sprintf("too many bytes are waiting to be delivered to %q", participant), RetryAfter: 2 * time.Second}
+	case b.Resendable && t.view.DamagedBytes(participant) >= maxOwedBytes:
+		return &BusyError{What: fmt.Sprintf("too many bytes are kept for damaged deliveries to %q; resend or resolve them", participant), RetryAfter: 2 * time.Second}
 	case b.External && b.Mode != txn.Prepared:
 		return fmt.Errorf("%w: an application cannot run its own branch at %q because that participant does not support prepare", ErrInvalid, participant)
 	}

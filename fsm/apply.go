@@ -252,6 +252,8 @@ func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 		if err := s.registered(c.Branches); err != nil {
 			return err
 		}
+	case txn.Resend:
+		return s.registered(next.Branches[c.Branch-1 : c.Branch])
 	case txn.SaveRecord:
 	default:
 		return nil

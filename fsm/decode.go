@@ -90,6 +90,11 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("record vote", kind.RecordVote, recordVoteFromProto)
 	case *fsmpb.Command_SaveRecord:
 		return named("save record", kind.SaveRecord, saveRecordFromProto)
+	case *fsmpb.Command_Resend:
+		return named("resend", kind.Resend, func(pb *fsmpb.SaveRecord) (txn.Resend, error) {
+			c, err := saveRecordFromProto(pb)
+			return txn.Resend(c), err
+		})
 	case *fsmpb.Command_Decide:
 		return named("decide", kind.Decide, decideFromProto)
 	case *fsmpb.Command_Presume:
@@ -366,6 +371,8 @@ func checkDecision(c txn.Decide) error {
 		return errors.New("a commit must not add branches")
 	case c.Decision == txn.Abort && c.Reason.Code == txn.ReasonNone:
 		return errors.New("an abort requires a reason")
+	case c.Reason.Final:
+		return errors.New("only the state machine can mark an abort as final")
 	case c.Reason.Code == txn.ReasonOperator:
 		return errors.New("an operator's decision requires a different command")
 	case c.Decision == txn.Abort && len(c.ReadOnly) > 0:
@@ -461,8 +468,13 @@ func reasonFromProto(pb *fsmpb.Reason) (txn.Reason, error) {
 		return txn.Reason{}, fmt.Errorf("reason: branch %d exceeds the limit of %d", pb.Branch, txn.MaxBranches)
 	case len(pb.Detail) > txn.MaxReasonDetail:
 		return txn.Reason{}, fmt.Errorf("reason: a detail of %d bytes exceeds the limit of %d", len(pb.Detail), txn.MaxReasonDetail)
+	case len(pb.Values) > txn.MaxResult:
+		return txn.Reason{}, fmt.Errorf("reason: values of %d bytes exceed the limit of %d", len(pb.Values), txn.MaxResult)
 	}
-	return txn.Reason{Code: txn.ReasonCode(pb.Code), Branch: int(pb.Branch), Detail: pb.Detail, Retry: pb.Retry}, nil
+	return txn.Reason{
+		Code: txn.ReasonCode(pb.Code), Branch: int(pb.Branch), Detail: pb.Detail, Retry: pb.Retry,
+		Values: string(pb.Values), Final: pb.Final,
+	}, nil
 }
 
 func idFromProto(b []byte) (id txn.TxID, err error) {

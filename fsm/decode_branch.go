@@ -30,11 +30,14 @@ func branchesFromProto(pb []*fsmpb.Branch, decode func(*fsmpb.Branch) (txn.Branc
 }
 
 func newBranchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
-	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 {
+	if pb.Vote != 0 || pb.Receipt != 0 || pb.Resolved != 0 || len(pb.Record) > 0 || pb.Resends != 0 {
 		return txn.Branch{}, errors.New("a new branch must not have a vote or a receipt")
 	}
 	if pb.Joined && !pb.External {
 		return txn.Branch{}, errors.New("a joined branch must be external")
+	}
+	if pb.Last && !pb.Journaled || pb.Resendable && txn.Mode(pb.Mode) == txn.Prepared {
+		return txn.Branch{}, errors.New("only a journaled branch can be prepared last, and only one that keeps its payload can be resendable")
 	}
 	return branchFromProto(pb)
 }
@@ -57,6 +60,9 @@ func branchFromProto(pb *fsmpb.Branch) (txn.Branch, error) {
 		External:    pb.External,
 		Joined:      pb.Joined,
 		Journaled:   pb.Journaled,
+		Last:        pb.Last,
+		Resendable:  pb.Resendable,
+		Resends:     pb.Resends,
 		Record:      string(pb.Record),
 		Trace:       txn.TraceContext(pb.Trace),
 		Vote:        txn.Vote(pb.Vote),

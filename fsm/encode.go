@@ -32,9 +32,9 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 			Txid: c.ID[:], Vote: &fsmpb.BranchVote{Branch: number(c.Branch), Vote: uint32(c.Vote), Result: c.Result},
 		}}}, nil
 	case txn.SaveRecord:
-		return &fsmpb.Command{Kind: &fsmpb.Command_SaveRecord{SaveRecord: &fsmpb.SaveRecord{
-			Txid: c.ID[:], Branch: number(c.Branch), Record: []byte(c.Record), Replaces: c.Replaces,
-		}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_SaveRecord{SaveRecord: saveRecordToProto(c)}}, nil
+	case txn.Resend:
+		return &fsmpb.Command{Kind: &fsmpb.Command_Resend{Resend: saveRecordToProto(txn.SaveRecord(c))}}, nil
 	case txn.Decide:
 		return &fsmpb.Command{Kind: &fsmpb.Command_Decide{Decide: decideToProto(c)}}, nil
 	case txn.Presume:
@@ -78,6 +78,10 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 	default:
 		return nil, fmt.Errorf("%T is not a command", c)
 	}
+}
+
+func saveRecordToProto(c txn.SaveRecord) *fsmpb.SaveRecord {
+	return &fsmpb.SaveRecord{Txid: c.ID[:], Branch: number(c.Branch), Record: []byte(c.Record), Replaces: c.Replaces}
 }
 
 func decideToProto(c txn.Decide) *fsmpb.Decide {
@@ -144,6 +148,9 @@ func branchToProto(b *txn.Branch) *fsmpb.Branch {
 		External:    b.External,
 		Joined:      b.Joined,
 		Journaled:   b.Journaled,
+		Last:        b.Last,
+		Resendable:  b.Resendable,
+		Resends:     b.Resends,
 		Record:      []byte(b.Record),
 		Trace:       []byte(b.Trace),
 		Vote:        uint32(b.Vote),
@@ -157,7 +164,10 @@ func reasonToProto(r txn.Reason) *fsmpb.Reason {
 	if r == (txn.Reason{}) {
 		return nil
 	}
-	return &fsmpb.Reason{Code: uint32(r.Code), Branch: number(r.Branch), Detail: clipDetail(r.Detail), Retry: r.Retry}
+	return &fsmpb.Reason{
+		Code: uint32(r.Code), Branch: number(r.Branch), Detail: clipDetail(r.Detail), Retry: r.Retry,
+		Values: []byte(r.Values), Final: r.Final,
+	}
 }
 
 // clipDetail cuts at a character, because a detail with half of one would be no

@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -73,9 +74,11 @@ const (
 	// LevelBlock lets one command end a transaction block: Prepare's Branches and CommitBranches.
 	// Nodes at this level also understand templates and call IDs in the API.
 	LevelBlock Level = 17
+	// LevelResend adds txn.Resend, branches that are resendable or prepared last, and the values of a rejection.
+	LevelResend Level = 18
 
 	// Newest is this binary's.
-	Newest = LevelBlock
+	Newest = LevelResend
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -89,6 +92,9 @@ type RaiseLevel struct {
 
 // NeededLevel is the least level at which a log may hold a command.
 func NeededLevel(c Command) Level {
+	if needsLevelResend(c) {
+		return LevelResend
+	}
 	switch c := c.(type) {
 	case RaiseLevel:
 		return c.Level
@@ -178,6 +184,23 @@ func NeededLevel(c Command) Level {
 	default:
 		return LevelFirst
 	}
+}
+
+func needsLevelResend(c Command) bool {
+	marked := func(b txn.Branch) bool { return b.Last || b.Resendable }
+	switch c := c.(type) {
+	case txn.Resend:
+		return true
+	case txn.Stage:
+		return slices.ContainsFunc(c.Branches, marked)
+	case txn.Enlist:
+		return marked(c.Branch)
+	case txn.Prepare:
+		return slices.ContainsFunc(c.Branches, marked)
+	case txn.Decide:
+		return c.Reason.Values != "" || slices.ContainsFunc(c.Branches, marked)
+	}
+	return false
 }
 
 func anyTraced(branches []txn.Branch) bool {

@@ -42,6 +42,7 @@ func (m *Machine) Doubt(after uint64) (decisions int) {
 	old, fresh := m.state, newState()
 	again := *old
 	again.transactions, again.unfinished, again.damaged, again.retention, again.openAt, again.keyed = fresh.transactions, fresh.unfinished, fresh.damaged, fresh.retention, fresh.openAt, fresh.keyed
+	again.damagedBytes = fresh.damagedBytes
 	for i := range old.transactions.ascend() {
 		t := i.transaction()
 		if t.Decided.Index > after {

@@ -33,6 +33,8 @@ type state struct {
 	openAt     map[string]int          // unfinished transactions by participant; only ever looked up
 	keyed      *btree.BTreeG[txn.TxID] // with a key; see lastRun
 
+	damagedBytes map[string]int // see Machine.DamagedBytes; derived too, and only ever looked up
+
 	// store is this node's history store. Without one, finished transactions stay in memory.
 	store *history.Store
 }
@@ -48,6 +50,7 @@ func newState() *state {
 		damaged:      btree.NewG(degree, txn.TxID.Before),
 		retention:    btree.NewG(degree, expiry.before),
 		openAt:       make(map[string]int),
+		damagedBytes: make(map[string]int),
 		keyed:        btree.NewG(degree, txn.LessByKey),
 	}
 }
@@ -69,6 +72,8 @@ func (s *state) put(prev, next *txn.Transaction) {
 		s.unfinished++
 		s.countOpen(next, +1)
 	}
+	s.countDamagedBytes(prev, -1)
+	s.countDamagedBytes(next, +1)
 	if expires(next) {
 		s.retention.ReplaceOrInsert(expiryOf(next))
 	}
@@ -77,6 +82,19 @@ func (s *state) put(prev, next *txn.Transaction) {
 		s.damaged.ReplaceOrInsert(next.ID)
 	case prev != nil && prev.Troubled():
 		s.damaged.Delete(next.ID)
+	}
+}
+
+func (s *state) countDamagedBytes(t *txn.Transaction, sign int) {
+	if t == nil || !t.State.Finished() {
+		return
+	}
+	for i := range t.Branches {
+		if b := &t.Branches[i]; len(b.Payload) > 0 {
+			if s.damagedBytes[b.Participant] += sign * len(b.Payload); s.damagedBytes[b.Participant] == 0 {
+				delete(s.damagedBytes, b.Participant)
+			}
+		}
 	}
 }
 

@@ -28,6 +28,18 @@ func (m *Machine) HoldsAbortedKeys() bool { return m.Level() >= LevelAbortKey }
 // HoldsBlocks reports whether the cluster's level lets a Prepare command add branches and commit.
 func (m *Machine) HoldsBlocks() bool { return m.Level() >= LevelBlock }
 
+// HoldsResends reports whether the cluster's level has resendable branches, branches that are prepared last, and
+// the values of a rejection.
+func (m *Machine) HoldsResends() bool { return m.Level() >= LevelResend }
+
+// DamagedBytes returns the size of the payloads that finished transactions keep for a participant's damaged
+// branches.
+func (m *Machine) DamagedBytes(participant string) int {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.state.damagedBytes[participant]
+}
+
 // HoldsTraces reports whether the cluster's level has the trace context of branches.
 func (m *Machine) HoldsTraces() bool { return m.Level() >= LevelTrace }
 

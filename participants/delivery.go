@@ -15,7 +15,8 @@ func (e *Undeliverable) Error() string { return e.Err.Error() }
 func (e *Undeliverable) Unwrap() error { return e.Err }
 
 // Throttled is an error of Commit or Abort with which the participant asks for
-// a pause. The coordinator delivers nothing to it until Wait has passed.
+// a pause. The coordinator delivers nothing to it until Wait has passed, unless
+// it keeps throttling only this delivery.
 type Throttled struct {
 	Err  error
 	Wait time.Duration
@@ -23,6 +24,26 @@ type Throttled struct {
 
 func (e *Throttled) Error() string { return e.Err.Error() }
 func (e *Throttled) Unwrap() error { return e.Err }
+
+// Postponed is an error of Commit or Abort that says that the delivery cannot be
+// made until Wait has passed. It counts against neither the delivery nor the
+// participant.
+type Postponed struct {
+	Err  error
+	Wait time.Duration
+}
+
+func (e *Postponed) Error() string { return e.Err.Error() }
+func (e *Postponed) Unwrap() error { return e.Err }
+
+// Resender is implemented by participants that can deliver to a branch again
+// after they have reported damage.
+type Resender interface {
+	// Resend returns the record with which the next Commit or Abort sends its
+	// request again, under a new idempotency key if newKey is set. It performs
+	// no I/O and does not save the journal.
+	Resend(kind txn.WorkKind, b Branch, newKey bool) (record []byte, err error)
+}
 
 // Describer is implemented by participants that can show an operator what a
 // delivery sends.

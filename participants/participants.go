@@ -44,6 +44,16 @@ type Branch struct {
 	// sorts as text in the order in which branches with a common key are
 	// committed, and is the same in every attempt.
 	Sequence string
+	// Retried is set for the first Commit or Abort after an operator has asked
+	// for a retry.
+	Retried bool
+	// MayRerun is set for Abort if the abort is retryable, so that the same work
+	// may follow in another transaction.
+	MayRerun bool
+	// Legacy is set if the branch is not of mode txn.Prepared and began before
+	// the cluster reached format level 18. An older node may have sent its
+	// requests or may repeat them, so they must be the same in both releases.
+	Legacy bool
 
 	// Traceparent identifies the coordinator's span for the call, in W3C Trace
 	// Context format. It is empty if there is no span.
@@ -68,6 +78,9 @@ type Vote struct {
 	// [ResultOptional]). Until the branch has finished, preparing it again must
 	// return the same result.
 	Result string
+	// Values is a JSON object that the client receives with a no vote. It is
+	// left out if it exceeds txn.MaxResult bytes.
+	Values string
 }
 
 // Yes returns the vote of a branch that is prepared and can commit.

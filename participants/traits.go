@@ -26,6 +26,13 @@ type Traits struct {
 	// NamesResults and NamesTypes report whether the configuration declares results or the types of arguments.
 	// Older releases cannot read such a configuration, so it is rejected until all nodes are upgraded.
 	NamesResults, NamesTypes func(config []byte) bool
+	// Level returns the format level from which every node can read the configuration, or 0 if any can. The
+	// configuration is rejected until the cluster has that level, with an error that names the feature.
+	Level func(config []byte) (level int, feature string)
+	// PreparesLast reports whether a branch is prepared only after all others have voted yes. Once it may have
+	// taken effect, its transaction is not run again automatically. It requires KeepsJournal, and the driver
+	// must save a record before it sends a prepare.
+	PreparesLast func(config []byte) bool
 
 	// ResultPolicy says what happens to a branch whose result cannot be stored.
 	ResultPolicy ResultPolicy
@@ -71,6 +78,19 @@ func ask[T any](fact func([]byte) T, config []byte) (answer T) {
 // KeepsJournal returns [Traits.KeepsJournal] for r.
 func (d Drivers) KeepsJournal(r Registration) bool {
 	return ask(d.Traits(r.Driver).KeepsJournal, r.Config)
+}
+
+// PreparesLast returns [Traits.PreparesLast] for r.
+func (d Drivers) PreparesLast(r Registration) bool {
+	return ask(d.Traits(r.Driver).PreparesLast, r.Config)
+}
+
+// Level returns [Traits.Level] for r.
+func (d Drivers) Level(r Registration) (level int, feature string) {
+	if fact := d.Traits(r.Driver).Level; fact != nil {
+		return fact(r.Config)
+	}
+	return 0, ""
 }
 
 // Timeout returns [Traits.Timeout] for r.

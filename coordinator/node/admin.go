@@ -125,6 +125,9 @@ func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.P
 	if n.Machine.Level() < fsm.LevelFailover && n.cfg.Drivers.NamesTypes(r) {
 		return r, n.explainLevel(fmt.Errorf(`%w: statements that use "types"`, fsm.ErrLevel))
 	}
+	if level, feature := n.cfg.Drivers.Level(r); int(n.Machine.Level()) < level {
+		return r, n.explainLevel(fmt.Errorf("%w: %s", fsm.ErrLevel, feature))
+	}
 	if old.Driver == r.Driver {
 		r.Identity = old.Identity
 		if bytes.Equal(old.Config, r.Config) {

@@ -127,6 +127,7 @@ type Command struct {
 	//	*Command_SaveRecord
 	//	*Command_SetLineage
 	//	*Command_ReportLoss
+	//	*Command_Resend
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -349,6 +350,15 @@ func (x *Command) GetReportLoss() *ReportLoss {
 	return nil
 }
 
+func (x *Command) GetResend() *SaveRecord {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Resend); ok {
+			return x.Resend
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -433,6 +443,10 @@ type Command_ReportLoss struct {
 	ReportLoss *ReportLoss `protobuf:"bytes,21,opt,name=report_loss,json=reportLoss,proto3,oneof"` // from version 14
 }
 
+type Command_Resend struct {
+	Resend *SaveRecord `protobuf:"bytes,22,opt,name=resend,proto3,oneof"` // from version 18; also makes the branch pending again
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -472,6 +486,8 @@ func (*Command_SaveRecord) isCommand_Kind() {}
 func (*Command_SetLineage) isCommand_Kind() {}
 
 func (*Command_ReportLoss) isCommand_Kind() {}
+
+func (*Command_Resend) isCommand_Kind() {}
 
 type Lead struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1986,12 +2002,15 @@ type Branch struct {
 	External      bool                   `protobuf:"varint,4,opt,name=external,proto3" json:"external,omitempty"`
 	Vote          uint32                 `protobuf:"varint,5,opt,name=vote,proto3" json:"vote,omitempty"`
 	Receipt       uint32                 `protobuf:"varint,6,opt,name=receipt,proto3" json:"receipt,omitempty"`
-	Resolved      uint32                 `protobuf:"varint,7,opt,name=resolved,proto3" json:"resolved,omitempty"`    // a decision, by an operator's word; from version 6
-	Mode          uint32                 `protobuf:"varint,8,opt,name=mode,proto3" json:"mode,omitempty"`            // as its participant's; from version 9
-	Joined        bool                   `protobuf:"varint,9,opt,name=joined,proto3" json:"joined,omitempty"`        // from version 11
-	Journaled     bool                   `protobuf:"varint,10,opt,name=journaled,proto3" json:"journaled,omitempty"` // from version 12
-	Record        []byte                 `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`        // from version 12
-	Trace         []byte                 `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`          // from version 13
+	Resolved      uint32                 `protobuf:"varint,7,opt,name=resolved,proto3" json:"resolved,omitempty"`      // a decision, by an operator's word; from version 6
+	Mode          uint32                 `protobuf:"varint,8,opt,name=mode,proto3" json:"mode,omitempty"`              // as its participant's; from version 9
+	Joined        bool                   `protobuf:"varint,9,opt,name=joined,proto3" json:"joined,omitempty"`          // from version 11
+	Journaled     bool                   `protobuf:"varint,10,opt,name=journaled,proto3" json:"journaled,omitempty"`   // from version 12
+	Record        []byte                 `protobuf:"bytes,11,opt,name=record,proto3" json:"record,omitempty"`          // from version 12
+	Trace         []byte                 `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`            // from version 13
+	Last          bool                   `protobuf:"varint,13,opt,name=last,proto3" json:"last,omitempty"`             // from version 18
+	Resendable    bool                   `protobuf:"varint,14,opt,name=resendable,proto3" json:"resendable,omitempty"` // from version 18
+	Resends       uint32                 `protobuf:"varint,15,opt,name=resends,proto3" json:"resends,omitempty"`       // from version 18
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2110,12 +2129,35 @@ func (x *Branch) GetTrace() []byte {
 	return nil
 }
 
+func (x *Branch) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+func (x *Branch) GetResendable() bool {
+	if x != nil {
+		return x.Resendable
+	}
+	return false
+}
+
+func (x *Branch) GetResends() uint32 {
+	if x != nil {
+		return x.Resends
+	}
+	return 0
+}
+
 type Reason struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          uint32                 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
 	Detail        string                 `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	Retry         bool                   `protobuf:"varint,4,opt,name=retry,proto3" json:"retry,omitempty"` // the no vote may become a yes vote on a retry; from version 9
+	Retry         bool                   `protobuf:"varint,4,opt,name=retry,proto3" json:"retry,omitempty"`  // the no vote may become a yes vote on a retry; from version 9
+	Values        []byte                 `protobuf:"bytes,5,opt,name=values,proto3" json:"values,omitempty"` // from version 18
+	Final         bool                   `protobuf:"varint,6,opt,name=final,proto3" json:"final,omitempty"`  // from version 18
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2174,6 +2216,20 @@ func (x *Reason) GetDetail() string {
 func (x *Reason) GetRetry() bool {
 	if x != nil {
 		return x.Retry
+	}
+	return false
+}
+
+func (x *Reason) GetValues() []byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *Reason) GetFinal() bool {
+	if x != nil {
+		return x.Final
 	}
 	return false
 }
@@ -3106,7 +3162,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xd7\b\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x89\t\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -3134,7 +3190,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\vset_lineage\x18\x14 \x01(\v2\x16.decree.fsm.SetLineageH\x00R\n" +
 	"setLineage\x129\n" +
 	"\vreport_loss\x18\x15 \x01(\v2\x16.decree.fsm.ReportLossH\x00R\n" +
-	"reportLossB\x06\n" +
+	"reportLoss\x120\n" +
+	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resendB\x06\n" +
 	"\x04kind\"4\n" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
@@ -3241,7 +3298,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06target\x18\x03 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x12-\n" +
-	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\xba\x02\n" +
+	"\acommand\x18\x06 \x01(\v2\x13.decree.fsm.CommandR\acommand\"\x88\x03\n" +
 	"\x06Branch\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12\x16\n" +
@@ -3255,12 +3312,19 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\tjournaled\x18\n" +
 	" \x01(\bR\tjournaled\x12\x16\n" +
 	"\x06record\x18\v \x01(\fR\x06record\x12\x14\n" +
-	"\x05trace\x18\f \x01(\fR\x05trace\"b\n" +
+	"\x05trace\x18\f \x01(\fR\x05trace\x12\x12\n" +
+	"\x04last\x18\r \x01(\bR\x04last\x12\x1e\n" +
+	"\n" +
+	"resendable\x18\x0e \x01(\bR\n" +
+	"resendable\x12\x18\n" +
+	"\aresends\x18\x0f \x01(\rR\aresends\"\x90\x01\n" +
 	"\x06Reason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x14\n" +
-	"\x05retry\x18\x04 \x01(\bR\x05retry\"G\n" +
+	"\x05retry\x18\x04 \x01(\bR\x05retry\x12\x16\n" +
+	"\x06values\x18\x05 \x01(\fR\x06values\x12\x14\n" +
+	"\x05final\x18\x06 \x01(\bR\x05final\"G\n" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -3415,41 +3479,42 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	7,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
 	18, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
 	19, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
-	27, // 21: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	28, // 22: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	27, // 23: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	8,  // 24: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	27, // 25: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	8,  // 26: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	28, // 27: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	27, // 28: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	10, // 29: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	15, // 30: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	17, // 31: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	17, // 32: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	24, // 33: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 34: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	27, // 35: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	28, // 36: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	29, // 37: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	29, // 38: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	29, // 39: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	10, // 40: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	17, // 41: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 42: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	31, // 43: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	30, // 44: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	37, // 45: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	32, // 46: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	35, // 47: decree.fsm.Record.history:type_name -> decree.fsm.History
-	24, // 48: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	36, // 49: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	36, // 50: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	7,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
+	27, // 22: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	28, // 23: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	27, // 24: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	8,  // 25: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	27, // 26: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	8,  // 27: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	28, // 28: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	27, // 29: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	10, // 30: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	15, // 31: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	17, // 32: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	17, // 33: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	24, // 34: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 35: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	27, // 36: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	28, // 37: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	29, // 38: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	29, // 39: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	29, // 40: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	10, // 41: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	17, // 42: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	34, // 43: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	31, // 44: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	30, // 45: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	37, // 46: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	32, // 47: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	35, // 48: decree.fsm.Record.history:type_name -> decree.fsm.History
+	24, // 49: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	36, // 50: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	36, // 51: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -3478,6 +3543,7 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_SaveRecord)(nil),
 		(*Command_SetLineage)(nil),
 		(*Command_ReportLoss)(nil),
+		(*Command_Resend)(nil),
 	}
 	file_fsmpb_fsm_proto_msgTypes[33].OneofWrappers = []any{
 		(*Record_Header)(nil),

@@ -30,7 +30,7 @@ type Drive struct {
 
 	contention *Contention // decides which prepares are sequential; may be nil
 	began      uint64      // Contention.clock when the drive was opened; 0 if it was resumed
-	sequential bool        // a prepare was held back until another branch had voted
+	sequential bool        // a prepare was held back because of contention
 
 	voteDetails []BranchVote // the application's rejection reasons, and the branches' results
 	earlyVotes  []RecordVote // votes that arrived while the transaction was Active
@@ -291,6 +291,7 @@ func (d *Drive) advance(tx *Transaction) Acts {
 // setState records a newly applied state, and opens the ballot if that state seals the transaction.
 func (d *Drive) setState(tx *Transaction) {
 	sealed := d.tx != nil && d.tx.State == Active && tx.State == Preparing
+	d.forgetResentReceipts(tx)
 	d.setBranches(tx.Branches)
 	d.tx = tx
 	if sealed {
@@ -470,11 +471,13 @@ func (d *Drive) Decided() bool { return d.tx != nil && d.tx.State.Decided() }
 
 // precedes reports whether a is an earlier state of the same transaction than b. Branches, votes and receipts
 // only accumulate, and State only moves forward. The exception is a tombstone that adopts branches and goes
-// from Aborted back to Aborting, which is why the number of branches is compared first.
+// from Aborted back to Aborting, which is why the number of branches is compared first. A Resend also goes back.
 func precedes(a, b *Transaction) bool {
 	switch {
 	case len(a.Branches) != len(b.Branches):
 		return len(a.Branches) < len(b.Branches)
+	case a.Resends() != b.Resends():
+		return a.Resends() < b.Resends()
 	case a.State != b.State:
 		return a.State < b.State
 	case a.State == Active:

@@ -52,6 +52,35 @@ func (d *Drive) Owes(branch int) bool {
 	return r == ReceiptNone || r.Heuristic() && d.tx.Branches[branch-1].Owed()
 }
 
+// forgetResentReceipts lets the drive deliver again to the damaged branches that a Resend has reopened in next.
+func (d *Drive) forgetResentReceipts(next *Transaction) {
+	if d.tx == nil || d.tx.Resends() == next.Resends() {
+		return
+	}
+	for i, b := range d.tx.Branches {
+		if !b.Owed() && next.Branches[i].Owed() {
+			d.receipts[i], d.requested[i] = ReceiptNone, 0
+		}
+	}
+}
+
+// AwaitedBy returns the branches that the commit of a deferred branch must wait for: those of mode Prepared that
+// are not known to have committed. A receiver could otherwise be told about a row that it cannot read. A branch
+// that has lost its commit is awaited until an operator resolves it as committed, or resends the deferred branch.
+func (d *Drive) AwaitedBy(branch int) (awaited []int) {
+	if b := &d.branches[branch-1]; b.Mode != Deferred || b.Resends > 0 || !d.Decided() || !b.Owed() {
+		return nil
+	}
+	for i := range d.branches {
+		b := &d.branches[i]
+		committed := b.damage(Commit) == ReceiptNone && (!b.Owed() || normalizeReceipt(Commit, d.receipts[i]) == Done)
+		if b.Mode == Prepared && !committed {
+			awaited = append(awaited, i+1)
+		}
+	}
+	return awaited
+}
+
 func countResolved(t *Transaction) int {
 	n := 0
 	for i := range t.Branches {

@@ -1,16 +1,20 @@
 package txn
 
 // This file has the part of a Drive that implements sequential prepares. For the participants that its
-// Contention selects, it holds back each prepare until the participants that sort before it have voted.
+// Contention selects, it holds back each prepare until the participants that sort before it have voted. It also
+// holds back the branches that are prepared last, which then go one at a time, in the order of their numbers.
 
 // mustWait reports whether a branch's prepare must wait for the vote of another branch.
 func (d *Drive) mustWait(branch int) bool {
+	if d.branches[branch-1].Last {
+		return !d.othersVotedYes(branch)
+	}
 	participant := d.branches[branch-1].Participant
 	if !d.contention.Sequential(participant) {
 		return false
 	}
 	for i := range d.branches {
-		if d.contention.preparesBefore(d.branches[i].Participant, participant) && !d.ballot.hasVoted(i+1) {
+		if b := &d.branches[i]; !b.Last && d.contention.preparesBefore(b.Participant, participant) && !d.ballot.hasVoted(i+1) {
 			d.sequential = true
 			return true
 		}
@@ -18,9 +22,29 @@ func (d *Drive) mustWait(branch int) bool {
 	return false
 }
 
+// othersVotedYes reports whether it is the turn of a branch that is prepared last.
+func (d *Drive) othersVotedYes(branch int) bool {
+	for i := range d.branches {
+		if (!d.branches[i].Last || i+1 < branch) && !d.ballot.hasVoted(i+1) {
+			return false
+		}
+	}
+	return d.ballot.abort.Code == ReasonNone
+}
+
+// HoldsBack reports whether any prepare of the drive may have to wait for another branch's vote.
+func (d *Drive) HoldsBack() bool {
+	for i := range d.branches {
+		if d.branches[i].Last {
+			return true
+		}
+	}
+	return d.sequential
+}
+
 // nextPrepares requests the held-back prepares that no longer have to wait.
 func (d *Drive) nextPrepares() (calls []Work) {
-	if !d.sequential || !d.collectingVotes() {
+	if !d.HoldsBack() || !d.collectingVotes() {
 		return nil
 	}
 	for i := range d.branches {
@@ -33,10 +57,10 @@ func (d *Drive) nextPrepares() (calls []Work) {
 
 // HeldBack reports whether a branch's prepare is currently waiting for another branch's vote.
 func (d *Drive) HeldBack(branch int) bool {
-	return d.sequential && d.collectingVotes() && d.requested[branch-1] == 0 && !d.ballot.hasVoted(branch)
+	return (d.sequential || d.branches[branch-1].Last) && d.collectingVotes() && d.requested[branch-1] == 0 && !d.ballot.hasVoted(branch)
 }
 
-// PreparedSequentially reports whether the drive has ever held back a prepare.
+// PreparedSequentially reports whether the drive has ever held back a prepare because of contention.
 func (d *Drive) PreparedSequentially() bool { return d.sequential }
 
 // collectingVotes reports whether the drive is collecting votes, and may still commit.

@@ -220,9 +220,9 @@ func (t *Transaction) AbortedBeforeStaging() bool {
 func (r Reason) MayRetry() bool {
 	switch r.Code {
 	case ReasonVote:
-		return r.Retry
+		return r.Retry && !r.Final
 	case ReasonUnavailable, ReasonTimeout, ReasonPresumed, ReasonRefused:
-		return true
+		return !r.Final
 	default:
 		return false
 	}

@@ -55,6 +55,8 @@ func step(at At, t *Transaction, c Command) (*Transaction, error) {
 		return reportLoss(t, c)
 	case Resolve:
 		return resolve(at, t, c)
+	case Resend:
+		return resend(t, c)
 	default:
 		panic("txn: unknown command") // the decoder rejects anything else
 	}
@@ -304,10 +306,24 @@ func decideAbort(at At, t *Transaction, c Decide) (*Transaction, error) {
 	}
 	next := withDecision(at, t, Aborting)
 	next.Reason = c.Reason
+	next.Reason.Final = lastMayHaveActed(t, c.Reason)
 	if t.Tombstone() {
 		next = adoptBranches(next, c.Branches)
 	}
 	return finishIfDelivered(at, next), nil
+}
+
+// lastMayHaveActed reports whether a branch that is prepared last may have taken effect before an abort. Its
+// driver saves a record before it sends the prepare, and sends nothing once the transaction is decided. A
+// retryable no vote is the driver's guarantee that the prepare had no effect.
+func lastMayHaveActed(t *Transaction, why Reason) bool {
+	for i, b := range t.Branches {
+		rejected := why.Code == ReasonVote && why.Retry && why.Branch == i+1
+		if b.Last && b.Record != "" && !rejected {
+			return true
+		}
+	}
+	return false
 }
 
 // adoptBranches adds to an aborted tombstone the branches whose prepares were sent, so that they receive the

@@ -14,8 +14,8 @@ const MaxBranches = 256
 // State is a transaction's position in the protocol.
 type State uint8
 
-// A transaction moves from lower states to higher ones. Committing is already decided: a client sees it as
-// "committed, delivery pending".
+// A transaction moves from lower states to higher ones, unless an operator resends a branch. Committing is
+// already decided: a client sees it as "committed, delivery pending".
 const (
 	Active     State = iota + 1 // interactive, branches still enlisting
 	Preparing                   // branches sealed, votes being gathered
@@ -113,6 +113,12 @@ type Reason struct {
 	Retry  bool   // the no vote was caused by a lock or conflict, not a business rule; see MayRetry
 	Branch int    // the branch that caused it, from 1; 0 when none did
 	Detail string // text from the participant or client; at most MaxReasonDetail bytes
+	// Values is a JSON object that the participant returned with its no vote, of at most MaxResult bytes. Like a
+	// result, it is meant for the client and is never logged.
+	Values string
+	// Final means that a branch that is prepared last may have taken effect, so the work must not run again
+	// automatically. Only the state machine sets it.
+	Final bool
 }
 
 func (r Reason) String() string {
@@ -166,6 +172,13 @@ type Branch struct {
 	// Joined marks an external branch that was enlisted by a service other than the one that began the
 	// transaction. The leader gets its vote from the participant.
 	Joined bool
+	// Last marks a journaled branch that is prepared only after the others have voted yes, because even a
+	// prepare that is undone has a cost, as when it authorizes a card.
+	Last bool
+	// Resendable marks a branch that keeps its payload while it is damaged, for [Resend]. Older branches and those
+	// of mode Prepared do not. Resends counts those commands.
+	Resendable bool
+	Resends    uint32
 	// Vote is set only if it is replicated: by Prepare for an external branch, by RecordVote for one that was
 	// prepared early, and by the decision for a read-only one. All other votes exist only in the leader's
 	// ballot.
@@ -221,8 +234,13 @@ func (b Branch) Owed() bool {
 // PreparedByLeader reports whether the leader sends the branch's prepare.
 func (b Branch) PreparedByLeader() bool { return !b.External && b.Mode != Deferred }
 
-// keepsPayload reports whether phase two still needs the payload.
-func (b Branch) keepsPayload() bool { return b.Mode != Prepared && b.Owed() }
+// troubled reports whether the branch has damage that no operator has resolved.
+func (b Branch) troubled() bool { return b.Receipt.Heuristic() && b.Resolved == Undecided }
+
+// keepsPayload reports whether phase two or an operator may still need the payload.
+func (b Branch) keepsPayload() bool {
+	return b.Mode != Prepared && (b.Owed() || b.Resendable && b.troubled())
+}
 
 // damage returns how the branch deviated from decision d, or ReceiptNone if it did not. An operator's
 // resolution overrides the participant's receipt, because it is more recent.
@@ -374,7 +392,7 @@ func (t *Transaction) Damage() Receipt {
 // Troubled reports whether there is damage that no operator has resolved. Such a transaction never expires.
 func (t *Transaction) Troubled() bool {
 	for i := range t.Branches {
-		if b := &t.Branches[i]; b.Receipt.Heuristic() && b.Resolved == Undecided {
+		if t.Branches[i].troubled() {
 			return true
 		}
 	}
@@ -395,7 +413,7 @@ func (t *Transaction) InDoubt() *Transaction {
 	next.Reason, next.Decided, next.Finished = Reason{}, Stamp{}, Stamp{}
 	for i := range next.Branches {
 		b := &next.Branches[i]
-		b.Vote, b.Receipt, b.Resolved = VoteNone, ReceiptNone, Undecided
+		b.Vote, b.Receipt, b.Resolved, b.Resends = VoteNone, ReceiptNone, Undecided, 0
 	}
 	next.dropResults()
 	return next

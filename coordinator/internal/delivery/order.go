@@ -80,8 +80,8 @@ func (s *Scheduler) advanceLanes(done *entry) {
 		}
 	}
 	for _, head := range heads {
-		if s.recheck(head); s.order.failingAhead(head, maxLanesSearched) != nil {
-			s.stallLanes(head) // It waits for a failing entry in another lane.
+		if s.recheck(head); head.Databases == Stalled || s.order.failingAhead(head, maxLanesSearched) != nil {
+			s.stallLanes(head) // It waits for its databases, or for a failing entry in another lane.
 		}
 	}
 }
@@ -111,7 +111,7 @@ func (o *keyOrder) failingAhead(e *entry, depth int) *entry {
 	for _, key := range e.Keys {
 		switch lane := o.lanes[key]; {
 		case len(lane) == 0 || lane[0] == e:
-		case lane[0].retry != nil:
+		case lane[0].retry != nil || lane[0].Databases == Stalled:
 			return lane[0]
 		case !o.isFirst(lane[0]):
 			waiting = lane[0]

@@ -55,6 +55,7 @@ const (
 	Undeliverable                // the participant is up, but has rejected this delivery
 	Throttled                    // the participant has asked for a pause of Result.Wait
 	NotSent                      // the call was never made
+	Postponed                    // the driver cannot make this delivery until Result.Wait has passed
 )
 
 // Result is the result of a call.
@@ -78,7 +79,8 @@ const (
 // retryState is what the scheduler knows about a delivery that has failed.
 type retryState struct {
 	failures  int       // not counting throttled attempts
-	successes uint64    // health.successes at the first of those failures
+	throttles int       // the throttled attempts
+	successes uint64    // health.successes at the first failure or, if there is none, the first throttled attempt
 	asideAt   time.Time // when it was set aside; zero if it is not
 }
 
@@ -181,13 +183,18 @@ func (s *Scheduler) failed(e *entry, r Result, now time.Time) (blame Blame) {
 	}
 	e.failed, e.lastError = true, r.Error
 	wasUnresponsive := h.unresponsive(now)
-	if r.Outcome != Throttled {
+	switch r.Outcome {
+	case Postponed:
+		e.due = now.Add(r.Wait)
+		return NoBlame
+	case Throttled:
+		blame = s.throttle(e, r, now)
+	default:
 		blame = s.attribute(e, r, now)
-	} else if until := now.Add(min(r.Wait, MaxThrottle)); until.After(h.throttledUntil) {
-		h.throttledUntil = until
 	}
 	if e.isAside() {
-		e.due, h.asideError = now.Add(s.Backoff.asidePause(now.Sub(e.retry.asideAt))), r.Error
+		pause := max(s.Backoff.asidePause(now.Sub(e.retry.asideAt)), min(r.Wait, MaxThrottle))
+		e.due, h.asideError = now.Add(pause), r.Error
 	} else {
 		e.due = now.Add(s.Backoff.Pause(e.attempts))
 	}
@@ -199,6 +206,24 @@ func (s *Scheduler) failed(e *entry, r Result, now time.Time) (blame Blame) {
 		}
 	}
 	return blame
+}
+
+// throttle pauses the participant, unless the limit seems to be on this delivery alone, as with a limit for each
+// recipient. The evidence is that it has been throttled AsideAfter times while others have succeeded.
+func (s *Scheduler) throttle(e *entry, r Result, now time.Time) Blame {
+	h, retry := &s.health, e.retry
+	if retry.throttles++; retry.throttles == 1 && retry.failures == 0 {
+		retry.successes = h.successes
+	}
+	switch until := now.Add(min(r.Wait, MaxThrottle)); {
+	case e.isAside():
+	case retry.throttles >= AsideAfter && h.successes > retry.successes:
+		retry.asideAt = now
+		return BlameDelivery
+	case until.After(h.throttledUntil):
+		h.throttledUntil = until
+	}
+	return NoBlame
 }
 
 // attribute counts a failure against the delivery if there is evidence that the participant is up, and
@@ -234,8 +259,10 @@ func (s *Scheduler) attribute(e *entry, r Result, now time.Time) Blame {
 // RetryNow makes a transaction's failing delivery due, and ends every pause of the participant.
 func (s *Scheduler) RetryNow(id txn.TxID, now time.Time) {
 	s.health.pausedUntil, s.health.throttledUntil = time.Time{}, time.Time{}
-	if e := s.entries[id]; e != nil && e.retry != nil && e.state == queued {
-		s.queueOf(e).setDue(e, now)
+	if e := s.entries[id]; e != nil {
+		if e.retried = true; e.retry != nil && e.state == queued {
+			s.queueOf(e).setDue(e, now)
+		}
 	}
 }
 

@@ -17,6 +17,7 @@
 //   - A delivery ends only when the participant acknowledges it or the caller removes it (R10).
 //   - A commit is sent only after all earlier commits that share a key with it have ended, or in one
 //     run behind them (order.go).
+//   - A deferred commit is not sent before the databases of its transaction have committed.
 //   - During a hold, no commit that was decided after the hold's position is sent (R16).
 //   - While a delivery is queued, a call is in flight or Acts.WakeAt is set, so none is forgotten.
 package delivery
@@ -50,7 +51,19 @@ type Delivery struct {
 	Inherited bool
 	// Preparing is set if the delivery needs the result of a prepare that is still in flight.
 	Preparing bool
+	// Databases is the state of the commits that a deferred branch must follow.
+	Databases Databases
 }
+
+// Databases says whether the databases of a transaction have committed.
+type Databases uint8
+
+// The states.
+const (
+	Committed  Databases = iota // all have, or the delivery does not depend on them
+	Committing                  // some have not answered yet
+	Stalled                     // one is not expected to commit soon, or has lost the commit
+)
 
 type state uint8
 
@@ -74,6 +87,7 @@ type entry struct {
 
 	attempts  int
 	failed    bool // an attempt has failed, even if that was before a Suspend
+	retried   bool // an operator has asked for the next attempt
 	lastError string
 	retry     *retryState // nil until an attempt fails
 }
@@ -112,6 +126,8 @@ type Call struct {
 	*Delivery
 	// Followers are the next commits of the same key. The driver may commit them in the same call.
 	Followers []Call
+	// Retried is set for the first attempt after RetryNow.
+	Retried bool
 
 	entry *entry
 	aside bool // it uses one of the slots for set-aside deliveries
@@ -129,6 +145,7 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		s.entries[d.ID] = e
 		s.order.add(e)
 	}
+	s.SetDatabases(d.ID, d.Databases)
 	e.suspended = false
 	if e.state == blocked {
 		e.retry, e.due = nil, time.Time{}
@@ -137,7 +154,7 @@ func (s *Scheduler) Add(d Delivery, now time.Time) {
 		}
 		s.place(e)
 	}
-	if s.health.unresponsive(now) {
+	if s.health.unresponsive(now) || e.Databases == Stalled {
 		s.stalled = append(s.stalled, e.ID)
 	}
 }
@@ -168,6 +185,20 @@ func (s *Scheduler) PrepareEnded(id txn.TxID, vote txn.Vote) {
 		e.Preparing = false
 		s.recheck(e)
 	}
+}
+
+// SetDatabases updates a delivery's Databases, and reports whether that changed it.
+func (s *Scheduler) SetDatabases(id txn.TxID, to Databases) bool {
+	e := s.entries[id]
+	if e == nil || e.Databases == to {
+		return false
+	}
+	if e.Databases = to; to == Stalled {
+		s.stalled = append(s.stalled, id)
+		s.stallLanes(e)
+	}
+	s.recheck(e)
+	return true
 }
 
 // Hold blocks the commits that are decided after a log position, until EndHold has been called once for
@@ -215,7 +246,8 @@ func (s *Scheduler) Dispatch(now time.Time) Acts {
 func (s *Scheduler) send(e *entry) Call {
 	s.setState(e, inFlight)
 	e.attempts++
-	c := Call{Delivery: &e.Delivery, Followers: s.followers(e), entry: e, aside: e.isAside()}
+	c := Call{Delivery: &e.Delivery, Followers: s.followers(e), Retried: e.retried, entry: e, aside: e.isAside()}
+	e.retried = false
 	if s.calls++; c.aside {
 		s.asideCalls++
 	}

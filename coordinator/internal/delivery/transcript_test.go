@@ -22,6 +22,8 @@ var start = time.Unix(1_700_000_000, 0)
 //	sequence before=N                    implied by commit, unless that is unsequenced
 //	ack NAME followers=N                 a call succeeds
 //	fail NAME times=N                    flags: undeliverable, throttle=D; time passes between attempts
+//	databases NAME                       flags, also for commit: committing, stalled
+//	postpone NAME throttle=D             the driver asks to be called again after D
 //	vote NAME, suspend NAME, remove NAME, retry NAME, hold position=N, end-hold
 //	wake                                 time passes until Acts.WakeAt
 //
@@ -75,7 +77,7 @@ func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 	case "commit", "abort":
 		kind := map[string]txn.WorkKind{"commit": txn.CommitBranch, "abort": txn.AbortBranch}[d.Cmd]
 		for _, id := range ids {
-			tr.Add(Delivery{id, txn.Work{Kind: kind, Branch: 1}, index, slices.Clone(keys), d.HasArg("deferred"), d.HasArg("inherited"), d.HasArg("preparing")}, tr.now)
+			tr.Add(Delivery{id, txn.Work{Kind: kind, Branch: 1}, index, slices.Clone(keys), d.HasArg("deferred"), d.HasArg("inherited"), d.HasArg("preparing"), databasesIn(d)}, tr.now)
 		}
 		if !d.HasArg("unsequenced") {
 			tr.Sequence(index + 1)
@@ -99,6 +101,10 @@ func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 		}
 		tr.out.Reset()
 		tr.finish(t, ids[0], r)
+	case "databases":
+		tr.SetDatabases(ids[0], databasesIn(d))
+	case "postpone":
+		tr.finish(t, ids[0], Result{Outcome: Postponed, Wait: throttle})
 	case "vote":
 		tr.PrepareEnded(ids[0], txn.VoteCommit)
 	case "suspend":
@@ -116,6 +122,16 @@ func (tr *transcript) play(t *testing.T, d *datadriven.TestData) {
 	default:
 		t.Fatalf("unknown directive %q", d.Cmd)
 	}
+}
+
+func databasesIn(d *datadriven.TestData) Databases {
+	switch {
+	case d.HasArg("committing"):
+		return Committing
+	case d.HasArg("stalled"):
+		return Stalled
+	}
+	return Committed
 }
 
 func (tr *transcript) finish(t *testing.T, id txn.TxID, r Result) {

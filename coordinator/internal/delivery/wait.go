@@ -17,6 +17,7 @@ const (
 	// It is blocked.
 	Log      Reason = "log"       // the leader must learn whether a command for the transaction was logged
 	Prepare  Reason = "prepare"   // the branch's prepare is still in flight
+	Database Reason = "database"  // a database of the same transaction has not acknowledged the commit
 	Read     Reason = "read"      // a consistent read is opening its snapshots
 	KeyOrder Reason = "key-order" // an earlier commit with the same key has not ended
 
@@ -35,6 +36,7 @@ var gates = [...]struct {
 }{
 	{Log, func(_ *Scheduler, e *entry) bool { return e.suspended }},
 	{Prepare, func(_ *Scheduler, e *entry) bool { return e.Preparing }},
+	{Database, func(_ *Scheduler, e *entry) bool { return e.Databases != Committed }},
 	{Read, (*Scheduler).isHeld},
 	// This gate must be last: a follower may be sent if KeyOrder is its only closed gate.
 	{KeyOrder, func(s *Scheduler, e *entry) bool { return !s.order.isFirst(e) }},
@@ -83,7 +85,7 @@ type Status struct {
 	// Behind is the failing delivery that this one waits for because of its keys, or nil.
 	Behind *Delivery
 	// Stalled is set if the delivery is not expected to succeed soon: it has failed, it is behind one
-	// that has, or its participant is down or has asked for a pause.
+	// that has, its databases are stalled, or its participant is down or has asked for a pause.
 	Stalled bool
 }
 
@@ -100,7 +102,7 @@ func (s *Scheduler) Status(id txn.TxID, now time.Time) Status {
 	if ahead := s.order.failingAhead(e, maxLanesSearched); ahead != nil {
 		status.Behind = &ahead.Delivery
 	}
-	status.Stalled = e.failed || status.Behind != nil || s.health.unresponsive(now)
+	status.Stalled = e.failed || e.Databases == Stalled || status.Behind != nil || s.health.unresponsive(now)
 	return status
 }
 

@@ -34,7 +34,7 @@ type Timeline struct {
 type BranchTimeline struct {
 	Branch int // from 1
 
-	HeldBack   txn.Time // its prepare began to wait for another branch's vote, to avoid deadlocks
+	HeldBack   txn.Time // its prepare began to wait for another branch's vote
 	LockWait   txn.Time // its participant first reported that the prepare waits for a lock
 	Prepared   txn.Time // the first prepare was sent
 	Prepares   int      // how many prepares were sent

@@ -258,7 +258,7 @@ function drawBranch(svg, p, b, x, y, right) {
   for (const w of b.waits) {
     const to = Math.max(w.from, w.to ?? until);
     const level = w.kind === "lock" ? y - 11 : y; // a lock wait is drawn above its prepare
-    const why = w.kind === "lock" ? `first reported at +${span(w.from - p.start)}` : `waited ${span(to - w.from)} for another branch's vote, to avoid deadlocks`;
+    const why = w.kind === "lock" ? `first reported at +${span(w.from - p.start)}` : `waited ${span(to - w.from)} for another branch's vote`;
     svg.append(titled(line(x(w.from), level, Math.max(x(to), x(w.from) + 3), level, `wait ${w.kind}`), `${waitLabels[w.kind]}: ${why}`));
     if (x(to) - x(w.from) > 120) svg.append(text((x(w.from) + x(to)) / 2, level - 6, "more", waitLabels[w.kind], "middle"));
   }

@@ -145,7 +145,7 @@ func (s *timeline) leadership(r *decreev1.Recording) {
 }
 
 func (s *timeline) branch(who string, b *decreev1.RecordedBranch) {
-	s.add(b.GetHeldBack(), false, who, "prepared in order: waiting for another branch's vote, to avoid deadlocks")
+	s.add(b.GetHeldBack(), false, who, "prepared in order: waiting for another branch's vote")
 	s.add(b.GetPrepareSent(), false, who, "prepare sent%s", times(b.GetPrepares()))
 	s.add(b.GetLockWait(), false, who, "waiting for a lock")
 	vote := "voted " + cli.EnumName(b.GetVote())
