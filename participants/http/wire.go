@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/input"
 )
 
@@ -155,5 +156,5 @@ func afterColon(text string) string {
 	if text == "" {
 		return ""
 	}
-	return ": " + forPeople(text)
+	return ": " + participants.Quote(forPeople(text))
 }
