@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -175,4 +176,75 @@ func TestClientDoesNotWaitForADeferredParticipantThatIsDown(t *testing.T) {
 			}
 		}
 	})
+}
+
+func (r *rig) wantMessages(want int) {
+	r.t.Helper()
+	synctest.Wait()
+	if got := r.mail.messages(); len(got) != want {
+		r.t.Errorf("the mailbox has received %q, want %d messages", got, want)
+	}
+}
+
+// wantWaiting checks why the message in branch 1 is listed for operators.
+func (r *rig) wantWaiting(id txn.TxID, why string) {
+	r.t.Helper()
+	found, err := r.c.DescribeDelivery(background, BranchID{id, 1})
+	if err != nil || !found.Stuck || found.Reason != string(delivery.Database) || !strings.Contains(found.LastError, why) {
+		r.t.Errorf("got %+v and %v, want a message that %s", found, err, why)
+	}
+}
+
+func TestMessageFollowsTheCommitsOfAllDatabases(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.fakes["b"].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Second})
+		w := r.submit(background, transfer(r.id(), "mail", "a", "b"))
+		time.Sleep(900 * time.Millisecond)
+		r.wantMessages(0)
+		r.mustEnd(w, txn.Commit)
+		r.wantMessages(1)
+	})
+}
+
+func TestMessageWaitsWhileItsDatabaseIsDown(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		s := transfer(r.id(), "mail", "a")
+		r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: errors.New("down"), Stay: true})
+		if res := r.mustRun(s, txn.Commit); len(res.Owed) != 2 {
+			t.Errorf("%q are owed", res.Owed)
+		}
+		r.depose()
+		r.lead()
+		r.mustRun(transfer(r.id(), "mail", "b"), txn.Commit)
+		r.wantMessages(1)
+		r.wantWaiting(s.ID, "waits for a to acknowledge")
+		r.fakes["a"].Unscript(commitOp, s.ID)
+		time.Sleep(10 * time.Minute)
+		r.wantMessages(2)
+	})
+}
+
+func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
+	for _, as := range []txn.Decision{txn.Commit, txn.Abort} {
+		run(t, Config{}, func(r *rig) {
+			s := transfer(r.id(), "mail", "a")
+			r.fakes["a"].Script(commitOp, s.ID, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
+			r.mustRun(s, txn.Commit)
+			r.depose()
+			r.lead()
+			time.Sleep(time.Hour)
+			r.wantWaiting(s.ID, "may have lost the commit")
+			if _, err := r.c.ResolveDeliveries(background, []BranchID{{s.ID, 2}}, as); err != nil {
+				t.Fatal(err)
+			}
+			if as == txn.Abort {
+				time.Sleep(time.Hour)
+				r.wantMessages(0)
+				if err := r.resend(s.ID, 1); err != nil {
+					t.Fatal(err)
+				}
+			}
+			r.wantMessages(1)
+		})
+	}
 }

@@ -280,7 +280,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 		result, receipt = CallHeuristic, damage.Receipt
 		d.recording.Branch(c.work.Branch).Damaged(truncateDetail(damage.Detail))
 		q.t.logger.Error("damaged transaction: a branch's outcome differs from the decision", "txid", d.id, "participant", q.name,
-			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.WithoutQuotes(damage.Detail))
+			"branch", c.work.Branch, "delivery", c.work.Kind, "receipt", receipt, "evidence", participants.Redact(damage.Detail))
 		if report := q.t.cfg.OnDamage; report != nil {
 			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
 		}
@@ -308,12 +308,12 @@ func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 		if stats := q.deliveries.Stats(); stats.Failures == 1 || stats.Failures == delivery.DownAfter {
 			q.t.logger.Warn("delivery failed, will be retried", "txid", id, "participant", q.name, "branch", c.work.Branch, "delivery", c.work.Kind,
 				"attempt", d.recording.Branch(c.work.Branch).Attempts(), "consecutive", stats.Failures, "waiting", stats.Queued,
-				"error", participants.WithoutQuotes(err.Error()))
+				"error", participants.Redact(err.Error()))
 		}
 	case delivery.BlameDelivery:
 		if suppressed, ok := q.asideLog.allow(now, failureLogInterval); ok {
 			q.t.logger.Warn("delivery keeps failing and was set aside; see decree delivery list", "txid", id, "participant", q.name,
-				"branch", c.work.Branch, "delivery", c.work.Kind, "error", participants.WithoutQuotes(err.Error()), "suppressed", suppressed)
+				"branch", c.work.Branch, "delivery", c.work.Kind, "error", participants.Redact(err.Error()), "suppressed", suppressed)
 		}
 	}
 }

@@ -171,6 +171,7 @@ func (d *drive) onVote(number int, v participants.Vote, err error) {
 		d.logPrepareFailed(number, err)
 	}
 	d.recording.Branch(number).Voted(v.Kind, why.Detail, d.t.clock.Now())
+	why.Detail = participants.Unquote(why.Detail)
 	var result []byte
 	if v.Result != "" {
 		result = []byte(v.Result)

@@ -250,6 +250,6 @@ func (d *drive) logPrepareFailed(branch int, err error) {
 	participant := d.Branches()[branch-1].Participant
 	if suppressed, ok := d.t.queue(participant).failureLog.allow(time.Now(), failureLogInterval); ok {
 		d.t.logger.Warn("prepare failed", "txid", d.id, "participant", participant, "branch", branch,
-			"error", participants.WithoutQuotes(err.Error()), "suppressed", suppressed)
+			"error", participants.Redact(err.Error()), "suppressed", suppressed)
 	}
 }

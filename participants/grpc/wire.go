@@ -143,7 +143,7 @@ type serviceError struct{ error }
 
 func (e serviceError) Error() string {
 	s := status.Convert(e.error)
-	return fmt.Sprintf("%s (%s)", s.Message(), s.Code())
+	return fmt.Sprintf("%s (%s)", participants.Quote(s.Message()), s.Code())
 }
 
 func (e serviceError) Unwrap() error { return e.error }

@@ -166,7 +166,7 @@ func TestRefusalsSayWhatToCheck(t *testing.T) {
 	} {
 		r := reply{code, contentType, []byte(`{"error": "internal", "detail": "the disk is full"}`)}
 		_, err := r.vote()
-		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "the disk is full") {
+		if err == nil || !strings.Contains(participants.Unquote(err.Error()), want) || !strings.Contains(err.Error(), "«the disk is full»") {
 			t.Errorf("%d: %v; want %q and the service's words", code, err, want)
 		}
 	}

@@ -60,6 +60,8 @@ type Request struct {
 	// requests use separate connections, so they cannot hold up commits.
 	Prepare bool
 	Limit   int64 // maximum size of the response body, in bytes
+	// Truncate returns a larger response with [Answer.Truncated], instead of an error.
+	Truncate bool
 }
 
 // Answer is a service's HTTP response.
@@ -71,6 +73,8 @@ type Answer struct {
 	// Repeated reports that the request may have reached the service more than
 	// once, so this may not be the response to its first copy.
 	Repeated bool
+	// Truncated reports that Body is only the first [Request.Limit] bytes.
+	Truncated bool
 }
 
 // Connect returns a Conn for cfg. It does not wait for the service or for the
@@ -131,10 +135,14 @@ func (c *Conn) send(ctx context.Context, r Request) (Answer, error) {
 	if err != nil {
 		return Answer{}, fmt.Errorf("the response was truncated: %w", printable(err))
 	}
+	answer := Answer{Status: response.StatusCode, Type: response.Header.Get("Content-Type"), Header: response.Header, Body: content}
 	if int64(len(content)) > r.Limit {
-		return Answer{}, fmt.Errorf("the response is larger than %d bytes", r.Limit)
+		if !r.Truncate {
+			return Answer{}, fmt.Errorf("the response is larger than %d bytes", r.Limit)
+		}
+		answer.Body, answer.Truncated = content[:r.Limit], true
 	}
-	return Answer{Status: response.StatusCode, Type: response.Header.Get("Content-Type"), Header: response.Header, Body: content}, nil
+	return answer, nil
 }
 
 // Client returns a client for requests to other URLs on the service's behalf,

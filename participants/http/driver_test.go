@@ -194,7 +194,7 @@ func TestStaleEpoch(t *testing.T) {
 		abort:  func(context.Context, participants.Branch) error { return stale },
 	})
 	for call, err := range calls(bounded(t), p, newBranch("")) {
-		if !errors.Is(err, participants.ErrStaleEpoch) || !strings.HasSuffix(err.Error(), ": the caller's epoch is stale: got epoch 6, but the latest is 7") {
+		if !errors.Is(err, participants.ErrStaleEpoch) || !strings.HasSuffix(err.Error(), ": the caller's epoch is stale: «got epoch 6, but the latest is 7»") {
 			t.Errorf("%s: %v; want a stale epoch with its text", call, err)
 		}
 	}

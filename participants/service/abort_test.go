@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -20,6 +21,7 @@ const (
 	voidByKey = hold + `, "abort": {"post": "/void", "body": {"of": "{{prepare_key}}"}, "gone": [404]}`
 	credit    = hold + `, "abort": {"post": "/credit", "body": "{{payload}}"}`
 	find      = `, "lookup": {"get": "/find", "no_if": "size(body.data) == 0", "values": {"id": "body.data[0].id"}}`
+	settled   = `, "settles_within": "1ns"`
 	held      = `200 {"ok": true, "id": "h1"}`
 )
 
@@ -34,29 +36,35 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		endings   string
 		targets   string
 	}{
-		"succeeded":                  {voidByID, []string{held}, "done", "/hold /void/h1"},
-		"succeeded, keys expired":    {voidByID + `, "keeps_keys": "1ns"`, []string{held}, "done", "/hold /void/h1"},
-		"rejected":                   {voidByID, []string{"402"}, "done", "/hold"},
-		"rejected, code not listed":  {voidByID, []string{"400"}, "done", "/hold"},
-		"never processed":            {voidByID, []string{"401"}, "done", thrice},
-		"refused debit":              {credit, []string{`200 {"ok": false}`}, "done", "/hold"},
-		"unexpected, but has an ID":  {voidByID, []string{`200 {"ok": false, "id": "h1"}`}, "done", "/hold /void/h1"},
-		"replay succeeds":            {voidByID, unknown(held), "done", thrice + " /hold /void/h1"},
-		"replay is rejected":         {credit, unknown("402"), "done", thrice + " /hold"},
-		"replay is throttled":        {voidByID, unknown("429\nRetry-After: 7", held), "throttled for 7s,done", thrice + " /hold /hold /void/h1"},
-		"replay is in progress":      {voidByID, unknown("422", "409", held), "undeliverable,undeliverable,done", thrice + " /hold /hold /hold /void/h1"},
-		"replay stays unclear":       {voidByID + `, "give_up_after": "1ns"`, unknown("503", "400", "500"), "down,undeliverable,hazard", thrice + " " + thrice},
-		"stored 500":                 {voidByID, []string{"500\nStripe-Should-Retry: false"}, "hazard", "/hold"},
-		"unknown, keys expired":      {voidByID + `, "keeps_keys": "1ns"`, []string{"lost"}, "hazard", "/hold"},
-		"unknown, no keys":           {credit + `, "without_keys": "at-least-once"`, []string{"lost"}, "hazard", "/hold"},
-		"succeeded without an ID":    {voidByID + `, "give_up_after": "1ns"`, []string{`200 {"ok": true}`}, "undeliverable,hazard", thrice},
-		"direct undo":                {voidByKey, unknown("200"), "done", thrice + " /void"},
-		"direct undo, declared safe": {hold + `, "abort": {"post": "/void", "safe_without_prepare": true}`, unknown("200"), "done", thrice + " /void"},
-		"direct undo is too early":   {voidByKey + `, "settles_within": "1h"`, unknown("404"), "undeliverable,undeliverable", thrice + " /void"},
-		"direct undo finds nothing":  {voidByKey + `, "settles_within": "1ns"`, unknown("404"), "done", thrice + " /void"},
-		"lookup finds it":            {voidByID + find, unknown(`200 {"data": [{"id": "h2"}]}`), "done", thrice + " /find /void/h2"},
-		"lookup is too early":        {voidByID + find + `, "settles_within": "1h"`, unknown(`200 {"data": []}`), "undeliverable", thrice + " /find"},
-		"lookup finds nothing":       {voidByID + find + `, "settles_within": "1ns"`, unknown(`200 {"data": []}`), "done", thrice + " /find"},
+		"succeeded":                     {voidByID, []string{held}, "done", "/hold /void/h1"},
+		"succeeded, keys expired":       {voidByID + `, "keeps_keys": "1ns"`, []string{held}, "done", "/hold /void/h1"},
+		"rejected":                      {voidByID, []string{"402"}, "done", "/hold"},
+		"rejected, code not listed":     {voidByID, []string{"400"}, "done", "/hold"},
+		"never processed":               {voidByID, []string{"401"}, "done", thrice},
+		"refused debit":                 {credit + `, "give_up_after": "1ns"`, []string{`200 {"ok": false}`}, "undeliverable,hazard", thrice},
+		"refused debit, by no_if":       {`"prepare": {"post": "/hold", "no_if": "!body.ok"}, "abort": {"post": "/credit"}`, []string{`200 {"ok": false}`}, "done", "/hold"},
+		"throttled with 200, then held": {voidByID, []string{"504", `200 {"errors": []}`, `200 {"errors": []}`, held}, "done", thrice + " /hold /void/h1"},
+		"timeout at a gateway":          {voidByID, []string{"408", "408", "408", held}, "done", thrice + " /hold /void/h1"},
+		"status without a meaning":      {voidByID, []string{"499", "424", "304", held}, "done", thrice + " /hold /void/h1"},
+		"accepted, not settled":         {`"prepare": {"post": "/hold"}, "abort": {"post": "/void/{{result.id}}"}`, []string{`202 {"id": "h1"}`}, "postponed", "/hold"},
+		"unexpected, not settled":       {voidByID, []string{`200 {"ok": false, "id": "h1"}`}, "postponed", "/hold"},
+		"unexpected, but has an ID":     {voidByID + settled, []string{`200 {"ok": false, "id": "h1"}`}, "done", "/hold /void/h1"},
+		"replay succeeds":               {voidByID, unknown(held), "done", thrice + " /hold /void/h1"},
+		"replay is rejected":            {credit, unknown("402"), "done", thrice + " /hold"},
+		"replay is throttled":           {voidByID, unknown("429\nRetry-After: 7", held), "throttled for 7s,done", thrice + " /hold /hold /void/h1"},
+		"replay is in progress":         {voidByID, unknown("422", "409", held), "undeliverable,undeliverable,done", thrice + " /hold /hold /hold /void/h1"},
+		"replay stays unclear":          {voidByID + `, "give_up_after": "1ns"`, unknown("503", "400", "500"), "down,undeliverable,hazard", thrice + " " + thrice},
+		"stored 500":                    {voidByID, []string{"500\nStripe-Should-Retry: false"}, "hazard", "/hold"},
+		"unknown, keys expired":         {voidByID + `, "keeps_keys": "1ns"`, []string{"lost"}, "hazard", "/hold"},
+		"unknown, no keys":              {credit + `, "without_keys": "at-least-once"`, []string{"lost"}, "hazard", "/hold"},
+		"succeeded without an ID":       {voidByID + `, "give_up_after": "1ns"`, []string{`200 {"ok": true}`}, "undeliverable,hazard", thrice},
+		"direct undo":                   {voidByKey + settled, unknown("200"), "done", thrice + " /void"},
+		"direct undo, declared safe":    {hold + `, "abort": {"post": "/void", "safe_without_prepare": true}` + settled, unknown("200"), "done", thrice + " /void"},
+		"direct undo is too early":      {voidByKey + `, "settles_within": "1h"`, unknown("204"), "postponed,postponed", thrice},
+		"direct undo finds nothing":     {voidByKey + `, "settles_within": "1ns"`, unknown("404"), "done", thrice + " /void"},
+		"lookup finds it":               {voidByID + find, unknown(`200 {"data": [{"id": "h2"}]}`), "done", thrice + " /find /void/h2"},
+		"lookup is too early":           {voidByID + find + `, "settles_within": "1h"`, unknown(`200 {"data": []}`), "postponed", thrice + " /find"},
+		"lookup finds nothing":          {voidByID + find + `, "settles_within": "1ns"`, unknown(`200 {"data": []}`), "done", thrice + " /find"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -74,16 +82,46 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 	}
 }
 
-func TestUndoThatOvertookThePrepareIsRepeatedWithANewKey(t *testing.T) {
-	s, b := startScript(t, "500\nIdempotent-Replayed: true", "404", "200"), branch("")
-	p := s.open(t, voidByKey+`, "settles_within": "1h"`)
-	t.Log(voted(p.Prepare(t.Context(), b)), p.Abort(t.Context(), b))
-	if err := s.open(t, voidByKey+`, "settles_within": "1ns"`).Abort(t.Context(), b); err != nil || s.targets() != "/hold /void /void" {
-		t.Fatalf("%v after %s", err, s.targets())
+// Older releases sent the undo at once, so its key may have a stored "not found".
+func TestUndoThatAnOlderReleaseSentEarlyIsRepeatedWithANewKey(t *testing.T) {
+	s, b := startScript(t, "404", "200"), branch("")
+	sent := time.Now().Add(-time.Minute).Format(time.RFC3339)
+	b.Journal = &journal{record: fmt.Appendf(nil, `{"v": 1, "prepare": {"state": "unknown", "first_sent": %q, "last_sent": %[1]q},
+		"delivery": {"op": "abort", "first_sent": %[1]q}}`, sent)}
+	if err := s.open(t, voidByKey).Abort(t.Context(), b); err != nil || s.targets() != "/void /void" || len(s.keys()) != 2 {
+		t.Errorf("%v after %s with the keys %q", err, s.targets(), s.keys())
 	}
-	key := func(i int) string { return s.seen()[i].header.Get("Idempotency-Key") }
-	if key(1) == key(2) || !strings.Contains(s.seen()[2].body, key(0)) {
-		t.Errorf("requests: %v", s.seen())
+}
+
+func TestAbortOfAnExistingReservation(t *testing.T) {
+	const settings = `"prepare": {"get": "/holds/{{payload.id}}", "no_if": "body.order != payload.order", "expect": {"cents": 5}},
+		"abort": {"post": "/void/{{result.id}}"}`
+	const ours, both = `200 {"id": "h1", "order": "o1", "cents": 5}`, "/holds/h1 /void/h1"
+	for name, c := range map[string]struct {
+		response, vote, ending, targets string // without a vote, it is never prepared
+		mayRerun                        bool
+	}{
+		"checked":              {ours, "yes", "done", both, false},
+		"never checked":        {ours, "", "done", both, false},
+		"kept for a rerun":     {ours, "yes", "done", "/holds/h1", true},
+		"unchecked, for rerun": {ours, "", "done", "", true},
+		"wrong amount":         {`200 {"id": "h1", "order": "o1", "cents": 1}`, "no", "done", both, false},
+		"another order's":      {`200 {"id": "h1", "order": "o2", "cents": 5}`, "no", "done", "/holds/h1", false},
+		"does not exist":       {"404", "", "done", "/holds/h1", false},
+		"may not be read":      {"403", "", "undeliverable", "/holds/h1", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, b := startScript(t, c.response, "200"), branch(`{"id": "h1", "order": "o1"}`)
+			if c.vote != "" {
+				if got := voted(s.open(t, settings).Prepare(t.Context(), b)); !strings.HasPrefix(got, c.vote) {
+					t.Errorf("got %s, want %s", got, c.vote)
+				}
+			}
+			b.MayRerun = c.mayRerun
+			if err := s.open(t, settings).Abort(t.Context(), b); ending(err) != c.ending || s.targets() != c.targets {
+				t.Errorf("the abort is %s (%v) after %q, want %s after %q", ending(err), err, s.targets(), c.ending, c.targets)
+			}
+		})
 	}
 }
 
@@ -187,7 +225,7 @@ func TestBranchWithoutAJournalIsReplayedWithItsOldKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.TxID, b.Journal = id, nil
-	if err := s.open(t, credit+`, "keeps_keys": "1h"`).Abort(t.Context(), b); ending(err) != "hazard" || !strings.Contains(err.Error(), "f7bac6dc-baf3-8f2f-8278-6f68b8f8bdc9 (POST /hold)") {
+	if err := s.open(t, credit+`, "keeps_keys": "1h"`).Abort(t.Context(), b); ending(err) != "hazard" || !strings.Contains(err.Error(), "f7bac6dc-baf3-8f2f-8278-6f68b8f8bdc9 (POST «/hold»)") {
 		t.Errorf("after keeps_keys: %v", err)
 	}
 	if err := s.open(t, credit+`, "keeps_keys": "900000h"`).Abort(t.Context(), b); err != nil {

@@ -2,6 +2,7 @@ package service
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 )
@@ -25,7 +27,7 @@ type answer struct {
 	payload any
 
 	scope     *scope // made when the first expression is evaluated
-	undecided bool   // a condition could not be evaluated
+	undecided bool   // a rule could not be evaluated
 	note      string // why the response was classified as it was
 }
 
@@ -45,7 +47,7 @@ const (
 	stored                     // nothing certain, and a repeat will get the same response
 	turnedAway                 // this attempt was not processed, which says nothing about earlier ones
 	unavailable                // the service is down or overloaded, and may have processed the attempt
-	invalid                    // any other 4xx or redirect: this attempt had no effect
+	invalid                    // HTTP defines the status as a refusal: this attempt had no effect
 )
 
 // classify applies the registration's rules to the response, and then HTTP's defaults.
@@ -60,10 +62,11 @@ func (a *answer) classify() verdict {
 func (a *answer) firstMatch() verdict {
 	e := a.to
 	switch {
+	case a.Status == http.StatusRequestTimeout, // some gateways send it when the service is slow
+		a.Status >= http.StatusBadGateway && a.Status <= http.StatusGatewayTimeout:
+		return unavailable
 	case unheard(a.Status):
 		return turnedAway
-	case a.Status >= http.StatusBadGateway && a.Status <= http.StatusGatewayTimeout:
-		return unavailable
 	}
 	for _, rule := range []struct {
 		verdict   verdict
@@ -93,8 +96,8 @@ func (a *answer) firstMatch() verdict {
 		return unexpected
 	case a.Status == http.StatusConflict:
 		return pending
-	case a.Status >= 300 && a.Status <= 499 && a.Status != http.StatusSeeOther && a.Status != http.StatusFound:
-		return invalid // 302 and 303 are also how a server reports that it has done the work
+	case notCarriedOut(a.Status):
+		return invalid
 	case a.Status == http.StatusInternalServerError && e.unknown == nil &&
 		(a.Header.Get("Idempotent-Replayed") == "true" || a.Header.Get("Stripe-Should-Retry") == "false"):
 		return stored
@@ -102,8 +105,27 @@ func (a *answer) firstMatch() verdict {
 	return unclear
 }
 
+// notCarriedOut reports a status code whose definition says that the server has not acted on the request. Others
+// prove nothing: 302 and 303 also report finished work, 424 can follow a part of it, and a proxy sends codes such
+// as 499 while the request is still running.
+func notCarriedOut(code int) bool {
+	return code >= 400 && code <= 407 || code >= 410 && code <= 417 ||
+		slices.Contains([]int{301, 307, 308, 421, 422, 423, 425, 426, 428, 429, 431, 451}, code)
+}
+
+// needsBody records that a rule reads the body, which it cannot do if the body is truncated.
+func (a *answer) needsBody() {
+	if a.Truncated {
+		a.undecided, a.note = true, fmt.Sprintf("the registration reads the body, which is larger than %d bytes", maxAnswer)
+	}
+}
+
 // expected reports whether the response satisfies expect and ok_if, and notes the field that does not.
 func (a *answer) expected() bool {
+	if len(a.to.Expect) > 0 && a.Truncated {
+		a.needsBody()
+		return false
+	}
 	for _, name := range slices.Sorted(maps.Keys(a.to.Expect)) {
 		want := a.to.Expect[name]
 		found, ok := field(a.json, splitPath(name))
@@ -205,8 +227,8 @@ const shownAnswer = 200
 // shown makes a text from the service fit for people: printable, short and without the token.
 func (a *answer) shown(text string, limit int) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return !strconv.IsPrint(r) }), " ")
-	if a.token != "" {
-		text = strings.ReplaceAll(text, a.token, "{{token}}")
+	for _, secret := range spellings(a.token) {
+		text = strings.ReplaceAll(text, secret, tokenPlaceholder)
 	}
 	if len(text) > limit {
 		text = strings.ToValidUTF8(text[:limit], "") + "…"
@@ -216,19 +238,19 @@ func (a *answer) shown(text string, limit int) string {
 
 func (a *answer) quote(value any) string {
 	text, _ := writeValue(value) // it was read from JSON
-	return a.shown(string(text), shownAnswer/2)
+	return participants.Quote(a.shown(string(text), shownAnswer/2))
 }
 
 func (a *answer) Error() string {
 	s := fmt.Sprintf("the service answered %s with HTTP %d %s", a.to.op, a.Status, http.StatusText(a.Status))
 	if to := a.Header.Get("Location"); to != "" && a.Status >= 300 && a.Status <= 399 {
-		s += ", a redirect to " + a.shown(to, shownAnswer) + " that decree does not follow"
+		s += ", a redirect to " + participants.Quote(a.shown(to, shownAnswer)) + " that decree does not follow"
 	}
 	if a.note != "" {
 		s += " (" + a.shown(a.note, shownAnswer) + ")"
 	}
 	if text := a.shown(string(a.Body), shownAnswer); text != "" {
-		s += ": " + text
+		s += ": " + participants.Quote(text)
 	}
 	return s
 }
@@ -253,6 +275,16 @@ func (a *answer) result(needed []part) (kept any, problem error) {
 	return kept, problem
 }
 
+// rejectionValues returns the listed fields that a rejection has, as JSON, or nil if it has none.
+func (a *answer) rejectionValues(returns []part) json.RawMessage {
+	kept, _ := a.result(returns) // a rejection need not have all of them
+	text, _ := writeValue(kept)  // it was read from JSON
+	if fields, _ := kept.(map[string]any); len(fields) == 0 || len(text) > txn.MaxResult {
+		return nil
+	}
+	return text
+}
+
 // root returns an object that has the named field of the result, if the response provides it.
 func (a *answer) root(name string) (any, error) {
 	var value any
@@ -260,7 +292,7 @@ func (a *answer) root(name string) (any, error) {
 	switch x := a.to.values[name]; {
 	case x != nil:
 		if value, err = a.value(x); err != nil {
-			err = fmt.Errorf("%s", a.shown(err.Error(), shownAnswer))
+			err = errors.New(participants.Quote(a.shown(err.Error(), shownAnswer)))
 		}
 	case name == locationField:
 		value, err = a.location()
@@ -270,6 +302,8 @@ func (a *answer) root(name string) (any, error) {
 			all[name] = text
 		}
 		value = all
+	case a.Truncated:
+		return nil, fmt.Errorf("%w, because the response is larger than %d bytes", errMissing, maxAnswer)
 	case a.json == nil:
 		return nil, fmt.Errorf("%w, because the response is not valid JSON", errMissing)
 	default:
@@ -294,7 +328,7 @@ func (a *answer) location() (string, error) {
 	}
 	to, err := from.Parse(text)
 	if err != nil || !sameOrigin(from, to) || to.RawQuery != "" || len(text) > maxText {
-		return "", fmt.Errorf("%s is not a path without a query on the service's host", a.shown(text, shownAnswer))
+		return "", fmt.Errorf("%s is not a path without a query on the service's host", participants.Quote(a.shown(text, shownAnswer)))
 	}
 	return to.EscapedPath(), nil
 }

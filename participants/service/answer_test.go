@@ -48,7 +48,7 @@ func TestPrepareClassifiesResponses(t *testing.T) {
 }
 
 func TestOnlyAStatusAboutTheContentIsAPermanentRejection(t *testing.T) {
-	for want, statuses := range map[string]string{"no": "400 402 413 414 422", "retry": "301 403 404 405 410 415 421 423 451 499"} {
+	for want, statuses := range map[string]string{"no": "400 402 413 414 422", "retry": "301 403 404 405 410 415 421 423 451"} {
 		for status := range strings.FieldsSeq(statuses) {
 			s, b := startScript(t, status), branch("")
 			p := s.open(t, `"prepare": {"post": "/hold"}, "abort": {"post": "/void"}`)
@@ -81,7 +81,7 @@ func TestPrepareThatStaysAccepted(t *testing.T) {
 			if c.interrupted {
 				s.onRequest(cancel)
 			}
-			p := s.open(t, c.settings)
+			p := s.open(t, c.settings+settled)
 			if got := voted(p.Prepare(ctx, b)); !strings.HasPrefix(got, c.vote) {
 				t.Errorf("got %s, want %s", got, c.vote)
 			}

@@ -60,16 +60,27 @@ func newValues(b participants.Branch) (*values, error) {
 	if err != nil {
 		return nil, err
 	}
+	if !b.Legacy {
+		v.written = text
+	}
 	v.payload, err = readValue(text)
 	return v, err
 }
 
+// key returns the current idempotency key of an operation. An operator can give a commit or abort a new one.
+func (c *call) key(op string) string {
+	if n := c.known.Delivery.Renewals; n > 0 && op != opPrepare && op != opLookup {
+		op = fmt.Sprintf("%s-%d", op, n)
+	}
+	return idempotencyKey(op, c.branch)
+}
+
 // build makes a request that shows a placeholder instead of the token.
 func (c *call) build(e *endpoint, op string) (httpparticipant.Request, error) {
-	c.values.key, c.values.token = idempotencyKey(op, c.branch), "{{token}}"
+	c.values.key, c.values.token = c.key(op), tokenPlaceholder
 	r, err := e.request(c.values)
 	if err != nil {
-		return r, fmt.Errorf("%w: %w", errRequest, err)
+		return r, fmt.Errorf("%w: %s", errRequest, participants.Quote(err.Error()))
 	}
 	return r, nil
 }
@@ -171,8 +182,8 @@ func (c *call) exchange(ctx context.Context, at attempt, token string, keys [][]
 	if c.branch.Tracestate != "" {
 		r.Header.Set("Tracestate", c.branch.Tracestate)
 	}
-	r.Prepare, r.Limit = at.op == opPrepare, maxAnswer
-	r.Once = at.op != opLookup && (c.WithoutKeys == AtMostOnce || c.WithoutKeys != "" && r.Prepare)
+	r.Prepare, r.Limit, r.Truncate = at.op == opPrepare, maxAnswer, true
+	r.Once = at.op != opLookup && at.Get == "" && (c.WithoutKeys == AtMostOnce || c.WithoutKeys != "" && r.Prepare)
 	if _, set := r.Header[defaultKeyHeader]; !set && !r.Once {
 		r.Header[defaultKeyHeader] = nil // lets net/http repeat the request if an idle connection was closed
 	}
@@ -184,7 +195,7 @@ func (c *call) exchange(ctx context.Context, at attempt, token string, keys [][]
 		return nil, err
 	}
 	a := &answer{Answer: response, to: at.endpoint, url: c.origin + r.Path, token: token, payload: c.values.payload}
-	if value, err := readValue(a.Body); err == nil {
+	if value, err := readValue(a.Body); err == nil && !a.Truncated {
 		a.json = value
 	}
 	return a, nil

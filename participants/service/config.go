@@ -48,11 +48,17 @@ type Config struct {
 	// Timeout limits each request.
 	Timeout input.Duration `json:"timeout,omitempty"`
 	// SettlesWithin is how long after it was sent a prepare can still take
-	// effect. Until then, "not found" proves nothing. The default is 30s.
+	// effect. Unless the prepare has succeeded, no undo is sent and "not found"
+	// proves nothing until then. The default is 30s.
 	SettlesWithin input.Duration `json:"settles_within,omitempty"`
 	// GiveUpAfter is how long the service may answer inconclusively about a
 	// prepare before decree reports a hazard. The default is 15m.
 	GiveUpAfter input.Duration `json:"give_up_after,omitempty"`
+
+	// PrepareLast sends the prepare only after all other branches have voted yes.
+	// Once it may have taken effect, the transaction is not run again
+	// automatically.
+	PrepareLast bool `json:"prepare_last,omitempty"`
 
 	Prepare *Request `json:"prepare,omitempty"`
 	Commit  *Request `json:"commit,omitempty"`
@@ -77,7 +83,7 @@ const (
 type Request struct {
 	// Exactly one of these fields is set. It selects the HTTP method and holds
 	// the path, relative to the service's URL.
-	Get    string `json:"get,omitempty"` // only for a lookup
+	Get    string `json:"get,omitempty"` // for a lookup, or a prepare that checks an existing reservation
 	Post   string `json:"post,omitempty"`
 	Put    string `json:"put,omitempty"`
 	Patch  string `json:"patch,omitempty"`
@@ -91,7 +97,7 @@ type Request struct {
 
 	// Expect lists fields, with their values as text, that a 2xx response must
 	// contain to count as success. A response to prepare that lacks them is a
-	// no vote.
+	// no vote, but does not prove that the prepare had no effect.
 	Expect Fields `json:"expect,omitempty"`
 	// OKIf is a condition that a 2xx response must meet, like Expect.
 	OKIf string `json:"ok_if,omitempty"`
@@ -113,7 +119,7 @@ type Request struct {
 	// to a prepare or a lookup.
 	Values map[string]string `json:"values,omitempty"`
 	// Returns lists the fields of the response to prepare that the client
-	// receives when the transaction commits.
+	// receives when the transaction commits, or with a rejection that has them.
 	Returns []string `json:"returns,omitempty"`
 	// Lost lists the status codes that mean a commit is no longer possible.
 	Lost   []int  `json:"lost,omitempty"`
@@ -167,7 +173,7 @@ const (
 	opCommit  = "commit"
 	opAbort   = "abort"
 	opLookup  = "lookup"
-	// opAbortAgain is a second abort, after the first found nothing while the prepare could still arrive.
+	// opAbortAgain is a second abort, after an older release has sent the first before the prepare had settled.
 	opAbortAgain = "abort-again"
 )
 
@@ -178,6 +184,7 @@ type plan struct {
 	origin, base                   string    // the URL's scheme and host, and its path
 	prepare, commit, abort, lookup *endpoint // nil where there is none
 	results                        []part    // the values to keep from the response to prepare
+	returns                        []part    // those of them that the client also receives with a rejection
 }
 
 func readConfig(raw []byte) (*plan, error) {
@@ -202,7 +209,7 @@ func readConfig(raw []byte) (*plan, error) {
 		}
 		e.base, e.keyHeader = p.base, p.KeyHeader
 		*of.to = e
-		if e.headers.haveToken() && p.Token == "" && p.OAuth2 == nil {
+		if e.uses("token") && p.Token == "" && p.OAuth2 == nil {
 			problems = append(problems, fmt.Errorf(`%s: {{token}} requires the token setting, such as "file:/run/secrets/payments"`, of.name))
 		}
 		for name := range e.placeholders {
@@ -218,8 +225,9 @@ func readConfig(raw []byte) (*plan, error) {
 	if p.Prepare != nil {
 		for _, name := range p.Prepare.Returns {
 			name, optional := strings.CutSuffix(name, "?")
-			p.results = append(p.results, part{path: append([]string{"result"}, splitPath(name)...), optional: optional})
+			p.returns = append(p.returns, part{path: append([]string{"result"}, splitPath(name)...), optional: optional})
 		}
+		p.results = append(p.results, p.returns...)
 	}
 	return p, errors.Join(append(problems, p.checkPattern())...)
 }
@@ -277,6 +285,10 @@ func (c Config) checkPattern() error {
 		return errors.New("prepare: missing; abort requires it")
 	case c.Prepare == nil && c.Lookup != nil:
 		return errors.New("prepare: missing; lookup requires it")
+	case c.Prepare == nil && c.PrepareLast:
+		return errors.New("prepare: missing; prepare_last requires it")
+	case c.Lookup != nil && c.Prepare.Get != "":
+		return errors.New("lookup: remove it; a prepare that uses get is its own lookup")
 	}
 	return nil
 }

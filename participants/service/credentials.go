@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,29 @@ import (
 
 // OAuth2 configures the client credentials grant of RFC 6749.
 type OAuth2 = oauth.Config
+
+// tokenPlaceholder stands for the token in everything that people see.
+const tokenPlaceholder = "{{token}}"
+
+// tokenInPath escapes a token for a path. It keeps slashes, because a webhook's secret can be several segments.
+func tokenInPath(token string) string { return strings.ReplaceAll(url.PathEscape(token), "%2F", "/") }
+
+// minSecretSegment is the length from which one segment of a token counts as a secret of its own.
+const minSecretSegment = 8
+
+// spellings returns the forms in which a response may repeat a token.
+func spellings(token string) []string {
+	if token == "" {
+		return nil
+	}
+	all := []string{token, tokenInPath(token), url.QueryEscape(token)}
+	for segment := range strings.SplitSeq(token, "/") { // JSON can escape the slashes
+		if len(segment) >= minSecretSegment {
+			all = append(all, segment)
+		}
+	}
+	return all
+}
 
 // signingKeys reads the secrets for Standard Webhooks. There are two while one is being replaced.
 func signingKeys(from participants.Reference) (keys [][]byte, err error) {

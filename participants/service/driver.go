@@ -20,9 +20,10 @@
 //
 //   - If the prepare was never sent or was rejected, it sends nothing.
 //   - If the prepare succeeded, it undoes it with the recorded result.
-//   - If the outcome is unknown, it sends an undo that is safe either way, or
-//     else asks the lookup endpoint, or else replays the identical prepare
-//     while the service still remembers its key.
+//   - If the outcome is unknown, it waits until the prepare has settled and
+//     sends an undo that is safe either way, or else asks the lookup endpoint,
+//     or else replays the identical prepare while the service still remembers
+//     its key.
 //   - If the outcome stays unknown, it reports a hazard to the operator.
 //
 // # Idempotency keys
@@ -47,6 +48,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -97,6 +99,8 @@ func (Driver) Traits() participants.Traits {
 		KeepsJournal: func([]byte) bool { return true },
 		Timeout:      deliveryTimeout,
 		Promise:      promise,
+		Level:        level,
+		PreparesLast: preparesLast,
 		Verbatim:     true,
 	}
 }
@@ -126,6 +130,25 @@ func mode(config []byte) txn.Mode {
 		return txn.Deferred
 	}
 	return txn.WithPayload
+}
+
+func preparesLast(config []byte) bool {
+	p, err := readConfig(config)
+	return err == nil && p.PrepareLast
+}
+
+func level(config []byte) (int, string) {
+	const resend = 18 // fsm.LevelResend
+	switch p, err := readConfig(config); {
+	case err != nil:
+	case p.PrepareLast:
+		return resend, `"prepare_last"`
+	case p.prepare != nil && p.prepare.Get != "":
+		return resend, `a prepare that uses "get"`
+	case slices.ContainsFunc(p.endpoints(), (*endpoint).tokenInURL):
+		return resend, "{{token}} in a path or a query"
+	}
+	return 0, ""
 }
 
 func promise(config []byte) string {
@@ -175,10 +198,7 @@ func (Driver) ProbeWarnings(_ context.Context, r participants.Registration, _ hc
 	if err != nil {
 		return "", nil, err
 	}
-	if p.WithoutKeys == "" && time.Duration(p.KeepsKeys) < shortKeys {
-		warnings = append(warnings, fmt.Sprintf("the service forgets idempotency keys after %s: if it is unavailable for longer than that, a request whose response was lost is not repeated and needs an operator", spoken(p.KeepsKeys)))
-	}
-	return "", warnings, nil
+	return "", p.warnings(), nil
 }
 
 // Open implements participants.Driver.
@@ -229,7 +249,10 @@ type service struct {
 	memory      memory      // the records of branches that have no journal
 }
 
-var _ participants.Describer = (*service)(nil)
+var _ interface {
+	participants.Describer
+	participants.Resender
+} = (*service)(nil)
 
 // Recover implements participants.Participant. It tells whether the service can be reached.
 func (s *service) Recover(ctx context.Context, _ string) ([]participants.Branch, error) {

@@ -116,7 +116,7 @@ func TestAnswersMean(t *testing.T) {
 	provider, url := startProvider(t, 0)
 	p := open(t, fmt.Sprintf(payments, url))
 	no, err := p.Prepare(t.Context(), branch(`{"order": "broke", "cents": 5}`))
-	if err != nil || no.Kind != txn.VoteAbort || no.Retry || !strings.Contains(no.Reason, "402 Payment Required: {\"error\": \"card declined\"}") {
+	if err != nil || no.Kind != txn.VoteAbort || no.Retry || !strings.Contains(participants.Unquote(no.Reason), "402 Payment Required: {\"error\": \"card declined\"}") {
 		t.Errorf("refused: %+v, %v", no, err)
 	}
 	b := branch(`{"order": "o1", "cents": 5}`)
@@ -192,7 +192,7 @@ func TestMistakesInARegistration(t *testing.T) {
 		"wide no":      {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "no": [500]}, "abort": {"post": "/b"}}`, "no: 500 is not a status code from 400 to 499"},
 		"secret":       {`{"url": "https://a", "keeps_keys": "24h", "headers": {"authorization": "Bearer x"}, "commit": {"post": "/a"}}`, "set token"},
 		"no token":     {`{"url": "https://a", "keeps_keys": "24h", "headers": {"X-API-Key": "{{token}}"}, "commit": {"post": "/a"}}`, "{{token}} requires the token"},
-		"open token":   {`{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "commit": {"post": "/a?key={{token}}"}}`, "allowed only in a header"},
+		"open token":   {`{"url": "https://a", "keeps_keys": "24h", "token": "env:T", "commit": {"post": "/a", "form": {"key": "{{token}}"}}}`, "allowed only in a header"},
 		"rate limit":   {`{"url": "https://a", "keeps_keys": "24h", "prepare": {"post": "/a", "retry": [429]}, "abort": {"post": "/b"}}`, "retry: 429 does not reveal"},
 		"two methods":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "put": "/a"}}`, "one of post, put"},
 		"filled name":  {`{"url": "https://a", "keeps_keys": "24h", "commit": {"post": "/a", "body": {"{{payload.a}}": 1}}}`, "allowed only in values"},

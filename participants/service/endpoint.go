@@ -44,8 +44,8 @@ func (r Request) read(of string, shared headers) (*endpoint, error) {
 		return nil, errors.New(`set one of post, put, patch and delete to a path such as "/authorizations"`)
 	}
 	var problems []error
-	if r.Get != "" && (of != opLookup || r.Body != nil || r.Form != nil) {
-		problems = append(problems, errors.New("get: allowed only in lookup, and without a body or form"))
+	if r.Get != "" && (of != opLookup && of != opPrepare || r.Body != nil || r.Form != nil) {
+		problems = append(problems, errors.New("get: allowed only in lookup and prepare, and without a body or form"))
 	}
 	before, query, hasQuery := cutQuery(path)
 	var err error
@@ -74,10 +74,8 @@ func (r Request) read(of string, shared headers) (*endpoint, error) {
 			problems = append(problems, fmt.Errorf("form: %s: %w", name, err))
 		}
 	}
-	for p := range e.placeholders { // it has no headers yet
-		if p.isToken() {
-			problems = append(problems, errors.New("{{token}} is allowed only in a header, because services often log the rest of a request"))
-		}
+	if (&endpoint{body: e.body, form: e.form}).uses("token") {
+		problems = append(problems, errors.New("{{token}} is allowed only in a header, a path or a query, because services often store and return a body"))
 	}
 	own, err := readHeaders(r.Headers)
 	e.headers = maps.Clone(shared)
@@ -172,8 +170,15 @@ func (e *endpoint) needsResult() bool {
 // safeWithoutPrepare reports whether an abort can be sent without knowing that the prepare took
 // effect. An undo that only repeats the payload, such as a credit of its amount, cannot.
 func (e *endpoint) safeWithoutPrepare() bool {
-	return !e.needsResult() && (e.SafeWithoutPrepare || slices.ContainsFunc(slices.Collect(e.placeholders), func(p part) bool { return p.is("prepare_key") }))
+	return !e.needsResult() && (e.SafeWithoutPrepare || e.uses("prepare_key"))
 }
+
+// uses reports whether the request has a placeholder with the given root.
+func (e *endpoint) uses(root string) bool {
+	return slices.ContainsFunc(slices.Collect(e.placeholders), func(p part) bool { return p.is(root) })
+}
+
+func (e *endpoint) tokenInURL() bool { return e.path.hasToken() || e.query.hasToken() }
 
 // placeholders yields the placeholders of a request.
 func (e *endpoint) placeholders(yield func(part) bool) {
@@ -215,11 +220,15 @@ func eachTemplate(b body, each func(template) bool) bool {
 
 // request fills an endpoint's places.
 func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
-	path, err := e.path.text(v, asSegment)
+	inPath, inQuery, inForm := *v, *v, *v
+	if inForm.written = nil; v.token != tokenPlaceholder {
+		inPath.token, inQuery.token = tokenInPath(v.token), url.QueryEscape(v.token)
+	}
+	path, err := e.path.text(&inPath, asSegment)
 	if err != nil {
 		return r, err
 	}
-	query, err := e.query.text(v, asQuery)
+	query, err := e.query.text(&inQuery, asQuery)
 	if err != nil {
 		return r, err
 	}
@@ -244,7 +253,7 @@ func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
 			if e.form[name].omitted(v) {
 				continue
 			}
-			value, err := fill(e.form[name], v)
+			value, err := fill(e.form[name], &inForm)
 			if err == nil {
 				err = addToForm(form, name, value)
 			}
@@ -255,11 +264,11 @@ func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Body = []byte(form.Encode())
 	}
-	r.HasToken = e.headers.haveToken()
+	r.HasToken = e.headers.haveToken() || e.tokenInURL()
 	if err := e.headers.fill(r.Header, v); err != nil {
 		return r, err
 	}
-	if e.keyHeader != "" && e.op != opLookup { // a key would make the service repeat an earlier "not found"
+	if e.keyHeader != "" && e.op != opLookup && e.Get == "" { // a key would make the service repeat an earlier "not found"
 		r.Header.Set(e.keyHeader, v.key)
 	}
 	return r, nil

@@ -140,6 +140,13 @@ func newScope(a *answer) *scope {
 		"status": a.Status, "headers": a.headers(), "text": strings.ToValidUTF8(string(a.Body), "?"),
 		"body": s.fromJSON(body), "payload": s.fromJSON(a.payload),
 	}
+	if a.Truncated { // CEL calls a function when an expression reads its variable
+		unreadable := func() ref.Val {
+			a.needsBody()
+			return types.NewErr("%s", a.note)
+		}
+		s.variables["body"], s.variables["text"] = unreadable, unreadable
+	}
 	return s
 }
 

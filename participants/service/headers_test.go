@@ -57,7 +57,7 @@ func TestNoAnswerTellsTheToken(t *testing.T) {
 	}))
 	defer server.Close()
 	p := open(t, fmt.Sprintf(`{"url": %q, "keeps_keys": "24h", "token": "env:SERVICE_TOKEN", "commit": {"post": "/m"}}`, server.URL))
-	if err := p.Commit(t.Context(), branch("")); err == nil || !strings.HasSuffix(err.Error(), "unknown: Bearer {{token}}") {
+	if err := p.Commit(t.Context(), branch("")); err == nil || !strings.HasSuffix(err.Error(), "unknown: Bearer {{token}}»") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/async"
@@ -28,7 +29,7 @@ func (s *service) Prepare(ctx context.Context, b participants.Branch) (participa
 		return participants.Vote{}, errors.New("this service has no prepare phase")
 	}
 	c, err := s.newCall(opPrepare, b)
-	if err == nil && !c.known.Prepare.answered() {
+	if err == nil && !c.known.Prepare.answered() && !c.known.Prepare.VotedNo {
 		err = c.prepareUntilAnswered(ctx)
 	}
 	switch {
@@ -44,12 +45,12 @@ func (p prepareRecord) answered() bool { return p.State == applied || p.State ==
 
 func (p prepareRecord) vote() participants.Vote {
 	if p.Reason != "" {
-		return participants.Vote{Kind: txn.VoteAbort, Reason: p.Reason, Retry: p.Retry}
+		return participants.Vote{Kind: txn.VoteAbort, Reason: p.Reason, Retry: p.Retry, Values: string(p.Values)}
 	}
 	return participants.Yes().With(string(p.Result))
 }
 
-// prepareUntilAnswered sends the prepare until its outcome is recorded, or it returns an error.
+// prepareUntilAnswered sends the prepare until its vote is recorded, or it returns an error.
 func (c *call) prepareUntilAnswered(ctx context.Context) error {
 	var last error
 	notBefore, storedError := c.known.Prepare.NotBefore, c.known.Prepare.Stored
@@ -63,9 +64,15 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 			break
 		}
 		at.outlives, at.last = true, failures == maxFailures-1 || c.WithoutKeys != ""
+		first := c.known.Prepare.State == neverSent
 		a, v, err := c.sendPrepare(ctx, at)
-		if c.known.Prepare.answered() {
+		switch p := c.known.Prepare; {
+		case p.answered():
 			return nil
+		case err == nil && v == unexpected && (first || at.last):
+			// After a lost response, this one may only say that the repeat was throttled, so that gets more attempts.
+			p.VotedNo, p.Reason, p.Values = true, a.Error(), a.rejectionValues(c.returns)
+			return c.savePrepare(p)
 		}
 		notBefore = time.Now().Add(pause)
 		if err != nil {
@@ -106,7 +113,7 @@ func (c *call) prepareUntilAnswered(ctx context.Context) error {
 func (c *call) prepareAttempt() (attempt, error) {
 	now, ahead := time.Now(), c.known
 	if ahead.Prepare.State == neverSent {
-		ahead.Prepare = prepareRecord{State: inDoubt, FirstSent: now, LastSent: now, Recipe: c.recipe}
+		ahead.Prepare = prepareRecord{State: inDoubt, FirstSent: now, LastSent: now, Recipe: c.recipe, Existing: c.prepare.Get != ""}
 		return attempt{endpoint: c.prepare, op: opPrepare, ahead: &ahead}, nil
 	}
 	e, keeps, err := c.original()
@@ -114,14 +121,14 @@ func (c *call) prepareAttempt() (attempt, error) {
 	switch {
 	case err != nil:
 		return at, err
+	case ahead.Prepare.Existing: // a read can always be repeated
+		return attempt{endpoint: e, op: opPrepare}, nil
 	case keeps == 0:
 		return at, errors.New("the prepare cannot be repeated, because the service has no idempotency keys")
 	case now.After(at.notAfter):
 		return at, errors.New("the prepare cannot be repeated, because keeps_keys has passed")
-	case c.lookup != nil || c.abort.safeWithoutPrepare():
-		ahead.Prepare.LastSent = now
-		at.ahead = &ahead
 	}
+	ahead.Prepare.LastSent, at.ahead = now, &ahead
 	return at, nil
 }
 
@@ -136,51 +143,64 @@ func (c *call) sendPrepare(ctx context.Context, at attempt) (*answer, verdict, e
 	// An error in response to a repeat may be about the repeat alone, while the original took effect.
 	first := before.State == neverSent && !a.Repeated
 	switch {
-	case v == succeeded, v == unexpected:
-		err = c.savePrepare(c.withResult(a, v))
-	case v == accepted && at.last:
-		// The service may still carry the request out, so it stays in doubt unless it can be undone.
-		if undoable := c.withResult(a, unexpected); undoable.State == applied {
-			err = c.savePrepare(undoable)
+	case v == succeeded, v == unexpected, v == accepted && at.last:
+		if next := c.withResult(a, v); v == succeeded || c.canUndo() {
+			err = c.savePrepare(next)
 		}
 	case before.State == applied:
-	case v == refused && (first || !a.mayMeanInProgress()), first && (v == conflicted || v == invalid):
-		retry := v == conflicted || v == invalid && !a.rejectsContent()
-		err = c.savePrepare(prepareRecord{State: rejected, FirstSent: p.FirstSent, Reason: a.Error(), Retry: retry})
-	case first && v == turnedAway:
+	case a.provesNoEffect(v, first, p.Existing):
+		err = c.savePrepare(prepareRecord{
+			State: rejected, FirstSent: p.FirstSent, Reason: a.Error(), Values: a.rejectionValues(c.returns),
+			Retry: v == conflicted || v == invalid && !a.rejectsContent() && !p.Existing,
+		})
+	case first && v == turnedAway && !p.Existing:
 		err = c.savePrepare(before)
 	}
 	return a, v, err
 }
 
+// provesNoEffect reports whether a response to a prepare proves that there is nothing to undo. first means that
+// no other attempt can have reached the service. The manual has the whole table, under "When an abort is
+// complete". No 2xx is proof unless no_if says so.
+func (a *answer) provesNoEffect(v verdict, first, existing bool) bool {
+	if existing { // The response must say that the reservation does not exist, or is not this branch's.
+		return v == refused || v == invalid && (a.rejectsContent() || a.Status == http.StatusNotFound || a.Status == http.StatusGone)
+	}
+	return v == refused && (first || !a.mayMeanInProgress()) || first && (v == conflicted || v == invalid)
+}
+
+// canUndo reports whether the abort can be sent after a response that was not a success, with the result that
+// withResult has taken from it. Only an undo that names what to undo is safe: one that repeats the payload would
+// credit a refused debit.
+func (c *call) canUndo() bool {
+	return c.canBuild(c.abort) && (c.abort.needsResult() || c.abort.safeWithoutPrepare() || c.known.Prepare.Existing)
+}
+
 // withResult returns the record of a prepare that got a 2xx response, or that a lookup has found.
 func (c *call) withResult(a *answer, v verdict) prepareRecord {
 	old := c.known.Prepare
-	p := prepareRecord{State: applied, FirstSent: old.FirstSent, LastSent: old.LastSent, UnclearSince: old.UnclearSince}
+	// A later registration may need a field that was not kept, so the recipe stays.
+	p := prepareRecord{
+		State: applied, FirstSent: old.FirstSent, LastSent: old.LastSent, UnclearSince: old.UnclearSince, Recipe: old.Recipe,
+		Existing: old.Existing, Unsettled: !old.Existing && (v != succeeded || a.Status == http.StatusAccepted),
+	}
 	var problem error
 	if c.values.result, problem = a.result(c.results); len(c.results) > 0 {
 		p.Result, _ = json.Marshal(c.values.result) // it was read from JSON
 	}
-	_, cannotUndo := c.build(c.abort, opAbort)
-	if problem = cmp.Or(problem, cannotUndo); problem == nil && c.commit != nil {
-		_, problem = c.build(c.commit, opCommit)
+	for _, e := range []*endpoint{c.abort, c.commit} {
+		if problem == nil && e != nil {
+			_, problem = c.build(e, e.op)
+		}
 	}
 	if problem == nil && len(p.Result) > txn.MaxResult {
 		problem = fmt.Errorf("the result is %d bytes; the limit is %d", len(p.Result), txn.MaxResult)
 	}
-	switch {
-	case v == unexpected:
-		// The response may have left something behind, such as a payment that awaits 3-D Secure. Only an
-		// undo that names it is safe: one that repeats the payload would credit a refused debit.
-		p.Reason = a.Error()
-		if old.State != applied && (cannotUndo != nil || !c.abort.needsResult() && !c.abort.safeWithoutPrepare()) {
-			p.State, p.Result = rejected, nil
-		}
-	case problem != nil: // the abort that follows every no vote undoes the prepare
+	switch { // the abort that follows every no vote undoes the prepare
+	case v != succeeded:
+		p.Reason, p.Values = a.Error(), a.rejectionValues(c.returns)
+	case problem != nil:
 		p.Reason = fmt.Sprintf("the service's response does not match the registration: %s", problem)
-	}
-	if p.State == applied { // a later registration may need a field that was not kept
-		p.Recipe = old.Recipe
 	}
 	return p
 }

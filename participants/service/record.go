@@ -40,24 +40,33 @@ const (
 type prepareRecord struct {
 	State     state           `json:"state"`
 	FirstSent time.Time       `json:"first_sent"`
-	LastSent  time.Time       `json:"last_sent,omitzero"` // kept up to date only if "not found" depends on it
-	Recipe    json.RawMessage `json:"recipe,omitempty"`   // empty if the branch has no journal
+	LastSent  time.Time       `json:"last_sent,omitzero"`
+	Recipe    json.RawMessage `json:"recipe,omitempty"` // empty if the branch has no journal
 
 	Result json.RawMessage `json:"result,omitempty"`
 	// Reason is why the vote is no. While the prepare is in doubt, it is the last response or error.
 	Reason string `json:"reason,omitempty"`
 	Retry  bool   `json:"retry,omitempty"`
+	// Values is what the client receives with the no vote.
+	Values json.RawMessage `json:"values,omitempty"`
+	// VotedNo is set if the vote is no although the prepare is in doubt.
+	VotedNo bool `json:"voted_no,omitempty"`
+	// Unsettled is set if a response has named what to undo, but has not shown that the prepare is complete.
+	Unsettled bool `json:"unsettled,omitempty"`
+	// Existing is set if the prepare only reads a reservation that the application has made.
+	Existing bool `json:"existing,omitempty"`
 
 	Stored       bool      `json:"stored,omitempty"`       // a replay would get the same inconclusive response
 	NotBefore    time.Time `json:"not_before,omitzero"`    // from Retry-After
 	UnclearSince time.Time `json:"unclear_since,omitzero"` // the first inconclusive response to an abort's question
-	AbortAgain   bool      `json:"abort_again,omitempty"`  // an abort found nothing, but too early to prove anything
+	AbortAgain   bool      `json:"abort_again,omitempty"`  // an abort found nothing, but was sent too early to prove it
 }
 
-// deliveryRecord describes a commit or abort that may have taken effect.
+// deliveryRecord describes the commit or abort.
 type deliveryRecord struct {
-	Op        string    `json:"op"`
+	Op        string    `json:"op"` // empty unless an attempt under the current key may have taken effect
 	FirstSent time.Time `json:"first_sent"`
+	Renewals  int       `json:"renewals,omitempty"` // how often the key was replaced; 0 in a legacy branch
 }
 
 // recipe is the part of a registration that determines the prepare request. With the branch's
@@ -78,7 +87,7 @@ const maxRecipe = txn.MaxRecord / 2
 
 func (p *plan) prepareRecipe() (json.RawMessage, error) {
 	from := p.Prepare
-	r := Request{Post: from.Post, Put: from.Put, Patch: from.Patch, Delete: from.Delete, Body: from.Body, Form: from.Form, Headers: map[string]string{}}
+	r := Request{Get: from.Get, Post: from.Post, Put: from.Put, Patch: from.Patch, Delete: from.Delete, Body: from.Body, Form: from.Form, Headers: map[string]string{}}
 	for _, texts := range []map[string]string{p.Headers, from.Headers} {
 		for name, text := range texts {
 			r.Headers[http.CanonicalHeaderKey(name)] = text
@@ -130,7 +139,8 @@ func (c *call) load(op string) error {
 		began := c.branch.TxID.Time().Std()
 		var ok bool
 		if c.known, ok = c.memory.get(c.branch); !ok && c.prepare != nil {
-			c.known.Prepare = prepareRecord{State: inDoubt, FirstSent: began, LastSent: began}
+			c.known.Prepare = prepareRecord{State: inDoubt, FirstSent: began, LastSent: time.Now(), Existing: c.prepare.Get != ""}
+			c.memory.put(c.branch, c.known)
 		}
 		if op != opPrepare && c.known.Delivery.Op == "" && !c.known.Prepare.AbortAgain {
 			c.known.Delivery = deliveryRecord{Op: op, FirstSent: began}
@@ -151,20 +161,13 @@ func (c *call) load(op string) error {
 }
 
 // save replaces the branch's record, and blocks until that is replicated.
-func (c *call) save(r record) (err error) {
-	r.Version = recordVersion
+func (c *call) save(r record) error {
 	if c.branch.Journal == nil {
 		c.memory.put(c.branch, r)
 		c.known = r
 		return nil
 	}
-	var text []byte
-	if r.Prepare.State != neverSent || r.Delivery.Op != "" {
-		if text, err = writeValue(r); err == nil && len(text) > txn.MaxRecord {
-			r.Prepare.Result = nil // the vote is no, and the abort asks for the result again
-			text, err = writeValue(r)
-		}
-	}
+	text, err := r.encode()
 	if err == nil {
 		err = c.branch.Journal.Save(text)
 	}
@@ -172,6 +175,20 @@ func (c *call) save(r record) (err error) {
 		c.known = r
 	}
 	return err
+}
+
+// encode returns the record as the journal stores it, which is nil if nothing was sent.
+func (r *record) encode() ([]byte, error) {
+	if r.Prepare.State == neverSent && r.Delivery == (deliveryRecord{}) {
+		return nil, nil
+	}
+	r.Version = recordVersion
+	text, err := writeValue(r)
+	if err == nil && len(text) > txn.MaxRecord {
+		r.Prepare.Result = nil // the vote is no, and the abort asks for the result again
+		return writeValue(r)
+	}
+	return text, err
 }
 
 func (c *call) savePrepare(p prepareRecord) error {

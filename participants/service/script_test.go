@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -86,6 +87,14 @@ func (s *script) targets() string {
 	return strings.Join(all, " ")
 }
 
+// keys returns the idempotency keys that were used, without consecutive repeats.
+func (s *script) keys() (all []string) {
+	for _, r := range s.seen() {
+		all = append(all, r.header.Get("Idempotency-Key"))
+	}
+	return slices.Compact(all)
+}
+
 // open registers the service. The settings have keeps_keys of 24h unless they say something about keys.
 func (s *script) open(t *testing.T, settings string) participants.Participant {
 	t.Helper()
@@ -103,6 +112,9 @@ func ending(err error) string {
 	if pause, ok := errors.AsType[*participants.Throttled](err); ok {
 		return fmt.Sprint("throttled for ", pause.Wait)
 	}
+	if _, ok := errors.AsType[*participants.Postponed](err); ok {
+		return "postponed"
+	}
 	if _, ok := errors.AsType[*participants.Undeliverable](err); ok {
 		return "undeliverable"
 	}
@@ -116,11 +128,11 @@ func ending(err error) string {
 func voted(v participants.Vote, err error) string {
 	switch {
 	case err != nil:
-		return "error: " + err.Error()
+		return "error: " + participants.Unquote(err.Error())
 	case v.Kind == txn.VoteCommit:
 		return "yes: " + v.Result
 	case v.Retry:
-		return "retry: " + v.Reason
+		return "retry: " + participants.Unquote(v.Reason)
 	}
-	return "no: " + v.Reason
+	return "no: " + participants.Unquote(v.Reason)
 }

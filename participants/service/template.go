@@ -107,7 +107,8 @@ func (t template) hasToken() bool { return slices.ContainsFunc(t, part.isToken) 
 
 // values are what the places of a request are filled with.
 type values struct {
-	payload    any // as JSON with exact numbers
+	payload    any    // as JSON with exact numbers
+	written    []byte // the payload as the client wrote it; nil if its keys are to be sorted
 	result     any
 	txid       string
 	key        string // the request's idempotency key
@@ -310,7 +311,7 @@ func fill(b body, v *values) (any, error) {
 			return nil, nil
 		}
 		if len(b) == 1 && b[0].path != nil {
-			return v.lookup(b[0])
+			return v.lookupInOrder(b[0])
 		}
 		return b.text(v, asItIs)
 	case []body:

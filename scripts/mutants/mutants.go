@@ -118,6 +118,16 @@ var mutants = []mutant{
 		in:     "fsm/txn Transaction.NextRun", from: "!t.freesKey()", to: "t.Decision() != Commit && !t.freesKey()",
 	},
 	{
+		name: "card-is-authorized-again", rules: "R11", levels: "1", test: "coordinator.TestKeyDoesNotRunAgainOnceTheLastBranchMayHaveActed",
+		breaks: "A key runs again after a branch that is prepared last may have taken effect.",
+		in:     "fsm/txn lastMayHaveActed", from: `b.Record != ""`, to: "false",
+	},
+	{
+		name: "message-before-its-row", rules: "R9", levels: "1", test: "coordinator.TestMessageFollowsTheCommitsOfAllDatabases",
+		breaks: "A message is published before its transaction's databases have committed.",
+		in:     "fsm/txn Drive.AwaitedBy", from: "!committed", to: "!committed && false",
+	},
+	{
 		name: "vote-not-confirmed", rules: "R13", levels: "1", test: "coordinator.TestYesVoteThatIsNotConfirmedAborts",
 		breaks: "An application's yes is believed although its branch is not prepared.",
 		in:     "coordinator term.confirm", from: "vote.Kind != txn.VoteCommit", to: "false",

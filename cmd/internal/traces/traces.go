@@ -208,7 +208,7 @@ func (x *transaction) branch(ctx context.Context, tl coordinator.Timeline, b coo
 		_, s := x.start(ctx, "decree.prepare", txn.PrepareBranch, b.Branch, b.Prepared, trace.WithSpanKind(trace.SpanKindClient), about)
 		s.SetAttributes(attribute.String("decree.vote", b.Vote.String()))
 		if b.VoteDetail != "" {
-			s.SetStatus(codes.Error, participants.WithoutQuotes(b.VoteDetail))
+			s.SetStatus(codes.Error, participants.Redact(b.VoteDetail))
 		}
 		end(s, b.Voted, tl.AsOf)
 	}
@@ -218,10 +218,10 @@ func (x *transaction) branch(ctx context.Context, tl coordinator.Timeline, b coo
 	_, s := x.start(ctx, "decree."+delivery.String(), delivery, b.Branch, b.FirstSent, trace.WithSpanKind(trace.SpanKindClient), about)
 	s.SetAttributes(attribute.Int("decree.deliveries", b.Attempts), attribute.String("decree.receipt", b.Receipt.String()))
 	for _, try := range b.Failed {
-		s.AddEvent("delivery failed", trace.WithTimestamp(toTime(try.Failed)), trace.WithAttributes(attribute.String("decree.last_error", participants.WithoutQuotes(b.LastError))))
+		s.AddEvent("delivery failed", trace.WithTimestamp(toTime(try.Failed)), trace.WithAttributes(attribute.String("decree.last_error", participants.Redact(b.LastError))))
 	}
 	if b.Answered == 0 || b.Receipt.Heuristic() {
-		s.SetStatus(codes.Error, participants.WithoutQuotes(b.LastError+b.Evidence))
+		s.SetStatus(codes.Error, participants.Redact(b.LastError+b.Evidence))
 	}
 	end(s, b.Answered, tl.AsOf)
 }

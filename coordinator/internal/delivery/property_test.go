@@ -89,6 +89,9 @@ func (m *model) randomEvent() {
 		}
 	case n < 75 && len(m.calls) > 0:
 		m.finish(m.rand.IntN(len(m.calls)), m.randomResult)
+	case n < 79 && some.added && some.Deferred:
+		some.Databases = Databases(m.rand.IntN(5) / 2)
+		m.s.SetDatabases(some.ID, some.Databases)
 	case n < 85:
 		m.now = m.now.Add(m.duration(10 * time.Second))
 	case n < 88 && some.added:
@@ -126,6 +129,9 @@ func (m *model) decide() {
 			ID: txn.TxID{byte(i), byte(m.rand.Uint32()), byte(m.index >> 8), byte(m.index)}, Index: m.index,
 			Work: txn.Work{Kind: txn.CommitBranch}, Deferred: m.oneIn(2), Inherited: m.oneIn(8),
 		}}
+		if o.Deferred && m.oneIn(4) {
+			o.Databases = Databases(m.rand.IntN(3))
+		}
 		if m.oneIn(5) {
 			o.Work.Kind, o.Preparing = txn.AbortBranch, m.oneIn(3)
 		} else {
@@ -147,6 +153,8 @@ func (m *model) randomResult(c Call) Result {
 		return Result{Outcome: NotSent}
 	case m.oneIn(40):
 		return Result{Outcome: Throttled, Wait: m.duration(20 * time.Second)}
+	case m.oneIn(40):
+		return Result{Outcome: Postponed, Wait: m.duration(20 * time.Second)}
 	case m.down || m.oneIn(6):
 		return Result{Outcome: Failed}
 	case o != nil && o.bad:
@@ -160,16 +168,16 @@ func (m *model) finish(i int, result func(Call) Result) {
 	c := m.calls[i]
 	m.calls = slices.Delete(m.calls, i, i+1)
 	r := result(c)
+	m.s.Finish(c, r, m.now)
 	switch o := m.find(c.ID); {
 	case r.Outcome == Acknowledged:
 		m.settle(c.ID)
 		for _, f := range c.Followers[:r.Followers] {
 			m.settle(f.ID)
 		}
-	case r.Outcome == Throttled && o != nil && !o.suspended && m.now.Add(r.Wait).After(m.throttledUntil):
+	case r.Outcome == Throttled && o != nil && !o.suspended && !m.s.Status(c.ID, m.now).SetAside && m.now.Add(r.Wait).After(m.throttledUntil):
 		m.throttledUntil = m.now.Add(r.Wait)
 	}
-	m.s.Finish(c, r, m.now)
 }
 
 // dispatch runs the scheduler and checks the invariants.
@@ -226,6 +234,8 @@ func (m *model) mustWait(o *owed, run []Call) string {
 		return "it is not owed"
 	case o.suspended || o.Preparing:
 		return "it is suspended or its prepare is in flight"
+	case o.Databases != Committed:
+		return "its databases have not committed"
 	case m.holds > 0 && o.Work.Kind == txn.CommitBranch && o.Index > m.holdPosition:
 		return "a read holds it"
 	}
@@ -246,6 +256,7 @@ func (m *model) drain() {
 		m.s.EndHold()
 	}
 	for _, o := range m.owed {
+		o.Databases = Committed
 		m.add(o)
 		o.Preparing = false
 		m.s.PrepareEnded(o.ID, txn.VoteNone)

@@ -206,7 +206,7 @@ func (r *Recording) Describe(branches []txn.Branch) (lines []string) {
 			line += fmt.Sprintf(" acknowledged in %s, deliveries: %d", time.Duration(b.answered-b.firstSent), b.attempts)
 		}
 		if b.trouble != nil && b.trouble.lastError != "" {
-			line += fmt.Sprintf(", last error: %q", participants.WithoutQuotes(b.trouble.lastError))
+			line += fmt.Sprintf(", last error: %q", participants.Redact(b.trouble.lastError))
 		}
 		lines = append(lines, line)
 	}
