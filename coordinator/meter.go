@@ -154,9 +154,13 @@ func (d *drive) noteDelivery() {
 		return
 	}
 	if suppressed, ok := d.t.slowLog.allow(time.Now(), slowLogInterval); ok {
+		branches := d.recording.Describe(d.Branches())
+		for i, line := range branches {
+			branches[i] = participants.Redact(line)
+		}
 		d.t.logger.Warn("slow transaction", "txid", d.id, "decision", d.Transaction().Decision(), "took", took,
 			"preparing", p.Preparing, "deciding", p.Deciding, "delivering", p.Delivering, "taken-over", p.TakenOver,
-			"branches", d.recording.Describe(d.Branches()), "suppressed", suppressed)
+			"branches", branches, "suppressed", suppressed)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants"
 )
 
 // Recording collects the events of one transaction. Every transaction has one, so it costs a single
@@ -206,7 +205,7 @@ func (r *Recording) Describe(branches []txn.Branch) (lines []string) {
 			line += fmt.Sprintf(" acknowledged in %s, deliveries: %d", time.Duration(b.answered-b.firstSent), b.attempts)
 		}
 		if b.trouble != nil && b.trouble.lastError != "" {
-			line += fmt.Sprintf(", last error: %q", participants.Redact(b.trouble.lastError))
+			line += fmt.Sprintf(", last error: %q", b.trouble.lastError)
 		}
 		lines = append(lines, line)
 	}

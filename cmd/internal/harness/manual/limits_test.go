@@ -62,6 +62,7 @@ func actualLimits(t *testing.T) map[string]int64 {
 		"Unfinished transactions at one participant":           int64(defaults.MaxUnfinishedPerParticipant),
 		"Payloads of undecided transactions":                   in("coordinator", "&c.MaxUndecidedBytes"),
 		"Payloads waiting for delivery to one participant":     in("coordinator", "maxOwedBytes"),
+		"Payloads kept for one participant's damaged branches": in("coordinator", "maxOwedBytes"),
 		"Concurrent prepare calls to one participant":          in("coordinator", "&c.PreparesInFlight"),
 		"Concurrent commit and abort calls to one participant": in("coordinator", "&c.DeliveriesInFlight"),
 		"Connections to each API port of a node":               in("transport", "c.MaxConnections"),
