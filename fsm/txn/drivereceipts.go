@@ -65,7 +65,7 @@ func (d *Drive) forgetResentReceipts(next *Transaction) {
 }
 
 // AwaitedBy returns the branches that the commit of a deferred branch must wait for: those of mode Prepared that
-// are not known to have committed. A receiver could otherwise be told about a row that it cannot read. A branch
+// are not known to have committed. A message could otherwise arrive before its row can be read. A branch
 // that has lost its commit is awaited until an operator resolves it as committed, or resends the deferred branch.
 func (d *Drive) AwaitedBy(branch int) (awaited []int) {
 	if b := &d.branches[branch-1]; b.Mode != Deferred || b.Resends > 0 || !d.Decided() || !b.Owed() {
