@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Brings the programs of one version of a database server or a message broker, whatever this
-# machine's own suite has. Installs nothing: they are unpacked into the user's cache directory.
+# machine's own suite has. They are unpacked into the user's cache directory. Only Maven and Java,
+# which Kafka needs, are installed if they are missing.
 set -euo pipefail
 
-# A server's name, whose packages they are, and which: a suite of Debian's, or conda-forge.
+# A server's name, where its packages come from (a Debian suite, conda-forge or Maven), and their names.
 servers='
 postgresql-15  bookworm     postgresql-15 postgresql-client-15
 postgresql-17  trixie       postgresql-17 postgresql-client-17
@@ -20,6 +21,7 @@ nats-2         bookworm     nats-server
 nats-2.10      trixie       nats-server
 nats-newest    sid          nats-server
 rabbitmq-4     trixie       rabbitmq-server
+kafka-4.1      maven        org.apache.kafka:kafka_2.13:4.1.1 org.slf4j:slf4j-simple:1.7.36
 pgbouncer-1    trixie       pgbouncer
 '
 
@@ -31,9 +33,10 @@ Prints the directory that has the server's programs, for PATH:
 
   PATH=$(scripts/database-programs.sh mysql-8.4):$PATH DECREE_TEST_ENGINE=mysql go test ./participants/mysql
 
-Debian's builds require apt-get, and conda-forge's require micromamba. Each server is
-unpacked once, into $XDG_CACHE_HOME/decree-databases or ~/.cache/decree-databases. For root
-the directory is /var/cache/decree-databases, which the unprivileged server can read.
+Debian's builds require apt-get, conda-forge's require micromamba, and Kafka requires Maven and
+Java 17 or later. Each server is unpacked once, into $XDG_CACHE_HOME/decree-databases or
+~/.cache/decree-databases. For root the directory is /var/cache/decree-databases, which the
+unprivileged server can read.
 TXT
 }
 
@@ -96,6 +99,23 @@ unpack_conda_forge() {
     fail "cannot download $* from conda-forge"
 }
 
+# unpack_maven GROUP:ARTIFACT:VERSION... copies their jars, and those that they need, into $root.
+unpack_maven() {
+  local coordinates group artifact version
+  "$(dirname "$0")/install.sh" mvn maven default-jre-headless || fail "$name comes from Maven Central, but Maven is not installed"
+  {
+    echo '<project><modelVersion>4.0.0</modelVersion><groupId>decree</groupId><artifactId>server</artifactId><version>1</version><dependencies>'
+    for coordinates; do
+      IFS=: read -r group artifact version <<<"$coordinates"
+      echo "<dependency><groupId>$group</groupId><artifactId>$artifact</artifactId><version>$version</version></dependency>"
+    done
+    echo '</dependencies></project>'
+  } >"$work/pom.xml"
+  MAVEN_OPTS="-XX:TieredStopAtLevel=1 ${MAVEN_OPTS-}" quietly mvn --batch-mode --quiet --strict-checksums --file "$work/pom.xml" \
+    -Dmaven.repo.local="$work/repository" -DoutputDirectory="$root" -DincludeScope=runtime \
+    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies || fail "cannot download $* with Maven"
+}
+
 # link_programs makes the directory for PATH, which has nothing but the server's programs.
 link_programs() {
   local program path
@@ -119,6 +139,13 @@ link_rabbitmq() {
   chmod 755 "$own/escript"
   mkdir "$work/bin"
   ln -s "$own"/{rabbitmq-server,erl,epmd,escript} "$work/bin/"
+}
+
+# link_kafka is link_programs for Kafka. Its one program, kafka-java, is java with Kafka's class path.
+link_kafka() {
+  mkdir "$work/bin"
+  printf '#!/bin/sh\nexec java -cp "%s/*" "$@"\n' "$root" >"$work/bin/kafka-java"
+  chmod 755 "$work/bin/kafka-java"
 }
 
 case ${1-} in
@@ -156,12 +183,18 @@ if [[ ! -d $bin || $name == postgresql-* && ! -x $bin/pg_basebackup || $name == 
   read -ra packages <<<"$packages"
   case $from in
     conda-forge) unpack_conda_forge "${packages[@]}" ;;
+    maven) unpack_maven "${packages[@]}" ;;
     *) unpack_debian "$from" "${packages[@]}" ;;
   esac
   case $name in
     rabbitmq-*)
       link_rabbitmq
       said=$(cd "$root/usr/lib/rabbitmq/lib" && echo rabbitmq_server-*) said=${said#rabbitmq_server-} # It has no --version.
+      ;;
+    kafka-*)
+      link_kafka
+      said=$("$work/bin/kafka-java" -XX:TieredStopAtLevel=1 kafka.Kafka --version 2>&1) || fail "$name needs Java 17 or later: $said"
+      said=${said##*$'\n'} # It logs a line first.
       ;;
     *)
       link_programs
