@@ -24,6 +24,10 @@ type RabbitMQConfig struct {
 	// destination as the routing key. If it is empty, RabbitMQ's default
 	// exchange is used, which routes by queue name.
 	Exchange string `json:"exchange,omitempty"`
+	// Mandatory can be set to false for an exchange that returns even the
+	// messages that it delivers, such as the delayed-message exchange. RabbitMQ
+	// then acknowledges and drops a message that it cannot route.
+	Mandatory *bool `json:"mandatory,omitempty"`
 }
 
 // RabbitMQ returns the driver for RabbitMQ. It connects only to addresses that
@@ -112,7 +116,7 @@ func (c *RabbitMQConfig) login(ctx context.Context, server string, as amqp.Authe
 		conn.Close()
 		return nil, err
 	}
-	return newRabbitSession(opened, socket, c.Exchange), nil
+	return newRabbitSession(opened, socket, c.Exchange, c.Mandatory == nil || *c.Mandatory), nil
 }
 
 func (c *RabbitMQConfig) fit(_ context.Context, at session) error {

@@ -120,6 +120,30 @@ func (s rabbitServer) testProperties(t *testing.T) {
 	}
 }
 
+// The delayed-message plugin is not a part of RabbitMQ. Like an exchange without a binding, it routes
+// a message to no queue when it is published.
+func (s rabbitServer) testNotMandatory(t *testing.T) {
+	c := s.queue(t, "reminders")
+	config := fmt.Sprintf(`{"servers": [%q], "exchange": "amq.direct", "mandatory": `, s.Address)
+	const payload = `{"destination": "remind", "headers": {"x-delay": "5000"}, "body": 1}`
+	if err := commitOnce(t, open(t, message.RabbitMQ(""), config+"true}"), branch(1, payload)); !isUndeliverableWith(err, "not routed to any queue") {
+		t.Errorf("a mandatory message without a route: %v", err)
+	}
+	p := open(t, message.RabbitMQ(""), config+"false}")
+	if err := commitOnce(t, p, branch(1, payload)); err != nil {
+		t.Errorf("without a route: %v", err)
+	}
+	if err := c.QueueBind("reminders", "remind", "amq.direct", false, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := commitOnce(t, p, branch(1, payload)); err != nil {
+		t.Errorf("with a route: %v", err)
+	}
+	if all := take(t, c, "reminders"); len(all) != 1 || all[0].Headers["x-delay"] != "5000" {
+		t.Errorf("got %+v, want one message with its delay", all)
+	}
+}
+
 func (s rabbitServer) testRejectedMessages(t *testing.T) {
 	c := s.queue(t, "paid")
 	if err := c.QueueBind("paid", "orders.paid.*", "guarded", false, nil); err != nil {

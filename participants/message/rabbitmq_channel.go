@@ -48,13 +48,14 @@ func openRabbitChannel(conn *amqp.Connection) (*rabbitChannel, error) {
 }
 
 // publish blocks until the message is confirmed or the channel is closed. It returns nil only for
-// an ack without a return: RabbitMQ also acks a message that it could not route, after returning it.
-func (c *rabbitChannel) publish(exchange, routingKey string, m amqp.Publishing) error {
+// an ack without a return: RabbitMQ also acks a message that it could not route, and returns it
+// first only if it is mandatory.
+func (c *rabbitChannel) publish(exchange, routingKey string, mandatory bool, m amqp.Publishing) error {
 	// A return has no delivery tag, so it could not be matched to one of two copies.
 	if !c.track(m.MessageId) {
 		return &participants.Undeliverable{Err: errors.New("an earlier copy of the message is still waiting for its confirm")}
 	}
-	const mandatory, immediate = true, false
+	const immediate = false
 	confirm, err := c.amqp.PublishWithDeferredConfirm(exchange, routingKey, mandatory, immediate, m)
 	acked := err == nil && confirm.Wait()
 	switch returned := c.untrack(m.MessageId); {

@@ -27,11 +27,12 @@ const (
 // Any other message is a trial and has a channel to itself.
 type rabbitSession struct {
 	// Set once by newRabbitSession.
-	conn     *amqp.Connection
-	socket   *blockableSocket
-	exchange string
-	leases   semaphore // of the channels in use
-	lost     chan struct{}
+	conn      *amqp.Connection
+	socket    *blockableSocket
+	exchange  string
+	mandatory bool
+	leases    semaphore // of the channels in use
+	lost      chan struct{}
 
 	mu sync.Mutex
 	// Guarded by mu.
@@ -67,9 +68,9 @@ func (s semaphore) acquire(ctx context.Context) error {
 
 func (s semaphore) release() { <-s }
 
-func newRabbitSession(conn *amqp.Connection, socket *blockableSocket, exchange string) *rabbitSession {
+func newRabbitSession(conn *amqp.Connection, socket *blockableSocket, exchange string, mandatory bool) *rabbitSession {
 	s := &rabbitSession{
-		conn: conn, socket: socket, exchange: exchange,
+		conn: conn, socket: socket, exchange: exchange, mandatory: mandatory,
 		leases: make(semaphore, min(maxChannels, int(conn.Config.ChannelMax))),
 		lost:   make(chan struct{}),
 		routes: map[routeKey]*route{},
@@ -201,7 +202,7 @@ func (s *rabbitSession) share(ctx context.Context, r *route) (*rabbitChannel, er
 // gives it back. A closed channel stays the route's until its last user has left, so the messages
 // that were already past needsTrial fail without reaching the broker.
 func (s *rabbitSession) publishOn(c *rabbitChannel, r *route, routingKey string, out amqp.Publishing) error {
-	err := c.publish(s.exchange, routingKey, out)
+	err := c.publish(s.exchange, routingKey, s.mandatory, out)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	open := !c.amqp.IsClosed()

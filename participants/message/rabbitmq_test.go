@@ -99,6 +99,7 @@ func TestRabbitMQ(t *testing.T) {
 	t.Run("properties and headers arrive", server.testProperties)
 	t.Run("a rejected message does not affect the others", server.testRejectedMessages)
 	t.Run("a blocked connection is reported and gets no copies", server.testBlocked)
+	t.Run("mandatory can be turned off", server.testNotMandatory)
 	t.Run("a certificate is a login", server.testCertificateLogin)
 
 	t.Run("a registration is checked", func(t *testing.T) {
