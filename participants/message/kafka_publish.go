@@ -18,10 +18,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/decree-tx/decree/fsm/async"
 )
 
 const (
-	// topicAge is how long it can take to notice that a topic has more partitions.
+	// topicAge is how long it can take to notice that a topic has more partitions. A topic in use is
+	// looked up again after half of it, and the messages for an idle one wait for the lookup.
 	topicAge = time.Minute
 	// maxBatchBytes is what a broker with default settings accepts.
 	maxBatchBytes = 1 << 20
@@ -30,69 +33,77 @@ const (
 type kafkaTopic struct {
 	name       string
 	partitions []*kafkaPartition // empty until the first lookup has succeeded
-	waiting    []kafkaMessage    // for that lookup
-	expires    time.Time
+	confirmed  time.Time         // when a lookup last succeeded
+	waiting    []startedMessage  // for a lookup, because confirmed is older than topicAge
+	nextLookup time.Time
 	lookingUp  bool
 	byKey      kgo.TopicPartitioner // kept because creating one seeds a random generator
 }
 
 type kafkaPartition struct {
 	number int32
-	leader int32          // negative if there is none
-	queue  []kafkaMessage // begins with the batch that kgo has; drain runs while it is not empty
+	leader int32            // negative if there is none
+	queue  []startedMessage // begins with the batch that kgo has; drain runs while it is not empty
 	// limit is the most messages in the next batch. It is 0 for a single message, which finds out
 	// whether kgo can write to the partition at all: kgo fails records one by one while it cannot.
 	limit int
 }
 
-type kafkaMessage struct {
-	*outgoing
-	done func(error) // called with the session's mu held
-}
-
 func (s *kafkaSession) publish(_ context.Context, m *outgoing) error {
 	result := make(chan error, 1)
-	s.startPublish(m, func(err error) { result <- err })
+	s.startPublish([]startedMessage{{m, func(err error) { result <- err }}})
 	return <-result
 }
 
-func (s *kafkaSession) startPublish(m *outgoing, done func(error)) {
+// startPublish holds mu for the whole run, so that a lookup that finds more partitions cannot split
+// it. Every done function is called with mu held.
+func (s *kafkaSession) startPublish(run []startedMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
-		done(errConnectionLost)
+		for _, m := range run {
+			m.done(errConnectionLost)
+		}
 		return
 	}
-	if m.runFailed != nil && m.runFailed.Load() {
-		done(s.config.undeliverable(m.Destination, errors.New("an earlier message with the same key failed")))
-		return
-	}
-	t := s.topics[m.Destination]
+	name := run[0].Destination
+	t := s.topics[name]
 	if t == nil {
-		t = &kafkaTopic{name: m.Destination, byKey: kgo.StickyKeyPartitioner(nil).ForTopic(m.Destination)}
-		s.topics[t.name] = t
+		t = &kafkaTopic{name: name, byKey: kgo.StickyKeyPartitioner(nil).ForTopic(name)}
+		s.topics[name] = t
 	}
-	if !t.lookingUp && time.Now().After(t.expires) {
+	outdated := time.Since(t.confirmed) >= topicAge
+	if !t.lookingUp && (outdated || time.Now().After(t.nextLookup)) {
 		t.lookingUp = true
-		s.running.Go(func() { s.lookUp(t) })
+		known := len(t.partitions)
+		s.running.Go(func() { s.lookUp(t, known) })
 	}
-	if len(t.partitions) == 0 {
-		t.waiting = append(t.waiting, kafkaMessage{m, done})
+	if outdated {
+		t.waiting = append(t.waiting, run...)
 		return
 	}
-	s.enqueue(t, kafkaMessage{m, done})
+	for _, m := range run {
+		s.enqueue(t, m)
+	}
 }
 
 // lookUp finds a topic's partitions. A topic that does not exist never reaches kgo, whose retries
 // would hold up the metadata of the others.
-func (s *kafkaSession) lookUp(t *kafkaTopic) {
+func (s *kafkaSession) lookUp(t *kafkaTopic, known int) {
 	partitions, err := s.partitionsOf(t.name)
+	if err == nil && known > 0 && len(partitions) != known {
+		s.refreshClient(t.name, int32(len(partitions)-1))
+	}
+	if err == nil && s.refusedID && s.mayHaveProducerID() {
+		s.end() // The next session is idempotent.
+		err = errConnectionLost
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	waiting := t.waiting
 	t.waiting, t.lookingUp = nil, false
 	if err != nil {
-		t.expires = time.Now().Add(kafkaPause)
+		t.nextLookup = time.Now().Add(kafkaPause)
 		if len(t.partitions) == 0 {
 			delete(s.topics, t.name)
 		}
@@ -101,10 +112,7 @@ func (s *kafkaSession) lookUp(t *kafkaTopic) {
 		}
 		return
 	}
-	t.expires = time.Now().Add(topicAge)
-	if len(t.partitions) > 0 && len(partitions) != len(t.partitions) {
-		s.client.ForceMetadataRefresh()
-	}
+	t.confirmed, t.nextLookup = time.Now(), time.Now().Add(topicAge/2)
 	for n := len(t.partitions); n < len(partitions); n++ {
 		t.partitions = append(t.partitions, &kafkaPartition{number: int32(n)})
 	}
@@ -115,6 +123,16 @@ func (s *kafkaSession) lookUp(t *kafkaTopic) {
 	}
 	for _, m := range waiting {
 		s.enqueue(t, m)
+	}
+}
+
+// refreshClient waits briefly until kgo knows a partition, because it fails the records for others.
+func (s *kafkaSession) refreshClient(topic string, partition int32) {
+	s.client.ForceMetadataRefresh()
+	for deadline := time.Now().Add(connectTimeout); time.Now().Before(deadline) && async.Sleep(s.ctx, kafkaPause/10); {
+		if leader, _, _ := s.client.PartitionLeader(topic, partition); leader >= 0 {
+			return
+		}
 	}
 }
 
@@ -136,7 +154,7 @@ func (s *kafkaSession) partitionsOf(topic string) ([]kmsg.MetadataResponseTopicP
 }
 
 // enqueue adds a message to its partition. The caller holds mu.
-func (s *kafkaSession) enqueue(t *kafkaTopic, m kafkaMessage) {
+func (s *kafkaSession) enqueue(t *kafkaTopic, m startedMessage) {
 	p := t.choose(m.Key)
 	if p.queue = append(p.queue, m); len(p.queue) == 1 {
 		s.running.Go(func() { s.drain(t, p) })
@@ -185,7 +203,7 @@ func (s *kafkaSession) drain(t *kafkaTopic, p *kafkaPartition) {
 }
 
 // nextBatch returns at least one message from the front of the queue.
-func (p *kafkaPartition) nextBatch(maxBytes int) []kafkaMessage {
+func (p *kafkaPartition) nextBatch(maxBytes int) []startedMessage {
 	n := 1
 	for size := p.queue[0].size(); n < min(len(p.queue), p.limit); n++ {
 		if size += p.queue[n].size(); size > maxBytes {
@@ -197,7 +215,7 @@ func (p *kafkaPartition) nextBatch(maxBytes int) []kafkaMessage {
 
 // produce returns how many messages, from the first, all in-sync replicas have, and the error of
 // the next one.
-func (s *kafkaSession) produce(partition int32, batch []kafkaMessage) (int, error) {
+func (s *kafkaSession) produce(partition int32, batch []startedMessage) (int, error) {
 	records := make([]*kgo.Record, len(batch))
 	for i, m := range batch {
 		records[i] = m.record(partition)
@@ -229,7 +247,7 @@ func (s *kafkaSession) reject(t *kafkaTopic, p *kafkaPartition, n int, err error
 		for _, m := range p.queue {
 			m.done(err)
 		}
-		p.queue, p.limit, t.expires = nil, 0, time.Time{}
+		p.queue, p.limit, t.nextLookup = nil, 0, time.Time{}
 		return
 	}
 	if n > 1 {
@@ -239,7 +257,7 @@ func (s *kafkaSession) reject(t *kafkaTopic, p *kafkaPartition, n int, err error
 	}
 	culprit := p.queue[0]
 	err = s.config.undeliverable(t.name, err)
-	p.queue = slices.DeleteFunc(p.queue, func(m kafkaMessage) bool {
+	p.queue = slices.DeleteFunc(p.queue, func(m startedMessage) bool {
 		fails := m.outgoing == culprit.outgoing || m.Key != "" && m.Key == culprit.Key
 		if fails {
 			m.done(err)

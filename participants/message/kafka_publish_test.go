@@ -4,15 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
-	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 
-	"github.com/google/uuid"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -22,49 +17,6 @@ import (
 	"github.com/decree-tx/decree/participants/message"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
-
-// anyKafka creates a topic with one partition on the plain-text brokers that DECREE_TEST_KAFKA
-// lists, or else on kfake. It returns a participant, the topic, and a function that reads n records.
-func anyKafka(t *testing.T, maxMessageBytes int) (participants.Participant, string, func(n int) []*kgo.Record) {
-	t.Helper()
-	servers := strings.Split(os.Getenv("DECREE_TEST_KAFKA"), ",")
-	if servers[0] == "" {
-		servers = cluster(t).ListenAddrs()
-	}
-	topic := "decree-test-" + uuid.NewString()
-	client, err := kgo.NewClient(kgo.SeedBrokers(servers...))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(client.Close)
-	create := kmsg.NewPtrCreateTopicsRequest()
-	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: topic, NumPartitions: 1, ReplicationFactor: -1,
-		Configs: []kmsg.CreateTopicsRequestTopicConfig{{Name: "max.message.bytes", Value: new(strconv.Itoa(maxMessageBytes))}}}}
-	if answer, err := create.RequestWith(t.Context(), client); err != nil || answer.Topics[0].ErrorCode != 0 {
-		t.Fatalf("create a topic: %v, %+v", err, answer)
-	}
-	t.Cleanup(func() {
-		remove := kmsg.NewPtrDeleteTopicsRequest()
-		remove.TopicNames, remove.Topics = []string{topic}, []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}}
-		if _, err := remove.RequestWith(context.Background(), client); err != nil {
-			t.Error(err)
-		}
-	})
-	client.AddConsumeTopics(topic)
-	p := open(t, message.Kafka(""), fmt.Sprintf(`{"servers": ["%s"], "insecure": true}`, strings.Join(servers, `", "`)))
-	return p, topic, func(n int) (all []*kgo.Record) {
-		ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
-		defer cancel()
-		for len(all) < n {
-			fetched := client.PollFetches(ctx)
-			if err := fetched.Err(); err != nil {
-				t.Fatal(err)
-			}
-			all = append(all, fetched.Records()...)
-		}
-		return all
-	}
-}
 
 // numbered returns n branches with one key, whose bodies count from 0.
 func numbered(topic, key string, n int) (run []participants.Branch) {
@@ -102,46 +54,6 @@ func wantNumberedOnce(t *testing.T, all []*kgo.Record, want int) {
 	if len(all) != want {
 		t.Errorf("got %d records, want %d", len(all), want)
 	}
-}
-
-func TestKafkaTombstoneAndHeaders(t *testing.T) {
-	p, topic, read := anyKafka(t, 1<<20)
-	b := branch(1, fmt.Sprintf(`{"messages": [{"destination": %q, "key": "17", "body_base64": ""}, {"destination": %[1]q, "key": "17", "tombstone": true}]}`, topic))
-	b.Sequence, b.Traceparent, b.Tracestate = "7", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "shop=1"
-	deliver(t, p, b)
-	all := read(2)
-	if all[0].Value == nil || all[1].Value != nil {
-		t.Errorf("got the values %#v and %#v, want empty and nil", all[0].Value, all[1].Value)
-	}
-	if header(all[1], "Message-Sequence") != "7.001" || header(all[1], "tracestate") != "shop=1" {
-		t.Errorf("got the headers %q", all[1].Headers)
-	}
-}
-
-// The topic's limit is below the size of a batch, and one message exceeds it on its own.
-func TestKafkaRejectedMessageBlocksOnlyItsKey(t *testing.T) {
-	p, topic, read := anyKafka(t, 2000)
-	deliverRun(t, p, numbered(topic, "first", 1))
-	blocked := numbered(topic, "blocked", 20)
-	blocked[5] = branch(1, fmt.Sprintf(`{"destination": %q, "key": "blocked", "body": %q}`, topic, strings.Repeat("x", 3000)))
-	var others sync.WaitGroup
-	for key := range 4 {
-		others.Go(func() {
-			if n, err := p.(participants.RunCommitter).CommitRun(t.Context(), numbered(topic, strconv.Itoa(key), 50)); n != 50 {
-				t.Errorf("key %d: %d acknowledged, %v", key, n, err)
-			}
-		})
-	}
-	if n, err := p.(participants.RunCommitter).CommitRun(t.Context(), blocked); n != 5 {
-		t.Errorf("%d acknowledged, want 5: %v", n, err)
-	}
-	_, err := p.(participants.RunCommitter).CommitRun(t.Context(), blocked[5:])
-	if _, ok := errors.AsType[*participants.Undeliverable](err); !ok || !strings.Contains(err.Error(), "max.message.bytes") {
-		t.Errorf("got %v", err)
-	}
-	others.Wait()
-	deliverRun(t, p, numbered(topic, "last", 1))
-	wantNumberedOnce(t, read(207), 207)
 }
 
 func TestKafkaKeepsOrderWhenBatchesFail(t *testing.T) {
@@ -213,17 +125,6 @@ func TestKafkaHungBrokerAndUnknownTopicDelayNoOthers(t *testing.T) {
 	wantNumberedOnce(t, records(t, brokers, "orders"), 20)
 }
 
-func TestKafkaPublishesToRecreatedTopic(t *testing.T) {
-	brokers := cluster(t, kfake.SeedTopics(1, "orders"))
-	p := open(t, message.Kafka(""), kafkaConfig(brokers, ""))
-	deliverRun(t, p, numbered("orders", "a", 3))
-	if err := errors.Join(brokers.DeleteTopic("orders"), brokers.CreateTopic("orders", 1, nil)); err != nil {
-		t.Fatal(err)
-	}
-	deliverRun(t, p, numbered("orders", "b", 3))
-	wantNumberedOnce(t, records(t, brokers, "orders"), 3)
-}
-
 func TestKafkaPublishesWithoutIdempotentWritePermission(t *testing.T) {
 	brokers := cluster(t, kfake.SeedTopics(1, "orders"))
 	brokers.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Err: kerr.ClusterAuthorizationFailed, Count: -1})
@@ -233,48 +134,4 @@ func TestKafkaPublishesWithoutIdempotentWritePermission(t *testing.T) {
 	if all[0].ProducerID >= 0 {
 		t.Errorf("the producer has the ID %d", all[0].ProducerID)
 	}
-}
-
-// kfake has no OAUTHBEARER, so this test checks the client's message against RFC 7628.
-func TestKafkaLoginWithToken(t *testing.T) {
-	brokers := cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
-	brokers.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
-		brokers.KeepControl()
-		answer := r.ResponseKind()
-		switch r := r.(type) {
-		case *kmsg.SASLHandshakeRequest:
-			if r.Mechanism != "OAUTHBEARER" {
-				answer.(*kmsg.SASLHandshakeResponse).ErrorCode = kerr.UnsupportedSaslMechanism.Code
-			}
-		case *kmsg.SASLAuthenticateRequest:
-			if string(r.SASLAuthBytes) != "n,,\x01auth=Bearer right\x01logicalCluster=c1\x01\x01" {
-				answer.(*kmsg.SASLAuthenticateResponse).ErrorCode = kerr.SaslAuthenticationFailed.Code
-			}
-		default:
-			return nil, nil, false
-		}
-		return answer, nil, true
-	})
-	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if id, secret, _ := r.BasicAuth(); id != "decree" || secret != "hunter2" {
-			w.WriteHeader(http.StatusUnauthorized)
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprint(w, `{"access_token": "right", "expires_in": 3600}`)
-	}))
-	defer issuer.Close()
-	t.Setenv("DECREE_SECRET", "hunter2")
-	t.Setenv("DECREE_BEARER", "wrong")
-	const extensions = `, "extensions": {"logicalCluster": "c1"}`
-	b := branch(1, `{"destination": "orders", "body": 1}`)
-
-	p := open(t, message.Kafka(""), kafkaConfig(brokers, extensions+`, "token": "env:DECREE_BEARER"`))
-	if err := commitOnce(t, p, b); err == nil || !strings.Contains(err.Error(), "authentication with the token failed") {
-		t.Errorf("with a wrong token: %v", err)
-	}
-	t.Setenv("DECREE_BEARER", "right")
-	deliver(t, p, b)
-
-	deliver(t, open(t, message.Kafka(""), kafkaConfig(brokers, extensions+fmt.Sprintf(`, "oauth2": {"token_url": %q, "client_id": "decree", "client_secret": "env:DECREE_SECRET"}`, issuer.URL))), b)
 }

@@ -37,13 +37,14 @@ const (
 // kafkaSession is a producer for a cluster of which at least one broker answers.
 type kafkaSession struct {
 	// Set once by connect.
-	config   *KafkaConfig
-	client   *kgo.Client
-	ctx      context.Context // of the client and all goroutines
-	end      context.CancelFunc
-	running  sync.WaitGroup // close waits for it
-	broken   chan struct{}  // signals to watch that a connection was closed
-	failures sync.Map       // by node ID, the error of the last attempt to connect, if it failed
+	config    *KafkaConfig
+	refusedID bool // the session is not idempotent, because the broker refused a producer ID
+	client    *kgo.Client
+	ctx       context.Context // of the client and all goroutines
+	end       context.CancelFunc
+	running   sync.WaitGroup // close waits for it
+	broken    chan struct{}  // signals to watch that a connection was closed
+	failures  sync.Map       // by node ID, the error of the last attempt to connect, if it failed
 	// handover is held for reading while a batch is passed to the client. See [gatedConn].
 	handover sync.RWMutex
 
@@ -56,9 +57,12 @@ var _ pipeliner = (*kafkaSession)(nil)
 func (c *KafkaConfig) connect(ctx context.Context) (session, error) {
 	s, err := c.newSession(ctx, c.Idempotent == nil || *c.Idempotent)
 	if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-		// Before Kafka 2.8, permission to write to a topic does not include a producer ID.
-		hclog.FromContext(ctx).Warn("Kafka refused a producer ID, so retries can store duplicates; grant the IdempotentWrite permission on the cluster")
-		s, err = c.newSession(ctx, false)
+		// The user may not write to any topic yet, or Kafka is older than 2.8, where that permission
+		// does not include a producer ID.
+		hclog.FromContext(ctx).Warn("Kafka refused a producer ID, so retries can store duplicates; allow the user to write to its topics, and before Kafka 2.8 grant IdempotentWrite on the cluster")
+		if s, err = c.newSession(ctx, false); err == nil {
+			s.refusedID = true
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -102,6 +106,14 @@ func (c *KafkaConfig) newSession(ctx context.Context, idempotent bool) (_ *kafka
 		return nil, err
 	}
 	return s, nil
+}
+
+// mayHaveProducerID reports whether the broker would now accept an idempotent producer.
+func (s *kafkaSession) mayHaveProducerID() bool {
+	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
+	defer cancel()
+	answer, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(ctx, s.client)
+	return err == nil && answer.ErrorCode == 0
 }
 
 // dial applies the node's rules to every address, including those that brokers advertise.

@@ -1,21 +1,16 @@
 package message_test
 
-// These tests prove, on the in-memory cluster of franz-go's author, that a message is there for
-// consumers who drop repeats, however often brokers die and answers are lost; that Kafka's own
-// clients would put it into the same partition; and that each thing that keeps it back is told
-// with what to do. No real broker is at hand.
+// These tests inject faults that a real broker cannot produce on demand, with kfake, the in-memory
+// cluster of franz-go. TestKafka runs against a real broker.
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -141,62 +136,9 @@ func TestKafkaPublishesWhileBrokersDie(t *testing.T) {
 	}
 }
 
-func TestKafkaMessageIsWhole(t *testing.T) {
-	began := time.Now()
-	brokers := cluster(t, kfake.NumBrokers(3))
-	p := open(t, message.Kafka(""), kafkaConfig(brokers, ""))
-	b := branch(3, `{"destination": "shipped", "key": "4711", "headers": {"Type": "größer: ja"}, "body": {"n": 1.50}}`)
-	b.Traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
-	if err := commitOnce(t, p, b); err == nil || !strings.Contains(err.Error(), "kafka-topics.sh --bootstrap-server") {
-		t.Errorf("without a topic: %v", err)
-	}
-	if err := brokers.CreateTopic("shipped", 7, nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := commitOnce(t, p, b); err != nil {
-		t.Fatal(err)
-	}
-	all := records(t, brokers, "shipped")
-	if len(all) != 1 {
-		t.Fatalf("%d messages", len(all))
-	}
-	r := all[0]
-	if string(r.Value) != `{"n": 1.50}` || string(r.Key) != "4711" || header(r, "Type") != "größer: ja" || header(r, "traceparent") != b.Traceparent ||
-		header(r, "Message-Id") != fmt.Sprintf("%s/%s/3", b.Cluster, b.TxID) || r.Timestamp.Before(began.Truncate(time.Millisecond)) || r.Timestamp.After(time.Now()) {
-		t.Errorf("got %+v", r)
-	}
-
-	// The largest message that is let through is taken by brokers with their own settings.
-	large := branch(1, `{"destination": "shipped", "body_base64": "`+strings.Repeat("AAAA", (1<<20-512)/3)+`"}`)
-	if err := commitOnce(t, p, large); err != nil {
-		t.Error(err)
-	}
-	if all := records(t, brokers, "shipped"); len(all) != 2 {
-		t.Errorf("%d messages", len(all))
-	}
-}
-
-// A key belongs to the same partition whoever publishes it.
-func TestKafkaPartitionsAreThoseOfOtherClients(t *testing.T) {
-	brokers := cluster(t, kfake.SeedTopics(11, "orders"))
-	p := open(t, message.Kafka(""), kafkaConfig(brokers, ""))
-	theirs := kgo.StickyKeyPartitioner(nil).ForTopic("orders")
-	for n := range 200 {
-		key := strings.Repeat("ключ", n%5) + strconv.Itoa(n)
-		if err := commitOnce(t, p, branch(1, fmt.Sprintf(`{"destination": "orders", "key": %q, "body": 1}`, key))); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, r := range records(t, brokers, "orders") {
-		if want := theirs.Partition(r, 11); int(r.Partition) != want {
-			t.Errorf("%s is in partition %d, want %d", r.Key, r.Partition, want)
-		}
-	}
-}
-
 // What keeps a message back is told with what to do, and once it was done the message is there.
 func TestKafkaRefusals(t *testing.T) {
-	brokers := cluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "orders", "small"))
+	brokers := cluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "orders"))
 	b := branch(1, `{"destination": "orders", "key": "4711", "body": 1}`)
 	for _, c := range []struct {
 		key        kmsg.Key
@@ -205,8 +147,6 @@ func TestKafkaRefusals(t *testing.T) {
 		want       string
 	}{
 		{kmsg.Produce, nil, kerr.TopicAuthorizationFailed, "kafka-acls.sh"},
-		{kmsg.Metadata, nil, kerr.TopicAuthorizationFailed, "kafka-acls.sh"},
-		{kmsg.Produce, nil, kerr.MessageTooLarge, "max.message.bytes"},
 		{kmsg.Produce, nil, kerr.NotEnoughReplicas, "min.insync.replicas"},
 		{kmsg.Produce, nil, kerr.NotLeaderForPartition, "NOT_LEADER"},
 		{kmsg.Produce, nil, kerr.InvalidRecord, "INVALID_RECORD"},
@@ -220,64 +160,6 @@ func TestKafkaRefusals(t *testing.T) {
 		fault.Remove()
 		deliver(t, p, b)
 	}
-}
-
-func TestKafkaRegistrations(t *testing.T) {
-	dir := t.TempDir()
-	file := func(name string, content []byte) string {
-		t.Helper()
-		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return "file:" + filepath.Join(dir, name)
-	}
-	authority, certificate, key := certificates(t)
-	pair, err := tls.X509KeyPair(certificate, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("DECREE_KAFKA", "hunter2")
-	t.Setenv("DECREE_WRONG", "hunter3")
-	secured := cluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "orders"), kfake.EnableSASL(), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{pair}}),
-		kfake.Superuser("SCRAM-SHA-512", "decree", "hunter2"), kfake.Superuser("SCRAM-SHA-256", "older", "hunter2"), kfake.Superuser("PLAIN", "oldest", "hunter2"))
-	ca := `, "ca": "` + file("ca", authority) + `"`
-	plain, guarded := cluster(t, kfake.NumBrokers(2)), cluster(t, kfake.EnableSASL())
-	for _, c := range []struct {
-		brokers        *kfake.Cluster
-		settings, want string
-	}{
-		{secured, ca + `, "user": "decree", "password": "env:DECREE_KAFKA"`, ""},
-		{secured, ca + `, "user": "older", "password": "env:DECREE_KAFKA", "mechanism": "SCRAM-SHA-256"`, ""},
-		{secured, ca + `, "user": "oldest", "password": "env:DECREE_KAFKA", "mechanism": "PLAIN"`, ""},
-		{secured, ca + `, "user": "decree", "password": "env:DECREE_WRONG"`, `authentication failed for user "decree"`},
-		{secured, ca + `, "user": "oldest", "password": "env:DECREE_WRONG", "mechanism": "PLAIN"`, `authentication failed for user "oldest"`},
-		{secured, ca + `, "user": "nobody", "password": "env:DECREE_KAFKA"`, `authentication failed for user "nobody"`},
-		{secured, `, "insecure": false`, "certificate"},
-		{secured, ``, "whether the port uses TLS"},
-		{guarded, ``, "may require user and password"},
-		{plain, ``, ""},
-	} {
-		config := kafkaConfig(c.brokers, c.settings)
-		ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
-		_, err := message.Kafka("").Probe(ctx, participants.Registration{Config: []byte(config)}, hclog.NewNullLogger())
-		cancel()
-		if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, participants.ErrUnfit) || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("%s: %v; want %q", c.settings, err, c.want)
-		}
-		if err != nil && strings.Contains(err.Error(), "hunter") {
-			t.Errorf("%v shows a password", err)
-		}
-	}
-
-	// A password that is replaced is that of the next connection.
-	password := file("password", []byte("wrong\n"))
-	p := open(t, message.Kafka(""), kafkaConfig(secured, ca+`, "user": "decree", "password": "`+password+`"`))
-	b := branch(1, `{"destination": "orders", "body": 1}`)
-	if err := commitOnce(t, p, b); err == nil || !strings.Contains(err.Error(), "authentication failed") {
-		t.Errorf("with a wrong password: %v", err)
-	}
-	file("password", []byte("hunter2\n"))
-	deliver(t, p, b)
 }
 
 // A broker names the others, and what it names is no way round what the node allows.

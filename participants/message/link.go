@@ -43,9 +43,16 @@ type session interface {
 // Messages with the same key and destination can only be stored in the order in which they were
 // started, and if one fails, so do all that were started after it and before its done returned.
 type pipeliner interface {
-	// startPublish is used instead of publish. It does not wait for the broker. It calls done
-	// exactly once, possibly before it returns, and at the latest when the session is closed.
-	startPublish(m *outgoing, done func(error))
+	// startPublish is used instead of publish, for one or more messages with the same key and
+	// destination. It does not wait for the broker.
+	startPublish(run []startedMessage)
+}
+
+// startedMessage is a message that was given to a pipeliner. It calls done exactly once, possibly
+// before startPublish returns, and at the latest when the session is closed.
+type startedMessage struct {
+	*outgoing
+	done func(error)
 }
 
 // staller is a session that can report why acknowledgements are not coming.

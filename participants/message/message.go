@@ -19,7 +19,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"unicode"
 	"unicode/utf8"
 
@@ -79,9 +78,6 @@ type outgoing struct {
 	sequence    string
 	traceparent string
 	tracestate  string
-	// runFailed is set once a message that was started together with this one has failed. A
-	// pipeliner checks it under the lock with which it reports failures.
-	runFailed *atomic.Bool
 }
 
 // decodePayload reads the messages of a payload without validating them.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/decree-tx/decree/participants"
 )
@@ -139,21 +138,15 @@ func (p *publisher) start(ctx context.Context, messages []*outgoing) ([]*flight,
 		return []*flight{f}, nil
 	}
 	var flights []*flight
-	var failed atomic.Bool
+	var run []startedMessage
 	for i, m := range messages {
-		if i > 0 && (failed.Load() || !sameLane(messages[0], m) || p.pending.find(m) != nil) {
+		if i > 0 && (!sameLane(messages[0], m) || p.pending.find(m) != nil) {
 			break
 		}
 		f, done := p.pending.add(m)
-		flights = append(flights, f)
-		m.runFailed = &failed
-		pipeline.startPublish(m, func(err error) {
-			if err != nil {
-				failed.Store(true)
-			}
-			done(err)
-		})
+		flights, run = append(flights, f), append(run, startedMessage{m, done})
 	}
+	pipeline.startPublish(run)
 	return flights, nil
 }
 

@@ -22,8 +22,10 @@ type manualSession struct {
 	stall   error
 }
 
-func (s *manualSession) startPublish(m *outgoing, done func(error)) {
-	s.started, s.done = append(s.started, string(m.body)), append(s.done, done)
+func (s *manualSession) startPublish(run []startedMessage) {
+	for _, m := range run {
+		s.started, s.done = append(s.started, string(m.body)), append(s.done, m.done)
+	}
 }
 func (s *manualSession) waitingFor() error    { return s.stall }
 func (*manualSession) ended() <-chan struct{} { return nil }
