@@ -152,7 +152,7 @@ orm-bench: databases ## measure what decree adds to an order in each ORM, or a p
 messages: databases ## publish 20,000 ordered messages to each broker while it and the leader are killed
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -parallel 3 -timeout $(TIMEOUT) $(OUTBOX)
 
-messages-test: databases ## the same with 400 messages
+messages-test: databases ## the same with 400 messages, and one Kafka broker instead of three
 	$(TEST) -count=1 -timeout $(TIMEOUT) $(OUTBOX)
 
 messages-bench: ## compare how fast a backlog of messages drains with each broker's client library

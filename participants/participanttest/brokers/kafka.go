@@ -192,7 +192,10 @@ func (k *KafkaCluster) AwaitPartitions(t testing.TB, topic string, partitions, i
 			}
 			leaders[p.Partition] = p.Leader
 		}
-		_, err = k.EndOffsets(topic, partitions) // A leader is announced before it serves.
+		// A leader is announced before it serves. Without enough replicas, it may not tell its offsets.
+		if inSync == len(k.Brokers) {
+			_, err = k.EndOffsets(topic, partitions)
+		}
 		return err
 	})
 	return leaders

@@ -2,130 +2,188 @@ package outbox
 
 import (
 	"context"
-	"net"
-	"net/netip"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
-	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/brokers"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
-const (
-	// kfakeCommand is the first argument that makes the test binary run serveKfake.
-	kfakeCommand = "kfake"
-	partitions   = 6
-)
-
-// kafka is a kfake cluster of three brokers, not a real Kafka. It runs in a child process and syncs
-// each batch to disk before it acknowledges it, so a kill takes all brokers down at once and they
-// recover from their files.
+// kafka is a real Kafka cluster. It is one broker, or in a full run three brokers that decree reaches
+// with TLS and SCRAM.
 type kafka struct {
-	t         testing.TB
-	process   *testcluster.Process
-	addresses []string
+	*brokers.KafkaCluster
+	t            testing.TB
+	registration map[string]any
+	partitions   int
+	kills        int
 }
 
 func startKafka(t testing.TB, via route) broker {
-	k := &kafka{t: t}
-	self, err := os.Executable()
-	must(t, err)
-	s := supervise(t, self)
-	args := []string{kfakeCommand, s.Path("data")}
-	for i := range 3 {
-		address := ports.ForTest(t)
-		k.addresses = append(k.addresses, via(address))
-		args = append(args, address+"="+k.addresses[i])
+	k := &kafka{t: t, partitions: 6}
+	if full() {
+		k.startSecured()
+	} else {
+		k.KafkaCluster = brokers.Kafka(t, brokers.KafkaOptions{Advertise: via})
+		k.registration = servers(k.Addresses...)
 	}
-	k.process, err = s.Start("kfake", args...)
-	must(t, err)
-	k.awaitReady()
+	k.CreateTopic(t, destination, k.partitions)
 	return k
 }
 
-// serveKfake runs a broker for each LISTEN=ADVERTISE pair. It returns only if it cannot start.
-func serveKfake(dir string, pairs []string) error {
-	next := 0
-	listen := func(network, _ string) (net.Listener, error) {
-		address, advertise, _ := strings.Cut(pairs[next], "=")
-		next++
-		listener, err := net.Listen(network, address)
-		return advertised{listener, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(advertise))}, err
-	}
-	_, err := kfake.NewCluster(kfake.NumBrokers(len(pairs)), kfake.ListenFn(listen),
-		kfake.DataDir(dir), kfake.SyncWrites(), kfake.SeedTopics(partitions, destination))
-	if err != nil {
-		return err
-	}
-	select {}
-}
-
-// advertised is a listener with another address, which kfake gives to its clients.
-type advertised struct {
-	net.Listener
-	address net.Addr
-}
-
-func (a advertised) Addr() net.Addr { return a.address }
-
-func (k *kafka) client(options ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(k.addresses...))...)
+func (k *kafka) startSecured() {
+	ca, err := certs.NewAuthority("test", 4*time.Hour)
 	must(k.t, err)
-	k.t.Cleanup(client.Close)
-	return client
-}
-
-func (k *kafka) awaitReady() {
-	client := k.client()
-	poll.NoError(k.t, "kfake to start", func() error { return client.Ping(k.t.Context()) })
-}
-
-func (k *kafka) servers() []string { return k.addresses }
-
-func (k *kafka) kill() func() {
-	must(k.t, k.process.Kill())
-	return func() {
-		must(k.t, k.process.Start())
-		k.awaitReady()
+	pair, err := certs.Issue(ca, certs.Request{Identity: certs.Identity{Role: certs.Participant, Name: "broker"}, Hosts: []string{"127.0.0.1"}, Lifetime: 2 * time.Hour})
+	must(k.t, err)
+	k.KafkaCluster = brokers.Kafka(k.t, brokers.KafkaOptions{Brokers: 3, Certificate: pair.Certificate, Key: pair.Key})
+	k.Allow(k.t, destination)
+	k.registration = servers(k.SecureAddresses...)
+	k.registration["user"] = brokers.KafkaUser
+	for name, content := range map[string][]byte{"ca": ca.Certificate, "password": []byte(brokers.KafkaPassword)} {
+		path := filepath.Join(k.t.TempDir(), name)
+		must(k.t, os.WriteFile(path, content, 0o600))
+		k.registration[name] = "file:" + path
 	}
 }
 
-// read expects a message in every partition.
-func (k *kafka) read(ctx context.Context) (all []received) {
-	client := k.client(kgo.ConsumeTopics(destination))
-	for finished := 0; finished < partitions; {
-		fetches := client.PollFetches(ctx)
-		must(k.t, fetches.Err())
-		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
-			for _, r := range p.Records {
-				m := received{key: string(r.Key), body: r.Value}
-				for _, h := range r.Headers {
-					if h.Key == "Message-Sequence" {
-						m.sequence = string(h.Value)
-					}
-				}
-				all = append(all, m)
-				if r.Offset+1 == p.HighWatermark {
-					finished++
-				}
-			}
-		})
+func (k *kafka) settings() map[string]any { return k.registration }
+
+// kill kills a partition's leader. Every second time, it also kills the next broker, which leaves
+// fewer replicas than min.insync.replicas.
+func (k *kafka) kill() func() {
+	k.kills++
+	return k.killBrokers(min(2-k.kills%2, len(k.Brokers)))
+}
+
+// killBrokers kills the leader of a partition and the n-1 brokers after it. The restart first waits
+// until the remaining brokers have taken over.
+func (k *kafka) killBrokers(n int) (restart func()) {
+	leader := int(k.AwaitPartitions(k.t, destination, k.partitions, len(k.Brokers))[k.kills%k.partitions])
+	victims := slices.Concat(k.Brokers, k.Brokers)[leader : leader+n]
+	for _, s := range victims {
+		s.Kill()
+	}
+	return func() {
+		if left := len(k.Brokers) - n; left > 0 {
+			k.AwaitPartitions(k.t, destination, k.partitions, left)
+		}
+		for _, s := range victims {
+			s.Start()
+		}
+	}
+}
+
+func (k *kafka) read(context.Context) (all []received) {
+	for _, r := range k.Records(k.t, destination, k.partitions) {
+		all = append(all, received{string(r.Key), header(r, "Message-Sequence"), r.Value})
 	}
 	return all
 }
 
+func header(r *kgo.Record, name string) string {
+	for _, h := range r.Headers {
+		if h.Key == name {
+			return string(h.Value)
+		}
+	}
+	return ""
+}
+
 func (k *kafka) connect() publisher {
 	// Lingering would slow down publishers that wait for each acknowledgement.
-	client := k.client(kgo.ProducerLinger(0))
+	client := k.Client(k.t, kgo.ProducerLinger(0))
 	return func(id, key string, body []byte) func() error {
 		done := make(chan error, 1)
 		record := &kgo.Record{Topic: destination, Key: []byte(key), Value: body, Headers: []kgo.RecordHeader{{Key: "Message-Id", Value: []byte(id)}}}
 		client.Produce(k.t.Context(), record, func(_ *kgo.Record, err error) { done <- err })
 		return func() error { return <-done }
 	}
+}
+
+// The in-sync set shrinks to one replica, and later the topic gets more partitions while decree
+// publishes and its leader is killed.
+func TestKafkaLosesReplicasAndGainsPartitions(t *testing.T) {
+	if !full() {
+		t.Skip("it needs three Kafka brokers")
+	}
+	const keys, step = 20, 200
+	k := startKafka(t, direct).(*kafka)
+	c := startCluster(t, "kafka", k)
+	registerCounters(c, databases.ForTest(t, databases.Postgres, databases.Options{}))
+	w := startWorkload(c, keys)
+	w.begin(step)
+	w.wait()
+	c.awaitBacklog(0)
+
+	restart := k.killBrokers(2)
+	k.AwaitPartitions(t, destination, k.partitions, 1)
+	w.begin(step)
+	w.wait()
+	poll.NoError(t, "every message to wait, with the missing replicas as the cause", func() error {
+		page, err := c.Admin.Deliveries(t.Context(), &decreev1.ListDeliveriesRequest{Participant: destination, PageSize: 2 * step})
+		if err != nil {
+			return err
+		}
+		if n := len(page.GetDeliveries()); n != step {
+			t.Fatalf("%d of %d messages are waiting, although one replica is not enough", n, step)
+		}
+		var causes []string
+		for _, d := range page.GetDeliveries() {
+			causes = append(causes, d.GetLastError())
+		}
+		if all := strings.Join(slices.Compact(causes), "\n"); !strings.Contains(all, "min.insync.replicas") {
+			return errors.New(all)
+		}
+		return nil
+	})
+	restart()
+	c.awaitBacklog(0)
+	k.AwaitPartitions(t, destination, k.partitions, len(k.Brokers))
+	must(t, audit(k.read(t.Context()), keys, 2*step/keys))
+
+	old := k.partitions
+	w.begin(step)
+	k.partitions = 11
+	k.GrowTopic(t, destination, k.partitions)
+	poll.Until(t, "the same leader to use the new partitions", func() bool {
+		w.begin(writers)
+		ends, err := k.EndOffsets(destination, k.partitions)
+		return err == nil && slices.Max(ends[old:]) > 0
+	})
+	leader := c.leader()
+	must(t, leader.Kill())
+	w.begin(step)
+	must(t, leader.Start())
+	w.wait()
+	c.awaitBacklog(0)
+	checkGrownTopic(t, k.Records(t, destination, k.partitions), w.begun)
+}
+
+// checkGrownTopic checks that a consumer that drops repeats by their IDs gets every message once.
+func checkGrownTopic(t *testing.T, all []*kgo.Record, want int) {
+	ids, applied := map[string]bool{}, map[string]bool{}
+	for _, r := range all {
+		if id := header(r, "Message-Id"); !ids[id] {
+			var body numbered
+			must(t, json.Unmarshal(r.Value, &body))
+			ids[id], applied[fmt.Sprint(string(r.Key), "/", body.N)] = true, true
+		}
+	}
+	if len(ids) != want || len(applied) != want {
+		t.Errorf("got %d IDs for %d different messages, want %d", len(ids), len(applied), want)
+	}
+	t.Logf("%d messages and %d repeats", want, len(all)-want)
 }

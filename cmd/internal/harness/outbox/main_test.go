@@ -18,13 +18,10 @@ import (
 // binary is the path of decree. It is set once by TestMain.
 var binary string
 
-func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == kfakeCommand {
-		fmt.Fprintln(os.Stderr, serveKfake(os.Args[2], os.Args[3:]))
-		os.Exit(1)
-	}
-	os.Exit(testcluster.Main(&binary, m.Run))
-}
+func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }
+
+// full reports whether to run the long form of the tests, as make messages does.
+func full() bool { return os.Getenv("DECREE_TEST_FULL") == "1" }
 
 const (
 	// destination is the name of the subject, queue or topic, and of the broker's participant.
@@ -37,8 +34,8 @@ const (
 // A broker is a running message broker that has a durable destination. Its methods must be called
 // from the test's goroutine.
 type broker interface {
-	// servers returns the addresses for clients.
-	servers() []string
+	// settings returns the registration's settings.
+	settings() map[string]any
 	// kill sends SIGKILL to the process that accepts the destination's messages. The function that
 	// it returns starts the process again and waits until it accepts connections.
 	kill() (restart func())
@@ -101,12 +98,17 @@ func startCluster(t testing.TB, driver string, b broker) cluster {
 	nodes, err := supervise(t, binary).StartCluster(testcluster.Config{})
 	must(t, err)
 	c := cluster{nodes, t}
-	var servers []any
-	for _, address := range b.servers() {
-		servers = append(servers, address)
-	}
-	c.register(destination, driver, map[string]any{"servers": servers})
+	c.register(destination, driver, b.settings())
 	return c
+}
+
+// servers returns the settings that name a broker's addresses.
+func servers(addresses ...string) map[string]any {
+	var list []any
+	for _, address := range addresses {
+		list = append(list, address)
+	}
+	return map[string]any{"servers": list}
 }
 
 // register retries, because the registration's check can time out on a busy machine.

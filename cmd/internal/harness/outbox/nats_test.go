@@ -36,7 +36,7 @@ func startNATS(t testing.TB, via route) broker {
 	return n
 }
 
-func (n *natsCluster) servers() []string { return n.addresses }
+func (n *natsCluster) settings() map[string]any { return servers(n.addresses...) }
 
 func (n *natsCluster) dial() (jetstream.JetStream, error) {
 	conn, err := nats.Connect(strings.Join(n.addresses, ","), nats.NoReconnect()) // A reconnection could bypass the route.

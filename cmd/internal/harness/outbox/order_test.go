@@ -28,7 +28,7 @@ const (
 // round, the broker is killed while decree publishes, and the leader while the backlog drains.
 func TestMessagesArriveInCommitOrderThroughCrashes(t *testing.T) {
 	messages, keys, rounds := 400, 10, 1
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
+	if full() {
 		messages, keys, rounds = 20_000, 100, 5
 	}
 	postgres := databases.ForTest(t, databases.Postgres, databases.Options{})

@@ -46,7 +46,7 @@ func (r *rabbitMQ) open() (channel *amqp.Channel, messages int) {
 	return channel, messages
 }
 
-func (r *rabbitMQ) servers() []string { return []string{r.address} }
+func (r *rabbitMQ) settings() map[string]any { return servers(r.address) }
 
 func (r *rabbitMQ) kill() func() {
 	r.server.Kill()
