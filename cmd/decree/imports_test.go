@@ -99,6 +99,7 @@ var importRules = []importRule{
 	{"transport/loopback/...", "participants/loopback/..."},
 	{"coordinator/history", "coordinator/linearizability"},
 	{"transport/web", ""},
+	{"transport/examples/consumer", "transport/client"},
 	// Load, bank and chaos reach a cluster as a user would.
 	{"cmd/internal/testcerts", "transport/certs transport/client"},
 	{"cmd/internal/harness/testcluster", "transport/client transport/api/... participants/loopback/ports cmd/internal/testcerts"},
