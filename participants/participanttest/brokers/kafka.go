@@ -192,7 +192,7 @@ func (k *KafkaCluster) AwaitPartitions(t testing.TB, topic string, partitions, i
 			}
 			leaders[p.Partition] = p.Leader
 		}
-		// A leader is announced before it serves. Without enough replicas, it may not tell its offsets.
+		// A leader is announced before it serves. Without enough replicas, it may not report its offsets.
 		if inSync == len(k.Brokers) {
 			_, err = k.EndOffsets(topic, partitions)
 		}

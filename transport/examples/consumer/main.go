@@ -1,6 +1,6 @@
 // Consumer applies each transfer in a NATS stream exactly once, although messages can arrive more
 // than once. It moves money from bank-a to bank-b of "decree dev", and prints each message's ID and
-// what became of it. DECREE_ENDPOINTS names the cluster.
+// its outcome. DECREE_ENDPOINTS names the cluster.
 //
 //	consumer NATS_URL STREAM
 //
@@ -69,7 +69,7 @@ func consume(ctx context.Context, url, stream string) error {
 	}
 }
 
-// handle applies a message, and only then tells NATS whether to deliver it again.
+// handle applies a message, and only then acknowledges it or asks for a redelivery.
 func handle(ctx context.Context, c *client.Client, m jetstream.Msg) error {
 	id, _, _ := strings.Cut(m.Headers().Get(jetstream.MsgIDHeader), "#")
 	branches, err := transfer(m.Data())

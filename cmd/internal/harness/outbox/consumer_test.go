@@ -115,7 +115,7 @@ func TestManualQuotesExampleConsumer(t *testing.T) {
 	must(t, err)
 	quotes := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(page), -1)
 	if len(quotes) == 0 {
-		t.Error("the page has no Go code")
+		t.Error("the manual has no Go code")
 	}
 	for _, quote := range quotes {
 		if !strings.Contains(string(source), quote[1]) {
