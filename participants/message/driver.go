@@ -59,6 +59,7 @@ func (d Driver) Traits() participants.Traits {
 		KeepsJournal: func([]byte) bool { return true }, // only a redirect saves a record
 		Verbatim:     true,
 		Keys:         keysOf,
+		Level:        level,
 		MaxRun:       d.MaxRun(),
 	}
 }

@@ -2,6 +2,7 @@ package message
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -132,4 +133,14 @@ func (c *RabbitMQConfig) fit(_ context.Context, at session) error {
 		return fmt.Errorf("the exchange %q: %w", c.Exchange, err)
 	}
 	return nil
+}
+
+// level implements [participants.Traits.Level]. Older nodes reject the setting "mandatory".
+func level(config []byte) (int, string) {
+	const resend = 18 // fsm.LevelResend
+	var c struct{ Mandatory *bool }
+	if json.Unmarshal(config, &c) == nil && c.Mandatory != nil {
+		return resend, `"mandatory"`
+	}
+	return 0, ""
 }
