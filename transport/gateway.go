@@ -107,6 +107,7 @@ type errorBody struct {
 	Participant  string          `json:"participant,omitempty"`
 	FirstTxID    string          `json:"first_txid,omitempty"`
 	FirstOutcome string          `json:"first_outcome,omitempty"`
+	Values       json.RawMessage `json:"values,omitempty"`
 	RetryAfter   string          `json:"retry_after,omitempty"`
 	Violations   []violationBody `json:"violations,omitempty"`
 }
@@ -124,6 +125,9 @@ func bodyOf(st *status.Status) errorBody {
 			b.Reason, b.TxID = d.GetReason(), d.GetMetadata()[metadataTxID]
 			b.Participant = d.GetMetadata()[metadataParticipant]
 			b.FirstTxID, b.FirstOutcome = d.GetMetadata()[metadataFirstTxID], d.GetMetadata()[metadataFirstOutcome]
+			if values := []byte(d.GetMetadata()[metadataValues]); json.Valid(values) {
+				b.Values = values
+			}
 		case *errdetails.RetryInfo:
 			b.RetryAfter = d.GetRetryDelay().AsDuration().String()
 		case *errdetails.BadRequest:

@@ -212,9 +212,10 @@ func (s *transactions) Enlist(ctx context.Context, req *decreev1.EnlistRequest) 
 			if req.GetCallId() != "" && s.cfg.Machine.HoldsBlocks() { // an older leader would reject the retry
 				branch = branch.WithCallID(req.GetCallId())
 			}
-			t, err := enlist(joining(ctx, secret), id, branch)
+			ctx = joining(ctx, secret)
+			t, err := enlist(ctx, id, branch)
 			if err != nil {
-				return nil, err
+				return nil, s.errorWithValues(ctx, id, branch, err)
 			}
 			number := t.Branch(branch.Participant)
 			m, err := s.enlistMessage(t, number, options)
@@ -318,7 +319,7 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 		// Delivery would wait for the open branch of the calling service, which is waiting for this one.
 		wait = coordinator.WaitDecision
 	}
-	return callLeader(ctx, s.Server, &leaderCall[*decreev1.AbortResponse]{
+	response, err := callLeader(ctx, s.Server, &leaderCall[*decreev1.AbortResponse]{
 		txid:   req.GetTxid(),
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.AbortResponse, error) {
@@ -346,4 +347,8 @@ func (s *transactions) Abort(ctx context.Context, req *decreev1.AbortRequest) (*
 			return &decreev1.AbortResponse{Result: resultMessage(r)}, true
 		},
 	})
+	if secret != "" {
+		restrictToJoiner(response.GetResult())
+	}
+	return response, err
 }

@@ -31,7 +31,7 @@ func resultMessage(r coordinator.Result) *decreev1.Result {
 func fillResult(m *decreev1.Result, r coordinator.Result) {
 	t := r.Transaction
 	m.Outcome, m.Delivered, m.Replayed = decreev1.Outcome(t.Decision()), r.Delivered, r.Replayed
-	m.Reason, m.Damage = reasonMessage(t), decreev1.Receipt(t.Damage())
+	m.Reason, m.Damage = reasonWithValues(t), decreev1.Receipt(t.Damage())
 	if len(r.Owed) > 0 {
 		m.Owed = &decreev1.Owed{Participants: r.Owed}
 	}
@@ -60,10 +60,11 @@ func reasonMessage(t *txn.Transaction) *decreev1.AbortReason {
 		return nil
 	}
 	m := &decreev1.AbortReason{
-		Code:   decreev1.AbortCode(t.Reason.Code),
-		Branch: uint32(t.Reason.Branch),
-		Detail: strings.ToValidUTF8(t.Reason.Detail, "\uFFFD"),
-		Retry:  t.Reason.MayRetry() && t.Damage() == txn.ReceiptNone,
+		Code:    decreev1.AbortCode(t.Reason.Code),
+		Branch:  uint32(t.Reason.Branch),
+		Detail:  strings.ToValidUTF8(t.Reason.Detail, "\uFFFD"),
+		Retry:   t.Reason.MayRetry() && t.Damage() == txn.ReceiptNone,
+		NoRerun: t.Reason.Final,
 	}
 	if n := t.Reason.Branch; n >= 1 && n <= len(t.Branches) {
 		m.Participant = t.Branches[n-1].Participant

@@ -51,7 +51,15 @@ func restrictToParticipant(r *decreev1.Result, name string) {
 	r.Value = nil
 	maps.DeleteFunc(r.Results, func(from string, _ []byte) bool { return from != name })
 	if why := r.GetReason(); why != nil && why.GetParticipant() != name {
-		why.Detail = ""
+		why.Detail, why.Values = "", nil
+	}
+}
+
+// restrictToJoiner removes the values from the response to a joined service's Abort. Such a service
+// sees only the results and values of its own early prepares, in the response to Enlist.
+func restrictToJoiner(r *decreev1.Result) {
+	if why := r.GetReason(); why != nil {
+		why.Values = nil
 	}
 }
 

@@ -113,6 +113,7 @@ const (
 	metadataParticipant       = "participant"
 	metadataFirstTxID         = "first_txid"
 	metadataFirstOutcome      = "first_outcome"
+	metadataValues            = "values"
 )
 
 // refusal is one row of the mapping.
@@ -270,6 +271,9 @@ func detailed(code codes.Code, reason string, err error, txid string) *status.St
 	}
 	if read, ok := errors.AsType[*coordinator.ReadError](err); ok && read.Participant != "" {
 		info.Metadata[metadataParticipant] = read.Participant
+	}
+	if rejected, ok := errors.AsType[valuesError](err); ok {
+		info.Metadata[metadataValues] = rejected.values
 	}
 	var elsewhere *txn.GroupError
 	if errors.As(err, &elsewhere) {

@@ -35,7 +35,7 @@ func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRe
 		return nil, refuse(s.missing(id), req.GetTxid())
 	}
 	return &decreev1.GetTimelineResponse{
-		Transaction: transactionMessage(t, s.cfg.Coordinator.Deliveries(id)),
+		Transaction: s.transactionWithValues(t),
 		Recordings:  s.recordings(id),
 		Node:        s.observer.self,
 		Leading:     leading,

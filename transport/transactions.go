@@ -283,7 +283,7 @@ func (s *transactions) Get(ctx context.Context, req *decreev1.GetRequest) (*decr
 	if !known {
 		return nil, refuse(s.missing(id), req.GetTxid())
 	}
-	return &decreev1.GetResponse{Transaction: transactionMessage(t, s.cfg.Coordinator.Deliveries(id))}, nil
+	return &decreev1.GetResponse{Transaction: s.transactionWithValues(t)}, nil
 }
 
 // missing tells a txid that never was from one that may have been forgotten.

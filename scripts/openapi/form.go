@@ -49,7 +49,9 @@ func (s schemas) summary() object {
 			"code", wordsOf(code, code.Values[1:]),
 			"participant", of("type", "string"),
 			"detail", of("type", "string", "description", "A human-readable explanation."),
-			"retry", of("type", "boolean", "description", "True if the cause was transient, such as a lock conflict, a timeout or an unavailable participant, so the same branches may commit if you submit them again. False means a permanent refusal."),
+			"retry", of("type", "boolean", "description", "True if the cause was transient, such as a lock conflict, a timeout or an unavailable participant, so the same branches may commit if you submit them again. False means a permanent refusal, or that `no_rerun` is set."),
+			"values", of("type", "object", "description", "The values that the participant returned with its no vote, such as the message of a declined payment."),
+			"no_rerun", of("type", "boolean", "description", "True if a branch that is prepared last, such as a card authorization, may have taken effect before the abort. decree undoes it, but another run would repeat it, so do not run the work again automatically."),
 		))
 	})
 	return of(
@@ -74,6 +76,7 @@ var errorSchema = of("type", "object", "required", []string{"code", "reason", "m
 	"participant", of("type", "string", "description", "With READ_UNAVAILABLE and READ_REJECTED, the participant that caused the error, if one did."),
 	"first_txid", of("type", "string", "description", "With KEY_REUSED, the transaction of the request that first used the key, if the caller may see it."),
 	"first_outcome", of("type", "string", "description", "The outcome of `first_txid`. Read that transaction for its results and damage.", "enum", outcomes),
+	"values", of("type", "object", "description", "With TRANSACTION_ABORTED, the values that the branch of this early prepare returned with its no vote."),
 	"retry_after", of("type", "string", "description", "When to try again, as in the header Retry-After."),
 	"violations", of("type", "array", "description", "Every validation error in the request.", "items", of(
 		"type", "object", "required", []string{"field", "description"}, "properties", of(

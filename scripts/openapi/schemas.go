@@ -92,6 +92,7 @@ var leftOut = []protoreflect.FullName{
 	"decree.v1.Participant.warnings", "decree.v1.Result.replayed", "decree.v1.Result.results", "decree.v1.Transaction.key",
 	"decree.v1.BeginResponse.branches", "decree.v1.BeginResponse.join", "decree.v1.EnlistResponse.result", "decree.v1.Result.value",
 	"decree.v1.ReadResponse.damaged", "decree.v1.BranchSQL.discard", "decree.v1.BranchSQL.lock_name",
+	"decree.v1.AbortReason.values", "decree.v1.AbortReason.no_rerun",
 }
 
 // beginResponse has a summary only when it replays a result, and has its own txid field.
@@ -145,6 +146,8 @@ func (s schemas) answered(f *protogen.Field) object {
 	switch name := f.Desc.FullName(); {
 	case name == "decree.v1.Branch.result" || name == "decree.v1.EnlistResponse.result" || name == "decree.v1.Result.value":
 		return result
+	case name == "decree.v1.AbortReason.values":
+		return of("type", "object")
 	case name == "decree.v1.Result.results" || name == "decree.v1.ReadResponse.results":
 		return results
 	case name == "decree.v1.ReadResponse.position":

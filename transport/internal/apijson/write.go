@@ -27,7 +27,9 @@ import (
 // newFields came after the first release. They are left out where they are empty, so that an
 // answer without them is the one that released clients know.
 var newFields = map[protoreflect.FullName]bool{
+	"decree.v1.AbortReason.no_rerun":   true,
 	"decree.v1.AbortReason.retry":      true,
+	"decree.v1.AbortReason.values":     true,
 	"decree.v1.BeginResponse.branches": true,
 	"decree.v1.BeginResponse.join":     true,
 	"decree.v1.BranchSQL.discard":      true,
@@ -45,6 +47,7 @@ var newFields = map[protoreflect.FullName]bool{
 
 // resultFields hold what a branch has answered.
 var resultFields = map[protoreflect.FullName]bool{
+	"decree.v1.AbortReason.values":              true,
 	"decree.v1.Branch.result":                   true,
 	"decree.v1.EnlistResponse.result":           true,
 	"decree.v1.ReadResponse.ResultsEntry.value": true,
@@ -71,10 +74,12 @@ type summary struct {
 }
 
 type reasonSummary struct {
-	Code        string `json:"code"`
-	Participant string `json:"participant,omitzero"`
-	Detail      string `json:"detail,omitzero"`
-	Retry       bool   `json:"retry"`
+	Code        string         `json:"code"`
+	Participant string         `json:"participant,omitzero"`
+	Detail      string         `json:"detail,omitzero"`
+	Retry       bool           `json:"retry"`
+	Values      jsontext.Value `json:"values,omitzero"`
+	NoRerun     bool           `json:"no_rerun,omitzero"`
 }
 
 // summaryOf returns nil for a message that is not about one transaction.
@@ -146,7 +151,11 @@ func summarizeReason(r *decreev1.AbortReason) *reasonSummary {
 	if r == nil {
 		return nil
 	}
-	return &reasonSummary{Code: word(r.GetCode()), Participant: r.GetParticipant(), Detail: r.GetDetail(), Retry: r.GetRetry()}
+	s := &reasonSummary{Code: word(r.GetCode()), Participant: r.GetParticipant(), Detail: r.GetDetail(), Retry: r.GetRetry(), NoRerun: r.GetNoRerun()}
+	if len(r.GetValues()) > 0 {
+		s.Values = resultJSON(r.GetValues())
+	}
+	return s
 }
 
 // resultJSON is a result of a branch: itself where it is JSON, and other bytes in base64.

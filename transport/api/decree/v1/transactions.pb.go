@@ -485,8 +485,17 @@ type AbortReason struct {
 	Detail      string                 `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
 	// True if the cause was transient, such as a lock conflict, a timeout or an unavailable
 	// participant. The same branches may commit if you submit them again with a new txid or
-	// the same key. False means a permanent refusal, such as insufficient funds.
-	Retry         bool `protobuf:"varint,5,opt,name=retry,proto3" json:"retry,omitempty"`
+	// the same key. False means a permanent refusal, such as insufficient funds,
+	// or that no_rerun is set.
+	Retry bool `protobuf:"varint,5,opt,name=retry,proto3" json:"retry,omitempty"`
+	// The values that the participant returned with its no vote, such as the message of a
+	// declined payment: a JSON object of up to 4 KiB. They can hold secrets, so only callers that
+	// may see results get them, and List and Watch omit them.
+	Values []byte `protobuf:"bytes,6,opt,name=values,proto3" json:"values,omitempty"`
+	// True if a branch that is prepared last, such as a card authorization, may have taken
+	// effect before the abort. decree undoes it, but another run would repeat it. Do not run
+	// the work again automatically, even if your own database reported a transient error.
+	NoRerun       bool `protobuf:"varint,7,opt,name=no_rerun,json=noRerun,proto3" json:"no_rerun,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -552,6 +561,20 @@ func (x *AbortReason) GetDetail() string {
 func (x *AbortReason) GetRetry() bool {
 	if x != nil {
 		return x.Retry
+	}
+	return false
+}
+
+func (x *AbortReason) GetValues() []byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *AbortReason) GetNoRerun() bool {
+	if x != nil {
+		return x.NoRerun
 	}
 	return false
 }
@@ -1489,7 +1512,8 @@ type EnlistRequest struct {
 	External bool `protobuf:"varint,3,opt,name=external,proto3" json:"external,omitempty"`
 	// If true, decree prepares the branch now instead of at Commit, and returns its result.
 	// If the branch votes no, the transaction aborts and the call fails with
-	// TRANSACTION_ABORTED. Repeating the call returns the same result, also after a failover.
+	// TRANSACTION_ABORTED, and the error's values field has any AbortReason.values. Repeating
+	// the call returns the same result, also after a failover.
 	Prepare bool `protobuf:"varint,4,opt,name=prepare,proto3" json:"prepare,omitempty"`
 	// The secret from BeginResponse.join. A service sets it to join a transaction that
 	// another service began. It sends no vote for its external branch: at Commit, decree asks
@@ -2922,13 +2946,15 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\apayload\x18\x02 \x01(\fH\x00R\apayload\x12,\n" +
 	"\x04json\x18\x03 \x01(\v2\x16.google.protobuf.ValueH\x00R\x04json\x12!\n" +
 	"\fwritten_json\x18\x04 \x01(\fR\vwrittenJsonB\t\n" +
-	"\acontent\"\x9f\x01\n" +
+	"\acontent\"\xd2\x01\n" +
 	"\vAbortReason\x12(\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x14.decree.v1.AbortCodeR\x04code\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
 	"\vparticipant\x18\x03 \x01(\tR\vparticipant\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x14\n" +
-	"\x05retry\x18\x05 \x01(\bR\x05retry\"\x91\x03\n" +
+	"\x05retry\x18\x05 \x01(\bR\x05retry\x12\x16\n" +
+	"\x06values\x18\x06 \x01(\fR\x06values\x12\x19\n" +
+	"\bno_rerun\x18\a \x01(\bR\anoRerun\"\x91\x03\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12,\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2\x12.decree.v1.OutcomeR\aoutcome\x12\x1c\n" +
