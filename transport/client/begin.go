@@ -39,7 +39,8 @@ type BeginOptions struct {
 	LockTimeout time.Duration
 	// Attempts is how often [Transact] may run its function, each time in a new transaction.
 	// It tries again after a retryable abort, and if the function's error wraps a PostgreSQL
-	// deadlock, lock timeout or serialization failure. Zero means 1. BeginWith ignores it.
+	// deadlock, lock timeout or serialization failure, but see [AbortReason.NoRerun]. Zero means 1.
+	// BeginWith ignores it.
 	Attempts int
 
 	// start is part of the options so that it passes through any implementation of Cluster.
@@ -200,7 +201,7 @@ func tooOld(feature string) error {
 // Resume returns a Tx for an interactive transaction that was started elsewhere. It does
 // not contact the cluster.
 func (c *Client) Resume(txid string) *Tx {
-	return &Tx{ID: txid, client: c, external: &externalBranches{}, added: &additions{}}
+	return &Tx{ID: txid, client: c, external: &externalBranches{}, added: &additions{}, rerun: &rerunGuard{}}
 }
 
 // JoinHeader is the HTTP header or gRPC metadata key that carries [Tx.Header] to another

@@ -121,7 +121,8 @@ type Error struct {
 	// Participant names the participant that caused ErrReadRejected or ErrReadUnavailable, if one did.
 	Participant string
 
-	fromNode bool // and not made by gRPC or a proxy on the way
+	fromNode bool   // and not made by gRPC or a proxy on the way
+	values   *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
 }
 
 // keysNotKept is what a newer node answers to a key while the cluster has older ones. The
@@ -188,6 +189,9 @@ func fromStatus(err error) *Error {
 				e.TxID, e.Participant = d.GetMetadata()["txid"], d.GetMetadata()["participant"]
 				e.Group = groupOf(d.GetMetadata())
 				e.FirstTxID, e.FirstOutcome = d.GetMetadata()["first_txid"], parseOutcome(d.GetMetadata()["first_outcome"])
+				if values := Value(d.GetMetadata()["values"]); values != "" {
+					e.values = &values
+				}
 			}
 		case *errdetails.RetryInfo:
 			e.RetryAfter = d.GetRetryDelay().AsDuration()

@@ -26,6 +26,7 @@ type Tx struct {
 	secret      string // only in a Tx from Join
 	external    *externalBranches
 	added       *additions
+	rerun       *rerunGuard
 	early       *earlyBegin // nil unless the block started before Begin returned
 	batches     bool        // whether Commit can carry the branches from Add
 	isolation   string
@@ -35,7 +36,12 @@ type Tx struct {
 // Header returns the value of the [JoinHeader] header, with which another service can join
 // the transaction. It contains a secret, so do not log it. It is empty after Resume, and if
 // the cluster is too old to support joining.
-func (t *Tx) Header() string { return t.header }
+func (t *Tx) Header() string {
+	if t.header != "" {
+		t.rerun.mayHavePrepared.Store(true)
+	}
+	return t.header
+}
 
 // External returns the external branches that were enlisted through t, in that order.
 func (t *Tx) External() []ExternalBranch {
@@ -135,16 +141,33 @@ func (t *Tx) Prepare(ctx context.Context, b Branch) (e Enlistment, result Value,
 }
 
 func (t *Tx) prepare(ctx context.Context, b Branch, callID string) (Enlistment, Value, error) {
+	t.rerun.mayHavePrepared.Store(true)
 	answer, err := t.enlist(ctx, b, true, callID)
 	switch {
 	case errors.Is(err, ErrAborted):
-		return Enlistment{}, "", t.fail(ctx, err) // The response to Abort has the reason.
+		return Enlistment{}, "", t.rejected(ctx, b, err)
 	case err != nil:
 		return Enlistment{}, "", err
 	case answer.GetParticipant() == "":
 		return Enlistment{}, "", t.fail(ctx, tooOld("prepare a branch early"))
 	}
 	return enlistmentOf(t.ID, answer), Value(answer.GetResult()), nil
+}
+
+// rejected returns the error for an early prepare that ended with ErrAborted. Only the response to
+// Abort has the reason, but it can be lost, and a joined service does not get the values from it.
+func (t *Tx) rejected(ctx context.Context, b Branch, cause error) error {
+	err, values := t.fail(ctx, cause), fromStatus(cause).values
+	if values == nil {
+		return err
+	}
+	if aborted, ok := errors.AsType[*AbortedError](err); ok {
+		aborted.Reason.Values = *values
+	} else if errors.Is(err, ErrAborted) {
+		why := AbortReason{Code: AbortVote, Participant: b.participant, Values: *values}
+		return &AbortedError{TxID: t.ID, Reason: why}
+	}
+	return err
 }
 
 func (t *Tx) enlist(ctx context.Context, b Branch, prepare bool, callID string) (*decreev1.EnlistResponse, error) {
@@ -252,5 +275,7 @@ func (t *Tx) abort(ctx context.Context, reason string, wait Wait) (Result, error
 	if err != nil {
 		return Result{TxID: t.ID}, err
 	}
-	return resultOf(answer.GetResult()), nil
+	r := resultOf(answer.GetResult())
+	t.rerun.confirm(r)
+	return r, nil
 }

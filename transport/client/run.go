@@ -37,8 +37,8 @@ func OnCodes(retry ...AbortCode) func(AbortReason) bool {
 // Run returns a nil error only if an attempt committed without damage. Otherwise it
 // returns the last attempt's [Result.Err] or the error from Submit. It never retries after
 // an unknown outcome, because that attempt may still commit, or after an abort with
-// [Damage], because a branch may have taken effect. An abort that breaks a deadlock is
-// left to the policy like any other, so build is called before every run.
+// [Damage] or [AbortReason.NoRerun], because a branch may have taken effect. An abort that
+// breaks a deadlock is left to the policy like any other, so build is called before every run.
 func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (Result, error) {
 	if p.Retry == nil {
 		p.Retry = func(why AbortReason) bool { return why.Retry }
@@ -51,7 +51,7 @@ func (c *Client) Run(ctx context.Context, p Policy, build func() Transaction) (R
 		if err == nil {
 			err = r.Err()
 		}
-		if r.Outcome != Aborted || r.Damage != NoDamage || n+1 >= cmp.Or(p.Attempts, 3) || !p.Retry(r.Reason) {
+		if r.Outcome != Aborted || r.Damage != NoDamage || r.Reason.NoRerun || n+1 >= cmp.Or(p.Attempts, 3) || !p.Retry(r.Reason) {
 			return r, err
 		}
 		async.Sleep(ctx, jitter(n, cmp.Or(base, 50*time.Millisecond), cmp.Or(most, 2*time.Second)))

@@ -31,7 +31,8 @@ type Cluster interface {
 // false if a participant has not acknowledged the commit yet. Otherwise the error is:
 //
 //   - f's own error, or one that wraps it. The transaction does not commit.
-//   - An *[AbortedError], if decree aborted the transaction.
+//   - An *[AbortedError], if decree aborted the transaction. After a conflict that must not be
+//     retried (see [AbortReason.NoRerun]), the error wraps both this and the database's error.
 //   - An *[UnknownError], if the transaction may have committed. Call Transact again with
 //     the same key, or [Client.Inquire] with the txid. It can wrap the context's error, so
 //     test for it first.
@@ -107,7 +108,14 @@ func transact[T any](ctx context.Context, c Cluster, o BeginOptions, s Sessions,
 		switch {
 		case err == nil:
 			return a.value, r, nil
-		case a.tx == nil || ctx.Err() != nil || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrDamaged):
+		case a.tx == nil || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrDamaged):
+			return none, r, err
+		}
+		a.tx.rerun.confirm(r)
+		switch why, forbidden := a.tx.rerun.forbids(); {
+		case forbidden && a.retryable(err):
+			return none, r, fmt.Errorf("%w: %w", &AbortedError{TxID: a.tx.ID, Reason: why}, err)
+		case ctx.Err() != nil:
 			return none, r, err
 		case a.tx.early != nil && !a.ran:
 			// The template may be out of date. This does not count as an attempt.
@@ -204,7 +212,7 @@ type sqlStateError interface {
 
 // retryable reports whether the function may succeed in a new transaction.
 func (a *blockAttempt[T]) retryable(err error) bool {
-	if aborted, ok := errors.AsType[*AbortedError](err); ok && aborted.TxID == a.tx.ID {
+	if aborted, ok := errors.AsType[*AbortedError](err); ok && (aborted.TxID == a.tx.ID || aborted.Reason.NoRerun) {
 		return aborted.Reason.Retry
 	}
 	state, ok := errors.AsType[sqlStateError](err)

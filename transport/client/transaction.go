@@ -222,8 +222,15 @@ type AbortReason struct {
 	// Retry reports whether the cause was transient, such as a lock conflict, a timeout or
 	// an unavailable participant. If so, the same branches may commit when submitted again
 	// with the same key or a new txid. False means a permanent refusal, such as
-	// insufficient funds.
+	// insufficient funds, or that NoRerun is set.
 	Retry bool
+	// Values is the JSON object that the participant returned with its no vote, such as the
+	// message of a declined payment, or is empty. It can hold secrets, so String omits it.
+	Values Value
+	// NoRerun reports that a branch that is prepared last, such as a card authorization, may
+	// have taken effect before the abort. decree undoes it, but another run would repeat it,
+	// so neither [Transact] nor [Client.Run] runs the work again.
+	NoRerun bool
 }
 
 func (r AbortReason) String() string {
@@ -321,6 +328,9 @@ type AbortedError struct {
 
 func (e *AbortedError) Error() string {
 	s := fmt.Sprintf("decree: %s was aborted: %s", e.TxID, e.Reason)
+	if e.Reason.NoRerun {
+		s += "; it is not run again automatically, because it may already have called a participant that has prepare_last"
+	}
 	if e.Damage != NoDamage {
 		s += fmt.Sprintf("; a branch ended contrary to the decision (%s)", e.Damage)
 	}
@@ -343,7 +353,9 @@ func resultOf(p *decreev1.Result) Result {
 			Branch:      int(why.GetBranch()),
 			Participant: why.GetParticipant(),
 			Detail:      why.GetDetail(),
-			Retry:       why.GetRetry() || mayPass(AbortCode(why.GetCode())),
+			Retry:       why.GetRetry() || mayPass(AbortCode(why.GetCode())) && !why.GetNoRerun(),
+			Values:      Value(why.GetValues()),
+			NoRerun:     why.GetNoRerun(),
 		}
 	}
 	if p.GetDamage() >= decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT {

@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { backoffMs, type ClientOptions, Connection } from "./connection.js";
 import type { Database } from "./database.js";
-import { DamagedError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { DamagedError, RefusedError, RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { type BlockSettings, checkKey, duration, type JoinOptions, settingsOf, type TransactionOptions } from "./options.js";
 import { type Decision, type KeyOutcome, type Result, resultOf } from "./outcome.js";
 import { Protocol } from "./protocol.js";
@@ -94,7 +94,7 @@ export class Client {
       throw new RejectedError("UNIMPLEMENTED", `this cluster cannot abort or inquire by key; upgrade all of its nodes (${(error as Error).message})`);
     }
     if (answer.outcome !== "committed" && answer.outcome !== "aborted") return { outcome: "undecided" };
-    if (answer.outcome === "aborted" && !answer.damage) return { outcome: "aborted" };
+    if (answer.outcome === "aborted" && !answer.damage) return withValues({ outcome: "aborted" }, answer.reason?.values);
     return { outcome: "committed", result: resultOf(answer, answer.value as T) };
   }
 
@@ -147,12 +147,15 @@ export class Client {
       if (settings.key !== undefined) stored = storable(value);
       await attempt.prepare();
     } catch (error) {
-      const reported = await attempt.fail(error);
+      const reported = attempt.withholdRerun(await attempt.fail(error));
       if (wait || !attempt.suspectsTemplate || reported instanceof DamagedError) throw reported;
       protocol.dropTemplate();
       return this.#runOnce(settings, work, true);
     }
-    return { ...resultOf(await attempt.commit(stored), value), replayed: false };
+    const decision = await attempt.commit(stored).catch((error: unknown) => {
+      throw attempt.withholdRerun(error);
+    });
+    return { ...resultOf(decision, value), replayed: false };
   }
 
   /**

@@ -3,8 +3,9 @@ import http from "node:http";
 import https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Endpoint, Endpoints } from "./endpoints.js";
-import { RejectedError, UnavailableError, UnknownError } from "./errors.js";
+import { RejectedError, UnavailableError, UnknownError, withValues } from "./errors.js";
 import { milliseconds } from "./options.js";
+import type { Values } from "./outcome.js";
 
 export interface ClientOptions {
   /** The HTTP URLs of the nodes. The default is the comma-separated list in DECREE_ENDPOINTS, which can also have HOST:PORT. */
@@ -156,7 +157,7 @@ export function backoffMs(attempt: number): number {
 
 function interpret(response: http.IncomingMessage, text: string): { response: object } | Failure {
   const status = response.statusCode ?? 0;
-  let body: { reason?: string; message?: string; txid?: string } | undefined;
+  let body: { reason?: string; message?: string; txid?: string; values?: Values } | undefined;
   try {
     body = JSON.parse(text) as typeof body;
   } catch {
@@ -165,8 +166,9 @@ function interpret(response: http.IncomingMessage, text: string): { response: ob
   if (status === 200 && body) return { response: body };
   const reason = status === 501 ? "UNIMPLEMENTED" : (body?.reason ?? `HTTP_${status}`);
   const temporary = (status >= 500 && status !== 501) || [200, 408, 429, 499].includes(status) || reason === "KEY_IN_PROGRESS";
+  const message = body?.message ?? `unexpected HTTP ${status} response: ${text.slice(0, 200)}`;
   return {
-    error: new RejectedError(reason, body?.message ?? `unexpected HTTP ${status} response: ${text.slice(0, 200)}`, body?.txid),
+    error: withValues(new RejectedError(reason, message, body?.txid), body?.values),
     temporary,
     // After a restore, the cluster cannot determine whether a lost transaction had committed.
     mayHaveRun: (temporary && !NOT_RUN.includes(reason)) || reason === "TXID_LOST" || reason === "KEYS_LOST",

@@ -1,4 +1,4 @@
-import type { AbortReason } from "./outcome.js";
+import type { AbortReason, Values } from "./outcome.js";
 
 /** The base class of this library's errors. Errors of your code and your ORM are rethrown unchanged. */
 export class DecreeError extends Error {
@@ -10,9 +10,10 @@ export class DecreeError extends Error {
 
 /** The transaction was aborted and changed nothing. `reason.retry` says whether another attempt can succeed. */
 export class AbortedError extends DecreeError {
-  constructor(txid: string, readonly reason: AbortReason) {
+  constructor(txid: string, readonly reason: AbortReason, options?: { cause?: unknown }) {
     const by = reason.participant ? ` by ${reason.participant}` : "";
-    super(`${txid ? `transaction ${txid}` : "the transaction"} was aborted${by}: ${reason.detail || reason.code}`, txid);
+    const note = reason.noRerun ? "; it is not run again automatically, because it may already have called a participant that has prepare_last" : "";
+    super(`${txid ? `transaction ${txid}` : "the transaction"} was aborted${by}: ${reason.detail || reason.code}${note}`, txid, options);
   }
 }
 
@@ -32,6 +33,9 @@ export class DamagedError extends DecreeError {
 
 /** The cluster rejected a request. `reason` is a stable name such as UNKNOWN_PARTICIPANT. */
 export class RejectedError extends DecreeError {
+  /** The values of an early prepare's no vote, which the library moves to an AbortedError. */
+  declare readonly values?: Values;
+
   constructor(readonly reason: string, message: string, txid?: string) {
     super(message, txid);
   }
@@ -50,4 +54,9 @@ export class RefusedError extends DecreeError {}
 /** Reports whether the cluster rejected a request for one of these reasons. */
 export function isRejection(error: unknown, ...reasons: string[]): error is RejectedError {
   return error instanceof RejectedError && reasons.includes(error.reason);
+}
+
+/** Sets target.values, if there are any, as a property that console.log and JSON.stringify skip. */
+export function withValues<T extends object>(target: T, values?: Values): T {
+  return values ? Object.defineProperty(target, "values", { value: values, configurable: true }) : target;
 }

@@ -7,6 +7,6 @@ export type { ClientOptions } from "./connection.js";
 export type { Database } from "./database.js";
 export { AbortedError, DamagedError, DecreeError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
 export type { Isolation, JoinOptions, TransactionOptions } from "./options.js";
-export type { AbortReason, KeyOutcome, Result } from "./outcome.js";
+export type { AbortReason, KeyOutcome, Result, Values } from "./outcome.js";
 export { HEADER } from "./transaction.js";
 export type { Transaction } from "./transaction.js";

@@ -1,4 +1,4 @@
-import { AbortedError, DamagedError } from "./errors.js";
+import { AbortedError, DamagedError, withValues } from "./errors.js";
 
 export interface AbortReason {
   /** For example "vote", "timeout" or "unavailable". */
@@ -6,7 +6,14 @@ export interface AbortReason {
   participant?: string;
   detail?: string;
   retry: boolean;
+  /** What the participant returned with its no vote. It can hold secrets, so it is not enumerable and is not logged with the error. */
+  values?: Values;
+  /** Whether a participant with prepare_last may have been called. If so, do not run the work again automatically. */
+  noRerun?: boolean;
 }
+
+/** The fields that a participant's registration selects from a rejection, such as the message of a declined payment. */
+export type Values = Record<string, unknown>;
 
 /** A committed transaction. */
 export interface Result<T = undefined> {
@@ -22,21 +29,27 @@ export interface Result<T = undefined> {
 }
 
 /** The outcome of the request with an idempotency key. Only "undecided" can still change. */
-export type KeyOutcome<T = unknown> = { outcome: "committed"; result: Result<T> } | { outcome: "aborted" | "undecided" };
+export type KeyOutcome<T = unknown> = { outcome: "committed"; result: Result<T> } | { outcome: "aborted" | "undecided"; values?: Values };
 
 /** The API's response for a decided transaction. */
 export interface Decision extends Partial<Result<unknown>> {
   txid: string;
   outcome: "committed" | "aborted";
-  reason?: AbortReason;
+  reason?: Omit<AbortReason, "noRerun"> & { no_rerun?: boolean };
   damage?: string;
+}
+
+/** Returns the reason for an abort in the library's form. */
+export function reasonOf(decision: Decision): AbortReason {
+  const { values, no_rerun: noRerun, ...rest } = decision.reason ?? { code: "unknown", retry: false };
+  return withValues(noRerun ? { ...rest, noRerun } : rest, values);
 }
 
 /** Returns the error that reports a decision, or undefined for a commit without damage. */
 export function errorOf(decision: Decision, cause?: unknown): Error | undefined {
-  const { txid, outcome, damage, reason } = decision;
+  const { txid, outcome, damage } = decision;
   if (damage) return new DamagedError(txid, outcome, damage, cause);
-  if (outcome !== "committed") return new AbortedError(txid, reason ?? { code: "unknown", retry: false });
+  if (outcome !== "committed") return new AbortedError(txid, reasonOf(decision));
   return undefined;
 }
 

@@ -20,6 +20,8 @@ export class Protocol {
   /** The error of a :begin that was not awaited. */
   beginError?: Error;
   onBeginError?: (error: Error) => void;
+  /** decree's report of the abort, once there is one. */
+  aborted?: Decision;
 
   readonly #templateKey: string;
   #pendingBegin?: object;
@@ -121,10 +123,12 @@ export class Protocol {
   }
 
   /** Returns undefined if the call fails. The transaction then aborts at its timeout. */
-  abort(reason: string, wait: "decision" | "delivery"): Promise<Decision | undefined> {
-    return this.#post<Decision>("abort", { reason, wait }).catch((error: unknown) => {
-      return isRejection(error, "TRANSACTION_COMMITTED") ? { txid: this.txid, outcome: "committed" as const } : undefined;
-    });
+  async abort(reason: string, wait: "decision" | "delivery"): Promise<Decision | undefined> {
+    try {
+      return (this.aborted = await this.#post<Decision>("abort", { reason, wait }));
+    } catch (error) {
+      return isRejection(error, "TRANSACTION_COMMITTED") ? { txid: this.txid, outcome: "committed" } : undefined;
+    }
   }
 
   dropTemplate(): void {

@@ -1,10 +1,11 @@
 import { Branch } from "./branch.js";
 import { CONCLUSIVE } from "./connection.js";
 import type { BlockContext } from "./database.js";
-import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError } from "./errors.js";
+import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError, withValues } from "./errors.js";
 import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
-import { type Decision, errorOf } from "./outcome.js";
+import { type Decision, errorOf, reasonOf } from "./outcome.js";
 import type { Protocol } from "./protocol.js";
+import { isRetryable } from "./retry.js";
 import { endsTransaction } from "./sql.js";
 
 /** The HTTP header that carries a transaction to another service. It is in lower case, as in Node's request.headers. */
@@ -40,6 +41,8 @@ export class Attempt {
   /** The first error that rules out a commit, whatever the function does. */
   #failure?: Error;
   #timer?: NodeJS.Timeout;
+  /** Whether the function has prepared a branch early, or has read the header with which another service can. */
+  #mayHavePrepared = false;
 
   constructor(
     private readonly protocol: Protocol,
@@ -94,9 +97,15 @@ export class Attempt {
       this.#calls.push(response);
       return response as Promise<R>;
     };
+    const shareHeader = () => {
+      this.#mayHavePrepared = true;
+      return this.protocol.header;
+    };
     const tx: Transaction = {
       txid: this.protocol.txid,
-      header: this.protocol.header,
+      get header() {
+        return shareHeader();
+      },
       add: (participant, json) => call(participant, json),
       prepare: (participant, json) => call(participant, json, true),
     };
@@ -163,6 +172,14 @@ export class Attempt {
     return decision && (decision.damage || abortedEarlier) ? errorOf(decision, error) : error;
   }
 
+  /** Replaces a retryable error with a permanent one if the block must not run again. Only decree's abort can rule that out. */
+  withholdRerun(error: unknown): unknown {
+    const { txid, aborted } = this.protocol;
+    const unconfirmed = { code: "client", detail: "decree did not confirm the abort", retry: false, noRerun: this.#mayHavePrepared };
+    const reason = aborted ? reasonOf(aborted) : unconfirmed;
+    return reason.noRerun && isRetryable(error) ? new AbortedError(txid, reason, { cause: error }) : error;
+  }
+
   /** Ends the ORM's transactions. With discard, it also rolls back the branches that are prepared. */
   async close(failure?: Error, discard = false): Promise<void> {
     clearTimeout(this.#timer);
@@ -198,6 +215,7 @@ export class Attempt {
     this.#participants.add(participant);
     const branch = { participant, json };
     if (!prepare && this.protocol.defersBranches) return void this.#added.push(JSON.stringify(branch));
+    if (prepare) this.#mayHavePrepared = true;
     try {
       const { result } = await this.protocol.enlist<{ result?: unknown }>({ branch, prepare });
       return prepare && result;
@@ -235,7 +253,9 @@ export class Attempt {
 
   /** Adds the reason for an abort, which a TRANSACTION_ABORTED error does not include. */
   #explain(error: RejectedError, decision?: Decision): Error {
-    return (decision && errorOf(decision)) ?? new AbortedError(this.protocol.txid, { code: "unknown", detail: error.message, retry: false });
+    const explained = (decision && errorOf(decision)) ?? new AbortedError(this.protocol.txid, { code: "unknown", detail: error.message, retry: false });
+    if (explained instanceof AbortedError) withValues(explained.reason, error.values); // A joined service does not get them from :abort.
+    return explained;
   }
 }
 

@@ -26,15 +26,21 @@ from decree._client import encode
 COMMITTED = 200, {"outcome": "committed", "txid": "t", "results": {"a": 1}}
 BEGUN = 200, {"txid": "t", "join": "t.secret"}
 DROP, HANG = "drop", "hang"
+# The client gives up at once, because the wait exceeds its patience.
+LOST = 504, {"reason": "OUTCOME_UNKNOWN"}, "3600"
 
 
-def aborted(retry):
-    reason = {"code": "vote", "participant": "a", "detail": "sold out", "retry": retry}
+def aborted(retry, **fields):
+    reason = {"code": "vote", "participant": "a", "detail": "sold out", "retry": retry, **fields}
     return 200, {"outcome": "aborted", "txid": "t", "reason": reason}
 
 
 def rejection(status, reason):
     return status, {"reason": reason, "message": reason.lower()}
+
+
+def prepare_card(tx):
+    tx.prepare("card", {})
 
 
 def setUpModule():
@@ -172,6 +178,51 @@ class ScriptedNodes(unittest.TestCase):
         for script in ([sealed], [DROP, sealed], [invalid, committed], [DROP, invalid, committed, sealed]):
             block = decree.psycopg.transaction(client=self.client(self.node(BEGUN, *script)))
             self.assertRaises(decree.Unknown, block.run, lambda _: None)
+
+    def test_a_block_is_not_rerun_if_a_last_branch_may_have_taken_effect(self):
+        class DatabaseError(Exception):
+            sqlstate = "40001"
+
+        def check(work, calls, abort, runs):
+            def conflict(tx):
+                work(tx)
+                raise DatabaseError
+
+            node = self.node(*[BEGUN, *[(200, {})] * calls, abort] * 2)
+            with self.assertRaises(decree.Aborted if runs == 1 else DatabaseError) as caught:
+                decree.psycopg.transaction(client=self.client(node)).run(conflict, attempts=2)
+            self.assertEqual(len(node.bodies), runs * (calls + 2))
+            if runs == 1:
+                self.assertEqual((caught.exception.no_rerun, caught.exception.retry), (True, False))
+                self.assertIsInstance(caught.exception.__cause__, DatabaseError)
+                self.assertIn("prepare_last", str(caught.exception))
+
+        check(prepare_card, 1, aborted(False, code="client", no_rerun=True), runs=1)
+        check(prepare_card, 1, aborted(False, code="client", detail="the application raised DatabaseError"), runs=2)
+        check(prepare_card, 1, LOST, runs=1)
+        check(lambda tx: tx.header, 0, LOST, runs=1)
+        check(lambda tx: tx.add("card", {}), 1, LOST, runs=2)
+
+    def test_an_abort_has_the_values_of_the_no_vote_but_does_not_print_them(self):
+        values = {"secret": "pi_secret"}
+        declined, failed = aborted(False, values=values), (409, {"reason": "TRANSACTION_ABORTED", "values": values})
+
+        def join(client):
+            with decree.psycopg.join(f"{uuid.uuid4()}.0123456789abcdef", client=client) as tx:
+                prepare_card(tx)
+
+        for call, *script in (
+            (lambda client: client.submit({"card": {}}), declined),
+            (lambda client: decree.psycopg.transaction(client=client).run(lambda _: None), BEGUN, declined),
+            (lambda client: decree.psycopg.transaction(client=client).run(prepare_card), BEGUN, failed, LOST),
+            (join, failed, aborted(False)),
+        ):
+            with self.assertRaises(decree.Aborted) as caught:
+                call(self.client(self.node(*script)))
+            error = caught.exception
+            self.assertEqual(pickle.loads(pickle.dumps(error)).values, values)
+            self.assertNotIn("pi_secret", f"{error} {error!r} {error.args} {error.__context__!r}")
+        self.assertEqual(self.client(self.node(declined)).inquire_key("order-1").values, values)
 
     def test_leaves_a_silent_node(self):
         client = self.client(self.node(HANG), self.node(COMMITTED), request_timeout=0.2)

@@ -40,7 +40,7 @@ class Attempt:
         """Opens the branches. If that fails, it ends the attempt and raises the error."""
         tx = self.tx
         try:
-            if len(found := statements()) != len(self.branches) or not tx.header:
+            if len(found := statements()) != len(self.branches) or not tx._header:
                 raise Refused("the cluster is too old for transaction blocks; upgrade decree", tx.txid)
             for (name, branch), sql in zip(self.named.items(), found, strict=True):
                 if not sql.get("dialect"):
@@ -239,8 +239,11 @@ class Attempt:
         if isinstance(error, Aborted):
             # The abort of another transaction, raised by the function, is not retried.
             retryable = error.retry and error.txid == tx.txid
+        retryable = retryable or is_conflict(error)
+        if retryable and not tx._joined and (forbidden := tx._rerun_forbidden()):
+            return forbidden
         if not self.interruptions and all(branch.can_reopen() for branch in self.branches):
-            self.retryable, self.restartable = retryable or is_conflict(error), restartable
+            self.retryable, self.restartable = retryable, restartable
         return error
 
     def _try(self, step: Callable[[], None]) -> bool:

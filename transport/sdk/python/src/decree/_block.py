@@ -145,6 +145,7 @@ class Block(Generic[T]):
         With a key, the value must be JSON of at most 4 KiB. If the key has already committed, the
         function does not run and the stored value is returned. After a retryable abort, a deadlock,
         a lock timeout or a serialization failure, the function runs again, up to `attempts` times in total.
+        It does not if it may already have called a participant that has prepare_last; see Aborted.no_rerun.
         """
         number = 1
         while not isinstance(attempt := self._start(key, number < attempts), Result):

@@ -46,6 +46,8 @@ class KeyOutcome:
     outcome: Literal["committed", "aborted", "undecided"]
     #: The result, if the request committed.
     result: Result | None = None
+    #: What a participant returned with its no vote, as in Aborted.
+    values: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
 
 @dataclass(frozen=True)
@@ -72,7 +74,8 @@ def result_of(answer: JSON) -> Result:
         reason = answer.get("reason") or {}
         code, participant, detail = (reason.get(name, "") for name in ("code", "participant", "detail"))
         message = ": ".join(filter(None, [f"transaction {txid} was aborted", code, participant, detail]))
-        raise Aborted(message, txid, code, participant, detail, bool(reason.get("retry")))
+        retry, values, no_rerun = bool(reason.get("retry")), reason.get("values") or {}, bool(reason.get("no_rerun"))
+        raise Aborted(message, txid, code, participant, detail, retry, values=values, no_rerun=no_rerun)
     results, owed = answer.get("results") or {}, tuple(answer.get("owed") or ())
     return Result(txid, answer.get("value"), results, owed, bool(answer.get("replayed")))
 
@@ -231,8 +234,8 @@ class Client:
             return KeyOutcome("undecided")
         try:
             return KeyOutcome("committed", result_of(answer))
-        except Aborted:
-            return KeyOutcome("aborted")
+        except Aborted as aborted:
+            return KeyOutcome("aborted", values=aborted.values)
 
     def read(self, branches: Mapping[str, Any], *, timeout: float = 15) -> ReadResult:
         """Runs one JSON payload of queries for each SQL participant, in snapshots that agree.
@@ -376,4 +379,5 @@ def decode(response: Response) -> JSON:
 
 def rejection(response: Response, answer: JSON, txid: str) -> Rejected:
     message = answer.get("message") or f"HTTP status {response.status}"
-    return Rejected(message, answer.get("txid") or txid, answer.get("reason", ""), response.status)
+    txid, values = answer.get("txid") or txid, answer.get("values") or {}
+    return Rejected(message, txid, answer.get("reason", ""), response.status, _values=values)

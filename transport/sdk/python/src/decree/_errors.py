@@ -1,6 +1,8 @@
 """The exceptions of this package. Their attributes have defaults so that they can be pickled."""
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
 
 
 @dataclass(eq=False)
@@ -22,6 +24,16 @@ class Aborted(Error):
     participant: str = ""
     detail: str = ""
     retry: bool = False
+    #: What the participant returned with its no vote. It can hold secrets, so str and repr omit it.
+    values: Mapping[str, Any] = field(default_factory=dict, repr=False, kw_only=True)
+    #: Whether a participant with prepare_last may have been called. If so, do not run the work again automatically.
+    no_rerun: bool = field(default=False, kw_only=True)
+
+    def __str__(self) -> str:
+        if not self.no_rerun:
+            return self.message
+        why = "it may already have called a participant that has prepare_last"
+        return f"{self.message}; it is not run again automatically, because {why}"
 
 
 class Unknown(Error):
@@ -42,6 +54,8 @@ class Rejected(Error):
 
     reason: str = ""
     status: int = 0
+    # The values of an early prepare's no vote, which the library moves to Aborted.
+    _values: Mapping[str, Any] = field(default_factory=dict, repr=False, kw_only=True)
 
 
 class Unavailable(Error):

@@ -22,8 +22,7 @@ class Transaction:
 
     def __init__(self, client: Client, txid: str, header: str, secret: str | None = None) -> None:
         self.txid = txid
-        #: The value of the Decree-Transaction header. Anyone who has it can join or abort the transaction.
-        self.header = header
+        self._header = header
         #: The result, once the transaction has committed. It stays None in a joined transaction.
         self.result: Result | None = None
         self._client = client
@@ -36,6 +35,20 @@ class Transaction:
         self._enlisted: set[str] = set()
         self._failure: BaseException | None = None
         self._open = True
+        # Whether the block has prepared a branch early, or has read the header with which another service can.
+        self._may_have_prepared = False
+        # decree's report of the abort, once there is one.
+        self._confirmed: Aborted | None = None
+
+    @property
+    def header(self) -> str:
+        """The value of the Decree-Transaction header. Anyone who has it can join or abort the transaction."""
+        self._may_have_prepared = True
+        return self._header
+
+    @header.setter
+    def header(self, value: str) -> None:
+        self._header = value
 
     def add(self, participant: str, payload: Any) -> None:
         """Adds a branch that decree runs when the transaction commits."""
@@ -43,6 +56,7 @@ class Transaction:
 
     def prepare(self, participant: str, payload: Any) -> Any:
         """Prepares a branch now and returns its result. Raises Aborted if the participant votes no."""
+        self._may_have_prepared = True
         return self._enlist(participant, {"json": payload}, prepare=True).get("result")
 
     def on_commit(self, hook: Callable[[], object]) -> None:
@@ -112,9 +126,20 @@ class Transaction:
         if error.reason != "TRANSACTION_ABORTED":
             raise error
         # Only :abort returns the reason. Delivery could wait for this thread's own open branches.
+        aborted = Aborted(error.message, self.txid)
         with suppress(Rejected, Unavailable, Unknown):
-            raise self._abort(None, wait="decision") from None
-        raise Aborted(error.message, self.txid) from None
+            aborted = self._abort(None, wait="decision")
+        aborted.values = error._values or aborted.values  # A joined service does not get them from :abort.
+        raise aborted from None
+
+    def _rerun_forbidden(self) -> Aborted | None:
+        """Returns the error to report if the block must not run again. Only decree's abort can rule that out."""
+        if self._confirmed:
+            return self._confirmed if self._confirmed.no_rerun else None
+        if not self._may_have_prepared:
+            return None
+        detail = "decree did not confirm the abort"
+        return Aborted(f"transaction {self.txid} was aborted: {detail}", self.txid, "client", "", detail, no_rerun=True)
 
     def _commit(self, patience: float | None = None) -> None:
         try:
@@ -126,14 +151,21 @@ class Transaction:
             if isinstance(error, Rejected):
                 self._raise(error)
             raise
-        self.result = result_of(answer | {"replayed": False})
+        self.result = self._result_of(answer | {"replayed": False})
+
+    def _result_of(self, answer: JSON) -> Result:
+        try:
+            return result_of(answer)
+        except Aborted as aborted:
+            self._confirmed = aborted
+            raise
 
     def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
         """Aborts the transaction and returns decree's confirmation. Without one, it raises an error."""
         if cause is not None:
             body["reason"] = abort_reason(cause)
         try:
-            result_of(self._call("abort", body, patience=patience))
+            self._result_of(self._call("abort", body, patience=patience))
         except Aborted as aborted:
             return aborted
         except Rejected as error:
