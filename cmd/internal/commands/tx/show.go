@@ -120,7 +120,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	}
 	retry := ""
 	if t.GetReason() != nil {
-		retry = cli.YesNo(t.GetReason().GetRetry())
+		retry = retryText(t.GetReason().GetRetry(), t.GetReason().GetNoRerun())
 	}
 	lines := []string{
 		"txid", t.GetTxid(),
@@ -129,6 +129,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 		"kind", kind,
 		"timeout", t.GetTimeout().AsDuration().String(),
 		"reason", reasonText(t.GetReason()),
+		"values", string(t.GetReason().GetValues()),
 		"retry", retry,
 		"damage", cli.DamageText(t.GetDamage()),
 		"staged", stampText(t.GetStaged()),

@@ -196,7 +196,7 @@ func showResult(env *cli.Env, r client.Result) {
 		replayed = "yes"
 	}
 	if r.Outcome == client.Aborted {
-		reason, retry = r.Reason.String(), cli.YesNo(r.Reason.Retry)
+		reason, retry = r.Reason.String(), retryText(r.Reason.Retry, r.Reason.NoRerun)
 	}
 	if r.Damage != client.NoDamage {
 		damage = r.Damage.String()
@@ -209,7 +209,7 @@ func showResult(env *cli.Env, r client.Result) {
 		}
 	}
 	lines := []string{"txid", r.TxID, "outcome", r.Outcome.String(), "delivered", delivered,
-		"reason", reason, "retry", retry, "damage", damage, "replayed", replayed, "value", string(r.Value)}
+		"reason", reason, "values", string(r.Reason.Values), "retry", retry, "damage", damage, "replayed", replayed, "value", string(r.Value)}
 	for participant, answer := range r.Results.All() {
 		lines = append(lines, resultLine(participant, answer)...)
 	}
@@ -218,6 +218,14 @@ func showResult(env *cli.Env, r client.Result) {
 		env.Warn("warning: the transaction is damaged: a branch did not follow the outcome, or cannot prove that it did\n" +
 			"do not submit it again; decree tx show " + r.TxID + " shows which branch needs repair")
 	}
+}
+
+// retryText says whether an aborted transaction may run again.
+func retryText(retry, noRerun bool) string {
+	if noRerun {
+		return "no (it may already have called a participant that has prepare_last)"
+	}
+	return cli.YesNo(retry)
 }
 
 // resultLine is what a branch has answered, as a field.
@@ -239,6 +247,8 @@ func resultMessage(r client.Result) *decreev1.Result {
 			Participant: r.Reason.Participant,
 			Detail:      r.Reason.Detail,
 			Retry:       r.Reason.Retry,
+			Values:      []byte(r.Reason.Values),
+			NoRerun:     r.Reason.NoRerun,
 		}
 	}
 	for participant, answer := range r.Results.All() {
