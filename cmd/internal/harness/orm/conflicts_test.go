@@ -6,6 +6,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -98,6 +99,21 @@ func serializationFailure(t *testing.T, w *world, p *program, id int64) {
 	got := p.expect(t, "committed")
 	equal(t, "the runs", got.Runs, 2)
 	w.wantBeliefTrue(t, p, r, got)
+}
+
+func conflictAfterLastPrepare(t *testing.T, w *world, p *program, id int64) {
+	row := w.newRow(t)
+	r := order(id, read(orders, row), prepare(id, validCard).at(lastPayments), pause().once(), execute(orders, updateSQL(row)))
+	r.Attempts, r.Isolation = 3, "repeatable read"
+	p.runUntilPaused(t, r)
+	check(t, w.orders.begin(t, updateSQL(row)).Commit())
+	p.resume()
+	got := p.expect(t, "aborted")
+	if got.Runs != 1 || !strings.Contains(got.Error, "prepare_last") {
+		t.Errorf("got %v, want one run and an error that says why there was no other", got)
+	}
+	equal(t, "the voided authorizations", len(w.provider.inState("void")[id]), 1)
+	w.wantRows(t, id, false)
 }
 
 // showSettings returns steps that read the isolation level and the lock timeout of a transaction.

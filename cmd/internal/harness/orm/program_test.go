@@ -57,11 +57,17 @@ type step struct {
 // caught makes the user's code ignore the step's error.
 func (s step) caught() step { s.Catch = true; return s }
 
+// at sends an add or a prepare to another participant.
+func (s step) at(participant string) step { s.Participant = participant; return s }
+
 // once limits the step to the first run of the function.
 func (s step) once() step { s.Run = 1; return s }
 
 // The names of the participants.
 const orders, billing, payments = "orders", "billing", "payments"
+
+// lastPayments is the same provider as payments, registered with prepare_last.
+const lastPayments = "last-payments"
 
 // note is what insert writes.
 const note = "tea"
@@ -134,6 +140,7 @@ type response struct {
 	TxID     string
 	Value    any
 	Error    string
+	Values   map[string]string // of a no vote
 	Reads    []string
 	Hooks    []string
 	Prepared []struct{ ID string }

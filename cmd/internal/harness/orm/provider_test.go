@@ -24,6 +24,8 @@ const (
 	expiredCard  = "expired"  // the capture is refused, which is damage
 )
 
+const declineMessage = "the card was declined"
+
 // A provider is a payment service for the "service" driver. Unlike the example provider, it can
 // stop a call, so that a test can kill the leader while decree collects votes or delivers.
 type provider struct {
@@ -54,7 +56,7 @@ func newProvider(t testing.TB) *provider {
 func (p *provider) config() map[string]any {
 	return map[string]any{
 		"url": p.url, "keeps_keys": "24h",
-		"prepare": map[string]any{"post": "/authorizations", "no": []any{402},
+		"prepare": map[string]any{"post": "/authorizations", "no": []any{402}, "returns": []any{"message?"},
 			"body": map[string]any{"order": "{{payload.order}}", "card": "{{payload.card}}"}},
 		"commit": map[string]any{"post": "/authorizations/{{result.id}}/capture", "lost": []any{410}},
 		"abort":  map[string]any{"post": "/authorizations/{{result.id}}/void"},
@@ -86,7 +88,8 @@ func (p *provider) authorize(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if a.Card == declinedCard {
-		http.Error(w, "the card was declined", http.StatusPaymentRequired)
+		w.WriteHeader(http.StatusPaymentRequired)
+		fmt.Fprintf(w, `{"message":%q}`, declineMessage)
 		return
 	}
 	p.mu.Lock()

@@ -32,6 +32,7 @@ var rules = []scenario{
 	{"LockTimeoutIsRetried", lockTimeout},
 	{"DeadlockIsRetried", deadlock},
 	{"SerializationFailureIsRetried", serializationFailure},
+	{"ConflictAfterALastPrepareIsNotRetried", conflictAfterLastPrepare},
 	{"OtherErrorsAreNotRetried", func(t *testing.T, w *world, p *program, id int64) {
 		for outcome, s := range map[string]step{"user_error": raise(), "database_error": execute(billing, "SELECT 1 FROM missing")} {
 			r := order(id, s)

@@ -48,6 +48,7 @@ var scenarios = []scenario{
 		if !strings.Contains(got.Error, payments) {
 			t.Errorf("the error %q does not name the participant that voted to abort", got.Error)
 		}
+		equal(t, "the message of the no vote", got.Values["message"], declineMessage)
 		if slices.Contains(got.Reads, note) {
 			t.Errorf("the application read %q after the abort", got.Reads)
 		}
@@ -84,7 +85,10 @@ var scenarios = []scenario{
 	}},
 	{"RepeatedKey", repeatedKey},
 	{"Prepare", func(t *testing.T, w *world, p *program, id int64) {
-		p.run(t, paidOrder(id, declinedCard), "aborted")
+		declined := paidOrder(id, declinedCard)
+		equal(t, "the message of the no vote", p.run(t, declined, "aborted").Values["message"], declineMessage)
+		declined.Join, _ = w.host(t)
+		equal(t, "the message in a joined block", p.run(t, declined, "aborted").Values["message"], declineMessage)
 		p.run(t, paidOrder(id, validCard, raise()), "user_error")
 		w.wantRows(t, id, false)
 		w.wantPaidOrder(t, id, p.run(t, paidOrder(id, validCard), "committed"))

@@ -71,6 +71,9 @@ func startWorld(t testing.TB, billingEngine databases.Engine, config testcluster
 	w.register(t, w.orders)
 	w.register(t, w.billing)
 	w.put(t, payments, "service", w.provider.config())
+	last := w.provider.config()
+	last["prepare_last"] = true
+	w.put(t, lastPayments, "service", last)
 	return w
 }
 

@@ -155,7 +155,7 @@ async function runOnce(request, offset) {
     Object.assign(response, await runBlock(request, request.steps ?? [], state));
   } catch (error) {
     const [, outcome] = outcomes.find(([type]) => error instanceof type);
-    Object.assign(response, { outcome, error: error.message, txid: error.txid ?? response.txid });
+    Object.assign(response, { outcome, error: error.message, values: error.reason?.values, txid: error.txid ?? response.txid });
   }
   onCommit = interrupt = undefined;
   await Promise.allSettled(state.pending);

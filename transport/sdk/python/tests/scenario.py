@@ -175,6 +175,7 @@ class Run:
             self.response.update(outcome="interrupted", error=str(error))
         except decree.Error as error:
             self.response.update(outcome=OUTCOMES[type(error)], error=str(error), txid=error.txid)
+            self.response["values"] = getattr(error, "values", None)
         except UserError as error:
             self.response.update(outcome="user_error", error=str(error))
         except self.stack.error as error:

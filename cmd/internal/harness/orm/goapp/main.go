@@ -64,6 +64,7 @@ type response struct {
 	TxID     string            `json:"txid,omitempty"`
 	Value    json.RawMessage   `json:"value,omitempty"`
 	Error    string            `json:"error,omitempty"`
+	Values   json.RawMessage   `json:"values,omitempty"`
 	Reads    []*string         `json:"reads"`
 	Hooks    []*string         `json:"hooks"`
 	Prepared []json.RawMessage `json:"prepared"`
@@ -179,6 +180,9 @@ func (a *app) handle(ctx context.Context, req request) response {
 				r := &run{app: a, req: req, offset: n - 1, response: response{Reads: []*string{}, Hooks: []*string{}, Prepared: []json.RawMessage{}}}
 				err := r.block(blockCtx)
 				r.Outcome = outcome(req, err)
+				if aborted, ok := errors.AsType[*client.AbortedError](err); ok {
+					r.Values = json.RawMessage(aborted.Reason.Values)
+				}
 				if err = errors.Join(err, r.after(ctx)); err != nil {
 					r.Error = err.Error()
 					failed.CompareAndSwap(nil, r)
