@@ -3,7 +3,7 @@ package client
 import "sync/atomic"
 
 // A rerunGuard decides whether a block may run again after a transient failure. It must not if a
-// branch that is prepared last may have taken effect, and only the cluster's abort tells that.
+// branch that is prepared last may have taken effect, and only the cluster's abort shows that.
 type rerunGuard struct {
 	// mayHavePrepared is set once the block has prepared a branch early, or has read the header
 	// with which another service can do that.
