@@ -65,7 +65,7 @@ func TestLevelRisesAfterTheLastNodeIsUpgraded(t *testing.T) {
 		wantBlocked("levels only up to 1")
 		upgrade("n1")
 		upgrade("n2")
-		newConfigs := []string{`{"returns": "rows"}`, `{"types": {}}`}
+		newConfigs := []string{`{"returns": "rows"}`, `{"types": {}}`, `{"prepare_last": true}`}
 		for _, config := range newConfigs {
 			if err := register(config); !errors.Is(err, fsm.ErrLevel) {
 				t.Errorf("%s is registered while an old node may lead: %v", config, err)

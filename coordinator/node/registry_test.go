@@ -85,6 +85,15 @@ func (p *probingDriver) NamesTypes(config []byte) bool {
 	return strings.Contains(string(config), "types")
 }
 
+func (p *probingDriver) Traits() participants.Traits {
+	return participants.Traits{Level: func(config []byte) (int, string) {
+		if strings.Contains(string(config), "prepare_last") {
+			return int(fsm.LevelResend), "prepare_last"
+		}
+		return 0, ""
+	}}
+}
+
 func (p *probingDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	if p.opens != nil {
 		p.opens(r.Identity)
