@@ -90,6 +90,8 @@ type Delivery struct {
 	Attempts  int
 	LastError string
 	Next      time.Time // the time of the next attempt; zero while one is in flight
+	// WaitsForDatabase means that the delivery is held back by a database that is failing or has lost the commit.
+	WaitsForDatabase bool
 }
 
 // Log is the coordinator's interface to the replicated log. An error that wraps ErrNotLeader means that

@@ -251,13 +251,16 @@ func (d *drive) catchUp() {
 		return
 	}
 	d.countOwed(tx.Branches)
-	for _, b := range tx.Branches {
+	for i, b := range tx.Branches {
 		if q := d.t.queue(b.Participant); !b.Owed() {
 			q.branchEnded(d.id)
 			q.removeDelivery(d.id)
 		} else if b.Resends > 0 {
 			q.unfinished.ReplaceOrInsert(d.id)
 			d.delivered = d.Delivered()
+			if d.Owes(i + 1) {
+				d.recording.Branch(i + 1).Resent()
+			}
 		}
 	}
 	d.updateDeferred()

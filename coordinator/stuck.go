@@ -101,7 +101,9 @@ func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck
 func (q *participantQueue) whyWaiting(id txn.TxID) string {
 	if d := q.t.decidedDrive(id); d != nil {
 		for _, n := range d.AwaitedBy(d.Transaction().Branch(q.name)) {
-			if name := d.Branches()[n-1].Participant; !d.Owes(n) {
+			if name := d.Branches()[n-1].Participant; d.Branches()[n-1].Resolved == txn.Abort {
+				return fmt.Sprintf("waits for %s, whose branch was resolved as aborted: discard or resend this delivery", name)
+			} else if !d.Owes(n) {
 				return fmt.Sprintf("waits for %s, which may have lost the commit: repair it and resolve its branch as committed, or resend or discard this delivery", name)
 			} else if q.t.queue(name).deliveryStatus(id).Stalled {
 				return fmt.Sprintf("waits for %s to acknowledge the commit", name)

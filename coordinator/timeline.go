@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/coordinator/internal/timeline"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -70,6 +71,7 @@ func (c *Coordinator) Deliveries(id txn.TxID) []Delivery {
 		all[i] = Delivery{Branch: b.Branch, Vote: b.Vote, Attempts: b.Attempts, Next: d.nextAttempt(i)}
 		if b.Answered == 0 {
 			all[i].LastError = b.LastError
+			all[i].WaitsForDatabase = d.Decided() && d.databasesOf(b.Branch) == delivery.Stalled
 		}
 	}
 	return all

@@ -47,6 +47,7 @@ type Coordinator interface {
 	StuckDeliveries(q coordinator.StuckQuery) ([]coordinator.StuckDelivery, error)
 	DescribeDelivery(ctx context.Context, id coordinator.BranchID) (coordinator.DeliveryRequest, error)
 	RetryDeliveries(ctx context.Context, ids []coordinator.BranchID) (skipped []error, err error)
+	ResendDeliveries(ctx context.Context, ids []coordinator.BranchID, newKey bool) (skipped []error, err error)
 	RedirectDeliveries(ctx context.Context, ids []coordinator.BranchID, from, to string) (skipped []error, err error)
 	ResolveDeliveries(ctx context.Context, ids []coordinator.BranchID, as txn.Decision) (skipped []error, err error)
 

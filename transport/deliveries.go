@@ -6,9 +6,13 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -133,7 +137,7 @@ func deliveryMessage(d coordinator.StuckDelivery, state decreev1.DeliveryState) 
 	return &decreev1.Delivery{
 		Txid: tx.ID.String(), Branch: number(d.Branch), Participant: tx.Branches[d.Branch-1].Participant, Decision: decision, State: state,
 		Decided: timeMessage(tx.Decided.At), Attempts: number(d.Attempts), LastError: clean(d.LastError), NextAttempt: timeMessage(d.Next),
-		WaitReason: d.Reason,
+		WaitReason: d.Reason, Resendable: tx.Branches[d.Branch-1].CheckResend() == nil,
 	}
 }
 
@@ -171,6 +175,7 @@ func (s *deliveries) GetDelivery(ctx context.Context, req *decreev1.GetDeliveryR
 type deliveryAction struct {
 	name, detail string // for the audit trail
 	needsReason  bool
+	once         bool // repeating it could make a service act twice
 	do           func(Coordinator, context.Context, []coordinator.BranchID) (skipped []error, err error)
 }
 
@@ -179,10 +184,22 @@ var deliveryActions = map[decreev1.DeliveryAction]deliveryAction{
 	decreev1.DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_DECIDED:   resolveAction(" as decided", txn.Undecided),
 	decreev1.DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_COMMITTED: resolveAction(" as committed", txn.Commit),
 	decreev1.DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_ABORTED:   resolveAction(" as aborted", txn.Abort),
+	decreev1.DeliveryAction_DELIVERY_ACTION_RESEND:               resendAction(" with the same key", false),
+	decreev1.DeliveryAction_DELIVERY_ACTION_RESEND_WITH_NEW_KEY:  resendAction(" with a new key", true),
+}
+
+func resendAction(detail string, newKey bool) deliveryAction {
+	return deliveryAction{name: "resend deliveries", detail: detail, once: true, do: func(c Coordinator, ctx context.Context, ids []coordinator.BranchID) ([]error, error) {
+		skipped, err := c.ResendDeliveries(ctx, ids, newKey)
+		if err != nil { // Even after "not the leader", some of the branches may have been resent.
+			return nil, unknownOutcome(err)
+		}
+		return skipped, nil
+	}}
 }
 
 func resolveAction(detail string, as txn.Decision) deliveryAction {
-	return deliveryAction{"resolve deliveries", detail, true, func(c Coordinator, ctx context.Context, ids []coordinator.BranchID) ([]error, error) {
+	return deliveryAction{name: "resolve deliveries", detail: detail, needsReason: true, do: func(c Coordinator, ctx context.Context, ids []coordinator.BranchID) ([]error, error) {
 		return c.ResolveDeliveries(ctx, ids, as)
 	}}
 }
@@ -195,7 +212,7 @@ func redirectAction(from, to string, bad *invalidError) deliveryAction {
 	if from != "" {
 		detail = fmt.Sprintf(" from %q to %q", from, to)
 	}
-	return deliveryAction{"redirect deliveries", detail, false, func(c Coordinator, ctx context.Context, ids []coordinator.BranchID) ([]error, error) {
+	return deliveryAction{name: "redirect deliveries", detail: detail, do: func(c Coordinator, ctx context.Context, ids []coordinator.BranchID) ([]error, error) {
 		return c.RedirectDeliveries(ctx, ids, from, to)
 	}}
 }
@@ -209,6 +226,7 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 	}
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.UpdateDeliveriesResponse]{
 		budget: callBudget,
+		once:   action.once,
 		local: func(ctx context.Context) (*decreev1.UpdateDeliveriesResponse, error) {
 			var skipped []error
 			target, detail := s.auditDeliveries(ids, action)
@@ -229,7 +247,14 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 			}
 			return answer, nil
 		},
-		remote: rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.UpdateDeliveries, req),
+		remote: func(ctx context.Context, conn *grpc.ClientConn) (*decreev1.UpdateDeliveriesResponse, error) {
+			answer, err := decreev1.NewDeliveriesClient(conn).UpdateDeliveries(ctx, req)
+			// This node has validated the request, so a leader that rejects it does not know the action.
+			if err != nil && (reasonOf(err) == reasonInvalidRequest || unread.NoMethod(status.Convert(err))) {
+				return nil, fmt.Errorf("%w: the leader's version cannot %s; upgrade it or transfer the leadership", fsm.ErrLevel, action.name)
+			}
+			return answer, err
+		},
 	})
 }
 

@@ -171,6 +171,10 @@ func (c *fakeCoordinator) RetryDeliveries(context.Context, []coordinator.BranchI
 	return nil, nil
 }
 
+func (c *fakeCoordinator) ResendDeliveries(context.Context, []coordinator.BranchID, bool) ([]error, error) {
+	return nil, nil
+}
+
 func (c *fakeCoordinator) RedirectDeliveries(context.Context, []coordinator.BranchID, string, string) ([]error, error) {
 	return nil, nil
 }

@@ -99,6 +99,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 			Digest:      b.Digest[:],
 			Resolved:    decreev1.Outcome(b.Resolved),
 			Result:      t.Result(i + 1),
+			Resendable:  b.Receipt.Heuristic() && b.CheckResend() == nil,
 		})
 	}
 	for _, d := range live {
@@ -129,7 +130,7 @@ func addDelivery(b *decreev1.Branch, d coordinator.Delivery) {
 		b.Vote = decreev1.Vote(d.Vote) // it came, and was not replicated
 	}
 	b.Attempts = uint32(max(0, d.Attempts))
-	b.LastError = clean(d.LastError)
+	b.LastError, b.WaitsForDatabase = clean(d.LastError), d.WaitsForDatabase
 	if !d.Next.IsZero() {
 		b.NextAttempt = timestamppb.New(d.Next)
 	}

@@ -88,6 +88,7 @@ func (s schemas) sent(f *protogen.Field) object {
 
 // leftOut are the fields that answers have only where they are not empty, as in transport/internal/apijson.
 var leftOut = []protoreflect.FullName{
+	"decree.v1.Branch.resendable", "decree.v1.Branch.waits_for_database",
 	"decree.v1.AbortReason.retry", "decree.v1.Branch.result", "decree.v1.CheckResponse.warnings",
 	"decree.v1.Participant.warnings", "decree.v1.Result.replayed", "decree.v1.Result.results", "decree.v1.Transaction.key",
 	"decree.v1.BeginResponse.branches", "decree.v1.BeginResponse.join", "decree.v1.EnlistResponse.result", "decree.v1.Result.value",

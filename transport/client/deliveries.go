@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -18,11 +20,20 @@ func (c *Client) Delivery(ctx context.Context, txid string, branch uint32) (*dec
 	return do(ctx, c, &call{mode: read}, rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.GetDelivery, req))
 }
 
-// UpdateDeliveries retries or resolves up to 1000 deliveries. Resolving requires a reason; see
-// [Because].
+// UpdateDeliveries retries, resends or resolves up to 1000 deliveries. Resolving requires a reason;
+// see [Because]. A resend is not repeated if it may have been carried out, because a service
+// could then act twice; the error is [ErrOutcomeUnknown].
 func (c *Client) UpdateDeliveries(ctx context.Context, action decreev1.DeliveryAction, deliveries []*decreev1.DeliveryRef) (*decreev1.UpdateDeliveriesResponse, error) {
 	req := &decreev1.UpdateDeliveriesRequest{Deliveries: deliveries, Action: action, Reason: because(ctx)}
-	return do(ctx, c, &call{}, rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.UpdateDeliveries, req))
+	var k call
+	if action == decreev1.DeliveryAction_DELIVERY_ACTION_RESEND || action == decreev1.DeliveryAction_DELIVERY_ACTION_RESEND_WITH_NEW_KEY {
+		k.mode = once
+	}
+	answer, err := do(ctx, c, &k, rpc(decreev1.NewDeliveriesClient, decreev1.DeliveriesClient.UpdateDeliveries, req))
+	if k.mode == once && k.mayHaveRun && !errors.Is(err, ErrOutcomeUnknown) {
+		err = fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
+	}
+	return answer, err
 }
 
 // RedirectDeliveries publishes the waiting messages of up to 1000 branches to another destination.

@@ -50,11 +50,12 @@ const damagesListed = 3
 // one trouble, whose subject is the first of their transactions. more says that the list is incomplete.
 func Damages(damaged []*decreev1.Transaction, more bool) (found []Trouble) {
 	var names []string
-	at := map[string][]Trouble{}
+	at, resendable := map[string][]Trouble{}, map[string]bool{}
 	for _, t := range damaged {
 		for _, b := range t.GetBranches() {
 			if trouble, ok := branchDamage(t, b); ok {
 				name := b.GetParticipant()
+				resendable[name] = resendable[name] || b.GetResendable()
 				if at[name] = append(at[name], trouble); len(at[name]) == 1 {
 					names = append(names, name)
 				}
@@ -70,13 +71,18 @@ func Damages(damaged []*decreev1.Transaction, more bool) (found []Trouble) {
 		if more {
 			count = "At least " + count
 		}
-		found = append(found, Trouble{
+		all := Trouble{
 			Kind: "damage", Subject: at[name][0].Subject,
 			Problem: count + " transactions are damaged at " + name + ", which can happen when a database fails over or is restored.",
 			Lost:    "Its data may not match their outcomes.",
 			Remedy: "List them with decree tx list --damaged --participant " + name + ", repair the data, then run decree delivery resolve --participant " +
 				name + " --state damaged --as decided --reason TEXT",
-		})
+		}
+		if resendable[name] {
+			all.Problem = count + " transactions are damaged at " + name + "."
+			all.Remedy = "Check the service's records, then resend or resolve the requests; see decree delivery list --participant " + name + " --state damaged"
+		}
+		found = append(found, all)
 	}
 	return found
 }

@@ -30,6 +30,39 @@ func SetAside(l *decreev1.Load) Trouble {
 	}
 }
 
+// HeldBack returns a sentence, with a leading space, about a transaction's messages and notifications that wait
+// for a database. It is empty if there are none.
+func HeldBack(t *decreev1.Transaction) string {
+	var names []string
+	for _, b := range t.GetBranches() {
+		if b.GetWaitsForDatabase() {
+			names = append(names, b.GetParticipant())
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return " The delivery to " + And(names) + " waits until the databases have the commit."
+}
+
+// Stranded describes a message or notification that waits for a database whose branch was resolved as aborted.
+// Only an operator can end that wait.
+func Stranded(t *decreev1.Transaction) (Trouble, bool) {
+	branches := t.GetBranches()
+	held := slices.IndexFunc(branches, (*decreev1.Branch).GetWaitsForDatabase)
+	lost := slices.IndexFunc(branches, func(b *decreev1.Branch) bool { return b.GetResolved() == decreev1.Outcome_OUTCOME_ABORTED })
+	if held < 0 || lost < 0 {
+		return Trouble{}, false
+	}
+	name := fmt.Sprintf("%s/%d", t.GetTxid(), branches[held].GetNumber())
+	return Trouble{
+		Kind: "transaction", Subject: t.GetTxid(),
+		Problem: "The delivery to " + branches[held].GetParticipant() + " is held back, because the branch at " + branches[lost].GetParticipant() + " was resolved as aborted.",
+		Lost:    "It may announce a change that does not exist.",
+		Remedy:  "Discard it with decree delivery resolve " + name + " --as decided --reason TEXT, or send it anyway with decree delivery resend " + name,
+	}, true
+}
+
 // Stuck has one trouble for the transactions, of those that are being delivered, which wait for
 // long and for no participant that is told already. A participant that refuses one commit and
 // takes the others never counts as down.

@@ -100,10 +100,17 @@ func Damage(t *decreev1.Transaction) (found []Trouble) {
 
 func branchDamage(t *decreev1.Transaction, b *decreev1.Branch) (Trouble, bool) {
 	words, damaged := damages[b.GetReceipt()]
-	return Trouble{
-		Kind: "damage", Subject: t.GetTxid(), Problem: b.GetParticipant() + " " + words[0], Lost: words[1],
+	found := Trouble{
+		Kind: "damage", Subject: t.GetTxid(), Problem: b.GetParticipant() + " " + words[0], Lost: words[1] + HeldBack(t),
 		Remedy: fmt.Sprintf("Repair the participant's data, then run decree tx resolve %s --branch %d", t.GetTxid(), b.GetNumber()),
-	}, damaged && b.GetResolved() == 0
+	}
+	if b.GetResendable() {
+		if b.GetReceipt() == decreev1.Receipt_RECEIPT_HEURISTIC_HAZARD {
+			found.Problem, found.Lost = b.GetParticipant()+" may or may not have carried out a request.", "decree has kept the request but does not retry it."
+		}
+		found.Remedy = fmt.Sprintf("Check the service's records, then resend or resolve the request; see decree delivery show %s/%d", t.GetTxid(), b.GetNumber())
+	}
+	return found, damaged && b.GetResolved() == 0
 }
 
 // Disk is that of a node without room, which its status tells.

@@ -37,12 +37,12 @@ func (a *Archive) Add(id txn.TxID, c *Clock, r *Recording) {
 	}
 }
 
-// Find returns a transaction's timelines, ordered by epoch.
+// Find returns a transaction's timelines, oldest first. An epoch has several if a resend reopened the transaction.
 func (a *Archive) Find(id txn.TxID) []Timeline {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all := append(a.recent.find(id), a.troubled.find(id)...)
-	slices.SortStableFunc(all, func(x, y Timeline) int { return cmp.Compare(x.Epoch, y.Epoch) })
+	slices.SortStableFunc(all, func(x, y Timeline) int { return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Begun, y.Begun)) })
 	return all
 }
 

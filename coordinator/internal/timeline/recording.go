@@ -133,6 +133,9 @@ func (b *Branch) Damaged(evidence string) { b.troubled().evidence = evidence }
 // Acknowledged records the branch's receipt.
 func (b *Branch) Acknowledged(r txn.Receipt, now Time) { b.receipt, b.answered = r, now }
 
+// Resent forgets the receipt of a damaged branch that is owed the decision again.
+func (b *Branch) Resent() { b.receipt, b.answered = txn.ReceiptNone, 0 }
+
 func (b *Branch) troubled() *trouble {
 	if b.trouble == nil {
 		b.trouble = new(trouble)

@@ -119,14 +119,43 @@ async function updateDeliveries(list, action, why, done, more = {}) {
     updated += answer.updated ?? 0;
     skipped.push(...answer.skipped ?? []);
   }
-  return `${done} ${deliveryCount(updated)}.${skipped.length ? ` Skipped ${count(skipped.length)}, for example because ${skipped[0].error}.` : ""}`;
+  return `${done} ${deliveryCount(updated)}.${skipped.length ? ` Skipped ${count(skipped.length)}${skipped.length > 1 ? ", for example" : ""} because ${skipped[0].error}.` : ""}`;
 }
 
 export const deliveryCount = (n) => `${count(n)} ${n === 1 ? "delivery" : "deliveries"}`;
 
 export const retryDeliveries = (list) => dialog(`Retry ${deliveryCount(list.length)}`,
-  h("p", {}, "decree tries these deliveries again now, even if their participant has asked for a pause."),
+  h("p", {}, "decree tries these deliveries again now, even if their participant has asked for a pause. A request gets a new idempotency key only if the service has refused every attempt under the old one."),
   "Retry", () => updateDeliveries(list, "DELIVERY_ACTION_RETRY", "", "Scheduled a retry of"));
+
+export function resendDeliveries(list) {
+  const choice = (value, title, help) => h("label", { class: "choice" }, h("input", { type: "radio", name: "action", value, checked: value === "DELIVERY_ACTION_RESEND" }),
+    h("span", {}, h("strong", {}, title), " ", help));
+  const held = list.filter((d) => d.wait_reason === "database").length;
+  return confirm(`Resend ${deliveryCount(list.length)}`, [
+    `Participants: ${and([...new Set(list.map((d) => d.participant))])}.`,
+    held < list.length && "decree queues each request again and clears its damage. Check the service's records first.",
+    held > 0 && `Waiting for a database: ${count(held)}. Resending ends that wait, so a receiver may be told about data that is not in the database.`,
+  ].filter(Boolean), `resend ${list.length}`, "Resend",
+  ({ elements }) => updateDeliveries(list, elements.action?.value ?? "DELIVERY_ACTION_RESEND", elements.reason.value, "Queued"),
+  [held < list.length && h("fieldset", {}, h("legend", {}, "Idempotency key"),
+    choice("DELIVERY_ACTION_RESEND", "Same key.", "Use this if you do not know whether the request took effect. A service can act twice only if it has no keys or has forgotten this one."),
+    choice("DELIVERY_ACTION_RESEND_WITH_NEW_KEY", "New key.", "Use this only if the request had no effect and the service answers the old key with a stored error. If an earlier attempt did take effect, the service acts twice.")),
+  reason()]);
+}
+
+export async function showRequest(d) {
+  const found = await get(`${branchOf(d, d.branch)}/delivery`).catch((problem) => ({ problem }));
+  const box = h("dialog", { "aria-labelledby": "request-title" },
+    h("form", { method: "dialog" }, h("h2", { id: "request-title" }, `Request to ${d.participant}`),
+      found.problem ? h("p", { class: "wrong" }, found.problem.message) : [
+        found.request ? h("pre", { class: "told" }, found.request) : h("p", {}, "decree keeps no request for this branch. It sends only the decision."),
+        h("h2", {}, "Last answer"), h("pre", { class: "told" }, found.delivery.last_error || "The current leader has none.")],
+      h("div", { class: "row end" }, h("button", { class: "primary", autofocus: true }, "Close"))));
+  box.addEventListener("close", () => box.remove());
+  document.body.append(box);
+  box.showModal();
+}
 
 export const redirectDeliveries = (list) => dialog(`Redirect ${deliveryCount(list.length)}`,
   [h("p", {}, "decree publishes the waiting messages that have the old destination to the new one, and retries them now. Other messages do not change."),

@@ -1,7 +1,7 @@
 // The commits and aborts that have not succeeded, with the bulk actions on them.
 
 import { get, query } from "./api.js";
-import { deliveryCount, operator, redirectDeliveries, resolveDeliveries, retryDeliveries } from "./actions.js";
+import { deliveryCount, operator, redirectDeliveries, resendDeliveries, resolveDeliveries, retryDeliveries, showRequest } from "./actions.js";
 import { clock, count, h, short, show, time, update, word } from "./dom.js";
 import { cause } from "./verdict.js";
 
@@ -9,20 +9,8 @@ const PACE = 3000;
 const PAGE = 50;
 
 const nameOf = (d) => `${d.txid}/${d.branch}`;
-const stateOf = (d) => word(d.state, "DELIVERY_STATE").replace("-", " ");
-
-async function showRequest(d) {
-  const found = await get(`/v1/transactions/${d.txid}/branches/${d.branch}/delivery`).catch((problem) => ({ problem }));
-  const box = h("dialog", { "aria-labelledby": "request-title" },
-    h("form", { method: "dialog" }, h("h2", { id: "request-title" }, `Request to ${d.participant}`),
-      found.problem ? h("p", { class: "wrong" }, found.problem.message) : [
-        found.request ? h("pre", { class: "told" }, found.request) : h("p", {}, "decree keeps no request for this branch. It sends only the decision."),
-        h("h2", {}, "Last answer"), h("pre", { class: "told" }, found.delivery.last_error || "The current leader has none.")],
-      h("div", { class: "row end" }, h("button", { class: "primary", autofocus: true }, "Close"))));
-  box.addEventListener("close", () => box.remove());
-  document.body.append(box);
-  box.showModal();
-}
+const isHeld = (d) => d.wait_reason === "database";
+const stateOf = (d) => (isHeld(d) ? "waits for a database" : word(d.state, "DELIVERY_STATE").replace("-", " "));
 
 export function deliveries(main, signal, participant) {
   const chosen = new Map(); // the checked rows, by name
@@ -83,11 +71,16 @@ export function deliveries(main, signal, participant) {
     const turn = (label, change) => h("button", { id: label, onclick: () => { change(); load(); } }, label);
     update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, [...new FormData(filters).values()].some(Boolean) ? "No deliveries match these filters." : "No failing deliveries were found.") : [
       h("div", { class: "row" }, operator(`Retry ${scope}…`, bulk(retryDeliveries), { id: "retry" }),
+        operator(`Resend ${scope}…`, bulk(resendDeliveries), { id: "resend" }),
         operator(`Redirect ${scope}…`, bulk(redirectDeliveries), { id: "redirect" }),
         operator(`Resolve ${scope}…`, bulk(resolveDeliveries), { id: "resolve", class: "danger-quiet" })),
       h("div", { class: "scroll" }, h("table", { class: "cards" },
         h("thead", {}, h("tr", {}, ["Transaction", "Delivery", "State", "Attempts", "Next attempt", "Last error", "Request"].map((x) => h("th", { scope: "col" }, x)))),
-        h("tbody", {}, page.deliveries.map(row))))],
+        h("tbody", {}, page.deliveries.map(row)))),
+      page.deliveries.some((d) => d.resendable && d.state === "DELIVERY_STATE_DAMAGED") && h("p", { class: "dim" },
+        "decree does not retry a damaged request. Check the service's records, then resend it or resolve it."),
+      page.deliveries.some(isHeld) && h("p", { class: "dim" },
+        "A message or notification waits until its transaction's databases have the commit. Resend sends it anyway, and Resolve discards it.")],
     h("div", { class: "row end" }, tokens.length > 1 && turn("Previous", () => tokens.pop()),
       page.next && turn("Next", () => tokens.at(-1) !== page.next && tokens.push(page.next))));
   }

@@ -51,6 +51,8 @@ function branch(b, recordings, p) {
   for (const r of recordings) {
     const x = (r.branches ?? []).find((y) => y.number === b.number);
     if (!x) continue;
+    // Damage that an earlier recording saw, and that the log no longer has, was cleared by a resend.
+    if (/HEURISTIC/.test(out.heardReceipt) && !/HEURISTIC/.test(b.receipt)) out.heardReceipt = out.acknowledged = out.evidence = undefined;
     const sent = time(x.prepare_sent);
     const voted = time(x.voted);
     if (sent !== undefined) out.prepares.push({ sent, voted });

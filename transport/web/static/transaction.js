@@ -1,7 +1,7 @@
 // One transaction, as it came to where it is.
 
 import { exactNumbers, get } from "./api.js";
-import { abort, examine, operator, resolve } from "./actions.js";
+import { abort, examine, operator, resendDeliveries, resolve, showRequest } from "./actions.js";
 import { clock, count, day, h, show, span, time, update, word } from "./dom.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
 import { verdict } from "./verdict.js";
@@ -21,7 +21,7 @@ export function transaction(main, signal, txid) {
   const canvas = h("div", { class: "canvas-box" });
   figure.append(canvas, caption);
   show(main, head, figure, table);
-  const examined = new Map(); // what participants said when they were asked, by branch
+  const examined = new Map(); // the result of the last status check or resend, by branch
   let answer;
   let asked; // when it came, by this browser's clock
 
@@ -62,7 +62,8 @@ export function transaction(main, signal, txid) {
 
   async function keep() {
     await refresh();
-    if (!signal.aborted && !(answer?.transaction?.finished)) setTimeout(keep, PACE);
+    // A resend can reopen a finished transaction.
+    if (!signal.aborted && (!answer?.transaction?.finished || answer.transaction.branches.some((b) => b.resendable))) setTimeout(keep, PACE);
   }
   keep();
   const size = new ResizeObserver(() => answer && picture());
@@ -124,7 +125,16 @@ function settled(p, b, tx, refresh, asked) {
   const owed = b.acknowledged === undefined && !b.earlier && b.answered !== "VOTE_READ_ONLY";
   const damaged = b.outcome && b.outcome !== "RECEIPT_DONE";
   if (!p.decided || !owed && !damaged) return undefined;
-  return h("div", { class: "row" }, operator("Check status", async () => { asked.set(b.number, await examine(tx, b.number, b.participant)); refresh(); }, { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
+  const delivery = { txid: tx.txid, branch: b.number, participant: b.participant, wait_reason: b.waits_for_database ? "database" : "" };
+  const report = (work) => async () => {
+    const result = await work();
+    if (result) asked.set(b.number, result);
+    refresh();
+  };
+  return h("div", { class: "row" }, b.waits_for_database && h("div", { class: "detail" }, "waits for a database"), b.resendable || b.waits_for_database ? [
+    operator("Show request…", () => showRequest(delivery), { "aria-label": `Show request of branch ${b.number}` }),
+    operator("Resend…", report(() => resendDeliveries([delivery])), { "aria-label": `Resend branch ${b.number}` }),
+  ] : operator("Check status", report(() => examine(tx, b.number, b.participant)), { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
     operator("Resolve…", async () => { if (await resolve(tx, b.number, b.participant)) refresh(); },
     { class: "danger-quiet", "aria-label": `Resolve branch ${b.number}` }),
     asked.has(b.number) && h("p", { class: "told", role: "status" }, asked.get(b.number)));

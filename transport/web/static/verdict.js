@@ -19,7 +19,10 @@ const haveOrHas = (branches) => (new Set(branches.map((b) => b.participant)).siz
 // It is undefined of one that went well.
 export function verdict(x, branches = x.branches) {
   const damaged = branches.filter((b) => /HEURISTIC/.test(b.receipt ?? b.outcome ?? ""));
-  if (damaged.length > 0) return damage(damaged);
+  const held = branches.filter((b) => b.waits_for_database);
+  const dropped = branches.find((b) => b.resolved === "OUTCOME_ABORTED");
+  if (held.length > 0 && dropped && damaged.every(left)) return stranded(held, dropped);
+  if (damaged.length > 0) return damage(damaged, branches);
   switch (x.state) {
     case "STATE_ACTIVE": return { problem: `The application has kept this transaction open for ${waited(x.staged)}.`, ...undecided };
     case "STATE_PREPARING": return preparing(x, branches);
@@ -29,6 +32,16 @@ export function verdict(x, branches = x.branches) {
     default: return undefined;
   }
 }
+
+function heldBack(branches) {
+  const held = branches.filter((b) => b.waits_for_database);
+  return held.length ? ` The delivery to ${of(held)} waits until the databases have the commit.` : "";
+}
+
+const stranded = (held, dropped) => ({
+  problem: `The delivery to ${of(held)} is held back, because the branch at ${dropped.participant} was resolved as aborted.`,
+  lost: "It may announce a change that does not exist.", remedy: "To discard it, resolve it as committed. To send it anyway, select Resend.",
+});
 
 const undecided = { lost: "Nothing has been committed yet.", remedy: "The transaction aborts automatically if it times out." };
 
@@ -48,7 +61,7 @@ function delivering(x, branches, what, done) {
   const failing = owed.filter((b) => b.error || b.last_error);
   const troubled = failing.length ? failing : owed.filter((b) => loads.get(b.participant)?.failures > 0);
   const confirmed = branches.filter(ended);
-  const lost = confirmed.length ? `Nothing is lost: ${of(confirmed)} ${haveOrHas(confirmed)} ${done}.` : `Nothing is lost: the decision to ${what} is logged.`;
+  const lost = (confirmed.length ? `Nothing is lost: ${of(confirmed)} ${haveOrHas(confirmed)} ${done}.` : `Nothing is lost: the decision to ${what} is logged.`) + heldBack(branches);
   if (troubled.length === 0) {
     const problem = owed.length ? `Waiting for ${of(owed)} to acknowledge the ${what} (${waited(x.decided)} so far).` : `All participants have acknowledged the ${what}.`;
     return { problem, lost, remedy: "decree finishes the transaction automatically." };
@@ -110,13 +123,16 @@ const damages = {
   RECEIPT_HEURISTIC_HAZARD: ["cannot determine the outcome of a prepared branch: it was ended manually, or the data was restored", "The change may be lost at that participant."],
 };
 
-function damage(branches) {
-  const open = branches.filter((b) => !left(b));
-  const b = open[0] ?? branches[0];
-  const [problem, lost] = damages[b.receipt] ?? damages[b.outcome] ?? damages.RECEIPT_HEURISTIC_HAZARD;
+const unknownRequest = ["may or may not have carried out a request", "decree has kept the request but does not retry it."];
+
+function damage(damaged, branches) {
+  const open = damaged.filter((b) => !left(b));
+  const b = open[0] ?? damaged[0];
+  const [problem, lost] = b.resendable && b.receipt === "RECEIPT_HEURISTIC_HAZARD" ? unknownRequest : damages[b.receipt] ?? damages[b.outcome] ?? damages.RECEIPT_HEURISTIC_HAZARD;
+  const remedy = b.resendable ? "Check the service's records, then select Resend, or Resolve to record the outcome." : `Repair the data at ${b.participant}, then select Resolve to record the outcome.`;
   return {
-    problem: `${b.participant} ${problem}${b.evidence ? ` (${b.evidence})` : ""}.`, lost,
-    remedy: open.length ? `Repair the data at ${b.participant}, then select Resolve to record the outcome.` : "An operator has resolved the branch.",
+    problem: `${b.participant} ${problem}${b.evidence ? ` (${b.evidence})` : ""}.`, lost: lost + heldBack(branches),
+    remedy: open.length ? remedy : "An operator has resolved the branch.",
   };
 }
 

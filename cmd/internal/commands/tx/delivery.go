@@ -25,10 +25,11 @@ func NewDeliveryCommand(env *cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:        "delivery",
 		SuggestFor: []string{"deliveries"},
-		Short:      "inspect, retry, redirect and resolve failing commits and aborts",
+		Short:      "inspect, retry, resend, redirect and resolve failing commits and aborts",
 	}
 	env.Conn.Register(cmd)
-	cmd.AddCommand(deliveryListCommand(env), deliveryShowCommand(env), deliveryRetryCommand(env), deliveryRedirectCommand(env), deliveryResolveCommand(env))
+	cmd.AddCommand(deliveryListCommand(env), deliveryShowCommand(env), deliveryRetryCommand(env), deliveryResendCommand(env),
+		deliveryRedirectCommand(env), deliveryResolveCommand(env))
 	return cli.AsGroup(cmd)
 }
 
@@ -124,7 +125,8 @@ const deliveryListHelp = `Lists the commits and aborts that have not succeeded. 
   damaged     The branch ended against the decision or with an unknown outcome.
 
 The column WAIT REASON says why a delivery is not being sent at the moment, for example backoff,
-pause or key-order. It is "response" while an attempt is in flight.`
+pause or key-order. It is "response" while an attempt is in flight, and "database" for a message
+or notification that waits until its transaction's databases have the commit.`
 
 func deliveryListCommand(env *cli.Env) *cobra.Command {
 	var filter deliveryFilter
@@ -170,6 +172,13 @@ func showDeliveries(env *cli.Env, all []*decreev1.Delivery) {
 		})
 	}
 	env.Out.Table([]string{"DELIVERY", "PARTICIPANT", "DECISION", "STATE", "WAIT REASON", "ATTEMPTS", "LAST ERROR"}, rows)
+	var shown []string
+	for _, d := range all {
+		if advice := deliveryAdvice(d, "TXID/BRANCH"); advice != "" && !slices.Contains(shown, advice) {
+			shown = append(shown, advice)
+			fmt.Fprintf(env.Stderr, "\n%s\n", advice)
+		}
+	}
 }
 
 func deliveryShowCommand(env *cli.Env) *cobra.Command {
@@ -200,6 +209,9 @@ func deliveryShowCommand(env *cli.Env) *cobra.Command {
 				"state", deliveryStateText(d.GetState()), "wait reason", d.GetWaitReason(), "attempts", fmt.Sprint(d.GetAttempts()),
 				"next attempt", next, "last error", d.GetLastError())
 			showRequest(env, found)
+			if advice := deliveryAdvice(d, cli.Escape(deliveryName(d.GetTxid(), d.GetBranch()))); advice != "" {
+				fmt.Fprintf(env.Stderr, "\n%s\n", advice)
+			}
 			return nil
 		}),
 	}
@@ -215,7 +227,7 @@ func showRequest(env *cli.Env, found *decreev1.GetDeliveryResponse) {
 	}
 }
 
-// bulkAction holds the flags that retry, redirect and resolve share.
+// bulkAction holds the flags that retry, resend, redirect and resolve share.
 type bulkAction struct {
 	deliveryFilter
 	all      bool
@@ -251,15 +263,15 @@ func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Clien
 	return refs, listed, err
 }
 
-// apply runs an action in batches and reports the result.
-func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) error {
+// apply runs an action in batches and reports the result. It returns how many deliveries were skipped.
+func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) (skipped int, err error) {
 	total := &decreev1.UpdateDeliveriesResponse{}
 	for batch := range slices.Chunk(refs, deliveryBatch) {
 		bounded, cancel := context.WithTimeout(client.Because(ctx, b.reason), env.Conn.Patience)
 		answer, err := b.update(bounded, c, action, batch)
 		cancel()
 		if err != nil {
-			return fmt.Errorf("stopped after %d of %d deliveries: %w", total.GetUpdated(), len(refs), err)
+			return 0, fmt.Errorf("stopped after %d of %d deliveries: %w", total.GetUpdated(), len(refs), err)
 		}
 		total.Updated += answer.GetUpdated()
 		total.Skipped = append(total.Skipped, answer.GetSkipped()...)
@@ -269,7 +281,7 @@ func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, 
 			env.Out.Linef("skipped %s: %s", deliveryName(s.GetTxid(), s.GetBranch()), s.GetError())
 		}
 	}
-	return env.ReportChange(total, "%s %d of %d deliveries", done, total.GetUpdated(), len(refs))
+	return len(total.GetSkipped()), env.ReportChange(total, "%s %d of %d deliveries", done, total.GetUpdated(), len(refs))
 }
 
 func (b *bulkAction) update(ctx context.Context, c *client.Client, action decreev1.DeliveryAction, batch []*decreev1.DeliveryRef) (*decreev1.UpdateDeliveriesResponse, error) {
@@ -285,14 +297,20 @@ func deliveryRetryCommand(env *cli.Env) *cobra.Command {
 		Use:   "retry [TXID/BRANCH...]",
 		Short: "retry deliveries now",
 		Long: `Retries deliveries now, even if their participant has asked for a pause. The command does not
-wait for the attempts; check the result with decree delivery list. Damaged branches are skipped.`,
+wait for the attempts; check the result with decree delivery list. Damaged branches are skipped;
+see decree delivery resend for those.
+
+A request to a service keeps its idempotency key, unless the service has refused (4xx) every
+attempt under that key. Those attempts had no effect, and the service may have stored its refusal,
+so the retry uses a new key.`,
 		Example: `  decree delivery retry --participant payments --error "HTTP 404"`,
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 			refs, _, err := b.selected(ctx, env, c, args)
 			if err != nil {
 				return err
 			}
-			return b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_RETRY, refs, "scheduled a retry of")
+			_, err = b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_RETRY, refs, "scheduled a retry of")
+			return err
 		}),
 	}
 	b.register(cmd)
@@ -323,7 +341,8 @@ func deliveryRedirectCommand(env *cli.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_REDIRECT, refs, "applied the redirect to")
+			_, err = b.apply(ctx, env, c, decreev1.DeliveryAction_DELIVERY_ACTION_REDIRECT, refs, "applied the redirect to")
+			return err
 		}),
 	}
 	b.register(cmd)
@@ -376,7 +395,8 @@ func deliveryResolveCommand(env *cli.Env) *cobra.Command {
 					return err
 				}
 			}
-			return b.apply(ctx, env, c, action, refs, "resolved")
+			_, err = b.apply(ctx, env, c, action, refs, "resolved")
+			return err
 		}),
 	}
 	b.register(cmd)
@@ -390,7 +410,11 @@ func deliveryResolveCommand(env *cli.Env) *cobra.Command {
 func summarizeDeliveries(env *cli.Env, all []*decreev1.Delivery) {
 	counts := map[string]int{}
 	for _, d := range all {
-		counts[fmt.Sprintf("%s to %s (%s)", deliveryKind(d), cli.Escape(d.GetParticipant()), deliveryStateText(d.GetState()))]++
+		state := deliveryStateText(d.GetState())
+		if waitsForDatabase(d) {
+			state = "waiting for a database"
+		}
+		counts[fmt.Sprintf("%s to %s (%s)", deliveryKind(d), cli.Escape(d.GetParticipant()), state)]++
 	}
 	for _, group := range slices.Sorted(maps.Keys(counts)) {
 		fmt.Fprintf(env.Stderr, "%6d  %s\n", counts[group], group)

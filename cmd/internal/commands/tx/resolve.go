@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/client"
+	"github.com/decree-tx/decree/transport/troubles"
 )
 
 const resolveHelp = `Records the outcome of one branch of a decided transaction by hand. Use it when the participant
@@ -27,7 +28,8 @@ log (decree audit).
 
 Use decree tx list --damaged or --stuck to find transactions that may need this. To end an
 undecided transaction, use decree tx abort instead. To resolve many branches at once, use
-decree delivery resolve.`
+decree delivery resolve. Resolving discards a damaged request to a service; to send it again
+instead, use decree delivery resend.`
 
 // resolution is what an operator says about a branch.
 type resolution struct {
@@ -112,6 +114,9 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 			showConsequence(env, found, branch, as)
 		} else if found.GetTransaction().GetDecided() != nil && branch.GetReceipt() != decreev1.Receipt_RECEIPT_DONE && branch.GetResolved() == 0 {
 			env.Out.Linef("\nNothing was changed. As a last resort, check the participant's data and record the outcome with --as committed|aborted --reason TEXT")
+			if branch.GetResendable() {
+				env.Out.Linef("To send the request again instead, run decree delivery resend %s", deliveryName(found.GetTransaction().GetTxid(), w.branch))
+			}
 		}
 	} else if as == client.Undecided {
 		env.Out.Message(found)
@@ -206,6 +211,9 @@ func showConsequence(env *cli.Env, found *decreev1.ExamineBranchResponse, b *dec
 	default:
 		env.Out.Linef("You are recording that %s has %s its branch AGAINST the decision, which is %s. The transaction stays marked as damaged.",
 			b.GetParticipant(), fate, decision)
+	}
+	if held := namesOf(found.GetTransaction(), (*decreev1.Branch).GetWaitsForDatabase); len(held) > 0 && !b.GetWaitsForDatabase() && !b.GetResendable() {
+		env.Out.Linef("The delivery to %s is sent only when every database of the transaction has committed or is resolved as committed.", troubles.And(held))
 	}
 	switch found.GetFate() {
 	case opposite:

@@ -149,9 +149,13 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	}
 	var rows [][]string
 	for _, b := range t.GetBranches() {
+		next := nextText(b.GetNextAttempt())
+		if b.GetWaitsForDatabase() {
+			next = "after the database"
+		}
 		rows = append(rows, []string{
 			strconv.Itoa(int(b.GetNumber())), b.GetParticipant(), cli.EnumName(b.GetVote()), endText(b),
-			positive(b.GetAttempts()), nextText(b.GetNextAttempt()), b.GetLastError(),
+			positive(b.GetAttempts()), next, b.GetLastError(),
 		})
 	}
 	env.Out.Linef("")

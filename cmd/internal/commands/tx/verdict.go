@@ -21,6 +21,9 @@ func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	for _, damage := range troubles.Damage(t) {
 		return damage
 	}
+	if stranded, ok := troubles.Stranded(t); ok {
+		return stranded
+	}
 	switch t.GetState() {
 	case decreev1.State_STATE_ACTIVE:
 		return undecided("The transaction has been open", t, now)
@@ -71,6 +74,7 @@ func undelivered(t *decreev1.Transaction, now time.Time, what, done string) trou
 	if ended := namesOf(t, func(b *decreev1.Branch) bool { return b.GetReceipt() == decreev1.Receipt_RECEIPT_DONE }); len(ended) > 0 {
 		found.Lost = "Nothing is lost: " + troubles.OneOrMore(ended, "has ", "have ") + done + "."
 	}
+	found.Lost += troubles.HeldBack(t)
 	return found
 }
 

@@ -31,7 +31,8 @@ const (
 	DeliveryState_DELIVERY_STATE_RETRYING DeliveryState = 1
 	// It keeps failing although its participant is up. decree retries it slowly.
 	DeliveryState_DELIVERY_STATE_SET_ASIDE DeliveryState = 2
-	// The branch ended against the decision or with an unknown outcome. It is not retried.
+	// The branch ended against the decision or with an unknown outcome. It is not retried
+	// unless an operator resends it.
 	DeliveryState_DELIVERY_STATE_DAMAGED DeliveryState = 3
 )
 
@@ -85,7 +86,8 @@ type DeliveryAction int32
 const (
 	DeliveryAction_DELIVERY_ACTION_UNSPECIFIED DeliveryAction = 0
 	// Try again now, even if the participant has asked for a pause. The call does not wait
-	// for the attempts.
+	// for the attempts. A request gets a new idempotency key only if the service has refused
+	// every attempt under the old one.
 	DeliveryAction_DELIVERY_ACTION_RETRY                DeliveryAction = 1
 	DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_DECIDED   DeliveryAction = 2 // each branch's outcome matches its decision
 	DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_COMMITTED DeliveryAction = 3
@@ -93,6 +95,13 @@ const (
 	// Publish waiting messages to another destination at the same participant, and retry them
 	// now. Branches that are not messages are skipped.
 	DeliveryAction_DELIVERY_ACTION_REDIRECT DeliveryAction = 5
+	// Queue a damaged request to a service again, with the same idempotency key. A message or
+	// notification that waits for its transaction's databases stops waiting for them. The call
+	// does not wait for the attempts. Database branches are skipped.
+	DeliveryAction_DELIVERY_ACTION_RESEND DeliveryAction = 6
+	// Resend with a new idempotency key. The service acts twice if an earlier attempt took
+	// effect, so check its records first. Messages are skipped.
+	DeliveryAction_DELIVERY_ACTION_RESEND_WITH_NEW_KEY DeliveryAction = 7
 )
 
 // Enum value maps for DeliveryAction.
@@ -104,6 +113,8 @@ var (
 		3: "DELIVERY_ACTION_RESOLVE_AS_COMMITTED",
 		4: "DELIVERY_ACTION_RESOLVE_AS_ABORTED",
 		5: "DELIVERY_ACTION_REDIRECT",
+		6: "DELIVERY_ACTION_RESEND",
+		7: "DELIVERY_ACTION_RESEND_WITH_NEW_KEY",
 	}
 	DeliveryAction_value = map[string]int32{
 		"DELIVERY_ACTION_UNSPECIFIED":          0,
@@ -112,6 +123,8 @@ var (
 		"DELIVERY_ACTION_RESOLVE_AS_COMMITTED": 3,
 		"DELIVERY_ACTION_RESOLVE_AS_ABORTED":   4,
 		"DELIVERY_ACTION_REDIRECT":             5,
+		"DELIVERY_ACTION_RESEND":               6,
+		"DELIVERY_ACTION_RESEND_WITH_NEW_KEY":  7,
 	}
 )
 
@@ -209,9 +222,10 @@ type Delivery struct {
 	// be empty after a leader change.
 	LastError   string                 `protobuf:"bytes,8,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"` // unset if no retry is scheduled
-	// What the delivery is waiting for, such as "backoff", "key-order" or "response". The runbook
+	// What the delivery is waiting for, such as "backoff", "database" or "response". The runbook
 	// "Retry or resolve failing deliveries" lists the values. It is empty if the delivery has ended.
 	WaitReason    string `protobuf:"bytes,10,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	Resendable    bool   `protobuf:"varint,11,opt,name=resendable,proto3" json:"resendable,omitempty"` // true if DELIVERY_ACTION_RESEND applies to the delivery
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -314,6 +328,13 @@ func (x *Delivery) GetWaitReason() string {
 		return x.WaitReason
 	}
 	return ""
+}
+
+func (x *Delivery) GetResendable() bool {
+	if x != nil {
+		return x.Resendable
+	}
+	return false
 }
 
 type ListDeliveriesRequest struct {
@@ -503,8 +524,8 @@ type GetDeliveryResponse struct {
 	// The request as the driver describes it, without secrets. If the driver has no
 	// description, this is the payload as text.
 	Request string `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
-	// The branch's payload. decree keeps it only for services and messages, and only until the
-	// branch has ended.
+	// The branch's payload. decree keeps it only for services and messages, until the branch has
+	// ended without damage or has been resolved.
 	Payload       []byte `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1267,7 +1288,7 @@ var File_decree_v1_operations_proto protoreflect.FileDescriptor
 
 const file_decree_v1_operations_proto_rawDesc = "" +
 	"\n" +
-	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\x03\n" +
+	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x03\n" +
 	"\bDelivery\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
@@ -1281,7 +1302,10 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"\fnext_attempt\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\vnextAttempt\x12\x1f\n" +
 	"\vwait_reason\x18\n" +
 	" \x01(\tR\n" +
-	"waitReason\"\xcc\x01\n" +
+	"waitReason\x12\x1e\n" +
+	"\n" +
+	"resendable\x18\v \x01(\bR\n" +
+	"resendable\"\xcc\x01\n" +
 	"\x15ListDeliveriesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.decree.v1.DeliveryStateR\x05state\x12%\n" +
@@ -1357,14 +1381,16 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"\x1aDELIVERY_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17DELIVERY_STATE_RETRYING\x10\x01\x12\x1c\n" +
 	"\x18DELIVERY_STATE_SET_ASIDE\x10\x02\x12\x1a\n" +
-	"\x16DELIVERY_STATE_DAMAGED\x10\x03*\xe4\x01\n" +
+	"\x16DELIVERY_STATE_DAMAGED\x10\x03*\xa9\x02\n" +
 	"\x0eDeliveryAction\x12\x1f\n" +
 	"\x1bDELIVERY_ACTION_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15DELIVERY_ACTION_RETRY\x10\x01\x12&\n" +
 	"\"DELIVERY_ACTION_RESOLVE_AS_DECIDED\x10\x02\x12(\n" +
 	"$DELIVERY_ACTION_RESOLVE_AS_COMMITTED\x10\x03\x12&\n" +
 	"\"DELIVERY_ACTION_RESOLVE_AS_ABORTED\x10\x04\x12\x1c\n" +
-	"\x18DELIVERY_ACTION_REDIRECT\x10\x05*w\n" +
+	"\x18DELIVERY_ACTION_REDIRECT\x10\x05\x12\x1a\n" +
+	"\x16DELIVERY_ACTION_RESEND\x10\x06\x12'\n" +
+	"#DELIVERY_ACTION_RESEND_WITH_NEW_KEY\x10\a*w\n" +
 	"\n" +
 	"BranchFate\x12\x1b\n" +
 	"\x17BRANCH_FATE_UNSPECIFIED\x10\x00\x12\x18\n" +

@@ -228,8 +228,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Deliveries lets an operator inspect, retry, redirect and resolve the commits and aborts that
-// do not succeed.
+// Deliveries lets an operator inspect, retry, resend, redirect and resolve the commits and aborts
+// that do not succeed.
 type DeliveriesClient interface {
 	// ListDeliveries returns the commits and aborts that have not succeeded. Pending ones come
 	// first, ordered by participant and txid, followed by damaged branches, newest first.
@@ -237,9 +237,10 @@ type DeliveriesClient interface {
 	// GetDelivery returns the request and the last answer of a branch of a decided
 	// transaction. It sends nothing. Only operators may call it, because it shows the payload.
 	GetDelivery(ctx context.Context, in *GetDeliveryRequest, opts ...grpc.CallOption) (*GetDeliveryResponse, error)
-	// UpdateDeliveries retries, redirects or resolves up to 1000 branches and writes one audit
-	// record. It takes an explicit list, usually from ListDeliveries, so it never affects a
-	// delivery that the caller has not seen. It is safe to repeat.
+	// UpdateDeliveries retries, resends, redirects or resolves up to 1000 branches and writes
+	// one audit record. It takes an explicit list, usually from ListDeliveries, so it never
+	// affects a delivery that the caller has not seen. It is safe to repeat, except for a resend:
+	// if the outcome of that is unknown, list the deliveries again first.
 	UpdateDeliveries(ctx context.Context, in *UpdateDeliveriesRequest, opts ...grpc.CallOption) (*UpdateDeliveriesResponse, error)
 }
 
@@ -285,8 +286,8 @@ func (c *deliveriesClient) UpdateDeliveries(ctx context.Context, in *UpdateDeliv
 // All implementations must embed UnimplementedDeliveriesServer
 // for forward compatibility.
 //
-// Deliveries lets an operator inspect, retry, redirect and resolve the commits and aborts that
-// do not succeed.
+// Deliveries lets an operator inspect, retry, resend, redirect and resolve the commits and aborts
+// that do not succeed.
 type DeliveriesServer interface {
 	// ListDeliveries returns the commits and aborts that have not succeeded. Pending ones come
 	// first, ordered by participant and txid, followed by damaged branches, newest first.
@@ -294,9 +295,10 @@ type DeliveriesServer interface {
 	// GetDelivery returns the request and the last answer of a branch of a decided
 	// transaction. It sends nothing. Only operators may call it, because it shows the payload.
 	GetDelivery(context.Context, *GetDeliveryRequest) (*GetDeliveryResponse, error)
-	// UpdateDeliveries retries, redirects or resolves up to 1000 branches and writes one audit
-	// record. It takes an explicit list, usually from ListDeliveries, so it never affects a
-	// delivery that the caller has not seen. It is safe to repeat.
+	// UpdateDeliveries retries, resends, redirects or resolves up to 1000 branches and writes
+	// one audit record. It takes an explicit list, usually from ListDeliveries, so it never
+	// affects a delivery that the caller has not seen. It is safe to repeat, except for a resend:
+	// if the outcome of that is unknown, list the deliveries again first.
 	UpdateDeliveries(context.Context, *UpdateDeliveriesRequest) (*UpdateDeliveriesResponse, error)
 	mustEmbedUnimplementedDeliveriesServer()
 }

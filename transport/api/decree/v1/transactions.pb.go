@@ -2414,10 +2414,15 @@ type Branch struct {
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
 	// The outcome that an operator recorded when resolving a stuck or damaged branch.
 	// Unspecified if the branch was not resolved manually.
-	Resolved      Outcome `protobuf:"varint,10,opt,name=resolved,proto3,enum=decree.v1.Outcome" json:"resolved,omitempty"`
-	Result        []byte  `protobuf:"bytes,11,opt,name=result,proto3" json:"result,omitempty"` // see Result.results
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Resolved Outcome `protobuf:"varint,10,opt,name=resolved,proto3,enum=decree.v1.Outcome" json:"resolved,omitempty"`
+	Result   []byte  `protobuf:"bytes,11,opt,name=result,proto3" json:"result,omitempty"` // see Result.results
+	// True if the branch is damaged and decree has kept its request, so an operator can resend it.
+	Resendable bool `protobuf:"varint,12,opt,name=resendable,proto3" json:"resendable,omitempty"`
+	// True if the branch is a message or notification that is held back because a database of
+	// the transaction is failing or has lost the commit. Only the leader reports this field.
+	WaitsForDatabase bool `protobuf:"varint,13,opt,name=waits_for_database,json=waitsForDatabase,proto3" json:"waits_for_database,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Branch) Reset() {
@@ -2525,6 +2530,20 @@ func (x *Branch) GetResult() []byte {
 		return x.Result
 	}
 	return nil
+}
+
+func (x *Branch) GetResendable() bool {
+	if x != nil {
+		return x.Resendable
+	}
+	return false
+}
+
+func (x *Branch) GetWaitsForDatabase() bool {
+	if x != nil {
+		return x.WaitsForDatabase
+	}
+	return false
 }
 
 // An event in the replicated log.
@@ -3086,7 +3105,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"GetRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\"G\n" +
 	"\vGetResponse\x128\n" +
-	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\x8b\x03\n" +
+	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"\xd9\x03\n" +
 	"\x06Branch\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x1a\n" +
@@ -3100,7 +3119,11 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\fnext_attempt\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\vnextAttempt\x12.\n" +
 	"\bresolved\x18\n" +
 	" \x01(\x0e2\x12.decree.v1.OutcomeR\bresolved\x12\x16\n" +
-	"\x06result\x18\v \x01(\fR\x06result\"c\n" +
+	"\x06result\x18\v \x01(\fR\x06result\x12\x1e\n" +
+	"\n" +
+	"resendable\x18\f \x01(\bR\n" +
+	"resendable\x12,\n" +
+	"\x12waits_for_database\x18\r \x01(\bR\x10waitsForDatabase\"c\n" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
