@@ -79,3 +79,38 @@ func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
 		return len(r) == 1 && r[0].GetAction() == "resolve deliveries" && r[0].GetTarget() == "a, b" && r[0].GetReason() == "by hand" && strings.HasPrefix(r[0].GetDetail(), "6 as decided: ")
 	})
 }
+
+func TestResendReleasesAMessageWhoseDatabaseLostTheCommit(t *testing.T) {
+	x := newTestCluster(t)
+	x.startBroker()
+	lost := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "rolled back by hand"}
+	x.fakes["a"].Script(participanttest.Commit, participanttest.AnyTx, participanttest.Answer{Err: lost, Fate: participanttest.Dropped, Stay: true})
+	id := newID(t).String()
+	order := client.Transaction{TxID: id, Wait: client.WaitDecision, Branches: []client.Branch{client.JSON("a", 1), client.JSON("events", 1)}}
+	if _, err := x.client.Submit(x.ctx(), order); err != nil && !errors.Is(err, client.ErrDamaged) {
+		t.Fatal(err)
+	}
+	var both []*decreev1.DeliveryRef
+	poll.Until(t, "the damage and the waiting message to be listed", func() bool {
+		both = x.deliveries(&decreev1.ListDeliveriesRequest{})
+		return len(both) == 2 && both[1].GetBranch() == 1
+	})
+	if got, err := x.client.Delivery(x.ctx(), id, 2); err != nil || got.GetDelivery().GetWaitReason() != "database" || !got.GetDelivery().GetResendable() {
+		t.Fatalf("the message's delivery is %v (%v)", got, err)
+	}
+	if got, err := x.client.UpdateDeliveries(x.ctx(), decreev1.DeliveryAction_DELIVERY_ACTION_RESEND_WITH_NEW_KEY, both); err != nil || got.GetUpdated() != 0 || len(got.GetSkipped()) != 2 {
+		t.Errorf("neither branch can get a new key: %v (%v)", got, err)
+	}
+	got, err := x.client.UpdateDeliveries(client.Because(x.ctx(), "row restored"), decreev1.DeliveryAction_DELIVERY_ACTION_RESEND, both)
+	if err != nil || got.GetUpdated() != 1 || len(got.GetSkipped()) != 1 || got.GetSkipped()[0].GetBranch() != 1 {
+		t.Fatalf("a resend must skip only the database's branch: %v (%v)", got, err)
+	}
+	poll.Until(t, "the message to reach the broker", func() bool {
+		return len(x.deliveries(&decreev1.ListDeliveriesRequest{ErrorContains: "no such destination"})) == 1
+	})
+	poll.Until(t, "the audit record", func() bool {
+		trail, _ := x.client.Audit(x.ctx(), 0, 0, 1)
+		r := trail.Records
+		return len(r) == 1 && r[0].GetAction() == "resend deliveries" && r[0].GetReason() == "row restored" && strings.HasPrefix(r[0].GetDetail(), "2 with the same key: ")
+	})
+}

@@ -1,7 +1,10 @@
 package page
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -39,4 +42,55 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	p.reads("#resolve", "Resolve all matching")
 	resolve("2")
 	p.wants("an empty list", `document.querySelector(".deliveries .empty")`)
+}
+
+func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	var refusedKeys sync.Map
+	var refuse sync.Once
+	mail := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		key := r.Header.Get("Idempotency-Key")
+		refuse.Do(func() { refusedKeys.Store(key, true) })
+		if _, refused := refusedKeys.Load(key); refused {
+			http.Error(w, "the sender is not verified", http.StatusGone)
+		}
+	}))
+	defer mail.Close()
+	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
+	x.decree("participant", "put", "mail", "--driver", "service", "--config",
+		`{"url": "`+mail.URL+`", "keeps_keys": "24h", "commit": {"post": "/send", "body": {"to": "{{payload.to}}"}, "lost": [410]}}`)
+	damaged := x.submit("delivery", `mail={"to": "ann@example.com"}`)
+	held := x.submit("decision", branch("orders", behaviour{FailCommits: -1, Error: "the disk is full"}), `mail={"to": "bob@example.com"}`)
+
+	g := newGallery(t, newBrowser(t), x.url(x.Nodes[0])+"/#/tx/"+held)
+	click := func(selector string) {
+		g.wants(selector, `document.querySelector("`+selector+`")`)
+		g.eval(`document.querySelector("` + selector + `").click()`)
+	}
+	confirm := func() {
+		g.eval(`(() => { const { reason, typed } = document.querySelector("dialog form").elements; [reason.value, typed.value] = ["checked", "resend 1"]; })()`)
+		click("dialog button[type=submit]")
+	}
+	g.reads(".verdict", "The delivery to mail waits until the databases have the commit. Fix orders")
+	g.see("held-back")
+	g.goTo("#/deliveries/mail")
+	g.reads("tbody", "waits for a database")
+	g.see("deliveries")
+	click("[aria-label='Select " + held + "/2']")
+	click("#resend")
+	g.reads("dialog", "data that is not in the database")
+	confirm()
+	g.reads(".deliveries [role=status]", "Queued 1 delivery.")
+
+	g.goTo("#/tx/" + damaged)
+	g.reads(".verdict", "then select Resend")
+	click("[aria-label='Show request of branch 1']")
+	g.reads("dialog", "ann@example.com")
+	g.press(escape)
+	click("[aria-label='Resend branch 1']")
+	click("dialog [value=DELIVERY_ACTION_RESEND_WITH_NEW_KEY]")
+	g.see("resend")
+	confirm()
+	g.wants("a commit without damage", `document.querySelector("h1").textContent === "Committed" && !document.querySelector(".verdict")`)
 }
