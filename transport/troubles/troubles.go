@@ -244,10 +244,13 @@ var wrapping = regexp.MustCompile(`^.*(desc = |Error while dialing: |: connect: 
 // grpcCode is what stands behind the words of a failed call.
 var grpcCode = regexp.MustCompile(` \([A-Z][A-Za-z]+\)$`)
 
+// unmarked removes the marks that participants.Quote puts around a participant's own text.
+var unmarked = strings.NewReplacer("«", "", "»", "")
+
 // Cause returns the last part of an error, without the wrapping that gRPC and the system add. Quotes
 // that belong to the cause are kept, because it may end in a command for the operator to copy.
 func Cause(failure string) string {
-	cause := strings.Trim(grpcCode.ReplaceAllString(wrapping.ReplaceAllString(failure, ""), ""), ". ")
+	cause := strings.Trim(grpcCode.ReplaceAllString(wrapping.ReplaceAllString(unmarked.Replace(failure), ""), ""), ". ")
 	if (strings.Count(cause, `"`)-strings.Count(cause, `\"`))%2 == 1 {
 		// Removing the wrapping left the closing quote of a gRPC description behind.
 		cause = strings.TrimSuffix(cause, `"`)

@@ -23,6 +23,7 @@ func TestBrokerWithAlarmIsNotSilent(t *testing.T) {
 func TestCause(t *testing.T) {
 	for failure, want := range map[string]string{
 		`recover: rpc error: code = Unavailable desc = connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`: "connection refused",
+		`commit 1/1: «connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"» (Unavailable)`:                   "connection refused",
 		"no answer within 3s": "no answer within 3s",
 		`rpc error: code = Unauthenticated desc = say who you are.`: "say who you are",
 	} {

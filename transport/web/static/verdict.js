@@ -83,7 +83,7 @@ function delivering(x, branches, what, done) {
 // to the cause, which may end in a command for the operator to copy.
 export function cause(error) {
   const trim = (text) => text.replace(/^[. ]+|[. ]+$/g, "");
-  const text = trim(error.replace(wrapping, "").replace(grpcCode, ""));
+  const text = trim(error.replace(/[«»]/g, "").replace(wrapping, "").replace(grpcCode, ""));
   const quotes = text.replaceAll('\\"', "").split('"').length - 1;
   // An odd quote at the end closed a gRPC description whose beginning was removed.
   return trim(quotes % 2 === 1 ? text.replace(/"$/, "") : text.replace(/^"([^"]*)"$/, "$1"));

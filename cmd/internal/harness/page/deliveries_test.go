@@ -10,6 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestDeliveriesAreResolvedInBulk(t *testing.T) {
@@ -47,6 +48,10 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
 	t.Parallel()
 	x := startNodes(t, testcluster.Config{Nodes: 1})
+	poll.Until(t, "the level that keeps damaged requests", func() bool {
+		status, err := x.Status(t.Context(), x.Nodes[0])
+		return err == nil && status.GetLevel() == status.GetNewestLevel()
+	})
 	var refusedKeys sync.Map
 	var refuse sync.Once
 	mail := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
