@@ -135,7 +135,7 @@ export function resendDeliveries(list) {
   return confirm(`Resend ${deliveryCount(list.length)}`, [
     `Participants: ${and([...new Set(list.map((d) => d.participant))])}.`,
     held < list.length && "decree queues each request again and clears its damage. Check the service's records first.",
-    held > 0 && `Waiting for a database: ${count(held)}. Resending ends that wait, so a receiver may be told about data that is not in the database.`,
+    held > 0 && `Waiting for a database: ${count(held)}. Resending ends that wait, so a receiver may look for data that is not in the database.`,
   ].filter(Boolean), `resend ${list.length}`, "Resend",
   ({ elements }) => updateDeliveries(list, elements.action?.value ?? "DELIVERY_ACTION_RESEND", elements.reason.value, "Queued"),
   [held < list.length && h("fieldset", {}, h("legend", {}, "Idempotency key"),

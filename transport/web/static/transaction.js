@@ -131,7 +131,7 @@ function settled(p, b, tx, refresh, asked) {
     if (result) asked.set(b.number, result);
     refresh();
   };
-  return h("div", { class: "row" }, b.waits_for_database && h("div", { class: "detail" }, "waits for a database"), b.resendable || b.waits_for_database ? [
+  return h("div", { class: "row" }, b.resendable || b.waits_for_database ? [
     operator("Show request…", () => showRequest(delivery), { "aria-label": `Show request of branch ${b.number}` }),
     operator("Resend…", report(() => resendDeliveries([delivery])), { "aria-label": `Resend branch ${b.number}` }),
   ] : operator("Check status", report(() => examine(tx, b.number, b.participant)), { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
@@ -154,7 +154,7 @@ function branches(p, tx, refresh, asked) {
       ["Prepare sent", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` (${b.prepares.length} times)`), waitKinds(b).map((kind) => h("div", { class: "detail" }, waitLabels[kind]))]],
       ["Vote", [b.answered ? h("span", { class: `vote-word ${word(b.answered, "VOTE")}` }, word(b.answered, "VOTE")) : h("span", { class: "dim" }, "–"), b.votedAt !== undefined && [" at ", at(b.votedAt)], b.detail && h("div", { class: "detail" }, b.detail)]],
       ["Delivery", b.attempts ? (b.attempts === 1 ? ["1 attempt, at ", at(b.first)] : [`${count(b.attempts)} attempts, from `, at(b.first), " to ", at(b.last)]) : h("span", { class: "dim" }, "–")],
-      ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && h("div", { class: "detail bad" }, against[b.outcome], b.evidence && `: ${b.evidence}`), settled(p, b, tx, refresh, asked)]],
+      ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : b.waits_for_database ? "waits for a database" : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && h("div", { class: "detail bad" }, against[b.outcome], b.evidence && `: ${b.evidence}`), settled(p, b, tx, refresh, asked)]],
       results && ["Result", hasResult(b) ? h("pre", { class: "result", tabindex: 0 }, JSON.stringify(b.result)) : h("span", { class: "dim" }, "none")],
       failing && ["Last error", b.error ? h("span", { class: "detail" }, b.error) : h("span", { class: "dim" }, "none")],
       failing && ["Next attempt", next || h("span", { class: "dim" }, "–")],

@@ -87,8 +87,8 @@ func lacksResend(err error) bool {
 
 func waitsForDatabase(d *decreev1.Delivery) bool { return d.GetWaitReason() == "database" }
 
-// deliveryAdvice says what an operator can do about a delivery that decree will not complete by itself. It is
-// empty for other deliveries.
+// deliveryAdvice says what an operator can do about a delivery that decree is not sending. It is empty for
+// other deliveries.
 func deliveryAdvice(d *decreev1.Delivery, name string) string {
 	switch {
 	case waitsForDatabase(d):

@@ -119,7 +119,7 @@ func TestRunbookForFailingDeliveries(t *testing.T) {
 		}
 	}
 	for _, command := range []string{"retry", "redirect --to elsewhere"} {
-		term.says("decree delivery "+command+" "+lost, "the branch is damaged: it was rolled back or lost", "decree delivery resolve", "0 of 1")
+		term.says("decree delivery "+command+" "+lost, "the branch is damaged", "decree delivery resend or decree delivery resolve", "0 of 1")
 	}
 
 	term.says(runbookCommands(t, "delivery retry"), "scheduled a retry of 2 of 2")
