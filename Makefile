@@ -69,7 +69,8 @@ test-race-slow: ## run the simulations and storage tests with the race detector
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest ./participants/service/providertest
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./participants/service/providertest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
 
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server

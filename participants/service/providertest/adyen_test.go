@@ -1,6 +1,10 @@
 package providertest
 
-import "time"
+import (
+	"slices"
+	"strings"
+	"time"
+)
 
 // adyen follows the Checkout API reference and the guide to API idempotency. It
 // declines with a 200, uses 422 both for an invalid request and for a key that is
@@ -13,7 +17,9 @@ func adyen() api {
 		throttled:    adyenError(503, "703").with("Transient-Error", "true"),
 		inProgress:   adyenError(422, "704").with("Transient-Error", "true"),
 		keyReused:    adyenError(422, "704"),
-		serverError:  adyenError(500, "905"),
+		serverError:  adyenError(500, "903"),
+		means:        adyenMeans,
+		idAt:         map[operation][]any{prepare: {"pspReference"}},
 		routes: map[string]route{
 			"POST /v71/payments":               {prepare, adyenPay},
 			"POST /v71/payments/{id}/captures": {commit, adyenModify(captured)},
@@ -23,7 +29,11 @@ func adyen() api {
 }
 
 func adyenError(status int, code string) response {
-	return reply(status, object{"status": status, "errorCode": code})
+	kind := map[int]string{400: "validation", 401: "security", 403: "security", 422: "validation", 500: "internal", 503: "internal"}[status]
+	if strings.HasPrefix(code, "905") {
+		kind = "configuration"
+	}
+	return reply(status, object{"status": status, "errorCode": code, "errorType": kind})
 }
 
 func adyenHasAmount(r *request) bool {
@@ -41,16 +51,16 @@ func adyenPay(p *provider, r *request) response {
 	case card == declinedCard:
 		return reply(200, object{"pspReference": "declined", "resultCode": "Refused", "refusalReason": "Not enough balance"})
 	}
-	pay := p.authorize(r)
+	pay := p.authorize(r).forCard(card, int(r.field("amount", "value").(float64)), r.text("amount", "currency"))
 	if r.text("additionalData", "manualCapture") != "true" {
 		pay.capture()
 	}
-	return reply(200, object{"pspReference": pay.id, "resultCode": "Authorised"})
+	return reply(200, object{"pspReference": pay.id, "resultCode": "Authorised", "amount": object{"value": pay.cents, "currency": pay.currency}})
 }
 
 func adyenModify(to state) func(*provider, *request) response {
 	return func(p *provider, r *request) response {
-		pay := p.payments[r.PathValue("id")]
+		pay := p.find(r.PathValue("id"))
 		switch {
 		case r.text("merchantAccount") == "":
 			return adyenError(403, "901")
@@ -66,4 +76,17 @@ func adyenModify(to state) func(*provider, *request) response {
 		}
 		return reply(201, object{"paymentPspReference": pay.id, "status": "received"})
 	}
+}
+
+func adyenMeans(op operation, _ *request, w *wire) meaning {
+	switch {
+	case w.rulesApply() && (w.header.Get("Transient-Error") == "true" || w.text("errorCode") == "704"):
+		return meansNothing
+	case op != prepare:
+		return w.judgeDelivery(false, w.text("status") == "received")
+	}
+	no := slices.Contains([]string{"Refused", "Cancelled", "Error", "RedirectShopper", "IdentifyShopper", "ChallengeShopper"}, w.text("resultCode")) ||
+		w.text("errorType") == "validation" || w.text("errorType") == "configuration"
+	amountOK := !w.has("amount") || w.at("amount", "value") == float64(price) && w.text("amount", "currency") == "EUR"
+	return w.judge(no, w.text("resultCode") == "Authorised" && amountOK)
 }

@@ -68,13 +68,17 @@ func newWorld(t *testing.T, seed uint64, nodes int, providers map[string]*provid
 		}
 		time.Sleep(2 * time.Minute) // Requests in progress and Raft's goroutines end meanwhile.
 	})
+	w.startAll()
+	w.register("stock", "stock", object{})
+	return w
+}
+
+func (w *world) startAll() {
 	var starts sync.WaitGroup
 	for _, m := range w.members {
 		starts.Go(func() { w.start(m) })
 	}
 	starts.Wait()
-	w.register("stock", "stock", object{})
-	return w
 }
 
 func (w *world) start(m *member) {
@@ -199,6 +203,7 @@ const (
 	inStock   stockVote = iota
 	soldOut             // rejects the order for good
 	contended           // rejects about half of the runs, so that the client retries
+	locked              // rejects every run, and tells the client to retry
 )
 
 type stockAnswer struct {
@@ -228,7 +233,7 @@ func (stock) Prepare(ctx context.Context, b participants.Branch) (participants.V
 	switch {
 	case s.vote == soldOut:
 		return participants.No("sold out"), nil
-	case s.vote == contended && rand.New(rand.NewPCG(uint64(b.TxID.Time()), 0)).IntN(2) == 0:
+	case s.vote == locked, s.vote == contended && rand.New(rand.NewPCG(uint64(b.TxID.Time()), 0)).IntN(2) == 0:
 		return participants.Conflict("the row is locked"), nil
 	}
 	return participants.Yes(), nil

@@ -2,6 +2,7 @@ package providertest
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -11,7 +12,10 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-var apis = map[string]func() api{"stripe": stripe, "paypal": paypal, "adyen": adyen, "square": square, "webhook": webhook}
+var apis = map[string]func() api{
+	"stripe": stripe, browser: stripe, "paypal": paypal, "adyen": adyen, "square": square, "webhook": webhook,
+	"by-key": byKey, "graphql": graphQL, "processing": processing, "credit": credit,
+}
 
 // outcome is how an order ends: in decree, and in the provider's ledger.
 type outcome struct {
@@ -29,12 +33,15 @@ var (
 
 type scenario struct {
 	name     string
-	declined bool
+	card     string // goodCard by default
 	stock    stockAnswer
+	notLast  bool                  // prepare_last is removed, so that an abort can meet a prepare in flight
+	before   func(*payment)        // changes the payment that the browser has confirmed
 	faults   map[operation][]fault // for the first requests of each operation
 	down     bool                  // the provider refuses connections until the decision
 	outage   bool                  // after the decision, decree is down until the keys have expired
 	requests map[operation]int     // exact counts, where they matter
+	values   map[string]string     // by provider; the values of the rejection
 	want     outcome
 	except   map[string]outcome
 }
@@ -44,34 +51,43 @@ var (
 	soldOutMidway    = stockAnswer{soldOut, 10 * time.Millisecond}
 	paymentScenarios = []scenario{
 		{name: "commit", want: paid, requests: map[operation]int{prepare: 1, commit: 1, abort: 0}},
-		{name: "abort", stock: soldOutLater, want: voided, requests: map[operation]int{prepare: 1, commit: 0, abort: 1}},
-		{name: "abort while the authorization is in flight", stock: soldOutMidway, want: voided, requests: map[operation]int{prepare: 1}},
-		{name: "declined card", declined: true, want: untouched, requests: map[operation]int{prepare: 1, abort: 0}},
-		{name: "declined card and lost answer", declined: true, faults: map[operation][]fault{prepare: {lostAnswer}}, want: untouched},
+		{name: "sold out", stock: soldOutLater, want: untouched, requests: map[operation]int{prepare: 0, abort: 0}},
+		{name: "lock conflicts", stock: stockAnswer{locked, time.Second}, want: untouched, requests: map[operation]int{prepare: 0, abort: 0}},
+		{name: "wrong amount", card: shortCard, want: voided, requests: map[operation]int{prepare: 1, commit: 0, abort: 1}},
+		{name: "wrong currency", card: foreignCard, want: voided, requests: map[operation]int{prepare: 1, commit: 0, abort: 1}},
+		{name: "abort", notLast: true, stock: soldOutLater, want: voided, requests: map[operation]int{prepare: 1, commit: 0, abort: 1}},
+		{name: "abort while the authorization is in flight", notLast: true, stock: soldOutMidway, want: voided, requests: map[operation]int{prepare: 1}},
+		{
+			name: "declined card", card: declinedCard, want: untouched, requests: map[operation]int{prepare: 1, abort: 0},
+			values: map[string]string{
+				"stripe": `{"error": {"code": "card_declined", "message": "Stripe explains card_declined", "payment_intent": {"id": "declined"}}}`,
+				"paypal": `{"code": "INSTRUMENT_DECLINED", "message": "PayPal explains INSTRUMENT_DECLINED"}`,
+				"adyen":  `{"resultCode": "Refused", "refusalReason": "Not enough balance"}`,
+				"square": `{"code": "GENERIC_DECLINE", "message": "Square explains GENERIC_DECLINE"}`,
+			},
+		},
+		{name: "declined card and lost answer", card: declinedCard, faults: map[operation][]fault{prepare: {lostAnswer}}, want: untouched},
 		{name: "connection refused", down: true, want: untouched, requests: map[operation]int{prepare: 0, abort: 0}},
 		{name: "lost answers", faults: map[operation][]fault{prepare: {lostAnswer}, commit: {lostAnswer}}, want: paid},
 		{name: "throttling", faults: map[operation][]fault{prepare: {throttled}, commit: {throttled, throttled}}, want: paid},
 		{
-			name: "lost answers and throttling during an abort", stock: soldOutMidway, want: voided,
+			name: "lost answers and throttling during an abort", notLast: true, stock: soldOutMidway, want: voided,
 			faults: map[operation][]fault{prepare: {lostAnswer, throttled, throttled}, abort: {throttled, lostAnswer}},
 		},
-		{name: "authorization in progress during an abort", stock: soldOutLater, faults: map[operation][]fault{prepare: {slow}}, want: voided},
+		{name: "authorization slower than the transaction", faults: map[operation][]fault{prepare: {slow}}, want: voided},
 		{name: "capture in progress", faults: map[operation][]fault{commit: {slow}}, want: paid},
 		{
-			name: "500 after the authorization", stock: soldOutMidway, faults: map[operation][]fault{prepare: {errorAfter}},
+			name: "500 after the authorization", notLast: true, stock: soldOutMidway, faults: map[operation][]fault{prepare: {errorAfter}},
 			want: flagged, except: map[string]outcome{"square": voided},
 		},
 		{
-			name: "expired keys", stock: soldOutMidway, faults: map[operation][]fault{prepare: {keyExpires}}, outage: true,
-			want: flagged,
+			name: "expired keys", notLast: true, stock: soldOutMidway, faults: map[operation][]fault{prepare: {keyExpires}}, outage: true,
+			want: flagged, except: map[string]outcome{"square": voided}, // The page states this assumption.
 		},
 		{
 			name: "expired authorization", faults: map[operation][]fault{commit: {holdExpires}},
-			want: outcome{txn.Commit, "damaged", released},
-			except: map[string]outcome{
-				"square": {txn.Commit, "unfinished", released},
-				"adyen":  {txn.Commit, "clean", released}, // The page warns that decree cannot see this.
-			},
+			want:   outcome{txn.Commit, "damaged", released},
+			except: map[string]outcome{"adyen": {txn.Commit, "clean", released}}, // The page warns that decree cannot see this.
 		},
 	}
 )
@@ -84,13 +100,34 @@ func TestPaymentRegistrations(t *testing.T) {
 	}
 }
 
+func TestPaymentConfirmedInBrowser(t *testing.T) {
+	leftAlone, noUndo := outcome{txn.Abort, "clean", held}, map[operation]int{commit: 0, abort: 0}
+	for _, s := range []scenario{
+		{name: "commit", want: paid, requests: map[operation]int{prepare: 1, commit: 1, abort: 0}},
+		{name: "lost answers", faults: map[operation][]fault{prepare: {lostAnswer, errorBefore}, commit: {lostAnswer}}, want: paid},
+		{name: "wrong amount", card: shortCard, want: voided},
+		{name: "wrong currency", card: foreignCard, want: voided},
+		{name: "3-D Secure not finished", card: declinedCard, want: voided, values: map[string]string{browser: `{"status": "requires_action"}`}},
+		{name: "another order's payment", card: strangersCard, want: leftAlone, requests: noUndo},
+		{name: "another order's payment and sold out", card: strangersCard, stock: stockAnswer{soldOut, 0}, want: leftAlone, requests: noUndo},
+		{name: "sold out", stock: soldOutLater, want: voided},
+		{name: "sold out before the check", stock: stockAnswer{soldOut, 0}, faults: map[operation][]fault{prepare: {lostRequest}}, want: voided},
+		{name: "lock conflicts", stock: stockAnswer{locked, time.Second}, want: leftAlone, requests: noUndo},
+		{name: "connection refused", down: true, want: leftAlone, requests: noUndo},
+		{name: "already captured", before: (*payment).capture, want: outcome{txn.Abort, "clean", captured}, requests: noUndo},
+		{name: "already canceled", before: func(pay *payment) { pay.state = released }, want: voided, requests: noUndo},
+		{name: "expired before the capture", faults: map[operation][]fault{commit: {holdExpires}}, want: outcome{txn.Commit, "damaged", released}},
+	} {
+		t.Run(s.name, func(t *testing.T) { s.run(t, browser) })
+	}
+}
+
 func TestWebhookRegistration(t *testing.T) {
 	for _, s := range []scenario{
 		{name: "commit", want: paid, requests: map[operation]int{commit: 1}},
 		{name: "abort", stock: soldOutLater, want: untouched, requests: map[operation]int{commit: 0}},
 		{name: "failures", faults: map[operation][]fault{commit: {errorBefore, throttled, lostRequest, lostAnswer}}, want: paid},
 		{name: "slow receiver", faults: map[operation][]fault{commit: {slow}}, want: paid},
-		{name: "expired keys", faults: map[operation][]fault{commit: {keyExpires}}, outage: true, want: outcome{txn.Commit, "damaged", captured}},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.run(t, "webhook") })
 	}
@@ -98,6 +135,10 @@ func TestWebhookRegistration(t *testing.T) {
 
 func (s scenario) run(t *testing.T, name string) {
 	e := readExample(t, name, urlOf(name))
+	if s.notLast {
+		e.config = merge(e.config, parse(t, notLast))
+	}
+	card := cmp.Or(s.card, goodCard)
 	synctest.Test(t, func(t *testing.T) {
 		p := newProvider(apis[name]())
 		timeout, err := time.ParseDuration(e.config["timeout"].(string))
@@ -116,7 +157,12 @@ func (s scenario) run(t *testing.T, name string) {
 		if s.down {
 			p.goDown(time.Minute)
 		}
-		r, err := w.submit("order-1", name, e.payloadFor("order-1", s.declined), s.stock, coordinator.WaitDecision)
+		if name == browser {
+			if pay := p.confirmInBrowser("order-1", card); s.before != nil {
+				s.before(pay)
+			}
+		}
+		r, err := w.submit("order-1", name, e.payloadFor("order-1", card), s.stock, coordinator.WaitDecision)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -131,13 +177,16 @@ func (s scenario) run(t *testing.T, name string) {
 
 		_, n := w.leader()
 		tx, _ := n.Machine.Transaction(r.Transaction.ID)
-		ledger := p.ledger(tx.ID.String())
+		ledger := append(p.ledger(tx.ID.String()), p.ledger("order-1")...)
 		got := outcome{tx.Decision(), statusOf(tx), cmp.Or(ledger...)}
 		if want := cmp.Or(s.except[name], s.want); got != want || len(ledger) > 1 {
 			t.Errorf("got %v with the payments %v, want %v; the reason is %+v", got, ledger, want, tx.Reason)
 		}
-		if s.declined && tx.Reason.MayRetry() {
-			t.Errorf("the client is told to retry a declined card: %+v", tx.Reason)
+		if card != goodCard && tx.Reason.MayRetry() {
+			t.Errorf("the client is told to retry with the same card: %+v", tx.Reason)
+		}
+		if want, ok := s.values[name]; ok && !reflect.DeepEqual(parse(t, cmp.Or(tx.Reason.Values, "{}")), parse(t, want)) {
+			t.Errorf("the rejection has the values %s, want %s", tx.Reason.Values, want)
 		}
 		for op, want := range s.requests {
 			if got := p.count(op); got != want {

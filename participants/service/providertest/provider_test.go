@@ -11,6 +11,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 )
@@ -19,11 +20,17 @@ import (
 // after the providers fill it in from their documentation.
 type api struct {
 	keepsKeys    time.Duration
-	storesErrors bool // whether a repeated key returns an earlier 4xx or 5xx
+	lag          time.Duration // how long after its response a prepare can take effect or appear in a lookup
+	storesErrors bool          // whether a repeated key returns an earlier 4xx or 5xx
 	key          func(*request) string
 	authorized   func(*provider, *request) bool
 	routes       map[string]route // by http.ServeMux pattern
 	replayHeader string           // marks a stored response; empty for none
+
+	// means restates the registration's rules by hand, so that the random test does not depend on the driver's
+	// reading of them. idAt is where a response names the payment that a commit or abort then uses.
+	means func(operation, *request, *wire) meaning
+	idAt  map[operation][]any
 
 	unauthorized, throttled, inProgress, keyReused, serverError response
 }
@@ -56,6 +63,7 @@ const (
 	slow        fault = "slower than the timeout"
 	keyExpires  fault = "no answer until the key has expired"
 	holdExpires fault = "authorization expired"
+	arbitrary   fault = "arbitrary response"
 	// These are counted, but not injected into a request.
 	conflict  fault = "key in progress"
 	storedErr fault = "stored 500 returned again"
@@ -72,6 +80,7 @@ const (
 	held     state = "held"
 	captured state = "captured"
 	released state = "released" // voided, refunded or expired
+	gifted   state = "gifted"   // money that was credited without a debit
 )
 
 type payment struct {
@@ -79,6 +88,10 @@ type payment struct {
 	created       time.Time
 	state         state
 	captures      int
+	cents         int
+	currency      string
+	order         string // in Stripe's metadata
+	unconfirmed   bool   // the buyer has not finished 3-D Secure
 }
 
 type request struct {
@@ -86,21 +99,33 @@ type request struct {
 	raw  []byte
 	body any
 	key  string
+	txid string
 }
 
 // field returns the value at a path in the JSON body, or nil.
-func (r *request) field(path ...string) any {
-	v := r.body
-	for _, name := range path {
-		o, _ := v.(object)
-		v = o[name]
-	}
-	return v
-}
+func (r *request) field(path ...any) any { return at(r.body, path...) }
 
-func (r *request) text(path ...string) string {
+func (r *request) text(path ...any) string {
 	s, _ := r.field(path...).(string)
 	return s
+}
+
+// at follows a path of field names and list indexes, and returns nil if it leads nowhere.
+func at(v any, path ...any) any {
+	for _, step := range path {
+		switch step := step.(type) {
+		case string:
+			o, _ := v.(object)
+			v = o[step]
+		case int:
+			list, _ := v.([]any)
+			if step >= len(list) {
+				return nil
+			}
+			v = list[step]
+		}
+	}
+	return v
 }
 
 type object = map[string]any
@@ -109,6 +134,7 @@ type response struct {
 	status int
 	body   any
 	header http.Header
+	wire   *wire // if set, it is sent instead
 }
 
 func reply(status int, body any) response { return response{status: status, body: body} }
@@ -116,6 +142,18 @@ func reply(status int, body any) response { return response{status: status, body
 func (r response) with(name, value string) response {
 	r.header = http.Header{name: {value}}
 	return r
+}
+
+func (r response) onWire() *wire {
+	if r.wire != nil {
+		return r.wire
+	}
+	w := &wire{status: r.status, header: http.Header{"Content-Type": {"application/json"}}}
+	maps.Copy(w.header, r.header)
+	if r.body != nil {
+		w.raw = encode(r.body)
+	}
+	return w
 }
 
 type storedResponse struct {
@@ -131,19 +169,26 @@ type provider struct {
 	draw    func(operation) fault
 	latency func() time.Duration
 	slowBy  time.Duration
+	chaos   *chaos // needed only for the arbitrary fault
 
 	mu sync.Mutex
 	// Guarded by mu.
-	keys        map[string]*storedResponse
-	payments    map[string]*payment   // by ID
-	byKey       map[string]*payment   // by the key of the request that made it
-	byTx        map[string][]*payment // by transaction
-	seen        map[string]time.Time  // tokens and single-use IDs, with the time of first use
-	silentUntil map[string]time.Time  // by transaction
-	downUntil   time.Time
-	requests    map[operation]int
-	faults      map[fault]int
-	misuse      []string // requests that a correct client never sends
+	keys          map[string]*storedResponse
+	payments      map[string]*payment   // by ID
+	byKey         map[string]*payment   // by the key of the request that made it
+	byTx          map[string][]*payment // by transaction
+	seen          map[string]time.Time  // tokens and single-use IDs, with the time of first use
+	silentUntil   map[string]time.Time  // by transaction
+	promised      map[string]bool       // transactions that got a 202, and whose payment is still to come
+	refusals      map[string]response   // by transaction; the answer to every later prepare
+	named         map[string]bool       // IDs that a response has used before the payment existed
+	downUntil     time.Time
+	requests      map[operation]int
+	faults        map[fault]int
+	gatewayStatus int // see setGateway
+	gatewayDelay  time.Duration
+	gatewayKeys   map[string]bool // of the requests that the gateway has answered
+	misuse        []string        // requests that a correct client never sends
 }
 
 func newProvider(a api) *provider {
@@ -151,7 +196,8 @@ func newProvider(a api) *provider {
 		api: a, draw: func(operation) fault { return noFault }, latency: func() time.Duration { return 50 * time.Millisecond },
 		keys: map[string]*storedResponse{}, payments: map[string]*payment{}, byKey: map[string]*payment{},
 		byTx: map[string][]*payment{}, seen: map[string]time.Time{}, silentUntil: map[string]time.Time{},
-		requests: map[operation]int{}, faults: map[fault]int{},
+		promised: map[string]bool{}, refusals: map[string]response{}, named: map[string]bool{},
+		requests: map[operation]int{}, faults: map[fault]int{}, gatewayKeys: map[string]bool{},
 	}
 }
 
@@ -164,7 +210,7 @@ func (p *provider) handler() http.Handler {
 				return
 			}
 			r.Body = io.NopCloser(bytes.NewReader(raw))
-			in := &request{Request: r, raw: raw}
+			in := &request{Request: r, raw: raw, txid: r.Header.Get(txidHeader)}
 			if r.Header.Get("Content-Type") == "application/json" && json.Unmarshal(raw, &in.body) != nil {
 				w.WriteHeader(http.StatusBadRequest)
 				return
@@ -174,12 +220,10 @@ func (p *provider) handler() http.Handler {
 			if !ok {
 				panic(http.ErrAbortHandler) // This closes the connection.
 			}
-			maps.Copy(w.Header(), out.header)
-			w.Header().Set("Content-Type", "application/json")
-			w.WriteHeader(out.status)
-			if out.body != nil {
-				json.NewEncoder(w).Encode(out.body)
-			}
+			sent := out.onWire()
+			maps.Copy(w.Header(), sent.header)
+			w.WriteHeader(sent.status)
+			w.Write(sent.raw)
 		})
 	}
 	return mux
@@ -192,12 +236,19 @@ func (p *provider) serve(route route, r *request) (response, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requests[route.op]++
-	txid := r.Header.Get(txidHeader)
+	txid := r.txid
 	switch {
 	case route.op == login:
 		return route.handle(p, r), true
 	case time.Now().Before(p.silentUntil[txid]), time.Now().Before(p.downUntil):
 		return response{}, false
+	case p.gatewayStatus != 0:
+		p.gatewayKeys[r.key] = true
+		out, delay := reply(p.gatewayStatus, nil), p.gatewayDelay
+		p.mu.Unlock()
+		time.Sleep(delay)
+		p.mu.Lock()
+		return out, true
 	case !p.authorized(p, r):
 		return p.unauthorized, true
 	}
@@ -208,6 +259,8 @@ func (p *provider) serve(route route, r *request) (response, bool) {
 		return response{}, false
 	case throttled:
 		return p.throttled, true
+	case arbitrary:
+		return p.answerArbitrarily(route, r), true
 	case keyExpires:
 		p.silentUntil[txid] = time.Now().Add(p.keepsKeys + p.keepsKeys/4)
 	case holdExpires:
@@ -266,6 +319,9 @@ func (p *provider) execute(route route, r *request, f fault) response {
 	if f == errorBefore {
 		return p.serverError
 	}
+	if out, ok := p.refusals[r.txid]; ok && route.op == prepare {
+		return out
+	}
 	out := route.handle(p, r)
 	if f == errorAfter {
 		return p.serverError
@@ -275,9 +331,32 @@ func (p *provider) execute(route route, r *request, f fault) response {
 
 // authorize adds a payment to the ledger. The caller holds mu.
 func (p *provider) authorize(r *request) *payment {
-	pay := &payment{id: fmt.Sprint("P", len(p.payments)+1), txid: r.Header.Get(txidHeader), key: r.key, created: time.Now(), state: held}
+	pay := &payment{id: paymentID(r.txid) + strings.Repeat("x", len(p.byTx[r.txid])), txid: r.txid, key: r.key, created: time.Now(), state: held}
 	p.payments[pay.id], p.byKey[pay.key] = pay, pay
 	p.byTx[pay.txid] = append(p.byTx[pay.txid], pay)
+	return pay
+}
+
+// paymentID is the ID of a transaction's first payment, which a response can name before it exists.
+func paymentID(txid string) string { return "P" + txid }
+
+// find returns a payment, or nil. One that was named but never made counts as failed. The caller holds mu.
+func (p *provider) find(id string) *payment {
+	if pay := p.payments[id]; pay != nil || !p.named[id] {
+		return pay
+	}
+	return &payment{id: id, state: released}
+}
+
+// forCard sets the amount that the card's bank has authorized.
+func (pay *payment) forCard(card string, cents int, currency string) *payment {
+	pay.cents, pay.currency = cents, currency
+	switch card {
+	case shortCard:
+		pay.cents--
+	case foreignCard:
+		pay.currency = "JPY"
+	}
 	return pay
 }
 

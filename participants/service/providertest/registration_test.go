@@ -12,17 +12,32 @@ import (
 )
 
 const (
-	page         = "../../../docs/build/payment-providers.md"
-	secret       = "sk_test_123"
-	declinedCard = "declined"
+	page   = "../../../docs/build/payment-providers.md"
+	secret = "sk_test_123"
+	price  = 1999 // in cents, as in the page's payloads
 )
+
+// The mocks treat these cards specially.
+const (
+	goodCard      = "good"
+	declinedCard  = "declined"
+	shortCard     = "short"    // is authorized for too little
+	foreignCard   = "foreign"  // is authorized in another currency
+	strangersCard = "stranger" // was confirmed in the browser for another order
+)
+
+// browser is the registration whose payments exist before the transaction.
+const browser = "stripe-browser"
 
 // example is a registration from the page, and the payload that is shown with it.
 type example struct {
 	config, payload object
 }
 
-var origin = regexp.MustCompile(`https://[^/"]+`)
+var (
+	origin     = regexp.MustCompile(`https://[^/"]+`)
+	secretFile = regexp.MustCompile(`/run/secrets/\w+`)
+)
 
 // readExample returns the page's example for a participant. It changes only the
 // addresses and the files that hold secrets, and adds txidHeader.
@@ -48,22 +63,26 @@ func readExample(t *testing.T, name, url string) example {
 		t.Fatal(err)
 	}
 	local := origin.ReplaceAllLiteralString(string(config[1]), url)
-	local = strings.ReplaceAll(local, "/run/secrets/"+name, file)
+	local = secretFile.ReplaceAllLiteralString(local, file)
 	e := example{parse(t, local), parse(t, string(payload[1]))}
-	e.config = merge(e.config, object{"insecure": true, "headers": object{txidHeader: "{{txid}}"}})
+	owner := "{{txid}}"
+	if name == browser {
+		owner = "{{payload.order}}" // All runs of the order share one payment.
+	}
+	e.config = merge(e.config, object{"insecure": true, "headers": object{txidHeader: owner}})
 	return e
 }
 
 // payloadFor returns the example's payload for another order.
-func (e example) payloadFor(order string, declined bool) []byte {
+func (e example) payloadFor(order, card string) []byte {
 	payload := maps.Clone(e.payload)
-	if _, ok := payload["paypal_order"]; ok {
-		payload["paypal_order"] = order
-		if declined {
-			payload["paypal_order"] = declinedCard + order
-		}
-	} else if declined {
-		payload["card"] = declinedCard
+	switch {
+	case payload["paypal_order"] != nil:
+		payload["paypal_order"] = card + "_" + order
+	case payload["payment_intent"] != nil:
+		payload["order"], payload["payment_intent"] = order, paymentID(order)
+	case payload["card"] != nil:
+		payload["card"] = card
 	}
 	return encode(payload)
 }
@@ -94,7 +113,7 @@ func parse(t *testing.T, text string) (o object) {
 	return o
 }
 
-func encode(o object) []byte {
+func encode(o any) []byte {
 	text, err := json.Marshal(o)
 	if err != nil {
 		panic(err)

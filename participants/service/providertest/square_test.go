@@ -1,6 +1,9 @@
 package providertest
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // square follows the Payments API reference. The key is in the body, and
 // cancelling by key succeeds even if no such payment exists yet. Square does not
@@ -20,6 +23,8 @@ func square() api {
 		inProgress:   squareError(409, "INVALID_REQUEST_ERROR", "CONFLICT"),
 		keyReused:    squareError(400, "INVALID_REQUEST_ERROR", "IDEMPOTENCY_KEY_REUSED"),
 		serverError:  squareError(500, "API_ERROR", "INTERNAL_SERVER_ERROR"),
+		means:        squareMeans,
+		idAt:         map[operation][]any{prepare: {"payment", "id"}},
 		routes: map[string]route{
 			"POST /v2/payments":               {prepare, squareCreate},
 			"POST /v2/payments/{id}/complete": {commit, squareComplete},
@@ -29,12 +34,12 @@ func square() api {
 }
 
 func squareError(status int, category, code string) response {
-	return reply(status, object{"errors": []object{{"category": category, "code": code}}})
+	return reply(status, object{"errors": []object{{"category": category, "code": code, "detail": "Square explains " + code}}})
 }
 
 func squarePayment(pay *payment) response {
 	status := map[state]string{held: "APPROVED", captured: "COMPLETED", released: "CANCELED"}[pay.state]
-	return reply(200, object{"payment": object{"id": pay.id, "status": status}})
+	return reply(200, object{"payment": object{"id": pay.id, "status": status, "amount_money": object{"amount": pay.cents, "currency": pay.currency}}})
 }
 
 func squareCreate(p *provider, r *request) response {
@@ -50,7 +55,7 @@ func squareCreate(p *provider, r *request) response {
 	if pay := p.byKey[r.key]; pay != nil && time.Since(pay.created) <= p.keepsKeys {
 		return squarePayment(pay)
 	}
-	pay := p.authorize(r)
+	pay := p.authorize(r).forCard(r.text("source_id"), int(amount), r.text("amount_money", "currency"))
 	if r.field("autocomplete") != false {
 		pay.capture()
 	}
@@ -58,7 +63,7 @@ func squareCreate(p *provider, r *request) response {
 }
 
 func squareComplete(p *provider, r *request) response {
-	pay := p.payments[r.PathValue("id")]
+	pay := p.find(r.PathValue("id"))
 	switch {
 	case pay == nil:
 		return squareError(404, "INVALID_REQUEST_ERROR", "NOT_FOUND")
@@ -82,4 +87,24 @@ func squareCancel(p *provider, r *request) response {
 		pay.state = released
 	}
 	return reply(200, object{})
+}
+
+func squareMeans(op operation, _ *request, w *wire) meaning {
+	code := w.text("errors", 0, "code")
+	switch op {
+	case commit:
+		return w.judgeDelivery(code == "DELAYED_TRANSACTION_CAPTURED", w.text("payment", "status") == "COMPLETED")
+	case abort:
+		return w.judgeDelivery(slices.Contains([]string{"DELAYED_TRANSACTION_EXPIRED", "DELAYED_TRANSACTION_CANCELED", "DELAYED_TRANSACTION_FAILED"}, code), true)
+	}
+	errs, _ := w.at("errors").([]any)
+	some := func(name, value string) bool {
+		return slices.ContainsFunc(errs, func(e any) bool { return at(e, name) == value })
+	}
+	if w.rulesApply() && some("code", "TEMPORARY_ERROR") {
+		return meansNothing
+	}
+	money := w.at("payment", "amount_money")
+	return w.judge(some("category", "PAYMENT_METHOD_ERROR"),
+		w.text("payment", "status") == "APPROVED" && at(money, "amount") == float64(price) && at(money, "currency") == "USD")
 }

@@ -14,17 +14,20 @@ const searchLag = time.Second
 // included.
 func stripe() api {
 	return api{
-		keepsKeys: 24 * time.Hour, storesErrors: true, replayHeader: "Idempotent-Replayed",
+		keepsKeys: 24 * time.Hour, lag: searchLag, storesErrors: true, replayHeader: "Idempotent-Replayed",
 		key: keyInHeader("Idempotency-Key"), authorized: hasHeader("Authorization", "Bearer "+secret),
 		unauthorized: stripeError(401, "invalid_request_error", "", nil),
 		throttled:    stripeError(429, "invalid_request_error", "rate_limit", nil),
 		inProgress:   stripeError(409, "invalid_request_error", "idempotency_key_in_use", nil),
 		keyReused:    stripeError(400, "idempotency_error", "", nil),
 		serverError:  stripeError(500, "api_error", "", nil),
+		means:        stripeMeans,
+		idAt:         map[operation][]any{prepare: {"id"}, lookup: {"data", 0, "id"}},
 		routes: map[string]route{
 			"POST /v1/payment_intents":              {prepare, stripeCreate},
 			"POST /v1/payment_intents/{id}/capture": {commit, stripeFinish((*payment).capture)},
 			"POST /v1/payment_intents/{id}/cancel":  {abort, stripeFinish(func(pay *payment) { pay.state = released })},
+			"GET /v1/payment_intents/{id}":          {prepare, stripeRetrieve},
 			"POST /v1/refunds":                      {abort, stripeRefund},
 			"GET /v1/payment_intents/search":        {lookup, stripeSearch},
 		},
@@ -32,7 +35,7 @@ func stripe() api {
 }
 
 func stripeError(status int, kind, code string, intent object) response {
-	e := object{"type": kind}
+	e := object{"type": kind, "message": "Stripe explains " + code}
 	if code != "" {
 		e["code"] = code
 	}
@@ -47,7 +50,36 @@ func stripeIntent(pay *payment) object {
 	if pay.captures > 0 {
 		status = "succeeded" // A refund does not change the status.
 	}
-	return object{"id": pay.id, "object": "payment_intent", "status": status}
+	capturable := 0
+	if pay.state == held && pay.unconfirmed {
+		status = "requires_action"
+	} else if pay.state == held {
+		capturable = pay.cents
+	}
+	return object{
+		"id": pay.id, "object": "payment_intent", "status": status, "metadata": object{"order": pay.order},
+		"amount": pay.cents, "amount_capturable": capturable, "currency": pay.currency,
+	}
+}
+
+// confirmInBrowser makes the PaymentIntent that a buyer has confirmed before the transaction begins. The ledger
+// has it under the order.
+func (p *provider) confirmInBrowser(order, card string) *payment {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pay := p.authorize(&request{txid: order}).forCard(card, price, "eur")
+	pay.order, pay.unconfirmed = order, card == declinedCard
+	if card == strangersCard {
+		pay.order = "another order"
+	}
+	return pay
+}
+
+func stripeRetrieve(p *provider, r *request) response {
+	if pay := p.payments[r.PathValue("id")]; pay != nil {
+		return reply(200, stripeIntent(pay))
+	}
+	return stripeError(404, "invalid_request_error", "resource_missing", nil)
 }
 
 func stripeCreate(p *provider, r *request) response {
@@ -58,7 +90,7 @@ func stripeCreate(p *provider, r *request) response {
 	case r.FormValue("payment_method") == declinedCard:
 		return stripeError(402, "card_error", "card_declined", object{"id": "declined", "status": "requires_payment_method"})
 	}
-	pay := p.authorize(r)
+	pay := p.authorize(r).forCard(r.FormValue("payment_method"), amount, r.FormValue("currency"))
 	if r.FormValue("capture_method") != "manual" {
 		pay.capture()
 	}
@@ -68,7 +100,7 @@ func stripeCreate(p *provider, r *request) response {
 
 func stripeFinish(finish func(*payment)) func(*provider, *request) response {
 	return func(p *provider, r *request) response {
-		switch pay := p.payments[r.PathValue("id")]; {
+		switch pay := p.find(r.PathValue("id")); {
 		case pay == nil:
 			return stripeError(404, "invalid_request_error", "resource_missing", nil)
 		case pay.state != held:
@@ -81,7 +113,7 @@ func stripeFinish(finish func(*payment)) func(*provider, *request) response {
 }
 
 func stripeRefund(p *provider, r *request) response {
-	switch pay := p.payments[r.FormValue("payment_intent")]; {
+	switch pay := p.find(r.FormValue("payment_intent")); {
 	case pay == nil:
 		return stripeError(400, "invalid_request_error", "resource_missing", nil)
 	case pay.state == released:
@@ -102,4 +134,31 @@ func stripeSearch(p *provider, r *request) response {
 		found = append(found, stripeIntent(pay))
 	}
 	return reply(200, object{"object": "search_result", "data": found})
+}
+
+func stripeMeans(op operation, r *request, w *wire) meaning {
+	status, code, intent := w.text("status"), w.text("error", "code"), w.text("error", "payment_intent", "status")
+	amountOK := func(currency string) bool {
+		return w.at("amount_capturable") == float64(price) && w.text("currency") == currency
+	}
+	switch {
+	case op == prepare && r.Method == "GET":
+		foreign := w.has("id") && (w.text("metadata", "order") != r.txid || status == "succeeded" || status == "canceled")
+		// A read that HTTP defines as refused also says that the payment is not this order's.
+		return w.judge(foreign || w.notCarriedOut(), status == "requires_capture" && amountOK("eur"))
+	case op == prepare:
+		no := w.status == 402 || w.status == 400 && w.header.Get("Idempotent-Replayed") == "true"
+		if r.FormValue("capture_method") != "manual" {
+			return w.judge(no, status == "succeeded")
+		}
+		return w.judge(no, status == "requires_capture" && (!w.has("amount") || amountOK("usd")))
+	case op == lookup:
+		found, ok := w.at("data").([]any)
+		return w.judge(w.status == 200 && ok && len(found) == 0, len(found) > 0)
+	case op == commit:
+		return w.judgeDelivery(intent == "succeeded" || code == "charge_already_captured", status == "succeeded")
+	case r.URL.Path == "/v1/refunds":
+		return w.judgeDelivery(code == "charge_already_refunded", status == "succeeded")
+	}
+	return w.judgeDelivery(intent == "canceled", status == "canceled")
 }

@@ -52,6 +52,7 @@ func TestStripeMockAcceptsTheRegistration(t *testing.T) {
 		}
 		action := path.Base(r.Request.URL.Path)
 		intent["status"] = map[string]string{"payment_intents": "requires_capture", "capture": "succeeded", "cancel": "canceled"}[action]
+		intent["amount_capturable"], intent["currency"] = price, "usd"
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(encode(intent))), -1
 		r.Header.Del("Content-Length")
 		mu.Lock()
