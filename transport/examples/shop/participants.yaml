@@ -25,6 +25,7 @@ payments: # a provider that supports authorize, capture and void
   driver: service
   url: http://127.0.0.1:8080
   keeps_keys: 24h
+  prepare_last: true # authorize the card only if the order is new and in stock
   prepare: {post: /authorizations, no: [402], body: {order: "{{payload.number}}", cents: "{{payload.cents}}"}}
   commit: {post: "/authorizations/{{result.id}}/capture", lost: [410]}
   abort: {post: "/authorizations/{{result.id}}/void"}

@@ -56,6 +56,9 @@ func (s *shop) audit(ctx context.Context) error {
 		if n := payments["open"][number]; n != 0 {
 			wrong = append(wrong, fmt.Errorf("%s has %d payments that were left open", number, n))
 		}
+		if n := payments["captured"][number] + payments["voided"][number]; n > 1 {
+			wrong = append(wrong, fmt.Errorf("%s authorized the card %d times, although the payment is prepared last", number, n))
+		}
 		if n := parcels[number]; (n > 0) != (want > 0) {
 			wrong = append(wrong, fmt.Errorf("%s was reported as %q, but the warehouse received it %d times", number, told, n))
 		}
