@@ -203,7 +203,7 @@ const (
 	inStock   stockVote = iota
 	soldOut             // rejects the order for good
 	contended           // rejects about half of the runs, so that the client retries
-	locked              // rejects every run, and tells the client to retry
+	locked              // rejects every run, with a retryable reason
 )
 
 type stockAnswer struct {

@@ -1,12 +1,14 @@
 package providertest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"maps"
 	"net"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
@@ -74,6 +76,37 @@ func TestDocumentedErrors(t *testing.T) {
 					}
 				}
 			})
+		})
+	}
+}
+
+func TestRejectionReturnsWhatAuthenticationNeeds(t *testing.T) {
+	for name, c := range map[string]struct {
+		response response
+		want     string
+	}{
+		"stripe": {
+			stripeError(402, "card_error", "authentication_required", object{"id": "pi_1", "client_secret": "pi_1_secret"}),
+			`{"error": {"code": "authentication_required", "message": "Stripe explains authentication_required", "payment_intent": {"id": "pi_1"}}}`,
+		},
+		"paypal": {
+			reply(422, object{
+				"details": []object{{"issue": "PAYER_ACTION_REQUIRED"}},
+				"links":   []object{{"rel": "information_link", "href": "/help"}, {"rel": "payer-action", "href": "/approve"}},
+			}),
+			`{"code": "PAYER_ACTION_REQUIRED", "payer_action": "/approve"}`,
+		},
+		"adyen": {
+			reply(200, object{"resultCode": "IdentifyShopper", "action": object{"type": "threeDS2"}}),
+			`{"resultCode": "IdentifyShopper", "action": {"type": "threeDS2"}}`,
+		},
+	} {
+		e := readExample(t, name, urlOf(name))
+		synctest.Test(t, func(t *testing.T) {
+			_, vote, err := newScripted(t, name, e).prepare(prepare, c.response)
+			if err != nil || !reflect.DeepEqual(parse(t, cmp.Or(vote.Values, "{}")), parse(t, c.want)) {
+				t.Errorf("%s returned %+v, %v; want the values %s", name, vote, err, c.want)
+			}
 		})
 	}
 }
