@@ -143,7 +143,11 @@ type serviceError struct{ error }
 
 func (e serviceError) Error() string {
 	s := status.Convert(e.error)
-	return fmt.Sprintf("%s (%s)", participants.Quote(s.Message()), s.Code())
+	message := s.Message()
+	if s.Code() != codes.Unavailable || !strings.Contains(message, "connection error") { // gRPC's own text belongs in the log
+		message = participants.Quote(message)
+	}
+	return fmt.Sprintf("%s (%s)", message, s.Code())
 }
 
 func (e serviceError) Unwrap() error { return e.error }
