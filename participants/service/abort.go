@@ -33,7 +33,17 @@ func (s *service) Abort(ctx context.Context, b participants.Branch) error {
 			return err
 		}
 	}
-	return c.undo(ctx)
+	if err := c.undo(ctx); err != nil || !c.prepareKeyExpired() {
+		return err
+	}
+	return c.unknownPrepare("the undo was sent, but it names the prepare by a key that the service may have forgotten (keeps_keys)", "")
+}
+
+// prepareKeyExpired reports whether the undo names the prepare only by an idempotency key that has expired, and so
+// may have found nothing. A key in the prepare's path is the name of a resource, and does not expire.
+func (c *call) prepareKeyExpired() bool {
+	byKey := c.abort.uses("prepare_key") && !c.abort.needsResult() && !(&endpoint{path: c.prepare.path}).uses("key")
+	return byKey && c.WithoutKeys == "" && time.Since(c.known.Prepare.FirstSent) > time.Duration(c.KeepsKeys)
 }
 
 // nothingToUndo reports whether the abort is complete without a request. A reservation that the application has

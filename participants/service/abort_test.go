@@ -62,6 +62,7 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		"direct undo, declared safe":    {hold + `, "abort": {"post": "/void", "safe_without_prepare": true}` + settled, unknown("200"), "done", thrice + " /void"},
 		"direct undo is too early":      {voidByKey + `, "settles_within": "1h"`, unknown("204"), "postponed,postponed", thrice},
 		"direct undo finds nothing":     {voidByKey + `, "settles_within": "1ns"`, unknown("404"), "done", thrice + " /void"},
+		"undo by an expired key":        {voidByKey + `, "keeps_keys": "1ns"`, []string{held}, "hazard", "/hold /void"},
 		"lookup finds it":               {voidByID + find, unknown(`200 {"data": [{"id": "h2"}]}`), "done", thrice + " /find /void/h2"},
 		"lookup is too early":           {voidByID + find + `, "settles_within": "1h"`, unknown(`200 {"data": []}`), "postponed", thrice + " /find"},
 		"lookup finds nothing":          {voidByID + find + `, "settles_within": "1ns"`, unknown(`200 {"data": []}`), "done", thrice + " /find"},
@@ -237,5 +238,14 @@ func TestBranchWithoutAJournalIsReplayedWithItsOldKey(t *testing.T) {
 	}
 	if want := "/hold f7bac6dc-baf3-8f2f-8278-6f68b8f8bdc9 \n/credit a58b386e-4da1-8894-b46e-83337dbf9700 {\"cents\":5}\n"; got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestKeyThatNamesAResourceDoesNotExpire(t *testing.T) {
+	s, b := startScript(t, "200"), branch("")
+	p := s.open(t, `"keeps_keys": "1ns", "prepare": {"put": "/holds/{{key}}"}, "abort": {"delete": "/holds/{{prepare_key}}"}`)
+	t.Log(voted(p.Prepare(t.Context(), b)))
+	if err := p.Abort(t.Context(), b); err != nil || len(s.seen()) != 2 {
+		t.Errorf("%v after %s", err, s.targets())
 	}
 }

@@ -82,7 +82,7 @@ var (
 		},
 		{
 			name: "expired keys", notLast: true, stock: soldOutMidway, faults: map[operation][]fault{prepare: {keyExpires}}, outage: true,
-			want: flagged, except: map[string]outcome{"square": voided}, // The page states this assumption.
+			want: flagged, except: map[string]outcome{"square": {txn.Abort, "damaged", released}}, // The mock still knows the key.
 		},
 		{
 			name: "expired authorization", faults: map[operation][]fault{commit: {holdExpires}},
