@@ -25,7 +25,7 @@ func NewDeliveryCommand(env *cli.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:        "delivery",
 		SuggestFor: []string{"deliveries"},
-		Short:      "inspect, retry, resend, redirect and resolve failing commits and aborts",
+		Short:      "inspect, retry, resend and resolve failing commits and aborts",
 	}
 	env.Conn.Register(cmd)
 	cmd.AddCommand(deliveryListCommand(env), deliveryShowCommand(env), deliveryRetryCommand(env), deliveryResendCommand(env),
