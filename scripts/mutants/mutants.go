@@ -175,7 +175,7 @@ var mutants = []mutant{
 	{
 		name: "no-releases-the-next-prepare", rules: "R14", levels: "1", test: "TestAbortSendsNoHeldBackPrepare",
 		breaks: "A deferred prepare is sent although its transaction can only abort.",
-		in:     "fsm/txn Drive.nextPrepares", from: "!d.sequential || !d.collectingVotes()", to: "!d.sequential",
+		in:     "fsm/txn Drive.nextPrepares", from: "!d.HoldsBack() || !d.collectingVotes()", to: "!d.HoldsBack()",
 	},
 	{
 		name: "order-never-ends", rules: "R14", levels: "1", test: "TestPreparesReturnToParallel",
@@ -476,7 +476,7 @@ var mutants = []mutant{
 	{
 		name: "in-progress-is-a-rejection", rules: "R10", levels: "1", test: "participants/service/providertest.TestRandomProviders",
 		breaks: "A response that says that the prepare is still in progress counts as a rejection.",
-		in:     "participants/service call.sendPrepare", from: "case v == refused &&", to: "case v == pending, v == refused &&",
+		in:     "participants/service answer.provesNoEffect", from: "return v == refused &&", to: "return v == pending || v == refused &&",
 	},
 	{
 		name: "undo-overtakes-the-prepare", rules: "R10", levels: "1", test: "participants/service/providertest.TestRandomProviders",
