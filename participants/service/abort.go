@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/decree-tx/decree/participants"
@@ -33,10 +35,36 @@ func (s *service) Abort(ctx context.Context, b participants.Branch) error {
 			return err
 		}
 	}
-	if err := c.undo(ctx); err != nil || !c.prepareKeyExpired() {
-		return err
+	err = c.undo(ctx)
+	_, failed := errors.AsType[*participants.Undeliverable](err)
+	switch empty, all := c.emptyResults(); {
+	case all && (err == nil || failed), err == nil && len(empty) > 0 && c.known.Prepare.Unsettled:
+		return c.unknownPrepare("the undo may have missed it, because the response had no value for "+strings.Join(empty, ", "), "")
+	case err == nil && c.prepareKeyExpired():
+		return c.unknownPrepare("the undo was sent, but it names the prepare by a key that the service may have forgotten (keeps_keys)", "")
 	}
-	return c.unknownPrepare("the undo was sent, but it names the prepare by a key that the service may have forgotten (keeps_keys)", "")
+	return err
+}
+
+// emptyResults returns the fields of the result that the undo requires and that are null or empty, and whether it
+// has nothing else to name the prepare by. A service can report success for undoing such a value.
+func (c *call) emptyResults() (names []string, all bool) {
+	if c.abort.uses("prepare_key") {
+		return nil, false
+	}
+	required := 0
+	for p := range c.abort.placeholders {
+		if p.inResult() == nil || p.optional {
+			continue
+		}
+		required++
+		value, _ := c.values.lookup(p) // a missing field counts as null
+		text, _ := writeValue(value)   // it was read from JSON
+		if slices.Contains([]string{"null", `""`, "[]", "{}"}, string(text)) {
+			names = append(names, strings.Join(p.path, "."))
+		}
+	}
+	return names, required > 0 && len(names) == required
 }
 
 // prepareKeyExpired reports whether the undo names the prepare only by an idempotency key that has expired, and so

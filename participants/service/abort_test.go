@@ -19,6 +19,7 @@ const (
 	hold      = `"prepare": {"post": "/hold", "no": [402, 422], "expect": {"ok": true}}`
 	voidByID  = hold + `, "abort": {"post": "/void/{{result.id}}"}`
 	voidByKey = hold + `, "abort": {"post": "/void", "body": {"of": "{{prepare_key}}"}, "gone": [404]}`
+	refund    = hold + `, "abort": {"post": "/refund", "body": {"of": "{{result.id}}", "note": "{{result.note}}"}}`
 	credit    = hold + `, "abort": {"post": "/credit", "body": "{{payload}}"}`
 	find      = `, "lookup": {"get": "/find", "no_if": "size(body.data) == 0", "values": {"id": "body.data[0].id"}}`
 	settled   = `, "settles_within": "1ns"`
@@ -49,6 +50,10 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		"accepted, not settled":         {`"prepare": {"post": "/hold"}, "abort": {"post": "/void/{{result.id}}"}`, []string{`202 {"id": "h1"}`}, "postponed", "/hold"},
 		"unexpected, not settled":       {voidByID, []string{`200 {"ok": false, "id": "h1"}`}, "postponed", "/hold"},
 		"unexpected, but has an ID":     {voidByID + settled, []string{`200 {"ok": false, "id": "h1"}`}, "done", "/hold /void/h1"},
+		"null ID, then the real one":    {refund + settled, []string{`200 {"id": null, "note": ""}`, `200 {"ok": true, "id": "h1", "note": null}`}, "done", "/hold /hold /refund"},
+		"unexpected, with a null ID":    {refund + settled, []string{`200 {"id": null, "note": "busy"}`}, "hazard", "/hold /refund"},
+		"succeeded with an empty ID":    {refund, []string{`200 {"ok": true, "id": "", "note": null}`}, "hazard", "/hold /refund"},
+		"empty ID is refused":           {refund, []string{`200 {"ok": true, "id": "", "note": null}`, "400"}, "hazard", "/hold /refund"},
 		"replay succeeds":               {voidByID, unknown(held), "done", thrice + " /hold /void/h1"},
 		"replay is rejected":            {credit, unknown("402"), "done", thrice + " /hold"},
 		"replay is throttled":           {voidByID, unknown("429\nRetry-After: 7", held), "throttled for 7s,done", thrice + " /hold /hold /void/h1"},

@@ -173,7 +173,8 @@ func (a *answer) provesNoEffect(v verdict, first, existing bool) bool {
 // withResult has taken from it. Only an undo that names what to undo is safe: one that repeats the payload would
 // credit a refused debit.
 func (c *call) canUndo() bool {
-	return c.canBuild(c.abort) && (c.abort.needsResult() || c.abort.safeWithoutPrepare() || c.known.Prepare.Existing)
+	_, unnamed := c.emptyResults()
+	return !unnamed && c.canBuild(c.abort) && (c.abort.needsResult() || c.abort.safeWithoutPrepare() || c.known.Prepare.Existing)
 }
 
 // withResult returns the record of a prepare that got a 2xx response, or that a lookup has found.

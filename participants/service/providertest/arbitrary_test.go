@@ -152,7 +152,10 @@ func (p *provider) idIn(op operation, w *wire) any {
 	if p.idAt[op] == nil || w.status >= 300 {
 		return nil
 	}
-	return w.at(p.idAt[op]...)
+	if id := w.at(p.idAt[op]...); id != "" {
+		return id
+	}
+	return nil
 }
 
 // isTrue reports whether everything that a response means is so. truth is the response that the API itself has
@@ -241,7 +244,7 @@ func (c *chaos) drawResponse(txid string, truth *wire) (w *wire, kind string) {
 // padding makes a body larger than the driver reads.
 var padding = bytes.Repeat([]byte(" "), 257<<10)
 
-// fragment drops or replaces some of the fields in a value.
+// fragment drops, empties or replaces some of the fields in a value.
 func (c *chaos) fragment(v any) any {
 	switch v := v.(type) {
 	case object:
@@ -250,6 +253,8 @@ func (c *chaos) fragment(v any) any {
 			switch n := c.rng.IntN(8); {
 			case n == 0:
 				kept[name] = c.randomJSON(1)
+			case n == 1:
+				kept[name] = pick[any](c.rng, nil, "")
 			case n > 2:
 				kept[name] = c.fragment(v[name])
 			}
