@@ -248,3 +248,15 @@ func TestMessageWaitsForAnOperatorIfItsDatabaseLostTheCommit(t *testing.T) {
 		})
 	}
 }
+
+func TestFinishDoesNotWaitForTheMessageOfALostCommit(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.fakes["a"].Script(commitOp, participanttest.AnyTx, participanttest.Answer{Err: &participants.Heuristic{Receipt: txn.HeuristicAbort}})
+		r.mustRun(transfer(r.id(), "mail", "a"), txn.Commit)
+		ctx, cancel := context.WithTimeout(background, time.Minute)
+		defer cancel()
+		if err := r.c.Finish(ctx); !errors.Is(err, errMessagesHeld) {
+			t.Errorf("got %v", err)
+		}
+	})
+}

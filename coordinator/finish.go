@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 )
@@ -30,7 +31,7 @@ const (
 //
 // It retires the coordinator, waits a second for undecided transactions and aborts the rest. Then it delivers
 // the decisions to every reachable participant and ends the orphans there. It returns ErrNotLeader on a
-// follower, ctx's error if ctx ends first, or an error that names the unreachable participants.
+// follower, ctx's error if ctx ends first, or an error that says what could not be delivered.
 func (c *Coordinator) Finish(ctx context.Context) error {
 	c.Retire()
 	t, ctx, done, err := c.enterTerm(ctx)
@@ -56,6 +57,8 @@ func (t *term) finish(ctx context.Context) error {
 			t.abortUndecided(txn.Reason{Code: txn.ReasonClient, Detail: "the cluster is being shut down permanently"})
 		case left.undecided == 0 && left.unreached != nil && left.reached == 0:
 			return fmt.Errorf("%w: %s", errParticipantsUnreachable, strings.Join(left.unreached, ", "))
+		case left.undecided == 0 && left.messagesHeld && left.reached == 0:
+			return errMessagesHeld
 		}
 		if !async.Sleep(ctx, finishPollInterval) {
 			return context.Cause(ctx)
@@ -65,6 +68,8 @@ func (t *term) finish(ctx context.Context) error {
 
 // errParticipantsUnreachable is wrapped with the names of the participants.
 var errParticipantsUnreachable = errors.New("branches may remain prepared at unreachable participants")
+
+var errMessagesHeld = errors.New("messages were not sent, because a database may have lost their transaction's commit")
 
 // expediteAll makes all deliveries due.
 func (t *term) expediteAll() {
@@ -80,6 +85,7 @@ type remaining struct {
 	all, undecided int
 	reached        int      // participants with pending deliveries that may still succeed
 	unreached      []string // unreachable participants with pending deliveries
+	messagesHeld   bool     // a deferred branch waits for a database that is failing or damaged
 }
 
 func (t *term) unfinished() remaining {
@@ -89,6 +95,9 @@ func (t *term) unfinished() remaining {
 	for _, d := range t.live {
 		if !d.Decided() {
 			left.undecided++
+		}
+		for i := range d.Branches() {
+			left.messagesHeld = left.messagesHeld || d.databasesOf(i+1) == delivery.Stalled
 		}
 	}
 	for name, q := range t.queues {

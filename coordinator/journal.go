@@ -36,10 +36,15 @@ func (t *term) journalOf(id txn.TxID, branch int, journaled bool) participants.J
 		return nil
 	}
 	record := tx.Branches[branch-1].Record
-	if record == "" && tx.Staged.Epoch < t.view.Cluster().Restored.Epoch {
+	if record == "" && t.predatesRestore(tx) {
 		return nil
 	}
 	return &journal{t: t, id: id, branch: branch, record: record}
+}
+
+// predatesRestore reports whether a transaction comes from a backup, so that its records may be out of date.
+func (t *term) predatesRestore(tx *txn.Transaction) bool {
+	return tx.Staged.Epoch < t.view.Cluster().Restored.Epoch
 }
 
 // Last implements participants.Journal.

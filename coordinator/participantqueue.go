@@ -147,7 +147,7 @@ func (q *participantQueue) runOnWorker(c *call) {
 	if c.work.Kind == txn.PrepareBranch {
 		j.ctx = c.d.prepareContext(c.work.Branch)
 	} else {
-		j.branch.Retried = c.attempt.Retried
+		j.branch.Retried = c.attempt.Retried && !q.t.predatesRestore(c.d.Transaction())
 		j.ctx, j.cancel = q.deliveryContext()
 	}
 	if len(c.attempt.Followers) > 0 {
@@ -287,7 +287,7 @@ func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 			b.Sequence = sequenceOf(d.Transaction())
 		}
 		tx := d.Transaction()
-		b.Result, b.MayRerun = string(tx.Result(w.Branch)), tx.Reason.MayRetry()
+		b.Result, b.MayRerun = string(tx.Result(w.Branch)), tx.WorkMayRerun()
 	}
 	return b
 }

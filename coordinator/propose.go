@@ -42,14 +42,14 @@ func (t *term) writeCommand(c txn.Command) <-chan commandResult {
 		defer t.mu.Unlock()
 		t.finishCommand(c)
 		t.noteTombstone(c, tx, err)
-		if d := t.live[c.Transaction()]; d != nil && !t.ended {
+		if resend, ok := c.(txn.Resend); ok && !t.ended {
+			t.resendEnded(resend, tx, err)
+		} else if d := t.live[c.Transaction()]; d != nil && !t.ended {
 			acts := d.OnOtherCommand(fateOf(err), tx)
 			if p, ok := c.(txn.Prepare); ok && p.CommitBranches != 0 {
 				d.sealEnded()
 			}
 			d.carryOut(acts, err)
-		} else if _, resends := c.(txn.Resend); resends && !t.ended {
-			t.resumeResent(c.Transaction(), fateOf(err))
 		}
 		answers <- commandResult{tx, err}
 	})

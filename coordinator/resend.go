@@ -3,13 +3,24 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-var errNoKey = errors.New("only a request to a service can get a new idempotency key")
+var (
+	errNoKey      = errors.New("only a request to a service can get a new idempotency key")
+	errAttempting = errors.New("an attempt is in progress; check its result with decree delivery show, and resend the delivery if it has failed")
+)
+
+const (
+	// attemptWait is how long a resend waits for an attempt in progress, and for its receipt to be logged.
+	attemptWait         = 2 * partialAfter
+	attemptPollInterval = 20 * time.Millisecond
+)
 
 // ResendDeliveries makes damaged deliveries to services pending again, under new idempotency keys if newKey is
 // set. It also applies to pending deliveries, and releases those that wait for their transaction's databases.
@@ -17,36 +28,100 @@ var errNoKey = errors.New("only a request to a service can get a new idempotency
 // After an error, some branches may have been resent.
 func (c *Coordinator) ResendDeliveries(ctx context.Context, ids []BranchID, newKey bool) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-		stored := tx.Branches[branch-1]
-		switch err := stored.CheckResend(); {
-		case errors.Is(err, txn.ErrSettled):
-			return notOwed(stored)
-		case err != nil:
-			return err
-		}
-		q := t.queueFor(stored.Participant)
-		command := txn.Resend{ID: tx.ID, Branch: branch, Record: stored.Record, Replaces: txn.RecordSum(stored.Record)}
-		err := q.driver.call(ctx, func(p participants.Participant) error {
-			resender, ok := p.(participants.Resender)
-			if !ok && newKey {
-				return errNoKey
-			} else if !ok {
-				return nil
+		for began := time.Now(); ; {
+			err := t.resend(ctx, tx, branch, newKey)
+			if !errors.Is(err, errAttempting) || time.Since(began) >= attemptWait || !async.Sleep(ctx, attemptPollInterval) {
+				return err
 			}
-			kind, b := q.storedDelivery(tx, branch)
-			record, err := resender.Resend(kind, b, newKey)
-			command.Record = string(record)
-			return err
-		})
-		if err == nil {
-			_, err = t.propose(ctx, command)
+			if tx, err = t.decidedBranch(BranchID{tx.ID, branch}); err != nil {
+				return err
+			}
+			// If the attempt has ended in damage, it may have taken effect, and the operator has not seen that.
+			if stored := tx.Branches[branch-1]; !stored.Owed() {
+				return notOwed(stored)
+			}
 		}
-		if err == nil {
-			t.logger.Info("an operator resent a delivery", "txid", tx.ID, "branch", branch, "new_key", newKey)
-			t.retryNow(stored.Participant, tx.ID)
+	})
+}
+
+// resend asks the driver for the branch's new record, and replicates it.
+func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newKey bool) error {
+	stored := tx.Branches[branch-1]
+	switch err := stored.CheckResend(); {
+	case errors.Is(err, txn.ErrSettled):
+		return notOwed(stored)
+	case err != nil:
+		return err
+	}
+	q := t.queueFor(stored.Participant)
+	command := txn.Resend{ID: tx.ID, Branch: branch, Record: stored.Record, Replaces: txn.RecordSum(stored.Record)}
+	err := q.driver.call(ctx, func(p participants.Participant) error {
+		resender, ok := p.(participants.Resender)
+		if !ok && newKey {
+			return errNoKey
+		} else if !ok {
+			return nil
 		}
+		kind, b := q.storedDelivery(tx, branch)
+		record, err := resender.Resend(kind, b, newKey)
+		command.Record = string(record)
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	answers, err := q.writeResend(command, stored)
+	if err == nil {
+		_, err = t.awaitCommand(ctx, answers)
+	}
+	if err == nil {
+		t.logger.Info("an operator resent a delivery", "txid", tx.ID, "branch", branch, "new_key", newKey)
+	}
+	return err
+}
+
+// writeResend proposes a Resend that was built from stored, and suspends the delivery until resendEnded. No attempt
+// may overlap the command, because its receipt would end the resent branch before anything is sent. It takes mu.
+func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch) (<-chan commandResult, error) {
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
+	tx, err := q.t.decidedBranch(BranchID{c.ID, c.Branch})
+	if err != nil {
+		return nil, err
+	}
+	// An owed branch without a reason to wait has a receipt that is not logged yet.
+	now, reason := tx.Branches[c.Branch-1], q.deliveryStatus(c.ID).Reason
+	if now.Record != stored.Record || now.Owed() != stored.Owed() || now.Owed() && (reason == "" || reason == delivery.Response || reason == delivery.Log) {
+		return nil, errAttempting
+	}
+	if err := q.t.reserveCommand(c); err != nil {
+		return nil, err
+	}
+	q.deliveries.Suspend(c.ID)
+	return q.t.writeCommand(c), nil
+}
+
+// resendEnded handles the result of a Resend, and resumes the delivery whether or not it was applied. mu is held.
+func (t *term) resendEnded(c txn.Resend, tx *txn.Transaction, err error) {
+	if err == nil {
+		t.queue(tx.Branches[c.Branch-1].Participant).deliveries.RetryNow(c.ID, time.Now())
+	}
+	d := t.live[c.ID]
+	if d == nil {
+		t.resumeResent(c.ID, fateOf(err))
+		return
+	}
+	d.carryOut(d.OnOtherCommand(fateOf(err), tx), err)
+	w := txn.Work{Kind: txn.CommitBranch, Branch: c.Branch}
+	if !d.Decided() || !d.Wants(w) {
+		return // A drive that has stopped is replaced, which resumes the delivery.
+	}
+	if d.Transaction().Decision() == txn.Abort {
+		w.Kind = txn.AbortBranch
+	}
+	if q := t.queue(d.Branches()[c.Branch-1].Participant); q.deliveryStatus(c.ID).Reason == delivery.Log {
+		q.add(d, w)
+	}
 }
 
 // resumeResent starts a drive for a finished transaction that a Resend has reopened. If the command's outcome is

@@ -255,3 +255,20 @@ func TestLogOmitsWhatAServiceEchoes(t *testing.T) {
 		}
 	}
 }
+
+// A library runs a block again after a deadlock, and the buyer's payment must still be there.
+func TestBlockThatAbortsItselfKeepsAnExistingReservation(t *testing.T) {
+	const settings = `"keeps_keys": "24h", "prepare": {"get": "/hold"}, "abort": {"post": "/void"}`
+	for more, want := range map[string]string{"": "/hold", `, "prepare_last": true`: "/hold /void"} {
+		runWithAPI(t, settings+more, func(r *rig, api *httpAPI) {
+			id := r.id()
+			_, begin := r.c.Begin(background, id, time.Minute)
+			_, enlist := r.c.EnlistPrepared(background, id, txn.NewBranch("api", []byte("{}")))
+			_, abort := r.c.Abort(background, id, "deadlock detected", WaitDelivery)
+			err := errors.Join(begin, enlist, abort)
+			if paths, _ := api.seen(); err != nil || paths != want {
+				t.Errorf("got %v after %q, want %q", err, paths, want)
+			}
+		})
+	}
+}

@@ -172,7 +172,7 @@ func (q *participantQueue) storedDelivery(tx *txn.Transaction, branch int) (txn.
 	b := q.branch(tx.ID, branch, tx.Branches[branch-1])
 	q.t.mu.Unlock()
 	b.Journal = q.t.journalOf(tx.ID, branch, tx.Branches[branch-1].Journaled)
-	b.Result, b.MayRerun = string(tx.Result(branch)), tx.Reason.MayRetry()
+	b.Result, b.MayRerun = string(tx.Result(branch)), tx.WorkMayRerun()
 	if tx.Decision() == txn.Abort {
 		return txn.AbortBranch, b
 	}

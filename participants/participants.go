@@ -45,10 +45,10 @@ type Branch struct {
 	// committed, and is the same in every attempt.
 	Sequence string
 	// Retried is set for the first Commit or Abort after an operator has asked
-	// for a retry.
+	// for a retry, unless a restore may have lost a part of the journal.
 	Retried bool
-	// MayRerun is set for Abort if the abort is retryable, so that the same work
-	// may follow in another transaction.
+	// MayRerun is set for Abort if the same work may follow in another
+	// transaction (see [txn.Transaction.WorkMayRerun]).
 	MayRerun bool
 	// Legacy is set if the branch is not of mode txn.Prepared and began before
 	// the cluster reached format level 18. An older node may have sent its

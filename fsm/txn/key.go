@@ -134,6 +134,12 @@ func (t *Transaction) freesKey() bool {
 // for as long as a request with its key is in progress.
 func (t *Transaction) MayRerun() bool { return t.Key() != "" && !t.Interactive && t.freesKey() }
 
+// WorkMayRerun reports whether the leader, a client or its library may repeat the work of an aborted transaction.
+// That includes an application's own abort, which looks the same after a deadlock as after any other error.
+func (t *Transaction) WorkMayRerun() bool {
+	return t.Reason.MayRetry() || t.Interactive && t.Reason.Code == ReasonClient && !t.Reason.Final
+}
+
 // ResolveKey decides what a leader does with a request under a key. runs holds at least the
 // latest run of every owner whose use of the key counts, including runs that are not staged yet.
 // ResolveKey reorders and overwrites the slice.

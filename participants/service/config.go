@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -221,6 +222,10 @@ func readConfig(raw []byte) (*plan, error) {
 			}
 			p.results = append(p.results, name)
 		}
+	}
+	if slices.ContainsFunc(p.results, func(name part) bool { return name.is("location") }) &&
+		slices.ContainsFunc(p.endpoints(), func(e *endpoint) bool { return e.path.hasToken() }) {
+		problems = append(problems, errors.New("{{location}} cannot be combined with {{token}} in a path, because the location is stored and could contain the token: use a field such as {{result.id}}"))
 	}
 	if p.Prepare != nil {
 		for _, name := range p.Prepare.Returns {

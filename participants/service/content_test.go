@@ -76,6 +76,14 @@ func TestTokenInAURLIsSentAndNeverShown(t *testing.T) {
 	}
 }
 
+func TestLocationCannotStoreATokenFromThePath(t *testing.T) {
+	err := service.Driver{}.Check([]byte(`{"url": "https://a.example", "keeps_keys": "24h", "token": "env:T",
+		"prepare": {"post": "/{{token}}/holds"}, "abort": {"delete": "{{location}}"}}`))
+	if err == nil || !strings.Contains(err.Error(), "could contain the token") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestRedactedErrorsHaveNoPayload(t *testing.T) {
 	for _, response := range []string{
 		`400 {"error": "» ann is unknown"}`, `200 {"state": "ann"}`, `410 {"to": "ann"}`, "302\nLocation: /login?next=ann",

@@ -41,9 +41,9 @@ func (c *call) useResult(e *endpoint) bool {
 
 // deliver makes one attempt at a commit or abort. It returns nil if the service has carried it out.
 func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, error) {
-	if r := c.known; c.branch.Retried && !c.branch.Legacy && c.WithoutKeys == "" && r.Delivery.Op == "" {
+	if r := c.known; c.branch.Retried && r.Delivery.Refused && c.WithoutKeys == "" {
 		// No attempt has taken effect, so a new key is safe. The service may have stored a refusal under the old one.
-		r.Delivery.Renewals++
+		r.Delivery = deliveryRecord{Renewals: r.Delivery.Renewals + 1}
 		if err := c.save(r); err != nil {
 			return unclear, err
 		}
@@ -83,6 +83,9 @@ func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, er
 		return v, c.hazard(e, op, "the service has accepted it, and cannot be asked again without an idempotency key", a.Error())
 	case v == invalid, v == turnedAway, a.throttled() && c.WithoutKeys != "":
 		if at.ahead != nil && !a.Repeated { // nothing has taken effect, so the key's lifetime has not begun
+			if a.rejectsContent() && !c.branch.Legacy {
+				before.Delivery.Refused = true
+			}
 			err = c.save(before)
 		}
 	case c.WithoutKeys == AtMostOnce:

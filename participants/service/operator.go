@@ -1,7 +1,6 @@
 package service
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,9 +16,6 @@ import (
 // Resend implements [participants.Resender]. A prepare keeps its key, because a new one would make a second
 // reservation. If its outcome is unknown, the abort tries again to find it out.
 func (s *service) Resend(kind txn.WorkKind, b participants.Branch, newKey bool) ([]byte, error) {
-	if b.Journal == nil {
-		return nil, errors.New("the cluster was restored without the record of this branch's requests; send the request by hand, and then resolve the branch")
-	}
 	_, op := s.endpointFor(kind)
 	c, err := s.newCall(op, b)
 	if err != nil {
@@ -30,9 +26,9 @@ func (s *service) Resend(kind txn.WorkKind, b participants.Branch, newKey bool) 
 	switch {
 	case newKey:
 		r.Delivery = deliveryRecord{Renewals: r.Delivery.Renewals + 1}
-	case s.WithoutKeys != "":
-		r.Delivery = deliveryRecord{Renewals: r.Delivery.Renewals}
-	case r.Delivery.Op != "": // It is still in doubt, but the operator accepts that the key may have expired.
+	case s.WithoutKeys != "", r.Delivery.Op == "":
+		r.Delivery = deliveryRecord{Renewals: r.Delivery.Renewals, Resent: true}
+	default: // It is still in doubt, but the operator accepts that the key may have expired.
 		r.Delivery.FirstSent = time.Now()
 	}
 	return r.encode()

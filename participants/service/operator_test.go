@@ -35,6 +35,17 @@ func TestRetryRenewsOnlyAKeyThatCannotHaveTakenEffect(t *testing.T) {
 	}
 }
 
+// An empty record does not prove that nothing was sent, because at-least-once attempts are not recorded.
+func TestRetryKeepsTheKeyWithoutARecordedRefusal(t *testing.T) {
+	s, b := startScript(t, "500", "403", "200"), branch(`{}`)
+	t.Log(s.open(t, notify+`, "without_keys": "at-least-once", "key_header": "Idempotency-Key"`).Commit(t.Context(), b))
+	b.Retried = true
+	t.Log(s.open(t, notify).Commit(t.Context(), b))
+	if err := s.open(t, notify).Commit(t.Context(), b); err != nil || len(s.keys()) != 1 {
+		t.Errorf("got %v with the keys %q", err, s.keys())
+	}
+}
+
 func TestResendAfterDamage(t *testing.T) {
 	const once, stored = notify + `, "without_keys": "at-most-once", "key_header": "Idempotency-Key"`, "500\nIdempotent-Replayed: true"
 	for name, c := range map[string]struct {

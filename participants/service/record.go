@@ -67,6 +67,11 @@ type deliveryRecord struct {
 	Op        string    `json:"op"` // empty unless an attempt under the current key may have taken effect
 	FirstSent time.Time `json:"first_sent"`
 	Renewals  int       `json:"renewals,omitempty"` // how often the key was replaced; 0 in a legacy branch
+	// Refused is set if the service has rejected the request's content under the current key, and Op is empty.
+	Refused bool `json:"refused,omitempty"`
+	// Resent keeps the record from being empty after a resend. In a restored cluster, an empty record means that
+	// anything may have been sent.
+	Resent bool `json:"resent,omitempty"`
 }
 
 // recipe is the part of a registration that determines the prepare request. With the branch's

@@ -300,9 +300,9 @@ func deliveryRetryCommand(env *cli.Env) *cobra.Command {
 wait for the attempts; check the result with decree delivery list. Damaged branches are skipped;
 see decree delivery resend for those.
 
-A request to a service keeps its idempotency key, unless the service has refused (4xx) every
-attempt under that key. Those attempts had no effect, and the service may have stored its refusal,
-so the retry uses a new key.`,
+A request to a service keeps its idempotency key, unless the service has rejected its content
+(400, 402, 413, 414 or 422) and no attempt under that key can have had an effect. The service may
+have stored its refusal, so the retry then uses a new key.`,
 		Example: `  decree delivery retry --participant payments --error "HTTP 404"`,
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 			refs, _, err := b.selected(ctx, env, c, args)
