@@ -97,6 +97,17 @@ func TestLastBranchIsNotPreparedUnlessAllOthersVoteYes(t *testing.T) {
 	})
 }
 
+func TestTimeoutDoesNotBlameALastBranchThatWasNeverAsked(t *testing.T) {
+	(&card{vote: participants.Yes()}).run(t, Config{}, func(r *rig) {
+		r.fakes["a"].Script(prepareOp, participanttest.AnyTx, participanttest.Answer{Delay: time.Hour})
+		s := transfer(r.id(), "card", "a")
+		s.Timeout = time.Second
+		if why := r.mustRun(s, txn.Abort).Transaction.Reason; !strings.HasSuffix(why.Detail, "no vote came from a") {
+			t.Errorf("got %+v", why)
+		}
+	})
+}
+
 func TestRerunsPrepareTheLastBranchOnce(t *testing.T) {
 	(&card{vote: participants.Yes()}).run(t, Config{}, func(r *rig) {
 		locked := participanttest.Answer{Vote: participants.Conflict("locked"), Delay: time.Second}

@@ -218,7 +218,7 @@ func redirectAction(from, to string, bad *invalidError) deliveryAction {
 }
 
 // UpdateDeliveries implements the RPC. It writes one audit record for the call, because one for
-// each branch could push everything else out of the bounded trail.
+// each branch could push everything else out of the bounded trail. A second one names the skipped branches.
 func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateDeliveriesRequest) (*decreev1.UpdateDeliveriesResponse, error) {
 	action, ids, err := parseUpdateDeliveries(req)
 	if err != nil {
@@ -238,12 +238,18 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 				return nil, err
 			}
 			answer := &decreev1.UpdateDeliveriesResponse{}
+			var skippedIDs []coordinator.BranchID
 			for i, why := range skipped {
 				if why == nil {
 					answer.Updated++
 					continue
 				}
 				answer.Skipped = append(answer.Skipped, &decreev1.SkippedDelivery{Txid: ids[i].ID.String(), Branch: number(ids[i].Branch), Error: message(why)})
+				skippedIDs = append(skippedIDs, ids[i])
+			}
+			if len(skippedIDs) > 0 { // The others are done, so the call succeeds even if this cannot be recorded.
+				target, detail = s.auditDeliveries(skippedIDs, action)
+				_ = s.cfg.Registrar.Note(ctx, operatorOf(ctx, req.GetReason()), action.name+": skipped", target, detail)
 			}
 			return answer, nil
 		},

@@ -109,8 +109,12 @@ func TestResendReleasesAMessageWhoseDatabaseLostTheCommit(t *testing.T) {
 		return len(x.deliveries(&decreev1.ListDeliveriesRequest{ErrorContains: "no such destination"})) == 1
 	})
 	poll.Until(t, "the audit record", func() bool {
-		trail, _ := x.client.Audit(x.ctx(), 0, 0, 1)
-		r := trail.Records
-		return len(r) == 1 && r[0].GetAction() == "resend deliveries" && r[0].GetReason() == "row restored" && strings.HasPrefix(r[0].GetDetail(), "2 with the same key: ")
+		trail, _ := x.client.Audit(x.ctx(), 0, 0, 2)
+		var all string
+		for _, r := range trail.Records {
+			all += r.GetAction() + ", " + r.GetReason() + ", " + r.GetDetail() + "\n"
+		}
+		return strings.Contains(all, "resend deliveries, row restored, 2 with the same key: ") &&
+			strings.Contains(all, "resend deliveries: skipped, row restored, 1 with the same key: "+id+"/1\n")
 	})
 }

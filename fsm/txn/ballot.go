@@ -68,10 +68,10 @@ func (b *Ballot) RequestAbort(why Reason) {
 }
 
 // missingVoters names the participants that have not voted.
-func (b *Ballot) missingVoters(branches []Branch) string {
+func (b *Ballot) missingVoters(branches []Branch, notAsked func(branch int) bool) string {
 	var names []string
 	for i, v := range b.votes {
-		if v == VoteNone && i < len(branches) {
+		if v == VoteNone && i < len(branches) && !notAsked(i+1) {
 			names = append(names, branches[i].Participant)
 		}
 	}

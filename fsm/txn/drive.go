@@ -111,7 +111,8 @@ func (d *Drive) timeoutReason() Reason {
 		return why
 	}
 	why.Detail = fmt.Sprintf("it was not decided within its timeout of %s", d.timeout)
-	if missing := d.ballot.missingVoters(d.branches); missing != "" {
+	notAsked := func(branch int) bool { return d.branches[branch-1].Last && d.HeldBack(branch) }
+	if missing := d.ballot.missingVoters(d.branches, notAsked); missing != "" {
 		why.Detail += "; no vote came from " + missing
 	}
 	return why

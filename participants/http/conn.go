@@ -19,6 +19,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/remote"
 )
 
@@ -105,6 +106,12 @@ func (c *Conn) Send(ctx context.Context, r Request) (Answer, error) {
 	}), r)
 	if err != nil && connections.Load() == 0 {
 		return Answer{}, notSentError{err}
+	}
+	if err != nil {
+		// net/http quotes a malformed response, which can repeat the request.
+		if before, rest, ok := strings.Cut(err.Error(), `"`); ok {
+			err = &printableError{before + participants.Quote(`"`+rest), err}
+		}
 	}
 	answer.Repeated = connections.Load() > 1
 	return answer, err

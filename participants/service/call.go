@@ -191,6 +191,9 @@ func (c *call) exchange(ctx context.Context, at attempt, token string, keys [][]
 	defer cancel()
 	response, err := c.Send(ctx, r)
 	c.unreachable.Store(errors.Is(err, httpparticipant.ErrNotSent) && ctx.Err() == nil)
+	if err != nil && at.tokenInURL() && participants.Redact(err.Error()) != err.Error() {
+		err = errors.New(participants.Redact(err.Error())) // A malformed response can repeat any part of the token.
+	}
 	if err != nil {
 		return nil, err
 	}

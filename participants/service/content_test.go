@@ -1,6 +1,7 @@
 package service_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -76,6 +77,22 @@ func TestTokenInAURLIsSentAndNeverShown(t *testing.T) {
 	}
 }
 
+func TestMalformedResponseDoesNotShowTheToken(t *testing.T) {
+	t.Setenv("HOOK", "s3cret")
+	err := startScript(t, "echo").open(t, `"token": "env:HOOK", "commit": {"post": "/{{token}}"}`).Commit(t.Context(), branch(""))
+	if text := fmt.Sprint(err); !strings.Contains(text, "malformed") || strings.Contains(text, "s3cret") {
+		t.Errorf("got %s", text)
+	}
+}
+
+func TestPlaceholderInTheBaseURLGetsAWarning(t *testing.T) {
+	config := []byte(`{"url": "https://a.example/{{token}}", "keeps_keys": "24h", ` + notify + `}`)
+	_, warnings, err := service.Driver{}.ProbeWarnings(t.Context(), participants.Registration{Config: config}, hclog.NewNullLogger())
+	if err != nil || len(warnings) != 1 || !strings.HasPrefix(warnings[0], "url: ") {
+		t.Errorf("got %q and %v", warnings, err)
+	}
+}
+
 func TestLocationCannotStoreATokenFromThePath(t *testing.T) {
 	err := service.Driver{}.Check([]byte(`{"url": "https://a.example", "keeps_keys": "24h", "token": "env:T",
 		"prepare": {"post": "/{{token}}/holds"}, "abort": {"delete": "{{location}}"}}`))
@@ -86,7 +103,7 @@ func TestLocationCannotStoreATokenFromThePath(t *testing.T) {
 
 func TestRedactedErrorsHaveNoPayload(t *testing.T) {
 	for _, response := range []string{
-		`400 {"error": "» ann is unknown"}`, `200 {"state": "ann"}`, `410 {"to": "ann"}`, "302\nLocation: /login?next=ann",
+		`400 {"error": "» ann is unknown"}`, `200 {"state": "ann"}`, `410 {"to": "ann"}`, "302\nLocation: /login?next=ann", "echo",
 		`400 {"pad": "` + strings.Repeat("ann ", 100) + `"}`,
 	} {
 		p := startScript(t, response).open(t, `"commit": {"post": "/to/{{payload.to}}", "expect": {"state": "sent"}, "lost_if": "body.to != ''"}`)

@@ -32,8 +32,8 @@ func spellings(token string) []string {
 	if token == "" {
 		return nil
 	}
-	all := []string{token, tokenInPath(token), url.QueryEscape(token)}
-	for segment := range strings.SplitSeq(token, "/") { // JSON can escape the slashes
+	all := []string{token, tokenInPath(token), url.QueryEscape(token), strings.ReplaceAll(token, "/", `\/`)}
+	for segment := range strings.SplitSeq(token, "/") {
 		if len(segment) >= minSecretSegment {
 			all = append(all, segment)
 		}

@@ -96,7 +96,10 @@ func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, er
 
 // hazard hands a request to the operator. The key comes first, because long details are truncated.
 func (c *call) hazard(e *endpoint, op, why, last string) error {
-	detail := fmt.Sprintf("check the service for the %s with idempotency key %s", op, c.key(op))
+	detail := "check the service for the " + op
+	if e == nil || e.keyHeader != "" || e.uses("key") || c.Sign != "" {
+		detail += " with idempotency key " + c.key(op)
+	}
 	if e != nil {
 		if r, err := c.build(e, op); err == nil {
 			detail += fmt.Sprintf(" (%s %s)", r.Method, participants.Quote(fmt.Sprintf("%.100s", r.Path)))

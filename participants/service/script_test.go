@@ -17,7 +17,8 @@ import (
 )
 
 // script is a service that gives prepared responses in order, and repeats the last one. A response is
-// written as "STATUS BODY", followed by one line for each header. "lost" closes the connection.
+// written as "STATUS BODY", followed by one line for each header. "lost" closes the connection, and "echo"
+// returns the path and body without a status line.
 type script struct {
 	url string
 
@@ -54,6 +55,12 @@ func (s *script) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if response == "lost" {
 		panic(http.ErrAbortHandler)
+	}
+	if response == "echo" {
+		conn, _, _ := http.NewResponseController(w).Hijack()
+		fmt.Fprintf(conn, "%s%s\r\n\r\n", r.RequestURI, text)
+		conn.Close()
+		return
 	}
 	lines := strings.Split(response, "\n")
 	for _, line := range lines[1:] {

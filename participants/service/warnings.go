@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -13,6 +14,9 @@ func (p *plan) warnings() (all []string) {
 		all = append(all, fmt.Sprintf("the service forgets idempotency keys after %s: if it is unavailable for longer than that, a request whose response was lost is not repeated and needs an operator", spoken(p.KeepsKeys)))
 	case p.Sign != "" && p.prepare == nil:
 		all = append(all, fmt.Sprintf(`a webhook needs an operator if its receiver is down for longer than %s: to retry it indefinitely with the same webhook-id, replace keeps_keys with "without_keys": %q`, spoken(p.KeepsKeys), AtLeastOnce))
+	}
+	if strings.Contains(p.URL, "{{") {
+		all = append(all, `url: placeholders are not replaced here: move that part to each endpoint's path, as in "post": "/{{token}}"`)
 	}
 	if p.prepare == nil || p.prepare.Get != "" {
 		return all

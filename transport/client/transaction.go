@@ -360,6 +360,7 @@ func resultOf(p *decreev1.Result) Result {
 	}
 	if p.GetDamage() >= decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT {
 		r.Damage = Damage(p.GetDamage() - decreev1.Receipt_RECEIPT_DONE)
+		r.Reason.Retry = false // A branch may have taken effect.
 	}
 	return r
 }

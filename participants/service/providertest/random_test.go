@@ -106,7 +106,11 @@ func TestRandomProviders(t *testing.T) {
 	fmt.Printf("TestRandomProviders: -providers.seed=%d -providers.orders=%d\n", seed, orders) // A panic would lose t.Log.
 	var mu sync.Mutex
 	total := map[string]int{}
-	t.Cleanup(func() { checkCoverage(t, total) })
+	t.Cleanup(func() {
+		if !t.Failed() { // A failed round has no tally, and the missing cases would hide its error.
+			checkCoverage(t, total)
+		}
+	})
 	for left := orders; left > 0; left, seed = left-roundOrders, seed+1 {
 		seed := seed
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

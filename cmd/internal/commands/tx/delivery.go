@@ -201,12 +201,15 @@ func deliveryShowCommand(env *cli.Env) *cobra.Command {
 				env.Out.Message(found)
 				return nil
 			}
-			d, next := found.GetDelivery(), ""
+			d, attempts, next := found.GetDelivery(), "", ""
+			if d.GetAttempts() > 0 || d.GetWaitReason() != "" { // Otherwise the leader no longer knows the number.
+				attempts = fmt.Sprint(d.GetAttempts())
+			}
 			if d.GetNextAttempt() != nil {
 				next = cli.FormatTime(d.GetNextAttempt().AsTime())
 			}
 			env.Out.Fields("delivery", deliveryName(d.GetTxid(), d.GetBranch()), "participant", d.GetParticipant(), "decision", deliveryKind(d),
-				"state", deliveryStateText(d.GetState()), "wait reason", d.GetWaitReason(), "attempts", fmt.Sprint(d.GetAttempts()),
+				"state", deliveryStateText(d.GetState()), "wait reason", d.GetWaitReason(), "attempts", attempts,
 				"next attempt", next, "last error", d.GetLastError())
 			showRequest(env, found)
 			if advice := deliveryAdvice(d, cli.Escape(deliveryName(d.GetTxid(), d.GetBranch()))); advice != "" {
