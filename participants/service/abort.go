@@ -148,7 +148,7 @@ func (c *call) findOut(ctx context.Context, next *endpoint) error {
 		return &participants.Undeliverable{Err: err}
 	case err != nil:
 		return fmt.Errorf("determine what to %s: %w", next.op, err)
-	case p.State == rejected, p.State == applied && a != nil && a.Status < 300 && c.canBuild(next):
+	case p.State == rejected, p.State == applied && a != nil && a.Status < 300 && c.canBuild(next) && (v == succeeded || next != c.abort || c.canUndo()):
 		return nil
 	case a == nil:
 		return c.unknownPrepare("the service has stored an error under the key", "")

@@ -53,6 +53,7 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		"null ID, then the real one":    {refund + settled, []string{`200 {"id": null, "note": ""}`, `200 {"ok": true, "id": "h1", "note": null}`}, "done", "/hold /hold /refund"},
 		"unexpected, with a null ID":    {refund + settled, []string{`200 {"id": null, "note": "busy"}`}, "hazard", "/hold /refund"},
 		"succeeded with an empty ID":    {refund, []string{`200 {"ok": true, "id": "", "note": null}`}, "hazard", "/hold /refund"},
+		"no ID, then a null one":        {refund, []string{`200 {"ok": true}`, `200 {"id": null, "note": null}`}, "undeliverable", "/hold /hold"},
 		"empty ID is refused":           {refund, []string{`200 {"ok": true, "id": "", "note": null}`, "400"}, "hazard", "/hold /refund"},
 		"replay succeeds":               {voidByID, unknown(held), "done", thrice + " /hold /void/h1"},
 		"replay is rejected":            {credit, unknown("402"), "done", thrice + " /hold"},
@@ -113,6 +114,7 @@ func TestAbortOfAnExistingReservation(t *testing.T) {
 		"unchecked, for rerun": {ours, "", "done", "", true},
 		"wrong amount":         {`200 {"id": "h1", "order": "o1", "cents": 1}`, "no", "done", both, false},
 		"another order's":      {`200 {"id": "h1", "order": "o2", "cents": 5}`, "no", "done", "/holds/h1", false},
+		"owner unknown":        {`200 {"id": "h1", "cents": 5}`, "", "undeliverable", "/holds/h1", false},
 		"does not exist":       {"404", "", "done", "/holds/h1", false},
 		"may not be read":      {"403", "", "undeliverable", "/holds/h1", false},
 	} {

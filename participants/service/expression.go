@@ -244,6 +244,9 @@ func (a *answer) meets(x *expression) bool {
 	value, err := a.value(x)
 	if errors.As(err, new(interpreter.EvalCancelledError)) {
 		a.undecided, a.note = true, fmt.Sprintf("%.80s exceeds the cost limit", x.source)
+	} else if err != nil && x == a.to.no && a.to.op == opPrepare && a.to.Get != "" && a.Status < 300 {
+		// Taking this for false would confirm or cancel a reservation that may be someone else's.
+		a.undecided, a.note = true, "no_if reads a field that is missing or has another type; use has() for an optional field"
 	}
 	return value == true
 }
