@@ -137,8 +137,11 @@ func TestKafkaLosesReplicasAndGainsPartitions(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if n := len(page.GetDeliveries()); n != step {
+		if n := c.awaitBacklog(step); n != step {
 			t.Fatalf("%d of %d messages are waiting, although one replica is not enough", n, step)
+		}
+		if n := len(page.GetDeliveries()); n != step { // A delivery is listed only once it has stalled.
+			return fmt.Errorf("%d of %d messages are listed", n, step)
 		}
 		var causes []string
 		for _, d := range page.GetDeliveries() {

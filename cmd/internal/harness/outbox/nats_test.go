@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -59,8 +60,10 @@ func (n *natsCluster) retry(description string, f func(jetstream.JetStream) erro
 	})
 }
 
-// awaitReplicas waits until every replica of the stream is current, and returns its leader.
+// awaitReplicas waits until every replica of the stream is current, and returns its leader. It restarts a
+// replica that stays behind, because NATS 2.10 may never catch it up.
 func (n *natsCluster) awaitReplicas() (leader *brokers.Server) {
+	since := time.Now()
 	n.retry("the stream's replicas", func(js jetstream.JetStream) error {
 		stream, err := js.Stream(n.t.Context(), destination)
 		if err != nil {
@@ -72,6 +75,12 @@ func (n *natsCluster) awaitReplicas() (leader *brokers.Server) {
 		}
 		for _, replica := range group.Replicas {
 			if !replica.Current {
+				if server := n.byName[replica.Name]; server != nil && time.Since(since) > poll.Timeout/4 {
+					n.t.Logf("restarting the replica %+v", *replica)
+					server.Kill()
+					server.Start()
+					since = time.Now()
+				}
 				return fmt.Errorf("%s is not current", replica.Name)
 			}
 		}
