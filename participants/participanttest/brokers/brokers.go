@@ -50,6 +50,7 @@ func NATS(t testing.TB, settings string) *Server {
 
 // ReplicatedNATS starts a cluster of three NATS servers, each named for its index. They have version
 // 2.10, whose acknowledgements need the most care, unless there is a nats-server on the PATH.
+// They do not advertise each other, because a client could then bypass a test's proxy.
 func ReplicatedNATS(t testing.TB) []*Server {
 	t.Helper()
 	program := find(t, "nats-server", "nats-2.10")
@@ -57,7 +58,7 @@ func ReplicatedNATS(t testing.TB) []*Server {
 	var servers []*Server
 	for i, own := range routes {
 		servers = append(servers, startNATS(t, program, fmt.Sprintf(
-			`server_name: "%d", cluster: {name: test, listen: %q, routes: ["nats://%s", "nats://%s"]}`,
+			`server_name: "%d", cluster: {name: test, no_advertise: true, listen: %q, routes: ["nats://%s", "nats://%s"]}`,
 			i, own, routes[(i+1)%3], routes[(i+2)%3])))
 	}
 	awaitJetStreamCluster(t, servers)
