@@ -76,9 +76,11 @@ const (
 	LevelBlock Level = 17
 	// LevelResend adds txn.Resend, branches that are resendable or prepared last, and the values of a rejection.
 	LevelResend Level = 18
+	// LevelVerify adds a Lineage's Scope and Horizon, and shares its record among the names of one database.
+	LevelVerify Level = 19
 
 	// Newest is this binary's.
-	Newest = LevelResend
+	Newest = LevelVerify
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -102,7 +104,9 @@ func NeededLevel(c Command) Level {
 		return LevelRestore
 	case txn.Resolve:
 		return LevelResolve
-	case SetLineage, txn.ReportLoss:
+	case SetLineage:
+		return max(c.Old.level(), c.New.level())
+	case txn.ReportLoss:
 		return LevelFailover
 	case SetGroup:
 		return LevelGroup

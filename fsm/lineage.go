@@ -10,22 +10,38 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Lineage is what the cluster knows about the servers behind a participant. It is kept until the
+// Lineage is what the cluster knows about the servers behind a participant. The record is kept until the
 // participant's driver or identity changes.
 type Lineage struct {
 	Record string // the driver's, at most txn.MaxLineage bytes; see participants.Lineage
-	// Since is the log index at which the first record was made. Transactions that had finished
-	// by then may have committed in another resource with the same name.
+	// Since is a log index. Transactions that had begun by then may have their marker rows in another
+	// table, so they are not checked.
 	Since uint64
-	// Unchecked identifies the last failover until the leader has looked for lost commits, and is
-	// 0 otherwise.
+	// Unchecked identifies the last failover or missing commit until the leader has checked all
+	// commits, and is 0 otherwise.
 	Unchecked uint64
 	// Accept is an operator's instruction to use the next server that the driver reaches.
 	Accept bool
+	// Scope identifies the marker table that Since refers to. It is 0 below LevelVerify.
+	Scope uint64
+	// Horizon limits the horizon that the database is told, if Scope is set. It advances only while no
+	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.
+	Horizon txn.Time
+}
+
+// Database is equal for the participants that share a record. It is empty if the record names no instance.
+func (l Lineage) Database() string { return txn.InstanceOf(l.Record) }
+
+func (l Lineage) level() Level {
+	if l.Scope != 0 || l.Horizon != 0 {
+		return LevelVerify
+	}
+	return LevelFailover
 }
 
 // SetLineage replaces a participant's lineage if it is still Old. Setting Accept gives the
-// participant a new revision, so that the leader connects again.
+// participant a new revision, so that the leader connects again. From LevelVerify, a new Record and a
+// raised Unchecked also apply to the other participants of the old and the new database.
 type SetLineage struct {
 	Participant string
 	Identity    string // of the registration that the proposer has seen
@@ -50,6 +66,19 @@ func (s *state) setLineage(c SetLineage) error {
 	}
 	s.participants = slices.Clone(s.participants) // readers and snapshots hold the old ones
 	s.participants[place] = p
+	for i := range s.participants {
+		other := &s.participants[i].Lineage
+		database := other.Database()
+		if s.level < LevelVerify || i == place || database == "" || database != c.Old.Database() && database != c.New.Database() {
+			continue
+		}
+		if c.New.Record != c.Old.Record {
+			other.Record = c.New.Record
+		}
+		if c.New.Unchecked > c.Old.Unchecked {
+			other.Unchecked = max(c.New.Unchecked, other.Unchecked+1)
+		}
+	}
 	return nil
 }
 
@@ -57,7 +86,7 @@ func lineageToProto(l Lineage) *fsmpb.Lineage {
 	if l == (Lineage{}) {
 		return nil
 	}
-	return &fsmpb.Lineage{Record: []byte(l.Record), Since: l.Since, Unchecked: l.Unchecked, Accept: l.Accept}
+	return &fsmpb.Lineage{Record: []byte(l.Record), Since: l.Since, Unchecked: l.Unchecked, Accept: l.Accept, Scope: l.Scope, Horizon: int64(l.Horizon)}
 }
 
 func lineageFromProto(pb *fsmpb.Lineage) (Lineage, error) {
@@ -67,7 +96,7 @@ func lineageFromProto(pb *fsmpb.Lineage) (Lineage, error) {
 	if len(pb.Record) > txn.MaxLineage {
 		return Lineage{}, fmt.Errorf("a lineage of %d bytes exceeds the limit of %d", len(pb.Record), txn.MaxLineage)
 	}
-	return Lineage{Record: string(pb.Record), Since: pb.Since, Unchecked: pb.Unchecked, Accept: pb.Accept}, known(pb)
+	return Lineage{Record: string(pb.Record), Since: pb.Since, Unchecked: pb.Unchecked, Accept: pb.Accept, Scope: pb.Scope, Horizon: txn.Time(pb.Horizon)}, known(pb)
 }
 
 func setLineageFromProto(pb *fsmpb.SetLineage) (SetLineage, error) {

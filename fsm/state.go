@@ -138,6 +138,8 @@ func (s *state) putParticipant(p Participant, replaces bool) (Participant, error
 		}
 		if old.Driver == p.Driver && old.Identity == p.Identity {
 			p.Lineage = old.Lineage
+		} else if old.Driver == p.Driver && old.Lineage.Scope != 0 { // The new database may be a copy of the old one.
+			p.Lineage = Lineage{Since: old.Lineage.Since, Scope: old.Lineage.Scope, Horizon: old.Lineage.Horizon}
 		}
 	} else if len(s.participants) >= MaxParticipants {
 		return Participant{}, ErrTooManyParticipants

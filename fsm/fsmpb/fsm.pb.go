@@ -1447,6 +1447,8 @@ type Lineage struct {
 	Since         uint64                 `protobuf:"varint,2,opt,name=since,proto3" json:"since,omitempty"`
 	Unchecked     uint64                 `protobuf:"varint,3,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
 	Accept        bool                   `protobuf:"varint,4,opt,name=accept,proto3" json:"accept,omitempty"`
+	Scope         uint64                 `protobuf:"fixed64,5,opt,name=scope,proto3" json:"scope,omitempty"`    // from version 19
+	Horizon       int64                  `protobuf:"varint,6,opt,name=horizon,proto3" json:"horizon,omitempty"` // from version 19
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1507,6 +1509,20 @@ func (x *Lineage) GetAccept() bool {
 		return x.Accept
 	}
 	return false
+}
+
+func (x *Lineage) GetScope() uint64 {
+	if x != nil {
+		return x.Scope
+	}
+	return 0
+}
+
+func (x *Lineage) GetHorizon() int64 {
+	if x != nil {
+		return x.Horizon
+	}
+	return 0
 }
 
 type SetLineage struct {
@@ -3261,12 +3277,14 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x06config\x18\x03 \x01(\fR\x06config\x12\x1a\n" +
 	"\bidentity\x18\x04 \x01(\tR\bidentity\x12\x1a\n" +
 	"\breplaces\x18\x05 \x01(\bR\breplaces\x12\x12\n" +
-	"\x04mode\x18\x06 \x01(\rR\x04mode\"m\n" +
+	"\x04mode\x18\x06 \x01(\rR\x04mode\"\x9d\x01\n" +
 	"\aLineage\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x1c\n" +
 	"\tunchecked\x18\x03 \x01(\x04R\tunchecked\x12\x16\n" +
-	"\x06accept\x18\x04 \x01(\bR\x06accept\"\x98\x01\n" +
+	"\x06accept\x18\x04 \x01(\bR\x06accept\x12\x14\n" +
+	"\x05scope\x18\x05 \x01(\x06R\x05scope\x12\x18\n" +
+	"\ahorizon\x18\x06 \x01(\x03R\ahorizon\"\x98\x01\n" +
 	"\n" +
 	"SetLineage\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1a\n" +

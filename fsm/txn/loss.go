@@ -1,10 +1,23 @@
 package txn
 
+import "strings"
+
 // MaxLineage bounds the record that a driver keeps about a participant's servers, in bytes.
 const MaxLineage = 4 << 10
 
-// ReportLoss records that a participant has lost a commit that it acknowledged, because a lagging standby was
-// promoted. The decision does not change (R1), and the branch is marked as damaged (R9).
+// InstanceOf returns the running database that such a record describes, or "". A record names one by being a
+// JSON object whose first member is "instance".
+func InstanceOf(record string) string {
+	rest, ok := strings.CutPrefix(record, `{"instance":"`)
+	if !ok {
+		return ""
+	}
+	instance, _, _ := strings.Cut(rest, `"`)
+	return instance
+}
+
+// ReportLoss records that a participant has lost a commit that it acknowledged, for example in a failover or a
+// restore. The decision does not change (R1), and the branch is marked as damaged (R9).
 type ReportLoss struct {
 	ID     TxID
 	Branch int // from 1
