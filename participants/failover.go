@@ -35,3 +35,42 @@ type CommitChecker interface {
 	//   - StatusUnknown: the proof may have been deleted, or the branch never had one.
 	CheckCommits(ctx context.Context, branches []Branch) ([]Status, error)
 }
+
+// SharedLineage is the [Lineage] that a cluster provides. Participants whose records name the same
+// instance (see txn.InstanceOf) use one database, and Save replaces all of their records.
+type SharedLineage interface {
+	Lineage
+	// Others returns the records of all other participants that have one. It does not block.
+	Others() []OtherLineage
+	// PrimaryState returns the highest state that the database's other participants report.
+	PrimaryWitness
+}
+
+// OtherLineage is the record of another participant.
+type OtherLineage struct {
+	Participant, Identity, Record string
+}
+
+// PrimaryState is the evidence that a server is the primary. A higher value is stronger evidence.
+type PrimaryState uint8
+
+const (
+	// PrimaryUnreachable means that the server does not answer.
+	PrimaryUnreachable PrimaryState = iota
+	// PrimaryReadOnly means that it rejects writes.
+	PrimaryReadOnly
+	// PrimaryBlocked means that it cannot commit, because its synchronous standby is missing.
+	PrimaryBlocked
+	// PrimaryWritable means that it accepts writes.
+	PrimaryWritable
+	// PrimaryConfirmed means that a synchronous standby has just confirmed one of its writes.
+	PrimaryConfirmed
+)
+
+// PrimaryWitness is implemented by participants that can examine the server in their [Lineage],
+// before another server is allowed to replace it.
+type PrimaryWitness interface {
+	// PrimaryState returns by the time that ctx ends, and never changes the lineage. If it returns
+	// PrimaryConfirmed, the confirmed write was a row with the given key.
+	PrimaryState(ctx context.Context, key string) PrimaryState
+}

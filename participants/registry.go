@@ -36,6 +36,9 @@ type Registration struct {
 	Warnings []string
 	// Lineage is set when a leader opens the participant, and is nil otherwise.
 	Lineage Lineage
+	// Database is equal for participants that reach the same database on the same running server,
+	// whatever their addresses and schemas. It is empty until the driver has connected.
+	Database string
 }
 
 // Driver opens one kind of participant.

@@ -102,6 +102,8 @@ type Postgres struct {
 	States string
 	// Mark writes a row that identifies a primary: its key. It does not wait for standbys.
 	Mark string
+	// Unmark deletes such a row: its key.
+	Unmark string
 
 	// RaiseFence stores what was heard, unless more is stored: cluster, epoch,
 	// horizon. It answers with what is stored then. An epoch that is over does not
@@ -208,7 +210,8 @@ func NewPostgres(schema string) (Postgres, error) {
 
 		States: in(`SELECT gid, state FROM @decree_branch WHERE gid = ANY ($1::text[])`),
 		Mark: in(`INSERT INTO @decree_branch (gid, state) SELECT $1, 'note'` +
-			` WHERE set_config('synchronous_commit', 'local', true) = 'local'`),
+			` WHERE set_config('synchronous_commit', 'local', true) = 'local' ON CONFLICT (gid) DO NOTHING`),
+		Unmark: in(`DELETE FROM @decree_branch WHERE gid = $1`),
 
 		RaiseFence: in(`INSERT INTO @decree_fence AS f (cluster, epoch, horizon) VALUES ($1, $2, $3)` +
 			` ON CONFLICT (cluster) DO UPDATE SET epoch = greatest(f.epoch, excluded.epoch),` +

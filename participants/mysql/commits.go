@@ -17,6 +17,9 @@ var _ participants.CommitChecker = (*participant)(nil)
 // CheckCommits implements [participants.CommitChecker]. Every acknowledged commit had a marker
 // row, because the driver neither confirms nor commits an application's branch without one.
 func (p *participant) CheckCommits(ctx context.Context, branches []participants.Branch) ([]participants.Status, error) {
+	if err := p.servers.Paused(); err != nil {
+		return nil, err
+	}
 	if len(branches) == 0 {
 		return nil, nil
 	}
@@ -28,19 +31,27 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 		}
 		named[i] = branch{b, name}
 	}
-	var seen evidence
-	err := p.withSession(ctx, func(s *session) (err error) {
-		if seen, err = p.readEvidence(ctx, s, named); err != nil {
+	statuses := make([]participants.Status, len(named))
+	err := p.withSession(ctx, func(s *session) error {
+		seen, err := p.readEvidence(ctx, s, named)
+		if err != nil {
 			return err
+		}
+		for i, b := range named {
+			statuses[i] = seen.status(b)
+		}
+		if slices.Contains(statuses, participants.StatusAborted) {
+			p.fences.Reset() // the fence may have been lost too
+			// A missing row may still arrive on a server that is read-only or is loading a dump.
+			if err := p.pool.dialer.checkServer(ctx, s); err != nil {
+				s.misdirected = true
+				return err
+			}
 		}
 		return s.checkUnmoved(ctx)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("check commits: %w", err)
-	}
-	statuses := make([]participants.Status, len(named))
-	for i, b := range named {
-		statuses[i] = seen.status(b)
 	}
 	return statuses, nil
 }

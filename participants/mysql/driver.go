@@ -58,6 +58,7 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	}
 	p.work.Go(func() { sqldriver.UntilFit(p.ctx, log, p.inspect) })
 	p.work.Go(p.housekeep)
+	p.work.Go(func() { p.servers.Watch(p.ctx) })
 	return p, nil
 }
 
@@ -77,6 +78,7 @@ type participant struct {
 	readPool     *pool // sessions for consistent reads
 	branches     *branchTable
 	fences       *sqldriver.Fences
+	servers      *sqldriver.Servers
 	transactions *transactionList
 	stop         context.CancelFunc
 	ctx          context.Context // until Close
@@ -104,8 +106,8 @@ func newParticipant(r participants.Registration, c Config, log hclog.Logger) (*p
 	p.readPool.reserve, p.readPool.donor = p.pool, p.branchPool
 	p.pool.evictReaders, p.branchPool.evictReaders = p.evictReaders, p.evictReaders
 	p.fences = sqldriver.NewFences(log, p.raiseFence)
-	own.servers = sqldriver.NewServers(r, log, p.fences.Reset)
-	users.servers = own.servers
+	p.servers = sqldriver.NewServers(r, log, p.fences.Reset)
+	p.servers.Hosts, own.servers, users.servers = hosts{p}, p.servers, p.servers
 	p.transactions = newTransactionList(p.ctx, &p.work, p.pool)
 	return p, nil
 }

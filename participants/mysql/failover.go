@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/sqldriver"
 )
@@ -16,13 +18,81 @@ var errFailedOver = errors.New("the database failed over during the call")
 var errMoved = errors.New("a proxy has moved an open connection to another server: configure it to close connections at a failover")
 
 // admit refuses a former primary, and records a server that has taken over.
-func (d *dialer) admit(ctx context.Context, s *session) (err error) {
-	if s.serverID, err = s.readServerID(ctx); err != nil {
+func (d *dialer) admit(ctx context.Context, s *session) error {
+	seen, err := d.describe(ctx, s)
+	if err != nil {
 		return err
 	}
-	s.servers = d.servers
-	s.generation, err = d.servers.Admit(ctx, sqldriver.Server{ID: s.serverID, Marks: marks{s, d.sql}})
+	s.serverID, s.servers = seen.ID, d.servers
+	s.generation, err = d.servers.Admit(ctx, seen)
 	return err
+}
+
+// describe reads what distinguishes a session's server from its replicas and clones. Its ID is not
+// enough, because many MariaDB servers keep the default server_id.
+func (d *dialer) describe(ctx context.Context, s *session) (sqldriver.Server, error) {
+	row, err := s.row(ctx, "SELECT @@global."+s.server.idVariable+", @@global.read_only, @@global.hostname, @@global.port, @@global.datadir")
+	if err != nil {
+		return sqldriver.Server{}, err
+	}
+	seen := sqldriver.Server{
+		ID: fmt.Sprint(s.server.idVariable, " ", row[0]), ReadOnly: !slices.Contains([]string{"0", "OFF"}, fmt.Sprint(row[1])),
+		Location: sqldriver.Fingerprint(row[2], row[3], row[4]), Marks: marks{s, d.sql},
+	}
+	seen.Instance = sqldriver.Fingerprint(seen.ID, seen.Location, s.owner.Started, s.database)
+	if d.servers.Recorded(seen) {
+		return seen, nil
+	}
+	replicating, err := s.number(ctx, "SELECT "+s.server.replicating)
+	seen.Replicating = replicating != 0
+	return seen, err
+}
+
+// PrimaryState implements [participants.PrimaryWitness].
+func (p *participant) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
+	return p.servers.PrimaryState(ctx, key)
+}
+
+// hosts implements [sqldriver.Hosts] for a DSN with one address.
+type hosts struct{ p *participant }
+
+func (hosts) Several() bool { return false }
+
+func (h hosts) Survey(ctx context.Context, _ bool, visit func([]sqldriver.Server)) {
+	d := h.p.pool.dialer
+	unchecked := *d
+	unchecked.identity = ""
+	s, err := unchecked.dial(ctx)
+	if err != nil {
+		return // the next connection reports it
+	}
+	defer s.close()
+	ctx, cancel := context.WithTimeout(ctx, d.timeout)
+	defer cancel()
+	if seen, err := d.describe(ctx, s); err == nil && d.checkServer(ctx, s) == nil {
+		visit([]sqldriver.Server{seen})
+	}
+}
+
+func (h hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) (open bool) {
+	for _, pool := range []*pool{h.p.pool, h.p.branchPool} {
+		open = open || pool.open() > 0
+		s := pool.pop()
+		if s == nil {
+			continue
+		}
+		pool.noteLent(s)
+		if !s.usable(ctx) {
+			s.dead = true
+		} else if seen, err := pool.dialer.describe(ctx, s); err == nil {
+			visit(seen)
+		}
+		if !pool.keep(s) {
+			s.close()
+		}
+		break
+	}
+	return open
 }
 
 // readServerID returns a name that differs between a primary and its replicas.

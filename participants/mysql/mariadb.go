@@ -23,6 +23,7 @@ var mariadbServer = server{
 	explain:     "EXPLAIN EXTENDED ",
 	processList: "SHOW PROCESSLIST",
 
+	replicating:    mariadbApplies + " OR EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Slave_IO')",
 	idVariable:     "server_id",
 	semiSyncPrefix: "rpl_semi_sync_master_",
 
@@ -36,7 +37,7 @@ var mariadbServer = server{
 		{withoutInnoDB, "InnoDB is unavailable on the server or does not support XA"},
 	},
 	doubtful: []unfitSetting{
-		{"EXISTS (SELECT 1 FROM information_schema.global_status WHERE variable_name = 'SLAVES_RUNNING' AND variable_value > 0)", isReplica},
+		{mariadbApplies, isReplica},
 	},
 	killRight: "CONNECTION ADMIN",
 	rights: []right{
@@ -46,3 +47,6 @@ var mariadbServer = server{
 
 // withoutInnoDB is true where there is no InnoDB that knows XA.
 const withoutInnoDB = "NOT EXISTS (SELECT 1 FROM information_schema.engines WHERE engine = 'InnoDB' AND support IN ('YES', 'DEFAULT') AND xa = 'YES')"
+
+// mariadbApplies holds while a replication SQL thread is running.
+const mariadbApplies = "EXISTS (SELECT 1 FROM information_schema.global_status WHERE variable_name = 'SLAVES_RUNNING' AND variable_value > 0)"

@@ -110,13 +110,17 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 			return nil, err
 		}
 	}
-	p.mu.Lock()
-	p.lent[s.owner.Connection] = true
-	p.mu.Unlock()
+	p.noteLent(s)
 	if dialed {
 		p.gate.AtLeast(p.open())
 	}
 	return s, nil
+}
+
+func (p *pool) noteLent(s *session) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lent[s.owner.Connection] = true
 }
 
 // open is how many connections the pool has.

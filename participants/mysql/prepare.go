@@ -19,6 +19,9 @@ import (
 
 // Prepare implements participants.Participant.
 func (p *participant) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	if err := p.servers.Paused(); err != nil {
+		return participants.Vote{}, err
+	}
 	name, err := sqldriver.NameOf(b)
 	if err != nil {
 		return participants.No("%v", err), nil

@@ -42,6 +42,8 @@ type server struct {
 
 	// idVariable tells a primary from its replicas, and survives a restart.
 	idVariable string
+	// replicating is a condition that holds while the server may still apply changes from another one.
+	replicating string
 	// semiSyncPrefix begins the primary's settings for semi-synchronous replication.
 	semiSyncPrefix string
 

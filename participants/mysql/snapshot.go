@@ -32,6 +32,9 @@ type reader struct {
 
 // BeginRead implements [participants.Snapshotter].
 func (p *participant) BeginRead(ctx context.Context, request participants.ReadRequest) (participants.Reader, error) {
+	if err := p.servers.Paused(); err != nil {
+		return nil, err
+	}
 	if request.Export {
 		return nil, rejected(errors.New("MySQL and MariaDB cannot export a snapshot; only PostgreSQL can"))
 	}

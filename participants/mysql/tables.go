@@ -14,6 +14,9 @@ var _ participants.ResourceChecker = (*participant)(nil)
 
 // CheckResource implements [participants.ResourceChecker].
 func (p *participant) CheckResource(ctx context.Context) error {
+	if err := p.servers.Paused(); err != nil {
+		return err
+	}
 	return p.withSession(ctx, func(s *session) error {
 		if err := s.checkUnmoved(ctx); err != nil {
 			return err

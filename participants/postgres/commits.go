@@ -2,7 +2,9 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/decree-tx/decree/fsm/txn"
@@ -15,6 +17,9 @@ var _ participants.CommitChecker = (*participant)(nil)
 
 // CheckCommits implements [participants.CommitChecker].
 func (p *participant) CheckCommits(ctx context.Context, branches []participants.Branch) ([]participants.Status, error) {
+	if err := p.servers.Paused(); err != nil {
+		return nil, err
+	}
 	if len(branches) == 0 {
 		return nil, nil
 	}
@@ -32,12 +37,26 @@ func (p *participant) CheckCommits(ctx context.Context, branches []participants.
 		for i := 0; err == nil && i < len(named); i++ {
 			statuses[i], err = p.commitStatus(ctx, s, seen, named[i])
 		}
+		if err == nil && slices.Contains(statuses, participants.StatusAborted) {
+			p.fences.Reset() // the fence may have been lost too
+			err = p.checkRestored(ctx, s)
+		}
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("check commits: %w", err)
 	}
 	return statuses, nil
+}
+
+// checkRestored fails while a dump is being loaded, because a missing row may still arrive. A dump creates
+// the primary key after all data.
+func (p *participant) checkRestored(ctx context.Context, s *session) error {
+	a, err := s.query(ctx, `SELECT 1 FROM pg_index WHERE indisprimary AND indrelid = format('%I.decree_branch', $1::text)::regclass`, p.cfg.Schema)
+	if err == nil && len(a.rows) == 0 {
+		return errors.New("decree_branch has no primary key: finish restoring the database, including its indexes")
+	}
+	return err
 }
 
 // evidence is what the database records about a batch of branches.

@@ -80,7 +80,7 @@ func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
 	several := hasSeveralHosts(cc)
 	p.severalHosts.Store(several)
 	if several {
-		p.awaitSurvey(ctx)
+		p.hosts.primaryFirst(ctx, cc)
 	}
 	// This runs within the connect timeout, so a server that hangs after the login does not keep a pool slot
 	// occupied.
@@ -88,7 +88,7 @@ func (p *participant) configure(ctx context.Context) (*pgx.ConnConfig, error) {
 		switch err := p.setUp(ctx, conn); {
 		case err == nil:
 			return nil
-		case errors.Is(err, sqldriver.ErrFormerPrimary):
+		case errors.Is(err, sqldriver.ErrFormerPrimary), errors.Is(err, sqldriver.ErrTwoPrimaries):
 			return formerPrimaryError{err}
 		default:
 			return setUpError{err}
@@ -119,9 +119,6 @@ func (p *participant) setUp(ctx context.Context, conn *pgconn.PgConn) error {
 	}
 	if err := info.check(p.registration.Identity); err != nil {
 		return fmt.Errorf("%w: %w", errWrongServer, err)
-	}
-	if err := s.readTimeline(ctx); err != nil {
-		return err
 	}
 	return p.admit(ctx, s)
 }

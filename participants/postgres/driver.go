@@ -70,7 +70,7 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	}
 	p.background.Go(func() { sqldriver.UntilFit(p.ctx, log, p.inspect) })
 	p.background.Go(p.housekeep)
-	p.background.Go(p.watchHosts)
+	p.background.Go(func() { p.servers.Watch(p.ctx) })
 	p.background.Go(p.watchStandbys)
 	return p, nil
 }
@@ -93,8 +93,8 @@ type participant struct {
 	slotFreed         chan struct{} // wakes one branch that waits for a prepared-transaction slot
 	fences            *sqldriver.Fences
 	servers           *sqldriver.Servers
-	surveyWanted      chan chan struct{} // watchHosts closes each request after a survey
-	standbysSuspected chan struct{}      // wakes watchStandbys
+	hosts             *hosts
+	standbysSuspected chan struct{} // wakes watchStandbys
 	stop              context.CancelFunc
 	ctx               context.Context // cancelled by Close
 	background        sync.WaitGroup  // the goroutines that Open starts
@@ -104,10 +104,9 @@ type participant struct {
 	preparing atomic.Int64 // connections that are running a branch
 	usable    atomic.Bool  // an inspection has succeeded
 
-	primary      atomic.Pointer[primary] // never nil
-	severalHosts atomic.Bool             // the DSN listed several hosts when it was last read
-	scanLocks    atomic.Bool             // pg_locks is cheaper to read than pg_class; see unlogged.go
-	noStandby    atomic.Pointer[error]   // set while a synchronous standby is known to be missing
+	severalHosts atomic.Bool           // the DSN listed several hosts when it was last read
+	scanLocks    atomic.Bool           // pg_locks is cheaper to read than pg_class; see unlogged.go
+	noStandby    atomic.Pointer[error] // set while a synchronous standby is known to be missing
 
 	hints kindHints
 }
@@ -134,12 +133,12 @@ func newParticipant(r participants.Registration, cfg Config, log hclog.Logger) (
 		log:          log,
 		alarm:        &alarm{log: log},
 
-		surveyWanted:      make(chan chan struct{}),
 		standbysSuspected: make(chan struct{}, 1),
 	}
 	p.fences = sqldriver.NewFences(log, p.raiseFence)
 	p.servers = sqldriver.NewServers(r, log, p.fences.Reset)
-	p.primary.Store(new(primary))
+	p.hosts = newHosts(p)
+	p.servers.Hosts = p.hosts
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	p.pool, err = p.newPool(context.Background())
 	return p, err

@@ -41,6 +41,9 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 // ConfirmPrepared implements [participants.Confirmer]. It takes one round trip for
 // a branch that began with decree's marker statement.
 func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch) (vote participants.Vote, err error) {
+	if err := p.servers.Paused(); err != nil {
+		return participants.Vote{}, err
+	}
 	name, err := sqldriver.NameOf(b)
 	if err == nil {
 		err = p.withSession(ctx, func(s *session) (err error) {

@@ -1,34 +1,15 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
-	"sync"
-	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/participants/sqldriver"
-)
-
-// A primary that was replaced may still be running, and its connections keep working. So if the DSN
-// lists several hosts, the driver surveys the others for a newer timeline.
-const (
-	// surveyInterval bounds how long a replaced primary stays in use. A survey costs each of the
-	// other servers one connection.
-	surveyInterval = 2 * time.Second
-	// surveyReuse lets connections that are opened together share one survey.
-	surveyReuse = 250 * time.Millisecond
-	// surveyWait bounds how long a host that does not answer delays a new connection.
-	surveyWait = time.Second
 )
 
 // timelineQueries return the timeline in hexadecimal. The name of the current WAL file changes with
@@ -47,29 +28,57 @@ func (s *session) readTimeline(ctx context.Context) error {
 			s.timeline, err = strconv.ParseUint(a.rows[0].text(0), 16, 32)
 			return err
 		}
-		if !slices.Contains([]string{permissionDenied, featureNotSupported, wrongObjectState, undefinedFunction, internalError}, pgerr.Code(err)) || s.conn.IsClosed() {
+		if !s.withheld(err) {
 			return fmt.Errorf("read the server's timeline: %w", err)
 		}
 	}
 	return nil
 }
 
-// primary is the server of the most recently admitted connection.
-type primary struct {
-	address  string
-	timeline uint64
+// withheld reports whether an error means that the server does not offer a function to this role.
+func (s *session) withheld(err error) bool {
+	return !s.conn.IsClosed() &&
+		slices.Contains([]string{permissionDenied, featureNotSupported, wrongObjectState, undefinedFunction, internalError}, pgerr.Code(err))
+}
+
+// readInstance sets the timeline, instance and location of a session on a primary.
+func (s *session) readInstance(ctx context.Context) error {
+	if err := s.readTimeline(ctx); err != nil {
+		return err
+	}
+	a, err := s.query(ctx, `SELECT system_identifier, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,`+
+		` current_database(), inet_server_addr(), current_setting('port') FROM pg_control_system()`)
+	if s.withheld(err) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("identify the server: %w", err)
+	}
+	r := a.rows[0]
+	s.instance = sqldriver.Fingerprint(r.text(0), r.text(1), r.text(2), s.timeline)
+	s.location = sqldriver.Fingerprint(r.text(3), r.text(4))
+	return nil
+}
+
+func (p *participant) serverOf(s *session) sqldriver.Server {
+	return sqldriver.Server{
+		ID: "timeline " + strconv.FormatUint(s.timeline, 10), Timeline: s.timeline,
+		Instance: s.instance, Location: s.location, Marks: marks{s, p.sql},
+	}
 }
 
 // admit checks that a session's server is the current primary, or records that it has taken over.
 func (p *participant) admit(ctx context.Context, s *session) (err error) {
-	s.generation, err = p.servers.Admit(ctx, sqldriver.Server{
-		ID: "timeline " + strconv.FormatUint(s.timeline, 10), Timeline: s.timeline, Marks: marks{s, p.sql},
-	})
-	if err != nil {
-		return p.explainTables(ctx, s, err)
+	if err := s.readInstance(ctx); err != nil {
+		return err
 	}
-	p.primary.Store(&primary{s.conn.Conn().RemoteAddr().String(), s.timeline})
-	return nil
+	s.generation, err = p.servers.Admit(ctx, p.serverOf(s))
+	return p.explainTables(ctx, s, err)
+}
+
+// PrimaryState implements [participants.PrimaryWitness].
+func (p *participant) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
+	return p.servers.PrimaryState(ctx, key)
 }
 
 // marks implements sqldriver.Marks.
@@ -88,133 +97,58 @@ func (m marks) WriteMark(ctx context.Context, key string) error {
 	return err
 }
 
-// watchHosts surveys the hosts at intervals and on request, until Close.
-func (p *participant) watchHosts() {
-	var last time.Time
-	for {
-		done := make(chan struct{})
-		select {
-		case done = <-p.surveyWanted:
-		case <-time.After(surveyInterval):
-		case <-p.ctx.Done():
-			return
-		}
-		if time.Since(last) >= surveyReuse {
-			p.adoptNewest(p.ctx)
-			last = time.Now()
-		}
-		close(done)
+// PrimaryState tests the synchronous standbys with a write. A standby that was promoted behind a network
+// partition stays in pg_stat_replication until wal_sender_timeout, so that view proves nothing.
+func (m marks) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
+	switch found, err := m.s.readReplication(ctx); {
+	case err != nil, found.names == "":
+		return participants.PrimaryWritable
+	case found.check() != nil:
+		return participants.PrimaryBlocked
 	}
+	m.s.unreplicated = false
+	b := m.s.batch(ctx)
+	b.exec(m.sql.Unmark, key)
+	b.exec(m.sql.Mark, key)
+	b.query(`SELECT set_config('synchronous_commit', 'on', true)`)
+	if _, err := sendAll(b); err != nil || m.s.unreplicated {
+		return participants.PrimaryWritable
+	}
+	return participants.PrimaryConfirmed
 }
 
-// awaitSurvey runs before a new connection, which would otherwise settle for the first listed host
-// although another has been promoted.
-func (p *participant) awaitSurvey(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, surveyWait)
-	defer cancel()
-	done := make(chan struct{})
-	select {
-	case p.surveyWanted <- done:
-	case <-ctx.Done():
+// likelyPrimary picks the server that a registration inspects: the recorded instance, or else one with
+// its synchronous standbys, or else the newest. The open driver makes its own choice.
+func likelyPrimary(ctx context.Context, sessions []*session, recorded string) *session {
+	if at := slices.IndexFunc(sessions, func(s *session) bool { return len(sessions) == 1 || recorded != "" && s.instance == recorded }); at >= 0 {
+		return sessions[at]
 	}
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
-}
-
-// adoptNewest switches to a listed host that has a newer timeline than the server in use.
-func (p *participant) adoptNewest(ctx context.Context) {
-	if !p.severalHosts.Load() {
-		return
-	}
-	cc, err := connConfig(p.registration, p.cfg)
-	if err != nil {
-		return // the next connection reports it
-	}
-	current, connect := p.primary.Load(), cc.DialFunc
-	cc.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if address == current.address {
-			return nil, errors.New("this server is already in use")
-		}
-		return connect(ctx, network, address)
-	}
-	found := survey(ctx, cc, p.registration.Identity)
-	defer closeAll(ctx, found)
-	ctx, cancel := context.WithTimeout(ctx, cc.ConnectTimeout)
-	defer cancel()
-	for _, s := range found {
-		if s.timeline <= current.timeline {
-			return
-		}
-		err := p.admit(ctx, s)
-		if err == nil {
-			return
-		}
-		if !errors.Is(err, sqldriver.ErrFormerPrimary) && p.ctx.Err() == nil {
-			p.alarm.raise("cannot switch to the server with the newest timeline; will retry", "timeline", s.timeline, "error", err)
-		}
-	}
-}
-
-// survey connects to all hosts of a DSN at once. It returns a session on each writable server of one
-// database, with the highest timeline first. An empty identity means the first database that is listed.
-func survey(ctx context.Context, cc *pgx.ConnConfig, identity string) (found []*session) {
-	hosts := splitHosts(cc)
-	sessions, identities := make([]*session, len(hosts)), make([]string, len(hosts))
-	var all sync.WaitGroup
-	for i, host := range hosts {
-		host.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-			s := newSession(conn)
-			info, err := s.identify(ctx, "")
-			if err = cmp.Or(err, info.check(identity)); err != nil {
-				return err
-			}
-			identities[i] = info.identity
-			return s.readTimeline(ctx)
-		}
-		all.Go(func() {
-			if conn, err := pgconn.ConnectConfig(ctx, host); err == nil {
-				sessions[i] = sessionOf(conn)
-			}
-		})
-	}
-	all.Wait()
-	for i, s := range sessions {
-		switch {
-		case s == nil:
-		case len(found) == 0 || identities[i] == identity:
-			found, identity = append(found, s), identities[i]
-		default:
-			closeAll(ctx, sessions[i:i+1])
-		}
-	}
-	slices.SortStableFunc(found, func(a, b *session) int { return cmp.Compare(b.timeline, a.timeline) })
-	return found
-}
-
-// splitHosts returns one configuration for each host of a DSN. A host may have several fallbacks,
-// such as with and without TLS.
-func splitHosts(cc *pgx.ConnConfig) (hosts []*pgconn.Config) {
-	first := &pgconn.FallbackConfig{Host: cc.Host, Port: cc.Port, TLSConfig: cc.TLSConfig}
-	for _, next := range append([]*pgconn.FallbackConfig{first}, cc.Fallbacks...) {
-		if n := len(hosts) - 1; n >= 0 && hosts[n].Host == next.Host && hosts[n].Port == next.Port {
-			hosts[n].Fallbacks = append(hosts[n].Fallbacks, next)
-			continue
-		}
-		host := cc.Config.Copy()
-		host.Host, host.Port, host.TLSConfig, host.Fallbacks = next.Host, next.Port, next.TLSConfig, nil
-		hosts = append(hosts, host)
-	}
-	return hosts
-}
-
-func hasSeveralHosts(cc *pgx.ConnConfig) bool {
-	return slices.ContainsFunc(cc.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != cc.Host || f.Port != cc.Port })
-}
-
-func closeAll(ctx context.Context, sessions []*session) {
+	newest := sessions[0]
 	for _, s := range sessions {
-		s.close(ctx)
+		if found, err := s.readReplication(ctx); err == nil && found.names != "" && found.check() == nil {
+			return s
+		}
+		if s.timeline > newest.timeline {
+			newest = s
+		}
 	}
+	return newest
+}
+
+// checkCutOver refuses to move a participant to a logical replica that is still subscribed. Commits that
+// have yet to arrive there would be reported as lost.
+func (i *inspection) checkCutOver(ctx context.Context) error {
+	if i.previous == "" || i.previous == i.identity {
+		return nil
+	}
+	a, err := i.query(ctx, `SELECT quote_ident(s.subname) FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid`+
+		` JOIN pg_class c ON c.oid = r.srrelid JOIN pg_namespace n ON n.oid = c.relnamespace`+
+		` WHERE s.subenabled AND n.nspname = $1 AND c.relname = 'decree_branch'`, i.cfg.Schema)
+	if err != nil && !i.withheld(err) {
+		return fmt.Errorf("list the subscriptions: %w", err)
+	}
+	for _, r := range a.rows {
+		i.problem("the database is still replicating from another server: stop the writes, let it catch up, and run ALTER SUBSCRIPTION %s DISABLE", r.text(0))
+	}
+	return nil
 }

@@ -26,6 +26,9 @@ func (p *participant) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 	pc.MaxConnLifetimeJitter = connectionLifetime / 4
 	pc.PingTimeout = pingTimeout
 	pc.BeforeConnect = func(ctx context.Context, cc *pgx.ConnConfig) error {
+		if ctx.Value(idleOnly{}) != nil {
+			return errNoneIdle
+		}
 		fresh, err := p.configure(ctx)
 		if err == nil {
 			*cc = *fresh

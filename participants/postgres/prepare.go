@@ -53,6 +53,9 @@ func (w work) hasRawSQL() bool {
 
 // Prepare implements participants.Participant.
 func (p *participant) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+	if err := p.servers.Paused(); err != nil {
+		return participants.Vote{}, err
+	}
 	name, err := sqldriver.NameOf(b)
 	if err != nil {
 		return participants.No("%v", err), nil

@@ -59,11 +59,10 @@ func probe(ctx context.Context, r participants.Registration, required string, cf
 	if err != nil {
 		return findings{}, err
 	}
-	// There is no record of the current primary here, so the highest timeline decides.
 	several := hasSeveralHosts(cc)
 	var sessions []*session
 	if several {
-		sessions = survey(ctx, cc, required)
+		sessions = survey(ctx, splitHosts(cc), required, func(*session) {})
 	}
 	if len(sessions) == 0 { // inspect the first host that responds, to report its problems
 		conn, err := pgconn.ConnectConfig(ctx, &cc.Config)
@@ -73,7 +72,7 @@ func probe(ctx context.Context, r participants.Registration, required string, cf
 		sessions = append(sessions, newSession(conn))
 	}
 	defer closeAll(ctx, sessions)
-	return probeSession(ctx, sessions[0], r, required, cfg, several, log)
+	return probeSession(ctx, likelyPrimary(ctx, sessions, r.Database), r, required, cfg, several, log)
 }
 
 func probeSession(ctx context.Context, s *session, r participants.Registration, required string, cfg Config, severalHosts bool, log hclog.Logger) (findings, error) {
@@ -145,7 +144,7 @@ func (i *inspection) run(ctx context.Context, registered string) error {
 	}
 	steps := []func(context.Context) error{i.checkSettings, i.checkConnectionLimits, i.checkOtherRoles}
 	if wrongServer == nil {
-		steps = append(steps, i.checkFailover, i.checkCatalogue, i.checkTables) // tables last, so that their SQL ends the message
+		steps = append(steps, i.checkFailover, i.checkCutOver, i.checkCatalogue, i.checkTables) // tables last, so that their SQL ends the message
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {

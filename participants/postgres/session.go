@@ -32,9 +32,10 @@ type session struct {
 	databaseOID          string // set by identify
 	// The configured timeouts, for error messages; set by setUp.
 	lockTimeout, statementTimeout Duration
-	// The server's timeline, and the period in which it is the primary; set by setUp.
-	timeline   uint64
-	generation sqldriver.Generation
+	// The server, and the period in which it is the primary; set by admit. Only a survey sets host.
+	instance, location, host string
+	timeline                 uint64
+	generation               sqldriver.Generation
 	// used is true if a branch's SQL has run since the last successful reset.
 	used bool
 	// notified is set when the server reports a NOTIFY; see traceNotifications.

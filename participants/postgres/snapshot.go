@@ -64,6 +64,9 @@ type reader struct {
 
 // BeginRead implements participants.Snapshotter.
 func (p *participant) BeginRead(ctx context.Context, request participants.ReadRequest) (_ participants.Reader, err error) {
+	if err := p.servers.Paused(); err != nil {
+		return nil, err
+	}
 	r := &reader{p: p, gate: p.readers.exports, lost: request.Lost}
 	kind, limit := "exports", maxExports
 	if !request.Export {

@@ -18,6 +18,9 @@ const poolWait = 250 * time.Millisecond
 
 // CheckResource implements [participants.ResourceChecker].
 func (p *participant) CheckResource(ctx context.Context) error {
+	if err := p.servers.Paused(); err != nil {
+		return err
+	}
 	check := func(s *session) error {
 		if err := p.checkTables(ctx, s); err != nil {
 			return err

@@ -1,36 +1,62 @@
 package sqldriver
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
-	"sync"
+	"strings"
+	"sync/atomic"
+	"time"
 
-	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
-// ErrFormerPrimary is wrapped by the error for a server that lacks the history of the one that
-// decree used last.
-var ErrFormerPrimary = errors.New("the server is not the current primary")
+var (
+	// ErrFormerPrimary is wrapped by the error for a server that must not replace the one that decree
+	// used last.
+	ErrFormerPrimary = errors.New("the server is not the current primary")
+	// ErrTwoPrimaries is wrapped by the errors of a database that waits for an operator to choose a server.
+	ErrTwoPrimaries = errors.New("two servers are writable, or were at the same time, and decree cannot tell which is the primary")
+)
 
-// Server is a writable server that a new connection has reached. Replicas share the identity of
-// the registered database, so that identity cannot distinguish them.
+const (
+	// surveyInterval bounds how long a promotion of another listed host goes unnoticed. A survey costs
+	// each of the other servers one connection.
+	surveyInterval = 2 * time.Second
+	// surveyPause is the shortest time between two surveys.
+	surveyPause = 100 * time.Millisecond
+	// choiceTimeout bounds the queries and writes that follow a survey.
+	choiceTimeout = 15 * time.Second
+	// witnessTimeout is how long the recorded primary has to answer before it counts as unreachable.
+	witnessTimeout = 2 * time.Second
+	// busyWait is how long the search for an open connection continues while all are in use.
+	busyWait = 500 * time.Millisecond
+)
+
+// Server describes the server that a connection has reached. Replicas and clones share the identity
+// of the registered database, so that identity cannot distinguish them.
 type Server struct {
-	// ID changes at a failover, and not at a restart. It appears in messages, such as
+	// ID usually changes at a failover, and never at a restart. It appears in messages, such as
 	// "timeline 2" or "server_id 7", and has at most 64 bytes.
 	ID string
 	// Timeline grows with each promotion. It is 0 if the database has no such number.
 	Timeline uint64
 	Marks    Marks
+	// Instance is the [Fingerprint] of one database in one running server process. Location is that of
+	// where the server runs, and usually survives a restart. Both are empty if the server hides them.
+	Instance, Location string
+	// Replicating is true if the server still applies changes from another one.
+	Replicating bool
+	ReadOnly    bool
 }
 
 // Marks reads and writes rows of the marker table on one connection. decree leaves a mark on each
-// server that takes over, so a server that has the mark has replicated from that one.
+// server that takes over, so a server that has the mark has replicated from that one. If the value is
+// also a [participants.PrimaryWitness], it is used to test the server's synchronous standbys.
 type Marks interface {
 	HasMark(ctx context.Context, key string) (bool, error)
 	// WriteMark commits a row. It should not wait for standbys, because a new primary may
@@ -38,32 +64,59 @@ type Marks interface {
 	WriteMark(ctx context.Context, key string) error
 }
 
-// markPrefix keeps marks outside the key range of every cluster.
-const markPrefix = "decree-server-"
-
-// maxFormer bounds the replaced servers that are remembered.
-const maxFormer = 32
-
-// lineage is the content of a participants.Lineage. It belongs to format level 14.
-type lineage struct {
-	ID       string   `json:"id"`
-	Timeline uint64   `json:"timeline,omitempty"`
-	Mark     string   `json:"mark,omitempty"` // empty until the first failover
-	Former   []string `json:"former,omitempty"`
+// state tests a server that is known to answer. It may write a mark with the given key.
+func (s Server) state(ctx context.Context, key string) participants.PrimaryState {
+	if s.ReadOnly {
+		return participants.PrimaryReadOnly
+	}
+	if witness, ok := s.Marks.(participants.PrimaryWitness); ok {
+		ctx, cancel := context.WithTimeout(ctx, witnessTimeout/2)
+		defer cancel()
+		return witness.PrimaryState(ctx, key)
+	}
+	return participants.PrimaryWritable
 }
 
-// Generation identifies the period in which one server is the primary.
+// Hosts gives [Servers] connections to examine. Its methods are safe for concurrent use, and never
+// call Admit.
+type Hosts interface {
+	// Several reports whether the DSN lists more than one host.
+	Several() bool
+	// Survey connects to the DSN's hosts, and passes the writable servers of the registered database to
+	// visit. Unless all is set, it may leave out the server in use if no other one is writable.
+	Survey(ctx context.Context, all bool, visit func([]Server))
+	// Borrow passes the server of an idle connection to visit, if there is one and it answers. It opens
+	// no connection, and reports whether any are open.
+	Borrow(ctx context.Context, visit func(Server)) (open bool)
+}
+
+// Generation identifies the period in which one server process is the primary.
 type Generation string
 
-// Servers decides which of a database's servers a participant may use. It is safe for
-// concurrent use.
+// Servers decides which of a database's servers a participant may use. The rules are in choice.go. It
+// is safe for concurrent use.
 type Servers struct {
+	// Hosts is set before the first call, and then Watch must be running. If it is nil, a server that is
+	// not passed to Admit counts as unreachable.
+	Hosts Hosts
+
 	// Set once by NewServers.
-	participant string
-	store       participants.Lineage
-	log         hclog.Logger
-	failedOver  func()
-	changing    chan struct{} // held while a server is adopted
+	participant, identity string
+	store                 participants.SharedLineage
+	log                   hclog.Logger
+	failedOver            func()
+	changing              chan struct{} // held during a choice
+	surveyWanted          chan struct{}
+
+	admitted   atomic.Pointer[Generation] // of the latest connection
+	nextSurvey atomic.Pointer[survey]     // has not begun yet
+	refusing   atomic.Bool                // the last survey found a writable server that is not the primary
+}
+
+// survey is one iteration of Watch.
+type survey struct {
+	done chan struct{}
+	err  error // set before done is closed
 }
 
 // NewServers uses the registration's Lineage, or memory if it has none. failedOver is called when
@@ -72,112 +125,158 @@ func NewServers(r participants.Registration, log hclog.Logger, failedOver func()
 	if r.Lineage == nil {
 		r.Lineage = new(localLineage)
 	}
-	return &Servers{participant: r.Name, store: r.Lineage, log: log, failedOver: failedOver, changing: make(chan struct{}, 1)}
+	store, shared := r.Lineage.(participants.SharedLineage)
+	if !shared {
+		store = unshared{r.Lineage}
+	}
+	s := &Servers{
+		participant: r.Name, identity: r.Identity, store: store, log: log, failedOver: failedOver,
+		changing: make(chan struct{}, 1), surveyWanted: make(chan struct{}, 1),
+	}
+	s.nextSurvey.Store(&survey{done: make(chan struct{})})
+	return s
 }
 
 // Current reports whether a connection that was admitted in a generation may still be used. Ask
 // before each use.
 func (s *Servers) Current(g Generation) bool {
 	record, _ := s.store.Load()
-	return Generation(record) == g
+	return generationOf(record) == g
 }
 
-// Admit checks the server of a new connection, and records it if it has taken over. It returns an
-// error that wraps [ErrFormerPrimary] if the server must not be used.
+// Recorded reports whether a server is the one in the record.
+func (s *Servers) Recorded(seen Server) bool {
+	record, _ := s.store.Load()
+	known, err := parseLineage(record)
+	return err == nil && known.ID == seen.ID && known.Instance == seen.Instance
+}
+
+// Paused returns an error that wraps [ErrTwoPrimaries] while the primary is in dispute. The driver must
+// then accept no vote, read or check of commits. It still ends prepared branches, to free their locks.
+func (s *Servers) Paused() error {
+	record, _ := s.store.Load()
+	if !strings.Contains(record, `"paused_by"`) { // every prepare asks, so avoid parsing
+		return nil
+	}
+	known, err := parseLineage(record)
+	return cmp.Or(err, twoPrimaries(known.PausedBy))
+}
+
+// Warnings returns a warning if the DSN also lists a writable server that decree refuses.
+func (s *Servers) Warnings() []string {
+	if !s.refusing.Load() {
+		return nil
+	}
+	return []string{participants.ReplicationWarning + "is split: the DSN lists a writable server that is not the primary. " +
+		"decree does not use it, but applications might: stop it, or rebuild it as a standby"}
+}
+
+// Admit checks the writable server of a new connection, and records it if it has taken over. If the
+// server must not be used, the error wraps [ErrFormerPrimary] or [ErrTwoPrimaries].
 func (s *Servers) Admit(ctx context.Context, seen Server) (Generation, error) {
-	if record, accept := s.store.Load(); !accept {
-		if _, same, err := s.compare(ctx, record, seen); same || err != nil {
-			return Generation(record), err
-		}
+	var refusal error
+	if _, accept := s.store.Load(); accept || !s.Recorded(seen) {
+		refusal = s.consider(ctx, seen)
 	}
-	select {
-	case s.changing <- struct{}{}:
-		defer func() { <-s.changing }()
-	case <-ctx.Done():
-		return "", context.Cause(ctx)
-	}
-	record, accept := s.store.Load() // another connection may have been faster
-	known, same, err := s.compare(ctx, record, seen)
-	switch {
-	case same && accept:
-		return Generation(record), s.store.Save(ctx, record, record, false)
-	case same, err != nil && (!accept || !errors.Is(err, ErrFormerPrimary)):
-		return Generation(record), err
-	}
-	return s.adopt(ctx, record, known, seen)
-}
-
-// compare reports whether seen is the server of a record. If it is not, a nil error means that
-// it may take over.
-func (s *Servers) compare(ctx context.Context, record string, seen Server) (known lineage, same bool, err error) {
-	if record == "" {
-		return known, false, nil
-	}
-	if err := json.Unmarshal([]byte(record), &known); err != nil {
-		return known, false, fmt.Errorf("read the record of the current primary: %w", err)
-	}
-	marked := false
-	if known.Mark != "" {
-		if marked, err = seen.Marks.HasMark(ctx, known.Mark); err != nil {
-			return known, false, fmt.Errorf("identify the server: %w", err)
-		}
-	}
-	var why string
-	switch {
-	case marked, known.Mark == "" && seen.ID == known.ID:
-		return known, seen.ID == known.ID, nil
-	case seen.ID == known.ID:
-		why = "it reports " + seen.ID + " like the current primary, but lacks data that decree wrote there"
-	case slices.Contains(known.Former, seen.ID), seen.Timeline < known.Timeline:
-		why = "it reports " + seen.ID + ", which was replaced by " + known.ID
-	default:
-		return known, false, nil
-	}
-	return known, false, fmt.Errorf("%w: %s; point the DSN at the current primary, or if that is permanently lost, run: decree participant accept-server %s --reason TEXT",
-		ErrFormerPrimary, why, s.participant)
-}
-
-// adopt makes seen the current server. The mark is written first: if the record is not saved
-// after that, the next attempt writes another mark, and the unused one does no harm.
-func (s *Servers) adopt(ctx context.Context, old string, known lineage, seen Server) (Generation, error) {
-	next, failover := lineage{ID: seen.ID, Timeline: seen.Timeline}, old != ""
-	if failover {
-		next.Mark = markPrefix + uuid.NewString()
-		next.Former = slices.DeleteFunc(append(known.Former, known.ID), func(id string) bool { return id == seen.ID })
-		next.Former = next.Former[max(0, len(next.Former)-maxFormer):]
-		if err := seen.Marks.WriteMark(ctx, next.Mark); err != nil {
-			return "", fmt.Errorf("mark the new primary: %w", err)
-		}
-		defer s.failedOver()
-	}
-	record, err := json.Marshal(next)
-	if err == nil {
-		err = s.store.Save(ctx, old, string(record), failover)
-	}
+	record, _ := s.store.Load()
+	known, err := parseLineage(record)
 	if err != nil {
-		return "", fmt.Errorf("record the current primary: %w", err)
+		return "", err
 	}
-	if failover {
-		s.log.Warn("the database has failed over; the previous primary will not be used again", "previous", known.ID, "current", seen.ID)
+	_, err = known.checkHistory(ctx, seen, s.participant)
+	switch {
+	case known.ID != seen.ID || known.Instance != seen.Instance:
+		return "", cmp.Or(refusal, err, notPrimary(s.participant, "another server is in use"))
+	case errors.Is(err, ErrFormerPrimary) && seen.Instance != "":
+		// This is certainly the primary. Its mark is in another participant's schema, or a restore removed it.
+		if err := seen.Marks.WriteMark(ctx, known.Mark); err != nil {
+			s.log.Debug("cannot mark the primary; the next connection will retry", "error", err)
+		}
+	case err != nil:
+		return "", err
 	}
-	return Generation(record), nil
+	generation := generationOf(record)
+	if last := s.admitted.Swap(&generation); last != nil && *last != generation {
+		s.failedOver()
+	}
+	return generation, nil
 }
 
-// localLineage is the Lineage of a participant that is opened outside a cluster.
-type localLineage struct {
-	mu     sync.Mutex
-	record string // guarded by mu
+// consider makes a choice that includes a server which is not the recorded one.
+func (s *Servers) consider(ctx context.Context, seen Server) error {
+	if s.Hosts == nil || !s.Hosts.Several() {
+		err := s.choose(ctx, []Server{seen}, false)
+		if ctx.Err() != nil {
+			s.RequestSurvey() // which is not limited by the connection's timeout
+		}
+		return err
+	}
+	next := s.nextSurvey.Load()
+	s.RequestSurvey()
+	select {
+	case <-next.done:
+		return next.err
+	case <-ctx.Done():
+		return fmt.Errorf("compare the servers of the DSN: %w", context.Cause(ctx))
+	}
 }
 
-func (l *localLineage) Load() (string, bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.record, false
+// RequestSurvey makes Watch examine all hosts soon. It does not block.
+func (s *Servers) RequestSurvey() { async.Signal(s.surveyWanted) }
+
+// Watch surveys the hosts until ctx ends. A primary that was replaced may still be running, so its
+// connections alone would not reveal a promotion.
+func (s *Servers) Watch(ctx context.Context) {
+	for {
+		all := true
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.surveyWanted:
+		case <-time.After(surveyInterval):
+			if all = s.Paused() != nil; !all && !s.Hosts.Several() {
+				s.refusing.Store(false)
+				continue
+			}
+		}
+		this := s.nextSurvey.Swap(&survey{done: make(chan struct{})})
+		s.Hosts.Survey(ctx, all, func(found []Server) {
+			ctx, cancel := context.WithTimeout(ctx, choiceTimeout)
+			defer cancel()
+			this.err = s.choose(ctx, found, true)
+		})
+		close(this.done)
+		async.Sleep(ctx, surveyPause)
+	}
 }
 
-func (l *localLineage) Save(_ context.Context, _, record string, _ bool) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.record = record
-	return nil
+// PrimaryState implements [participants.PrimaryWitness].
+func (s *Servers) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
+	state := s.connectedState(ctx, key)
+	if state == participants.PrimaryUnreachable && s.Hosts != nil {
+		s.Hosts.Survey(ctx, true, func(found []Server) {
+			for _, seen := range found {
+				if s.Recorded(seen) {
+					state = seen.state(ctx, key)
+				}
+			}
+		})
+	}
+	return state
+}
+
+// connectedState examines the recorded primary on a connection that is already open, because the DSN
+// may no longer lead there.
+func (s *Servers) connectedState(ctx context.Context, key string) (state participants.PrimaryState) {
+	visit := func(seen Server) {
+		if s.Recorded(seen) {
+			state = seen.state(ctx, key)
+		}
+	}
+	for end := time.Now().Add(busyWait); s.Hosts != nil && s.Hosts.Borrow(ctx, visit); {
+		if state != participants.PrimaryUnreachable || time.Now().After(end) || !async.Sleep(ctx, time.Millisecond) {
+			break
+		}
+	}
+	return state
 }

@@ -1,0 +1,198 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/decree-tx/decree/participants/sqldriver"
+)
+
+// locateWait bounds how long a driver's first connections wait to learn which host is the primary.
+const locateWait = time.Second
+
+// hosts implements sqldriver.Hosts, and remembers which host of the DSN is the primary.
+type hosts struct {
+	// Set once by newHosts.
+	p          *participant
+	located    chan struct{} // closed when a survey has found the primary or has ended
+	setLocated func()
+
+	primary atomic.Value // the result of hostName
+}
+
+func newHosts(p *participant) *hosts {
+	h := &hosts{p: p, located: make(chan struct{})}
+	h.setLocated = sync.OnceFunc(func() { close(h.located) })
+	return h
+}
+
+func hostName(host string, port uint16) string {
+	return net.JoinHostPort(host, strconv.Itoa(int(port)))
+}
+
+func (h *hosts) isPrimary(host string, port uint16) bool {
+	return h.primary.Load() == hostName(host, port)
+}
+
+// primaryFirst reorders the hosts, so that a new connection does not wait for those that are down.
+func (h *hosts) primaryFirst(ctx context.Context, cc *pgx.ConnConfig) {
+	select {
+	case <-h.located:
+	default:
+		h.p.servers.RequestSurvey()
+		select {
+		case <-h.located:
+		case <-time.After(locateWait):
+		case <-ctx.Done():
+		}
+	}
+	var ordered, rest []*pgconn.FallbackConfig
+	for _, f := range allFallbacks(cc) {
+		if h.isPrimary(f.Host, f.Port) {
+			ordered = append(ordered, f)
+		} else {
+			rest = append(rest, f)
+		}
+	}
+	ordered = append(ordered, rest...)
+	cc.Host, cc.Port, cc.TLSConfig, cc.Fallbacks = ordered[0].Host, ordered[0].Port, ordered[0].TLSConfig, ordered[1:]
+}
+
+func (h *hosts) Several() bool { return h.p.severalHosts.Load() }
+
+func (h *hosts) Survey(ctx context.Context, all bool, visit func([]sqldriver.Server)) {
+	defer h.setLocated()
+	cc, err := connConfig(h.p.registration, h.p.cfg)
+	if err != nil {
+		return // the next connection reports it
+	}
+	h.p.severalHosts.Store(hasSeveralHosts(cc))
+	var first, inUse []*pgconn.Config
+	for _, host := range splitHosts(cc) {
+		if !all && h.isPrimary(host.Host, host.Port) {
+			inUse = append(inUse, host)
+		} else {
+			first = append(first, host)
+		}
+	}
+	found := survey(ctx, first, h.p.registration.Identity, h.remember)
+	if len(found) > 0 {
+		found = append(found, survey(ctx, inUse, h.p.registration.Identity, h.remember)...)
+	}
+	defer closeAll(ctx, found)
+	servers := make([]sqldriver.Server, len(found))
+	for i, s := range found {
+		servers[i] = h.p.serverOf(s)
+	}
+	visit(servers)
+	for _, s := range found {
+		h.remember(s)
+	}
+}
+
+// remember notes the host of a survey's session if it is the primary.
+func (h *hosts) remember(s *session) {
+	if h.p.servers.Recorded(h.p.serverOf(s)) {
+		h.primary.Store(s.host)
+		h.setLocated()
+	}
+}
+
+// idleOnly is the key of a context value that keeps the pool from opening a connection.
+type idleOnly struct{}
+
+var errNoneIdle = errors.New("no connection is idle")
+
+func (h *hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) bool {
+	if h.p.open.Load() == 0 {
+		return false
+	}
+	conn, err := h.p.pool.Acquire(context.WithValue(ctx, idleOnly{}, true))
+	if err != nil {
+		return true
+	}
+	defer conn.Release()
+	s := sessionOf(conn.Conn().PgConn())
+	if a, err := s.query(ctx, `SELECT current_setting('transaction_read_only') = 'on'`); err == nil && s.readInstance(ctx) == nil {
+		seen := h.p.serverOf(s)
+		seen.ReadOnly = a.rows[0].bool(0)
+		visit(seen)
+	}
+	return true
+}
+
+// survey connects to several hosts at once. It returns a session on each writable server of one database,
+// and passes each to reached as soon as it is open. An empty identity means the first database that is listed.
+func survey(ctx context.Context, hosts []*pgconn.Config, identity string, reached func(*session)) (found []*session) {
+	sessions, identities := make([]*session, len(hosts)), make([]string, len(hosts))
+	var all sync.WaitGroup
+	for i, host := range hosts {
+		host.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+			s := newSession(conn)
+			info, err := s.identify(ctx, "")
+			if err = cmp.Or(err, info.check(identity)); err != nil {
+				return err
+			}
+			identities[i] = info.identity
+			return s.readInstance(ctx)
+		}
+		all.Go(func() {
+			if conn, err := pgconn.ConnectConfig(ctx, host); err == nil {
+				sessions[i] = sessionOf(conn)
+				sessions[i].host = hostName(host.Host, host.Port)
+				reached(sessions[i])
+			}
+		})
+	}
+	all.Wait()
+	for i, s := range sessions {
+		switch {
+		case s == nil:
+		case len(found) == 0 || identities[i] == identity:
+			found, identity = append(found, s), identities[i]
+		default:
+			closeAll(ctx, sessions[i:i+1])
+		}
+	}
+	return found
+}
+
+// splitHosts returns one configuration for each host of a DSN. A host may have several fallbacks,
+// such as with and without TLS.
+func splitHosts(cc *pgx.ConnConfig) (hosts []*pgconn.Config) {
+	for _, next := range allFallbacks(cc) {
+		if n := len(hosts) - 1; n >= 0 && hosts[n].Host == next.Host && hosts[n].Port == next.Port {
+			hosts[n].Fallbacks = append(hosts[n].Fallbacks, next)
+			continue
+		}
+		host := cc.Config.Copy()
+		host.Host, host.Port, host.TLSConfig, host.Fallbacks = next.Host, next.Port, next.TLSConfig, nil
+		hosts = append(hosts, host)
+	}
+	return hosts
+}
+
+// allFallbacks returns everything that pgx tries, in order.
+func allFallbacks(cc *pgx.ConnConfig) []*pgconn.FallbackConfig {
+	return append([]*pgconn.FallbackConfig{{Host: cc.Host, Port: cc.Port, TLSConfig: cc.TLSConfig}}, cc.Fallbacks...)
+}
+
+func hasSeveralHosts(cc *pgx.ConnConfig) bool {
+	return slices.ContainsFunc(cc.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != cc.Host || f.Port != cc.Port })
+}
+
+func closeAll(ctx context.Context, sessions []*session) {
+	for _, s := range sessions {
+		s.close(ctx)
+	}
+}

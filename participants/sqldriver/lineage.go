@@ -1,0 +1,138 @@
+package sqldriver
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// markPrefix keeps marks outside the key range of every cluster.
+const markPrefix = "decree-server-"
+
+// These bounds keep a record below txn.MaxLineage.
+const (
+	maxFormer = 32
+	maxRivals = 8
+)
+
+// lineage is the content of a participants.Lineage. Versions before format level 19 know only ID,
+// Timeline, Mark and Former, and ignore the rest.
+type lineage struct {
+	Instance string   `json:"instance,omitempty"` // txn.InstanceOf requires this to be first
+	Location string   `json:"location,omitempty"`
+	ID       string   `json:"id"`
+	Timeline uint64   `json:"timeline,omitempty"`
+	Mark     string   `json:"mark,omitempty"`   // empty until there has been a second writable server
+	Former   []string `json:"former,omitempty"` // the IDs of servers that were replaced or rejected
+	// Rivals are the IDs of servers that were writable at the same time as this one.
+	Rivals []string `json:"rivals,omitempty"`
+	// PausedBy names the participant whose DSN leads to another writable server.
+	PausedBy string `json:"paused_by,omitempty"`
+}
+
+// Fingerprint turns facts about a server into a value for Server.Instance or Server.Location. It
+// keeps addresses and paths out of the log.
+func Fingerprint(facts ...any) string {
+	sum := sha256.Sum256(fmt.Appendln(nil, facts...))
+	return hex.EncodeToString(sum[:16])
+}
+
+func parseLineage(record string) (known lineage, err error) {
+	if record == "" {
+		return known, nil
+	}
+	if err := json.Unmarshal([]byte(record), &known); err != nil {
+		return known, fmt.Errorf("read the record of the current primary: %w", err)
+	}
+	return known, nil
+}
+
+func generationOf(record string) Generation {
+	return Generation(cmp.Or(txn.InstanceOf(record), record))
+}
+
+// movedTo returns the record with another current server.
+func (l lineage) movedTo(seen Server) lineage {
+	l.Instance, l.Location, l.ID, l.Timeline = seen.Instance, seen.Location, seen.ID, seen.Timeline
+	return l
+}
+
+// mayHaveRestarted reports whether seen looks like a later instance of the recorded server.
+func (l lineage) mayHaveRestarted(seen Server) bool {
+	return seen.ID == l.ID && (l.Location == "" || seen.Location == l.Location)
+}
+
+// checkHistory reports whether a server has the record's mark. It returns an error that wraps
+// ErrFormerPrimary if the server's history has diverged from that of the recorded one.
+func (l lineage) checkHistory(ctx context.Context, seen Server, participant string) (marked bool, err error) {
+	if l.Mark != "" {
+		if marked, err = seen.Marks.HasMark(ctx, l.Mark); err != nil {
+			return false, fmt.Errorf("identify the server: %w", err)
+		}
+	}
+	switch {
+	case marked, l.Mark == "" && seen.ID == l.ID:
+	case seen.ID == l.ID:
+		err = notPrimary(participant, "it reports "+seen.ID+" like the current primary, but lacks data that decree wrote there")
+	case slices.Contains(l.Former, seen.ID), seen.Timeline < l.Timeline:
+		err = notPrimary(participant, "it reports "+seen.ID+", and the primary has "+l.ID)
+	}
+	return marked, err
+}
+
+func notPrimary(participant, why string) error {
+	return fmt.Errorf("%w: %s; point the DSN at the current primary, or if that is permanently lost, run: decree participant accept-server %s --reason TEXT",
+		ErrFormerPrimary, why, participant)
+}
+
+func twoPrimaries(participant string) error {
+	return fmt.Errorf("%w; make the DSN of %s lead only to the real primary, and if decree does not resume, run: decree participant accept-server %[2]s --reason TEXT",
+		ErrTwoPrimaries, participant)
+}
+
+// withIDs returns a copy of a list with the IDs that it lacks. Beyond the limit, the oldest are dropped.
+func withIDs(list []string, limit int, ids ...string) []string {
+	list = slices.Clone(list)
+	for _, id := range ids {
+		if !slices.Contains(list, id) {
+			list = append(list, id)
+		}
+	}
+	return list[max(0, len(list)-limit):]
+}
+
+// unshared adapts a Lineage that knows of no other participants.
+type unshared struct{ participants.Lineage }
+
+func (unshared) Others() []participants.OtherLineage { return nil }
+
+func (unshared) PrimaryState(context.Context, string) participants.PrimaryState {
+	return participants.PrimaryUnreachable
+}
+
+// localLineage is the Lineage of a participant that is opened outside a cluster.
+type localLineage struct {
+	mu     sync.Mutex
+	record string // guarded by mu
+}
+
+func (l *localLineage) Load() (string, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.record, false
+}
+
+func (l *localLineage) Save(_ context.Context, _, record string, _ bool) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.record = record
+	return nil
+}
