@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -65,9 +66,17 @@ type Config struct {
 	// Lineage, if set, gives each newly opened driver the record of its database's servers.
 	Lineage func(participants.Registration) participants.Lineage
 
-	// Recovering, if set, reports whether a participant has failed over and may lack commits that it has
+	// Recovering, if set, reports whether a participant may lack commits that it has
 	// acknowledged. Consistent reads fail meanwhile.
 	Recovering func(participant string) bool
+
+	// Confirm, if set, is called after a consistent read has taken its snapshot. It returns once the
+	// participant's recent commits are confirmed, or Recovering reports that they are not.
+	Confirm func(ctx context.Context, participant string) error
+
+	// CheckedHorizon, if set, returns the latest horizon that a participant may be told. It is called with
+	// locks held and must not block.
+	CheckedHorizon func(participant string) txn.Time
 
 	// OnDamage, if set, is called for every branch that ended against the decision. The next leader may
 	// report the same branch again if this one fails before the receipt is replicated. It is called with

@@ -284,6 +284,8 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 		if report := q.t.cfg.OnDamage; report != nil {
 			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
 		}
+	} else if c.work.Kind == txn.CommitBranch && q.driver.checksCommits.Load() {
+		q.commits.add(BranchID{d.id, c.work.Branch})
 	}
 	q.meter.Called(c.work.Kind, result, took)
 	d.acknowledged(c.work.Branch, receipt)

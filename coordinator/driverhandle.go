@@ -19,6 +19,7 @@ type driverHandle struct {
 	openLock chan struct{} // a semaphore of size one, held while the driver is opened or closed
 
 	noLockReports atomic.Bool // the most recently opened driver is not a participants.LockReporter
+	checksCommits atomic.Bool // it is a participants.CommitChecker
 
 	mu          sync.Mutex               // guards the fields below; never held during I/O
 	participant participants.Participant // nil unless a driver is open and accepts new calls
@@ -175,6 +176,8 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 	h.participant, h.revision = p, r.Revision
 	_, reports := p.(participants.LockReporter)
 	h.noLockReports.Store(!reports)
+	_, checks := p.(participants.CommitChecker)
+	h.checksCommits.Store(checks)
 	return nil
 }
 

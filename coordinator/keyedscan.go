@@ -101,5 +101,5 @@ func (s *orphanScanner) endSuperseded(q *participantQueue) error {
 	if err != nil {
 		return err
 	}
-	return s.endAll(t.ctx, q, orphans)
+	return s.endAll(t.ctx, q, orphans, new(leftBranches))
 }

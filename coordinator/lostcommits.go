@@ -9,8 +9,19 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// lostInFailover is the evidence of a commit that a promoted standby does not have.
-const lostInFailover = "the database acknowledged the commit, but the server that took over in a failover does not have it"
+// lostCommit is the evidence of a commit that a database does not have.
+const lostCommit = "the database acknowledged the commit, but no longer has it"
+
+// ErrUnverified is wrapped by the error for a full check of a participant's commits that has not finished.
+var ErrUnverified = errors.New("cannot verify the commits")
+
+// Verification is the result of such a check. Lost includes unresolved damage that was reported earlier.
+type Verification struct {
+	CommitCheck
+	Intact  int
+	Oldest  txn.Time // of the oldest txid that could be checked, or zero
+	Horizon txn.Time // earlier txids were not checked
+}
 
 // CommitCheck counts what [Coordinator.CheckCommits] found.
 type CommitCheck struct {
@@ -28,28 +39,28 @@ func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs 
 		return found, err
 	}
 	defer done()
-	t.mu.Lock()
-	q := t.queue(participant)
-	branches := make([]participants.Branch, len(txs))
+	q, ids := t.queueFor(participant), make([]BranchID, len(txs))
 	for i, tx := range txs {
-		n := tx.Branch(participant)
-		branches[i] = q.branch(tx.ID, n, tx.Branches[n-1])
+		ids[i] = BranchID{tx.ID, tx.Branch(participant)}
 	}
-	t.mu.Unlock()
-	statuses, err := q.checkCommits(ctx, branches)
+	before, _ := t.view.Participant(participant)
+	statuses, err := q.commitStatuses(ctx, ids)
 	if err != nil {
 		return found, err
 	}
+	if after, _ := t.view.Participant(participant); after.Revision != before.Revision {
+		return found, errReopened // The answer may be from another marker table.
+	}
 	var lost []BranchID
-	for i, b := range branches {
+	for i, id := range ids {
 		switch statuses[i] {
 		case participants.StatusCommitted:
 		case participants.StatusAborted:
-			lost = append(lost, BranchID{b.TxID, b.Number})
+			lost = append(lost, id)
 		case participants.StatusPrepared:
-			switch err := q.commitAgain(ctx, b); {
+			switch err := q.commitAgain(ctx, txs[i], id.Branch); {
 			case damageIn(err) != nil:
-				lost = append(lost, BranchID{b.TxID, b.Number})
+				lost = append(lost, id)
 			case err != nil:
 				return found, err
 			default:
@@ -64,7 +75,26 @@ func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs 
 	return found, err
 }
 
-func (q *participantQueue) checkCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, err error) {
+// CommitStatuses asks as CheckCommits does, but changes nothing. The error wraps errors.ErrUnsupported if the
+// participant is not a participants.CommitChecker.
+func (c *Coordinator) CommitStatuses(ctx context.Context, participant string, ids []BranchID) ([]participants.Status, error) {
+	t, ctx, done, err := c.enterTerm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	return t.queueFor(participant).commitStatuses(ctx, ids)
+}
+
+func (q *participantQueue) commitStatuses(ctx context.Context, ids []BranchID) (statuses []participants.Status, err error) {
+	q.t.mu.Lock()
+	b := q.branch(txn.TxID{}, 0, txn.Branch{})
+	q.t.mu.Unlock()
+	branches := make([]participants.Branch, len(ids))
+	for i, id := range ids {
+		b.TxID, b.Number = id.ID, id.Branch
+		branches[i] = b
+	}
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
 	err = q.driver.call(ctx, func(p participants.Participant) (err error) {
@@ -81,7 +111,41 @@ func (q *participantQueue) checkCommits(ctx context.Context, branches []particip
 	return statuses, err
 }
 
-func (q *participantQueue) commitAgain(ctx context.Context, b participants.Branch) error {
+// PrimaryState returns the highest state that some participants report for the primary that they share; see
+// participants.PrimaryWitness. It does not wait beyond ctx, because a driver's call may be the caller, and
+// opening another driver can wait for such calls.
+func (c *Coordinator) PrimaryState(ctx context.Context, names []string, key string) (highest participants.PrimaryState) {
+	states := make(chan participants.PrimaryState, len(names))
+	for _, name := range names {
+		t, ctx, done, err := c.enterTerm(ctx)
+		if err != nil {
+			return highest
+		}
+		go func() {
+			defer done()
+			state := participants.PrimaryUnreachable // also if the driver cannot be opened
+			_ = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
+				if witness, ok := p.(participants.PrimaryWitness); ok {
+					state = witness.PrimaryState(ctx, key)
+				}
+				return nil
+			})
+			states <- state
+		}()
+	}
+	for range names {
+		select {
+		case state := <-states:
+			highest = max(highest, state)
+		case <-ctx.Done():
+		}
+	}
+	return highest
+}
+
+func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction, branch int) error {
+	q.noteRepair()
+	_, b := q.storedDelivery(tx, branch)
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
 	return q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
@@ -96,11 +160,11 @@ func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) e
 		return err
 	}
 	participant := tx.Branches[branch-1].Participant
-	t.logger.Error("damaged transaction: a commit was lost in a database failover", "txid", tx.ID, "participant", participant, "branch", branch)
+	t.logger.Error("damaged transaction: a database has lost a commit", "txid", tx.ID, "participant", participant, "branch", branch)
 	if report := t.cfg.OnDamage; report != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		report(Damage{tx.ID, participant, branch, txn.HeuristicAbort, lostInFailover})
+		report(Damage{tx.ID, participant, branch, txn.HeuristicAbort, lostCommit})
 	}
 	return nil
 }

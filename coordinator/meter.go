@@ -192,6 +192,9 @@ type Load struct {
 	// that scan, or zero before the first.
 	Orphans int
 	Scanned txn.Time
+	// LeftPrepared of them need an operator. LeftExample names one, and says why.
+	LeftPrepared int
+	LeftExample  string
 	// RecentFailures of the last RecentTransactions failed there, the latest with RecentError.
 	// They are set only while nearly all fail.
 	RecentFailures, RecentTransactions int
@@ -217,7 +220,7 @@ func (c *Coordinator) Loads() []Load {
 			Preparing: q.preparing, PreparesWaiting: q.prepares.len(), Pace: time.Duration(q.prepareTime),
 			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
-			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at),
+			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: scan.left.count, LeftExample: scan.left.example,
 		}
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
 			l.RecentError = q.recent.lastError

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -34,6 +35,20 @@ func newOrphanScanner(t *term) *orphanScanner {
 type scanResult struct {
 	orphans int
 	at      time.Time
+	left    leftBranches // from the last scan that got as far as ending them
+}
+
+// leftBranches counts the orphans that only an operator can end, and describes the oldest.
+type leftBranches struct {
+	count   int
+	oldest  txn.TxID
+	example string
+}
+
+func (l *leftBranches) add(b orphan, why string) {
+	if l.count++; l.count == 1 || b.txid.Before(l.oldest) {
+		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("%s/%d, because %s", b.txid, b.number, why))
+	}
 }
 
 // run scans all participants periodically until the term ends. It first opens their drivers, so that the
@@ -134,7 +149,14 @@ func (s *orphanScanner) scan(ctx context.Context, name string, grace time.Durati
 		return err
 	}
 	s.recordResult(name, len(orphans))
-	return s.endAll(ctx, q, orphans)
+	var left leftBranches
+	err = s.endAll(ctx, q, orphans, &left)
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	result := s.found[name]
+	result.left = left
+	s.found[name] = result
+	return err
 }
 
 // awaitOpenings keeps the scan from aborting a new block that has prepared a branch before its opening arrived.
@@ -180,7 +202,7 @@ func (s *orphanScanner) confirm(ctx context.Context, q *participantQueue, first 
 func (s *orphanScanner) recordResult(participant string, orphans int) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	s.found[participant] = scanResult{orphans, time.Now()}
+	s.found[participant] = scanResult{orphans, time.Now(), s.found[participant].left}
 }
 
 // undriven returns the branches that no drive of the term owns.
@@ -198,7 +220,7 @@ func (s *orphanScanner) undriven(participant string, prepared []participants.Bra
 // endAll ends the orphans at one participant, and gives up until the next scan after several failures in a
 // row. It shuffles them, so that the failing ones cannot starve the others. It logs once how many need an
 // operator's decision.
-func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan) error {
+func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans []orphan, left *leftBranches) error {
 	logger := s.t.logger
 	var unresolved []orphan
 	defer func() {
@@ -210,14 +232,16 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 	rand.Shuffle(len(orphans), func(i, j int) { orphans[i], orphans[j] = orphans[j], orphans[i] })
 	failures := 0
 	for _, b := range orphans {
-		err := s.end(ctx, q, b)
+		err := s.end(ctx, q, b, left)
 		switch {
 		case errors.Is(err, txn.ErrOtherGroup): // no leader of this cluster prepares such a branch
+			left.add(b, "it belongs to another group")
 			logger.Error("a branch prepared under this cluster's id belongs to another group's transaction; commit or roll it back manually at the participant",
 				"txid", b.txid, "participant", q.name, "branch", b.number, "error", err)
 			continue
 		case errors.Is(err, txn.ErrExpired), errors.Is(err, txn.ErrLost):
 			unresolved = append(unresolved, b)
+			left.add(b, "its outcome has expired or was lost (see decree tx unresolved)")
 			continue
 		case err == nil:
 			failures = 0
@@ -234,7 +258,7 @@ func (s *orphanScanner) endAll(ctx context.Context, q *participantQueue, orphans
 // end sends an orphan its transaction's decision. If the txid is still unknown after the scan's barrier, it
 // first logs a presumed abort (R6). If the txid is older than the horizon, or its decision may have been lost
 // in a restore, it leaves the orphan to an operator.
-func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan) (err error) {
+func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, left *leftBranches) (err error) {
 	t := s.t
 	tx, known := t.view.Transaction(b.txid)
 	if !known {
@@ -254,13 +278,16 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan) 
 	switch txn.Orphan(tx, q.name, b.number, b.disclaimed) {
 	case 0:
 		if txn.Contradicted(tx, q.name, b.number) {
+			left.add(b, "an operator resolved it against the decision")
 			logger.Error("a branch is still prepared although an operator resolved it against the decision; commit or roll it back manually")
 		} else if b.ownerErr != nil {
+			left.add(b, "it belongs to "+txn.Claimant(tx, q.name, b.number)+", whose database this may be a copy of")
 			logger.Error("left a branch prepared because it may belong to another participant in the same resource; if this persists, end it manually",
 				"other_participant", txn.Claimant(tx, q.name, b.number), "error", b.ownerErr)
 		}
 		return nil
 	case txn.CommitBranch:
+		q.noteRepair()
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
 		if tx.Decision() == txn.Commit {

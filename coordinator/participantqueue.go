@@ -52,6 +52,7 @@ type participantQueue struct {
 	deliveryTimer     *time.Timer    // for delivery.Acts.WakeAt
 	deciding          []*drive       // have proposed a commit with keys, in log order; see sequenceCommits
 	watchers          []*owedCommits // consistent reads that wait for commits here
+	commits           recentCommits
 
 	asideLog, failureLog, omittedResultLog logLimiter
 }
@@ -76,6 +77,7 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 		t: t, name: name, driver: newDriverHandle(t, name), meter: t.cfg.Meter.Participant(name),
 		unfinished: btree.NewG(treeDegree, txn.TxID.Before), journaledPrepares: map[txn.TxID]*call{},
 	}
+	q.commits.round = make(chan struct{}, 1)
 	q.deliveries.Config = delivery.Config{Slots: t.cfg.DeliveriesInFlight, Backoff: t.backoffPolicy()}
 	return q
 }
@@ -292,20 +294,14 @@ func (q *participantQueue) branchFor(d *drive, w txn.Work) participants.Branch {
 	return b
 }
 
-// branch builds a branch in the form that drivers take. Its horizon never passes a transaction that is
-// unfinished at this participant. The participant may forget everything before the horizon, and if its
-// acknowledgement was lost, its record is the only proof of the commit.
+// branch builds a branch in the form that drivers take.
 func (q *participantQueue) branch(id txn.TxID, number int, b txn.Branch) participants.Branch {
-	horizon := q.t.view.Cluster().Horizon
-	if oldest, ok := q.unfinished.Min(); ok {
-		horizon = min(horizon, oldest.Time())
-	}
 	return participants.Branch{
 		Cluster: q.t.view.ClusterID(),
 		TxID:    id,
 		Number:  number,
 		Epoch:   q.t.epoch,
-		Horizon: horizon,
+		Horizon: q.horizon(),
 		Digest:  b.Digest,
 		Payload: b.Payload,
 		Legacy:  b.Mode != txn.Prepared && !b.Resendable,

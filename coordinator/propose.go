@@ -42,6 +42,9 @@ func (t *term) writeCommand(c txn.Command) <-chan commandResult {
 		defer t.mu.Unlock()
 		t.finishCommand(c)
 		t.noteTombstone(c, tx, err)
+		if tx != nil {
+			t.noteResolved(tx)
+		}
 		if resend, ok := c.(txn.Resend); ok && !t.ended {
 			t.resendEnded(resend, tx, err)
 		} else if d := t.live[c.Transaction()]; d != nil && !t.ended {

@@ -118,6 +118,8 @@ type readPart struct {
 	names  []string
 	reader participants.Reader
 	hold   *commitHold // set by startRound
+	// repairs has recentCommits.repairs for each name of the database; set by checkBefore.
+	repairs map[*participantQueue]uint64
 }
 
 // runRead runs a read within timeout, and then calls use. The snapshots stay open until use returns, but at
@@ -184,7 +186,8 @@ func resourceNames(all []participants.Registration, name string) (names []string
 		return nil
 	}
 	for _, other := range all {
-		if other.Name == name || other.Identity != "" && other.Identity == all[at].Identity {
+		if other.Name == name || other.Identity != "" && other.Identity == all[at].Identity ||
+			other.Database != "" && other.Database == all[at].Database {
 			names = append(names, other.Name)
 		}
 	}
@@ -242,6 +245,9 @@ func (r *read) run(ctx context.Context) (ReadResult, error) {
 	}
 	result := ReadResult{Position: r.position, Results: make([]string, len(r.parts))}
 	if err := r.each(ctx, func(ctx context.Context, p *readPart) (err error) {
+		if err := r.checkAfter(ctx, p); err != nil {
+			return err
+		}
 		result.Results[slices.Index(r.parts, p)], err = p.reader.Run(ctx)
 		return err
 	}); err != nil {
@@ -295,8 +301,8 @@ func (r *read) failure(ctx context.Context, participant string, err error) error
 func (r *read) awaitBacklog(ctx context.Context, p *readPart) error {
 	// This comes after BeginRead, whose connection may be the first to reach a promoted standby.
 	// Snapshot fails if there is another failover from here on.
-	if r.t.cfg.Recovering != nil && slices.ContainsFunc(p.names, r.t.cfg.Recovering) {
-		return errors.New("the database has failed over, and decree is still looking for commits that it lacks")
+	if err := r.checkBefore(ctx, p); err != nil {
+		return err
 	}
 	r.t.mu.Lock()
 	owed := r.t.watchCommits(p.names, r.t.view.AppliedIndex())

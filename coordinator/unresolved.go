@@ -347,7 +347,7 @@ func (r resolver) endReported(ctx context.Context, q *participantQueue, id txn.T
 		case e.Status != participants.StatusPrepared:
 			continue
 		}
-		if err := r.t.orphans.end(ctx, q, orphan{branchKey: branchKey{id, e.Branch}}); err != nil {
+		if err := r.t.orphans.end(ctx, q, orphan{branchKey: branchKey{id, e.Branch}}, new(leftBranches)); err != nil {
 			return err
 		}
 	}

@@ -129,7 +129,7 @@ func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.P
 		return r, n.explainLevel(fmt.Errorf("%w: %s", fsm.ErrLevel, feature))
 	}
 	if old.Driver == r.Driver {
-		r.Identity = old.Identity
+		r.Identity, r.Database = old.Identity, old.Lineage.Database()
 		if bytes.Equal(old.Config, r.Config) {
 			r.Revision = old.Revision
 		}
@@ -149,6 +149,7 @@ func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registra
 	if replacedIdentity != "" {
 		action, detail = "replace participant", detail+", replacing "+replacedIdentity
 	}
+	before, _ := n.Machine.Participant(p.Name)
 	result, err := n.propose(ctx, n.withAudit(fsm.Audited{
 		Who: by.Who, Why: by.Why, Action: action, Target: p.Name, Detail: detail,
 		Command: fsm.PutParticipant{Participant: p, Replaces: replacedIdentity != "" && n.Machine.OpenAt(p.Name) > 0},
@@ -158,6 +159,9 @@ func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registra
 	}
 	put := registration(*result.Participant)
 	put.Warnings = append(r.Warnings, n.leftoverWarnings(ctx, put.Name)...)
+	if put.Revision != before.Revision {
+		put.Warnings = append(put.Warnings, n.lossWarnings(ctx, before)...)
+	}
 	return put, nil
 }
 

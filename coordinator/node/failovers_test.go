@@ -228,7 +228,7 @@ func TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked(t *testing.T) {
 		x.db.Fakes["db"].Script(participanttest.Commit, s.ID, participanttest.Answer{Hold: hold, Stay: true})
 		x.submit(s)
 		x.db.change(func() { x.db.server, x.db.missing[s.ID] = "2", participants.StatusAborted })
-		time.Sleep(2 * failoverInterval)
+		time.Sleep(10 * confirmInterval)
 		close(hold)
 		x.awaitChecked("2")
 		x.awaitSameOutcome(s.ID)

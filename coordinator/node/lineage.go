@@ -1,8 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/decree-tx/decree/coordinator"
@@ -14,7 +17,7 @@ import (
 // log cannot hold a lineage, so it stays in this node's memory.
 type lineages struct {
 	n       *Node         // set once
-	changed chan struct{} // wakes watchFailovers after a change
+	changed chan struct{} // wakes databaseWatches.run after a change
 
 	mu      sync.Mutex
 	unsaved map[resource]fsm.Lineage // guarded by mu
@@ -28,7 +31,7 @@ func newLineages(n *Node) *lineages {
 
 // current returns a participant's lineage from the log, or from memory if the log has none.
 func (l *lineages) current(p fsm.Participant) fsm.Lineage {
-	if p.Lineage.Record != "" {
+	if p.Lineage != (fsm.Lineage{}) {
 		return p.Lineage
 	}
 	l.mu.Lock()
@@ -36,7 +39,7 @@ func (l *lineages) current(p fsm.Participant) fsm.Lineage {
 	return l.unsaved[resource{p.Name, p.Identity}]
 }
 
-// unchecked reports whether a participant's last failover has yet to be checked for lost commits.
+// unchecked reports whether a participant has yet to be checked for lost commits.
 func (l *lineages) unchecked(name string) bool {
 	p, _ := l.n.Machine.Participant(name)
 	return l.current(p).Unchecked != 0
@@ -67,12 +70,45 @@ func (l *lineages) set(ctx context.Context, by fsm.Operator, p fsm.Participant, 
 	return err
 }
 
+// update edits the present lineage of a registration, and retries if that changes at the same time.
+func (l *lineages) update(ctx context.Context, of fsm.Participant, edit func(*fsm.Lineage)) error {
+	for {
+		p, ok := l.n.Machine.Participant(of.Name)
+		if !ok || p.Revision != of.Revision {
+			return fsm.ErrLineageChanged
+		}
+		next := l.current(p)
+		if edit(&next); next == p.Lineage {
+			return nil
+		}
+		if err := l.set(ctx, fsm.Operator{}, p, next); !errors.Is(err, fsm.ErrLineageChanged) {
+			return err
+		}
+	}
+}
+
+// requireCheck is the edit that makes a full check due, and outdates one that is running.
+func (l *lineages) requireCheck(next *fsm.Lineage) {
+	next.Unchecked = max(l.n.Machine.AppliedIndex(), next.Unchecked+1)
+}
+
+// sharing returns the other participants of a participant's database.
+func (l *lineages) sharing(p fsm.Participant) (others []fsm.Participant) {
+	database := l.current(p).Database()
+	for _, other := range l.n.Machine.Participants() {
+		if database != "" && other.Name != p.Name && l.current(other).Database() == database {
+			others = append(others, other)
+		}
+	}
+	return others
+}
+
 // open returns the lineage for a driver that is being opened.
 func (l *lineages) open(r participants.Registration) participants.Lineage {
 	return driverLineage{l, resource{r.Name, r.Identity}, r.Revision}
 }
 
-// driverLineage is the participants.Lineage of one revision of a registration.
+// driverLineage is the participants.SharedLineage of one revision of a registration.
 type driverLineage struct {
 	all *lineages
 	resource
@@ -93,19 +129,45 @@ func (d driverLineage) Load() (record string, accept bool) {
 // Save implements participants.Lineage.
 func (d driverLineage) Save(ctx context.Context, old, record string, failover bool) error {
 	p, _ := d.all.n.Machine.Participant(d.participant)
-	next := d.all.current(p)
-	if p.Name == "" || p.Identity != d.identity || next.Record != old {
-		return fsm.ErrLineageChanged
+	var stale error
+	err := d.all.update(ctx, p, func(next *fsm.Lineage) {
+		if p.Identity != d.identity || next.Record != old {
+			if next.Record != record { // Otherwise another name of the database has saved the same record.
+				stale = fsm.ErrLineageChanged
+			}
+			return
+		}
+		if n := d.all.n; old == "" && next.Scope == 0 {
+			if next.Since = n.Machine.AppliedIndex(); n.Machine.Level() >= fsm.LevelVerify {
+				next.Scope, next.Horizon = n.scopeOf(p), n.Machine.Cluster().Horizon
+			}
+		}
+		if failover {
+			d.all.requireCheck(next)
+		}
+		next.Record, next.Accept = record, next.Accept && p.Revision != d.revision
+	})
+	return cmp.Or(stale, err)
+}
+
+// Others implements participants.SharedLineage.
+func (d driverLineage) Others() (others []participants.OtherLineage) {
+	for _, p := range d.all.n.Machine.Participants() {
+		if record := d.all.current(p).Record; record != "" && p.Name != d.participant {
+			others = append(others, participants.OtherLineage{Participant: p.Name, Identity: p.Identity, Record: record})
+		}
 	}
-	now := d.all.n.Machine.AppliedIndex()
-	if old == "" {
-		next.Since = now
+	return others
+}
+
+// PrimaryState implements participants.SharedLineage.
+func (d driverLineage) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
+	p, _ := d.all.n.Machine.Participant(d.participant)
+	var names []string
+	for _, other := range d.all.sharing(p) {
+		names = append(names, other.Name)
 	}
-	if failover {
-		next.Unchecked = max(now, next.Unchecked+1)
-	}
-	next.Record, next.Accept = record, next.Accept && p.Revision != d.revision
-	return d.all.set(ctx, fsm.Operator{}, p, next)
+	return d.all.n.Coordinator.PrimaryState(ctx, names, key)
 }
 
 // AcceptServer makes a participant use the next server that its driver reaches, even one that a
@@ -121,7 +183,10 @@ func (n *Node) AcceptServer(ctx context.Context, by fsm.Operator, name string) e
 		return fmt.Errorf("%w %q", coordinator.ErrUnknownParticipant, name)
 	}
 	next := n.lineages.current(p)
-	if next.Record == "" {
+	// A new name can be refused because of the record of another one.
+	if next.Record == "" && !slices.ContainsFunc(n.Machine.Participants(), func(other fsm.Participant) bool {
+		return p.Identity != "" && other.Identity == p.Identity && other.Lineage.Record != ""
+	}) {
 		return fmt.Errorf("%w: decree has not recorded a database server for %q, so it is not refusing any", coordinator.ErrInvalid, name)
 	}
 	next.Accept = true

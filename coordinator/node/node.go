@@ -27,8 +27,8 @@ import (
 
 // Config configures a node. Zero values select the defaults.
 type Config struct {
-	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit, Lineage and
-	// Recovering. Cluster.Level defaults to fsm.Newest.
+	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit, Lineage,
+	// Recovering, Confirm and CheckedHorizon. Cluster.Level defaults to fsm.Newest.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
@@ -97,6 +97,7 @@ type Node struct {
 	background *sync.WaitGroup
 
 	lineages *lineages
+	watches  *atomic.Pointer[databaseWatches] // of the latest leadership
 	// levelBlocked is the reason why this node's last attempt to raise the cluster level failed.
 	levelBlocked *atomic.Pointer[error]
 }
@@ -121,7 +122,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.writer = newWriter(n.Cluster, n.Machine)
 	coordCfg := cfg.Coordinator
-	n.lineages = newLineages(n)
+	n.lineages, n.watches = newLineages(n), new(atomic.Pointer[databaseWatches])
+	coordCfg.Confirm, coordCfg.CheckedHorizon = n.confirm, n.checkedHorizon
 	coordCfg.Admit, coordCfg.Lineage, coordCfg.Recovering = n.admit, n.lineages.open, n.lineages.unchecked
 	n.Coordinator, err = coordinator.New(coordCfg, n.writer, machineView{n.Machine}, cfg.Drivers, n.logger)
 	if err != nil {
@@ -156,7 +158,8 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	var background sync.WaitGroup
 	background.Go(func() { n.runRetention(ctx, term) })
 	background.Go(func() { n.raiseLevel(ctx) })
-	background.Go(func() { n.watchFailovers(ctx) })
+	n.watches.Store(newDatabaseWatches(ctx, n))
+	background.Go(n.watches.Load().run)
 	n.Coordinator.Lead(ctx, term)
 	n.writer.endEpoch()
 	background.Wait()
@@ -229,5 +232,8 @@ func (v machineView) Participants() []participants.Registration {
 }
 
 func registration(p fsm.Participant) participants.Registration {
-	return participants.Registration{Name: p.Name, Driver: p.Driver, Config: p.Config, Identity: p.Identity, Mode: p.Mode, Revision: p.Revision}
+	return participants.Registration{
+		Name: p.Name, Driver: p.Driver, Config: p.Config, Identity: p.Identity, Mode: p.Mode, Revision: p.Revision,
+		Database: p.Lineage.Database(),
+	}
 }
