@@ -68,6 +68,7 @@ var may = map[string]string{
 	"decree.v1.Participants/Delete": "o",
 	"decree.v1.Participants/Check":  "o",
 
+	"decree.v1.Commits/Verify":         "o",
 	"decree.v1.Failovers/AcceptServer": "o",
 
 	"decree.v1.Cluster/Status":             "cporn",

@@ -3,10 +3,12 @@ package transport
 import (
 	"context"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -27,7 +29,7 @@ type failovers struct {
 func (s *failovers) AcceptServer(ctx context.Context, req *decreev1.AcceptServerRequest) (*decreev1.AcceptServerResponse, error) {
 	if strings.TrimSpace(req.GetReason()) == "" {
 		var bad invalidError
-		bad.add(reasonInvalidRequest, "reason", "is required for the audit trail; describe how you know that the current primary is permanently lost")
+		bad.add(reasonInvalidRequest, "reason", "is required for the audit trail; describe how you know that this server is the right one")
 		return nil, refuse(bad, "")
 	}
 	accepter, ok := s.cfg.Registrar.(ServerAccepter)
@@ -40,5 +42,43 @@ func (s *failovers) AcceptServer(ctx context.Context, req *decreev1.AcceptServer
 			return &decreev1.AcceptServerResponse{}, accepter.AcceptServer(ctx, operatorOf(ctx, req.GetReason()), req.GetName())
 		},
 		remote: rpc(decreev1.NewFailoversClient, decreev1.FailoversClient.AcceptServer, req),
+	})
+}
+
+// CommitVerifier is implemented by a [Registrar] that supports Commits.Verify.
+type CommitVerifier interface {
+	// VerifyCommits blocks until a full check has finished. Its errors are those of a Registrar, and
+	// coordinator.ErrUnverified.
+	VerifyCommits(ctx context.Context, name string) (coordinator.Verification, error)
+	// CommitCheckError returns why the leader cannot check a participant's commits, or nil. It does not block.
+	CommitCheckError(name string) error
+}
+
+// verifyBudget bounds a Verify whose client has set no deadline.
+const verifyBudget = 5 * time.Minute
+
+// commits serves decree.v1.Commits.
+type commits struct {
+	decreev1.UnimplementedCommitsServer
+	*Server
+}
+
+// Verify implements the RPC.
+func (s *commits) Verify(ctx context.Context, req *decreev1.VerifyCommitsRequest) (*decreev1.VerifyCommitsResponse, error) {
+	verifier, ok := s.cfg.Registrar.(CommitVerifier)
+	if !ok {
+		return nil, status.Error(codes.Unimplemented, "this node does not verify commits")
+	}
+	return callLeader(ctx, s.Server, &leaderCall[*decreev1.VerifyCommitsResponse]{
+		budget:   verifyBudget,
+		readOnly: true,
+		local: func(ctx context.Context) (*decreev1.VerifyCommitsResponse, error) {
+			found, err := verifier.VerifyCommits(ctx, req.GetName())
+			return &decreev1.VerifyCommitsResponse{
+				Intact: number(found.Intact), Lost: number(found.Lost), CommittedAgain: number(found.Completed), Unknown: number(found.Unknown),
+				Oldest: timeMessage(found.Oldest), Horizon: timeMessage(found.Horizon),
+			}, err
+		},
+		remote: rpc(decreev1.NewCommitsClient, decreev1.CommitsClient.Verify, req),
 	})
 }

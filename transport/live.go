@@ -59,6 +59,11 @@ func (s *live) view() *decreev1.View {
 		for _, l := range v.GetLoads() {
 			p, _ := s.cfg.Machine.Participant(l.GetParticipant())
 			l.CheckingCommits = p.Lineage.Unchecked != 0
+			if verifier, ok := s.cfg.Registrar.(CommitVerifier); ok {
+				if err := verifier.CommitCheckError(p.Name); err != nil {
+					l.CommitCheckError = clean(err.Error())
+				}
+			}
 		}
 	}
 	return v
@@ -100,6 +105,7 @@ func loadMessages(loads []coordinator.Load) []*decreev1.Load {
 			Delivering: number(l.Delivering), DeliveriesWaiting: number(l.DeliveriesWaiting),
 			Failures: number(l.Failures), Down: l.Down(), Pace: durationpb.New(l.Pace),
 			Orphans: number(l.Orphans), Scanned: timeMessage(l.Scanned),
+			LeftPrepared: number(l.LeftPrepared), LeftPreparedExample: clean(l.LeftExample),
 			LastError: clean(l.LastError), FailingSince: timeMessage(l.FailingSince),
 			SetAside: number(l.SetAside), SetAsideError: clean(l.SetAsideError),
 			RecentFailures: number(l.RecentFailures), RecentTransactions: number(l.RecentTransactions), RecentError: clean(l.RecentError),

@@ -97,14 +97,15 @@ func (s *reads) damagedAt(ctx context.Context, names []string, position uint64) 
 
 // sameResources returns the names, and those of all participants that share a resource with one of them.
 func sameResources(all []fsm.Participant, names []string) map[string]bool {
-	identities, same := map[string]bool{}, map[string]bool{}
+	identities, databases, same := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, p := range all {
 		if p.Identity != "" && slices.Contains(names, p.Name) {
 			identities[p.Identity] = true
+			databases[p.Lineage.Database()] = p.Lineage.Database() != ""
 		}
 	}
 	for _, p := range all {
-		same[p.Name] = identities[p.Identity] || slices.Contains(names, p.Name)
+		same[p.Name] = identities[p.Identity] || databases[p.Lineage.Database()] || slices.Contains(names, p.Name)
 	}
 	return same
 }

@@ -59,6 +59,7 @@ var rights = map[string]roles{
 	decreev1.Participants_Delete_FullMethodName: operators,
 	decreev1.Participants_Check_FullMethodName:  operators,
 
+	decreev1.Commits_Verify_FullMethodName:         operators,
 	decreev1.Failovers_AcceptServer_FullMethodName: operators,
 
 	decreev1.Cluster_Status_FullMethodName:             everyone,

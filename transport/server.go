@@ -140,6 +140,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterGroupsServer(g, &groups{Server: s})
 	decreev1.RegisterDeliveriesServer(g, &deliveries{Server: s})
 	decreev1.RegisterKeysServer(g, &keys{Server: s})
+	decreev1.RegisterCommitsServer(g, &commits{Server: s})
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
 	healthv1.RegisterHealthServer(g, s.health)
 	reflection.Register(g)

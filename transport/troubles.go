@@ -137,9 +137,7 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		if name := l.GetParticipant(); l.GetRecentFailures() > 0 && !told[name] && !locked[name] {
 			found = append(found, troubles.Failing(l))
 		}
-		if l.GetCheckingCommits() {
-			found = append(found, troubles.Failover(l.GetParticipant()))
-		}
+		found = append(found, troubles.Database(l, told[l.GetParticipant()])...)
 		if l.GetSetAside() > 0 {
 			told[l.GetParticipant()] = true
 			found = append(found, troubles.SetAside(l))

@@ -26,6 +26,7 @@ http:
     - {selector: decree.v1.Participants.List, get: /v1/participants}
     - {selector: decree.v1.Participants.Delete, delete: "/v1/participants/{name}"}
     - {selector: decree.v1.Participants.Check, post: "/v1/participants/{name}:check", body: "*"}
+    - {selector: decree.v1.Commits.Verify, post: "/v1/participants/{name}:verify", body: "*"}
     - {selector: decree.v1.Failovers.AcceptServer, post: "/v1/participants/{name}:acceptServer", body: "*"}
     - {selector: decree.v1.Cluster.Status, get: /v1/cluster}
     - {selector: decree.v1.Cluster.AddNode, post: /v1/cluster/nodes, body: "*"}

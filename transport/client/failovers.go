@@ -14,3 +14,10 @@ func (c *Client) AcceptServer(ctx context.Context, participant string) error {
 		&decreev1.AcceptServerRequest{Name: participant, Reason: because(ctx)}))
 	return err
 }
+
+// VerifyParticipant checks that a database participant still has each commit that it acknowledged, back to
+// the horizon. Missing commits are counted in the response and reported as damage; they are not an error.
+// If ctx ends first, the check continues in the background.
+func (c *Client) VerifyParticipant(ctx context.Context, participant string) (*decreev1.VerifyCommitsResponse, error) {
+	return do(ctx, c, &call{mode: read}, rpc(decreev1.NewCommitsClient, decreev1.CommitsClient.Verify, &decreev1.VerifyCommitsRequest{Name: text(participant)}))
+}

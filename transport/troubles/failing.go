@@ -3,6 +3,7 @@ package troubles
 import (
 	"fmt"
 	"regexp"
+	"strings"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -30,15 +31,64 @@ func Failing(l *decreev1.Load) Trouble {
 	}
 }
 
-// Failover describes a participant whose commits have not all been checked since its database failed over.
+// Failover describes a participant whose commits have not all been checked since a failover or a missing commit.
 func Failover(name string) Trouble {
 	return Trouble{
 		Kind: "failover", Subject: name,
-		Problem: "The database of " + name + " has failed over, and decree has not finished checking it for lost commits.",
+		Problem: "The database of " + name + " has failed over or lacks a commit, and decree has not finished checking it for lost commits.",
 		Lost:    "Recent commits may be missing there.",
 		Remedy:  "Wait for the check, which reports each lost commit as damage. If it does not finish, run decree participant check " + name,
 	}
 }
+
+// Database returns the troubles with a participant's commits and prepared branches. explained means that
+// another trouble already says why its calls fail.
+func Database(l *decreev1.Load, explained bool) (found []Trouble) {
+	name := l.GetParticipant()
+	if l.GetCheckingCommits() {
+		found = append(found, Failover(name))
+	}
+	if failure := l.GetCommitCheckError(); failure != "" && !explained {
+		t := Trouble{
+			Kind: "participant", Subject: name,
+			Problem: "decree cannot confirm that " + name + " still has its recent commits: " + Cause(failure) + ".",
+			Lost:    "A loss would go unnoticed until it can.",
+			Remedy:  "Fix the database of " + name + "; decree retries automatically.",
+		}
+		found = append(found, explainServer(t, failure))
+	}
+	if n := l.GetLeftPrepared(); n > 0 {
+		what := "a prepared branch that decree will not end: "
+		if n > 1 {
+			what = fmt.Sprintf("%d prepared branches that decree will not end. The oldest is ", n)
+		}
+		found = append(found, Trouble{
+			Kind: "prepared", Subject: name, Problem: name + " has " + what + l.GetLeftPreparedExample() + ".",
+			Lost:   "Nothing is lost, but the rows stay locked.",
+			Remedy: "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant. The next scan clears this message.",
+		})
+	}
+	return found
+}
+
+// explainServer rewrites a participant's trouble if its driver refuses a database server.
+func explainServer(t Trouble, failure string) Trouble {
+	name := t.Subject
+	if why := formerPrimary.FindStringSubmatch(failure); why != nil {
+		t.Problem = "decree refuses the database server of " + name + ", which is not the current primary" + why[1] + "."
+		t.Remedy = "Point the DSN at the current primary. If that is permanently lost, give up its newer commits with decree participant accept-server " + name + " --reason TEXT"
+		if strings.Contains(why[1], "still replicating") {
+			t.Remedy = "Point the DSN at the current primary, or let this server catch up and run STOP REPLICA on it."
+		}
+	}
+	if by := twoPrimaries.FindStringSubmatch(failure); by != nil {
+		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot tell which is the primary."
+		t.Remedy = "Make the DSN of " + by[1] + " lead only to the real primary. If decree does not resume within seconds, run decree participant accept-server " + by[1] + " --reason TEXT"
+	}
+	return t
+}
+
+var twoPrimaries = regexp.MustCompile(`two servers are writable[^;]*; make the DSN of (\S+)`)
 
 // formerPrimary matches the error of an SQL driver that refuses a replaced server.
 var formerPrimary = regexp.MustCompile(`the server is not the current primary(: [^;]*)?`)

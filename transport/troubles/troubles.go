@@ -171,11 +171,7 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 		t.Problem = "The database of " + name + " is missing decree's marker tables (" + tables + ")."
 		t.Remedy = "If its schema was reset, restore them with decree participant apply -f FILE, or repeat decree participant put " + name + ". Otherwise, check its DSN."
 	}
-	if why := formerPrimary.FindStringSubmatch(failure); why != nil {
-		t.Problem = "decree refuses the database server of " + name + ", which is not the current primary" + why[1] + "."
-		t.Remedy = "Point the DSN at the current primary. If that is permanently lost, give up its newer commits with decree participant accept-server " + name + " --reason TEXT"
-	}
-	return t
+	return explainServer(t, failure)
 }
 
 var missingTables = regexp.MustCompile(`marker tables are missing \(([a-z_, ]+)\)`)

@@ -137,7 +137,7 @@ function damage(damaged, branches) {
 }
 
 // place is where a trouble of the cluster can be looked at.
-export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : ["participant", "lock", "failover"].includes(kind) ? `#/participants/${encodeURIComponent(subject)}`
+export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : ["participant", "lock", "failover", "prepared"].includes(kind) ? `#/participants/${encodeURIComponent(subject)}`
   : kind === "delivery" ? `#/deliveries/${encodeURIComponent(subject)}` : "#/cluster");
 
 // told is a trouble in its three sentences.

@@ -198,7 +198,7 @@ func (s sighting) participantTroubles() []trouble {
 	return found
 }
 
-// loadTroubles reports database failovers, and failing transactions that no other trouble explains.
+// loadTroubles reports unchecked commits, branches that are left prepared, and failing transactions that no other trouble explains.
 func (s sighting) loadTroubles() []trouble {
 	var found []trouble
 	for _, l := range s.leading().GetLoads() {
@@ -210,8 +210,8 @@ func (s sighting) loadTroubles() []trouble {
 		if l.GetRecentFailures() > 0 && !explained {
 			found = append(found, trouble{troubles.Failing(l), errTrouble})
 		}
-		if l.GetCheckingCommits() {
-			found = append(found, trouble{troubles.Failover(name), errTrouble})
+		for _, t := range troubles.Database(l, explained) {
+			found = append(found, trouble{t, errTrouble})
 		}
 	}
 	return found

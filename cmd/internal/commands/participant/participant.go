@@ -36,6 +36,7 @@ func NewCommand(env *cli.Env) *cobra.Command {
 		participantListCommand(env),
 		participantShowCommand(env),
 		participantCheckCommand(env),
+		participantVerifyCommand(env),
 		participantAcceptServerCommand(env),
 		participantDeleteCommand(env),
 	}

@@ -625,10 +625,16 @@ type Load struct {
 	RecentFailures     uint32 `protobuf:"varint,16,opt,name=recent_failures,json=recentFailures,proto3" json:"recent_failures,omitempty"`
 	RecentTransactions uint32 `protobuf:"varint,17,opt,name=recent_transactions,json=recentTransactions,proto3" json:"recent_transactions,omitempty"`
 	RecentError        string `protobuf:"bytes,18,opt,name=recent_error,json=recentError,proto3" json:"recent_error,omitempty"`
-	// True if its database has failed over and the check for lost commits has not finished.
+	// True if its database has failed over or lacks a commit, and the check for lost commits has not finished.
 	CheckingCommits bool `protobuf:"varint,19,opt,name=checking_commits,json=checkingCommits,proto3" json:"checking_commits,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the leader has been unable to check the database's commits for ten seconds.
+	CommitCheckError string `protobuf:"bytes,20,opt,name=commit_check_error,json=commitCheckError,proto3" json:"commit_check_error,omitempty"`
+	// The number of prepared branches that the last scan left to an operator, and one of them with
+	// the reason.
+	LeftPrepared        uint32 `protobuf:"varint,21,opt,name=left_prepared,json=leftPrepared,proto3" json:"left_prepared,omitempty"`
+	LeftPreparedExample string `protobuf:"bytes,22,opt,name=left_prepared_example,json=leftPreparedExample,proto3" json:"left_prepared_example,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Load) Reset() {
@@ -794,6 +800,27 @@ func (x *Load) GetCheckingCommits() bool {
 	return false
 }
 
+func (x *Load) GetCommitCheckError() string {
+	if x != nil {
+		return x.CommitCheckError
+	}
+	return ""
+}
+
+func (x *Load) GetLeftPrepared() uint32 {
+	if x != nil {
+		return x.LeftPrepared
+	}
+	return 0
+}
+
+func (x *Load) GetLeftPreparedExample() string {
+	if x != nil {
+		return x.LeftPreparedExample
+	}
+	return ""
+}
+
 var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
@@ -846,7 +873,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x03p50\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12\x1f\n" +
 	"\vabort_share\x18\x06 \x01(\x01R\n" +
-	"abortShare\"\xdc\x05\n" +
+	"abortShare\"\xe3\x06\n" +
 	"\x04Load\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1e\n" +
 	"\n" +
@@ -872,7 +899,10 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x0frecent_failures\x18\x10 \x01(\rR\x0erecentFailures\x12/\n" +
 	"\x13recent_transactions\x18\x11 \x01(\rR\x12recentTransactions\x12!\n" +
 	"\frecent_error\x18\x12 \x01(\tR\vrecentError\x12)\n" +
-	"\x10checking_commits\x18\x13 \x01(\bR\x0fcheckingCommits2\x92\x01\n" +
+	"\x10checking_commits\x18\x13 \x01(\bR\x0fcheckingCommits\x12,\n" +
+	"\x12commit_check_error\x18\x14 \x01(\tR\x10commitCheckError\x12#\n" +
+	"\rleft_prepared\x18\x15 \x01(\rR\fleftPrepared\x122\n" +
+	"\x15left_prepared_example\x18\x16 \x01(\tR\x13leftPreparedExample2\x92\x01\n" +
 	"\x04Live\x127\n" +
 	"\x04Look\x12\x16.decree.v1.LookRequest\x1a\x17.decree.v1.LookResponse\x12Q\n" +
 	"\fWatchCluster\x12\x1e.decree.v1.WatchClusterRequest\x1a\x1f.decree.v1.WatchClusterResponse0\x01B>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"

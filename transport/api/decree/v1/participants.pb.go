@@ -10,6 +10,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	structpb "google.golang.org/protobuf/types/known/structpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -702,11 +703,141 @@ func (*AcceptServerResponse) Descriptor() ([]byte, []int) {
 	return file_decree_v1_participants_proto_rawDescGZIP(), []int{12}
 }
 
+type VerifyCommitsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyCommitsRequest) Reset() {
+	*x = VerifyCommitsRequest{}
+	mi := &file_decree_v1_participants_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyCommitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyCommitsRequest) ProtoMessage() {}
+
+func (x *VerifyCommitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyCommitsRequest.ProtoReflect.Descriptor instead.
+func (*VerifyCommitsRequest) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *VerifyCommitsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type VerifyCommitsResponse struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Intact         uint32                 `protobuf:"varint,1,opt,name=intact,proto3" json:"intact,omitempty"`
+	Lost           uint32                 `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"`                                           // missing, and not yet resolved by an operator
+	CommittedAgain uint32                 `protobuf:"varint,3,opt,name=committed_again,json=committedAgain,proto3" json:"committed_again,omitempty"` // found prepared, and committed by this check
+	Unknown        uint32                 `protobuf:"varint,4,opt,name=unknown,proto3" json:"unknown,omitempty"`                                     // the marker table can no longer prove or disprove them
+	// When the oldest transaction that could be checked began. Unset if there was none.
+	Oldest *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=oldest,proto3" json:"oldest,omitempty"`
+	// Transactions that began before this time cannot be checked.
+	Horizon       *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=horizon,proto3" json:"horizon,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyCommitsResponse) Reset() {
+	*x = VerifyCommitsResponse{}
+	mi := &file_decree_v1_participants_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyCommitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyCommitsResponse) ProtoMessage() {}
+
+func (x *VerifyCommitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_participants_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyCommitsResponse.ProtoReflect.Descriptor instead.
+func (*VerifyCommitsResponse) Descriptor() ([]byte, []int) {
+	return file_decree_v1_participants_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *VerifyCommitsResponse) GetIntact() uint32 {
+	if x != nil {
+		return x.Intact
+	}
+	return 0
+}
+
+func (x *VerifyCommitsResponse) GetLost() uint32 {
+	if x != nil {
+		return x.Lost
+	}
+	return 0
+}
+
+func (x *VerifyCommitsResponse) GetCommittedAgain() uint32 {
+	if x != nil {
+		return x.CommittedAgain
+	}
+	return 0
+}
+
+func (x *VerifyCommitsResponse) GetUnknown() uint32 {
+	if x != nil {
+		return x.Unknown
+	}
+	return 0
+}
+
+func (x *VerifyCommitsResponse) GetOldest() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Oldest
+	}
+	return nil
+}
+
+func (x *VerifyCommitsResponse) GetHorizon() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Horizon
+	}
+	return nil
+}
+
 var File_decree_v1_participants_proto protoreflect.FileDescriptor
 
 const file_decree_v1_participants_proto_rawDesc = "" +
 	"\n" +
-	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\"\xde\x01\n" +
+	"\x1cdecree/v1/participants.proto\x12\tdecree.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde\x01\n" +
 	"\vParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12/\n" +
@@ -747,7 +878,16 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\x13AcceptServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x16\n" +
-	"\x14AcceptServerResponse2\xde\x02\n" +
+	"\x14AcceptServerResponse\"*\n" +
+	"\x14VerifyCommitsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xf0\x01\n" +
+	"\x15VerifyCommitsResponse\x12\x16\n" +
+	"\x06intact\x18\x01 \x01(\rR\x06intact\x12\x12\n" +
+	"\x04lost\x18\x02 \x01(\rR\x04lost\x12'\n" +
+	"\x0fcommitted_again\x18\x03 \x01(\rR\x0ecommittedAgain\x12\x18\n" +
+	"\aunknown\x18\x04 \x01(\rR\aunknown\x122\n" +
+	"\x06oldest\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x06oldest\x124\n" +
+	"\ahorizon\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\ahorizon2\xde\x02\n" +
 	"\fParticipants\x124\n" +
 	"\x03Put\x12\x15.decree.v1.PutRequest\x1a\x16.decree.v1.PutResponse\x12L\n" +
 	"\x03Get\x12!.decree.v1.ParticipantsGetRequest\x1a\".decree.v1.ParticipantsGetResponse\x12O\n" +
@@ -755,7 +895,9 @@ const file_decree_v1_participants_proto_rawDesc = "" +
 	"\x06Delete\x12\x18.decree.v1.DeleteRequest\x1a\x19.decree.v1.DeleteResponse\x12:\n" +
 	"\x05Check\x12\x17.decree.v1.CheckRequest\x1a\x18.decree.v1.CheckResponse2\\\n" +
 	"\tFailovers\x12O\n" +
-	"\fAcceptServer\x12\x1e.decree.v1.AcceptServerRequest\x1a\x1f.decree.v1.AcceptServerResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
+	"\fAcceptServer\x12\x1e.decree.v1.AcceptServerRequest\x1a\x1f.decree.v1.AcceptServerResponse2V\n" +
+	"\aCommits\x12K\n" +
+	"\x06Verify\x12\x1f.decree.v1.VerifyCommitsRequest\x1a .decree.v1.VerifyCommitsResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
 	file_decree_v1_participants_proto_rawDescOnce sync.Once
@@ -769,7 +911,7 @@ func file_decree_v1_participants_proto_rawDescGZIP() []byte {
 	return file_decree_v1_participants_proto_rawDescData
 }
 
-var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_decree_v1_participants_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_decree_v1_participants_proto_goTypes = []any{
 	(*Participant)(nil),              // 0: decree.v1.Participant
 	(*PutRequest)(nil),               // 1: decree.v1.PutRequest
@@ -784,31 +926,38 @@ var file_decree_v1_participants_proto_goTypes = []any{
 	(*CheckResponse)(nil),            // 10: decree.v1.CheckResponse
 	(*AcceptServerRequest)(nil),      // 11: decree.v1.AcceptServerRequest
 	(*AcceptServerResponse)(nil),     // 12: decree.v1.AcceptServerResponse
-	(*structpb.Struct)(nil),          // 13: google.protobuf.Struct
+	(*VerifyCommitsRequest)(nil),     // 13: decree.v1.VerifyCommitsRequest
+	(*VerifyCommitsResponse)(nil),    // 14: decree.v1.VerifyCommitsResponse
+	(*structpb.Struct)(nil),          // 15: google.protobuf.Struct
+	(*timestamppb.Timestamp)(nil),    // 16: google.protobuf.Timestamp
 }
 var file_decree_v1_participants_proto_depIdxs = []int32{
-	13, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
+	15, // 0: decree.v1.Participant.config:type_name -> google.protobuf.Struct
 	0,  // 1: decree.v1.PutRequest.participant:type_name -> decree.v1.Participant
 	0,  // 2: decree.v1.PutResponse.participant:type_name -> decree.v1.Participant
 	0,  // 3: decree.v1.ParticipantsGetResponse.participant:type_name -> decree.v1.Participant
 	0,  // 4: decree.v1.ParticipantsListResponse.participants:type_name -> decree.v1.Participant
-	1,  // 5: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
-	3,  // 6: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
-	5,  // 7: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
-	7,  // 8: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
-	9,  // 9: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
-	11, // 10: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
-	2,  // 11: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
-	4,  // 12: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
-	6,  // 13: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
-	8,  // 14: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
-	10, // 15: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
-	12, // 16: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
-	11, // [11:17] is the sub-list for method output_type
-	5,  // [5:11] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	16, // 5: decree.v1.VerifyCommitsResponse.oldest:type_name -> google.protobuf.Timestamp
+	16, // 6: decree.v1.VerifyCommitsResponse.horizon:type_name -> google.protobuf.Timestamp
+	1,  // 7: decree.v1.Participants.Put:input_type -> decree.v1.PutRequest
+	3,  // 8: decree.v1.Participants.Get:input_type -> decree.v1.ParticipantsGetRequest
+	5,  // 9: decree.v1.Participants.List:input_type -> decree.v1.ParticipantsListRequest
+	7,  // 10: decree.v1.Participants.Delete:input_type -> decree.v1.DeleteRequest
+	9,  // 11: decree.v1.Participants.Check:input_type -> decree.v1.CheckRequest
+	11, // 12: decree.v1.Failovers.AcceptServer:input_type -> decree.v1.AcceptServerRequest
+	13, // 13: decree.v1.Commits.Verify:input_type -> decree.v1.VerifyCommitsRequest
+	2,  // 14: decree.v1.Participants.Put:output_type -> decree.v1.PutResponse
+	4,  // 15: decree.v1.Participants.Get:output_type -> decree.v1.ParticipantsGetResponse
+	6,  // 16: decree.v1.Participants.List:output_type -> decree.v1.ParticipantsListResponse
+	8,  // 17: decree.v1.Participants.Delete:output_type -> decree.v1.DeleteResponse
+	10, // 18: decree.v1.Participants.Check:output_type -> decree.v1.CheckResponse
+	12, // 19: decree.v1.Failovers.AcceptServer:output_type -> decree.v1.AcceptServerResponse
+	14, // 20: decree.v1.Commits.Verify:output_type -> decree.v1.VerifyCommitsResponse
+	14, // [14:21] is the sub-list for method output_type
+	7,  // [7:14] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_participants_proto_init() }
@@ -822,9 +971,9 @@ func file_decree_v1_participants_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_participants_proto_rawDesc), len(file_decree_v1_participants_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_decree_v1_participants_proto_goTypes,
 		DependencyIndexes: file_decree_v1_participants_proto_depIdxs,

@@ -401,3 +401,113 @@ var Failovers_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "decree/v1/participants.proto",
 }
+
+const (
+	Commits_Verify_FullMethodName = "/decree.v1.Commits/Verify"
+)
+
+// CommitsClient is the client API for Commits service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Commits compares a database with the commits that it has acknowledged.
+type CommitsClient interface {
+	// Verify looks for each commit of a database participant, back to the horizon, and returns when it
+	// has finished. It reports missing commits as damage, and commits branches that are only prepared.
+	Verify(ctx context.Context, in *VerifyCommitsRequest, opts ...grpc.CallOption) (*VerifyCommitsResponse, error)
+}
+
+type commitsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewCommitsClient(cc grpc.ClientConnInterface) CommitsClient {
+	return &commitsClient{cc}
+}
+
+func (c *commitsClient) Verify(ctx context.Context, in *VerifyCommitsRequest, opts ...grpc.CallOption) (*VerifyCommitsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyCommitsResponse)
+	err := c.cc.Invoke(ctx, Commits_Verify_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// CommitsServer is the server API for Commits service.
+// All implementations must embed UnimplementedCommitsServer
+// for forward compatibility.
+//
+// Commits compares a database with the commits that it has acknowledged.
+type CommitsServer interface {
+	// Verify looks for each commit of a database participant, back to the horizon, and returns when it
+	// has finished. It reports missing commits as damage, and commits branches that are only prepared.
+	Verify(context.Context, *VerifyCommitsRequest) (*VerifyCommitsResponse, error)
+	mustEmbedUnimplementedCommitsServer()
+}
+
+// UnimplementedCommitsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedCommitsServer struct{}
+
+func (UnimplementedCommitsServer) Verify(context.Context, *VerifyCommitsRequest) (*VerifyCommitsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Verify not implemented")
+}
+func (UnimplementedCommitsServer) mustEmbedUnimplementedCommitsServer() {}
+func (UnimplementedCommitsServer) testEmbeddedByValue()                 {}
+
+// UnsafeCommitsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to CommitsServer will
+// result in compilation errors.
+type UnsafeCommitsServer interface {
+	mustEmbedUnimplementedCommitsServer()
+}
+
+func RegisterCommitsServer(s grpc.ServiceRegistrar, srv CommitsServer) {
+	// If the following call panics, it indicates UnimplementedCommitsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Commits_ServiceDesc, srv)
+}
+
+func _Commits_Verify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyCommitsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CommitsServer).Verify(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Commits_Verify_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CommitsServer).Verify(ctx, req.(*VerifyCommitsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Commits_ServiceDesc is the grpc.ServiceDesc for Commits service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Commits_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "decree.v1.Commits",
+	HandlerType: (*CommitsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Verify",
+			Handler:    _Commits_Verify_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "decree/v1/participants.proto",
+}

@@ -1,0 +1,51 @@
+package participant
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+func participantVerifyCommand(env *cli.Env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "verify NAME",
+		Short: "check that a database still has the commits that it acknowledged",
+		Long: `Looks in a PostgreSQL, MySQL or MariaDB database for the marker row of each commit, back to the
+horizon, and says how far back that is. It commits branches that are only prepared, reports missing
+commits as damage, and withdraws the report of a commit that is there again. It exits with code 7
+if commits are lost and not yet resolved.
+
+The leader confirms recent commits every second, and runs this check by itself if one is missing.
+If the check takes longer than --request-timeout, it continues in the background.`,
+		Example: "  decree participant verify orders\n  decree participant verify orders --request-timeout 10m",
+		Args:    cobra.ExactArgs(1),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			found, err := c.VerifyParticipant(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			if env.Out.IsJSON() {
+				env.Out.Message(found)
+			} else {
+				env.Out.Fields(
+					"participant", args[0],
+					"intact", fmt.Sprint(found.GetIntact()),
+					"lost", fmt.Sprint(found.GetLost()),
+					"committed again", fmt.Sprint(found.GetCommittedAgain()),
+					"unknown", fmt.Sprint(found.GetUnknown()),
+					"oldest checked", cli.FormatTime(cli.AsTime(found.GetOldest())),
+					"horizon", cli.FormatTime(cli.AsTime(found.GetHorizon()))+" (earlier commits cannot be checked)",
+				)
+			}
+			if found.GetLost() > 0 {
+				env.WarnAll([]string{"list the lost commits with decree tx list --damaged --participant " + args[0]})
+				return cli.AlreadyShown(client.ErrDamaged)
+			}
+			return nil
+		}),
+	}
+}
