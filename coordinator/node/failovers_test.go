@@ -24,11 +24,12 @@ import (
 type replicatedDriver struct {
 	participanttest.Fakes
 
-	mu      sync.Mutex
-	server  string
-	missing map[txn.TxID]participants.Status // commits that the server does not have
-	broken  bool                             // CheckCommits fails
-	asked   int
+	mu        sync.Mutex
+	server    string
+	missing   map[txn.TxID]participants.Status // commits that the server does not have
+	missingAt map[string]txn.TxID              // one more for each identity
+	broken    bool                             // CheckCommits fails
+	asked     int
 }
 
 func (d *replicatedDriver) change(f func()) {
@@ -39,28 +40,33 @@ func (d *replicatedDriver) change(f func()) {
 
 func (d *replicatedDriver) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	p, err := d.Fakes.Open(ctx, r, log)
-	return replicatedDB{p, d, r.Lineage}, err
+	return replicatedDB{p, d, r.Lineage, r.Identity}, err
 }
 
 type replicatedDB struct {
 	participants.Participant
-	d       *replicatedDriver
-	lineage participants.Lineage
+	d        *replicatedDriver
+	lineage  participants.Lineage
+	identity string
 }
 
 var errFormerPrimary = errors.New("former primary")
 
-// Recover is where the driver connects, because every leader scans for orphans.
-func (p replicatedDB) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
+func (p replicatedDB) connect(ctx context.Context) error {
 	var server string
 	p.d.change(func() { server = p.d.server })
 	switch last, accept := p.lineage.Load(); {
 	case server < last && !accept:
-		return nil, errFormerPrimary
+		return errFormerPrimary
 	case server != last:
-		if err := p.lineage.Save(ctx, last, server, last != ""); err != nil {
-			return nil, err
-		}
+		return p.lineage.Save(ctx, last, server, last != "")
+	}
+	return nil
+}
+
+func (p replicatedDB) Recover(ctx context.Context, cluster string) ([]participants.Branch, error) {
+	if err := p.connect(ctx); err != nil {
+		return nil, err
 	}
 	return p.Participant.Recover(ctx, cluster)
 }
@@ -74,7 +80,10 @@ func (p replicatedDB) Commit(ctx context.Context, b participants.Branch) error {
 	return p.Participant.Commit(ctx, b)
 }
 
-func (p replicatedDB) CheckCommits(_ context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {
+func (p replicatedDB) CheckCommits(ctx context.Context, branches []participants.Branch) (statuses []participants.Status, _ error) {
+	if err := p.connect(ctx); err != nil {
+		return nil, err
+	}
 	p.d.mu.Lock()
 	defer p.d.mu.Unlock()
 	if p.d.asked++; p.d.broken {
@@ -84,6 +93,9 @@ func (p replicatedDB) CheckCommits(_ context.Context, branches []participants.Br
 		status, missing := p.d.missing[b.TxID]
 		if !missing {
 			status = participants.StatusCommitted
+		}
+		if p.d.missingAt[p.identity] == b.TxID {
+			status = participants.StatusAborted
 		}
 		statuses = append(statuses, status)
 	}
@@ -95,9 +107,16 @@ type failoverCluster struct {
 	db *replicatedDriver
 }
 
-func newFailoverCluster(t *testing.T) failoverCluster {
+func newFailoverCluster(t *testing.T, changes ...func(*Config)) failoverCluster {
 	db := &replicatedDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, server: "1", missing: map[txn.TxID]participants.Status{}}
-	x := failoverCluster{newTestCluster(t, func(x *testCluster) { x.extraDriver = db }), db}
+	x := failoverCluster{newTestCluster(t, func(x *testCluster) {
+		x.extraDriver = db
+		x.adjust = func(_ string, c *Config) {
+			for _, change := range changes {
+				change(c)
+			}
+		}
+	}), db}
 	poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
 	if err := x.atLeader(func(n *Node) error {
 		_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte("{}")})
@@ -164,7 +183,7 @@ func TestTheNextLeaderReportsExactlyTheLostCommits(t *testing.T) {
 		later.Wait()
 		prepared, forgotten := x.pay(""), x.pay("")
 		x.db.change(func() {
-			x.db.server, x.db.broken = "2", true
+			x.db.server, x.db.broken, x.db.asked = "2", true, 0
 			x.db.missing = map[txn.TxID]participants.Status{
 				lost: participants.StatusAborted, prepared: participants.StatusPrepared, forgotten: participants.StatusUnknown,
 			}

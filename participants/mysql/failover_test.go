@@ -130,10 +130,23 @@ func checkSwitchover(t *testing.T, b *testDatabase, p *participant, replica *dat
 	must(t, err)
 	demoted, replaced := beginRead(t, p, countRows), beginRead(t, p, countRows)
 
+	pointAt(t, p, dsn(replica))
+	must(t, replica.Exec(t.Context(), "", "SET GLOBAL read_only = OFF"))
+	if _, err := p.pool.dialer.dial(withinPatience(t)); err == nil || !strings.Contains(err.Error(), "still replicating") {
+		t.Fatalf("a connection to a writable replica returned %v", err)
+	}
+	must(t, replica.Promote(t.Context()))
+	if _, err := p.pool.dialer.dial(withinPatience(t)); !errors.Is(err, sqldriver.ErrTwoPrimaries) {
+		t.Fatalf("a connection to a second writable server returned %v", err)
+	}
+	pointAt(t, p, dsn(b.server))
+	poll.NoError(t, "the pause to end", p.servers.Paused)
+
 	b.exec(t, "SET GLOBAL read_only = ON")
 	wantRetryable(t, demoted.Snapshot(withinPatience(t)), errReadOnly.Error())
-	must(t, replica.Promote(t.Context()))
 	pointAt(t, p, dsn(replica))
+	p.servers.RequestSurvey()
+	poll.Until(t, "the switchover", func() bool { return !old.current() })
 	must(t, persist(t, "commit on the new primary", func() error { return p.Commit(withinPatience(t), pending) }))
 	wantStatuses(t, p, []participants.Branch{kept, half, lost, pending},
 		participants.StatusCommitted, participants.StatusPrepared, participants.StatusAborted, participants.StatusCommitted)

@@ -81,7 +81,7 @@ func wantCommits(t *testing.T, p *participant, branches []participants.Branch, w
 	}
 }
 
-func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
+func TestPromotedStandbyReplacesARunningPrimaryOnceThatIsReadOnly(t *testing.T) {
 	old, next := replicatedDatabase(t)
 	both := asLogin(databases.MultiHostDSN(old.database, old.server, next.server), "app")
 	lineage := new(sharedLineage)
@@ -105,7 +105,20 @@ func TestPromotedStandbyReplacesARunningPrimary(t *testing.T) {
 	// The new primary has no standby yet, which must not delay its adoption.
 	must(t, next.server.SetSynchronous(t.Context(), true))
 	must(t, next.server.Promote(t.Context()))
-	poll.Until(t, "the idle participant to notice the promotion", func() bool { return lineage.count() == 1 })
+	poll.Until(t, "the idle participant to notice the promotion", func() bool { return p.servers.Paused() != nil })
+	_, prepareErr := p.Prepare(callContext(t), branchOf(named("add", "paused")))
+	_, confirmErr := p.ConfirmPrepared(callContext(t), branchOf(nil))
+	_, readErr := p.BeginRead(callContext(t), participants.ReadRequest{Export: true})
+	_, checkErr := p.CheckCommits(callContext(t), []participants.Branch{lost})
+	for i, err := range []error{prepareErr, confirmErr, readErr, checkErr, p.CheckResource(callContext(t))} {
+		if !errors.Is(err, sqldriver.ErrTwoPrimaries) {
+			t.Errorf("call %d with two writable servers: %v", i, err)
+		}
+	}
+	old.exec("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
+	poll.Until(t, "the failover", func() bool { return lineage.count() == 1 })
+	old.exec("ALTER SYSTEM RESET default_transaction_read_only; SELECT pg_reload_conf()")
+	poll.Until(t, "the old primary to be writable", func() bool { return old.query("SHOW transaction_read_only") == "off" })
 	must(t, next.server.SetSynchronous(t.Context(), false))
 	wantCommits(t, p, []participants.Branch{kept, prepared, lost},
 		participants.StatusCommitted, participants.StatusPrepared, participants.StatusAborted)

@@ -332,6 +332,7 @@ func TestSnapshotFailsOnAReplacedPrimary(t *testing.T) {
 	r, err := p.BeginRead(callContext(t), readOf(nil, sumCounters))
 	must(t, err)
 	must(t, next.server.CatchUp(t.Context(), old.server))
+	old.exec("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
 	must(t, next.server.Promote(t.Context()))
 	poll.Until(t, "the participant to notice the promotion", func() bool { return lineage.count() == 1 })
 	wantRetryable(t, r.Snapshot(callContext(t)), "failed over")

@@ -1,0 +1,181 @@
+package node
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest"
+)
+
+func (x failoverCluster) lose(ids ...txn.TxID) {
+	x.db.change(func() {
+		for _, id := range ids {
+			x.db.missing[id] = participants.StatusAborted
+		}
+	})
+}
+
+// payMany pushes the earlier commits out of those that the leader keeps confirming.
+func (x failoverCluster) payMany() {
+	for range 20 {
+		x.pay("")
+	}
+}
+
+func (x failoverCluster) register(name, identity, config string) string {
+	x.t.Helper()
+	put, err := x.leader(nil).put(x.ctx(), fsm.Operator{}, participants.Registration{Name: name, Driver: "probed", Identity: identity, Config: []byte(config)}, "")
+	if err != nil {
+		x.t.Fatal(err)
+	}
+	return strings.Join(put.Warnings, "\n")
+}
+
+func (x failoverCluster) lineage(name string) fsm.Lineage {
+	p, _ := x.leader(nil).Machine.Participant(name)
+	return p.Lineage
+}
+
+func TestALossIsReportedWithoutAnyFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		first, second, third := x.pay(""), x.pay(""), x.pay("")
+		time.Sleep(3 * confirmInterval)
+		x.lose(third)
+		x.payMany() // Later commits succeed, and must not hide the loss.
+		time.Sleep(3 * confirmInterval)
+		x.wantDamaged(third)
+
+		x.lose(second) // Only a full check looks this far back.
+		x.restartLeader()
+		x.leader(nil)
+		time.Sleep(3 * confirmInterval)
+		x.wantDamaged(second, third)
+
+		x.lose(first)
+		if warnings := x.register("db", "", `{"a":1}`); !strings.Contains(warnings, "lacks 3 of the commits") {
+			t.Errorf("the registration warned: %q", warnings)
+		}
+		x.wantDamaged(first, second, third)
+	})
+}
+
+func TestVerifyCountsCommitsAndWithdrawsThoseThatAreBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		forgotten, lost, prepared := x.pay(""), x.pay(""), x.pay("")
+		x.payMany()
+		time.Sleep(2 * confirmInterval)
+		x.lose(lost)
+		x.db.change(func() {
+			x.db.missing[forgotten], x.db.missing[prepared] = participants.StatusUnknown, participants.StatusPrepared
+		})
+		verify := func(intact int, want coordinator.CommitCheck) {
+			t.Helper()
+			got, err := x.leader(nil).VerifyCommits(x.ctx(), "db")
+			if err != nil || got.Intact != intact || got.CommitCheck != want || got.Oldest != lost.Time() {
+				t.Errorf("got %+v, %v; want %d intact and %+v", got, err, intact, want)
+			}
+		}
+		verify(20, coordinator.CommitCheck{Lost: 1, Completed: 1, Unknown: 1})
+		verify(21, coordinator.CommitCheck{Lost: 1, Unknown: 1})
+		x.wantDamaged(lost)
+		x.db.change(func() { clear(x.db.missing); x.db.missing[forgotten] = participants.StatusUnknown })
+		verify(22, coordinator.CommitCheck{Unknown: 1})
+		x.wantDamaged()
+
+		x.db.change(func() { x.db.broken = true })
+		for name, want := range map[string]error{"db": coordinator.ErrUnverified, "a": coordinator.ErrInvalid, "z": coordinator.ErrUnknownParticipant} {
+			if _, err := x.leader(nil).VerifyCommits(x.ctx(), name); !errors.Is(err, want) {
+				t.Errorf("verify %s: got %v, want %v", name, err, want)
+			}
+		}
+	})
+}
+
+func TestAnotherDatabaseIsCheckedOnlyIfItIsACopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		x.register("db", "first", "{}")
+		earlier := x.pay("")
+		x.db.change(func() { x.db.missingAt = map[string]txn.TxID{"unrelated": earlier} })
+		if warnings := x.register("db", "unrelated", "{}"); !strings.Contains(warnings, "cannot check 1 of") {
+			t.Errorf("the registration warned: %q", warnings)
+		}
+		x.lose(earlier)
+		x.pay("")
+		lost := x.pay("")
+		time.Sleep(3 * confirmInterval)
+		x.wantDamaged()
+		x.db.change(func() { x.db.missingAt["copy"] = lost })
+		x.register("db", "copy", "{}")
+		x.wantDamaged(lost)
+	})
+}
+
+func TestTheHorizonWaitsForUncheckedCommits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t, func(c *Config) { c.MaxRetained = 1 })
+		lastHorizon := func() (horizon txn.Time) {
+			x.pay("")
+			for _, call := range x.db.Fakes["db"].Calls() {
+				if call.Op == participanttest.Commit {
+					horizon = max(horizon, call.Branch.Horizon)
+				}
+			}
+			return horizon
+		}
+		x.db.change(func() { x.db.broken = true })
+		lost := x.pay("")
+		x.lose(lost)
+		x.payMany()
+		time.Sleep(overfullRetention + 2*horizonStep)
+		if err := x.leader(nil).CommitCheckError("db"); err == nil {
+			t.Error("the failing check is not reported")
+		}
+		x.restartLeader()
+		if told, cluster := lastHorizon(), x.leader(nil).Machine.Cluster().Horizon; told > lost.Time() || cluster <= lost.Time() {
+			t.Fatalf("the database's horizon is %d and the cluster's %d, want the commit at %d between them", told, cluster, lost.Time())
+		}
+		x.db.change(func() { x.db.broken = false })
+		time.Sleep(5 * confirmInterval)
+		x.wantDamaged(lost)
+		if lastHorizon() <= lost.Time() {
+			t.Error("the horizon did not advance after the check")
+		}
+	})
+}
+
+func TestNamesOfOneDatabaseShareAFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		const before, after, clone = `{"instance":"1"}`, `{"instance":"2"}`, `{"instance":"clone"}`
+		x.db.change(func() { x.db.server = before })
+		x.awaitChecked(before)
+		save := func(name, old, record string, failover bool) {
+			if err := x.leader(nil).lineages.open(participants.Registration{Name: name}).Save(x.ctx(), old, record, failover); err != nil {
+				t.Fatal(err)
+			}
+		}
+		save("a", "", before, false)
+		save("b", "", clone, false)
+		x.pay("")
+		save("a", before, after, true)
+		if got := x.lineage("db"); got.Record != after || got.Unchecked == 0 {
+			t.Errorf("the other name has the lineage %+v", got)
+		}
+		if got := x.lineage("b"); got.Record != clone || got.Unchecked != 0 {
+			t.Errorf("the clone has the lineage %+v", got)
+		}
+		if _, err := x.leader(nil).Coordinator.Check(x.ctx(), "db"); !errors.Is(err, errFormerPrimary) {
+			t.Errorf("the other name still uses the former primary: %v", err)
+		}
+	})
+}

@@ -1,0 +1,79 @@
+package postgres
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/participants/sqldriver"
+)
+
+func TestAPromotedSpareDoesNotReplaceAPrimaryWithASynchronousStandby(t *testing.T) {
+	primary, standby := replicatedDatabase(t)
+	spare := databases.ReplicaForTest(t, primary.server, databases.Options{})
+	must(t, primary.server.SetSynchronous(t.Context(), true))
+	lineage := new(sharedLineage)
+	r := registrationOf(t, asLogin(databases.MultiHostDSN(primary.database, spare, standby.server, primary.server), "app"), nil)
+	r.Lineage = lineage
+	p := mustOpen(t, r)
+	pay := func(at *testDatabase, want int) {
+		t.Helper()
+		b := branchOf(named("add", "paid"))
+		mustPrepare(t, p, b)
+		mustCommit(t, p, b)
+		cc, err := p.configure(t.Context())
+		must(t, err)
+		if got := at.count("paid"); got != want || !strings.Contains(at.server.DSN(""), cc.Host) {
+			t.Fatalf("the primary has %d of %d payments, and new connections first try %s", got, want, cc.Host)
+		}
+	}
+	pay(primary, 1)
+	must(t, spare.Promote(t.Context()))
+	poll.Until(t, "a warning about the spare", func() bool {
+		warnings, _ := p.CheckReplication(callContext(t))
+		return strings.Contains(strings.Join(warnings, " "), "is split")
+	})
+	pay(primary, 2)
+
+	must(t, primary.server.Kill())
+	poll.Until(t, "the spare to be refused", func() bool { return errors.Is(p.CheckResource(callContext(t)), sqldriver.ErrFormerPrimary) })
+	must(t, standby.server.Promote(t.Context())) // to the same timeline as the spare
+	poll.NoError(t, "the failover", func() error { return p.CheckResource(callContext(t)) })
+	pay(standby, 3)
+	if n := lineage.count(); n != 1 {
+		t.Errorf("%d failovers were recorded, want 1", n)
+	}
+}
+
+func TestNoLossIsReportedWhileADumpIsLoading(t *testing.T) {
+	db := sharedDatabase(t)
+	p := db.participant()
+	db.exec("ALTER TABLE decree_branch DROP CONSTRAINT decree_branch_pkey")
+	if got, err := p.CheckCommits(callContext(t), []participants.Branch{branchOf(nil)}); err == nil || !strings.Contains(err.Error(), "finish restoring") {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a primary and a standby")
+	}
+	source := newTestDatabase(t, databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"wal_level": "logical"}}))
+	target := newTestDatabase(t, source.server)
+	target.registered(nil)
+	target.exec("CREATE ROLE app LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO app")
+	r := registrationOf(t, asLogin(target.server.DSN(target.database), "app"), nil)
+	r.Identity = source.registered(nil).Identity
+	source.exec("CREATE PUBLICATION moving FOR TABLE decree_branch; SELECT pg_create_logical_replication_slot('moving', 'pgoutput')")
+	target.exec("CREATE SUBSCRIPTION moving CONNECTION $$" + source.server.DSN(source.database) + "$$ PUBLICATION moving WITH (create_slot = false, copy_data = false)")
+	if _, err := probeOf(t, r); err == nil || !strings.Contains(err.Error(), "ALTER SUBSCRIPTION moving DISABLE") {
+		t.Errorf("the probe of a subscriber returned %v", err)
+	}
+	target.exec("ALTER SUBSCRIPTION moving DISABLE")
+	_, err := probeOf(t, r)
+	must(t, err)
+	target.exec("DROP SUBSCRIPTION moving")
+}
