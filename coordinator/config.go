@@ -74,7 +74,7 @@ type Config struct {
 	// participant's recent commits are confirmed, or Recovering reports that they are not.
 	Confirm func(ctx context.Context, participant string) error
 
-	// CheckedHorizon, if set, returns the latest horizon that a participant may be told. It is called with
+	// CheckedHorizon, if set, returns the latest horizon that a participant may receive. It is called with
 	// locks held and must not block.
 	CheckedHorizon func(participant string) txn.Time
 

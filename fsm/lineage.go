@@ -24,7 +24,7 @@ type Lineage struct {
 	Accept bool
 	// Scope identifies the marker table that Since refers to. It is 0 below LevelVerify.
 	Scope uint64
-	// Horizon limits the horizon that the database is told, if Scope is set. It advances only while no
+	// Horizon limits the horizon that the database receives, if Scope is set. It advances only while no
 	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.
 	Horizon txn.Time
 }

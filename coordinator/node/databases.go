@@ -23,7 +23,7 @@ const (
 	confirmInterval = time.Second
 	// checkRetryDelay is the delay before a failed step of a full check is retried.
 	checkRetryDelay = 500 * time.Millisecond
-	// backgroundPace is the time between two pages of the full checks that nobody waits for, across all databases.
+	// backgroundPace is the time between two pages of the full checks that no caller waits for, across all databases.
 	backgroundPace = 100 * time.Millisecond
 	// checkErrorAfter is how long checks must fail before that is reported.
 	checkErrorAfter = 10 * time.Second

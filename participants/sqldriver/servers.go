@@ -20,7 +20,7 @@ var (
 	// used last.
 	ErrFormerPrimary = errors.New("the server is not the current primary")
 	// ErrTwoPrimaries is wrapped by the errors of a database that waits for an operator to choose a server.
-	ErrTwoPrimaries = errors.New("two servers are writable, or were at the same time, and decree cannot tell which is the primary")
+	ErrTwoPrimaries = errors.New("two servers are writable, or were at the same time, and decree cannot determine which is the primary")
 )
 
 const (

@@ -483,4 +483,14 @@ var mutants = []mutant{
 		breaks: "A lookup or undo that finds nothing is believed while the prepare can still take effect.",
 		in:     "participants/service call.settled", from: ".Add(time.Duration(c.SettlesWithin))", to: "",
 	},
+	{
+		name: "missing-commit-is-ignored", rules: "R9", levels: "1", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
+		breaks: "A recent commit that a database no longer has does not start the full check.",
+		in:     "coordinator Coordinator.ConfirmCommits", from: "missing = true", to: "missing = false",
+	},
+	{
+		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",
+		breaks: "A promoted standby replaces a primary that still works.",
+		in:     "participants/sqldriver choice.weigh", from: "state == participants.PrimaryReadOnly", to: "state >= participants.PrimaryReadOnly",
+	},
 }

@@ -82,7 +82,7 @@ func explainServer(t Trouble, failure string) Trouble {
 		}
 	}
 	if by := twoPrimaries.FindStringSubmatch(failure); by != nil {
-		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot tell which is the primary."
+		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot determine which is the primary."
 		t.Remedy = "Make the DSN of " + by[1] + " lead only to the real primary. If decree does not resume within seconds, run decree participant accept-server " + by[1] + " --reason TEXT"
 	}
 	return t

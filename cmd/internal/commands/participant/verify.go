@@ -19,7 +19,7 @@ horizon, and says how far back that is. It commits branches that are only prepar
 commits as damage, and withdraws the report of a commit that is there again. It exits with code 7
 if commits are lost and not yet resolved.
 
-The leader confirms recent commits every second, and runs this check by itself if one is missing.
+The leader confirms recent commits every second, and runs this check automatically if one is missing.
 If the check takes longer than --request-timeout, it continues in the background.`,
 		Example: "  decree participant verify orders\n  decree participant verify orders --request-timeout 10m",
 		Args:    cobra.ExactArgs(1),
