@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/fsm/async"
@@ -29,6 +30,11 @@ func (c *Coordinator) Open(ctx context.Context, o Opening) (Result, error) {
 	t := c.current()
 	if t == nil {
 		return Result{}, ErrNotLeader
+	}
+	if o.StartedFrom == "" {
+		if err := t.awaitPause(ctx, func(p *dumpPause) bool { return slices.ContainsFunc(o.External, p.covers) }); err != nil {
+			return Result{}, err
+		}
 	}
 	a, err := t.admitOpening(o, CallerOf(ctx).Owner)
 	tx := a.finished
@@ -239,6 +245,11 @@ func (d *drive) prepareEarly(ctx context.Context, branch int) (*txn.Transaction,
 }
 
 func (d *drive) enlist(ctx context.Context, b txn.Branch) (*txn.Transaction, error) {
+	if b.External {
+		if err := d.t.awaitPause(ctx, func(p *dumpPause) bool { return p.delays(d, b.Participant) }); err != nil {
+			return nil, err
+		}
+	}
 	payloadErr := d.t.checkPayloads([]txn.Branch{b})
 	if b.Joined = b.External && CallerOf(ctx).Secret != ""; b.Joined {
 		payloadErr = cmp.Or(payloadErr, d.t.checkJoinable(b.Participant))

@@ -169,7 +169,8 @@ func (t *term) drivesAt(participant string) iter.Seq[*txn.Drive] {
 	return func(yield func(*txn.Drive) bool) {
 		t.queue(participant).unfinished.Ascend(func(id txn.TxID) bool {
 			d := t.live[id]
-			return d == nil || yield(d.Drive)
+			// A paused transaction holds no lock here, so it cannot be what others are waiting for.
+			return d == nil || t.reads.pause.delays(d, participant) || yield(d.Drive)
 		})
 	}
 }

@@ -86,6 +86,8 @@ func newParticipantQueue(t *term, name string) *participantQueue {
 func (q *participantQueue) add(d *drive, w txn.Work) {
 	if w.Kind != txn.PrepareBranch {
 		q.addDelivery(d, w)
+	} else if p := q.t.reads.pause; p.delays(d, q.name) {
+		p.waiting = append(p.waiting, &call{queue: q, d: d, work: w})
 	} else if _, inFlight := q.journaledPrepares[d.id]; inFlight {
 		q.journaledPrepares[d.id] = &call{queue: q, d: d, work: w}
 	} else {

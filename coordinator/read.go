@@ -76,6 +76,11 @@ func (c *Coordinator) Read(ctx context.Context, branches []txn.Branch, timeout t
 // DefaultExportTimeout, the leadership or one of the snapshots ends first, it returns an error as
 // Read does.
 func (c *Coordinator) Export(ctx context.Context, names []string, timeout time.Duration, ready func(ReadResult) error) error {
+	return c.export(ctx, &read{}, names, timeout, func(_ context.Context, got ReadResult) error { return ready(got) })
+}
+
+// export implements Export and ExportForDump. The context of ready ends when the snapshots are lost.
+func (c *Coordinator) export(ctx context.Context, r *read, names []string, timeout time.Duration, ready func(context.Context, ReadResult) error) error {
 	timeout = cmp.Or(timeout, min(DefaultExportTimeout, c.cfg.MaxInteractiveTimeout))
 	switch err := c.checkTimeout(&timeout, c.cfg.MaxInteractiveTimeout); {
 	case err != nil:
@@ -85,12 +90,11 @@ func (c *Coordinator) Export(ctx context.Context, names []string, timeout time.D
 	case len(names) > txn.MaxBranches:
 		return txn.ErrTooManyBranches
 	}
-	r := &read{}
 	for _, name := range names {
-		r.parts = append(r.parts, &readPart{name: name, request: participants.ReadRequest{Export: true}})
+		r.parts = append(r.parts, &readPart{name: name, request: participants.ReadRequest{Export: true, Dump: r.maxPause > 0}})
 	}
 	return c.runRead(ctx, r, min(timeout, c.cfg.DefaultTimeout), timeout, func(open context.Context, got ReadResult) error {
-		if err := ready(got); err != nil {
+		if err := ready(open, got); err != nil {
 			return err
 		}
 		if <-open.Done(); ctx.Err() != nil {
@@ -104,6 +108,11 @@ func (c *Coordinator) Export(ctx context.Context, names []string, timeout time.D
 type read struct {
 	t     *term
 	parts []*readPart
+
+	// Used only by ExportForDump. pauseWriters sets pause, and the part whose reader watches the server.
+	maxPause time.Duration
+	pause    *dumpPause
+	watched  *readPart
 
 	// Set by startRound, with term.mu held, before it closes started.
 	position uint64
@@ -149,6 +158,10 @@ func (c *Coordinator) runRead(ctx context.Context, r *read, timeout, lifetime ti
 			return r.failure(work, p.name, err)
 		}
 		defer end()
+	}
+	defer r.endPause()
+	if err := r.pauseWriters(work, revoke); err != nil {
+		return err
 	}
 	result, err := r.run(work)
 	if err != nil {
@@ -293,7 +306,8 @@ func (r *read) failure(ctx context.Context, participant string, err error) error
 	case ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)):
 		err = fmt.Errorf("%w: %w", context.Cause(ctx), err)
 	}
-	return &ReadError{Participant: participant, Retry: true, Err: errors.New(err.Error())}
+	// Clients must not repeat an export that has paused writers, because each attempt pauses them again.
+	return &ReadError{Participant: participant, Retry: r.pause == nil, Err: errors.New(err.Error())}
 }
 
 // awaitBacklog waits for the commits that are pending now, before any hold begins. A participant that is not

@@ -30,6 +30,7 @@ type readRounds struct {
 	began   time.Time
 	holds   int         // the round's holds that have not been lifted
 	expiry  *time.Timer // lifts them after maxHold
+	pause   *dumpPause  // the latest pause for a dump, or nil
 }
 
 // commitHold delays one resource's commits that were decided after a position. It is guarded by term.mu.

@@ -1,6 +1,9 @@
 package participants
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
 // MaxReadResult bounds the results of a consistent read, in bytes. It is larger than
 // txn.MaxResult because they are not replicated.
@@ -12,6 +15,8 @@ type ReadRequest struct {
 	Payload []byte
 	// Export asks for a snapshot that other sessions of the database can import.
 	Export bool
+	// Dump, with Export, lets a database that cannot export a snapshot return a [PrepareWatcher].
+	Dump bool
 	// Lost, if it is not nil, is called at most once, between Run and the return of Close, when an
 	// exported snapshot can no longer be imported. It does not block.
 	Lost func(error)
@@ -41,6 +46,23 @@ type Reader interface {
 	// wait long for a server that hangs.
 	Close()
 }
+
+// PrepareWatcher is the Reader of a database whose dump opens its own snapshot, and is complete only if no
+// branch is prepared at that moment. Run returns no identifier, and Close may be called more than once.
+type PrepareWatcher interface {
+	Reader
+	// Server returns the same text for all databases of one server. A watch covers all of them.
+	Server() string
+	// StartWatch is called before Snapshot. It returns an error that wraps [ErrBranchPrepared] if a
+	// branch is prepared or being prepared, and may then be called again.
+	StartWatch(ctx context.Context) error
+	// CheckWatch is called after Run. It returns nil only if no branch has been prepared, by anyone,
+	// at any time since StartWatch succeeded.
+	CheckWatch(ctx context.Context) error
+}
+
+// ErrBranchPrepared is wrapped by the errors of a [PrepareWatcher] that has found a prepared branch.
+var ErrBranchPrepared = errors.New("the server had prepared branches")
 
 // ReadRejected is the error of a consistent read that would fail again, such as one that writes or
 // has invalid SQL. The coordinator treats every other error as retryable.

@@ -48,8 +48,9 @@ var may = map[string]string{
 	"decree.v1.Transactions/Watch":      "cor",
 	"decree.v1.Timelines/GetTimeline":   "cor",
 
-	"decree.v1.Reads/Read":   "co",
-	"decree.v1.Reads/Export": "o",
+	"decree.v1.Reads/Read":     "co",
+	"decree.v1.Reads/Export":   "o",
+	"decree.v1.Reads/EndPause": "o",
 
 	"decree.v1.Live/Look":                "or",
 	"decree.v1.Operations/ExamineBranch": "o",

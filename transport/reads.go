@@ -125,6 +125,7 @@ func (s *reads) Export(req *decreev1.ExportRequest, stream grpc.ServerStreamingS
 	var bad invalidError
 	checkExported(req.GetParticipants(), &bad)
 	timeout := durationOf("timeout", req.GetTimeout(), s.cfg.MaxInteractiveTimeout, &bad)
+	durationOf("max_pause", req.GetMaxPause(), coordinator.MaxDumpPause, &bad)
 	if err := bad.err(); err != nil {
 		return refuse(err, "")
 	}
@@ -164,13 +165,19 @@ func (e *export) send(m *decreev1.ExportResponse) error {
 // local holds the snapshots on this node.
 func (e *export) local(ctx context.Context) error {
 	names := e.request.GetParticipants()
-	return e.cfg.Coordinator.Export(ctx, names, e.timeout, func(r coordinator.ReadResult) error {
-		m := &decreev1.ExportResponse{Position: r.Position, Snapshots: map[string]string{}, Damaged: e.damagedAt(ctx, names, r.Position)}
+	ready := func(r coordinator.ReadResult, pauseID string) error {
+		m := &decreev1.ExportResponse{Position: r.Position, Snapshots: map[string]string{}, Damaged: e.damagedAt(ctx, names, r.Position), PauseId: pauseID}
 		for i, id := range r.Results {
-			m.Snapshots[names[i]] = id
+			if id != "" {
+				m.Snapshots[names[i]] = id
+			}
 		}
 		return e.send(m)
-	})
+	}
+	if c, ok := e.cfg.Coordinator.(dumpCoordinator); ok && e.request.GetMaxPause() != nil {
+		return c.ExportForDump(ctx, names, e.timeout, e.request.GetMaxPause().AsDuration(), ready)
+	}
+	return e.cfg.Coordinator.Export(ctx, names, e.timeout, func(r coordinator.ReadResult) error { return ready(r, "") })
 }
 
 // remote relays the leader's stream.

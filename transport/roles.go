@@ -46,8 +46,9 @@ var rights = map[string]roles{
 	decreev1.Timelines_GetTimeline_FullMethodName:   observers,
 
 	// An export holds back vacuum for as long as it is open.
-	decreev1.Reads_Read_FullMethodName:   users,
-	decreev1.Reads_Export_FullMethodName: operators,
+	decreev1.Reads_Read_FullMethodName:     users,
+	decreev1.Reads_Export_FullMethodName:   operators,
+	decreev1.Reads_EndPause_FullMethodName: operators,
 
 	decreev1.Live_Look_FullMethodName:         watchmen,
 	decreev1.Live_WatchCluster_FullMethodName: watchmen,

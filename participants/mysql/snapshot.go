@@ -35,6 +35,9 @@ func (p *participant) BeginRead(ctx context.Context, request participants.ReadRe
 	if err := p.servers.Paused(); err != nil {
 		return nil, err
 	}
+	if request.Dump {
+		return p.beginDump(ctx)
+	}
 	if request.Export {
 		return nil, rejected(errors.New("MySQL and MariaDB cannot export a snapshot; only PostgreSQL can"))
 	}
@@ -114,9 +117,13 @@ func (r *reader) setUp(ctx context.Context) (refusal, err error) {
 // Snapshot implements [participants.Reader]. The same round trip checks that the connection still
 // leads to the primary, because a read has no write that would fail anywhere else.
 func (r *reader) Snapshot(ctx context.Context) error {
-	s := r.session
-	row, err := s.row(ctx, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ;\nSTART TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY;\n"+
-		"SELECT @@global.read_only <> 0, @@global."+s.server.idVariable)
+	return r.session.runOnPrimary(ctx, "open a snapshot",
+		"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ;\nSTART TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY;\n")
+}
+
+// runOnPrimary runs statements that each end in a semicolon, and checks that the server is the primary.
+func (s *session) runOnPrimary(ctx context.Context, operation, sql string) error {
+	row, err := s.row(ctx, sql+"SELECT @@global.read_only <> 0, @@global."+s.server.idVariable)
 	var readOnly int64
 	var id string
 	if err == nil {
@@ -124,7 +131,7 @@ func (r *reader) Snapshot(ctx context.Context) error {
 	}
 	switch {
 	case err != nil:
-		return fmt.Errorf("open a snapshot: %w", err)
+		return fmt.Errorf("%s: %w", operation, err)
 	case !s.current():
 		return errFailedOver
 	case readOnly != 0:

@@ -78,6 +78,7 @@ type Snapshots struct {
 	// IDs has the identifiers for SET TRANSACTION SNAPSHOT or pg_dump --snapshot, by participant.
 	IDs     map[string]string
 	Damaged []string // as in [ReadResult]
+	PauseID string   // set if [Client.ExportForDump] has paused writers
 
 	cancel context.CancelFunc // ends the stream
 	done   chan struct{}
@@ -91,7 +92,10 @@ type Snapshots struct {
 // The context limits only this call. The snapshots stay open until Close, unless the timeout
 // passes, the leader changes or the connection is lost first. A timeout of zero means one hour.
 func (c *Client) ExportSnapshots(ctx context.Context, names []string, timeout time.Duration) (*Snapshots, error) {
-	req := &decreev1.ExportRequest{Timeout: durationProto(timeout)}
+	return c.export(ctx, names, &decreev1.ExportRequest{Timeout: durationProto(timeout)})
+}
+
+func (c *Client) export(ctx context.Context, names []string, req *decreev1.ExportRequest) (*Snapshots, error) {
 	for _, name := range names {
 		req.Participants = append(req.Participants, text(name))
 	}
@@ -116,7 +120,7 @@ func openSnapshots(ctx context.Context, conn *grpc.ClientConn, req *decreev1.Exp
 		cancel()
 		return nil, err
 	}
-	s := &Snapshots{Position: first.GetPosition(), IDs: first.GetSnapshots(), Damaged: first.GetDamaged(), cancel: cancel, done: make(chan struct{})}
+	s := &Snapshots{Position: first.GetPosition(), IDs: first.GetSnapshots(), Damaged: first.GetDamaged(), PauseID: first.GetPauseId(), cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(s.done)
 		defer cancel()

@@ -37,24 +37,39 @@ itself. decree exits with the program's exit code, or with 128 plus the signal t
 If the timeout passes, the leader changes or a connection breaks, the snapshots are lost.
 decree prints a warning and lets the program finish: sessions that have already imported a
 snapshot are not affected, and later imports fail. decree cannot see whether that happened, so
-it then exits with code 6 if the program exits with 0.`
+it then exits with code 6 if the program exits with 0.
+
+You can also name the participants of one MySQL or MariaDB server, to take a dump that can seed
+a replica and that agrees with the PostgreSQL snapshots. Name every participant on that server.
+decree pauses their writers, and runs the program once the server has no prepared branch. The
+program must start one mysqldump at once, with --single-transaction and --master-data or
+--source-data, and leave the dump on its standard output. When the binary log position appears
+there, decree checks that no branch was prepared meanwhile, and the writers continue. If that
+check fails, or if --max-pause passes or the leader changes first, decree stops the program and
+fails. Redirect or compress the output of decree, not that of mysqldump.`
 
 func exportCommand(env *cli.Env) *cobra.Command {
-	var timeout time.Duration
+	var timeout, maxPause time.Duration
 	cmd := &cobra.Command{
 		Use:        "export-snapshots NAME... -- PROGRAM [ARG...]",
 		SuggestFor: []string{"export", "dump"},
-		Short:      "run a program with PostgreSQL snapshots that agree with each other",
+		Short:      "run a program with database snapshots that agree with each other",
 		Long:       exportHelp,
 		Example: `  decree tx export-snapshots orders stock -- sh -ec '
     pg_dump --snapshot "$DECREE_SNAPSHOT_ORDERS" -f orders.sql "$ORDERS_DSN"
-    pg_dump --snapshot "$DECREE_SNAPSHOT_STOCK" -f stock.sql "$STOCK_DSN"'`,
+    pg_dump --snapshot "$DECREE_SNAPSHOT_STOCK" -f stock.sql "$STOCK_DSN"'
+  decree tx export-snapshots billing -- \
+    mysqldump --single-transaction --master-data --hex-blob --databases billing > billing.sql`,
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", 0, "release the snapshots after this time, even if the program still runs (default: 1h)")
+	cmd.Flags().DurationVar(&maxPause, "max-pause", client.DefaultMaxPause, "pause writers to MySQL or MariaDB for at most this time, up to 5s")
 	cmd.RunE = env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 		names, program, err := parseExport(args, cmd.ArgsLenAtDash())
 		if err != nil {
 			return cli.UsageError(err)
+		}
+		if maxPause <= 0 {
+			return cli.Usagef("--max-pause %s: the limit must be greater than zero", maxPause)
 		}
 		if !cmd.Flags().Changed("patience") {
 			if err := somebodyListens(ctx, env, c); err != nil {
@@ -63,7 +78,7 @@ func exportCommand(env *cli.Env) *cobra.Command {
 		}
 		var snapshots *client.Snapshots
 		if err := env.WithTimeout(ctx, env.Conn.Patience, func(ctx context.Context) (err error) {
-			snapshots, err = c.ExportSnapshots(ctx, names, timeout)
+			snapshots, err = c.ExportForDump(ctx, names, timeout, maxPause)
 			return err
 		}); err != nil {
 			return err
@@ -75,7 +90,10 @@ func exportCommand(env *cli.Env) *cobra.Command {
 			program.Env = append(program.Env, snapshotVariable(name)+"="+id)
 		}
 		program.Stdin, program.Stdout, program.Stderr = env.Stdin, env.Out.Writer, env.Stderr
-		return runProgram(ctx, env, program, snapshots)
+		if snapshots.PauseID != "" {
+			return runDump(ctx, env, c, program, snapshots)
+		}
+		return runProgram(ctx, env, program, snapshots, func(error) bool { return true })
 	})
 	return cmd
 }
@@ -110,8 +128,8 @@ func snapshotVariable(participant string) string {
 }
 
 // runProgram runs the program to its end, passes signals on to it, and returns its exit code as an
-// error.
-func runProgram(ctx context.Context, env *cli.Env, program *exec.Cmd, snapshots *client.Snapshots) error {
+// error. If the snapshots are lost, it asks reportLoss whether to report that.
+func runProgram(ctx context.Context, env *cli.Env, program *exec.Cmd, snapshots *client.Snapshots, reportLoss func(error) bool) error {
 	// From here on the program decides what a signal means. The handler in main must go, because it
 	// exits at the second signal and would leave the program running.
 	signals := make(chan os.Signal, 8)
@@ -143,11 +161,14 @@ func runProgram(ctx context.Context, env *cli.Env, program *exec.Cmd, snapshots 
 			_ = program.Process.Signal(syscall.SIGTERM)
 		case <-lost:
 			lost = nil
+			if !reportLoss(snapshots.Err()) {
+				continue
+			}
 			env.WarnAll([]string{strings.TrimPrefix(snapshots.Err().Error(), "decree: ") +
 				"\nthe program keeps running; sessions that have imported a snapshot are not affected, but later imports fail"})
 		case err := <-exited:
 			// A pipeline such as pg_dump | gzip succeeds although its import has failed.
-			if loss := snapshots.Err(); err == nil && loss != nil {
+			if loss := snapshots.Err(); err == nil && loss != nil && reportLoss(loss) {
 				env.Advice = "the program succeeded, but its output is complete only if it had imported every snapshot by then; check that, or run it again"
 				return loss
 			}

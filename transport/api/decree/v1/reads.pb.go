@@ -147,7 +147,13 @@ type ExportRequest struct {
 	Participants []string               `protobuf:"bytes,1,rep,name=participants,proto3" json:"participants,omitempty"`
 	// How long the snapshots may stay open. The default is one hour, and the limit is that of an
 	// interactive transaction.
-	Timeout       *durationpb.Duration `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	Timeout *durationpb.Duration `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	// If this is set, the participants may include those of one MySQL or MariaDB server. Their
+	// writers are paused, and the message is sent once that server has no prepared branch. Unless
+	// EndPause is called within this time, the writers continue and the export fails. The limit is
+	// 5 seconds. A failure between the start of the pause and the message is READ_REJECTED, so
+	// that clients do not pause the writers again and again.
+	MaxPause      *durationpb.Duration `protobuf:"bytes,3,opt,name=max_pause,json=maxPause,proto3" json:"max_pause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,12 +202,20 @@ func (x *ExportRequest) GetTimeout() *durationpb.Duration {
 	return nil
 }
 
+func (x *ExportRequest) GetMaxPause() *durationpb.Duration {
+	if x != nil {
+		return x.MaxPause
+	}
+	return nil
+}
+
 type ExportResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Position uint64                 `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"` // as in ReadResponse
 	// The identifiers for SET TRANSACTION SNAPSHOT or pg_dump --snapshot, by participant name.
 	Snapshots     map[string]string `protobuf:"bytes,2,rep,name=snapshots,proto3" json:"snapshots,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Damaged       []string          `protobuf:"bytes,3,rep,name=damaged,proto3" json:"damaged,omitempty"` // as in ReadResponse
+	Damaged       []string          `protobuf:"bytes,3,rep,name=damaged,proto3" json:"damaged,omitempty"`                // as in ReadResponse
+	PauseId       string            `protobuf:"bytes,4,opt,name=pause_id,json=pauseId,proto3" json:"pause_id,omitempty"` // for EndPause; empty if no writers are paused
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -257,6 +271,93 @@ func (x *ExportResponse) GetDamaged() []string {
 	return nil
 }
 
+func (x *ExportResponse) GetPauseId() string {
+	if x != nil {
+		return x.PauseId
+	}
+	return ""
+}
+
+type EndPauseRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	PauseId       string                 `protobuf:"bytes,1,opt,name=pause_id,json=pauseId,proto3" json:"pause_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndPauseRequest) Reset() {
+	*x = EndPauseRequest{}
+	mi := &file_decree_v1_reads_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndPauseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndPauseRequest) ProtoMessage() {}
+
+func (x *EndPauseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_reads_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndPauseRequest.ProtoReflect.Descriptor instead.
+func (*EndPauseRequest) Descriptor() ([]byte, []int) {
+	return file_decree_v1_reads_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *EndPauseRequest) GetPauseId() string {
+	if x != nil {
+		return x.PauseId
+	}
+	return ""
+}
+
+type EndPauseResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndPauseResponse) Reset() {
+	*x = EndPauseResponse{}
+	mi := &file_decree_v1_reads_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndPauseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndPauseResponse) ProtoMessage() {}
+
+func (x *EndPauseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_reads_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndPauseResponse.ProtoReflect.Descriptor instead.
+func (*EndPauseResponse) Descriptor() ([]byte, []int) {
+	return file_decree_v1_reads_proto_rawDescGZIP(), []int{5}
+}
+
 var File_decree_v1_reads_proto protoreflect.FileDescriptor
 
 const file_decree_v1_reads_proto_rawDesc = "" +
@@ -271,20 +372,26 @@ const file_decree_v1_reads_proto_rawDesc = "" +
 	"\adamaged\x18\x03 \x03(\tR\adamaged\x1a:\n" +
 	"\fResultsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"h\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xa0\x01\n" +
 	"\rExportRequest\x12\"\n" +
 	"\fparticipants\x18\x01 \x03(\tR\fparticipants\x123\n" +
-	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"\xcc\x01\n" +
+	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x126\n" +
+	"\tmax_pause\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bmaxPause\"\xe7\x01\n" +
 	"\x0eExportResponse\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12F\n" +
 	"\tsnapshots\x18\x02 \x03(\v2(.decree.v1.ExportResponse.SnapshotsEntryR\tsnapshots\x12\x18\n" +
-	"\adamaged\x18\x03 \x03(\tR\adamaged\x1a<\n" +
+	"\adamaged\x18\x03 \x03(\tR\adamaged\x12\x19\n" +
+	"\bpause_id\x18\x04 \x01(\tR\apauseId\x1a<\n" +
 	"\x0eSnapshotsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\x81\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\",\n" +
+	"\x0fEndPauseRequest\x12\x19\n" +
+	"\bpause_id\x18\x01 \x01(\tR\apauseId\"\x12\n" +
+	"\x10EndPauseResponse2\xc6\x01\n" +
 	"\x05Reads\x127\n" +
 	"\x04Read\x12\x16.decree.v1.ReadRequest\x1a\x17.decree.v1.ReadResponse\x12?\n" +
-	"\x06Export\x12\x18.decree.v1.ExportRequest\x1a\x19.decree.v1.ExportResponse0\x01B>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
+	"\x06Export\x12\x18.decree.v1.ExportRequest\x1a\x19.decree.v1.ExportResponse0\x01\x12C\n" +
+	"\bEndPause\x12\x1a.decree.v1.EndPauseRequest\x1a\x1b.decree.v1.EndPauseResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
 	file_decree_v1_reads_proto_rawDescOnce sync.Once
@@ -298,32 +405,37 @@ func file_decree_v1_reads_proto_rawDescGZIP() []byte {
 	return file_decree_v1_reads_proto_rawDescData
 }
 
-var file_decree_v1_reads_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_decree_v1_reads_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_decree_v1_reads_proto_goTypes = []any{
 	(*ReadRequest)(nil),         // 0: decree.v1.ReadRequest
 	(*ReadResponse)(nil),        // 1: decree.v1.ReadResponse
 	(*ExportRequest)(nil),       // 2: decree.v1.ExportRequest
 	(*ExportResponse)(nil),      // 3: decree.v1.ExportResponse
-	nil,                         // 4: decree.v1.ReadResponse.ResultsEntry
-	nil,                         // 5: decree.v1.ExportResponse.SnapshotsEntry
-	(*NewBranch)(nil),           // 6: decree.v1.NewBranch
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*EndPauseRequest)(nil),     // 4: decree.v1.EndPauseRequest
+	(*EndPauseResponse)(nil),    // 5: decree.v1.EndPauseResponse
+	nil,                         // 6: decree.v1.ReadResponse.ResultsEntry
+	nil,                         // 7: decree.v1.ExportResponse.SnapshotsEntry
+	(*NewBranch)(nil),           // 8: decree.v1.NewBranch
+	(*durationpb.Duration)(nil), // 9: google.protobuf.Duration
 }
 var file_decree_v1_reads_proto_depIdxs = []int32{
-	6, // 0: decree.v1.ReadRequest.branches:type_name -> decree.v1.NewBranch
-	7, // 1: decree.v1.ReadRequest.timeout:type_name -> google.protobuf.Duration
-	4, // 2: decree.v1.ReadResponse.results:type_name -> decree.v1.ReadResponse.ResultsEntry
-	7, // 3: decree.v1.ExportRequest.timeout:type_name -> google.protobuf.Duration
-	5, // 4: decree.v1.ExportResponse.snapshots:type_name -> decree.v1.ExportResponse.SnapshotsEntry
-	0, // 5: decree.v1.Reads.Read:input_type -> decree.v1.ReadRequest
-	2, // 6: decree.v1.Reads.Export:input_type -> decree.v1.ExportRequest
-	1, // 7: decree.v1.Reads.Read:output_type -> decree.v1.ReadResponse
-	3, // 8: decree.v1.Reads.Export:output_type -> decree.v1.ExportResponse
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	8, // 0: decree.v1.ReadRequest.branches:type_name -> decree.v1.NewBranch
+	9, // 1: decree.v1.ReadRequest.timeout:type_name -> google.protobuf.Duration
+	6, // 2: decree.v1.ReadResponse.results:type_name -> decree.v1.ReadResponse.ResultsEntry
+	9, // 3: decree.v1.ExportRequest.timeout:type_name -> google.protobuf.Duration
+	9, // 4: decree.v1.ExportRequest.max_pause:type_name -> google.protobuf.Duration
+	7, // 5: decree.v1.ExportResponse.snapshots:type_name -> decree.v1.ExportResponse.SnapshotsEntry
+	0, // 6: decree.v1.Reads.Read:input_type -> decree.v1.ReadRequest
+	2, // 7: decree.v1.Reads.Export:input_type -> decree.v1.ExportRequest
+	4, // 8: decree.v1.Reads.EndPause:input_type -> decree.v1.EndPauseRequest
+	1, // 9: decree.v1.Reads.Read:output_type -> decree.v1.ReadResponse
+	3, // 10: decree.v1.Reads.Export:output_type -> decree.v1.ExportResponse
+	5, // 11: decree.v1.Reads.EndPause:output_type -> decree.v1.EndPauseResponse
+	9, // [9:12] is the sub-list for method output_type
+	6, // [6:9] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_reads_proto_init() }
@@ -338,7 +450,7 @@ func file_decree_v1_reads_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_reads_proto_rawDesc), len(file_decree_v1_reads_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,8 +19,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Reads_Read_FullMethodName   = "/decree.v1.Reads/Read"
-	Reads_Export_FullMethodName = "/decree.v1.Reads/Export"
+	Reads_Read_FullMethodName     = "/decree.v1.Reads/Read"
+	Reads_Export_FullMethodName   = "/decree.v1.Reads/Export"
+	Reads_EndPause_FullMethodName = "/decree.v1.Reads/EndPause"
 )
 
 // ReadsClient is the client API for Reads service.
@@ -42,6 +43,10 @@ type ReadsClient interface {
 	// the timeout passes, the leader changes or a node on the way shuts down first, the stream
 	// ends with an error. Sessions that have already imported a snapshot are not affected.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportResponse], error)
+	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
+	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
+	// since Export sent its message. After READ_REJECTED, discard the dump.
+	EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error)
 }
 
 type readsClient struct {
@@ -81,6 +86,16 @@ func (c *readsClient) Export(ctx context.Context, in *ExportRequest, opts ...grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Reads_ExportClient = grpc.ServerStreamingClient[ExportResponse]
 
+func (c *readsClient) EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EndPauseResponse)
+	err := c.cc.Invoke(ctx, Reads_EndPause_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ReadsServer is the server API for Reads service.
 // All implementations must embed UnimplementedReadsServer
 // for forward compatibility.
@@ -100,6 +115,10 @@ type ReadsServer interface {
 	// the timeout passes, the leader changes or a node on the way shuts down first, the stream
 	// ends with an error. Sessions that have already imported a snapshot are not affected.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error
+	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
+	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
+	// since Export sent its message. After READ_REJECTED, discard the dump.
+	EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error)
 	mustEmbedUnimplementedReadsServer()
 }
 
@@ -115,6 +134,9 @@ func (UnimplementedReadsServer) Read(context.Context, *ReadRequest) (*ReadRespon
 }
 func (UnimplementedReadsServer) Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error {
 	return status.Error(codes.Unimplemented, "method Export not implemented")
+}
+func (UnimplementedReadsServer) EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EndPause not implemented")
 }
 func (UnimplementedReadsServer) mustEmbedUnimplementedReadsServer() {}
 func (UnimplementedReadsServer) testEmbeddedByValue()               {}
@@ -166,6 +188,24 @@ func _Reads_Export_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Reads_ExportServer = grpc.ServerStreamingServer[ExportResponse]
 
+func _Reads_EndPause_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndPauseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ReadsServer).EndPause(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Reads_EndPause_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ReadsServer).EndPause(ctx, req.(*EndPauseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Reads_ServiceDesc is the grpc.ServiceDesc for Reads service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -176,6 +216,10 @@ var Reads_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Read",
 			Handler:    _Reads_Read_Handler,
+		},
+		{
+			MethodName: "EndPause",
+			Handler:    _Reads_EndPause_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
