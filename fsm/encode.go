@@ -61,7 +61,7 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 			Participant: c.Participant, Identity: c.Identity, Old: lineageToProto(c.Old), New: lineageToProto(c.New),
 		}}}, nil
 	case txn.ReportLoss:
-		return &fsmpb.Command{Kind: &fsmpb.Command_ReportLoss{ReportLoss: &fsmpb.ReportLoss{Txid: c.ID[:], Branch: number(c.Branch)}}}, nil
+		return &fsmpb.Command{Kind: &fsmpb.Command_ReportLoss{ReportLoss: &fsmpb.ReportLoss{Txid: c.ID[:], Branch: number(c.Branch), Withdraw: c.Withdraw}}}, nil
 	case DeleteParticipant:
 		return &fsmpb.Command{Kind: &fsmpb.Command_DeleteParticipant{DeleteParticipant: &fsmpb.DeleteParticipant{Name: c.Name}}}, nil
 	case Collect:

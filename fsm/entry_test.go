@@ -70,6 +70,8 @@ func everyCommand() []Command {
 		txn.Enlist{ID: someID, Branch: traced},
 		SetLineage{Participant: "a", Identity: "db", Old: Lineage{Record: "1", Since: 3}, New: Lineage{Record: "2", Since: 3, Unchecked: 9, Accept: true}},
 		txn.ReportLoss{ID: someID, Branch: 2},
+		txn.ReportLoss{ID: someID, Branch: 2, Withdraw: true},
+		SetLineage{Participant: "orders", New: Lineage{Scope: 1 << 63, Horizon: 7}},
 		txn.Prepare{ID: someID, Branches: []txn.Branch{traced}, CommitBranches: 2},
 	}
 }

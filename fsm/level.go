@@ -76,7 +76,8 @@ const (
 	LevelBlock Level = 17
 	// LevelResend adds txn.Resend, branches that are resendable or prepared last, and the values of a rejection.
 	LevelResend Level = 18
-	// LevelVerify adds a Lineage's Scope and Horizon, and shares its record among the names of one database.
+	// LevelVerify adds a Lineage's Scope and Horizon and ReportLoss's Withdraw, and shares a lineage's record
+	// among the names of one database.
 	LevelVerify Level = 19
 
 	// Newest is this binary's.
@@ -107,6 +108,9 @@ func NeededLevel(c Command) Level {
 	case SetLineage:
 		return max(c.Old.level(), c.New.level())
 	case txn.ReportLoss:
+		if c.Withdraw {
+			return LevelVerify
+		}
 		return LevelFailover
 	case SetGroup:
 		return LevelGroup

@@ -1598,6 +1598,7 @@ type ReportLoss struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Txid          []byte                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
+	Withdraw      bool                   `protobuf:"varint,3,opt,name=withdraw,proto3" json:"withdraw,omitempty"` // from version 19
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1644,6 +1645,13 @@ func (x *ReportLoss) GetBranch() uint32 {
 		return x.Branch
 	}
 	return 0
+}
+
+func (x *ReportLoss) GetWithdraw() bool {
+	if x != nil {
+		return x.Withdraw
+	}
+	return false
 }
 
 type DeleteParticipant struct {
@@ -3290,11 +3298,12 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\tR\bidentity\x12%\n" +
 	"\x03old\x18\x03 \x01(\v2\x13.decree.fsm.LineageR\x03old\x12%\n" +
-	"\x03new\x18\x04 \x01(\v2\x13.decree.fsm.LineageR\x03new\"8\n" +
+	"\x03new\x18\x04 \x01(\v2\x13.decree.fsm.LineageR\x03new\"T\n" +
 	"\n" +
 	"ReportLoss\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\fR\x04txid\x12\x16\n" +
-	"\x06branch\x18\x02 \x01(\rR\x06branch\"'\n" +
+	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x1a\n" +
+	"\bwithdraw\x18\x03 \x01(\bR\bwithdraw\"'\n" +
 	"\x11DeleteParticipant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
 	"\aCollect\x12\x14\n" +

@@ -21,12 +21,18 @@ func InstanceOf(record string) string {
 type ReportLoss struct {
 	ID     TxID
 	Branch int // from 1
+	// Withdraw takes back the unresolved damage of a finished transaction, because the commit is there again.
+	Withdraw bool
 }
 
 // Transaction implements [Command].
 func (c ReportLoss) Transaction() TxID { return c.ID }
 
 func reportLoss(t *Transaction, c ReportLoss) (*Transaction, error) {
+	from, to := Done, HeuristicAbort
+	if c.Withdraw {
+		from, to = to, from
+	}
 	switch {
 	case t == nil:
 		return nil, ErrUnknown
@@ -34,10 +40,11 @@ func reportLoss(t *Transaction, c ReportLoss) (*Transaction, error) {
 		return nil, ErrUndecided
 	case c.Branch < 1 || c.Branch > len(t.Branches):
 		return nil, ErrNoSuchBranch
-	case t.Decision() != Commit || t.Branches[c.Branch-1].Receipt != Done:
+	case t.Decision() != Commit || t.Branches[c.Branch-1].Receipt != from,
+		c.Withdraw && (!t.State.Finished() || t.Branches[c.Branch-1].Resolved != Undecided):
 		return t, nil
 	}
 	next := t.clone()
-	next.Branches[c.Branch-1].Receipt = HeuristicAbort
+	next.Branches[c.Branch-1].Receipt = to
 	return next, nil
 }
