@@ -78,6 +78,16 @@ type TemplateDriver interface {
 	BranchTemplate(r Registration, cluster string, number int, o BranchOptions) (BranchTemplate, error)
 }
 
+// Scope returns the [BranchTemplate.Scope] of a registration, or its identity if the driver has no templates.
+func (d Drivers) Scope(r Registration) string {
+	if driver, ok := d[r.Driver].(TemplateDriver); ok {
+		if template, err := driver.BranchTemplate(r, "any", 1, BranchOptions{}); err == nil {
+			return template.Scope
+		}
+	}
+	return r.Identity
+}
+
 // SQLDriver is implemented by drivers for databases in which an application can
 // run a branch itself.
 type SQLDriver interface {

@@ -57,6 +57,8 @@ type PrimaryState uint8
 const (
 	// PrimaryUnreachable means that the server does not answer.
 	PrimaryUnreachable PrimaryState = iota
+	// PrimaryBusy means that it could not be asked, because all connections to it are in use.
+	PrimaryBusy
 	// PrimaryReadOnly means that it rejects writes.
 	PrimaryReadOnly
 	// PrimaryBlocked means that it cannot commit, because its synchronous standby is missing.

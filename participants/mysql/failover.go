@@ -64,19 +64,21 @@ func (h hosts) Survey(ctx context.Context, _ bool, visit func([]sqldriver.Server
 	unchecked.identity = ""
 	s, err := unchecked.dial(ctx)
 	if err != nil {
-		return // the next connection reports it
+		visit(nil) // The next connection reports the error.
+		return
 	}
 	defer s.close()
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	if seen, err := d.describe(ctx, s); err == nil && d.checkServer(ctx, s) == nil {
 		visit([]sqldriver.Server{seen})
+	} else {
+		visit(nil)
 	}
 }
 
-func (h hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) (open bool) {
+func (h hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) bool {
 	for _, pool := range []*pool{h.p.pool, h.p.branchPool} {
-		open = open || pool.open() > 0
 		s := pool.pop()
 		if s == nil {
 			continue
@@ -90,9 +92,9 @@ func (h hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) (open b
 		if !pool.keep(s) {
 			s.close()
 		}
-		break
+		return true
 	}
-	return open
+	return h.p.pool.open() > 0 // A branch can keep its session for hours, even a dead one.
 }
 
 // readServerID returns a name that differs between a primary and its replicas.

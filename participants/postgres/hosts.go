@@ -114,8 +114,8 @@ type idleOnly struct{}
 var errNoneIdle = errors.New("no connection is idle")
 
 func (h *hosts) Borrow(ctx context.Context, visit func(sqldriver.Server)) bool {
-	if h.p.open.Load() == 0 {
-		return false
+	if h.p.pool.Stat().IdleConns() == 0 {
+		return h.p.open.Load() > 0
 	}
 	conn, err := h.p.pool.Acquire(context.WithValue(ctx, idleOnly{}, true))
 	if err != nil {

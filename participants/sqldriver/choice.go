@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -34,10 +35,15 @@ type choice struct {
 	known  lineage
 	accept bool // an operator has accepted the server that the DSN leads to
 
+	wasBusySince time.Time // Servers.busySince after the previous choice
+
 	current *Server
 	rivals  []rival
 	refusal error // why a server is neither
 }
+
+// testOnlyMark is the key of a test write that no record will refer to.
+const testOnlyMark = markPrefix + "test"
 
 type rival struct {
 	Server
@@ -53,7 +59,8 @@ func (s *Servers) choose(ctx context.Context, found []Server, complete bool) (er
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	c := &choice{Servers: s}
+	c := &choice{Servers: s, wasBusySince: s.busySince}
+	s.busySince = time.Time{}
 	c.record, c.accept = s.store.Load()
 	if c.known, err = parseLineage(c.record); err != nil {
 		return err
@@ -80,6 +87,8 @@ func (s *Servers) choose(ctx context.Context, found []Server, complete bool) (er
 		return c.weigh(ctx)
 	case c.current != nil && complete:
 		return cmp.Or(c.resume(ctx), c.refusal)
+	case c.known.PausedBy == c.participant && c.known.PausedBy != "" && complete:
+		return cmp.Or(c.passOnPause(ctx), c.refusal)
 	}
 	return c.refusal
 }
@@ -155,9 +164,11 @@ func (c *choice) recordFirst(ctx context.Context) error {
 // keepCurrent recognizes the recorded primary after a restart. If the DSN leads to that primary, it also
 // uses up an operator's acceptance, which does not say which of several servers is meant.
 func (c *choice) keepCurrent(ctx context.Context) error {
-	restarted := func(r rival) bool { return !r.refused && !c.disputed(r) && c.known.mayHaveRestarted(r.Server) }
+	restarted := func(r rival) bool {
+		return !r.refused && c.known.mayHaveRestarted(r.Server) && (!c.known.Lookalike || !c.disputed(r))
+	}
 	if at := slices.IndexFunc(c.rivals, restarted); c.current == nil && at >= 0 && !slices.ContainsFunc(c.rivals[at+1:], restarted) &&
-		(c.known.Instance == "" || c.recordedState(ctx) == participants.PrimaryUnreachable) {
+		(c.known.Instance == "" || c.recordedState(ctx) <= participants.PrimaryBusy) {
 		c.current = new(c.rivals[at].Server)
 		c.rivals = slices.Delete(c.rivals, at, at+1)
 	}
@@ -175,6 +186,13 @@ func (c *choice) weigh(ctx context.Context) error {
 		return c.adopt(ctx, first.Server)
 	}
 	state := c.recordedState(ctx)
+	if state == participants.PrimaryBusy {
+		if c.busySince = cmp.Or(c.wasBusySince, time.Now()); time.Since(c.busySince) < busyLimit {
+			c.RequestSurvey()
+			return errors.New("the DSN leads to another server, and decree is still examining the primary in use")
+		}
+		state, c.busySince = participants.PrimaryUnreachable, time.Time{}
+	}
 	if alone && (state == participants.PrimaryReadOnly || state == participants.PrimaryUnreachable && !c.disputed(first)) {
 		return c.adopt(ctx, first.Server)
 	}
@@ -192,6 +210,7 @@ func (c *choice) weigh(ctx context.Context) error {
 		return c.adopt(ctx, confirmed[0].Server)
 	case state >= participants.PrimaryBlocked:
 		next.Rivals = withIDs(next.Rivals, maxRivals, ids...)
+		next.Lookalike = next.Lookalike || slices.ContainsFunc(c.rivals, func(r rival) bool { return next.mayHaveRestarted(r.Server) })
 	}
 	if next.PausedBy == "" {
 		c.log.Error("the database is paused", "error", twoPrimaries(c.participant), "recorded", next.ID, "others", ids)
@@ -231,7 +250,7 @@ func (c *choice) recordedState(ctx context.Context) participants.PrimaryState {
 
 func (c *choice) confirmedRivals(ctx context.Context) []rival {
 	return slices.DeleteFunc(slices.Clone(c.rivals), func(r rival) bool {
-		return r.state(ctx, markPrefix+"test") != participants.PrimaryConfirmed
+		return r.state(ctx, testOnlyMark) != participants.PrimaryConfirmed
 	})
 }
 
@@ -250,10 +269,31 @@ func (c *choice) resume(ctx context.Context) error {
 	return err
 }
 
+// passOnPause leaves the end of a pause to the database's next name, because this DSN now leads to no
+// usable server at all.
+func (c *choice) passOnPause(ctx context.Context) error {
+	var names []string
+	for _, other := range c.store.Others() {
+		if other.Record == c.record {
+			names = append(names, other.Participant)
+		}
+	}
+	ask, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	if len(names) == 0 || c.store.PrimaryState(ask, testOnlyMark) < participants.PrimaryBlocked {
+		return nil
+	}
+	slices.Sort(names)
+	at, _ := slices.BinarySearch(names, c.participant)
+	next := c.known
+	next.PausedBy = names[at%len(names)]
+	return c.save(ctx, next, false)
+}
+
 // adopt makes seen the current server.
 func (c *choice) adopt(ctx context.Context, seen Server) error {
 	previous, next := c.known.ID, c.known.movedTo(seen)
-	next.Former, next.Rivals = withIDs(next.Former, maxFormer, append(next.Rivals, previous)...), nil
+	next.Former, next.Rivals, next.Lookalike = withIDs(next.Former, maxFormer, append(next.Rivals, previous)...), nil, false
 	for _, r := range c.rivals {
 		next.Former = withIDs(next.Former, maxFormer, r.ID)
 	}
@@ -283,6 +323,7 @@ func (c *choice) save(ctx context.Context, next lineage, failover bool) error {
 	if other, ok := c.sharedRecord(next.Instance); ok && next.Instance != c.known.Instance {
 		next.Former, next.Rivals = withIDs(next.Former, maxFormer, other.Former...), withIDs(next.Rivals, maxRivals, other.Rivals...)
 		next.Mark, next.PausedBy = cmp.Or(next.Mark, other.Mark), cmp.Or(next.PausedBy, other.PausedBy)
+		next.Lookalike = next.Lookalike || other.Lookalike
 	}
 	next.Former = slices.DeleteFunc(slices.Clone(next.Former), func(id string) bool { return id == next.ID })
 	record, err := json.Marshal(next)

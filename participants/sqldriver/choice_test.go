@@ -6,6 +6,7 @@ import (
 	"maps"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -53,10 +54,10 @@ func (*testDatabase) Several() bool                                { return fals
 func (*testDatabase) Survey(context.Context, bool, func([]Server)) {}
 
 func (d *testDatabase) Borrow(_ context.Context, visit func(Server)) bool {
-	if d.primary.is != participants.PrimaryUnreachable {
+	if d.primary.is > participants.PrimaryBusy {
 		visit(d.primary.Server)
 	}
-	return true
+	return d.primary.is != participants.PrimaryUnreachable
 }
 
 // find reports some servers as the result of a survey, and checks which one is recorded afterwards.
@@ -169,6 +170,10 @@ type secondName struct {
 	first string
 }
 
+func (secondName) PrimaryState(context.Context, string) participants.PrimaryState {
+	return participants.PrimaryWritable
+}
+
 func (l secondName) Others() []participants.OtherLineage {
 	return []participants.OtherLineage{{Participant: "shop", Record: l.first}}
 }
@@ -183,6 +188,48 @@ func TestANewNameCanUseACloneButNotAFormerPrimary(t *testing.T) {
 		_, err := NewServers(participants.Registration{Name: "audit", Lineage: store}, hclog.NewNullLogger(), func() {}).Admit(t.Context(), s.Server)
 		if record, _ := store.Load(); !errors.Is(err, want) || (record == store.first) != (s == next) {
 			t.Errorf("the server at %q: got %v and the record %s", s.Location, err, record)
+		}
+	}
+}
+
+func TestAPauseIsPassedOnByANameThatReachesNoServer(t *testing.T) {
+	d := newTestDatabase(t)
+	store := &secondName{unshared{d.lineage}, d.lineage.record}
+	audit := NewServers(participants.Registration{Name: "audit", Lineage: store}, hclog.NewNullLogger(), func() {})
+	if _, err := audit.Admit(t.Context(), d.primary.copyTo("drill", "2").Server); !errors.Is(err, ErrTwoPrimaries) || d.Paused() == nil {
+		t.Fatalf("got %v while the other name reaches the primary, and the record is %s", err, d.lineage.record)
+	}
+	store.first = d.lineage.record
+	err := audit.choose(t.Context(), nil, true)
+	if known, _ := parseLineage(d.lineage.record); err != nil || known.PausedBy != "shop" {
+		t.Fatalf("got %v and the record %s", err, d.lineage.record)
+	}
+	d.find(nil, d.primary, d.primary)
+}
+
+func TestBusyConnectionsDoNotCountAsAnOutageAtFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newTestDatabase(t)
+		other := d.primary.copyTo("second", "2")
+		d.primary.is = participants.PrimaryBusy
+		if _, err := d.Admit(t.Context(), other.Server); err == nil || !d.Recorded(d.primary.Server) {
+			t.Fatalf("got %v and the record %s", err, d.lineage.record)
+		}
+		time.Sleep(busyLimit)
+		d.find(nil, other, other)
+	})
+}
+
+func TestARestartEndsAPauseUnlessTheRivalLookedTheSame(t *testing.T) {
+	for _, location := range []string{"first", "second"} {
+		d := newTestDatabase(t)
+		other := d.primary.copyTo(location, "1")
+		d.find(ErrTwoPrimaries, d.primary, other)
+		d.primary.is = participants.PrimaryUnreachable
+		if restarted := other.copyTo("first", "1"); location == "first" {
+			d.find(ErrTwoPrimaries, d.primary, restarted)
+		} else {
+			d.find(nil, restarted, restarted)
 		}
 	}
 }

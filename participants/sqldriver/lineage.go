@@ -34,6 +34,8 @@ type lineage struct {
 	Former   []string `json:"former,omitempty"` // the IDs of servers that were replaced or rejected
 	// Rivals are the IDs of servers that were writable at the same time as this one.
 	Rivals []string `json:"rivals,omitempty"`
+	// Lookalike is true if one of them had this server's ID and location.
+	Lookalike bool `json:"lookalike,omitempty"`
 	// PausedBy names the participant whose DSN leads to another writable server.
 	PausedBy string `json:"paused_by,omitempty"`
 }

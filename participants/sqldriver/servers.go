@@ -35,6 +35,8 @@ const (
 	witnessTimeout = 2 * time.Second
 	// busyWait is how long the search for an open connection continues while all are in use.
 	busyWait = 500 * time.Millisecond
+	// busyLimit is how long such searches may fail before the connections count as hung.
+	busyLimit = 20 * time.Second
 )
 
 // Server describes the server that a connection has reached. Replicas and clones share the identity
@@ -86,7 +88,7 @@ type Hosts interface {
 	// visit. Unless all is set, it may leave out the server in use if no other one is writable.
 	Survey(ctx context.Context, all bool, visit func([]Server))
 	// Borrow passes the server of an idle connection to visit, if there is one and it answers. It opens
-	// no connection, and reports whether any are open.
+	// no connection, and reports whether any are open that may be idle soon.
 	Borrow(ctx context.Context, visit func(Server)) (open bool)
 }
 
@@ -107,6 +109,8 @@ type Servers struct {
 	failedOver            func()
 	changing              chan struct{} // held during a choice
 	surveyWanted          chan struct{}
+
+	busySince time.Time // when the recorded primary was first found busy; guarded by changing
 
 	admitted   atomic.Pointer[Generation] // of the latest connection
 	nextSurvey atomic.Pointer[survey]     // has not begun yet
@@ -253,7 +257,7 @@ func (s *Servers) Watch(ctx context.Context) {
 // PrimaryState implements [participants.PrimaryWitness].
 func (s *Servers) PrimaryState(ctx context.Context, key string) participants.PrimaryState {
 	state := s.connectedState(ctx, key)
-	if state == participants.PrimaryUnreachable && s.Hosts != nil {
+	if state <= participants.PrimaryBusy && s.Hosts != nil {
 		s.Hosts.Survey(ctx, true, func(found []Server) {
 			for _, seen := range found {
 				if s.Recorded(seen) {
@@ -274,8 +278,14 @@ func (s *Servers) connectedState(ctx context.Context, key string) (state partici
 		}
 	}
 	for end := time.Now().Add(busyWait); s.Hosts != nil && s.Hosts.Borrow(ctx, visit); {
-		if state != participants.PrimaryUnreachable || time.Now().After(end) || !async.Sleep(ctx, time.Millisecond) {
+		if state != participants.PrimaryUnreachable || !async.Sleep(ctx, time.Millisecond) {
 			break
+		}
+		if time.Now().After(end) {
+			if s.Hosts.Several() { // A survey can reach the primary if it works.
+				break
+			}
+			return participants.PrimaryBusy
 		}
 	}
 	return state
