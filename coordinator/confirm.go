@@ -32,6 +32,7 @@ type recentCommits struct {
 	// repairs counts the events after which a branch may commit outside a read's hold. settled is one more
 	// than it was when no resolved branch was found prepared.
 	repairs, settled uint64
+	repairing        int      // such commits in flight
 	horizon          txn.Time // the last result of Config.CheckedHorizon
 }
 
@@ -145,11 +146,16 @@ func (c *Coordinator) ConfirmCommits(ctx context.Context, participant string, su
 	})
 }
 
-// noteRepair fails the consistent reads in progress, before a commit that their holds do not control.
-func (q *participantQueue) noteRepair() {
-	q.t.mu.Lock()
-	defer q.t.mu.Unlock()
-	q.commits.repairs++
+// beginRepair fails the consistent reads that overlap a commit which their holds do not control.
+func (q *participantQueue) beginRepair() (end func()) {
+	count := func(change int) {
+		q.t.mu.Lock()
+		defer q.t.mu.Unlock()
+		q.commits.repairs++
+		q.commits.repairing += change
+	}
+	count(1)
+	return func() { count(-1) }
 }
 
 // noteResolved does the same for the branches that an operator has resolved as committed. Reads no longer wait
@@ -188,7 +194,11 @@ func (r *read) checkBefore(ctx context.Context, p *readPart) error {
 
 // checkResolved fails if a branch that an operator has resolved as committed is still prepared.
 func (q *participantQueue) checkResolved(ctx context.Context, repairs uint64) error {
-	prepared, err := q.listPrepared(ctx)
+	var prepared []participants.Branch
+	err := q.askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {
+		prepared, err = p.Recover(ctx, q.t.view.ClusterID())
+		return err
+	})
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
@@ -205,20 +215,25 @@ func (q *participantQueue) checkResolved(ctx context.Context, repairs uint64) er
 
 // checkAfter runs after a part's snapshot, and confirms that the database had all of its commits.
 func (r *read) checkAfter(ctx context.Context, p *readPart) error {
-	for q, before := range p.repairs {
+	for q := range p.repairs {
 		if r.t.cfg.Confirm != nil {
 			if err := r.t.cfg.Confirm(ctx, q.name); err != nil {
 				return err
 			}
 		}
-		r.t.mu.Lock()
-		repaired := q.commits.repairs != before
-		r.t.mu.Unlock()
-		if repaired {
+	}
+	// The repairs are compared last, because a full check could begin and finish at any time.
+	if err := r.checkRecovering(p); err != nil {
+		return err
+	}
+	r.t.mu.Lock()
+	defer r.t.mu.Unlock()
+	for q, before := range p.repairs {
+		if q.commits.repairs != before || q.commits.repairing > 0 {
 			return errors.New("a branch was resolved or committed again during the read")
 		}
 	}
-	return r.checkRecovering(p)
+	return nil
 }
 
 func (r *read) checkRecovering(p *readPart) error {

@@ -75,3 +75,14 @@ func TestLoadsNameABranchThatIsLeftPrepared(t *testing.T) {
 		}
 	})
 }
+
+func TestABrokenSecondNameDoesNotStopReads(t *testing.T) {
+	runWithSnapshots(t, Config{}, func(r *rig, _ *snapshots) {
+		r.depose()
+		for name, driver := range map[string]string{"a": "fake", "c": "missing"} {
+			r.log.participants[name] = participants.Registration{Name: name, Driver: driver, Identity: "shop", Database: "shop", Revision: 1}
+		}
+		r.lead()
+		r.wantRead(r.startRead("", ""))
+	})
+}

@@ -95,9 +95,7 @@ func (q *participantQueue) commitStatuses(ctx context.Context, ids []BranchID) (
 		b.TxID, b.Number = id.ID, id.Branch
 		branches[i] = b
 	}
-	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
-	defer cancel()
-	err = q.driver.call(ctx, func(p participants.Participant) (err error) {
+	err = q.askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {
 		checker, ok := p.(participants.CommitChecker)
 		if !ok {
 			return fmt.Errorf("the driver cannot look for lost commits: %w", errors.ErrUnsupported)
@@ -109,6 +107,31 @@ func (q *participantQueue) commitStatuses(ctx context.Context, ids []BranchID) (
 		err = fmt.Errorf("the driver returned %d statuses for %d branches", len(statuses), len(branches))
 	}
 	return statuses, err
+}
+
+// askDatabase makes a call that changes nothing. If that fails, it tries the other names that use the same marker
+// table, so that one with a broken DSN does not stop the checks and reads of the whole database.
+func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Context, participants.Participant) error) error {
+	through := func(q *participantQueue) error {
+		ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
+		defer cancel()
+		return q.driver.call(ctx, func(p participants.Participant) error { return ask(ctx, p) })
+	}
+	err := through(q)
+	if err == nil {
+		return nil
+	}
+	own, _ := q.t.view.Participant(q.name)
+	for _, other := range q.t.view.Participants() {
+		if other.Name == own.Name || own.Database == "" || other.Database != own.Database || q.t.drivers.Scope(other) != q.t.drivers.Scope(own) {
+			continue
+		}
+		failed := through(q.t.queueFor(other.Name))
+		if now, _ := q.t.view.Participant(other.Name); failed == nil && now.Revision == other.Revision {
+			return nil
+		}
+	}
+	return err
 }
 
 // PrimaryState returns the highest state that some participants report for the primary that they share; see
@@ -144,7 +167,7 @@ func (c *Coordinator) PrimaryState(ctx context.Context, names []string, key stri
 }
 
 func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction, branch int) error {
-	q.noteRepair()
+	defer q.beginRepair()()
 	_, b := q.storedDelivery(tx, branch)
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()

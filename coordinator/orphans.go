@@ -287,7 +287,7 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		}
 		return nil
 	case txn.CommitBranch:
-		q.noteRepair()
+		defer q.beginRepair()()
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
 		if tx.Decision() == txn.Commit {

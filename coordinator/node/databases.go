@@ -34,9 +34,11 @@ const (
 // databaseWatches has a watch for each database participant, during one leadership.
 type databaseWatches struct {
 	// Set once by newDatabaseWatches.
-	n    *Node
-	ctx  context.Context
-	pace *time.Ticker
+	n   *Node
+	ctx context.Context
+	// These slow down background checks; see fullCheck.list.
+	pace    *time.Ticker
+	reading chan struct{}
 
 	mu     sync.Mutex
 	byName map[string]*databaseWatch // guarded by mu
@@ -44,7 +46,7 @@ type databaseWatches struct {
 }
 
 func newDatabaseWatches(ctx context.Context, n *Node) *databaseWatches {
-	return &databaseWatches{n: n, ctx: ctx, pace: time.NewTicker(backgroundPace), byName: map[string]*databaseWatch{}}
+	return &databaseWatches{n: n, ctx: ctx, pace: time.NewTicker(backgroundPace), reading: make(chan struct{}, 1), byName: map[string]*databaseWatch{}}
 }
 
 // run starts and wakes the watches until the leadership ends.
@@ -196,10 +198,14 @@ func (w *databaseWatch) runConfirmations(ctx context.Context) {
 	}
 }
 
-// confirmed reports whether no commit is waiting to be checked, under any name of a participant's database.
-// The names may share a marker table, and so a horizon.
+// confirmed reports whether no commit is waiting to be checked, under any name that may share a participant's
+// marker table, and so its horizon.
 func (all *databaseWatches) confirmed(p fsm.Participant) bool {
-	return !slices.ContainsFunc(append(all.n.lineages.sharing(p), p), func(p fsm.Participant) bool {
+	scope := p.Lineage.Scope
+	return !slices.ContainsFunc(all.n.Machine.Participants(), func(p fsm.Participant) bool {
+		if p.Lineage.Scope != scope {
+			return false
+		}
 		w := all.of(p)
 		if w == nil {
 			return true

@@ -90,6 +90,8 @@ func TestVerifyCountsCommitsAndWithdrawsThoseThatAreBack(t *testing.T) {
 		x.db.change(func() { clear(x.db.missing); x.db.missing[forgotten] = participants.StatusUnknown })
 		verify(22, coordinator.CommitCheck{Unknown: 1})
 		x.wantDamaged()
+		x.lose(lost)
+		verify(21, coordinator.CommitCheck{Lost: 1, Unknown: 1})
 
 		x.db.change(func() { x.db.broken = true })
 		for name, want := range map[string]error{"db": coordinator.ErrUnverified, "a": coordinator.ErrInvalid, "z": coordinator.ErrUnknownParticipant} {
@@ -117,6 +119,9 @@ func TestAnotherDatabaseIsCheckedOnlyIfItIsACopy(t *testing.T) {
 		x.db.change(func() { x.db.missingAt["copy"] = lost })
 		x.register("db", "copy", "{}")
 		x.wantDamaged(lost)
+		if got, err := x.leader(nil).VerifyCommits(x.ctx(), "db"); err != nil || got.Unknown != 1 {
+			t.Errorf("got %+v, %v; want the first database's commit to count as unknown", got, err)
+		}
 	})
 }
 

@@ -94,14 +94,8 @@ func (c *fullCheck) finishDue(ctx context.Context) error {
 
 // scopeOf identifies the marker table of a registration. It is never 0.
 func (n *Node) scopeOf(p fsm.Participant) uint64 {
-	scope := p.Identity
-	if driver, ok := n.cfg.Drivers[p.Driver].(participants.TemplateDriver); ok {
-		if template, err := driver.BranchTemplate(registration(p), n.Machine.ClusterID(), 1, participants.BranchOptions{}); err == nil {
-			scope = template.Scope
-		}
-	}
 	hash := fnv.New64a()
-	hash.Write([]byte(scope))
+	hash.Write([]byte(n.cfg.Drivers.Scope(registration(p))))
 	return hash.Sum64() | 1
 }
 
@@ -132,7 +126,7 @@ func (c *fullCheck) updateScope(ctx context.Context) error {
 		if err := c.n.lineages.update(ctx, c.participant, func(l *fsm.Lineage) { l.Scope, l.Since, l.Horizon = scope, lineage.Since, horizon }); err != nil {
 			return err
 		}
-		c.startIndex, c.owed = c.n.Machine.AppliedIndex(), nil
+		c.startIndex, c.owed, c.found = c.n.Machine.AppliedIndex(), nil, coordinator.Verification{}
 	}
 	if elsewhere > 0 {
 		c.n.logger.Warn("cannot check some earlier commits, because the marker table has none that old", "participant", c.name, "commits", elsewhere)
@@ -152,18 +146,36 @@ func (c *fullCheck) eachPage(ctx context.Context, use pageFunc) error {
 	query := fsm.Query{Participant: c.name, States: []txn.State{txn.Committing, txn.Committed}, Limit: participants.MaxCheckedCommits}
 	for {
 		c.found.Horizon = c.n.checkedHorizon(c.name)
-		page, next, more := c.n.Machine.List(query)
+		page, next, more := c.list(ctx, query)
 		if err := c.ask(ctx, page, use); err != nil || !more || next.Time() < c.found.Horizon {
 			return err
 		}
 		query.Before = next
-		if s := c.load(); !c.due() && s.waiting == 0 && s.scoped == c.participant.Revision {
-			select {
-			case <-c.all.pace.C:
-			case <-ctx.Done():
-			}
+	}
+}
+
+// list reads a page of the history. A new leader does this for all databases at once, so unless the check is
+// urgent they share half a core, and slow down further once they have found their newest commits.
+func (c *fullCheck) list(ctx context.Context, query fsm.Query) ([]*txn.Transaction, txn.TxID, bool) {
+	switch s := c.load(); {
+	case c.due(), s.waiting > 0:
+	case s.primed == c.participant.Revision:
+		select {
+		case <-c.all.pace.C:
+		case <-ctx.Done():
+		}
+	default:
+		select {
+		case c.all.reading <- struct{}{}:
+			began := time.Now()
+			defer func() {
+				async.Sleep(ctx, time.Since(began))
+				<-c.all.reading
+			}()
+		case <-ctx.Done():
 		}
 	}
+	return c.n.Machine.List(query)
 }
 
 // ask gets the statuses of a page's acknowledged commits, and of those that are reported as lost.
@@ -171,7 +183,11 @@ func (c *fullCheck) ask(ctx context.Context, page []*txn.Transaction, use pageFu
 	var txs []*txn.Transaction
 	for _, tx := range page {
 		switch b := c.branch(tx); {
-		case tx.Decided.Index > c.startIndex, beganAt(tx) <= c.participant.Lineage.Since, tx.ID.Time() < c.found.Horizon, b.Resolved != txn.Undecided:
+		case tx.Decided.Index > c.startIndex, tx.ID.Time() < c.found.Horizon, b.Resolved != txn.Undecided:
+		case beganAt(tx) <= c.participant.Lineage.Since:
+			if b.Receipt == txn.Done {
+				c.found.Unknown++
+			}
 		case b.Owed():
 			c.owed = append(c.owed, tx.ID)
 		case b.Receipt == txn.Done, b.Receipt == txn.HeuristicAbort:
@@ -239,10 +255,15 @@ func (c *fullCheck) check(ctx context.Context, txs []*txn.Transaction, statuses 
 	})
 }
 
-// withdraw resolves the damage of a commit that is back, so that no operator applies it a second time.
+// withdraw removes the damage of a commit that is back, so that no operator applies it a second time.
 func (c *fullCheck) withdraw(ctx context.Context, tx *txn.Transaction) error {
 	c.n.logger.Warn("a commit that was reported as lost is in the database again", "txid", tx.ID, "participant", c.name)
-	_, err := c.n.Coordinator.Resolve(ctx, txn.Resolve{ID: tx.ID, Branch: tx.Branch(c.name), As: txn.Commit})
+	var command txn.Command = txn.ReportLoss{ID: tx.ID, Branch: tx.Branch(c.name), Withdraw: true}
+	// Only a Resolve releases the messages that wait for the branch. It also excludes the branch from later checks.
+	if !tx.State.Finished() || c.n.Machine.Level() < fsm.LevelVerify {
+		command = txn.Resolve{ID: tx.ID, Branch: tx.Branch(c.name), As: txn.Commit}
+	}
+	_, err := c.n.Coordinator.Resolve(ctx, command)
 	return err
 }
 

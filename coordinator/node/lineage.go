@@ -10,6 +10,7 @@ import (
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
+	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants"
 )
 
@@ -58,9 +59,8 @@ func (l *lineages) set(ctx context.Context, by fsm.Operator, p fsm.Participant, 
 		Who: by.Who, Why: by.Why, Action: "accept server", Target: p.Name,
 		Command: fsm.SetLineage{Participant: p.Name, Identity: p.Identity, Old: p.Lineage, New: next},
 	}))
-	select {
-	case l.changed <- struct{}{}:
-	default:
+	if next.Record != p.Lineage.Record || next.Unchecked > p.Lineage.Unchecked {
+		async.Signal(l.changed)
 	}
 	if err == nil {
 		l.mu.Lock()
@@ -140,6 +140,11 @@ func (d driverLineage) Save(ctx context.Context, old, record string, failover bo
 		if n := d.all.n; old == "" && next.Scope == 0 {
 			if next.Since = n.Machine.AppliedIndex(); n.Machine.Level() >= fsm.LevelVerify {
 				next.Scope, next.Horizon = n.scopeOf(p), n.Machine.Cluster().Horizon
+				for _, other := range n.Machine.Participants() {
+					if other.Lineage.Scope == next.Scope { // Its commits may be waiting for a check in the same table.
+						next.Horizon = min(next.Horizon, other.Lineage.Horizon)
+					}
+				}
 			}
 		}
 		if failover {

@@ -41,6 +41,9 @@ If the check takes longer than --request-timeout, it continues in the background
 					"horizon", cli.FormatTime(cli.AsTime(found.GetHorizon()))+" (earlier commits cannot be checked)",
 				)
 			}
+			if found.GetUnknown() > 0 {
+				env.WarnAll([]string{"the unknown commits may be lost: the marker table was recreated, replaced or cleaned up after them"})
+			}
 			if found.GetLost() > 0 {
 				env.WarnAll([]string{"list the lost commits with decree tx list --damaged --participant " + args[0]})
 				return cli.AlreadyShown(client.ErrDamaged)
