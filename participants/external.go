@@ -103,6 +103,7 @@ type Confirmer interface {
 	// ConfirmPrepared votes yes if the branch is prepared in this resource and
 	// this Participant is able to commit it and roll it back. Otherwise it votes
 	// no, with a reason that names the likely mistake. It is idempotent, and an
-	// error means that the state of the branch is unknown.
+	// error means that the state of the branch is unknown. If the resource
+	// replicates synchronously, a yes vote waits until the replicas have the branch.
 	ConfirmPrepared(ctx context.Context, b Branch) (Vote, error)
 }

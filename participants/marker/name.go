@@ -1,6 +1,7 @@
 package marker
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strconv"
@@ -148,3 +149,8 @@ func ParseXID(x XID) (Branch, bool) {
 
 // String is the id as it stands in SQL: 'gtrid','bqual',format.
 func (x XID) String() string { return fmt.Sprintf("'%s','%s',%d", x.GTRID, x.BQUAL, FormatID) }
+
+// SyncKey returns a new key for a row that is inserted and deleted in one transaction, only to wait
+// for synchronous replication. No two such transactions lock the same row, so the server can flush
+// and replicate them together. The key is outside the range of every cluster's branches.
+func SyncKey(cluster string) string { return "decree-sync-" + cluster + "-" + rand.Text() }

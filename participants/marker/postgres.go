@@ -84,7 +84,8 @@ type Postgres struct {
 	// Confirm describes a prepared transaction: gid, the name's lock. It returns no
 	// row if there is none, and otherwise the OID of its database,
 	// its owner, whether the login can end it (after SET ROLE), the current role,
-	// and whether it holds the name's lock, which shows that it ran Insert.
+	// whether it holds the name's lock, which shows that it ran Insert, and whether
+	// the server replicates synchronously.
 	Confirm string
 	// Note records the server's identifier and the 64-bit transaction ID of a prepared
 	// branch that may have no marker row: [Branch.PostgresNoteKey], gid.
@@ -109,10 +110,9 @@ type Postgres struct {
 	// horizon. It answers with what is stored then. An epoch that is over does not
 	// raise the horizon either.
 	RaiseFence string
-	// Sync writes a row of no consequence: cluster. Once it has committed, whatever
-	// was seen before it is as durable as the server makes a commit, on its
-	// synchronous standbys too.
-	Sync string
+	// Sync inserts a row and Unsync deletes it: [SyncKey]. Once a transaction with both
+	// has committed, the synchronous standbys have everything that was visible before it.
+	Sync, Unsync string
 	// Forget deletes rows in a range: from, before, limit. It sees only those of
 	// branches that have ended.
 	Forget string
@@ -197,7 +197,8 @@ func NewPostgres(schema string) (Postgres, error) {
 		Confirm: `SELECT dbid, pg_get_userbyid(ownerid),` +
 			` pg_get_userbyid(ownerid) = current_user OR pg_has_role(session_user, ownerid,` +
 			` CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END), current_user,` +
-			` NOT pg_try_advisory_xact_lock_shared($2) FROM pg_prepared_xact() WHERE gid = $1`,
+			` NOT pg_try_advisory_xact_lock_shared($2), current_setting('synchronous_standby_names') <> ''` +
+			` FROM pg_prepared_xact() WHERE gid = $1`,
 		// The view has only the low 32 bits of the ID. The rest follows from the ID of
 		// this transaction, which is less than 2^31 later.
 		Note: in(`INSERT INTO @decree_branch (gid, state, reason) SELECT $1, 'note',` +
@@ -217,7 +218,8 @@ func NewPostgres(schema string) (Postgres, error) {
 			` ON CONFLICT (cluster) DO UPDATE SET epoch = greatest(f.epoch, excluded.epoch),` +
 			` horizon = CASE WHEN excluded.epoch >= f.epoch THEN greatest(f.horizon, excluded.horizon) ELSE f.horizon END` +
 			` RETURNING epoch, horizon`),
-		Sync: in(`UPDATE @decree_fence SET epoch = epoch WHERE cluster = $1`),
+		Sync:   in(`INSERT INTO @decree_branch (gid, state) VALUES ($1, 'note')`),
+		Unsync: in(`DELETE FROM @decree_branch WHERE gid = $1`),
 		Forget: in(`DELETE FROM @decree_branch WHERE gid IN (SELECT gid FROM @decree_branch` +
 			` WHERE gid >= $1 AND gid < $2 ORDER BY gid LIMIT $3)`),
 	}, nil

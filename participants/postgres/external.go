@@ -39,7 +39,7 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 }
 
 // ConfirmPrepared implements [participants.Confirmer]. It takes one round trip for
-// a branch that began with decree's marker statement.
+// a branch that began with decree's marker statement, and a second one if replication is synchronous.
 func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch) (vote participants.Vote, err error) {
 	if err := p.servers.Paused(); err != nil {
 		return participants.Vote{}, err
@@ -64,12 +64,13 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 		return participants.Vote{}, err
 	}
 	var database, owner, role string
-	var here, mayEnd, marked bool
+	var here, mayEnd, marked, synchronous bool
 	for _, r := range found.rows {
 		database, here, owner, mayEnd, role, marked = r.text(0), r.text(0) == s.databaseOID, r.text(1), r.bool(2), r.text(3), r.bool(4)
+		synchronous = r.bool(5)
 	}
 	if here && mayEnd && marked {
-		return participants.Yes(), nil // its own marker row excludes any other
+		return p.voteOnceReplicated(ctx, s, b, synchronous) // its own marker row excludes any other
 	}
 	look, err := s.query(ctx, p.sql.Look, gid, b.Cluster)
 	if err != nil {
@@ -101,12 +102,24 @@ func (p *participant) confirm(ctx context.Context, s *session, b branch) (partic
 	}
 	// The note must be durable before the decision: once the branch has committed, it
 	// may be the only way to prove that.
-	s.unreplicated = false
 	if _, err := s.query(ctx, p.sql.Note, b.name.PostgresNoteKey(), gid); err != nil {
 		return participants.Vote{}, err
 	}
-	if s.unreplicated {
-		return participants.Vote{}, errUnreplicated
+	return p.voteOnceReplicated(ctx, s, b, synchronous)
+}
+
+// voteOnceReplicated votes yes when the synchronous standbys have a prepared branch. The application's
+// PREPARE TRANSACTION does not prove that: it may still be waiting, and it succeeds if it is cancelled.
+func (p *participant) voteOnceReplicated(ctx context.Context, s *session, b branch, synchronous bool) (participants.Vote, error) {
+	if !synchronous {
+		return participants.Yes(), nil
+	}
+	if missing := p.noStandby.Load(); missing != nil {
+		return participants.Vote{}, *missing
+	}
+	if err := p.awaitStandbys(ctx, s, b.Cluster); err != nil {
+		p.suspectStandbys()
+		return participants.Vote{}, fmt.Errorf("wait for the synchronous standbys: %w", err)
 	}
 	return participants.Yes(), nil
 }

@@ -110,7 +110,10 @@ var errUnreplicated = errors.New("the synchronous standbys have not confirmed th
 // session has seen. A branch appears in pg_prepared_xacts before they have it.
 func (p *participant) awaitStandbys(ctx context.Context, s *session, cluster string) error {
 	s.unreplicated = false
-	if _, err := s.query(ctx, p.sql.Sync, cluster); err != nil {
+	key, batch := marker.SyncKey(cluster), s.batch(ctx)
+	batch.exec(p.sql.Sync, key)
+	batch.exec(p.sql.Unsync, key)
+	if _, err := sendAll(batch); err != nil {
 		return err
 	}
 	if s.unreplicated {
