@@ -38,7 +38,8 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 	}.For(cluster, number, o)
 }
 
-// ConfirmPrepared implements [participants.Confirmer] in one round trip.
+// ConfirmPrepared implements [participants.Confirmer]. It takes one round trip, unless the
+// semi-synchronous replicas may not have the branch.
 //
 // XA RECOVER lists the branches of every database on the server. Only the marker
 // row shows that a branch belongs to this one, and names the session that must be
@@ -51,6 +52,13 @@ func (p *participant) ConfirmPrepared(ctx context.Context, b participants.Branch
 	name, err := sqldriver.NameOf(b)
 	if err == nil {
 		seen, err = p.readPrepared(ctx, name)
+	}
+	if err == nil && seen.vote(name) == participants.Yes() {
+		if seen.semiSync {
+			err = p.awaitReplicas(ctx, b.Cluster)
+		} else if seen.inherited {
+			err = p.awaitReplicasIfSemiSync(ctx, b.Cluster)
+		}
 	}
 	if err == nil && seen.detached {
 		err = p.rememberDetached(ctx, name)

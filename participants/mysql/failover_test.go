@@ -106,6 +106,7 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
 	wantCount(t, openSnapshot(t, p, countRows), 1)
+	checkVotesWaitForReplica(t, b, p, replica)
 	b.exec(t, set+"enabled = OFF")
 }
 

@@ -23,9 +23,10 @@ var mariadbServer = server{
 	explain:     "EXPLAIN EXTENDED ",
 	processList: "SHOW PROCESSLIST",
 
-	replicating:    mariadbApplies + " OR EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Slave_IO')",
-	idVariable:     "server_id",
-	semiSyncPrefix: "rpl_semi_sync_master_",
+	replicating:      mariadbApplies + " OR EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Slave_IO')",
+	idVariable:       "server_id",
+	semiSyncPrefix:   "rpl_semi_sync_master_",
+	killEndsSemiSync: true,
 
 	section: "mariadbd",
 	unfit: []unfitSetting{

@@ -181,7 +181,11 @@ func (p *participant) try(ctx context.Context, e *entry, w *work) (participants.
 	case refusal != nil:
 		return p.refuse(ctx, s, w, refusal)
 	}
+	unreplicated := w.interrupted.Load() && s.server.killEndsSemiSync
 	p.keep(e, s, w.Digest)
+	if unreplicated {
+		return participants.Vote{}, ctx.Err() // a repeated prepare waits for the replicas
+	}
 	return participants.Yes().With(w.results.String()), nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
 )
 
 const (
@@ -140,6 +141,31 @@ func (s *session) checkReplicas(ctx context.Context) error {
 		return err
 	}
 	return fmt.Errorf("%w (it is connected, but has not acknowledged a write for %s): %s", errNoReplica, stalledAfter, advice)
+}
+
+// awaitReplicas commits a dummy write, and so waits until the semi-synchronous replicas have received
+// every branch that XA RECOVER has listed.
+func (p *participant) awaitReplicas(ctx context.Context, cluster string) error {
+	return p.withSession(ctx, func(s *session) error {
+		key := marker.SyncKey(cluster)
+		if _, err := s.exec(ctx, "START TRANSACTION;\n"+p.sql.Mark+";\n"+p.sql.Forget+";\nCOMMIT", key, key); err != nil {
+			s.close() // this rolls the transaction back
+			return fmt.Errorf("wait for the semi-synchronous replicas: %w", err)
+		}
+		return nil
+	})
+}
+
+func (p *participant) awaitReplicasIfSemiSync(ctx context.Context, cluster string) error {
+	var state semiSync
+	err := p.withSession(ctx, func(s *session) (err error) {
+		state, err = s.readSemiSync(ctx)
+		return err
+	})
+	if err != nil || !state.on("enabled") {
+		return err
+	}
+	return p.awaitReplicas(ctx, cluster)
 }
 
 // keylessTables warns of tables on which XA can stall a replica. Without a key, the replica scans

@@ -253,6 +253,12 @@ func (p *participant) remembered(ctx context.Context, r participants.Record, f p
 			return participants.Vote{}, false, err
 		}
 	}
+	if r.Status == participants.StatusPrepared {
+		// An interrupt or a crash may have ended the first prepare's wait for the replicas.
+		if err := p.awaitReplicasIfSemiSync(ctx, b.Cluster); err != nil {
+			return participants.Vote{}, false, err
+		}
+	}
 	vote, known = r.Prepare(f, b.Branch)
 	return vote, known, nil
 }

@@ -46,6 +46,8 @@ type server struct {
 	replicating string
 	// semiSyncPrefix begins the primary's settings for semi-synchronous replication.
 	semiSyncPrefix string
+	// killEndsSemiSync means that KILL QUERY makes a statement that waits for a replica succeed, without a warning.
+	killEndsSemiSync bool
 
 	// section of the server's configuration file.
 	section string

@@ -72,18 +72,26 @@ type preparedState struct {
 	// detached means that the branch is prepared and that its session is done with it, so any
 	// session can end it. If it is false, release has to find out.
 	detached bool
+	// semiSync means that the server is MariaDB with semi-synchronous replication.
+	semiSync bool
+	// inherited means that the branch was prepared before this server started, or on another one.
+	inherited bool
 }
 
 // readPrepared takes one round trip. It reads the row twice, as readState does, and checks
 // the owner's lock after the listing, as settle does.
 func (p *participant) readPrepared(ctx context.Context, name marker.Branch) (seen preparedState, err error) {
 	err = p.withSession(ctx, func(s *session) error {
-		results, err := s.queryAll(ctx, "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+p.sql.LookOwner+";\n"+p.sql.Look, name.GID(), name.GID())
+		text, sets := "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+p.sql.LookOwner+";\n"+p.sql.Look, 3
+		if s.server.killEndsSemiSync {
+			text, sets = text+";\nSELECT 1 FROM DUAL WHERE @@global."+s.server.semiSyncPrefix+"enabled", 4
+		}
+		results, err := s.queryAll(ctx, text, name.GID(), name.GID())
 		if err != nil {
 			return err
 		}
-		if len(results) != 3 {
-			return fmt.Errorf("the server returned %d result sets, expected 3", len(results))
+		if len(results) != sets {
+			return fmt.Errorf("the server returned %d result sets, expected %d", len(results), sets)
 		}
 		prepared, err := parseXIDs(results[0])
 		if err != nil {
@@ -99,6 +107,8 @@ func (p *participant) readPrepared(ctx context.Context, name marker.Branch) (see
 		seen.branchState, err = parseRow(results[1], &lockFree)
 		owner, named := marker.ParseMySQLOwner(seen.owner)
 		seen.detached = s.server.detaches && seen.listed && named && !owner.Keeps && lockFree == 1
+		seen.semiSync = s.server.killEndsSemiSync && len(results[3]) > 0
+		seen.inherited = owner.Started != s.owner.Started
 		return err
 	})
 	if err != nil {

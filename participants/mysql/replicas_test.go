@@ -1,0 +1,50 @@
+package mysql
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+// checkVotesWaitForReplica needs semi-synchronous replication without a timeout.
+func checkVotesWaitForReplica(t *testing.T, b *testDatabase, p *participant, replica *databases.Server) {
+	branch := branchOf(add("unacknowledged"))
+	result := make(chan error, 1)
+	voteWithoutReplica := func(ctx context.Context, ask func(context.Context, participants.Branch) (participants.Vote, error)) {
+		must(t, replica.StopReceiving(t.Context()))
+		go func() {
+			vote, err := ask(ctx, branch)
+			if err == nil && vote != participants.Yes() {
+				err = errors.New(vote.Reason)
+			}
+			result <- err
+		}()
+		poll.Until(t, "the vote to wait for the replica", func() bool {
+			if len(result) > 0 {
+				t.Fatalf("the vote did not wait for the replica: %v", <-result)
+			}
+			return b.number(t, "SELECT COUNT(*) FROM "+sessionList+" WHERE state LIKE 'Waiting for semi-sync ACK%'") > 0
+		})
+	}
+	if b.isMySQL() {
+		mustPrepare(t, p, branch)
+	} else {
+		ctx, interrupt := context.WithCancel(withinPatience(t))
+		voteWithoutReplica(ctx, p.Prepare)
+		interrupt()
+		if err := <-result; err == nil {
+			t.Fatal("an interrupted prepare voted yes without the replica")
+		}
+		voteWithoutReplica(withinPatience(t), p.ConfirmPrepared)
+		must(t, replica.Follow(t.Context(), b.server))
+		must(t, <-result)
+	}
+	voteWithoutReplica(withinPatience(t), p.Prepare)
+	must(t, replica.Follow(t.Context(), b.server))
+	must(t, <-result)
+	mustAbort(t, p, branch)
+}
