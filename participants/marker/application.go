@@ -151,9 +151,12 @@ func (m MySQL) Template(a Application, isolation string) Template {
 	checks += fmt.Sprintf(` WHEN EXISTS (SELECT 1 FROM %sdecree_fence WHERE cluster = '%s' AND horizon > %s) OR NOT GET_LOCK(%s, 0) THEN '%s'`,
 		m.qualifier, a.Branch.Cluster, txidNanos, lock, alreadyUsed)
 
+	seconds := a.lockTimeoutIn(time.Second)
 	setup := raise(checks) + `, @decree_owner = CONCAT_WS(' ', CONNECTION_ID(), ` + MySQLStarted + `, ` + lock + `),` +
-		fmt.Sprintf(` @decree_lock_wait = IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout), SESSION innodb_lock_wait_timeout = %d`, a.lockTimeoutIn(time.Second))
-	restore := `SET SESSION innodb_lock_wait_timeout = CAST(IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),` +
+		fmt.Sprintf(` @decree_lock_wait = IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout), SESSION innodb_lock_wait_timeout = %d,`, seconds) +
+		fmt.Sprintf(` @decree_metadata_wait = IFNULL(@decree_metadata_wait, @@lock_wait_timeout), SESSION lock_wait_timeout = %d`, min(seconds, MySQLMaxMetadataWait))
+	const restoreMetadataWait = `SET SESSION lock_wait_timeout = CAST(IFNULL(@decree_metadata_wait, @@lock_wait_timeout) AS UNSIGNED), @decree_metadata_wait = NULL`
+	restore := restoreMetadataWait + `, SESSION innodb_lock_wait_timeout = CAST(IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),` +
 		` @decree_lock_wait = NULL, @decree_owner = IF(RELEASE_LOCK(` + lock + `), NULL, NULL)`
 	if isolation != "" {
 		// Older versions of MariaDB lack the variable, and would fail without giving the reason.
@@ -177,8 +180,10 @@ func (m MySQL) Template(a Application, isolation string) Template {
 			raise("WHEN ROW_COUNT() <> 1 THEN " + quote(alreadyUsed)),
 		},
 		Prepare: []string{"XA END " + xid, "XA PREPARE " + xid, restore, readOnly},
+		// XA ROLLBACK waits for a backup's global read lock. If it timed out, the connection would
+		// return to its pool with the branch still open.
 		Rollback: []string{
-			"XA END " + xid, "ROLLBACK", "XA START " + shield, "XA ROLLBACK " + xid,
+			restoreMetadataWait, "XA END " + xid, "ROLLBACK", "XA START " + shield, "XA ROLLBACK " + xid,
 			"XA END " + shield, "XA ROLLBACK " + shield, restore, readOnly,
 		},
 		Discard:  []string{"ROLLBACK", "XA ROLLBACK " + xid, readOnly},

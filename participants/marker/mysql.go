@@ -192,6 +192,9 @@ type MySQLOwner struct {
 const MySQLStarted = `CAST(UNIX_TIMESTAMP() - (SELECT variable_value FROM /*M! information_schema.global_status */ /*!80000 performance_schema.global_status */` +
 	` WHERE variable_name = 'UPTIME') AS SIGNED)`
 
+// MySQLMaxMetadataWait is the highest lock_wait_timeout that the servers accept, in seconds.
+const MySQLMaxMetadataWait = 365 * 24 * 60 * 60
+
 // MySQLClaim takes a session's lock, by its name. It answers with the owner's
 // Connection and Started, and with 1.
 const MySQLClaim = `SELECT CONNECTION_ID(), ` + MySQLStarted + `, GET_LOCK(?, 0)`

@@ -70,7 +70,7 @@ func (a application) rollBack(branch participants.BranchSQL) {
 // state describes everything that a branch changes in its session.
 func (a application) state() (state string) {
 	a.Helper()
-	const ask = `SELECT CONCAT_WS(' ', @@innodb_lock_wait_timeout, @@completion_type, @decree_owner, @decree_lock_wait /*!80000 , @@transaction_isolation, @decree_isolation, RELEASE_ALL_LOCKS() */)`
+	const ask = `SELECT CONCAT_WS(' ', @@innodb_lock_wait_timeout, @@lock_wait_timeout, @decree_metadata_wait, @@completion_type, @decree_owner, @decree_lock_wait /*!80000 , @@transaction_isolation, @decree_isolation, RELEASE_ALL_LOCKS() */)`
 	if err := a.conn.QueryRowContext(a.Context(), ask).Scan(&state); err != nil {
 		a.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestBranchSQL(t *testing.T) {
 	other.registered(t, server.DSN(other.database), "")
 	r := db.registered(t, server.DSN(db.database), "")
 	p, app := openAs(t, r), db.application(t)
-	app.run("SET innodb_lock_wait_timeout = 17")
+	app.run("SET innodb_lock_wait_timeout = 17, lock_wait_timeout = 18")
 	before := app.state()
 	unchanged := func() {
 		t.Helper()
@@ -124,7 +124,7 @@ func TestBranchSQL(t *testing.T) {
 		app.run(begin...)
 		before = app.state()
 		app.run(append(branch.Begin, insertTea)...)
-		if err := app.try("DO IF(@@innodb_lock_wait_timeout = 600, 0, (SELECT 1 UNION SELECT 2))"); err != nil {
+		if err := app.try("DO IF(@@innodb_lock_wait_timeout = 600 AND @@lock_wait_timeout = 600, 0, (SELECT 1 UNION SELECT 2))"); err != nil {
 			t.Fatalf("the registration's lock timeout is not set: %v", err)
 		}
 		wantConfirmation(t, p, b, "started but is not prepared")

@@ -95,7 +95,7 @@ func (d *delivery) repeat(ctx context.Context, try func(context.Context) (settle
 			return err
 		}
 	}
-	return errors.New("the branch's state keeps changing")
+	return errors.New("the branch's state keeps changing, or a backup has locked the marker table")
 }
 
 // tryCommit looks at the branch and takes one step towards its commit.

@@ -13,7 +13,7 @@ var mariadbServer = server{
 	// closed while idle lets go of its branch, which then takes the long way to its end.
 	settings: "SESSION tx_isolation = 'READ-COMMITTED', SESSION tx_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
 		" SESSION idle_transaction_timeout = 0, SESSION idle_readonly_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0," +
-		" SESSION max_statement_time = 0, SESSION innodb_lock_wait_timeout = %d, SESSION wait_timeout = 31536000",
+		" SESSION max_statement_time = 0, SESSION wait_timeout = 31536000, " + lockTimeouts,
 	defaultRole: func(role string) string {
 		if role == "" {
 			return "SET ROLE NONE"

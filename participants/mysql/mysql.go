@@ -14,7 +14,7 @@ var mysqlServer = server{
 	guard: "SET autocommit = 1 + @@global.read_only;\n",
 
 	settings: "SESSION transaction_isolation = 'READ-COMMITTED', SESSION transaction_read_only = 0, SESSION completion_type = 'NO_CHAIN'," +
-		" SESSION max_execution_time = 0, SESSION innodb_lock_wait_timeout = %d, SESSION wait_timeout = 31536000",
+		" SESSION max_execution_time = 0, SESSION wait_timeout = 31536000, " + lockTimeouts,
 	shortestWait: 1,
 	defaultRole:  func(role string) string { return "SET ROLE " + role }, // a list of names, or NONE
 	explain:      "EXPLAIN FORMAT=TRADITIONAL ",

@@ -324,7 +324,9 @@ func (p *participant) voteNo(ctx context.Context, w *work, no participants.Vote)
 	no, reason := sqldriver.Refused(no)
 	err := p.insertTombstone(ctx, w.name, reason)
 	switch mysqlerr.Number(err) {
-	case errDuplicateKey, mysqlerr.LockWaitTimeout, mysqlerr.LockNoWait:
+	case mysqlerr.LockWaitTimeout:
+		return participants.Vote{}, fmt.Errorf("the branch was refused (%s), but a backup or another session has locked its marker row", no.Reason)
+	case errDuplicateKey, mysqlerr.LockNoWait:
 		return participants.Vote{}, fmt.Errorf("the branch was refused (%s), but another session has written its marker row", no.Reason)
 	}
 	if err != nil {

@@ -171,3 +171,8 @@ func (i inspection) rights(ctx context.Context) error {
 	}
 	return errors.Join(problems...)
 }
+
+// lockTimeouts limits the waits for row locks and for metadata locks to the same number of seconds,
+// which is the third argument of the format in dialer.setUp. A session that never waits for a row
+// still waits a second for a metadata lock, because backups take such locks briefly.
+const lockTimeouts = "SESSION innodb_lock_wait_timeout = %[3]d, SESSION lock_wait_timeout = GREATEST(%[3]d, 1)"

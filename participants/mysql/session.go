@@ -122,7 +122,14 @@ func eachRow(rows driver.Rows, take func(row)) error {
 
 // read runs a text and hands over its first result that has rows. Take returns what rows.Next
 // has failed with, or nil.
-func (s *session) read(ctx context.Context, sql string, args []any, take func(driver.Rows) error) error {
+func (s *session) read(ctx context.Context, sql string, args []any, take func(driver.Rows) error) (err error) {
+	defer func() {
+		// A query that times out on a metadata lock has started no transaction, so the isolation
+		// level that was set for it would apply to the session's next query.
+		if mysqlerr.Number(err) == mysqlerr.LockWaitTimeout && strings.Contains(sql, "SET TRANSACTION ") {
+			s.close()
+		}
+	}()
 	first := s.unsent
 	s.unsent = nil
 	rows, err := s.conn.(driver.QueryerContext).QueryContext(ctx, first.before(sql), named(args))

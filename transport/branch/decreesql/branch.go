@@ -93,14 +93,14 @@ type Config struct {
 	// Schema is the database that contains the marker tables. It must match the
 	// participant's registration. Empty means the connection's database.
 	Schema string
-	// LockTimeout limits each wait for a row lock, rounded up to whole seconds. A database
-	// cannot detect a deadlock that spans two databases, so only this timeout ends one.
-	// Zero keeps the session's innodb_lock_wait_timeout, which is 50s by default. Branches
-	// that decree runs use 2s.
+	// LockTimeout limits each wait for a row lock or a metadata lock, rounded up to whole
+	// seconds. A database cannot detect a deadlock that spans two databases, so only this
+	// timeout ends one. Zero keeps the session's innodb_lock_wait_timeout (50s by default)
+	// and lock_wait_timeout (a day or more). Branches that decree runs use 2s.
 	LockTimeout time.Duration
 }
 
-// lockWait is the innodb_lock_wait_timeout for a branch, given that of its session.
+// lockWait is a lock timeout in seconds for a branch, given that of its session.
 func (c Config) lockWait(session int64) int64 {
 	if c.LockTimeout > 0 {
 		return int64((c.LockTimeout-1)/time.Second) + 1
@@ -130,9 +130,9 @@ func (c Config) Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Br
 	return b, nil
 }
 
-// sessionSettings are the lock timeout, the isolation, and whether the session lets go of a branch that it has
+// sessionSettings are the lock timeouts, the isolation, and whether the session lets go of a branch that it has
 // prepared, which is NULL on MariaDB. Of the comments, each server reads its own.
-const sessionSettings = `, @@innodb_lock_wait_timeout, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
+const sessionSettings = `, @@innodb_lock_wait_timeout, @@lock_wait_timeout, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
 
 // begin leaves an XA transaction in which nothing but the marker was written, lent
 // to the application.
@@ -140,10 +140,10 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	owner := marker.MySQLOwner{Lock: b.lock}
 	var claimed sql.NullInt64
 	var isolation string
-	var lockWait int64
+	var rowWait, metadataWait int64
 	var detaches sql.NullBool
 	err := b.conn.QueryRowContext(ctx, marker.MySQLClaim+sessionSettings, b.lock).
-		Scan(&owner.Connection, &owner.Started, &claimed, &lockWait, &isolation, &detaches)
+		Scan(&owner.Connection, &owner.Started, &claimed, &rowWait, &metadataWait, &isolation, &detaches)
 	if err == nil && claimed.Int64 != 1 {
 		err = errors.New("cannot acquire the session lock")
 	}
@@ -174,10 +174,10 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	if n, err := marked.RowsAffected(); err != nil || n != 1 {
 		return errors.Join(errMultiplexed, err)
 	}
-	if wanted := c.lockWait(lockWait); wanted != lockWait {
-		const set = "SET SESSION innodb_lock_wait_timeout = %d"
-		b.restore = fmt.Sprintf(set, lockWait)
-		if _, err := b.conn.ExecContext(ctx, fmt.Sprintf(set, wanted)); err != nil {
+	if row, metadata := c.lockWait(rowWait), min(c.lockWait(metadataWait), marker.MySQLMaxMetadataWait); row != rowWait || metadata != metadataWait {
+		const set = "SET SESSION innodb_lock_wait_timeout = %d, SESSION lock_wait_timeout = %d"
+		b.restore = fmt.Sprintf(set, rowWait, metadataWait)
+		if _, err := b.conn.ExecContext(ctx, fmt.Sprintf(set, row, metadata)); err != nil {
 			return fmt.Errorf("set the branch's lock timeout: %w", err)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
@@ -301,5 +302,26 @@ func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
 	again := branchtest.Register(t, kit, as(t, s.DSN, user)) // rights count for new sessions
 	if err := again.Abort(t.Context(), branchtest.Asked(name)); err != nil {
 		t.Errorf("abort: %v", err)
+	}
+}
+
+func TestLockTimeoutCoversMetadataLocks(t *testing.T) {
+	s := branchtest.NewApplication(t, kit)
+	db, migration := newDB(t, s.DSN+"?lock_wait_timeout=777", nil), newDB(t, s.DSN, nil)
+	db.SetMaxOpenConns(1)
+	defer migration.Close()
+	if _, err := migration.ExecContext(t.Context(), "LOCK TABLES item WRITE"); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	b, _ := branchtest.Enlisted()
+	vote, err := decreesql.Config{LockTimeout: time.Second}.Run(ctx, db, b, kit.Sell("a"))
+	if err != nil || !strings.Contains(vote.String(), "lock timeout") {
+		t.Errorf("%s, %v; want a lock timeout", vote, err)
+	}
+	var after int
+	if err := db.QueryRowContext(ctx, "SELECT @@lock_wait_timeout").Scan(&after); err != nil || after != 777 {
+		t.Errorf("the session's lock_wait_timeout is %d, %v; want 777", after, err)
 	}
 }
