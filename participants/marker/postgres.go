@@ -114,7 +114,7 @@ type Postgres struct {
 	// has committed, the synchronous standbys have everything that was visible before it.
 	Sync, Unsync string
 	// Forget deletes rows in a range: from, before, limit. It sees only those of
-	// branches that have ended.
+	// branches that have ended. It returns the last key if it reached the limit, and otherwise no row.
 	Forget string
 
 	qualifier string // goes before the name of a marker table
@@ -220,8 +220,9 @@ func NewPostgres(schema string) (Postgres, error) {
 			` RETURNING epoch, horizon`),
 		Sync:   in(`INSERT INTO @decree_branch (gid, state) VALUES ($1, 'note')`),
 		Unsync: in(`DELETE FROM @decree_branch WHERE gid = $1`),
-		Forget: in(`DELETE FROM @decree_branch WHERE gid IN (SELECT gid FROM @decree_branch` +
-			` WHERE gid >= $1 AND gid < $2 ORDER BY gid LIMIT $3)`),
+		// With IN instead of an array, the planner can choose a join that reads the whole table.
+		Forget: in(`WITH deleted AS (DELETE FROM @decree_branch WHERE gid = ANY (ARRAY (SELECT gid FROM @decree_branch` +
+			` WHERE gid >= $1 AND gid < $2 ORDER BY gid LIMIT $3)) RETURNING gid) SELECT max(gid) FROM deleted HAVING count(*) = $3`),
 	}, nil
 }
 

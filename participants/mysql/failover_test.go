@@ -204,8 +204,8 @@ func TestCheckCommitsClaimsNoLossWithoutProof(t *testing.T) {
 
 	// Nothing is deleted by a horizon that this server has not stored.
 	horizon := txn.Time(time.Now().Add(time.Second).UnixNano())
-	if n, err := p.forget(withinPatience(t), cluster, horizon, 100); n != 0 || err != nil {
-		t.Fatalf("deleted %d rows, %v", n, err)
+	if key, err := p.forget(withinPatience(t), cluster, "decree_", horizon, 1); key != "" || err != nil {
+		t.Fatalf("deleted the row %q, %v", key, err)
 	}
 	missing := []participants.Branch{branchOf(add("missing"))}
 	wantStatuses(t, p, missing, participants.StatusAborted)

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -33,9 +34,9 @@ func (p *participant) housekeep() {
 	}
 }
 
-// forget deletes some rows of a cluster's branches before the horizon. It sees only
-// those of branches that have ended (rules R7 and R10).
-func (p *participant) forget(ctx context.Context, cluster string, before txn.Time, limit int) (deleted int, err error) {
+// forget is a [sqldriver.DeleteBatch]. It sees only the rows
+// of branches that have ended (rules R7 and R10).
+func (p *participant) forget(ctx context.Context, cluster, from string, before txn.Time, limit int) (next string, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		// After a failover, this server may not have stored the horizon yet. Without it, a deleted
 		// row would look like a lost commit.
@@ -44,9 +45,13 @@ func (p *participant) forget(ctx context.Context, cluster string, before txn.Tim
 			return err
 		}
 		before = min(before, stored.Horizon)
-		rows, err := s.query(ctx, p.sql.Forgettable, marker.GIDPrefix(cluster), marker.Horizon(cluster, before), int64(limit))
-		if deleted = len(rows); err != nil || deleted == 0 {
+		rows, err := s.query(ctx, p.sql.Forgettable, from, marker.Horizon(cluster, before), int64(limit))
+		deleted := len(rows)
+		if err != nil || deleted == 0 {
 			return err
+		}
+		if deleted == limit {
+			next = fmt.Sprint(rows[deleted-1][0])
 		}
 		keys := make([]any, deleted)
 		for i, r := range rows {
@@ -58,7 +63,7 @@ func (p *participant) forget(ctx context.Context, cluster string, before txn.Tim
 		}
 		return err
 	})
-	return deleted, err
+	return next, err
 }
 
 // raisePause is between two tries to write a fence that another instance is writing.

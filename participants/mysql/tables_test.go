@@ -70,7 +70,10 @@ func TestParticipantsShareASchemaThatRegistrationCreates(t *testing.T) {
 		mustCommit(t, p, b)
 	}
 	for _, p := range []*participant{other, p} {
-		if n, err := p.forget(withinPatience(t), branches[0].Cluster, horizon, 10); err != nil || n != owned[p] {
+		rows := "SELECT COUNT(*) FROM " + quoteName(p.cfg.Schema) + ".decree_branch"
+		before := db.number(t, rows)
+		_, err := p.forget(withinPatience(t), branches[0].Cluster, "decree_", horizon, 10)
+		if n := before - db.number(t, rows); err != nil || n != owned[p] {
 			t.Errorf("forget: %d rows, %v; want %d", n, err, owned[p])
 		}
 	}

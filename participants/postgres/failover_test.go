@@ -202,7 +202,7 @@ func TestCheckCommitsClaimsALossOnlyWithProof(t *testing.T) {
 	mustCommit(t, p, forgotten)
 	horizon := forgotten.TxID.Time() + 1
 	forget := func(want participants.Status) {
-		_, err := p.forget(t.Context(), cluster, horizon, 100)
+		_, err := p.forget(t.Context(), cluster, "decree_", horizon, 100)
 		must(t, err)
 		wantCommits(t, p, []participants.Branch{forgotten}, want)
 	}

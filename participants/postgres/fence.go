@@ -28,9 +28,8 @@ func (p *participant) housekeep() {
 	}
 }
 
-// forget deletes up to limit rows of a cluster's branches before the horizon. The row of a branch that is still
-// prepared is invisible, so it stays.
-func (p *participant) forget(ctx context.Context, cluster string, before txn.Time, limit int) (deleted int, err error) {
+// forget is a [sqldriver.DeleteBatch]. The row of a branch that is still prepared is invisible, so it stays.
+func (p *participant) forget(ctx context.Context, cluster, from string, before txn.Time, limit int) (next string, err error) {
 	err = p.withSession(ctx, func(s *session) error {
 		// A promoted standby may not have this horizon yet, and a missing row would then
 		// look like a lost commit.
@@ -41,11 +40,13 @@ func (p *participant) forget(ctx context.Context, cluster string, before txn.Tim
 		if stored, err := parseFence(look.rows[0], 3); err != nil || stored.Horizon < before {
 			return err
 		}
-		a, err := s.query(ctx, p.sql.Forget, marker.GIDPrefix(cluster), marker.Horizon(cluster, before), limit)
-		deleted = int(a.tag.RowsAffected())
+		a, err := s.query(ctx, p.sql.Forget, from, marker.Horizon(cluster, before), limit)
+		if err == nil && len(a.rows) > 0 {
+			next = a.rows[0].text(0)
+		}
 		return err
 	})
-	return deleted, err
+	return next, err
 }
 
 // raiseFence raises the cluster's stored fence to at least the received one, and returns the stored fence.

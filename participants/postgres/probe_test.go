@@ -100,7 +100,7 @@ func TestProbeSuggestsSQLForMissingTablesAndPrivileges(t *testing.T) {
 	mustPrepare(t, p, br)
 	mustCommit(t, p, br)
 	mustAbort(t, p, branchOf(nil))
-	if _, err := p.forget(t.Context(), cluster, 1, 1); err != nil {
+	if _, err := p.forget(t.Context(), cluster, "decree_", 1, 1); err != nil {
 		t.Errorf("deleting old rows with those privileges: %v", err)
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
 )
 
 // maxClusters bounds the clusters whose fences are remembered: there is one, and
@@ -103,20 +104,26 @@ const (
 	forgetPause = 20 * time.Millisecond
 )
 
+// DeleteBatch deletes up to limit rows of a cluster before a horizon, in order, starting at the key
+// from. It returns the last key if it reached the limit, and otherwise an empty string.
+type DeleteBatch func(ctx context.Context, cluster, from string, before txn.Time, limit int) (next string, err error)
+
 // Forget deletes the rows of each cluster that lie before a horizon (rule R11), and
 // returns the horizons that are stored by then, for the next time. So every horizon was
 // in the database from one call to the next before anything is deleted by it: a branch
 // whose marker row is on its way and read an older fence has that long to arrive.
 //
-// The function deletes at most so many rows and returns how many it did.
-func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some func(ctx context.Context, cluster string, before txn.Time, limit int) (int, error)) map[string]txn.Time {
+// Each batch continues where the previous one ended, because the database has to step over deleted
+// rows for as long as an old snapshot can see them. Each call starts at the first key again, to find
+// the rows of branches that were still prepared the last time.
+func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some DeleteBatch) map[string]txn.Time {
 	for cluster, horizon := range due {
-		for more := true; more; {
-			n, err := some(ctx, cluster, horizon, forgetBatch)
+		for from, more := marker.GIDPrefix(cluster), true; more; {
+			next, err := some(ctx, cluster, from, horizon, forgetBatch)
 			if err != nil && ctx.Err() == nil {
 				f.log.Warn("failed to delete records of finished branches; will retry", "cluster", cluster, "error", err)
 			}
-			more = err == nil && n == forgetBatch && async.Sleep(ctx, forgetPause)
+			from, more = next, err == nil && next != "" && async.Sleep(ctx, forgetPause)
 		}
 	}
 	f.mu.Lock()

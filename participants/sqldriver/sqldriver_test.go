@@ -27,6 +27,7 @@ type database struct {
 	raised int
 	rows   int
 	before []txn.Time // of each deletion
+	from   []string   // of each deletion
 }
 
 func (d *database) raise(_ context.Context, cluster string, heard participants.Fence) (participants.Fence, error) {
@@ -39,11 +40,15 @@ func (d *database) raise(_ context.Context, cluster string, heard participants.F
 	return d.fences[cluster], nil
 }
 
-func (d *database) forget(_ context.Context, _ string, before txn.Time, limit int) (int, error) {
+func (d *database) forget(_ context.Context, _, from string, before txn.Time, limit int) (string, error) {
 	n := min(d.rows, limit)
 	d.rows -= n
 	d.before = append(d.before, before)
-	return n, nil
+	d.from = append(d.from, from)
+	if n < limit {
+		return "", nil
+	}
+	return from + "x", nil
 }
 
 func message(epoch uint64, horizon txn.Time) participants.Branch {
@@ -98,6 +103,10 @@ func TestForgettingIsARoundLate(t *testing.T) {
 		due = f.Forget(t.Context(), due, d.forget)
 		if d.rows != 0 || len(d.before) != 3 || d.before[2] != 100 || due["c1"] != 200 {
 			t.Errorf("%d rows are left after deletions before %v, and %v is next; want 3 deletions before 100, and 200 next", d.rows, d.before, due)
+		}
+		f.Forget(t.Context(), due, d.forget)
+		if got, want := strings.Join(d.from, " "), "decree_c1_ decree_c1_x decree_c1_xx decree_c1_"; got != want {
+			t.Errorf("the batches of two rounds started at %q, want %q", got, want)
 		}
 	})
 }
