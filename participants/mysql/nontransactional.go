@@ -80,6 +80,9 @@ func (p nontransactionalTables) changedBy(ctx context.Context, s *session, c com
 		return nil, nil
 	}
 	_, err := s.exec(ctx, s.server.explain+text, args...)
+	if mysqlerr.Retryable(err) {
+		return nil, err // the statement itself might get the lock, and would run unchecked
+	}
 	if refusal, err := classify(err); refusal != nil || err != nil {
 		return nil, err // a refusal will be told when the statement runs
 	}

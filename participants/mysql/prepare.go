@@ -208,8 +208,10 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 		if badArgument != nil {
 			break
 		}
-		if table, err := w.nontransactional.changedBy(ctx, s, st.compiled, st.text, st.args...); table != nil || err != nil {
-			return fmt.Errorf("%s: %w", st, table), err
+		if table, err := w.nontransactional.changedBy(ctx, s, st.compiled, st.text, st.args...); err != nil {
+			return classify(err)
+		} else if table != nil {
+			return fmt.Errorf("%s: %w", st, table), nil
 		}
 	}
 	s.used, w.results = true, statements.Results{}
