@@ -14,9 +14,17 @@ type ResourceChecker interface {
 // warnings about locks, with which they are reported.
 const ReplicationWarning = "replication "
 
+// These begin the warnings of a [ReplicationChecker] that are not about a setting.
+const (
+	// ReplicationUnchecked says what the driver cannot see. It does not mean that anything is wrong.
+	ReplicationUnchecked = ReplicationWarning + "is only partly checked: "
+	// ReplicationSuspect reports an event that is known to stop replicas.
+	ReplicationSuspect = ReplicationWarning + "may have stopped: "
+)
+
 // ReplicationChecker is implemented by participants whose resource can fail over to a replica.
 type ReplicationChecker interface {
 	// CheckReplication returns a warning, with its fix, for each setting that lets a failover
-	// lose commits. It changes nothing in the resource.
+	// lose commits, and for replicas whose state is unknown. It changes nothing in the resource.
 	CheckReplication(ctx context.Context) ([]string, error)
 }

@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,6 +12,8 @@ import (
 type branchTable struct {
 	mu      sync.Mutex
 	entries map[string]*entry // by gid
+
+	inherited atomic.Pointer[time.Time] // when noteInherited last recorded a branch
 }
 
 // entry is one branch. Calls about it take turns.

@@ -61,8 +61,8 @@ func TestReplicatedDatabase(t *testing.T) {
 		must(t, err)
 		return strings.Join(warnings, "\n")
 	}
-	if got := registrationWarnings(); got != "" {
-		t.Errorf("a standalone server has warnings: %s", got)
+	if got := registrationWarnings(); got != binaryLogWarning {
+		t.Errorf("a standalone server with a binary log has the warnings: %s", got)
 	}
 	b.exec(t, "CREATE TABLE keyless (n INT, KEY (n))")
 	b.exec(t, "CREATE TABLE unique_key (n INT NOT NULL UNIQUE)")
@@ -94,7 +94,9 @@ func checkSemiSync(t *testing.T, b *testDatabase, p *participant, replica *datab
 	}
 	b.exec(t, set+"wait_point = AFTER_SYNC")
 	b.exec(t, set+"timeout = "+longestFallback)
-	if warnings, err := p.CheckReplication(withinPatience(t)); err != nil || len(warnings) > 0 {
+	if warnings, err := p.CheckReplication(withinPatience(t)); err != nil || slices.ContainsFunc(warnings, func(w string) bool {
+		return !strings.HasPrefix(w, participants.ReplicationUnchecked)
+	}) {
 		t.Errorf("warnings for safe settings: %q, %v", warnings, err)
 	}
 	if err := p.CheckResource(withinPatience(t)); !errors.Is(err, errNoReplica) {

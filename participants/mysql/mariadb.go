@@ -27,6 +27,7 @@ var mariadbServer = server{
 	idVariable:       "server_id",
 	semiSyncPrefix:   "rpl_semi_sync_master_",
 	killEndsSemiSync: true,
+	logsEndTwice:     true,
 
 	section: "mariadbd",
 	unfit: []unfitSetting{

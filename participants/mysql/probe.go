@@ -73,6 +73,11 @@ func (Driver) ProbeWarnings(ctx context.Context, r participants.Registration, lo
 	if err := errors.Join(append(problems, err)...); err != nil {
 		return unfit(err)
 	}
+	if logged, err := s.hasBinaryLog(ctx); err != nil {
+		return unfit(err)
+	} else if logged {
+		warnings = slices.Insert(warnings, 0, binaryLogWarning)
+	}
 	identity, err = readIdentity(ctx, s, sql)
 	return identity, warnings, err
 }
@@ -161,7 +166,7 @@ func (i inspection) warnings(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	replication, err := i.session.replicationWarnings(ctx)
+	replication, _, err := i.session.replicationWarnings(ctx)
 	if err != nil {
 		return nil, err
 	}

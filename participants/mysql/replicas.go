@@ -98,7 +98,10 @@ var _ participants.ReplicationChecker = (*participant)(nil)
 // CheckReplication implements [participants.ReplicationChecker].
 func (p *participant) CheckReplication(ctx context.Context) (warnings []string, err error) {
 	err = p.withSession(ctx, func(s *session) (err error) {
-		warnings, err = s.replicationWarnings(ctx)
+		var replicated bool
+		if warnings, replicated, err = s.replicationWarnings(ctx); replicated {
+			warnings = append(warnings, p.applierWarning(time.Now()))
+		}
 		return err
 	})
 	return warnings, err
@@ -106,13 +109,13 @@ func (p *participant) CheckReplication(ctx context.Context) (warnings []string, 
 
 // replicationWarnings finds replicas in the process list, because SHOW REPLICAS needs another
 // privilege. It cannot see one that is disconnected.
-func (s *session) replicationWarnings(ctx context.Context) ([]string, error) {
+func (s *session) replicationWarnings(ctx context.Context) (warnings []string, replicated bool, err error) {
 	replicas, err := s.number(ctx, "SELECT COUNT(*) FROM "+sessionList+" WHERE command LIKE 'Binlog Dump%'")
 	if err != nil {
-		return nil, fmt.Errorf("list the replicas: %w", err)
+		return nil, false, fmt.Errorf("list the replicas: %w", err)
 	}
 	state, err := s.readSemiSync(ctx)
-	return state.warnings(replicas), err
+	return state.warnings(replicas), replicas > 0, err
 }
 
 // errNoReplica is wrapped by the error for a primary whose commits wait for a replica.
@@ -172,7 +175,7 @@ func (p *participant) awaitReplicasIfSemiSync(ctx context.Context, cluster strin
 // for each changed row, and waits for the locks of a prepared branch whose commit is further on in
 // the same log. A unique key on NOT NULL columns also shows as PRI, and serves as well.
 func (i inspection) keylessTables(ctx context.Context) ([]string, error) {
-	if logged, err := i.session.number(ctx, "SELECT @@global.log_bin"); err != nil || logged == 0 {
+	if logged, err := i.session.hasBinaryLog(ctx); err != nil || !logged {
 		return nil, err
 	}
 	rows, err := i.session.query(ctx, "SELECT table_name FROM information_schema.tables"+

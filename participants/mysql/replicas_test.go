@@ -3,9 +3,13 @@ package mysql
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -47,4 +51,32 @@ func checkVotesWaitForReplica(t *testing.T, b *testDatabase, p *participant, rep
 	must(t, replica.Follow(t.Context(), b.server))
 	must(t, <-result)
 	mustAbort(t, p, branch)
+}
+
+func TestCheckSuspectsReplicasAfterAMariaDBCrash(t *testing.T) {
+	primary := databases.PrimaryForTest(t, databases.MySQLOrMariaDB(), databases.Options{})
+	b := newTestDatabase(t, primary)
+	p := b.open(t, "")
+	replica := databases.ReplicaForTest(t, primary, databases.Options{})
+	awaitWarning := func(prefix string) {
+		poll.Until(t, "the warning "+prefix, func() bool {
+			warnings, _ := p.CheckReplication(withinPatience(t))
+			return slices.ContainsFunc(warnings, func(w string) bool { return strings.HasPrefix(w, prefix) })
+		})
+	}
+	awaitWarning(participants.ReplicationUnchecked)
+	if b.isMySQL() {
+		return
+	}
+	branch := branchOf(add("a"))
+	mustPrepare(t, p, branch)
+	poll.Until(t, "a restart to have another start time", func() bool { return b.number(t, "SELECT UNIX_TIMESTAMP() > "+marker.MySQLStarted) == 1 })
+	must(t, primary.Kill())
+	must(t, primary.Restart(t.Context()))
+	must(t, replica.Follow(t.Context(), primary))
+	must(t, persist(t, "commit", func() error { return p.Commit(withinPatience(t), branch) }))
+	awaitWarning(participants.ReplicationSuspect)
+	if got := p.applierWarning(time.Now().Add(suspectFor)); !strings.HasPrefix(got, participants.ReplicationUnchecked) {
+		t.Errorf("a day later, the warning is %q", got)
+	}
 }

@@ -48,6 +48,8 @@ type server struct {
 	semiSyncPrefix string
 	// killEndsSemiSync means that KILL QUERY makes a statement that waits for a replica succeed, without a warning.
 	killEndsSemiSync bool
+	// logsEndTwice means that crash recovery leaves a branch prepared although the binary log has its end.
+	logsEndTwice bool
 
 	// section of the server's configuration file.
 	section string

@@ -24,7 +24,8 @@ func (p *participant) release(ctx context.Context, name marker.Branch, owner str
 	attached := false
 	err := p.withSession(ctx, func(s *session) error {
 		if s.owner.Started != o.Started {
-			return nil // a restarted server has forgotten its sessions, and gives their ids to others
+			// A restarted server has forgotten its sessions, and gives their ids to others.
+			return p.noteInherited(ctx, s, name)
 		}
 		if s.server.detaches {
 			return p.settle(ctx, s, name, o, true)

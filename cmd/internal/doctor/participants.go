@@ -59,11 +59,16 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 		return // the leader's matter, and no other node's
 	}
 	for _, warning := range checked.GetWarnings() {
-		remedy := "contact the operator of that cluster"
-		if strings.HasPrefix(warning, participants.ReplicationWarning) {
+		result, remedy := Warn, "contact the operator of that cluster"
+		switch {
+		case strings.HasPrefix(warning, participants.ReplicationUnchecked):
+			result, remedy = Skip, ""
+		case strings.HasPrefix(warning, participants.ReplicationSuspect):
+			remedy = "repair any replica that has stopped before you promote it"
+		case strings.HasPrefix(warning, participants.ReplicationWarning):
 			remedy = "make replication synchronous if the database may fail over"
 		}
-		e.report("participant", name, Warn, remedy, "%s", warning)
+		e.report("participant", name, result, remedy, "%s", warning)
 	}
 }
 
