@@ -110,9 +110,9 @@ type Postgres struct {
 	// horizon. It answers with what is stored then. An epoch that is over does not
 	// raise the horizon either.
 	RaiseFence string
-	// Sync inserts a row and Unsync deletes it: [SyncKey]. Once a transaction with both
+	// Sync inserts a row and Unmark deletes it: [SyncKey]. Once a transaction with both
 	// has committed, the synchronous standbys have everything that was visible before it.
-	Sync, Unsync string
+	Sync string
 	// Forget deletes rows in a range: from, before, limit. It sees only those of
 	// branches that have ended. It returns the last key if it reached the limit, and otherwise no row.
 	Forget string
@@ -218,8 +218,7 @@ func NewPostgres(schema string) (Postgres, error) {
 			` ON CONFLICT (cluster) DO UPDATE SET epoch = greatest(f.epoch, excluded.epoch),` +
 			` horizon = CASE WHEN excluded.epoch >= f.epoch THEN greatest(f.horizon, excluded.horizon) ELSE f.horizon END` +
 			` RETURNING epoch, horizon`),
-		Sync:   in(`INSERT INTO @decree_branch (gid, state) VALUES ($1, 'note')`),
-		Unsync: in(`DELETE FROM @decree_branch WHERE gid = $1`),
+		Sync: in(`INSERT INTO @decree_branch (gid, state) VALUES ($1, 'note')`),
 		// With IN instead of an array, the planner can choose a join that reads the whole table.
 		Forget: in(`WITH deleted AS (DELETE FROM @decree_branch WHERE gid = ANY (ARRAY (SELECT gid FROM @decree_branch` +
 			` WHERE gid >= $1 AND gid < $2 ORDER BY gid LIMIT $3)) RETURNING gid) SELECT max(gid) FROM deleted HAVING count(*) = $3`),

@@ -112,7 +112,7 @@ func (p *participant) awaitStandbys(ctx context.Context, s *session, cluster str
 	s.unreplicated = false
 	key, batch := marker.SyncKey(cluster), s.batch(ctx)
 	batch.exec(p.sql.Sync, key)
-	batch.exec(p.sql.Unsync, key)
+	batch.exec(p.sql.Unmark, key)
 	if _, err := sendAll(batch); err != nil {
 		return err
 	}
