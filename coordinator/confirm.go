@@ -44,6 +44,22 @@ func (r *recentCommits) add(id BranchID) {
 	}
 }
 
+// newest returns the last commits of a list, and the one with the highest txid. After a restore, that may be the
+// database's newest commit although it came from the history.
+func newest(commits []BranchID) []BranchID {
+	highest := 0
+	for i, c := range commits {
+		if !c.ID.Before(commits[highest].ID) {
+			highest = i
+		}
+	}
+	cut := max(0, len(commits)-keptCommits)
+	if highest < cut {
+		return append([]BranchID{commits[highest]}, commits[cut:]...)
+	}
+	return commits[cut:]
+}
+
 // horizon returns the horizon for a participant's branches. It never passes a transaction that is unfinished
 // there or a commit that is waiting to be checked, because the participant may forget everything before it.
 // mu is held.
@@ -94,7 +110,7 @@ func (c *Coordinator) WatchCommits(ctx context.Context, participant string, earl
 		if replace {
 			q.commits.branches, q.commits.overflowed = nil, false
 		}
-		q.commits.branches = slices.Concat(earlier[max(0, len(earlier)-keptCommits):], q.commits.branches)
+		q.commits.branches = slices.Concat(newest(earlier), q.commits.branches)
 		return nil
 	})
 }
@@ -140,7 +156,7 @@ func (c *Coordinator) ConfirmCommits(ctx context.Context, participant string, su
 		}
 		q.t.mu.Lock()
 		defer q.t.mu.Unlock()
-		recent.branches = slices.Concat(present[max(0, len(present)-keptCommits):], recent.branches[len(asked):])
+		recent.branches = slices.Concat(newest(present), recent.branches[len(asked):])
 		recent.passed, recent.overflowed = recent.begun, recent.overflowed && !missing
 		return nil
 	})

@@ -66,7 +66,7 @@ func TestLoadsNameABranchThatIsLeftPrepared(t *testing.T) {
 			}
 			return count, example
 		}
-		if n, example := left(); n != 1 || !strings.HasPrefix(example, b.TxID.String()+"/1, because it belongs to a") {
+		if n, example := left(); n != 1 || !strings.HasPrefix(example, "branch 1 of transaction "+b.TxID.String()+", because it belongs to a") {
 			t.Errorf("%d branches are left prepared: %s", n, example)
 		}
 		r.fakes["b"].Lose(b)
@@ -84,5 +84,18 @@ func TestABrokenSecondNameDoesNotStopReads(t *testing.T) {
 		}
 		r.lead()
 		r.wantRead(r.startRead("", ""))
+	})
+}
+
+func TestACommitThatWasRepairedByHandIsNotAppliedAgain(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		b := r.finishedCommit()
+		for _, command := range []txn.Command{txn.ReportLoss{ID: b.TxID, Branch: 1}, txn.Resolve{ID: b.TxID, Branch: 1, As: txn.Commit}} {
+			if _, err := r.c.Resolve(background, command); err != nil {
+				t.Fatal(err)
+			}
+		}
+		r.fakes["a"].Stage(b)
+		r.wantAfterScans("a", b, participants.StatusPrepared)
 	})
 }

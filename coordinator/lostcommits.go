@@ -23,6 +23,18 @@ type Verification struct {
 	Horizon txn.Time // earlier txids were not checked
 }
 
+// Add includes the result for some other commits.
+func (v *Verification) Add(other Verification) {
+	v.Intact += other.Intact
+	v.Lost += other.Lost
+	v.Completed += other.Completed
+	v.Unknown += other.Unknown
+	v.Horizon = max(v.Horizon, other.Horizon)
+	if v.Oldest == 0 || other.Oldest != 0 && other.Oldest < v.Oldest {
+		v.Oldest = other.Oldest
+	}
+}
+
 // CommitCheck counts what [Coordinator.CheckCommits] found.
 type CommitCheck struct {
 	Lost      int // now reported as damage

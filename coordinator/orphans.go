@@ -47,7 +47,7 @@ type leftBranches struct {
 
 func (l *leftBranches) add(b orphan, why string) {
 	if l.count++; l.count == 1 || b.txid.Before(l.oldest) {
-		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("%s/%d, because %s", b.txid, b.number, why))
+		l.oldest, l.example = b.txid, truncateDetail(fmt.Sprintf("branch %d of transaction %s, because %s", b.number, b.txid, why))
 	}
 }
 
@@ -287,6 +287,11 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 		}
 		return nil
 	case txn.CommitBranch:
+		if repairedByHand(tx, q.name) {
+			left.add(b, "an operator has already repaired its lost commit; roll it back if this database has that repair")
+			logger.Error("a branch is prepared again after an operator repaired its lost commit; commit or roll it back manually")
+			return nil
+		}
 		defer q.beginRepair()()
 		call, done = participants.Participant.Commit, "committed an orphaned branch"
 	default:
@@ -304,6 +309,13 @@ func (s *orphanScanner) end(ctx context.Context, q *participantQueue, b orphan, 
 	}
 	logger.Warn(done)
 	return nil
+}
+
+// repairedByHand reports whether an operator has resolved a participant's lost commit. Committing the branch could
+// then apply its changes twice.
+func repairedByHand(tx *txn.Transaction, participant string) bool {
+	n := tx.Branch(participant)
+	return n > 0 && tx.Branches[n-1].Receipt == txn.HeuristicAbort && tx.Branches[n-1].Resolved != txn.Undecided
 }
 
 // listPrepared asks the participant for this cluster's prepared branches.

@@ -178,6 +178,7 @@ func (w *databaseWatch) await(ctx context.Context, reached func(watchState) bool
 
 // runConfirmations returns when ctx ends or the participant is no longer a database.
 func (w *databaseWatch) runConfirmations(ctx context.Context) {
+	var damageCursor txn.TxID
 	for async.Sleep(ctx, confirmInterval) {
 		p, _ := w.n.Machine.Participant(w.name)
 		if w.n.lineages.current(p) == (fsm.Lineage{}) {
@@ -187,6 +188,9 @@ func (w *databaseWatch) runConfirmations(ctx context.Context) {
 			continue
 		}
 		horizon, err := w.n.Coordinator.ConfirmCommits(ctx, w.name, w.suspect)
+		if err == nil {
+			damageCursor, err = w.recheckDamage(ctx, damageCursor)
+		}
 		w.change(func(s *watchState) { s.confirming.note(err) })
 		if horizon.Sub(p.Lineage.Horizon) >= horizonStep && w.all.confirmed(p) {
 			_ = w.n.lineages.update(ctx, p, func(l *fsm.Lineage) { // After an error, the next round tries again.
@@ -288,12 +292,20 @@ func (n *Node) CommitCheckError(name string) error {
 	return nil
 }
 
-// VerifyCommits runs the full check of a participant's commits, and waits for it. Errors are
+// VerifyCommits runs the full check for every name of a participant's database, and waits for it. Errors are
 // coordinator.ErrNotLeader, coordinator.ErrUnknownParticipant, coordinator.ErrInvalid for a participant that is not
 // a database, fsm.ErrLevel and coordinator.ErrUnverified.
 func (n *Node) VerifyCommits(ctx context.Context, name string) (coordinator.Verification, error) {
 	s, err := n.verify(ctx, name)
-	return s.result, err
+	total := s.result
+	p, _ := n.Machine.Participant(name)
+	for _, other := range n.lineages.sharing(p) {
+		if err == nil {
+			s, err = n.verify(ctx, other.Name)
+			total.Add(s.result)
+		}
+	}
+	return total, err
 }
 
 func (n *Node) verify(ctx context.Context, name string) (s watchState, err error) {

@@ -184,3 +184,22 @@ func TestNamesOfOneDatabaseShareAFailover(t *testing.T) {
 		}
 	})
 }
+
+func TestDamageFollowsTheDatabaseThroughSeveralRestores(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		x.payMany()
+		last := x.pay("")
+		for _, restore := range []func(){
+			func() { clear(x.db.missing) },
+			func() { x.db.server, x.db.missing[last] = "2", participants.StatusPrepared },
+		} {
+			x.lose(last)
+			time.Sleep(3 * confirmInterval)
+			x.wantDamaged(last)
+			x.db.change(restore)
+			time.Sleep(3 * confirmInterval)
+			x.wantDamaged()
+		}
+	})
+}

@@ -218,7 +218,7 @@ func (c *fullCheck) check(ctx context.Context, txs []*txn.Transaction, statuses 
 					return err
 				}
 			}
-		case reported:
+		case reported && statuses[i] != participants.StatusPrepared:
 			c.found.Lost++
 		case statuses[i] == participants.StatusUnknown:
 			c.found.Unknown++
@@ -226,7 +226,7 @@ func (c *fullCheck) check(ctx context.Context, txs []*txn.Transaction, statuses 
 		default:
 			missing = append(missing, tx)
 		}
-		c.found.Oldest = min(cmp.Or(c.found.Oldest, tx.ID.Time()), tx.ID.Time())
+		c.found.Add(coordinator.Verification{Oldest: tx.ID.Time()})
 	}
 	if len(missing) > 0 && !c.due() {
 		return cmp.Or(c.suspect(ctx), errOutdated)
@@ -246,25 +246,10 @@ func (c *fullCheck) check(ctx context.Context, txs []*txn.Transaction, statuses 
 	return c.retry(ctx, func() error {
 		found, err := c.n.Coordinator.CheckCommits(ctx, c.name, missing)
 		if err == nil {
-			c.found.Intact += len(missing) - found.Lost - found.Completed - found.Unknown
-			c.found.Lost += found.Lost
-			c.found.Completed += found.Completed
-			c.found.Unknown += found.Unknown
+			c.found.Add(coordinator.Verification{CommitCheck: found, Intact: len(missing) - found.Lost - found.Completed - found.Unknown})
 		}
 		return err
 	})
-}
-
-// withdraw removes the damage of a commit that is back, so that no operator applies it a second time.
-func (c *fullCheck) withdraw(ctx context.Context, tx *txn.Transaction) error {
-	c.n.logger.Warn("a commit that was reported as lost is in the database again", "txid", tx.ID, "participant", c.name)
-	var command txn.Command = txn.ReportLoss{ID: tx.ID, Branch: tx.Branch(c.name), Withdraw: true}
-	// Only a Resolve releases the messages that wait for the branch. It also excludes the branch from later checks.
-	if !tx.State.Finished() || c.n.Machine.Level() < fsm.LevelVerify {
-		command = txn.Resolve{ID: tx.ID, Branch: tx.Branch(c.name), As: txn.Commit}
-	}
-	_, err := c.n.Coordinator.Resolve(ctx, command)
-	return err
 }
 
 // retry repeats a step until it succeeds or the check is outdated.
@@ -292,14 +277,4 @@ func (c *fullCheck) outdated(ctx context.Context) error {
 		return errOutdated
 	}
 	return nil
-}
-
-func (c *fullCheck) branch(tx *txn.Transaction) *txn.Branch { return &tx.Branches[tx.Branch(c.name)-1] }
-
-func (c *fullCheck) ids(txs []*txn.Transaction) []coordinator.BranchID {
-	ids := make([]coordinator.BranchID, len(txs))
-	for i, tx := range txs {
-		ids[i] = coordinator.BranchID{ID: tx.ID, Branch: tx.Branch(c.name)}
-	}
-	return ids
 }
