@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"errors"
+	"os"
 	"strings"
 	"testing"
 
@@ -76,4 +77,17 @@ func TestACutOverWaitsUntilTheSubscriptionIsDisabled(t *testing.T) {
 	_, err := probeOf(t, r)
 	must(t, err)
 	target.exec("DROP SUBSCRIPTION moving")
+}
+
+func TestASwitchoverIsFollowedAlthoughConnectionsStayOpen(t *testing.T) {
+	old, next := replicatedDatabase(t)
+	p := old.participant()
+	mustAbort(t, p, branchOf(nil))
+	old.exec("ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()")
+	must(t, next.server.CatchUp(t.Context(), old.server))
+	must(t, next.server.Promote(t.Context()))
+	must(t, os.WriteFile(strings.TrimPrefix(string(p.cfg.DSN), "file:"), []byte(next.server.DSN(next.database)), 0o600))
+	poll.Until(t, "a tombstone on the new primary", func() bool {
+		return p.Abort(callContext(t), branchOf(nil)) == nil && next.query("SELECT count(*) > 1 FROM decree_branch WHERE state = 'aborted'") == "t"
+	})
 }

@@ -59,6 +59,9 @@ func (p *participant) withSession(ctx context.Context, call func(*session) error
 		}
 		s := sessionOf(conn.Conn().PgConn())
 		err = p.explainTables(ctx, s, call(s))
+		if pgerr.Code(err) == readOnlyTransaction { // A switchover leaves connections open.
+			p.servers.RequestSurvey()
+		}
 		lost := err != nil && conn.Conn().IsClosed()
 		// The check for lost commits may already have run, so an answer that a replaced
 		// primary gives now must not be acknowledged.

@@ -312,7 +312,7 @@ func (s *session) checkResponses(begin, executed []response, work []statement) (
 		var pgErr *pgconn.PgError
 		switch {
 		case a.err == nil:
-		case !errors.As(a.err, &pgErr) || i != 1:
+		case !errors.As(a.err, &pgErr) || i != 1, pgErr.Code == readOnlyTransaction:
 			return participants.Vote{}, a.err
 		case marker.PostgresRefused(pgErr.Code, pgErr.TableName), pgErr.Code == pgerr.LockNotAvailable:
 			return participants.Vote{}, errExistsOrFenced
