@@ -32,7 +32,7 @@ func TestPostgresSchema(t *testing.T) {
 	if !strings.Contains(byDefault.Look, `"public".decree_branch`) || !strings.Contains(own.Look, `"Books_1".decree_branch`) {
 		t.Errorf("the tables are not named with their schema:\n%s\n%s", byDefault.Look, own.Look)
 	}
-	for _, sql := range append(own.Tables, own.Insert, own.Tombstone, own.Guard, own.Look, own.RaiseFence, own.Sync, own.Unsync, own.Forget, own.Version) {
+	for _, sql := range append(own.Tables, own.Insert, own.Tombstone, own.Guard, own.Look, own.RaiseFence, own.Sync, own.Unmark, own.Forget, own.Version) {
 		if strings.Contains(sql, "@") || strings.Contains(sql, "$C") || strings.Contains(sql, "$T ") {
 			t.Errorf("something is left to fill in: %s", sql)
 		}

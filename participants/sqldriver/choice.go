@@ -156,7 +156,7 @@ func (c *choice) recordFirst(ctx context.Context) error {
 		best = c.confirmedRivals(ctx)
 	}
 	if len(best) != 1 {
-		return twoPrimaries(c.participant)
+		return c.known.twoPrimaries(c.participant)
 	}
 	return c.save(ctx, c.known.movedTo(best[0].Server), false)
 }
@@ -213,10 +213,10 @@ func (c *choice) weigh(ctx context.Context) error {
 		next.Lookalike = next.Lookalike || slices.ContainsFunc(c.rivals, func(r rival) bool { return next.mayHaveRestarted(r.Server) })
 	}
 	if next.PausedBy == "" {
-		c.log.Error("the database is paused", "error", twoPrimaries(c.participant), "recorded", next.ID, "others", ids)
+		c.log.Error("the database is paused", "error", next.twoPrimaries(c.participant))
 		next.PausedBy = c.participant
 	}
-	return cmp.Or(c.save(ctx, next, false), twoPrimaries(c.participant))
+	return cmp.Or(c.save(ctx, next, false), next.twoPrimaries(c.participant))
 }
 
 // disputed reports whether a server may be one that was writable at the same time as the recorded primary.

@@ -95,9 +95,14 @@ func notPrimary(participant, why string) error {
 		ErrFormerPrimary, why, participant)
 }
 
-func twoPrimaries(participant string) error {
-	return fmt.Errorf("%w; make the DSN of %s lead only to the real primary, and if decree does not resume, run: decree participant accept-server %[2]s --reason TEXT",
-		ErrTwoPrimaries, participant)
+// twoPrimaries explains a pause. It names no addresses, because a DSN is a secret.
+func (l lineage) twoPrimaries(participant string) error {
+	servers := ""
+	if len(l.Rivals) > 0 {
+		servers = fmt.Sprintf(" (it was using %s, and found %s)", l.ID, l.Rivals[len(l.Rivals)-1])
+	}
+	return fmt.Errorf("%w%s; make the DSN of %s lead only to the real primary, and if that is the new server, give up the commits that it lacks: "+
+		"decree participant accept-server %[3]s --reason TEXT", ErrTwoPrimaries, servers, participant)
 }
 
 // withIDs returns a copy of a list with the IDs that it lacks. Beyond the limit, the oldest are dropped.

@@ -163,7 +163,7 @@ func (s *Servers) Paused() error {
 		return nil
 	}
 	known, err := parseLineage(record)
-	return cmp.Or(err, twoPrimaries(known.PausedBy))
+	return cmp.Or(err, known.twoPrimaries(known.PausedBy))
 }
 
 // Warnings returns a warning if the DSN also lists a writable server that decree refuses.

@@ -64,7 +64,7 @@ func Database(l *decreev1.Load, explained bool) (found []Trouble) {
 		}
 		found = append(found, Trouble{
 			Kind: "prepared", Subject: name, Problem: name + " has " + what + l.GetLeftPreparedExample() + ".",
-			Lost:   "Nothing is lost, but the rows stay locked.",
+			Lost:   "Its rows stay locked.",
 			Remedy: "Look up the outcome with decree tx show TXID, and commit or roll back the branch at the participant. The next scan clears this message.",
 		})
 	}
@@ -82,13 +82,14 @@ func explainServer(t Trouble, failure string) Trouble {
 		}
 	}
 	if by := twoPrimaries.FindStringSubmatch(failure); by != nil {
-		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot determine which is the primary."
-		t.Remedy = "Make the DSN of " + by[1] + " lead only to the real primary. If decree does not resume within seconds, run decree participant accept-server " + by[1] + " --reason TEXT"
+		t.Problem = "decree has paused " + name + ": two servers are writable, or were at the same time, and it cannot determine which is the primary" + by[1] + "."
+		t.Lost = "Transactions that use it abort, and the two servers may have different commits."
+		t.Remedy = "Make the DSN of " + by[2] + " lead only to the real primary. If that is the new server, give up the commits that it lacks with decree participant accept-server " + by[2] + " --reason TEXT"
 	}
 	return t
 }
 
-var twoPrimaries = regexp.MustCompile(`two servers are writable[^;]*; make the DSN of (\S+)`)
+var twoPrimaries = regexp.MustCompile(`two servers are writable[^;(]*?( \([^;]*\))?; make the DSN of (\S+)`)
 
 // formerPrimary matches the error of an SQL driver that refuses a replaced server.
 var formerPrimary = regexp.MustCompile(`the server is not the current primary(: [^;]*)?`)

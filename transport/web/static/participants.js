@@ -9,8 +9,8 @@ import { cause } from "./verdict.js";
 const PACE = 3000;
 
 // How a participant is, the worst first.
-const healths = [["bad", "Down"], ["warn", "Failing"], ["good", "Healthy"], ["idle", "No calls from the current leader yet"]];
-const health = (l) => (!l ? 3 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 ? 1 : 2);
+const healths = [["bad", "Down"], ["warn", "Failing"], ["warn", "Needs attention"], ["good", "Healthy"], ["idle", "No calls from the current leader yet"]];
+const health = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 || l.commit_check_error ? 1 : l.checking_commits || l.left_prepared > 0 ? 2 : 3);
 
 const transactions = (n) => `${count(n)} ${n === 1 ? "transaction" : "transactions"}`;
 
@@ -37,7 +37,7 @@ export function participants(main, signal, wanted) {
       update(box, firstSteps("No participants are registered"));
       return;
     }
-    const rank = (p) => Math.min(2, health(loads.get(p.name)));
+    const rank = (p) => Math.min(3, health(loads.get(p.name)));
     update(box, [...all].sort((a, b) => rank(a) - rank(b)).map((p) => card(p, loads.get(p.name))));
     if (wanted) document.getElementById(`participant-${wanted}`)?.scrollIntoView({ block: "center" });
     wanted = undefined;

@@ -19,6 +19,9 @@ horizon, and says how far back that is. It commits branches that are only prepar
 commits as damage, and withdraws the report of a commit that is there again. It exits with code 7
 if commits are lost and not yet resolved.
 
+The counts include the database's other names, but not branches that an operator has resolved. A
+commit is unknown if the marker table was recreated, replaced or cleaned up after it.
+
 The leader confirms recent commits every second, and runs this check automatically if one is missing.
 If the check takes longer than --request-timeout, it continues in the background.`,
 		Example: "  decree participant verify orders\n  decree participant verify orders --request-timeout 10m",
@@ -45,7 +48,7 @@ If the check takes longer than --request-timeout, it continues in the background
 				env.WarnAll([]string{"the unknown commits may be lost: the marker table was recreated, replaced or cleaned up after them"})
 			}
 			if found.GetLost() > 0 {
-				env.WarnAll([]string{"list the lost commits with decree tx list --damaged --participant " + args[0]})
+				env.WarnAll([]string{"list the lost commits with decree tx list --damaged"})
 				return cli.AlreadyShown(client.ErrDamaged)
 			}
 			return nil
