@@ -22,7 +22,7 @@ if commits are lost and not yet resolved.
 The counts include the database's other names, but not branches that an operator has resolved. A
 commit is unknown if the marker table was recreated, replaced or cleaned up after it.
 
-The leader confirms recent commits every second, and runs this check automatically if one is missing.
+The leader confirms recent commits every second, and starts this check if one is missing.
 If the check takes longer than --request-timeout, it continues in the background.`,
 		Example: "  decree participant verify orders\n  decree participant verify orders --request-timeout 10m",
 		Args:    cobra.ExactArgs(1),
