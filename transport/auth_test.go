@@ -50,7 +50,7 @@ var may = map[string]string{
 
 	"decree.v1.Reads/Read":     "co",
 	"decree.v1.Reads/Export":   "o",
-	"decree.v1.Reads/EndPause": "o",
+	"decree.v1.Dumps/EndPause": "o",
 
 	"decree.v1.Live/Look":                "or",
 	"decree.v1.Operations/ExamineBranch": "o",

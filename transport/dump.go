@@ -19,8 +19,14 @@ type dumpCoordinator interface {
 
 var _ dumpCoordinator = (*coordinator.Coordinator)(nil)
 
+// dumps serves decree.v1.Dumps.
+type dumps struct {
+	decreev1.UnimplementedDumpsServer
+	*Server
+}
+
 // EndPause implements the RPC.
-func (s *reads) EndPause(ctx context.Context, req *decreev1.EndPauseRequest) (*decreev1.EndPauseResponse, error) {
+func (s *dumps) EndPause(ctx context.Context, req *decreev1.EndPauseRequest) (*decreev1.EndPauseResponse, error) {
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.EndPauseResponse]{
 		budget:   callBudget,
 		readOnly: true,
@@ -32,7 +38,7 @@ func (s *reads) EndPause(ctx context.Context, req *decreev1.EndPauseRequest) (*d
 			return &decreev1.EndPauseResponse{}, c.EndPause(ctx, req.GetPauseId())
 		},
 		remote: func(ctx context.Context, conn *grpc.ClientConn) (*decreev1.EndPauseResponse, error) {
-			answer, err := decreev1.NewReadsClient(conn).EndPause(ctx, req)
+			answer, err := decreev1.NewDumpsClient(conn).EndPause(ctx, req)
 			return answer, explainOldLeader(err)
 		},
 	})

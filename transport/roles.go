@@ -48,7 +48,7 @@ var rights = map[string]roles{
 	// An export holds back vacuum for as long as it is open.
 	decreev1.Reads_Read_FullMethodName:     users,
 	decreev1.Reads_Export_FullMethodName:   operators,
-	decreev1.Reads_EndPause_FullMethodName: operators,
+	decreev1.Dumps_EndPause_FullMethodName: operators,
 
 	decreev1.Live_Look_FullMethodName:         watchmen,
 	decreev1.Live_WatchCluster_FullMethodName: watchmen,

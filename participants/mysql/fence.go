@@ -30,7 +30,7 @@ func (p *participant) housekeep() {
 		if err := p.refreshNontransactional(p.ctx); err != nil && p.ctx.Err() == nil {
 			p.log.Warn("failed to read the storage engines of the tables; will retry", "error", err)
 		}
-		due = p.fences.Forget(p.ctx, due, p.forget)
+		due = p.fences.DeleteExpired(p.ctx, due, p.forget)
 	}
 }
 

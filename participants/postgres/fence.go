@@ -24,7 +24,7 @@ func (p *participant) housekeep() {
 		if err := p.withSession(p.ctx, func(s *session) error { return p.chooseUnloggedCheck(p.ctx, s) }); err != nil {
 			p.log.Debug("failed to compare the sizes of pg_class and pg_locks; will retry", "error", err)
 		}
-		due = p.fences.Forget(p.ctx, due, p.forget)
+		due = p.fences.DeleteExpired(p.ctx, due, p.forget)
 	}
 }
 

@@ -44,11 +44,11 @@ func TestRowsBeforeTheHorizonAreDeleted(t *testing.T) {
 	mustAbort(t, p, withHorizon)
 	// More rows than one statement deletes.
 	b.exec("INSERT INTO decree_branch (gid, state) SELECT 'decree_" + cluster + "_00000000-0000-7000-8000-' || lpad(n::text, 12, '0') || '_1', 'aborted' FROM generate_series(1, 1200) n")
-	stored := p.fences.Forget(t.Context(), nil, p.forget)
+	stored := p.fences.DeleteExpired(t.Context(), nil, p.forget)
 	if n := b.query("SELECT count(*) FROM decree_branch"); n != "1213" {
 		t.Errorf("%s rows after the first round, want all 1213", n)
 	}
-	p.fences.Forget(t.Context(), stored, p.forget)
+	p.fences.DeleteExpired(t.Context(), stored, p.forget)
 	if n := b.query("SELECT count(*) FROM decree_branch"); n != "3" {
 		t.Errorf("%s rows are left, want 3", n)
 	}

@@ -108,7 +108,18 @@ const (
 // from. It returns the last key if it reached the limit, and otherwise an empty string.
 type DeleteBatch func(ctx context.Context, cluster, from string, before txn.Time, limit int) (next string, err error)
 
-// Forget deletes the rows of each cluster that lie before a horizon (rule R11), and
+// Forget is the older form of [Fences.DeleteExpired], whose batches all start at the first key. some returns
+// how many rows it has deleted.
+func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some func(ctx context.Context, cluster string, before txn.Time, limit int) (int, error)) map[string]txn.Time {
+	return f.DeleteExpired(ctx, due, func(ctx context.Context, cluster, from string, before txn.Time, limit int) (string, error) {
+		if n, err := some(ctx, cluster, before, limit); err != nil || n != limit {
+			return "", err
+		}
+		return from, nil
+	})
+}
+
+// DeleteExpired deletes the rows of each cluster that lie before a horizon (rule R11), and
 // returns the horizons that are stored by then, for the next time. So every horizon was
 // in the database from one call to the next before anything is deleted by it: a branch
 // whose marker row is on its way and read an older fence has that long to arrive.
@@ -116,7 +127,7 @@ type DeleteBatch func(ctx context.Context, cluster, from string, before txn.Time
 // Each batch continues where the previous one ended, because the database has to step over deleted
 // rows for as long as an old snapshot can see them. Each call starts at the first key again, to find
 // the rows of branches that were still prepared the last time.
-func (f *Fences) Forget(ctx context.Context, due map[string]txn.Time, some DeleteBatch) map[string]txn.Time {
+func (f *Fences) DeleteExpired(ctx context.Context, due map[string]txn.Time, some DeleteBatch) map[string]txn.Time {
 	for cluster, horizon := range due {
 		for from, more := marker.GIDPrefix(cluster), true; more; {
 			next, err := some(ctx, cluster, from, horizon, forgetBatch)

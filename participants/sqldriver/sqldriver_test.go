@@ -93,18 +93,18 @@ func TestForgettingIsARoundLate(t *testing.T) {
 		if _, err := f.Admit(t.Context(), message(1, 100)); err != nil {
 			t.Fatal(err)
 		}
-		due := f.Forget(t.Context(), nil, d.forget)
+		due := f.DeleteExpired(t.Context(), nil, d.forget)
 		if len(d.before) != 0 {
 			t.Fatal("rows were deleted by a horizon that was just stored")
 		}
 		if _, err := f.Admit(t.Context(), message(1, 200)); err != nil {
 			t.Fatal(err)
 		}
-		due = f.Forget(t.Context(), due, d.forget)
+		due = f.DeleteExpired(t.Context(), due, d.forget)
 		if d.rows != 0 || len(d.before) != 3 || d.before[2] != 100 || due["c1"] != 200 {
 			t.Errorf("%d rows are left after deletions before %v, and %v is next; want 3 deletions before 100, and 200 next", d.rows, d.before, due)
 		}
-		f.Forget(t.Context(), due, d.forget)
+		f.DeleteExpired(t.Context(), due, d.forget)
 		if got, want := strings.Join(d.from, " "), "decree_c1_ decree_c1_x decree_c1_xx decree_c1_"; got != want {
 			t.Errorf("the batches of two rounds started at %q, want %q", got, want)
 		}

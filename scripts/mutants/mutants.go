@@ -38,7 +38,7 @@ var mutants = []mutant{
 	{
 		name: "late-receipt-is-not-checked", rules: "R9", levels: "1", test: "TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked",
 		breaks: "A commit that the old primary acknowledges during the check for lost commits is never checked.",
-		in:     "coordinator/node lossCheck.check", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
+		in:     "coordinator/node fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
 	},
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRejectedDecisionIsRetriedWithBackoff",
@@ -366,7 +366,7 @@ var mutants = []mutant{
 	{
 		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "A participant receives a horizon that is past a transaction not yet delivered to it.",
-		in:     "coordinator participantQueue.branch", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
+		in:     "coordinator participantQueue.finishedHorizon", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
 	},
 	{
 		name: "key-is-not-stored", rules: "R11", levels: "13", test: "TestAKeyOutlivesTheHorizonUntilTheRetentionEnds",

@@ -25,6 +25,6 @@ func (c *Client) ExportForDump(ctx context.Context, names []string, timeout, max
 // [Client.ExportForDump] returned. After any error, discard the dump.
 func (c *Client) EndPause(ctx context.Context, pauseID string) error {
 	req := &decreev1.EndPauseRequest{PauseId: pauseID}
-	_, err := doRead(ctx, c, rpc(decreev1.NewReadsClient, decreev1.ReadsClient.EndPause, req))
+	_, err := doRead(ctx, c, rpc(decreev1.NewDumpsClient, decreev1.DumpsClient.EndPause, req))
 	return err
 }

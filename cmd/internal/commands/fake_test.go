@@ -187,6 +187,9 @@ func (f *fakeNode) serve(t *testing.T) (endpoint string) {
 	if f.reads != nil {
 		decreev1.RegisterReadsServer(s, f.reads)
 	}
+	if dumps, ok := f.reads.(decreev1.DumpsServer); ok {
+		decreev1.RegisterDumpsServer(s, dumps)
+	}
 	alive := health.NewServer()
 	alive.SetServingStatus("decree.leader", healthv1.HealthCheckResponse_SERVING)
 	healthv1.RegisterHealthServer(s, alive)

@@ -16,6 +16,7 @@ import (
 // matter to a dump that has no PostgreSQL snapshots.
 type fakePause struct {
 	decreev1.UnimplementedReadsServer
+	decreev1.UnimplementedDumpsServer
 	verdict error
 	ended   chan struct{}
 }

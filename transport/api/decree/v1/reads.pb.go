@@ -387,10 +387,11 @@ const file_decree_v1_reads_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\",\n" +
 	"\x0fEndPauseRequest\x12\x19\n" +
 	"\bpause_id\x18\x01 \x01(\tR\apauseId\"\x12\n" +
-	"\x10EndPauseResponse2\xc6\x01\n" +
+	"\x10EndPauseResponse2\x81\x01\n" +
 	"\x05Reads\x127\n" +
 	"\x04Read\x12\x16.decree.v1.ReadRequest\x1a\x17.decree.v1.ReadResponse\x12?\n" +
-	"\x06Export\x12\x18.decree.v1.ExportRequest\x1a\x19.decree.v1.ExportResponse0\x01\x12C\n" +
+	"\x06Export\x12\x18.decree.v1.ExportRequest\x1a\x19.decree.v1.ExportResponse0\x012L\n" +
+	"\x05Dumps\x12C\n" +
 	"\bEndPause\x12\x1a.decree.v1.EndPauseRequest\x1a\x1b.decree.v1.EndPauseResponseB>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
 
 var (
@@ -427,10 +428,10 @@ var file_decree_v1_reads_proto_depIdxs = []int32{
 	7, // 5: decree.v1.ExportResponse.snapshots:type_name -> decree.v1.ExportResponse.SnapshotsEntry
 	0, // 6: decree.v1.Reads.Read:input_type -> decree.v1.ReadRequest
 	2, // 7: decree.v1.Reads.Export:input_type -> decree.v1.ExportRequest
-	4, // 8: decree.v1.Reads.EndPause:input_type -> decree.v1.EndPauseRequest
+	4, // 8: decree.v1.Dumps.EndPause:input_type -> decree.v1.EndPauseRequest
 	1, // 9: decree.v1.Reads.Read:output_type -> decree.v1.ReadResponse
 	3, // 10: decree.v1.Reads.Export:output_type -> decree.v1.ExportResponse
-	5, // 11: decree.v1.Reads.EndPause:output_type -> decree.v1.EndPauseResponse
+	5, // 11: decree.v1.Dumps.EndPause:output_type -> decree.v1.EndPauseResponse
 	9, // [9:12] is the sub-list for method output_type
 	6, // [6:9] is the sub-list for method input_type
 	6, // [6:6] is the sub-list for extension type_name
@@ -452,7 +453,7 @@ func file_decree_v1_reads_proto_init() {
 			NumEnums:      0,
 			NumMessages:   8,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_decree_v1_reads_proto_goTypes,
 		DependencyIndexes: file_decree_v1_reads_proto_depIdxs,

@@ -19,9 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Reads_Read_FullMethodName     = "/decree.v1.Reads/Read"
-	Reads_Export_FullMethodName   = "/decree.v1.Reads/Export"
-	Reads_EndPause_FullMethodName = "/decree.v1.Reads/EndPause"
+	Reads_Read_FullMethodName   = "/decree.v1.Reads/Read"
+	Reads_Export_FullMethodName = "/decree.v1.Reads/Export"
 )
 
 // ReadsClient is the client API for Reads service.
@@ -43,10 +42,6 @@ type ReadsClient interface {
 	// the timeout passes, the leader changes or a node on the way shuts down first, the stream
 	// ends with an error. Sessions that have already imported a snapshot are not affected.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportResponse], error)
-	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
-	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
-	// since Export sent its message. After READ_REJECTED, discard the dump.
-	EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error)
 }
 
 type readsClient struct {
@@ -86,16 +81,6 @@ func (c *readsClient) Export(ctx context.Context, in *ExportRequest, opts ...grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Reads_ExportClient = grpc.ServerStreamingClient[ExportResponse]
 
-func (c *readsClient) EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(EndPauseResponse)
-	err := c.cc.Invoke(ctx, Reads_EndPause_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // ReadsServer is the server API for Reads service.
 // All implementations must embed UnimplementedReadsServer
 // for forward compatibility.
@@ -115,10 +100,6 @@ type ReadsServer interface {
 	// the timeout passes, the leader changes or a node on the way shuts down first, the stream
 	// ends with an error. Sessions that have already imported a snapshot are not affected.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error
-	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
-	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
-	// since Export sent its message. After READ_REJECTED, discard the dump.
-	EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error)
 	mustEmbedUnimplementedReadsServer()
 }
 
@@ -134,9 +115,6 @@ func (UnimplementedReadsServer) Read(context.Context, *ReadRequest) (*ReadRespon
 }
 func (UnimplementedReadsServer) Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error {
 	return status.Error(codes.Unimplemented, "method Export not implemented")
-}
-func (UnimplementedReadsServer) EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method EndPause not implemented")
 }
 func (UnimplementedReadsServer) mustEmbedUnimplementedReadsServer() {}
 func (UnimplementedReadsServer) testEmbeddedByValue()               {}
@@ -188,24 +166,6 @@ func _Reads_Export_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Reads_ExportServer = grpc.ServerStreamingServer[ExportResponse]
 
-func _Reads_EndPause_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EndPauseRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ReadsServer).EndPause(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Reads_EndPause_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ReadsServer).EndPause(ctx, req.(*EndPauseRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Reads_ServiceDesc is the grpc.ServiceDesc for Reads service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -217,10 +177,6 @@ var Reads_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Read",
 			Handler:    _Reads_Read_Handler,
 		},
-		{
-			MethodName: "EndPause",
-			Handler:    _Reads_EndPause_Handler,
-		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -229,5 +185,117 @@ var Reads_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
+	Metadata: "decree/v1/reads.proto",
+}
+
+const (
+	Dumps_EndPause_FullMethodName = "/decree.v1.Dumps/EndPause"
+)
+
+// DumpsClient is the client API for Dumps service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Dumps completes an Export for a dump of MySQL or MariaDB.
+type DumpsClient interface {
+	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
+	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
+	// since Export sent its message. After READ_REJECTED, discard the dump.
+	EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error)
+}
+
+type dumpsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewDumpsClient(cc grpc.ClientConnInterface) DumpsClient {
+	return &dumpsClient{cc}
+}
+
+func (c *dumpsClient) EndPause(ctx context.Context, in *EndPauseRequest, opts ...grpc.CallOption) (*EndPauseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EndPauseResponse)
+	err := c.cc.Invoke(ctx, Dumps_EndPause_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// DumpsServer is the server API for Dumps service.
+// All implementations must embed UnimplementedDumpsServer
+// for forward compatibility.
+//
+// Dumps completes an Export for a dump of MySQL or MariaDB.
+type DumpsServer interface {
+	// EndPause lets the writers continue that an Export with max_pause has paused. Call it once the
+	// dump has opened its snapshot. It succeeds only if the server has had no prepared branch
+	// since Export sent its message. After READ_REJECTED, discard the dump.
+	EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error)
+	mustEmbedUnimplementedDumpsServer()
+}
+
+// UnimplementedDumpsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedDumpsServer struct{}
+
+func (UnimplementedDumpsServer) EndPause(context.Context, *EndPauseRequest) (*EndPauseResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EndPause not implemented")
+}
+func (UnimplementedDumpsServer) mustEmbedUnimplementedDumpsServer() {}
+func (UnimplementedDumpsServer) testEmbeddedByValue()               {}
+
+// UnsafeDumpsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to DumpsServer will
+// result in compilation errors.
+type UnsafeDumpsServer interface {
+	mustEmbedUnimplementedDumpsServer()
+}
+
+func RegisterDumpsServer(s grpc.ServiceRegistrar, srv DumpsServer) {
+	// If the following call panics, it indicates UnimplementedDumpsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Dumps_ServiceDesc, srv)
+}
+
+func _Dumps_EndPause_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndPauseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DumpsServer).EndPause(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Dumps_EndPause_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DumpsServer).EndPause(ctx, req.(*EndPauseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Dumps_ServiceDesc is the grpc.ServiceDesc for Dumps service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Dumps_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "decree.v1.Dumps",
+	HandlerType: (*DumpsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "EndPause",
+			Handler:    _Dumps_EndPause_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "decree/v1/reads.proto",
 }
