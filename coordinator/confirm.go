@@ -64,16 +64,15 @@ func newest(commits []BranchID) []BranchID {
 // there or a commit that is waiting to be checked, because the participant may forget everything before it.
 // mu is held.
 func (q *participantQueue) horizon() txn.Time {
-	horizon := q.finishedHorizon()
+	horizon := q.t.view.Cluster().Horizon
 	if checked := q.t.cfg.CheckedHorizon; checked != nil && q.commits.horizon < horizon {
 		q.commits.horizon = checked(q.name)
-		return min(horizon, q.commits.horizon)
+		horizon = q.commits.horizon
 	}
-	return horizon
+	return q.beforeUnfinished(horizon)
 }
 
-func (q *participantQueue) finishedHorizon() txn.Time {
-	horizon := q.t.view.Cluster().Horizon
+func (q *participantQueue) beforeUnfinished(horizon txn.Time) txn.Time {
 	if oldest, ok := q.unfinished.Min(); ok {
 		horizon = min(horizon, oldest.Time())
 	}
@@ -121,7 +120,7 @@ func (c *Coordinator) WatchCommits(ctx context.Context, participant string, earl
 func (c *Coordinator) ConfirmCommits(ctx context.Context, participant string, suspect func(context.Context) error) (horizon txn.Time, err error) {
 	if t := c.current(); t != nil {
 		t.mu.Lock()
-		horizon = t.queue(participant).finishedHorizon()
+		horizon = t.queue(participant).beforeUnfinished(t.view.Cluster().Horizon)
 		t.mu.Unlock()
 	}
 	return horizon, c.withCommits(ctx, participant, func(ctx context.Context, q *participantQueue, before uint64) error {

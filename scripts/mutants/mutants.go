@@ -366,7 +366,7 @@ var mutants = []mutant{
 	{
 		name: "horizon-passes-what-is-owed", rules: "R11", levels: "13", test: "TestHorizonNeverPassesAnUndeliveredBranch",
 		breaks: "A participant receives a horizon that is past a transaction not yet delivered to it.",
-		in:     "coordinator participantQueue.finishedHorizon", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
+		in:     "coordinator participantQueue.beforeUnfinished", from: "min(horizon, oldest.Time())", to: "max(horizon, oldest.Time()-1)",
 	},
 	{
 		name: "key-is-not-stored", rules: "R11", levels: "13", test: "TestAKeyOutlivesTheHorizonUntilTheRetentionEnds",
