@@ -9,13 +9,13 @@ servers='
 postgresql-15  bookworm     postgresql-15 postgresql-client-15
 postgresql-17  trixie       postgresql-17 postgresql-client-17
 postgresql-18  sid          postgresql-18 postgresql-client-18
-mariadb-10.11  bookworm     mariadb-server-core mariadb-client-core
-mariadb-11.8   trixie       mariadb-server-core mariadb-client-core
+mariadb-10.11  bookworm     mariadb-server-core mariadb-client-core mariadb-client
+mariadb-11.8   trixie       mariadb-server-core mariadb-client-core mariadb-client
 mysql-8.0      conda-forge  mysql-server=8.0 mysql-client=8.0
 mysql-8.4      conda-forge  mysql-server=8.4 mysql-client=8.4
 mysql-9.7      sid          mysql-server-core mysql-client-core
 '
-# Message brokers and a connection pooler, which the tests take from here.
+# Message brokers, a connection pooler and a failover manager, which the tests take from here.
 brokers='
 nats-2         bookworm     nats-server
 nats-2.10      trixie       nats-server
@@ -23,6 +23,7 @@ nats-newest    sid          nats-server
 rabbitmq-4     trixie       rabbitmq-server
 kafka-4.1      maven        org.apache.kafka:kafka_2.13:4.1.1 org.slf4j:slf4j-simple:1.7.36
 pgbouncer-1    trixie       pgbouncer
+patroni-4.1    conda-forge  python=3.12 pip psycopg2=2.9 etcd=3
 '
 
 usage() {
@@ -166,17 +167,19 @@ mkdir -p "$cache"
 exec 9>"$cache/$name.lock"
 flock 9 # another run may be unpacking it
 at=$cache/$name bin=$at/bin
-# A cached copy of PostgreSQL may have been unpacked without pg_basebackup, and one of RabbitMQ without escript.
-if [[ ! -d $bin || $name == postgresql-* && ! -x $bin/pg_basebackup || $name == rabbitmq-* && ! -x $bin/escript ]]; then
+# A cached copy of a database may have been unpacked without its dump program, and one of RabbitMQ without escript.
+dump=("$bin"/*dump)
+if [[ ! -d $bin || $servers == *"$name "* && ! -x ${dump[0]} || $name == rabbitmq-* && ! -x $bin/escript ]]; then
   root=$at/root work=$at/work
   rm -rf "$at"
   mkdir -p "$work"
   trap 'rm -rf "$work"; [ -d "$bin" ] || rm -rf "$at"' EXIT
   case $name in # the server is the first
-    postgresql-*) programs=(postgres initdb psql pg_basebackup) ;;
-    mariadb-*) programs=(mariadbd mariadb mariadb-install-db my_print_defaults resolveip) ;;
-    mysql-*) programs=(mysqld mysql) ;;
+    postgresql-*) programs=(postgres initdb psql pg_basebackup pg_dump) ;;
+    mariadb-*) programs=(mariadbd mariadb mariadb-dump mariadb-install-db my_print_defaults resolveip) ;;
+    mysql-*) programs=(mysqld mysql mysqldump) ;;
     nats-*) programs=(nats-server) ;;
+    patroni-*) programs=(patroni patronictl etcd) ;;
     pgbouncer-*) programs=(pgbouncer) ;;
     rabbitmq-*) programs=(erlexec escript beam.smp erl_child_setup inet_gethost epmd memsup cpu_sup) ;;
   esac
@@ -186,6 +189,9 @@ if [[ ! -d $bin || $name == postgresql-* && ! -x $bin/pg_basebackup || $name == 
     maven) unpack_maven "${packages[@]}" ;;
     *) unpack_debian "$from" "${packages[@]}" ;;
   esac
+  if [[ $name == patroni-* ]]; then
+    quietly "$root/bin/pip" install "patroni[etcd3]==${name##*-}.*" || fail "cannot download $name from PyPI"
+  fi
   case $name in
     rabbitmq-*)
       link_rabbitmq

@@ -47,9 +47,10 @@ need() {
   [ -z "$lacking" ] || packages+=("$package")
 }
 
-need postgresql postgres initdb psql
+need postgresql postgres initdb psql pg_dump
 need mariadb-server-core mariadbd mariadb-install-db
 need mariadb-client-core mariadb
+need mariadb-client mariadb-dump
 need nodejs node
 need curl curl
 need python3 python3
