@@ -35,7 +35,13 @@ func ReplicaForTest(t TB, primary *Server, o Options) *Server {
 		o.standbyOf = primary
 	}
 	s := ForTest(t, primary.kind, o)
-	err := s.Follow(t.Context(), primary)
+	var err error
+	if o.snapshot != nil && s.kind == MariaDB {
+		err = s.Exec(t.Context(), "", "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+	}
+	if err == nil {
+		err = s.Follow(t.Context(), primary)
+	}
 	if err == nil {
 		err = s.CatchUp(t.Context(), primary)
 	}
@@ -51,11 +57,7 @@ func replicated(t TB, e Engine, o Options) Options {
 	settings := map[string]string{"wal_keep_size": "256MB", "wal_retrieve_retry_interval": "50ms"}
 	if e != Postgres {
 		if o.Port == 0 {
-			free, err := ports.Free(1)
-			if err != nil {
-				t.Fatalf("find a port: %v", err)
-			}
-			o.Port = int(netip.MustParseAddrPort(free[0]).Port())
+			o.Port = int(freeAddress(t).Port())
 		}
 		settings = map[string]string{
 			"server_id": strconv.Itoa(o.Port), "log_bin": "binlog", "relay_log": "relay", "sync_binlog": "1", "binlog_format": "ROW",
@@ -70,6 +72,15 @@ func replicated(t TB, e Engine, o Options) Options {
 	maps.Copy(settings, o.Settings)
 	o.Settings = settings
 	return o
+}
+
+func freeAddress(t TB) netip.AddrPort {
+	t.Helper()
+	free, err := ports.Free(1)
+	if err != nil {
+		t.Fatalf("find a port: %v", err)
+	}
+	return netip.MustParseAddrPort(free[0])
 }
 
 // replicationSQL is how an engine's replication is controlled.

@@ -52,7 +52,9 @@ type Options struct {
 	// stand between it and its clients; 0 is none. Whoever can reach it is let in.
 	Port int
 
-	standbyOf *Server // the PostgreSQL server whose base backup becomes the data directory
+	standbyOf *Server   // the PostgreSQL server whose base backup becomes the data directory
+	snapshot  *Snapshot // becomes the data directory
+	sameID    bool      // keep the server_uuid of the snapshot
 }
 
 // MaxDir bounds Options.Dir in bytes: the path of a unix socket in it has to fit
@@ -178,9 +180,12 @@ func (s *Server) log() string  { return filepath.Join(s.dir, "log") }
 // writeFiles fills the data directory and writes the configuration.
 func (s *Server) writeFiles(ctx context.Context, o Options) error {
 	var err error
-	if o.standbyOf != nil {
+	switch {
+	case o.standbyOf != nil:
 		err = fillStandby(ctx, s, o.standbyOf)
-	} else {
+	case o.snapshot != nil:
+		err = o.snapshot.fill(s, o.sameID)
+	default:
 		err = fill(ctx, s)
 	}
 	if err != nil {

@@ -115,8 +115,8 @@ func copyTree(from, to string, a account) error {
 		switch {
 		case entry.IsDir():
 			err = os.Mkdir(target, 0o700)
-		case below == "auto.cnf":
-			return nil // It holds MySQL's server_uuid, which must differ between a primary and its replicas.
+		case below == serverUUIDFile:
+			return nil // The server_uuid must differ between a primary and its replicas.
 		case entry.Type().IsRegular():
 			err = copyFile(path, target)
 		default:
