@@ -1,5 +1,5 @@
 # Everything here needs Go, make and git. make test-race also needs a C compiler, and make lint and
-# the orm targets need micromamba. What a script lacks beyond that, it installs or names.
+# the orm, dba and patroni targets need micromamba. What a script lacks beyond that, it installs or names.
 
 GO      ?= go
 BIN     := bin/decree
@@ -26,6 +26,8 @@ SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm
 	./coordinator/internal/delivery ./fsm/txn
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
+# The long run of random DBA operations.
+DBA_RUN := $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
 # This application and the tests of the web UI are separate modules, which ./... does not match.
 GOAPP   := cmd/internal/harness/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
@@ -37,7 +39,7 @@ QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/h
 TIMEOUT ?= 30m
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -84,6 +86,14 @@ nats-versions: ## test the NATS driver on every tested server version, with loss
 	  bin=$$(scripts/database-programs.sh $$server) && "$$bin/nats-server" --version && \
 	  PATH="$$bin:$$PATH" DECREE_TEST_FULL=1 $(GO) test -count=1 -timeout $(TIMEOUT) -run NATS ./participants/message || exit; \
 	done
+
+dba: databases ## run 40 random DBA operations on each database under load (SEED=2 DBA='-dba.only clone')
+	$(DBA_RUN) -run RandomDBA
+	bin=$$(scripts/database-programs.sh mysql-8.4) && PATH="$$bin:$$PATH" DECREE_TEST_ENGINE=mysql $(DBA_RUN) -run RandomDBA/MySQL
+
+patroni: databases ## move money through switchovers, failovers and stray promotions under Patroni
+	bin=$$(scripts/database-programs.sh patroni-4.1) && \
+	PATH="$$bin:$$PATH" $(TEST) -count=1 -v -timeout $(TIMEOUT) -run Patroni ./cmd/internal/harness/banktest -patroni
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 	$(TEST) -count=1 ./fsm/txn -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))

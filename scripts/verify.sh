@@ -22,6 +22,8 @@ step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
 step chaos 'every fault at every protocol step, until 500 leaders have failed' make chaos CHAOS='--log-store wal'
 step chaos-tls 'three parts of the fault matrix on BoltDB, over TLS' scripts/chaos.sh --parts 3 --log-store boltdb --tls
+step dba 'random promotions, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
+step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
 step nats-versions 'the NATS driver on every tested server version, with loss of quorum'
 step databases-matrix 'the drivers and the bank on every supported database version'
 

@@ -23,8 +23,8 @@ import (
 // looks, and the database has work to do.
 const auditConnections = 2
 
-// accountTable is how an office's accounts are kept.
-const accountTable = `CREATE TABLE account (id varchar(64) PRIMARY KEY, balance bigint NOT NULL)`
+// AccountTable is how an office's accounts are kept.
+const AccountTable = `CREATE TABLE account (id varchar(64) PRIMARY KEY, balance bigint NOT NULL)`
 
 // dialect is what differs between the databases.
 type dialect struct {
@@ -132,10 +132,13 @@ func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *d
 	return openSQL(ctx, c, name, server.Engine(), own, server.DSNAt(address, SQLDatabase))
 }
 
-// OpenPostgres opens an office in an existing, empty PostgreSQL database. The nodes and the audit
-// use the same DSN, which may list several hosts.
-func OpenPostgres(ctx context.Context, c *testcluster.Cluster, name, dsn string) (Office, error) {
-	return openSQL(ctx, c, name, databases.Postgres, dsn, dsn)
+// AttachSQL is an office in a database that already has an [AccountTable]. The nodes read their DSN
+// from dsnFile and the audit reads db, so a test can move the two separately. The caller closes db.
+func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB) Office {
+	if engine == databases.Postgres {
+		return &sqlOffice{postgres(), name, "file:" + dsnFile, db}
+	}
+	return &sqlOffice{mysql(), name, "file:" + dsnFile, db}
 }
 
 func openSQL(ctx context.Context, c *testcluster.Cluster, name string, engine databases.Engine, auditDSN, nodeDSN string) (Office, error) {
@@ -162,7 +165,7 @@ func newSQLOffice(ctx context.Context, engine databases.Engine, dsn, name, refer
 	}
 	db.SetMaxOpenConns(auditConnections)
 	db.SetMaxIdleConns(-1) // one from before a crash of the server would be of no use
-	if _, err := db.ExecContext(ctx, accountTable); err != nil {
+	if _, err := db.ExecContext(ctx, AccountTable); err != nil {
 		return nil, errors.Join(fmt.Errorf("create the accounts of %s: %w", name, err), db.Close())
 	}
 	return &sqlOffice{d, name, reference, db}, nil

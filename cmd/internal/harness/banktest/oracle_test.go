@@ -3,11 +3,12 @@ package banktest
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
-	"testing"
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
@@ -18,146 +19,114 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestSynchronousPromotionsLoseNothing(t *testing.T) {
-	if lost := runPromotions(t, true); lost != 0 {
-		t.Errorf("%d transactions are damaged, want none", lost)
-	}
-}
-
-func TestAsynchronousPromotionsReportEveryLostCommit(t *testing.T) {
-	if lost, want := runPromotions(t, false), promotions()*commitsPerStep; lost < want {
-		t.Errorf("%d transactions are damaged, but at least %d never reached a standby", lost, want)
-	}
-}
-
-func promotions() int {
-	if os.Getenv("DECREE_TEST_FULL") == "1" {
-		return 10
-	}
-	return 2
-}
-
-// replicatedBank is a bank whose office ledger-a is on two PostgreSQL servers that take turns as
-// the primary. Its other office is a kv store.
-type replicatedBank struct {
+// movingBank is a bank whose office ledger-a moves between database servers and may lose commits on
+// the way. Its other office is a kv store. The test alone decides which server is the primary, and
+// the audit reads that server whatever decree believes.
+type movingBank struct {
 	*testBank
-	synchronous      bool
-	primary, standby *databases.Server
+	engine  databases.Engine
+	seed    uint64
+	primary *databases.Server
+	names   []*testBank // one bank for each name of ledger-a; they share the accounts and the ledger
+
+	lost       map[string]bool // the commits that the primary lacked at the last audit, by txid
+	wasMissing map[string]bool // the commits that the primary has lacked at any time
 }
 
-// runPromotions promotes standbys under load, audits the bank, and returns the number of
-// transactions that decree reports as damaged.
-func runPromotions(t *testing.T, synchronous bool) (lost int) {
-	t.Parallel()
-	b := startReplicatedBank(t, synchronous)
-	start := time.Now()
-	traffic := bank.Traffic{Seed: 1, Workers: 8, Pace: 10 * time.Millisecond}
-	b.must(b.RunDuring(t.Context(), traffic, b.count, func(context.Context) error {
-		for n := range promotions() {
-			if n > 0 { // The base backup is the slowest step, and no standby is needed after the last promotion.
-				b.replaceStandby()
-			}
-			if n%2 == 0 { // The primary is the first host of the DSN, so it is tried first when it returns.
-				b.failOver()
-				b.bringBackFormerPrimary(n%4 == 0)
-			} else {
-				b.failOverAndInterruptCheck()
-			}
-			t.Logf("finished promotion %d after %s", n+1, time.Since(start).Round(time.Millisecond))
-		}
-		b.awaitCommits()
-		return nil
-	}))
-	b.Resolve(t.Context())
-	b.awaitCheck(false)
-	b.awaitSettled()
-	return b.audit()
+func newMovingBank(b *testBank, engine databases.Engine, seed uint64) *movingBank {
+	return &movingBank{testBank: b, engine: engine, seed: seed, names: []*testBank{b}, wasMissing: map[string]bool{}}
 }
 
-func startReplicatedBank(t *testing.T, synchronous bool) *replicatedBank {
-	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
-	defer cancel()
-	primary := databases.PrimaryForTest(t, databases.Postgres, databases.Options{})
-	b := &replicatedBank{testBank: startTestBank(t, 200), synchronous: synchronous, primary: primary}
-	b.must(b.primary.Exec(ctx, "", "CREATE ROLE teller LOGIN; CREATE DATABASE "+bank.SQLDatabase+" OWNER teller"))
-	b.standby = databases.ReplicaForTest(t, b.primary, databases.Options{})
-	b.must(b.primary.SetSynchronous(ctx, synchronous))
-
-	ledger, err := bank.OpenPostgres(ctx, b.Cluster, ledgerA, databases.MultiHostDSN(bank.SQLDatabase, b.primary, b.standby)+" user=teller")
-	b.must(err)
+// openOn creates the accounts on the first primary.
+func (b *movingBank) openOn(primary *databases.Server, dsn string) {
+	b.primary = primary
+	b.createDatabase(primary)
+	b.exec(primary, bank.AccountTable)
+	if b.engine == databases.Postgres {
+		b.exec(primary, "ALTER TABLE account OWNER TO teller")
+	}
+	b.writeDSN(ledgerA, dsn)
 	store, err := bank.StartKV(b.Cluster, vault, b.Cluster.Path("vault.db"))
 	b.must(err)
-	b.open(ledger, store)
-	b.must(b.primary.Exec(ctx, bank.SQLDatabase, markerGate))
-	return b
+	b.open(b.office(ledgerA, ledgerA, primary), store)
 }
 
-// markerGate makes reads of the branches' marker rows wait while the test holds advisory lock 1.
-// decree can then adopt a new primary, but cannot finish its check for lost commits.
-const markerGate = `
-CREATE FUNCTION pass_gate() RETURNS boolean LANGUAGE sql AS 'SELECT pg_advisory_lock_shared(1); SELECT pg_advisory_unlock_shared(1)';
-CREATE POLICY gate ON decree_branch USING (CASE WHEN gid LIKE 'decree-server-%' THEN true ELSE pass_gate() END) WITH CHECK (true);
-ALTER TABLE decree_branch ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY`
-
-// failOver kills the primary and promotes the standby. An asynchronous standby first falls behind
-// by at least commitsPerStep transfers. Afterwards, b.standby is the dead former primary.
-func (b *replicatedBank) failOver() {
-	ctx := b.t.Context()
-	b.awaitCommits()
-	b.must(b.standby.CatchUp(ctx, b.primary))
-	if !b.synchronous {
-		b.must(b.standby.StopReceiving(ctx))
+// createDatabase creates an empty database and decree's user, with only the documented privileges.
+func (b *movingBank) createDatabase(s *databases.Server) {
+	setup := "CREATE ROLE teller LOGIN; CREATE DATABASE bank OWNER teller"
+	if b.engine != databases.Postgres {
+		setup = "CREATE DATABASE bank; CREATE USER teller@localhost; GRANT ALL ON bank.* TO teller@localhost; GRANT PROCESS ON *.* TO teller@localhost"
 	}
-	b.awaitCommits()
-	b.must(b.primary.Kill())
-	b.must(b.standby.Promote(ctx))
-	b.primary, b.standby = b.standby, b.primary
-}
-
-// failOverAndInterruptCheck kills decree's leader after it has recorded a failover and before it
-// has finished the check, so that the next leader has to resume it.
-func (b *replicatedBank) failOverAndInterruptCheck() {
-	ctx := b.t.Context()
-	db, err := sql.Open("pgx", b.standby.DSN(bank.SQLDatabase))
-	b.must(err)
-	defer db.Close()
-	gate, err := db.Conn(ctx) // The session and its lock survive the promotion.
-	b.must(err)
-	defer gate.Close()
-	_, err = gate.ExecContext(ctx, "SELECT pg_advisory_lock(1)")
-	b.must(err)
-	b.failOver()
-	poll.Until(b.t, "decree to read marker rows on the new primary", func() (waiting bool) {
-		b.must(gate.QueryRowContext(ctx, "SELECT count(*) > 0 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted").Scan(&waiting))
-		return waiting
-	})
-	b.awaitCheck(true)
-	b.changeLeader(true)
-}
-
-// bringBackFormerPrimary starts the former primary as a writable server, and checks that a new
-// leader, which has never seen it fail, does not write to it.
-func (b *replicatedBank) bringBackFormerPrimary(killLeader bool) {
-	ctx, former := b.t.Context(), b.standby
-	b.awaitCommits() // Until decree has seen the new primary, it cannot know that this one was replaced.
-	b.must(former.Restart(ctx))
-	b.must(former.SetSynchronous(ctx, false))
-	contents := func() string {
-		text, err := former.Query(ctx, bank.SQLDatabase, `SELECT * FROM account ORDER BY id;
-			SELECT * FROM decree_branch ORDER BY gid; SELECT gid FROM pg_prepared_xacts ORDER BY gid`)
-		b.must(err)
-		return text
+	if b.engine == databases.MySQL {
+		setup += "; GRANT XA_RECOVER_ADMIN ON *.* TO teller@localhost"
 	}
-	before := contents()
-	b.changeLeader(killLeader)
-	b.awaitCommits()
-	if contents() != before {
-		b.t.Error("decree wrote to the former primary")
+	b.must(s.Exec(b.t.Context(), "", setup))
+}
+
+// writeDSN atomically replaces the file from which the nodes read a DSN, and changes its user to teller.
+func (b *movingBank) writeDSN(file, dsn string) {
+	dsn = strings.NewReplacer("user=postgres", "user=teller", "root@", "teller@").Replace(dsn)
+	path := b.Cluster.Path(file + ".dsn")
+	b.must(os.WriteFile(path+".new", []byte(dsn), 0o600))
+	b.must(os.Rename(path+".new", path))
+}
+
+// office returns an office that decree reaches through a DSN file, and that the audit reads on s.
+func (b *movingBank) office(name, file string, s *databases.Server) bank.Office {
+	return bank.AttachSQL(name, b.engine, b.Cluster.Path(file+".dsn"), b.connect(s))
+}
+
+func (b *movingBank) connect(s *databases.Server) *sql.DB {
+	driver := "mysql"
+	if b.engine == databases.Postgres {
+		driver = "pgx"
+	}
+	db, err := sql.Open(driver, s.DSN(bank.SQLDatabase))
+	b.must(err)
+	db.SetMaxIdleConns(-1) // An idle connection would not survive the next operation.
+	b.Cluster.OnClose(db.Close)
+	return db
+}
+
+func (b *movingBank) exec(s *databases.Server, statements string) string {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
+	defer cancel()
+	rows, err := s.Query(ctx, bank.SQLDatabase, statements)
+	b.must(err)
+	return rows
+}
+
+// underLoad moves money through every name while it calls operation. Transfers must commit both
+// before and after the call.
+func (b *movingBank) underLoad(operation func()) {
+	traffic := bank.Traffic{Seed: b.seed, Workers: 8, Pace: 10 * time.Millisecond}
+	run := func(context.Context) error {
+		b.awaitCommitsOnAllNames()
+		operation()
+		b.awaitCommitsOnAllNames()
+		return nil
+	}
+	for _, name := range b.names {
+		inner := run
+		run = func(ctx context.Context) error {
+			traffic.Seed++
+			return name.RunDuring(ctx, traffic, name.count, inner)
+		}
+	}
+	b.must(run(b.t.Context()))
+	b.Offices[0] = b.office(ledgerA, ledgerA, b.primary)
+}
+
+func (b *movingBank) awaitCommitsOnAllNames() {
+	b.t.Helper()
+	for _, name := range b.names {
+		name.awaitCommits()
 	}
 }
 
 // changeLeader kills and restarts decree's leader, or else transfers its leadership.
-func (b *replicatedBank) changeLeader(kill bool) {
+func (b *movingBank) changeLeader(kill bool) {
 	ctx, cancel := context.WithTimeout(b.t.Context(), poll.Timeout)
 	defer cancel()
 	leader, epoch := b.awaitLeader(0, nil)
@@ -169,88 +138,179 @@ func (b *replicatedBank) changeLeader(kill bool) {
 	b.awaitLeader(epoch, nil)
 }
 
-// replaceStandby rebuilds the former primary as a standby at the same address.
-func (b *replicatedBank) replaceStandby() {
-	b.must(b.standby.Close())
-	b.standby = databases.ReplicaForTest(b.t, b.primary, databases.Options{Dir: b.standby.Dir()})
-	b.must(b.primary.SetSynchronous(b.t.Context(), b.synchronous))
+// leavesAlone fails the test if the accounts or the branches on s change while it calls during.
+func (b *movingBank) leavesAlone(s *databases.Server, during func()) {
+	b.t.Helper()
+	office := b.office(ledgerA, ledgerA, s)
+	before, err := office.Read(b.t.Context(), b.ClusterID())
+	b.must(err)
+	during()
+	after, err := office.Read(b.t.Context(), b.ClusterID())
+	b.must(err)
+	if !maps.Equal(before.Balances, after.Balances) || !maps.Equal(before.Branches, after.Branches) {
+		b.t.Fatalf("decree ran or ended branches on %s, which is not the primary", s.Dir())
+	}
 }
 
-// awaitCheck waits until the leader reports that a check for lost commits is pending, or that none is.
-func (b *replicatedBank) awaitCheck(pending bool) {
+// checking reports whether the leader has a check for lost commits pending.
+func (b *movingBank) checking() (bool, error) {
+	views, err := b.Cluster.Admin.Views(b.t.Context())
+	for _, view := range views {
+		if view.GetLeading() {
+			return slices.ContainsFunc(view.GetLoads(), (*decreev1.Load).GetCheckingCommits), nil
+		}
+	}
+	return false, errors.Join(errors.New("no node is the leader"), err)
+}
+
+// audit waits until the reported damage is exactly what the primary lacks and explains every
+// balance. It does not ask decree to check anything. It returns how many commits were lost since
+// the last audit. No transfers may run meanwhile.
+func (b *movingBank) audit() (newlyLost int) {
 	b.t.Helper()
-	poll.NoError(b.t, fmt.Sprintf("the leader to report checking_commits=%t", pending), func() error {
-		views, err := b.Cluster.Admin.Views(b.t.Context())
+	b.Resolve(b.t.Context())
+	before := b.lost
+	poll.NoError(b.t, "the reported damage to match the database", func() error {
+		if open := b.Cluster.Unsettled(b.t.Context()); open != "" {
+			return errors.New(open)
+		}
+		if pending, err := b.checking(); pending || err != nil {
+			return errors.Join(errors.New("the check for lost commits has not finished"), err)
+		}
+		return b.compare()
+	})
+	for txid := range b.lost {
+		if !before[txid] {
+			newlyLost++
+		}
+	}
+	return newlyLost
+}
+
+// finish requires that nothing stays prepared, and that a full check changes no report.
+func (b *movingBank) finish() {
+	b.t.Helper()
+	b.awaitSettled()
+	//VERIFY
+	if lost := b.audit(); lost != 0 {
+		b.t.Errorf("%d commits were lost after the last operation", lost)
+	}
+	b.t.Logf("%d transfers, of which %d are damaged", len(b.Ledger.Entries()), len(b.lost))
+}
+
+// compare is one attempt of audit. It writes off the commits that are missing and reported, and then
+// requires the bank's usual audit to be clean.
+func (b *movingBank) compare() error {
+	evidence, err := b.Collect(b.t.Context())
+	if err != nil {
+		return err
+	}
+	useFirstName(&evidence)
+	var found bank.Findings
+	markers := evidence.Contents[0].Branches
+	b.lost = map[string]bool{}
+	for i := range evidence.Entries {
+		e := &evidence.Entries[i]
+		branch := bank.Branch{TxID: e.TxID, Number: 1 + slices.Index(e.Participants(), ledgerA)}
+		if !e.Committed() {
+			// The scan for orphans can take half a minute, so only finish waits for it.
+			for _, c := range evidence.Contents {
+				orphan := bank.Branch{TxID: e.TxID, Number: 1 + slices.Index(e.Participants(), c.Participant)}
+				if c.Branches[orphan] == participants.StatusPrepared {
+					delete(c.Branches, orphan)
+				}
+			}
+			continue
+		}
+		if status := markers[branch]; status != participants.StatusCommitted && status != participants.StatusPrepared {
+			b.lost[e.TxID], b.wasMissing[e.TxID] = true, true
+			markers[branch] = participants.StatusCommitted
+			writeOff(&evidence, e)
+		}
+		for _, view := range evidence.Nodes {
+			b.compareReport(&found, view.Transactions[e.TxID])
+		}
+		if b.wasMissing[e.TxID] {
+			e.Result.Damage = client.NoDamage
+		}
+	}
+	evidence.Prepared = bank.Findings{}
+	if found.Add(evidence.Audit(nil).All()); found.Count > 0 {
+		return fmt.Errorf("the audit has %d findings:\n%s", found.Count, strings.Join(found.Texts, "\n"))
+	}
+	return b.compareList()
+}
+
+// compareReport checks what a node reports about one commit, and clears the damage that it has checked.
+func (b *movingBank) compareReport(found *bank.Findings, tx *decreev1.Transaction) {
+	for _, branch := range tx.GetBranches() {
+		atLedger := branch.GetParticipant() == ledgerA
+		reported := branch.GetReceipt() == decreev1.Receipt_RECEIPT_HEURISTIC_ABORT
+		unresolved := reported && branch.GetResolved() == decreev1.Outcome_OUTCOME_UNSPECIFIED
+		switch lost := atLedger && b.lost[tx.GetTxid()]; {
+		case reported && (!atLedger || !b.wasMissing[tx.GetTxid()]):
+			b.t.Fatalf("a commit that was never missing is reported as lost: %v", tx)
+		case lost && !unresolved:
+			found.Note("a lost commit is not reported: %v", tx)
+		case !lost && unresolved:
+			found.Note("a commit that the database has again is still reported: %v", tx)
+		case reported:
+			tx.Damage = decreev1.Receipt_RECEIPT_UNSPECIFIED
+		}
+	}
+}
+
+// compareList checks the list from which an operator would repair the damage.
+func (b *movingBank) compareList() error {
+	listed := map[string]bool{}
+	for tx, err := range b.Cluster.Client.List(b.t.Context(), client.Filter{Damaged: true}) {
 		if err != nil {
 			return err
 		}
-		for _, view := range views {
-			for _, load := range view.GetLoads() {
-				if view.GetLeading() && load.GetParticipant() == ledgerA && load.GetCheckingCommits() == pending {
-					return nil
-				}
-			}
-		}
-		return fmt.Errorf("the nodes report %v", views)
-	})
+		listed[tx.GetTxid()] = true
+	}
+	if !maps.Equal(listed, b.lost) {
+		return fmt.Errorf("the %d transactions that are listed as damaged are not the %d that are lost", len(listed), len(b.lost))
+	}
+	return nil
 }
 
-// audit removes the branches that decree reports as lost from what the bank expects, and then
-// requires a clean audit. An unreported loss or a false report leaves an account wrong.
-func (b *replicatedBank) audit() (lost int) {
-	t := b.t
-	evidence, err := b.Collect(t.Context())
-	b.must(err)
-	committed := 0
-	for i := range evidence.Entries {
-		e := &evidence.Entries[i]
-		if e.Committed() {
-			committed++
-		}
-		if evidence.Nodes[0].Transactions[e.TxID].GetDamage() != decreev1.Receipt_RECEIPT_UNSPECIFIED {
-			lost++
-			b.writeOff(&evidence, e)
-		}
-	}
-	if found := evidence.Audit(nil).All(); found.Count > 0 {
-		t.Errorf("the audit has %d findings:\n%s", found.Count, strings.Join(found.Texts, "\n"))
-	}
-	listed := 0
-	for _, err := range b.Cluster.Client.List(t.Context(), client.Filter{Damaged: true}) {
-		b.must(err)
-		listed++
-	}
-	if listed != lost {
-		t.Errorf("the list of damaged transactions has %d entries, want %d", listed, lost)
-	}
-	t.Logf("%d promotions, %d transfers, %d committed, %d damaged; the total changed by %d",
-		promotions(), len(evidence.Entries), committed, lost, evidence.Total-b.Total())
-	return lost
-}
-
-// writeOff checks the report of one damaged transaction, and changes the evidence so that the
-// audit expects its branch at ledger-a to have moved no money.
-func (b *replicatedBank) writeOff(evidence *bank.Evidence, e *bank.Entry) {
-	branch := bank.Branch{TxID: e.TxID, Number: 1 + slices.Index(e.Participants(), ledgerA)}
-	for _, view := range evidence.Nodes {
-		tx := view.Transactions[e.TxID]
-		for _, reported := range tx.GetBranches() {
-			isLost := reported.GetReceipt() == decreev1.Receipt_RECEIPT_HEURISTIC_ABORT
-			if !e.Committed() || isLost != (reported.GetParticipant() == ledgerA) {
-				b.t.Fatalf("%s has %v; want a commit that only %s has lost", view.Node, tx, ledgerA)
-			}
-		}
-		tx.Damage = decreev1.Receipt_RECEIPT_UNSPECIFIED
-	}
-	markers := evidence.Contents[0].Branches
-	if markers[branch] == participants.StatusCommitted {
-		b.t.Errorf("%s is reported as lost, but the database has it", branch)
-	}
-	markers[branch], e.Result.Damage = participants.StatusCommitted, client.NoDamage
+// writeOff makes the audit expect that a transfer has moved no money at ledger-a.
+func writeOff(evidence *bank.Evidence, e *bank.Entry) {
 	for i, m := range e.Moves {
 		if m.Account.Bank == ledgerA {
 			evidence.Total -= m.Amount
 			e.Moves[i].Amount = 0
+		}
+	}
+}
+
+// The names under which the test registers ledger-a again, and a clone of it.
+const (
+	secondName = "second-name"
+	cloneName  = "clone"
+)
+
+// useFirstName attributes the second name's branches to ledger-a, and drops the transactions of clones.
+func useFirstName(evidence *bank.Evidence) {
+	for i := range evidence.Entries {
+		e := &evidence.Entries[i]
+		e.Moves = slices.Clone(e.Moves) // The ledger keeps the original.
+		for j, m := range e.Moves {
+			if m.Account.Bank == secondName {
+				e.Moves[j].Account.Bank = ledgerA
+			}
+		}
+	}
+	for _, view := range evidence.Nodes {
+		for txid, tx := range view.Transactions {
+			for _, branch := range tx.GetBranches() {
+				if branch.GetParticipant() == secondName {
+					branch.Participant = ledgerA
+				} else if strings.HasPrefix(branch.GetParticipant(), cloneName) {
+					delete(view.Transactions, txid)
+				}
+			}
 		}
 	}
 }

@@ -1,0 +1,247 @@
+package banktest
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+var (
+	dbaSeed       = flag.Uint64("dba.seed", 1, "the seed from which DBA operations are drawn")
+	dbaOperations = flag.Int("dba.operations", 3, "how many DBA operations to run on each database")
+	dbaOnly       = flag.String("dba.only", "", "draw only these DBA operations, separated by commas")
+)
+
+// operation is something that a DBA does. It starts and ends with one running server and no load.
+type operation struct {
+	name         string
+	run          func(*dba)
+	mayLose      bool
+	postgresOnly bool
+}
+
+var operations = []operation{
+	{name: "fail-over", run: (*dba).failOver, mayLose: true},
+	{name: "fail-over-synchronously", run: (*dba).failOverSynchronously, postgresOnly: true},
+	{name: "interrupt-check", run: (*dba).failOverAndInterruptCheck, mayLose: true, postgresOnly: true},
+	{name: "switch-over", run: (*dba).switchOver, mayLose: true},
+	{name: "split-brain", run: (*dba).moveFromWritablePrimary, mayLose: true},
+	{name: "drill", run: (*dba).promoteForDrill, postgresOnly: true},
+	{name: "point-at-replica", run: (*dba).pointAtReplica},
+	{name: "restore-snapshot", run: (*dba).restoreSnapshot, mayLose: true},
+	{name: "restore-dump", run: (*dba).restoreDumpOnNewServer, mayLose: true},
+	{name: "reload-dump", run: (*dba).reloadDump, mayLose: true},
+	{name: "clone", run: (*dba).registerClone},
+	{name: "second-name", run: (*dba).registerSecondName},
+	{name: "restart", run: (*dba).restart},
+}
+
+// A seed repeats the operations and their variants, but not their timing against the transfers.
+func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
+	t.Parallel()
+	for _, engine := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
+		t.Run(engine.String(), func(t *testing.T) {
+			t.Parallel()
+			t.Logf("-dba.seed=%d -dba.operations=%d", *dbaSeed, *dbaOperations)
+			d := startDBA(t, engine)
+			for n := range *dbaOperations {
+				op, start := d.draw(), time.Now()
+				t.Logf("operation %d: %s", n+1, op.name)
+				op.run(d)
+				lost := d.audit()
+				if lost > 0 && !op.mayLose {
+					t.Fatalf("%d commits are not on the primary, but this operation loses none", lost)
+				}
+				d.closeOthers()
+				t.Logf("  lost %d commits and took %s", lost, time.Since(start).Round(time.Millisecond))
+			}
+			d.finish()
+		})
+	}
+}
+
+// dba performs operations on the servers of ledger-a.
+type dba struct {
+	*movingBank
+	random *rand.Rand
+	deck   []operation
+
+	// Servers come and go at these fixed socket directories, as they would on three hosts.
+	hosts     [3]string
+	servers   [3]*databases.Server // nil where a host is free
+	multiHost bool                 // the PostgreSQL DSN lists all hosts
+
+	snapshots []backup[*databases.Snapshot]
+	dumps     []backup[string]
+	era       int // counts failovers, restores and disputes
+	clones    int
+}
+
+func startDBA(t *testing.T, engine databases.Engine) *dba {
+	databases.Require(t, engine)
+	// The servers' user cannot enter t.TempDir, whose path is also too long for a socket.
+	dir, err := os.MkdirTemp("", "decree-dba-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	d := &dba{movingBank: newMovingBank(startTestBank(t, 200), engine, *dbaSeed), random: rand.New(rand.NewPCG(*dbaSeed, uint64(engine)))}
+	d.must(os.Chmod(dir, 0o711))
+	for i := range d.hosts {
+		d.hosts[i] = filepath.Join(dir, strconv.Itoa(i))
+	}
+	d.multiHost = engine == databases.Postgres
+	first := d.add(databases.PrimaryForTest(t, engine, d.freeHost()))
+	d.openOn(first, d.dsn(first))
+	return d
+}
+
+// draw deals from a shuffled deck, so that a long run has every operation equally often.
+func (d *dba) draw() operation {
+	if len(d.deck) == 0 {
+		d.deck = slices.DeleteFunc(slices.Clone(operations), func(op operation) bool {
+			return op.postgresOnly && d.engine != databases.Postgres || *dbaOnly != "" && !slices.Contains(strings.Split(*dbaOnly, ","), op.name)
+		})
+		if len(d.deck) == 0 {
+			d.t.Fatalf("-dba.only=%s names no operation for %s", *dbaOnly, d.engine)
+		}
+		d.random.Shuffle(len(d.deck), func(i, j int) { d.deck[i], d.deck[j] = d.deck[j], d.deck[i] })
+	}
+	op := d.deck[0]
+	d.deck = d.deck[1:]
+	return op
+}
+
+// maybe chooses a variant half of the time, and logs it.
+func (d *dba) maybe(variant string) bool {
+	d.t.Helper()
+	chosen := d.random.IntN(2) == 0
+	if chosen {
+		d.t.Log("  " + variant)
+	}
+	return chosen
+}
+
+func (d *dba) maybeChangeLeader() {
+	if d.maybe("change decree's leader") {
+		d.changeLeader(d.maybe("by killing it"))
+	}
+}
+
+func (d *dba) freeHost() databases.Options {
+	for _, i := range d.random.Perm(len(d.hosts)) {
+		if d.servers[i] == nil {
+			return databases.Options{Dir: d.hosts[i]}
+		}
+	}
+	panic("all hosts are in use")
+}
+
+func (d *dba) add(s *databases.Server) *databases.Server {
+	d.servers[slices.Index(d.hosts[:], s.Dir())] = s
+	return s
+}
+
+func (d *dba) close(s *databases.Server) {
+	d.must(s.Close())
+	d.servers[slices.Index(d.servers[:], s)] = nil
+}
+
+func (d *dba) closeOthers() {
+	for _, s := range d.servers {
+		if s != nil && s != d.primary {
+			d.close(s)
+		}
+	}
+}
+
+func (d *dba) dsn(s *databases.Server) string {
+	if d.multiHost {
+		return strings.Replace(s.DSN(bank.SQLDatabase), s.Dir(), strings.Join(d.hosts[:], ","), 1)
+	}
+	return s.DSN(bank.SQLDatabase)
+}
+
+// pointOnlyAt changes the DSN without telling decree.
+func (d *dba) pointOnlyAt(s *databases.Server) {
+	d.multiHost = false
+	d.writeDSN(ledgerA, d.dsn(s))
+}
+
+// listAllHosts makes the PostgreSQL DSN list all hosts.
+func (d *dba) listAllHosts() {
+	if !d.multiHost {
+		d.multiHost = true
+		d.writeDSN(ledgerA, d.dsn(d.primary))
+		d.changeLeader(false) // decree reads the file only when it connects.
+	}
+}
+
+// moveTo makes s the primary for the audit, and points the DSN at it without telling decree.
+func (d *dba) moveTo(s *databases.Server) {
+	d.primary = s
+	d.era++
+	d.writeDSN(ledgerA, d.dsn(s))
+}
+
+// The errors with which decree asks for an operator.
+const (
+	notPrimary  = "not the current primary"
+	twoWritable = "two servers are writable"
+)
+
+// check returns the error of `decree participant check`.
+func (d *dba) check() error {
+	found, err := d.Cluster.Admin.CheckParticipant(d.t.Context(), ledgerA)
+	if err == nil && !found.GetReachable() {
+		err = errors.New(found.GetError())
+	}
+	return err
+}
+
+func (d *dba) awaitRefusal(reasons ...string) {
+	d.t.Helper()
+	poll.NoError(d.t, fmt.Sprintf("decree to refuse the server with one of %q", reasons), func() error {
+		err := d.check()
+		switch {
+		case err == nil:
+			return errors.New("the check passes")
+		case slices.ContainsFunc(reasons, func(reason string) bool { return strings.Contains(err.Error(), reason) }):
+			return nil
+		}
+		return err
+	})
+}
+
+func (d *dba) accept() {
+	d.t.Log("  accept the server")
+	d.must(d.Cluster.Admin.AcceptServer(client.Because(d.t.Context(), "the DBA chose this server"), ledgerA))
+}
+
+// awaitRestored waits until decree uses a restored database. It accepts the server only if decree
+// asks for that, and only if the backup is from before the previous failover, restore or dispute.
+func (d *dba) awaitRestored(backupEra int) {
+	d.t.Helper()
+	mayAccept := backupEra < d.era-1
+	poll.NoError(d.t, "decree to use the restored database", func() error {
+		err := d.check()
+		if mayAccept && err != nil && strings.Contains(err.Error(), notPrimary) {
+			d.accept()
+			mayAccept = false
+		}
+		return err
+	})
+}

@@ -1,0 +1,157 @@
+package banktest
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/bank"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/client"
+)
+
+// This file has the DBA operations that copy, restore, restart or register a database.
+
+type backup[T any] struct {
+	data T
+	era  int // dba.era when it was taken
+}
+
+// pickBackup adds a new backup to a list, lets transfers commit, and returns it or an earlier one.
+// An earlier one can have commits that another restore has since removed.
+func pickBackup[T any](d *dba, list *[]backup[T], data T) backup[T] {
+	*list = append(*list, backup[T]{data, d.era})
+	d.awaitCommits()
+	n := len(*list) - 1
+	if n > 0 && d.maybe("use an earlier backup") {
+		n = d.random.IntN(n)
+	}
+	return (*list)[n]
+}
+
+func (d *dba) pickSnapshot() backup[*databases.Snapshot] {
+	snapshot, err := d.primary.Snapshot(d.t.Context(), filepath.Join(d.t.TempDir(), "snapshot"))
+	d.must(err)
+	return pickBackup(d, &d.snapshots, snapshot)
+}
+
+func (d *dba) pickDump() backup[string] {
+	dump, err := d.primary.Dump(d.t.Context(), bank.SQLDatabase)
+	d.must(err)
+	return pickBackup(d, &d.dumps, dump)
+}
+
+// restoreSnapshot replaces the primary with an older copy of its files.
+func (d *dba) restoreSnapshot() {
+	d.underLoad(func() {
+		snapshot, host := d.pickSnapshot(), d.freeHost()
+		if d.maybe("at the same address") {
+			host.Dir = d.primary.Dir()
+		}
+		d.close(d.primary)
+		d.maybeChangeLeader()
+		d.moveTo(d.add(snapshot.data.RestoreForTest(d.t, host)))
+		d.awaitRestored(snapshot.era)
+	})
+}
+
+// restoreDumpOnNewServer loads a dump on a new server, which replaces the primary.
+func (d *dba) restoreDumpOnNewServer() {
+	host := d.freeHost()
+	if d.engine != databases.Postgres && d.maybe("with the same server_id") {
+		host.Settings = map[string]string{"server_id": d.exec(d.primary, "SELECT @@server_id")}
+	}
+	restored := d.add(databases.PrimaryForTest(d.t, d.engine, host))
+	d.createDatabase(restored)
+	d.underLoad(func() {
+		dump := d.pickDump()
+		d.exec(restored, dump.data)
+		d.close(d.primary)
+		d.moveTo(restored)
+		d.maybeChangeLeader()
+		if d.engine == databases.Postgres { // The new server has another system identifier.
+			d.snapshots = nil
+			for _, name := range d.names {
+				_, err := d.Cluster.Admin.ReplaceParticipant(client.Because(d.t.Context(), "restored from a dump"), name.Offices[0].Registration())
+				d.must(err)
+			}
+		}
+		d.awaitRestored(dump.era)
+	})
+}
+
+// reloadDump loads a dump over the tables of the running primary while the application is stopped.
+// decree's connections stay open, so nothing but the data shows the loss.
+func (d *dba) reloadDump() {
+	var dump backup[string]
+	d.underLoad(func() { dump = d.pickDump() })
+	d.awaitSettled() // A prepared branch would block the DROP.
+	if d.engine == databases.Postgres {
+		poll.NoError(d.t, "the dump to load without a deadlock", func() error {
+			return d.primary.Exec(d.t.Context(), bank.SQLDatabase, "BEGIN;\n"+dump.data+"COMMIT")
+		})
+	} else {
+		d.exec(d.primary, dump.data)
+		for _, e := range d.Ledger.Entries() { // DDL is not transactional, so the tables were empty for a moment.
+			d.wasMissing[e.TxID] = true
+		}
+	}
+	d.era++
+	d.maybeChangeLeader()
+	d.awaitRestored(dump.era)
+	if d.maybe("resume the transfers before the audit") {
+		d.underLoad(func() {})
+	}
+}
+
+// registerClone registers a copy of the primary under a new name, uses it, and removes it. The
+// commits that the clone lacks are not damage.
+func (d *dba) registerClone() {
+	ctx, cancel := context.WithTimeout(d.t.Context(), poll.Timeout)
+	defer cancel()
+	d.clones++
+	name := fmt.Sprintf("%s-%d", cloneName, d.clones)
+	d.underLoad(func() {
+		clone := d.pickSnapshot().data.RestoreForTest(d.t, databases.Options{})
+		d.writeDSN(name, clone.DSN(bank.SQLDatabase))
+		office := d.office(name, name, clone)
+		d.must(d.Cluster.Register(ctx, office.Registration()))
+		d.maybeChangeLeader()
+		// The audit finds this account if it is opened on the primary.
+		payload := office.Payload([]bank.Move{{Account: bank.Account{Bank: name, Name: name}, Amount: 1}}, true)
+		result, err := d.Cluster.Client.Run(ctx, client.Policy{}, func() client.Transaction {
+			return client.Transaction{Branches: []client.Branch{client.JSON(name, payload)}}
+		})
+		d.must(err)
+		d.must(result.Err())
+		d.awaitCommits()
+		poll.NoError(d.t, "the clone to be removed", func() error { return d.Cluster.Admin.DeleteParticipant(ctx, name) })
+		d.must(clone.Close())
+	})
+}
+
+// registerSecondName registers ledger-a's DSN under another name, which then gets half of the
+// transfers. If that name exists, it repeats the registration.
+func (d *dba) registerSecondName() {
+	ctx, cancel := context.WithTimeout(d.t.Context(), poll.Timeout)
+	defer cancel()
+	second := *d.Bank
+	second.Offices = []bank.Office{d.office(secondName, ledgerA, d.primary), d.Offices[1]}
+	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Offices[0].Registration())) })
+	d.names = append(d.names[:1], &testBank{Bank: &second, t: d.t})
+	d.names[1].answers.Store(new(commitCount))
+	d.underLoad(d.maybeChangeLeader)
+}
+
+func (d *dba) restart() {
+	d.underLoad(func() {
+		if d.maybe("after a crash") {
+			d.must(d.primary.Kill())
+		} else {
+			d.must(d.primary.Stop(d.t.Context()))
+		}
+		d.maybeChangeLeader()
+		d.must(d.primary.Restart(d.t.Context()))
+	})
+}
