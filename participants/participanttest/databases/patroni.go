@@ -47,6 +47,7 @@ postgresql:
   connect_address: "127.0.0.1:%[5]d"
   data_dir: "%[6]s/data"
   pgpass: "%[6]s/pgpass"
+  parameters: {unix_socket_directories: "%[6]s"} # pg_rewind copies the configuration of another member.
   bin_dir: "%[7]s"
   authentication: {superuser: {username: postgres}, replication: {username: postgres}}
 `

@@ -191,7 +191,8 @@ func (b *movingBank) audit() (newlyLost int) {
 func (b *movingBank) finish() {
 	b.t.Helper()
 	b.awaitSettled()
-	//VERIFY
+	_, err := b.Cluster.Admin.VerifyParticipant(b.t.Context(), ledgerA)
+	b.must(err)
 	if lost := b.audit(); lost != 0 {
 		b.t.Errorf("%d commits were lost after the last operation", lost)
 	}
@@ -251,9 +252,9 @@ func (b *movingBank) compareReport(found *bank.Findings, tx *decreev1.Transactio
 		case reported && (!atLedger || !b.wasMissing[tx.GetTxid()]):
 			b.t.Fatalf("a commit that was never missing is reported as lost: %v", tx)
 		case lost && !unresolved:
-			found.Note("a lost commit is not reported: %v", tx)
+			found.Note("%s is lost, but its branch has %s and is resolved as %s", tx.GetTxid(), branch.GetReceipt(), branch.GetResolved())
 		case !lost && unresolved:
-			found.Note("a commit that the database has again is still reported: %v", tx)
+			found.Note("%s is in the database again, but is still reported as lost", tx.GetTxid())
 		case reported:
 			tx.Damage = decreev1.Receipt_RECEIPT_UNSPECIFIED
 		}
