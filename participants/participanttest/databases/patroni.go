@@ -24,7 +24,7 @@ type Patroni struct {
 
 const patroniFile = "patroni.yml"
 
-// patroniConfig uses the shortest intervals that Patroni allows with a retry_timeout that suits a busy machine.
+// patroniConfig has a short ttl, because a failover waits for it.
 const patroniConfig = `
 scope: test
 name: %[1]s
@@ -74,14 +74,13 @@ func PatroniForTest(t TB) *Patroni {
 	for _, name := range []string{"a", "b", "spare"} {
 		s := p.Members[name]
 		pg, _ := s.engine.(postgres)
-		config := fmt.Sprintf(patroniConfig, name, etcd, freeAddress(t), name == "spare", s.port, s.dir, filepath.Dir(pg.postgres))
+		config := fmt.Sprintf(patroniConfig, name, etcd, freeAddress(t), name == "spare", s.port, s.dir, pg.binDir())
 		if err := s.restartUnder(t.Context(), patroniMember{pg, agent}, config); err != nil {
 			t.Fatalf("start the Patroni member %s: %v", name, err)
 		}
-		if s == first {
-			if err := s.await(t.Context(), "Patroni to choose a leader", "SELECT (NOT pg_is_in_recovery())::int"); err != nil {
-				t.Fatalf("%v", err)
-			}
+		// Otherwise the next member could win the first election.
+		if err := first.await(t.Context(), "Patroni to choose a leader", "SELECT (NOT pg_is_in_recovery())::int"); err != nil {
+			t.Fatalf("%v", err)
 		}
 	}
 	return p
@@ -98,6 +97,19 @@ func (p *Patroni) Control(ctx context.Context, args ...string) (string, error) {
 		return "", fmt.Errorf("patronictl %s: %w: %s%s", strings.Join(args, " "), err, out, &stderr)
 	}
 	return string(out), nil
+}
+
+// Rebuild replaces a member's data with a base backup of the leader. Use it instead of patronictl
+// reinit, which removes the working directory by which the guard finds the Patroni process.
+func (p *Patroni) Rebuild(ctx context.Context, member, leader string) error {
+	s := p.Members[member]
+	if err := s.Stop(ctx); err != nil {
+		return err
+	}
+	if err := errors.Join(s.guard.command("kill"), os.RemoveAll(s.data()), fillStandby(ctx, s, p.Members[leader])); err != nil {
+		return err
+	}
+	return s.Restart(ctx)
 }
 
 // restartUnder hands a running server over to Patroni.

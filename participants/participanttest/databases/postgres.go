@@ -60,6 +60,8 @@ func findPostgres(port int) (engine, error) {
 	return p, nil
 }
 
+func (p postgres) binDir() string { return filepath.Dir(p.postgres) }
+
 func (p postgres) version(ctx context.Context) (string, error) { return versionOf(ctx, p.postgres) }
 
 func (p postgres) install(ctx context.Context, dir string) *exec.Cmd {

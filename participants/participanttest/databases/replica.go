@@ -205,11 +205,11 @@ func MultiHostDSN(database string, servers ...*Server) string {
 
 // fillStandby makes the data directory of a PostgreSQL standby from a base backup.
 func fillStandby(ctx context.Context, s, primary *Server) error {
-	p, ok := s.engine.(postgres)
+	p, ok := s.engine.(interface{ binDir() string })
 	if !ok {
 		return fmt.Errorf("%s has no base backups", s.kind)
 	}
-	backup, err := program("pg_basebackup", filepath.Dir(p.postgres))
+	backup, err := program("pg_basebackup", p.binDir())
 	if err != nil {
 		return err
 	}

@@ -39,6 +39,7 @@ var operations = []operation{
 	{name: "interrupt-check", run: (*dba).failOverAndInterruptCheck, mayLose: true, postgresOnly: true},
 	{name: "switch-over", run: (*dba).switchOver, mayLose: true},
 	{name: "split-brain", run: (*dba).moveFromWritablePrimary, mayLose: true},
+	{name: "strand-primary", run: (*dba).strandPrimary, postgresOnly: true},
 	{name: "drill", run: (*dba).promoteForDrill, postgresOnly: true},
 	{name: "point-at-replica", run: (*dba).pointAtReplica},
 	{name: "restore-snapshot", run: (*dba).restoreSnapshot, mayLose: true},
@@ -46,6 +47,7 @@ var operations = []operation{
 	{name: "reload-dump", run: (*dba).reloadDump, mayLose: true},
 	{name: "clone", run: (*dba).registerClone},
 	{name: "second-name", run: (*dba).registerSecondName},
+	{name: "misdirect-name", run: (*dba).misdirectSecondName},
 	{name: "restart", run: (*dba).restart},
 }
 
@@ -58,10 +60,11 @@ func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
 			t.Logf("-dba.seed=%d -dba.operations=%d", *dbaSeed, *dbaOperations)
 			d := startDBA(t, engine)
 			for n := range *dbaOperations {
-				op, start := d.draw(), time.Now()
+				op, start, before := d.draw(), time.Now(), d.lost
 				t.Logf("operation %d: %s", n+1, op.name)
 				op.run(d)
-				lost := d.audit()
+				d.audit()
+				lost := d.lostSince(before)
 				if lost > 0 && !op.mayLose {
 					t.Fatalf("%d commits are not on the primary, but this operation loses none", lost)
 				}
@@ -175,17 +178,22 @@ func (d *dba) dsn(s *databases.Server) string {
 	return s.DSN(bank.SQLDatabase)
 }
 
-// pointOnlyAt changes the DSN without telling decree.
+// pointAt changes the DSN of both names without telling decree.
+func (d *dba) pointAt(s *databases.Server) {
+	d.writeDSN(ledgerA, d.dsn(s))
+	d.writeDSN(secondName, d.dsn(s))
+}
+
 func (d *dba) pointOnlyAt(s *databases.Server) {
 	d.multiHost = false
-	d.writeDSN(ledgerA, d.dsn(s))
+	d.pointAt(s)
 }
 
 // listAllHosts makes the PostgreSQL DSN list all hosts.
 func (d *dba) listAllHosts() {
 	if !d.multiHost {
 		d.multiHost = true
-		d.writeDSN(ledgerA, d.dsn(d.primary))
+		d.pointAt(d.primary)
 		d.changeLeader(false) // decree reads the file only when it connects.
 	}
 }
@@ -194,7 +202,7 @@ func (d *dba) listAllHosts() {
 func (d *dba) moveTo(s *databases.Server) {
 	d.primary = s
 	d.era++
-	d.writeDSN(ledgerA, d.dsn(s))
+	d.pointAt(s)
 }
 
 // The errors with which decree asks for an operator.
@@ -204,18 +212,18 @@ const (
 )
 
 // check returns the error of `decree participant check`.
-func (d *dba) check() error {
-	found, err := d.Cluster.Admin.CheckParticipant(d.t.Context(), ledgerA)
+func (d *dba) check(name string) error {
+	found, err := d.Cluster.Admin.CheckParticipant(d.t.Context(), name)
 	if err == nil && !found.GetReachable() {
 		err = errors.New(found.GetError())
 	}
 	return err
 }
 
-func (d *dba) awaitRefusal(reasons ...string) {
+func (d *dba) awaitRefusal(name string, reasons ...string) {
 	d.t.Helper()
 	poll.NoError(d.t, fmt.Sprintf("decree to refuse the server with one of %q", reasons), func() error {
-		err := d.check()
+		err := d.check(name)
 		switch {
 		case err == nil:
 			return errors.New("the check passes")
@@ -226,20 +234,24 @@ func (d *dba) awaitRefusal(reasons ...string) {
 	})
 }
 
-func (d *dba) accept() {
+func (d *dba) accept(name string) {
 	d.t.Log("  accept the server")
-	d.must(d.Cluster.Admin.AcceptServer(client.Because(d.t.Context(), "the DBA chose this server"), ledgerA))
+	d.must(d.Cluster.Admin.AcceptServer(client.Because(d.t.Context(), "the DBA chose this server"), name))
 }
 
 // awaitRestored waits until decree uses a restored database. It accepts the server only if decree
 // asks for that, and only if the backup is from before the previous failover, restore or dispute.
 func (d *dba) awaitRestored(backupEra int) {
 	d.t.Helper()
-	mayAccept := backupEra < d.era-1
-	poll.NoError(d.t, "decree to use the restored database", func() error {
-		err := d.check()
+	d.awaitUsable(ledgerA, backupEra < d.era-1)
+}
+
+func (d *dba) awaitUsable(name string, mayAccept bool) {
+	d.t.Helper()
+	poll.NoError(d.t, "decree to use the database of "+name, func() error {
+		err := d.check(name)
 		if mayAccept && err != nil && strings.Contains(err.Error(), notPrimary) {
-			d.accept()
+			d.accept(name)
 			mayAccept = false
 		}
 		return err

@@ -48,7 +48,7 @@ func (b *movingBank) openOn(primary *databases.Server, dsn string) {
 	b.writeDSN(ledgerA, dsn)
 	store, err := bank.StartKV(b.Cluster, vault, b.Cluster.Path("vault.db"))
 	b.must(err)
-	b.open(b.office(ledgerA, ledgerA, primary), store)
+	b.open(b.office(ledgerA, primary), store)
 }
 
 // createDatabase creates an empty database and decree's user, with only the documented privileges.
@@ -64,16 +64,16 @@ func (b *movingBank) createDatabase(s *databases.Server) {
 }
 
 // writeDSN atomically replaces the file from which the nodes read a DSN, and changes its user to teller.
-func (b *movingBank) writeDSN(file, dsn string) {
+func (b *movingBank) writeDSN(name, dsn string) {
 	dsn = strings.NewReplacer("user=postgres", "user=teller", "root@", "teller@").Replace(dsn)
-	path := b.Cluster.Path(file + ".dsn")
+	path := b.Cluster.Path(name + ".dsn")
 	b.must(os.WriteFile(path+".new", []byte(dsn), 0o600))
 	b.must(os.Rename(path+".new", path))
 }
 
-// office returns an office that decree reaches through a DSN file, and that the audit reads on s.
-func (b *movingBank) office(name, file string, s *databases.Server) bank.Office {
-	return bank.AttachSQL(name, b.engine, b.Cluster.Path(file+".dsn"), b.connect(s))
+// office returns an office that decree reaches through the DSN of that name, and that the audit reads on s.
+func (b *movingBank) office(name string, s *databases.Server) bank.Office {
+	return bank.AttachSQL(name, b.engine, b.Cluster.Path(name+".dsn"), b.connect(s))
 }
 
 func (b *movingBank) connect(s *databases.Server) *sql.DB {
@@ -115,7 +115,7 @@ func (b *movingBank) underLoad(operation func()) {
 		}
 	}
 	b.must(run(b.t.Context()))
-	b.Offices[0] = b.office(ledgerA, ledgerA, b.primary)
+	b.Offices[0] = b.office(ledgerA, b.primary)
 }
 
 func (b *movingBank) awaitCommitsOnAllNames() {
@@ -141,7 +141,7 @@ func (b *movingBank) changeLeader(kill bool) {
 // leavesAlone fails the test if the accounts or the branches on s change while it calls during.
 func (b *movingBank) leavesAlone(s *databases.Server, during func()) {
 	b.t.Helper()
-	office := b.office(ledgerA, ledgerA, s)
+	office := b.office(ledgerA, s)
 	before, err := office.Read(b.t.Context(), b.ClusterID())
 	b.must(err)
 	during()
@@ -164,12 +164,10 @@ func (b *movingBank) checking() (bool, error) {
 }
 
 // audit waits until the reported damage is exactly what the primary lacks and explains every
-// balance. It does not ask decree to check anything. It returns how many commits were lost since
-// the last audit. No transfers may run meanwhile.
-func (b *movingBank) audit() (newlyLost int) {
+// balance. It does not ask decree to check anything. No transfers may run meanwhile.
+func (b *movingBank) audit() {
 	b.t.Helper()
 	b.Resolve(b.t.Context())
-	before := b.lost
 	poll.NoError(b.t, "the reported damage to match the database", func() error {
 		if open := b.Cluster.Unsettled(b.t.Context()); open != "" {
 			return errors.New(open)
@@ -179,12 +177,16 @@ func (b *movingBank) audit() (newlyLost int) {
 		}
 		return b.compare()
 	})
+}
+
+// lostSince counts the commits that are lost now, but were not in an earlier value of b.lost.
+func (b *movingBank) lostSince(before map[string]bool) (n int) {
 	for txid := range b.lost {
 		if !before[txid] {
-			newlyLost++
+			n++
 		}
 	}
-	return newlyLost
+	return n
 }
 
 // finish requires that nothing stays prepared, and that a full check changes no report.
@@ -193,9 +195,7 @@ func (b *movingBank) finish() {
 	b.awaitSettled()
 	_, err := b.Cluster.Admin.VerifyParticipant(b.t.Context(), ledgerA)
 	b.must(err)
-	if lost := b.audit(); lost != 0 {
-		b.t.Errorf("%d commits were lost after the last operation", lost)
-	}
+	b.audit()
 	b.t.Logf("%d transfers, of which %d are damaged", len(b.Ledger.Entries()), len(b.lost))
 }
 

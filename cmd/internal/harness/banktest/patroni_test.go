@@ -50,8 +50,8 @@ func TestPatroniLosesOnlyAsynchronousCommitsAndTheyAreReported(t *testing.T) {
 			step.run()
 			b.awaitHealthy()
 		})
-		if lost := b.audit(); (lost > 0) != step.loses {
-			t.Fatalf("the %s lost %d commits", step.name, lost)
+		if b.audit(); (len(b.lost) > 0) != step.loses {
+			t.Fatalf("the %s lost %d commits", step.name, len(b.lost))
 		}
 	}
 	b.finish()
@@ -121,10 +121,18 @@ func (b *patroniBank) failOverAsynchronously() {
 }
 
 func (b *patroniBank) promoteSpare() {
-	b.exec(b.Members["spare"], "SELECT pg_promote(false)")
-	poll.Until(b.t, "the spare to stop streaming", func() bool {
-		return b.exec(b.primary, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'spare'") == "0"
+	started := b.exec(b.Members["spare"], "SELECT pg_postmaster_start_time() WHERE pg_promote(false)")
+	b.rebuildSpare(started)
+}
+
+// rebuildSpare waits until Patroni has demoted the spare, which restarts it. Patroni does not always
+// rewind a server whose timeline is ahead of the leader's, so the spare then gets a new base backup.
+func (b *patroniBank) rebuildSpare(started string) {
+	poll.Until(b.t, "Patroni to demote the spare", func() bool {
+		now, err := b.Members["spare"].Query(b.t.Context(), "", "SELECT pg_postmaster_start_time()")
+		return err == nil && now != started
 	})
+	b.must(b.Rebuild(b.t.Context(), "spare", b.leader))
 }
 
 // promoteSpareWhilePaused keeps the spare writable until a new leader of decree has had to choose a server.
@@ -137,5 +145,7 @@ func (b *patroniBank) promoteSpareWhilePaused() {
 		b.changeLeader(true)
 		b.awaitCommits()
 	})
+	started := b.exec(spare, "SELECT pg_postmaster_start_time()")
 	b.control("resume", "--wait")
+	b.rebuildSpare(started)
 }

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/bank"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
@@ -43,14 +44,15 @@ func (d *dba) failOver() {
 	if d.maybe("then fail over to a standby that never followed the new primary") {
 		ahead = d.addStandby()
 	}
-	era := d.era
+	era, before := d.era, d.lost
 	d.underLoad(func() {
 		d.fallBehind(standby)
 		d.must(former.Kill())
 		d.promote(standby)
 		d.maybeChangeLeader()
 	})
-	if lost := d.audit(); lost < commitsPerStep {
+	d.audit()
+	if lost := d.lostSince(before); lost < commitsPerStep {
 		d.t.Fatalf("%d commits are lost, but at least %d never reached the standby", lost, commitsPerStep)
 	}
 	d.underLoad(func() {
@@ -83,10 +85,10 @@ func (d *dba) bringBack(former *databases.Server) {
 		d.must(former.SetSynchronous(d.t.Context(), false))
 	}
 	d.leavesAlone(former, func() {
-		d.writeDSN(ledgerA, d.dsn(former))
+		d.pointAt(former)
 		d.changeLeader(d.maybe("kill decree's leader"))
 		if !d.multiHost {
-			d.awaitRefusal(notPrimary)
+			d.awaitRefusal(ledgerA, notPrimary)
 			d.pointOnlyAt(d.primary)
 		}
 		d.awaitCommits()
@@ -154,17 +156,60 @@ func (d *dba) moveFromWritablePrimary() {
 	d.underLoad(func() {
 		d.must(standby.Promote(d.t.Context()))
 		if d.multiHost {
-			d.awaitRefusal(twoWritable)
+			d.awaitRefusal(ledgerA, twoWritable)
 		} else {
 			d.awaitCommits()
 		}
 		d.maybeChangeLeader()
 		d.pointOnlyAt(standby)
 		d.moveTo(standby)
-		d.accept()
+		d.accept(ledgerA)
 	})
 	d.audit()
 	d.leavesAlone(former, func() { d.underLoad(func() {}) })
+}
+
+// strandPrimary promotes the synchronous standby, which has a synchronous standby of its own. The
+// former primary stays writable but cannot commit, so decree must move without an operator.
+func (d *dba) strandPrimary() {
+	ctx := d.t.Context()
+	d.listAllHosts()
+	standby, cascaded := d.addStandby(), d.addStandby()
+	d.must(cascaded.StopReceiving(ctx))
+	d.must(cascaded.Follow(ctx, standby))
+	d.must(standby.SetSynchronous(ctx, true))
+	d.must(d.primary.SetSynchronous(ctx, true))
+	d.underLoad(func() {
+		d.promote(standby)
+		d.maybeChangeLeader()
+	})
+	d.must(standby.SetSynchronous(ctx, false))
+}
+
+// misdirectSecondName points only the second name at a promoted standby or a clone, and then corrects
+// the mistake. The first name still reaches the primary, so decree must not move.
+func (d *dba) misdirectSecondName() {
+	if len(d.names) == 1 {
+		d.registerSecondName()
+	}
+	var rival *databases.Server
+	if d.maybe("at a promoted standby instead of a clone") {
+		rival = d.addStandby()
+	}
+	d.underLoad(func() {
+		if rival == nil {
+			rival = d.add(d.pickSnapshot().data.RestoreForTest(d.t, d.freeHost()))
+		} else {
+			d.must(rival.Promote(d.t.Context()))
+		}
+		d.leavesAlone(rival, func() {
+			d.writeDSN(secondName, rival.DSN(bank.SQLDatabase))
+			d.changeLeader(d.maybe("kill decree's leader"))
+			d.awaitRefusal(secondName, twoWritable, notPrimary)
+		})
+		d.pointOnlyAt(d.primary)
+	})
+	d.era++
 }
 
 // promoteForDrill promotes a spare standby in the DSN while the primary keeps working. decree must
@@ -185,9 +230,9 @@ func (d *dba) promoteForDrill() {
 				d.awaitCommits()
 				return
 			}
-			d.awaitRefusal(twoWritable)
+			d.awaitRefusal(ledgerA, twoWritable)
 			d.maybeChangeLeader()
-			d.awaitRefusal(twoWritable)
+			d.awaitRefusal(ledgerA, twoWritable)
 		})
 		if d.maybe("remove the spare from the DSN instead of stopping it") {
 			d.pointOnlyAt(d.primary)
@@ -207,8 +252,8 @@ func (d *dba) pointAtReplica() {
 	d.underLoad(func() {
 		d.pointOnlyAt(replica)
 		d.changeLeader(d.maybe("kill decree's leader"))
-		d.awaitRefusal("standby", "replica")
+		d.awaitRefusal(ledgerA, "standby", "replica")
 		d.multiHost = d.engine == databases.Postgres && d.maybe("list all hosts in the DSN")
-		d.writeDSN(ledgerA, d.dsn(d.primary))
+		d.pointAt(d.primary)
 	})
 }

@@ -113,10 +113,13 @@ func (d *dba) registerClone() {
 	d.clones++
 	name := fmt.Sprintf("%s-%d", cloneName, d.clones)
 	d.underLoad(func() {
-		clone := d.pickSnapshot().data.RestoreForTest(d.t, databases.Options{})
+		snapshot := d.pickSnapshot()
+		clone := snapshot.data.RestoreForTest(d.t, databases.Options{})
 		d.writeDSN(name, clone.DSN(bank.SQLDatabase))
-		office := d.office(name, name, clone)
-		d.must(d.Cluster.Register(ctx, office.Registration()))
+		office := d.office(name, clone)
+		_, err := d.Cluster.Admin.PutParticipant(ctx, office.Registration())
+		d.must(err)
+		d.awaitUsable(name, snapshot.era < d.era)
 		d.maybeChangeLeader()
 		// The audit finds this account if it is opened on the primary.
 		payload := office.Payload([]bank.Move{{Account: bank.Account{Bank: name, Name: name}, Amount: 1}}, true)
@@ -136,8 +139,9 @@ func (d *dba) registerClone() {
 func (d *dba) registerSecondName() {
 	ctx, cancel := context.WithTimeout(d.t.Context(), poll.Timeout)
 	defer cancel()
+	d.pointAt(d.primary)
 	second := *d.Bank
-	second.Offices = []bank.Office{d.office(secondName, ledgerA, d.primary), d.Offices[1]}
+	second.Offices = []bank.Office{d.office(secondName, d.primary), d.Offices[1]}
 	d.underLoad(func() { d.must(d.Cluster.Register(ctx, second.Offices[0].Registration())) })
 	d.names = append(d.names[:1], &testBank{Bank: &second, t: d.t})
 	d.names[1].answers.Store(new(commitCount))
