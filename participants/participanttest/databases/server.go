@@ -51,6 +51,9 @@ type Options struct {
 	// Port is one of 127.0.0.1 on which the server listens too, so that something may
 	// stand between it and its clients; 0 is none. Whoever can reach it is let in.
 	Port int
+	// Fresh runs the installer instead of copying a cached data directory. This is slower, but
+	// gives a PostgreSQL server its own system identifier.
+	Fresh bool
 
 	standbyOf *Server   // the PostgreSQL server whose base backup becomes the data directory
 	snapshot  *Snapshot // becomes the data directory
@@ -183,6 +186,8 @@ func (s *Server) writeFiles(ctx context.Context, o Options) error {
 	switch {
 	case o.standbyOf != nil:
 		err = fillStandby(ctx, s, o.standbyOf)
+	case o.Fresh:
+		err = installData(ctx, s)
 	case o.snapshot != nil:
 		err = o.snapshot.fill(s, o.sameID)
 	default:

@@ -59,6 +59,7 @@ func (d *dba) restoreSnapshot() {
 // restoreDumpOnNewServer loads a dump on a new server, which replaces the primary.
 func (d *dba) restoreDumpOnNewServer() {
 	host := d.freeHost()
+	host.Fresh = d.engine == databases.Postgres
 	if d.engine != databases.Postgres && d.maybe("with the same server_id") {
 		host.Settings = map[string]string{"server_id": d.exec(d.primary, "SELECT @@server_id")}
 	}
