@@ -1,6 +1,7 @@
 package banktest
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -21,7 +22,7 @@ import (
 
 var (
 	dbaSeed       = flag.Uint64("dba.seed", 1, "the seed from which DBA operations are drawn")
-	dbaOperations = flag.Int("dba.operations", 3, "how many DBA operations to run on each database")
+	dbaOperations = flag.Int("dba.operations", 0, "how many DBA operations to run on each database; 0 is the short run")
 	dbaOnly       = flag.String("dba.only", "", "draw only these DBA operations, separated by commas")
 )
 
@@ -51,6 +52,14 @@ var operations = []operation{
 	{name: "restart", run: (*dba).restart},
 }
 
+// shortRun names the operations that fit into CI. make dba runs all of them.
+func shortRun(engine databases.Engine) []string {
+	if engine == databases.Postgres {
+		return []string{"fail-over-synchronously", "interrupt-check"}
+	}
+	return []string{"reload-dump", "restore-dump", "second-name"}
+}
+
 // A seed repeats the operations and their variants, but not their timing against the transfers.
 func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
 	t.Parallel()
@@ -59,8 +68,12 @@ func TestRandomDBAOperationsReportExactlyTheLostCommits(t *testing.T) {
 			t.Parallel()
 			t.Logf("-dba.seed=%d -dba.operations=%d", *dbaSeed, *dbaOperations)
 			d := startDBA(t, engine)
-			for n := range *dbaOperations {
-				op, start, before := d.draw(), time.Now(), d.lost
+			count, only := *dbaOperations, strings.FieldsFunc(*dbaOnly, func(r rune) bool { return r == ',' })
+			if count == 0 && len(only) == 0 {
+				only = shortRun(engine)
+			}
+			for n := range cmp.Or(count, len(only)) {
+				op, start, before := d.draw(only), time.Now(), d.lost
 				t.Logf("operation %d: %s", n+1, op.name)
 				op.run(d)
 				d.audit()
@@ -113,10 +126,10 @@ func startDBA(t *testing.T, engine databases.Engine) *dba {
 }
 
 // draw deals from a shuffled deck, so that a long run has every operation equally often.
-func (d *dba) draw() operation {
+func (d *dba) draw(only []string) operation {
 	if len(d.deck) == 0 {
 		d.deck = slices.DeleteFunc(slices.Clone(operations), func(op operation) bool {
-			return op.postgresOnly && d.engine != databases.Postgres || *dbaOnly != "" && !slices.Contains(strings.Split(*dbaOnly, ","), op.name)
+			return op.postgresOnly && d.engine != databases.Postgres || len(only) > 0 && !slices.Contains(only, op.name)
 		})
 		if len(d.deck) == 0 {
 			d.t.Fatalf("-dba.only=%s names no operation for %s", *dbaOnly, d.engine)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -177,6 +178,23 @@ func (b *movingBank) audit() {
 		}
 		return b.compare()
 	})
+	b.auditLogs()
+}
+
+var loggedDamage = regexp.MustCompile(`damaged transaction: .* txid=(\S+) `)
+
+// auditLogs finds false reports that decree has withdrawn, which leave no trace in the transaction.
+func (b *movingBank) auditLogs() {
+	b.t.Helper()
+	for _, node := range b.Cluster.Nodes {
+		log, err := node.Log()
+		b.must(err)
+		for _, report := range loggedDamage.FindAllStringSubmatch(log, -1) {
+			if !b.wasMissing[report[1]] {
+				b.t.Fatalf("%s reported a commit that was never missing: %s", node.Name(), report[0])
+			}
+		}
+	}
 }
 
 // lostSince counts the commits that are lost now, but were not in an earlier value of b.lost.

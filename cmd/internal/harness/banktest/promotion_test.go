@@ -131,6 +131,10 @@ func (d *dba) failOverAndInterruptCheck() {
 
 // switchOver makes the primary read-only and promotes a standby. decree's connections stay open.
 func (d *dba) switchOver() {
+	if d.multiHost && d.maybe("with one host in the DSN") {
+		d.pointOnlyAt(d.primary)
+		d.changeLeader(false) // The new leader has never seen the other hosts.
+	}
 	standby := d.addStandby()
 	d.underLoad(func() {
 		lags := d.maybe("the standby lags")
