@@ -27,7 +27,7 @@ SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # The long run of random DBA operations.
-DBA_RUN := $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
+DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
 # This application and the tests of the web UI are separate modules, which ./... does not match.
 GOAPP   := cmd/internal/harness/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
