@@ -86,6 +86,12 @@ func (p *participant) readEvidence(ctx context.Context, s *session, branches []b
 		keys[i] = b.name.GID()
 	}
 	states := p.sql.States(len(keys))
+	// Almost always every commit is there, and the rows alone prove that.
+	rows, err := s.query(ctx, states, keys...)
+	seen.visible = pairs(rows)
+	if err != nil || !slices.ContainsFunc(branches, func(b branch) bool { return seen.visible[b.name.GID()] != marker.Prepared }) {
+		return seen, err
+	}
 	results, err := s.queryAll(ctx, "XA RECOVER;\nSET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;\n"+states+";\n"+states+";\n"+p.sql.Look,
 		slices.Concat(keys, keys, []any{marker.RestoredKey})...)
 	if err != nil {

@@ -72,26 +72,36 @@ type evidence struct {
 func (p *participant) readEvidence(ctx context.Context, s *session, branches []branch) (evidence, error) {
 	keys := make([]string, 0, 2*len(branches))
 	for _, b := range branches {
-		keys = append(keys, b.name.GID(), b.name.PostgresNoteKey())
+		keys = append(keys, b.name.GID())
 	}
+	// Almost always every commit is there, and the rows alone prove that.
 	batch := s.batch(ctx)
-	batch.query(preparedHere)
-	batch.endPart()
-	batch.query(p.sql.States, `{"`+strings.Join(keys, `","`)+`"}`)
-	batch.endPart()
-	batch.query(p.sql.Look, marker.RestoredKey, branches[0].Cluster)
+	p.queryStates(batch, keys)
 	responses, err := sendAll(batch)
 	if err != nil {
 		return evidence{}, err
 	}
-	seen := evidence{prepared: map[string]bool{}, states: map[string]string{}}
+	seen := evidence{prepared: map[string]bool{}, states: statesOf(responses[1])}
+	if !slices.ContainsFunc(keys, func(key string) bool { return seen.states[key] != marker.Prepared }) {
+		return seen, nil
+	}
+	for _, b := range branches {
+		keys = append(keys, b.name.PostgresNoteKey())
+	}
+	batch = s.batch(ctx)
+	batch.query(preparedHere)
+	batch.endPart()
+	p.queryStates(batch, keys)
+	batch.endPart()
+	batch.query(p.sql.Look, marker.RestoredKey, branches[0].Cluster)
+	if responses, err = sendAll(batch); err != nil {
+		return evidence{}, err
+	}
 	for _, r := range responses[0].rows {
 		seen.prepared[r.text(0)] = true
 	}
-	for _, r := range responses[1].rows {
-		seen.states[r.text(0)] = r.text(1)
-	}
-	look := responses[2].rows[0]
+	seen.states = statesOf(responses[2])
+	look := responses[3].rows[0]
 	restored, err := look.number(2)
 	if err != nil {
 		return evidence{}, err
@@ -99,6 +109,21 @@ func (p *participant) readEvidence(ctx context.Context, s *session, branches []b
 	fence, err := parseFence(look, 3)
 	seen.complete = max(fence.Horizon, txn.Time(restored))
 	return seen, err
+}
+
+// queryStates adds two statements to a batch. The first keeps the server from caching a plan that reads the whole
+// table, which it may choose while the table is small.
+func (p *participant) queryStates(b *batch, keys []string) {
+	b.exec(`SELECT set_config('enable_seqscan', 'off', true)`)
+	b.query(p.sql.States, `{"`+strings.Join(keys, `","`)+`"}`)
+}
+
+func statesOf(a response) map[string]string {
+	states := make(map[string]string, len(a.rows))
+	for _, r := range a.rows {
+		states[r.text(0)] = r.text(1)
+	}
+	return states
 }
 
 func (p *participant) commitStatus(ctx context.Context, s *session, seen evidence, b branch) (participants.Status, error) {
