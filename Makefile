@@ -39,7 +39,7 @@ QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/h
 TIMEOUT ?= 30m
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -151,7 +151,7 @@ chaos: ## inject faults at every protocol step for 500 failovers, and audit the 
 
 bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
-	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench)
+	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench)
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
 orm-test: databases ## test the Python, Node and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
@@ -171,6 +171,9 @@ messages-bench: ## compare how fast a backlog of messages drains with each broke
 
 reads-bench: databases ## measure what ten consistent reads a second cost the writers (one minute)
 	$(GO) test -vet=off -run '^$$' -bench ConsistentReads -benchtime 14x ./cmd/internal/harness/banktest
+
+check-bench: databases ## measure what the continuous check of commits costs (one minute)
+	$(GO) test -vet=off -run '^$$' -bench CommitCheck -benchtime 20x ./cmd/internal/harness/banktest
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh

@@ -57,7 +57,6 @@ need python3 python3
 need jq jq
 if [ -n "${CI-}" ]; then # Elsewhere the tests that use these may be skipped.
   need default-jdk-headless javac
-  need mariadb-client mariadb-dump
   need groff-base groff
   need strace strace
   need e2fsprogs mkfs.ext4
