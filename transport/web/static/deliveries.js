@@ -17,9 +17,15 @@ export function deliveries(main, signal, participant) {
   let tokens = [""]; // of the pages up to the one that is shown
   let page = { deliveries: [] };
   let loads = 0; // counts requests, so that a late answer is ignored
-  let restarts = 0;
 
-  const restart = () => { restarts++; tokens = [""]; chosen.clear(); load(); };
+  function restart() {
+    tokens = [""];
+    if (chosen.size > 0) {
+      chosen.clear();
+      render(); // The buttons now act on all matching rows, so they must say so before the list arrives.
+    }
+    load();
+  }
   const filters = h("form", { class: "filters", oninput: restart, onsubmit: (e) => e.preventDefault() },
     h("input", { name: "participant", value: participant, placeholder: "Participant", "aria-label": "Participant", autocomplete: "off" }),
     h("input", { name: "error_contains", placeholder: "Error contains", "aria-label": "Error contains", autocomplete: "off" }),
@@ -56,8 +62,7 @@ export function deliveries(main, signal, participant) {
   function row(d) {
     const cell = (label, content, props) => h("td", { data: { label }, ...props }, h("span", {}, content));
     const toggle = (e) => { if (e.target.checked) chosen.set(nameOf(d), d); else chosen.delete(nameOf(d)); render(); };
-    // The key changes when the selection is cleared, because an update does not reset a checkbox that was clicked.
-    return h("tr", { data: { key: `${restarts}:${nameOf(d)}` } },
+    return h("tr", { data: { key: nameOf(d) } },
       cell("Transaction", [h("input", { type: "checkbox", checked: chosen.has(nameOf(d)), onchange: toggle, "aria-label": `Select ${nameOf(d)}` }), " ",
         h("a", { href: `#/tx/${d.txid}` }, h("code", {}, short(d.txid)))]),
       cell("Delivery", `${d.decision === "OUTCOME_COMMITTED" ? "commit" : "abort"} to ${d.participant}`),

@@ -87,6 +87,7 @@ export function become(old, want) {
   }
   for (const { name } of [...old.attributes]) if (!want.hasAttribute(name) && !theirs.has(name)) old.removeAttribute(name);
   for (const { name, value } of want.attributes) if (old.getAttribute(name) !== value && !theirs.has(name)) old.setAttribute(name, value);
+  if (old.type === "checkbox") old.checked = want.checked; // After a click, the attribute no longer controls it.
   const does = handlers.get(want) ?? {};
   for (const name of Object.keys(handlers.get(old) ?? {})) if (!(name in does)) listen(old, name, undefined);
   for (const [name, f] of Object.entries(does)) listen(old, name, f);

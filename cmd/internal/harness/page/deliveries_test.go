@@ -45,6 +45,34 @@ func TestDeliveriesAreResolvedInBulk(t *testing.T) {
 	p.wants("an empty list", `document.querySelector(".deliveries .empty")`)
 }
 
+func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	for _, name := range []string{"billing", "orders"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+		x.submit("decision", branch(name, behaviour{FailCommits: -1}))
+	}
+	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries", desk)
+	p.wants("two failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 2`)
+
+	// One script selects a row, changes a filter and reads the page, so no response arrives in between.
+	got := p.eval(`(() => {
+		window.checkbox = [...document.querySelectorAll("tbody tr")].find((e) => e.textContent.includes("billing")).querySelector("input");
+		checkbox.click();
+		const filter = document.querySelector("[name=participant]");
+		filter.value = "billing";
+		filter.dispatchEvent(new Event("input", { bubbles: true }));
+		return document.querySelectorAll("tbody :checked").length + " checked, " + document.querySelector("#resolve").textContent;
+	})()`)
+	if want := "0 checked, Resolve all matching…"; got != want {
+		t.Errorf("before the list has reloaded, the page shows %q, want %q", got, want)
+	}
+	p.wants("the filtered list", `document.querySelectorAll("tbody tr").length === 1`)
+	if p.eval(`checkbox.isConnected`) != true {
+		t.Error("the reload replaced a row that is still listed")
+	}
+}
+
 func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
 	t.Parallel()
 	x := startNodes(t, testcluster.Config{Nodes: 1})
