@@ -39,3 +39,14 @@ func TestAPauseNamesTheServersAndTheParticipantToCorrect(t *testing.T) {
 		t.Errorf("an explained failure is repeated: %+v", found)
 	}
 }
+
+func TestUnreachableDatabaseIsNotSaidToHaveItsCommits(t *testing.T) {
+	for want, p := range map[string]*decreev1.Participant{
+		"Transactions that use it abort. decree checks":    {Driver: "postgres"},
+		"2 transactions are waiting for it. decree checks": {Driver: "mysql", Unfinished: 2},
+	} {
+		if got := Participant(p, "connection refused", time.Time{}, time.Now()).Lost; !strings.HasPrefix(got, want) {
+			t.Errorf("got %q, want it to begin with %q", got, want)
+		}
+	}
+}

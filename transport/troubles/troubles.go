@@ -154,12 +154,7 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 	}
 	t := Trouble{
 		Kind: "participant", Subject: name, Problem: name + " " + today + ": " + cause + ".",
-		Lost: "Nothing is lost, but transactions that use it abort.", Remedy: remedy(p, failure),
-	}
-	if n := p.GetUnfinished(); n == 1 {
-		t.Lost = "Nothing is lost: 1 transaction is waiting for it."
-	} else if n > 1 {
-		t.Lost = fmt.Sprintf("Nothing is lost: %d transactions are waiting for it.", n)
+		Lost: outageEffect(p), Remedy: remedy(p, failure),
 	}
 	if waited := now.Sub(since); !since.IsZero() && waited >= time.Minute {
 		t.Problem = fmt.Sprintf("%s %s for %s: %s.", name, long, spoken(waited), cause)
@@ -172,6 +167,31 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 		t.Remedy = "If its schema was reset, restore them with decree participant apply -f FILE, or repeat decree participant put " + name + ". Otherwise, check its DSN."
 	}
 	return explainServer(t, failure)
+}
+
+// outageEffect says what a failing participant means for transactions. A database may come back
+// from a replica or a backup, so decree cannot promise that it still has its commits.
+func outageEffect(p *decreev1.Participant) string {
+	const unchecked = " decree checks for lost commits when the database is working again."
+	n := p.GetUnfinished()
+	waiting := fmt.Sprintf("%d transactions are waiting for it.", n)
+	if n == 1 {
+		waiting = "1 transaction is waiting for it."
+	}
+	switch {
+	case isDatabase(p) && n == 0:
+		return "Transactions that use it abort." + unchecked
+	case isDatabase(p):
+		return waiting + unchecked
+	case n == 0:
+		return "Nothing is lost, but transactions that use it abort."
+	default:
+		return "Nothing is lost: " + waiting
+	}
+}
+
+func isDatabase(p *decreev1.Participant) bool {
+	return p.GetDriver() == "postgres" || p.GetDriver() == "mysql"
 }
 
 var missingTables = regexp.MustCompile(`marker tables are missing \(([a-z_, ]+)\)`)
@@ -206,7 +226,7 @@ func remedy(p *decreev1.Participant, failure string) string {
 		return "Issue a new one (decree cert issue participant " + name + " --replace) and replace its files; decree retries automatically."
 	case at != nil:
 		return "Transfer leadership back (decree cluster transfer-leader " + at[1] + "), or run the participant as a separate process (decree participant " + driver + " --help)."
-	case driver == "postgres" || driver == "mysql":
+	case isDatabase(p):
 		return verb + "the database of " + name + "; decree retries automatically."
 	default:
 		return verb + name + serviceAddress(p) + "; decree retries automatically."

@@ -9,7 +9,7 @@ import { cause } from "./verdict.js";
 const PACE = 3000;
 
 // How a participant is, the worst first.
-const healths = [["bad", "Down"], ["warn", "Failing"], ["warn", "Needs attention"], ["good", "Healthy"], ["idle", "No calls from the current leader yet"]];
+const healths = [["bad", "Down"], ["warn", "Failing"], ["warn", "Needs attention"], ["good", "Responding"], ["idle", "No calls from the current leader yet"]];
 const health = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 || l.commit_check_error ? 1 : l.checking_commits || l.left_prepared > 0 ? 2 : 3);
 
 const transactions = (n) => `${count(n)} ${n === 1 ? "transaction" : "transactions"}`;
