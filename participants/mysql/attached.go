@@ -12,7 +12,7 @@ import (
 )
 
 // How a prepared branch is ended. Where this instance prepared it that takes one trip,
-// whose answer is certain: on MariaDB on the branch's own session, on MySQL on any.
+// whose answer is certain: on MariaDB on the branch's own session, on MySQL on another.
 
 // heldBranch is a branch that this instance has prepared, or has found detached.
 type heldBranch struct {
@@ -110,9 +110,14 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 
 // takeToEnd lends a session to end a branch on. Branches may wait for the locks of those
 // that are to end, so these never wait for the sessions of branches.
+//
+// The session has never run a branch, because that could crash MySQL. XA RECOVER keeps a reference
+// to the transaction object of each session that was inside an XA transaction when it began. If
+// such a session is ending a detached branch when XA RECOVER finishes, the server frees the object
+// while the session still uses it (transaction_free_hash in sql/xa/transaction_cache.cc).
 func (p *participant) takeToEnd(ctx context.Context) (*session, *pool, error) {
-	if s, err := p.branchPool.takeFree(ctx); s != nil || err != nil {
-		return s, p.branchPool, err
+	if s, err := p.branchPool.takeBranchless(ctx); err == nil {
+		return s, p.branchPool, nil
 	}
 	s, err := p.pool.take(ctx)
 	return s, p.pool, err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -30,7 +31,7 @@ type pool struct {
 
 	mu     sync.Mutex
 	closed bool
-	idle   []*session      // the last one used is the first one lent
+	idle   []*session      // in the order in which they came back
 	lent   map[uint64]bool // by their connections
 }
 
@@ -61,7 +62,7 @@ const limitPause = 10 * time.Millisecond
 func (p *pool) take(ctx context.Context) (*session, error) {
 	var refusal error = errFull{p}
 	for pause := limitPause; p.gate.Enter(ctx); pause = min(2*pause, 10*limitPause) {
-		s, err := p.lend(ctx)
+		s, err := p.lend(ctx, false)
 		if !atConnectionLimit(err) {
 			return s, err
 		}
@@ -72,20 +73,17 @@ func (p *pool) take(ctx context.Context) (*session, error) {
 	return nil, refusal
 }
 
-// takeFree is take without a wait for room: where there is none, there is no session.
-func (p *pool) takeFree(ctx context.Context) (*session, error) {
+// takeBranchless lends a session that has never run a branch. It does not wait for room, and
+// fails if the pool has no such session and cannot open one.
+func (p *pool) takeBranchless(ctx context.Context) (*session, error) {
 	if !p.gate.TryEnter() {
-		return nil, nil
+		return nil, errFull{p}
 	}
-	s, err := p.lend(ctx)
-	if atConnectionLimit(err) {
-		return nil, nil
-	}
-	return s, err
+	return p.lend(ctx, true)
 }
 
 // lend finds a session for a caller that has entered the gate, and leaves the gate if it fails.
-func (p *pool) lend(ctx context.Context) (*session, error) {
+func (p *pool) lend(ctx context.Context, branchless bool) (*session, error) {
 	if p.reserve != nil && p.reserve.open() == 0 {
 		spare, err := p.reserve.take(ctx)
 		if err != nil {
@@ -94,10 +92,14 @@ func (p *pool) lend(ctx context.Context) (*session, error) {
 		}
 		p.reserve.put(spare)
 	}
-	s := p.pop()
+	s, mayDial := p.pick(branchless)
 	for s != nil && !s.usable(ctx) {
 		s.close()
-		s = p.pop()
+		s, mayDial = p.pick(branchless)
+	}
+	if s == nil && !mayDial {
+		p.gate.Leave()
+		return nil, errFull{p}
 	}
 	dialed := s == nil
 	if dialed {
@@ -215,17 +217,35 @@ func (p *pool) keep(s *session) bool {
 	return true
 }
 
+// pop removes any idle session. It returns nil if there is none.
 func (p *pool) pop() *session {
+	s, _ := p.pick(false)
+	return s
+}
+
+// pick removes the most recently used idle session that suits the caller. Callers that can use
+// any session get a branchless one only if no other is idle. If none suits, mayDial reports
+// whether the pool has room for another connection.
+func (p *pool) pick(branchless bool) (_ *session, mayDial bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.idle) == 0 {
-		return nil
+		return nil, true
 	}
-	last := len(p.idle) - 1
-	s := p.idle[last]
-	p.idle[last] = nil
-	p.idle = p.idle[:last]
-	return s
+	i := len(p.idle) - 1
+	for i >= 0 && p.idle[i].ranBranch == branchless {
+		i--
+	}
+	if i < 0 && branchless {
+		inUse, limit := p.gate.Load()
+		return nil, inUse+len(p.idle) <= limit
+	}
+	if i < 0 {
+		i = len(p.idle) - 1
+	}
+	s := p.idle[i]
+	p.idle = slices.Delete(p.idle, i, i+1)
+	return s, false
 }
 
 // trim closes sessions that were idle for long. The first are the oldest.

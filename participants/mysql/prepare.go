@@ -214,7 +214,7 @@ func (p *participant) stage(ctx context.Context, s *session, w *work) (refusal, 
 			return fmt.Errorf("%s: %w", st, table), nil
 		}
 	}
-	s.used, w.results = true, statements.Results{}
+	s.used, s.ranBranch, w.results = true, true, statements.Results{}
 	b := batch{session: s, counts: !w.counted}
 	b.add(nil, "XA START "+w.name.XID().String())
 	b.add(nil, p.sql.InsertOpen, w.name.GID(), hex.EncodeToString(w.Digest[:]), s.owner.String(), w.Cluster, w.Epoch, int64(w.TxID.Time()))

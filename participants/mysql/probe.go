@@ -340,6 +340,7 @@ func (i inspection) grants(user string) string {
 func (i inspection) rehearse(ctx context.Context) error {
 	id := uuid.NewString()
 	xid := marker.XID{GTRID: id, BQUAL: "rehearsal"}.String()
+	rollback := "XA ROLLBACK " + xid
 	steps := []struct {
 		sql  string
 		args []any
@@ -348,7 +349,7 @@ func (i inspection) rehearse(ctx context.Context) error {
 		{i.sql.InsertOpen, []any{id, strings.Repeat("00", 32), i.session.owner.String(), id, uint64(0), int64(0)}},
 		{"XA END " + xid, nil},
 		{"XA PREPARE " + xid, nil},
-		{"XA ROLLBACK " + xid, nil},
+		{rollback, nil},
 		{"START TRANSACTION", nil},
 		{i.sql.Tombstone, []any{id, ""}},
 		{i.sql.Look, []any{id}},
@@ -357,6 +358,12 @@ func (i inspection) rehearse(ctx context.Context) error {
 		{"ROLLBACK", nil},
 	}
 	for _, step := range steps {
+		// Another session ends the branch (see takeToEnd), unless xa_detach_on_prepare is off.
+		if step.sql == rollback && i.session.server.detaches {
+			if _, err := i.users.exec(ctx, rollback); err == nil {
+				continue
+			}
+		}
 		if _, err := i.session.exec(ctx, step.sql, step.args...); err != nil {
 			i.session.close() // and nothing of it stays
 			return fmt.Errorf("a test branch failed at %.40q: %w; if a privilege is missing, run: %s", step.sql, err, i.grants(dsnUser))

@@ -49,6 +49,16 @@ func TestRoundTrips(t *testing.T) {
 	var sent atomic.Int64
 	s.resettable.Conn = waitingConn{s.resettable.Conn, &sent}
 	p.branchPool.put(s)
+	if b.isMySQL() { // The only session for branches cannot also commit them.
+		poll.Until(t, "the first inspection to end", func() bool { return p.nontransactional.Load() != nil })
+		mustAbort(t, p, branchOf("")) // stores the fence
+		other, err := p.pool.take(withinPatience(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		other.resettable.Conn = waitingConn{other.resettable.Conn, &sent}
+		p.pool.put(other)
+	}
 	statements := func() int {
 		return b.number(t, `SELECT variable_value FROM /*M! information_schema.global_status */ /*!80000 performance_schema.global_status */ WHERE variable_name = 'QUESTIONS'`)
 	}

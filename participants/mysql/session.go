@@ -36,6 +36,7 @@ type session struct {
 
 	used            bool      // by users' statements, since it was as new, or half set up
 	unsent          setup     // goes before the next statement
+	ranBranch       bool      // it has run XA START, even if it was reset since; see takeToEnd
 	calledProcedure bool      // which may have changed the database
 	idle            time.Time // since when, in a pool
 	misdirected     bool      // its server is read-only or has changed, so a new connection may lead elsewhere

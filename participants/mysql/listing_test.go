@@ -1,0 +1,87 @@
+package mysql
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+)
+
+// This load crashes MySQL if branches are committed on the sessions that run them (see takeToEnd).
+func TestServerSurvivesXARecoverDuringCommits(t *testing.T) {
+	const listers, writers, commits = 8, 8, 200
+	db := newTestDatabase(t, databases.ForTest(t, databases.MySQLOrMariaDB(), databases.Options{}))
+	p, ctx := db.open(t, ""), withinPatience(t)
+	if db.isMySQL() {
+		for i := range 500 { // A long list keeps XA RECOVER running for longer.
+			mustPrepare(t, p, branchOf(add(fmt.Sprint("waiting-", i))))
+		}
+	}
+	db.db.SetMaxIdleConns(listers)
+	stop := make(chan struct{})
+	var listing, writing sync.WaitGroup
+	for range listers {
+		listing.Go(func() {
+			for {
+				if _, err := db.db.ExecContext(ctx, "XA RECOVER"); err != nil {
+					t.Errorf("XA RECOVER: %v", err)
+					return
+				}
+				select {
+				case <-stop:
+					return
+				default:
+				}
+			}
+		})
+	}
+	for i := range writers {
+		writing.Go(func() {
+			for range commits {
+				b := branchOf(add(fmt.Sprint("writer-", i)))
+				if vote, err := p.Prepare(ctx, b); err != nil || vote != participants.Yes() {
+					t.Errorf("prepare: %+v, %v", vote, err)
+					return
+				}
+				if err := p.Commit(ctx, b); err != nil {
+					t.Errorf("commit: %v", err)
+					return
+				}
+			}
+		})
+	}
+	writing.Wait()
+	close(stop)
+	listing.Wait()
+	if got := db.number(t, "SELECT SUM(n) FROM counter"); got != writers*commits {
+		t.Errorf("the counters add up to %d, want %d", got, writers*commits)
+	}
+}
+
+func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
+	for _, size := range []int{1, 2, 100} {
+		t.Run(fmt.Sprint("max_connections=", size), func(t *testing.T) {
+			db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+			p := db.open(t, fmt.Sprintf(`, "max_connections": %d`, size))
+			for range 5 {
+				b := branchOf(add("tea"))
+				mustPrepare(t, p, b)
+				mustCommit(t, p, b)
+				s, pool, err := p.takeToEnd(withinPatience(t))
+				if err != nil {
+					t.Fatal(err)
+				}
+				if db.number(t, "SELECT COUNT(*) FROM decree_branch WHERE owner = ?", s.owner.String()) > 0 {
+					t.Errorf("connection %d has run a branch, and was chosen to end one", s.owner.Connection)
+				}
+				pool.put(s)
+			}
+			// One runs branches, one ends them, and the driver's first inspection may have needed a third.
+			if got, most := p.branchPool.open(), min(size, 3); got > most {
+				t.Errorf("the pool has %d connections, want at most %d", got, most)
+			}
+		})
+	}
+}
