@@ -116,8 +116,10 @@ func (d *delivery) endHeld(ctx context.Context, verb string) (done bool, err err
 // such a session is ending a detached branch when XA RECOVER finishes, the server frees the object
 // while the session still uses it (transaction_free_hash in sql/xa/transaction_cache.cc).
 func (p *participant) takeToEnd(ctx context.Context) (*session, *pool, error) {
-	if s, err := p.branchPool.takeBranchless(ctx); err == nil {
-		return s, p.branchPool, nil
+	if !p.pool.hasSpare() {
+		if s, err := p.branchPool.takeBranchless(ctx); err == nil {
+			return s, p.branchPool, nil
+		}
 	}
 	s, err := p.pool.take(ctx)
 	return s, p.pool, err

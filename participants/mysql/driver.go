@@ -63,8 +63,8 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 }
 
 // ownSessions bounds the sessions for everything but a branch's own work: they
-// are lent for some milliseconds each, and commits of branches that this instance
-// prepared need none.
+// are lent for some milliseconds each. On MySQL, commits also use the free part of
+// the pool for branches.
 const ownSessions = 8
 
 // participant is a database that takes part.

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 
@@ -65,6 +66,13 @@ func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
 		t.Run(fmt.Sprint("max_connections=", size), func(t *testing.T) {
 			db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
 			p := db.open(t, fmt.Sprintf(`, "max_connections": %d`, size))
+			for range ownSessions / 2 { // Commits now try the pool for branches first.
+				s, err := p.pool.take(withinPatience(t))
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { p.pool.put(s) })
+			}
 			for range 5 {
 				b := branchOf(add("tea"))
 				mustPrepare(t, p, b)
@@ -83,5 +91,39 @@ func TestBranchesAreEndedOnSessionsThatNeverRanOne(t *testing.T) {
 				t.Errorf("the pool has %d connections, want at most %d", got, most)
 			}
 		})
+	}
+}
+
+func TestEndingABranchNeitherDialsNorStopsReadsNeedlessly(t *testing.T) {
+	db := newTestDatabase(t, databases.Shared(t, databases.MySQLOrMariaDB()))
+	user := fmt.Sprintf("'%s'@'%%'", db.database)
+	db.exec(t, "CREATE USER "+user+" WITH MAX_USER_CONNECTIONS 1")
+	db.exec(t, "GRANT ALL ON *.* TO "+user)
+	_, address, _ := strings.Cut(db.server.DSN(db.database), "@")
+	r := db.registered(t, db.database+"@"+address, "")
+	c, err := parseConfig(r.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := newParticipant(r, c, logger()) // Unlike Open, this starts no background work.
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	p.branchPool.evictReaders = func() { t.Error("the reads were stopped") }
+	if err := p.withSession(withinPatience(t), func(*session) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+
+	s, pool, err := p.takeToEnd(withinPatience(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pool.put(s)
+	if _, limit := p.branchPool.gate.Load(); limit != c.MaxConnections {
+		t.Error("the server refused a new connection, although one was idle")
+	}
+	if _, err := p.branchPool.takeBranchless(withinPatience(t)); !atConnectionLimit(err) {
+		t.Errorf("got %v, want the server's refusal", err)
 	}
 }

@@ -105,7 +105,9 @@ func (p *pool) lend(ctx context.Context, branchless bool) (*session, error) {
 	if dialed {
 		var err error
 		if s, err = p.dialer.dial(ctx); err != nil {
-			if atConnectionLimit(err) {
+			if atConnectionLimit(err) && branchless {
+				p.gate.Limit(p.open()) // The caller can use the reserve, so no read has to be stopped.
+			} else if atConnectionLimit(err) {
 				p.shareOpenSessions()
 			}
 			p.gate.Leave()
@@ -186,6 +188,15 @@ func (p *participant) withSession(ctx context.Context, work func(*session) error
 func (p *pool) full() bool {
 	inUse, limit := p.gate.Load()
 	return inUse >= limit
+}
+
+// hasSpare reports whether a session is idle and less than half of the pool is in use. The other
+// half stays available for health checks while commits wait for a replica.
+func (p *pool) hasSpare() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	inUse, limit := p.gate.Load()
+	return len(p.idle) > 0 && 2*inUse < limit
 }
 
 // put takes a session back, with no transaction in it, or dead.

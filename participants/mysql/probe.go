@@ -358,7 +358,8 @@ func (i inspection) rehearse(ctx context.Context) error {
 		{"ROLLBACK", nil},
 	}
 	for _, step := range steps {
-		// Another session ends the branch (see takeToEnd), unless xa_detach_on_prepare is off.
+		// Another session ends the branch (see takeToEnd). If it cannot, for example because
+		// xa_detach_on_prepare is off, this one does, so that nothing stays prepared.
 		if step.sql == rollback && i.session.server.detaches {
 			if _, err := i.users.exec(ctx, rollback); err == nil {
 				continue
