@@ -236,7 +236,7 @@ func (p *pool) pop() *session {
 
 // pick removes the most recently used idle session that suits the caller. Callers that can use
 // any session get a branchless one only if no other is idle. If none suits, mayDial reports
-// whether the pool has room for another connection.
+// whether the pool may open another connection.
 func (p *pool) pick(branchless bool) (_ *session, mayDial bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

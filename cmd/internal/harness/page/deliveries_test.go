@@ -55,7 +55,7 @@ func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
 	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries", desk)
 	p.wants("two failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 2`)
 
-	// One script selects a row, changes a filter and reads the page, so no response arrives in between.
+	// One script selects a row, changes a filter and reads the result, so no response arrives in between.
 	got := p.eval(`(() => {
 		window.checkbox = [...document.querySelectorAll("tbody tr")].find((e) => e.textContent.includes("billing")).querySelector("input");
 		checkbox.click();
@@ -65,7 +65,7 @@ func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
 		return document.querySelectorAll("tbody :checked").length + " checked, " + document.querySelector("#resolve").textContent;
 	})()`)
 	if want := "0 checked, Resolve all matching…"; got != want {
-		t.Errorf("before the list has reloaded, the page shows %q, want %q", got, want)
+		t.Errorf("before the list has reloaded, the web UI shows %q, want %q", got, want)
 	}
 	p.wants("the filtered list", `document.querySelectorAll("tbody tr").length === 1`)
 	if p.eval(`checkbox.isConnected`) != true {
