@@ -48,11 +48,15 @@ func TestIdleSessionsAreClosed(t *testing.T) {
 	p := b.open(t, "")
 	poll.Until(t, "the driver to have given its session back", func() bool {
 		inUse, _ := p.branchPool.gate.Load()
-		return inUse == 0
+		return inUse == 0 && p.pool.hasSpare()
 	})
 	branch := branchOf(add("a"))
 	mustPrepare(t, p, branch)
 	p.branchPool.trim(time.Now().Add(2 * idleFor)) // what holds a branch is not idle
+	mustCommit(t, p, branch)
+	// On MySQL the first branch's session was idle and has been closed, so run another branch.
+	branch = branchOf(add("a"))
+	mustPrepare(t, p, branch)
 	mustCommit(t, p, branch)
 	if n := len(p.branchPool.idle); n != 1 {
 		t.Fatalf("%d idle sessions, want 1", n)
