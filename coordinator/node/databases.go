@@ -346,7 +346,7 @@ func (n *Node) lossWarnings(ctx context.Context, before fsm.Participant) (warnin
 		return []string{err.Error()}
 	}
 	if err == nil && s.result.Lost > 0 {
-		warnings = append(warnings, fmt.Sprintf("the database lacks %d of the commits that it acknowledged since %s: list them with decree tx list --damaged --participant %s",
+		warnings = append(warnings, fmt.Sprintf("the database lacks %d of the commits that it acknowledged since %s: list them with decree delivery list --participant %s --state damaged",
 			s.result.Lost, s.result.Oldest.Std().UTC().Format(time.RFC3339), before.Name))
 	}
 	if err == nil && s.elsewhere > 0 {

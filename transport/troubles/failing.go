@@ -122,16 +122,17 @@ func Damages(damaged []*decreev1.Transaction, more bool) (found []Trouble) {
 		if more {
 			count = "At least " + count
 		}
+		// "tx list --damaged --participant" would also list transactions that are damaged only elsewhere.
+		filter := "--participant " + name + " --state damaged"
 		all := Trouble{
 			Kind: "damage", Subject: at[name][0].Subject,
 			Problem: count + " transactions are damaged at " + name + ", which can happen when a database fails over or is restored.",
 			Lost:    "Its data may not match their outcomes.",
-			Remedy: "List them with decree tx list --damaged --participant " + name + ", repair the data, then run decree delivery resolve --participant " +
-				name + " --state damaged --as decided --reason TEXT",
+			Remedy:  "List them with decree delivery list " + filter + ", repair the data, then run decree delivery resolve " + filter + " --as decided --reason TEXT",
 		}
 		if resendable[name] {
 			all.Problem = count + " transactions are damaged at " + name + "."
-			all.Remedy = "Check the service's records, then resend or resolve the requests; see decree delivery list --participant " + name + " --state damaged"
+			all.Remedy = "Check the service's records, then resend or resolve the requests; see decree delivery list " + filter
 		}
 		found = append(found, all)
 	}

@@ -21,6 +21,15 @@ func TestManyDamagedBranchesBecomeOneTrouble(t *testing.T) {
 	}
 }
 
+// An operator applies the listed changes again, so the list must not include damage at other participants.
+func TestRemedyForLostCommitsListsOnlyTheParticipantsOwnBranches(t *testing.T) {
+	lost := &decreev1.Transaction{Txid: "id", Branches: []*decreev1.Branch{{Participant: "shop", Receipt: decreev1.Receipt_RECEIPT_HEURISTIC_ABORT}}}
+	found := Damages(slices.Repeat([]*decreev1.Transaction{lost}, 20), false)
+	if len(found) != 1 || !strings.HasPrefix(found[0].Remedy, "List them with decree delivery list --participant shop --state damaged,") {
+		t.Errorf("%+v", found)
+	}
+}
+
 func TestFormerPrimaryNamesItsRemedy(t *testing.T) {
 	found := Participant(&decreev1.Participant{Name: "shop", Driver: "postgres"},
 		"connect: the server is not the current primary: it reports timeline 1, which was replaced by timeline 2; point the DSN at", time.Time{}, time.Now())

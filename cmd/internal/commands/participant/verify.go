@@ -48,7 +48,7 @@ If the check takes longer than --request-timeout, it continues in the background
 				env.WarnAll([]string{"the unknown commits may be lost: the marker table was recreated, replaced or cleaned up after them"})
 			}
 			if found.GetLost() > 0 {
-				env.WarnAll([]string{"list the lost commits with decree tx list --damaged"})
+				env.WarnAll([]string{"list the lost commits with decree delivery list --state damaged"})
 				return cli.AlreadyShown(client.ErrDamaged)
 			}
 			return nil
