@@ -41,7 +41,7 @@ func BenchmarkOrder(b *testing.B) {
 				config.Proxy = links.proxy
 			}
 			w := startWorld(b, databases.Postgres, config)
-			for _, s := range stacks(allStacks...) {
+			for _, s := range stacksOn(databases.Postgres) {
 				b.Run(s.String(), func(b *testing.B) { l.measure(b, w, s, links) })
 			}
 			w.audit(b)

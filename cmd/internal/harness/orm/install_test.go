@@ -27,6 +27,7 @@ var (
 	onlyStacks     = flag.String("stacks", "", "run only these stacks, separated by commas")
 	decreeBinary   = flag.String("decree", "", "the absolute path of a decree binary to use instead of building one")
 	programCommand = flag.String("program", "", "the command of a scenario program to use instead of installing one, with absolute paths")
+	oldest         = flag.Bool("oldest", false, "use the oldest versions of the languages and ORMs that the manual claims, instead of the newest")
 	hangTimeout    = flag.Duration("hang", poll.Timeout, "how long to wait before reporting a hang")
 )
 
@@ -111,52 +112,6 @@ func (in *installation) installMySQL() (string, error) {
 		return "", err
 	}
 	return bin, os.Setenv("PATH", bin+string(os.PathListSeparator)+os.Getenv("PATH"))
-}
-
-// installPython installs the library from a pip requirement, beside a copy of the scenario program.
-func (in *installation) installPython(name, requirement string) (launcher, error) {
-	bin, err := in.script("orm-programs.sh", "python")
-	if err != nil {
-		return launcher{}, err
-	}
-	python, app, site := filepath.Join(bin, "python"), filepath.Join(in.dir, name), filepath.Join(in.dir, name+"-site")
-	if err := in.copy(pythonLibrary+"/tests", app); err != nil {
-		return launcher{}, err
-	}
-	// The environment has no bytecode yet. Without it, every start would compile the ORM again.
-	env := []string{"PYTHONPATH=" + site, "PYTHONDONTWRITEBYTECODE="}
-	_, err = run(app, env, python, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--target", site, requirement)
-	return launcher{args: []string{python, filepath.Join(app, "scenario.py")}, env: env}, err
-}
-
-// installNode packs the library, and installs the archive and the ORMs beside a copy of the
-// scenario program.
-func (in *installation) installNode() (launcher, error) {
-	bin, err := in.script("orm-programs.sh", "node")
-	if err != nil {
-		return launcher{}, err
-	}
-	source, app := in.source(nodeLibrary), filepath.Join(in.dir, "node")
-	if err := in.copy(nodeLibrary, source); err != nil {
-		return launcher{}, err
-	}
-	if err := in.copy(nodeLibrary+"/test", app); err != nil {
-		return launcher{}, err
-	}
-	env := []string{"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
-		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true"}
-	npm := func(dir string, args ...string) (out string) {
-		if err == nil {
-			out, err = run(dir, env, filepath.Join(bin, "npm"), args...)
-		}
-		return out
-	}
-	npm(source, "ci")
-	archive := npm(source, "pack", "--silent")
-	npm(app, "ci")
-	npm(app, "install", "--no-save", filepath.Join(source, archive))
-	npm(app, "run", "--if-present", "setup")
-	return launcher{args: []string{filepath.Join(bin, "node"), filepath.Join(app, "scenario.mjs")}, env: env}, err
 }
 
 func (in *installation) buildGo() (launcher, error) {

@@ -156,48 +156,6 @@ func (r response) String() string {
 	return fmt.Sprintf("{%s, %d runs, error %q, replayed %t, value %v, txid %s}", r.Outcome, r.Runs, r.Error, r.Replayed, r.Value, r.TxID)
 }
 
-// A stack is one way for an application to use decree.
-type stack struct {
-	orm, language string
-	install       func() (launcher, error)
-	grpc          bool // the library uses gRPC instead of HTTP
-	pgbouncer     bool // the application connects through PgBouncer
-}
-
-func (s stack) String() string {
-	if s.pgbouncer {
-		return s.orm + "+pgbouncer"
-	}
-	return s.orm
-}
-
-// stacks returns the stacks with these names, without those that the flag -stacks leaves out.
-func stacks(names ...string) []stack {
-	var all []stack
-	for _, name := range names {
-		if *onlyStacks != "" && !slices.Contains(strings.Split(*onlyStacks, ","), name) {
-			continue
-		}
-		var s stack
-		s.orm, s.pgbouncer = strings.CutSuffix(name, "+pgbouncer")
-		switch s.orm {
-		case "psycopg", "sqlalchemy", "django":
-			s.language, s.install = "python", installed.python
-		case "pg", "knex", "prisma", "prisma7":
-			s.language, s.install = "node", installed.node
-		case "sql", "gorm", "pq":
-			s.language, s.install, s.grpc = "go", installed.goapp, true
-		default:
-			panic("unknown stack " + name)
-		}
-		if *programCommand != "" {
-			s.install = func() (launcher, error) { return launcher{args: strings.Fields(*programCommand)}, nil }
-		}
-		all = append(all, s)
-	}
-	return all
-}
-
 // A program is a running scenario program. One goroutine uses it at a time.
 type program struct {
 	stack

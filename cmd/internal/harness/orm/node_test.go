@@ -1,0 +1,79 @@
+//go:build orm
+
+package orm
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+)
+
+// nodeStacks are the stacks of the Node library's scenario program.
+var nodeStacks = []support{
+	{name: "pg", postgres: true},
+	{name: "knex", postgres: true, mysql: true},
+	{name: "prisma", postgres: true},
+	{name: "prisma7", postgres: true},
+}
+
+// installNode packs the library, and installs the archive and the ORMs beside a copy of the
+// scenario program.
+func (in *installation) installNode() (launcher, error) {
+	bin, err := in.script("orm-programs.sh", "node")
+	if err != nil {
+		return launcher{}, err
+	}
+	source, app := in.source(nodeLibrary), filepath.Join(in.dir, "node")
+	if err := in.copy(nodeLibrary, source); err != nil {
+		return launcher{}, err
+	}
+	if err := in.copy(nodeLibrary+"/test", app); err != nil {
+		return launcher{}, err
+	}
+	env := []string{"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
+		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true"}
+	npm := func(dir string, args ...string) (out string) {
+		if err == nil {
+			out, err = run(dir, env, filepath.Join(bin, "npm"), args...)
+		}
+		return out
+	}
+	npm(source, "ci")
+	archive := npm(source, "pack", "--silent")
+	npm(app, "ci")
+	npm(app, "install", "--no-save", filepath.Join(source, archive))
+	npm(app, "run", "--if-present", "setup")
+	return launcher{args: []string{filepath.Join(bin, "node"), filepath.Join(app, "scenario.mjs")}, env: env}, err
+}
+
+// testNodeAdapters runs the Node library's own tests of its adapters, which need the same
+// environment as its scenario program.
+func testNodeAdapters(t *testing.T, w *world) {
+	node := must(t, installed.node)
+	env := slices.Concat(node.env, w.newProgram(t, stack{}, false).env)
+	_, err := run(filepath.Dir(node.args[1]), env, node.args[0], "adapters.mjs")
+	check(t, err)
+}
+
+// TestNodeUnitTests runs the library's own tests, which need a decree binary.
+func TestNodeUnitTests(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks(names(nodeStacks)...))
+	node := must(t, installed.node)
+	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
+	_, err := run(installed.source(nodeLibrary), env, filepath.Join(filepath.Dir(node.args[0]), "npm"), "test")
+	check(t, err)
+	forEachRelease(t, nodeLibrary, func(t *testing.T, released string, upgraded bool) {
+		current := installed.source(nodeLibrary)
+		if upgraded {
+			check(t, os.CopyFS(filepath.Join(released, "dist"), os.DirFS(filepath.Join(current, "dist"))))
+		} else {
+			check(t, os.Symlink(filepath.Join(current, "node_modules"), filepath.Join(released, "node_modules")))
+			_, err := run(released, env, node.args[0], "node_modules/typescript/bin/tsc", "--noCheck")
+			check(t, err)
+		}
+		_, err := run(released, env, "sh", "-c", "node --test test/*.test.mjs")
+		check(t, err)
+	})
+}
