@@ -15,12 +15,22 @@ var nodeStacks = []support{
 	{name: "knex", postgres: true, mysql: true},
 	{name: "prisma", postgres: true},
 	{name: "prisma7", postgres: true},
+	{name: "mysql2", mysql: true},
+	{name: "drizzle", postgres: true, mysql: true},
+	{name: "typeorm", postgres: true, mysql: true},
+	{name: "sequelize", postgres: true, mysql: true},
+	{name: "kysely", postgres: true, mysql: true},
+	{name: "pg-promise", postgres: true, long: true}, // the manual's example of an adapter
 }
 
 // installNode packs the library, and installs the archive and the ORMs beside a copy of the
 // scenario program.
 func (in *installation) installNode() (launcher, error) {
-	bin, err := in.script("orm-programs.sh", "node")
+	program := "node"
+	if *oldest {
+		program = "node-oldest"
+	}
+	bin, err := in.script("orm-programs.sh", program)
 	if err != nil {
 		return launcher{}, err
 	}
@@ -30,6 +40,11 @@ func (in *installation) installNode() (launcher, error) {
 	}
 	if err := in.copy(nodeLibrary+"/test", app); err != nil {
 		return launcher{}, err
+	}
+	if *oldest { // This replaces package.json and its lock file.
+		if err := in.copy(nodeLibrary+"/test/oldest", app); err != nil {
+			return launcher{}, err
+		}
 	}
 	env := []string{"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
 		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true"}
@@ -52,8 +67,10 @@ func (in *installation) installNode() (launcher, error) {
 func testNodeAdapters(t *testing.T, w *world) {
 	node := must(t, installed.node)
 	env := slices.Concat(node.env, w.newProgram(t, stack{}, false).env)
-	_, err := run(filepath.Dir(node.args[1]), env, node.args[0], "adapters.mjs")
-	check(t, err)
+	for _, file := range []string{"adapters.mjs", "orms.mjs"} {
+		_, err := run(filepath.Dir(node.args[1]), env, node.args[0], file)
+		check(t, err)
+	}
 }
 
 // TestNodeUnitTests runs the library's own tests, which need a decree binary.

@@ -10,6 +10,8 @@ const OUT_OF_ORDER_MS = 50;
 export class Branch {
   readonly #fill: (statement: string) => string;
   #session?: Session;
+  /** The session in which the function ran. It stays here after it is closed, for its hooks. */
+  #used?: Session;
   #state: "new" | "begun" | "preparing" | "prepared" = "new";
   /** Whether the library has to end a transaction on the connection. */
   #inTransaction = false;
@@ -66,6 +68,16 @@ export class Branch {
     // Older nodes send no sql.discard, and get the sequence of the basic protocol.
     await this.#run(["BEGIN"]);
     await this.#run(begin);
+  }
+
+  /** Runs the application's function in the way that the ORM would. */
+  around(work: () => Promise<void>): Promise<void> {
+    this.#used = this.#session;
+    return this.#used?.around ? this.#used.around(work) : work();
+  }
+
+  async afterCommit(): Promise<void> {
+    await this.#used?.afterCommit?.();
   }
 
   async prepare(): Promise<void> {

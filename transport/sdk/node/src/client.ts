@@ -124,20 +124,23 @@ export class Client {
   async transactionWithResult<O extends TransactionOptions, T>(options: O, work: Work<O, T>): Promise<Result<T>> {
     const settings = settingsOf(options, false);
     for (let attempt = 1; ; attempt++) {
-      try {
-        return await this.#runOnce(settings, work);
-      } catch (error) {
+      const commit = await this.#runOnce(settings, work).catch((error: unknown) => {
         if (attempt >= settings.attempts || !isRetryable(error)) throw error;
+      });
+      if (commit) {
+        // A conflict in a hook must not cause another attempt.
+        await commit.attempt?.afterCommit();
+        return commit.result;
       }
       await sleep(backoffMs(attempt));
     }
   }
 
-  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<Result<T>> {
+  async #runOnce<O, T>(settings: BlockSettings, work: Work<O, T>, wait = false): Promise<{ result: Result<T>; attempt?: Attempt }> {
     const protocol = new Protocol(this.#connection, this.#templates, settings);
     wait ||= protocol.mustWait;
     const replay = await (wait ? protocol.begin() : protocol.beginWithoutWaiting());
-    if (replay) return resultOf(replay, replay.value as T);
+    if (replay) return { result: resultOf(replay, replay.value as T) };
 
     const attempt = new Attempt(protocol, settings);
     let value: T, stored: unknown;
@@ -155,7 +158,7 @@ export class Client {
     const decision = await attempt.commit(stored).catch((error: unknown) => {
       throw attempt.withholdRerun(error);
     });
-    return { ...resultOf(decision, value), replayed: false };
+    return { result: { ...resultOf(decision, value), replayed: false }, attempt };
   }
 
   /**

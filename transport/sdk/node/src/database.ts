@@ -1,15 +1,23 @@
 // The adapters describe each ORM by the few members that they use. The library therefore imports
 // no ORM, and each handle has the type that the application's version of the ORM gives it.
+import type { Isolation } from "./options.js";
+
+/** The SQL dialect of a database. It must be the driver with which the participant is registered. */
+export type Dialect = "postgres" | "mysql";
 
 /** What a block offers to an adapter. */
 export interface BlockContext {
-  /** How long the block may take. */
-  limitMs: number;
-  /** Whether the block joined another service's transaction, and so ends before the decision. */
-  joined: boolean;
+  readonly txid: string;
+  /** How long the block may take, in milliseconds. It replaces any time limit that the ORM puts on a transaction. */
+  readonly limitMs: number;
+  /** The level that the application asked for. The library sets it. */
+  readonly isolation?: Isolation;
+  /** Whether the block joined another service's transaction. It then ends before the decision, so the adapter must refuse after-commit hooks. */
+  readonly joined: boolean;
   /**
-   * Throws if a statement of the application must not run. The adapter calls it just before it sends each one, and
-   * omits the text only if the ORM generates it. Nothing else keeps a late statement from committing alone.
+   * Throws if a statement of the application must not run. The adapter must call it for every statement, and then give the
+   * statement to the driver without awaiting anything. Nothing else keeps a late statement from committing alone.
+   * The text may be omitted only if the ORM generated it and it cannot end the transaction.
    */
   check(sql?: string): void;
   /** Makes the transaction abort even if the application catches the error, and throws the error. */
@@ -18,22 +26,46 @@ export interface BlockContext {
 
 /** One connection, with the ORM's transaction object for it. */
 export interface Session<H = object> {
+  /** What the application's function receives. All of its statements must pass `check` and run on this connection. */
   handle: H;
-  /** Runs the library's SQL, after every statement that has passed the check. Calls do not overlap. */
+  /**
+   * Runs the library's SQL unchanged and without the check, after every statement that has passed the check. It must reject if
+   * the SQL fails. On PostgreSQL the text can have several statements. Calls do not overlap.
+   */
   execute(sql: string): Promise<unknown>;
-  /** Reports the commit or the failure to the ORM, and frees the connection. A dirty connection must not be reused. */
+  /**
+   * Returns the connection to its pool, or closes it if `dirty` is set. `failure` is set unless the transaction has committed, a
+   * joined block has prepared, or the session was not used. It is called once, possibly while the function is still running,
+   * and its errors are ignored.
+   */
   close(failure?: Error, dirty?: boolean): Promise<unknown> | void;
+  /**
+   * Surrounds the application's function, inside the branch. It must await `work` once and let its error propagate. This is the
+   * place to set an ambient transaction before `work`, and to flush changes or run before-commit hooks after it.
+   */
+  around?(work: () => Promise<void>): Promise<void>;
+  /**
+   * Runs the ORM's after-commit hooks, once decree has confirmed the commit and the sessions are closed. It is never called
+   * in a joined block. Its error reaches the application, and does not cause another attempt.
+   */
+  afterCommit?(): Promise<void>;
 }
 
-/** A database on which the application runs a branch. Create one with pg(), knex() or prisma(). */
+/** A database on which the application runs a branch. An adapter, such as pg(), is a function that returns one. */
 export class Database<H = object> {
+  readonly managed: boolean;
+
+  /**
+   * @param open Takes a connection to the primary that is not in a transaction. If it fails, it must give the connection back.
+   * The library may call it more than once for a block.
+   * @param options.managed Whether the ORM sends BEGIN in `open`, and COMMIT or ROLLBACK in `close`, according to `failure`.
+   * By default the library sends them, and the ORM must not. A managed session is closed before the decision.
+   */
   constructor(
-    readonly dialect: string,
+    readonly dialect: Dialect,
     readonly open: (block: BlockContext) => Promise<Session<H>>,
-    /**
-     * Whether the ORM sends BEGIN in open, and COMMIT or ROLLBACK in close. Otherwise the library sends them.
-     * A managed session is closed before the decision, so it cannot have after-commit hooks.
-     */
-    readonly managed = false,
-  ) {}
+    options: { managed?: boolean } = {},
+  ) {
+    this.managed = options.managed ?? false;
+  }
 }

@@ -60,3 +60,10 @@ export function isRejection(error: unknown, ...reasons: string[]): error is Reje
 export function withValues<T extends object>(target: T, values?: Values): T {
   return values ? Object.defineProperty(target, "values", { value: values, configurable: true }) : target;
 }
+
+/** TypeORM, Sequelize and Drizzle wrap whatever the connection throws. This undoes that for the library's own errors. */
+export function unwrap(error: unknown): unknown {
+  const { driverError, original, params, cause } = (error ?? {}) as Record<string, unknown>;
+  const wrapped = driverError ?? original ?? (params && cause);
+  return wrapped instanceof DecreeError ? wrapped : error;
+}

@@ -1,10 +1,16 @@
+export { drizzle } from "./adapters/drizzle.js";
 export { knex } from "./adapters/knex.js";
+export { kysely } from "./adapters/kysely.js";
+export { mysql2 } from "./adapters/mysql2.js";
 export { pg } from "./adapters/pg.js";
 export { prisma } from "./adapters/prisma.js";
+export { sequelize } from "./adapters/sequelize.js";
+export { typeorm } from "./adapters/typeorm.js";
 export { Client } from "./client.js";
 export type { Handles, ReadOptions, ReadResult, SubmitOptions } from "./client.js";
 export type { ClientOptions } from "./connection.js";
-export type { Database } from "./database.js";
+export { Database } from "./database.js";
+export type { BlockContext, Dialect, Session } from "./database.js";
 export { AbortedError, DamagedError, DecreeError, RefusedError, RejectedError, UnavailableError, UnknownError } from "./errors.js";
 export type { Isolation, JoinOptions, TransactionOptions } from "./options.js";
 export type { AbortReason, KeyOutcome, Result, Values } from "./outcome.js";

@@ -53,7 +53,7 @@ export function settingsOf(options: TransactionOptions, joined: boolean): BlockS
     if (name === "tx") throw new TypeError('"tx" is reserved and cannot name a participant');
     if (value instanceof Database) databases.push([name, value]);
     else if (!(joined ? JOIN_OPTIONS : TRANSACTION_OPTIONS).includes(name)) {
-      throw new TypeError(`"${name}" is not an option; wrap a database in pg(), knex() or prisma()`);
+      throw new TypeError(`"${name}" is not an option; wrap a database in its adapter, such as pg() or prisma()`);
     }
   }
   const attempts = unlessDatabase(options.attempts) ?? 1;

@@ -5,7 +5,7 @@ const CONFLICT_CODES: unknown[] = ["40001", "40P01", "55P03", "P2034"];
 // A lock timeout, a deadlock, a branch that a deadlock rolled back, and a failed NOWAIT.
 const MYSQL_CONFLICTS: unknown[] = [1205, 1213, 1614, 3572];
 // ORMs keep the driver's error in these properties.
-const WRAPPERS = ["cause", "meta", "driverAdapterError", "nativeError"];
+const WRAPPERS = ["cause", "meta", "driverAdapterError", "nativeError", "driverError", "original"];
 
 /** Reports whether a block that failed with this error can succeed in a new transaction. */
 export function isRetryable(error: unknown, seen = new Set<unknown>()): boolean {

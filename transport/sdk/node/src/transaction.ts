@@ -1,7 +1,7 @@
 import { Branch } from "./branch.js";
 import { CONCLUSIVE } from "./connection.js";
 import type { BlockContext } from "./database.js";
-import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError, withValues } from "./errors.js";
+import { AbortedError, isRejection, RefusedError, RejectedError, UnknownError, unwrap, withValues } from "./errors.js";
 import { type BlockSettings, LONGEST_TIMER_MS } from "./options.js";
 import { type Decision, errorOf, reasonOf } from "./outcome.js";
 import type { Protocol } from "./protocol.js";
@@ -36,8 +36,7 @@ export class Attempt {
   readonly #calls: Promise<unknown>[] = [];
   /** The JSON of the branches that :commit carries. */
   readonly #added: string[] = [];
-  /** While it is "returning", the handles are closed, but statements that the ORM has accepted still reach the driver. */
-  #phase: "opening" | "running" | "returning" | "ended" | "preparing" | "committing" = "opening";
+  #phase: "opening" | "running" | "ended" | "preparing" | "committing" = "opening";
   /** The first error that rules out a commit, whatever the function does. */
   #failure?: Error;
   #timer?: NodeJS.Timeout;
@@ -111,13 +110,17 @@ export class Attempt {
     };
     const handles: Record<string, unknown> = { tx };
     for (const { name, handle } of this.#branches) handles[name] = guard(handle, checkRunning);
-    let value: T;
-    try {
-      this.#phase = "running";
+    let value!: T;
+    const runWork = async () => {
       value = await work(handles as H);
       // A query that was started but not awaited takes a few microtasks to pass through its ORM.
-      this.#phase = "returning";
       await new Promise((resolve) => process.nextTick(resolve));
+    };
+    try {
+      this.#phase = "running";
+      await this.#branches.reduceRight((inner, branch) => () => branch.around(inner), runWork)();
+    } catch (error) {
+      throw unwrap(error);
     } finally {
       this.#phase = "ended";
     }
@@ -136,7 +139,7 @@ export class Attempt {
   /** Asks for the commit, and ends the ORM's transactions only afterwards, so that their hooks follow the decision. */
   async commit(value: unknown): Promise<Decision> {
     this.#phase = "committing";
-    // Managed sessions have no hooks. Their empty COMMIT overlaps with the call, and nothing waits for it.
+    // The empty COMMIT of a managed session overlaps with the call, and nothing waits for it.
     const closeManaged = () => {
       for (const branch of this.#branches) if (branch.database.managed) void branch.close();
     };
@@ -151,6 +154,11 @@ export class Attempt {
     const failure = errorOf(decision);
     await Promise.all(this.#branches.filter(({ database }) => !database.managed).map((branch) => branch.close(failure)));
     return decision;
+  }
+
+  /** Runs the hooks of every database, even if those of one fail. */
+  afterCommit(): Promise<void> {
+    return allOrFirstError(this.#branches.map((branch) => branch.afterCommit()));
   }
 
   /** Rolls back and aborts a transaction that this process cannot have committed, and returns the error to throw. */
@@ -233,12 +241,13 @@ export class Attempt {
     };
     const check = (sql?: string) => {
       if (this.#failure) throw this.#failure;
-      if (this.#phase !== "opening" && this.#phase !== "running" && this.#phase !== "returning") throw this.#tooLate();
+      if (this.#phase !== "opening" && this.#phase !== "running") throw this.#tooLate();
       if (sql && endsTransaction(dialect, sql)) {
         fail(new RefusedError("do not send COMMIT or ROLLBACK in this transaction; return to commit it, or throw to abort it", this.protocol.txid));
       }
     };
-    return { limitMs, joined: this.protocol.joined, check, fail };
+    const { txid, joined } = this.protocol;
+    return { txid, limitMs, isolation: this.settings.branchOptions.isolation, joined, check, fail };
   }
 
   /** Frees the locks without waiting for the function, which may hang while decree does not know the transaction. */

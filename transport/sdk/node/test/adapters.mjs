@@ -1,24 +1,19 @@
-// These tests cover what is particular to pg, knex and Prisma; the scenario suite covers the rest.
-// They run beside an installed copy of the package, with the same environment as scenario.mjs.
+// These tests cover what every adapter must do beyond the scenario suite, and what is particular to knex and Prisma.
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { after, before, describe, test } from "node:test";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
-import { Client } from "@decree-tx/client";
+import { decree, newID, onMySQL, open, url } from "./setup.mjs";
 import { stacks } from "./stacks.mjs";
 
-const decree = new Client();
-const newID = () => randomInt(2 ** 40, 2 ** 47);
-const url = process.env.BILLING_URL;
-const onMySQL = url.startsWith("mysql:");
+const NESTING = ["knex", "drizzle", "typeorm", "sequelize", "kysely"];
 
-for (const name of onMySQL ? ["knex"] : Object.keys(stacks)) {
+for (const name of [...NESTING, ...(onMySQL ? ["mysql2"] : ["pg", "prisma", "prisma7", "pg-promise"])]) {
   describe(name, () => {
     let db;
-    before(async () => (db = await stacks[name](url)));
+    before(async () => (db = await open(name)));
     after(() => db.close());
-    const run = (work) => decree.transaction({ billing: db.adapter(db.root) }, work);
-    const exists = async (id) => Boolean(await db.read(db.root, id));
+    const run = (work, settings) => db.run(work, settings);
+    const exists = (id) => db.exists(id);
 
     // Starts a loop that writes until it fails, as after a forgotten await, and lets the function end meanwhile.
     async function abortWhileWriting(end) {
@@ -106,16 +101,42 @@ for (const name of onMySQL ? ["knex"] : Object.keys(stacks)) {
       });
     }
 
-    if (name === "knex") {
-      test("a savepoint recovers from an error", async () => {
-        const id = newID();
+    if (NESTING.includes(name)) {
+      test("a failed nested transaction is undone, and the rest commits", async () => {
+        const [outer, undone, inner] = [newID(), newID(), newID()];
         await run(async ({ billing }) => {
-          await db.insert(billing, id, "tea");
-          await assert.rejects(billing.transaction((savepoint) => db.insert(savepoint, id, "duplicate")));
+          await db.insert(billing, outer, "tea");
+          await assert.rejects(db.nest(billing, (nested) => db.insert(nested, undone, "tea").then(() => db.insert(nested, outer, "duplicate"))));
+          await db.nest(billing, (nested) => db.insert(nested, inner, "tea"));
         });
-        assert.ok(await exists(id));
+        assert.deepEqual([await exists(outer), await exists(undone), await exists(inner)], [true, false, true]);
       });
 
+      test("a nested transaction that succeeded is undone by an abort", async () => {
+        const id = newID();
+        const work = ({ billing }) => db.nest(billing, (nested) => db.insert(nested, id, "tea")).then(() => Promise.reject(new Error("out of stock")));
+        await assert.rejects(run(work), /out of stock/);
+        assert.equal(await exists(id), false);
+      });
+
+      // On MySQL the deadlock also removes the savepoint, so the ORM's attempt to roll back to it fails.
+      test("a deadlock in a nested transaction is retried", async () => {
+        const ids = [newID(), newID()];
+        for (const id of ids) await db.insert(db.root, id, "tea");
+        const update = (handle, id) => db.raw(handle, `UPDATE item SET note = 'locked' WHERE id = ${id}`);
+        let locks = 0, proceed;
+        const bothLocked = new Promise((resolve) => (proceed = resolve));
+        await Promise.all([ids, ids.toReversed()].map(([first, second]) => run(async ({ billing }) => {
+          await update(billing, first);
+          if (++locks === 2) proceed();
+          await bothLocked;
+          await db.nest(billing, (nested) => update(nested, second));
+        }, { attempts: 10, lockTimeoutMs: 60_000 })));
+        assert.ok(locks > 2);
+      });
+    }
+
+    if (name === "knex") {
       test("a batchInsert that outlives a failed function does not commit", async () => {
         const rows = Array.from({ length: 50 }, () => ({ id: newID(), note: "late" }));
         let writing;
@@ -193,7 +214,7 @@ for (const name of onMySQL ? ["knex"] : Object.keys(stacks)) {
       });
 
       test("decree's timeout replaces Prisma's time limit", async (t) => {
-        const hasty = await stacks[name](url, { transactionOptions: { timeout: 1 } });
+        const hasty = await stacks[name](url, { max: 2, transactionOptions: { timeout: 1 } });
         t.after(() => hasty.close());
         const id = newID();
         await decree.transaction({ billing: db.adapter(hasty.root) }, ({ billing }) => sleep(50).then(() => db.insert(billing, id, "tea")));

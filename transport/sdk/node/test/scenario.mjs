@@ -1,10 +1,18 @@
-// The scenario program that cmd/internal/harness/orm drives: node scenario.mjs pg|knex|prisma|prisma7.
+// The scenario program that cmd/internal/harness/orm drives: node scenario.mjs [MODULE] STACK.
 // It reads one JSON request per line, runs it through the ORM and the installed library, and
-// prints one JSON response per line.
+// prints one JSON response per line. MODULE is the path of a file that exports stacks, as stacks.mjs does.
 import { subscribe } from "node:diagnostics_channel";
+import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
-import * as decree from "@decree-tx/client";
-import { POOL_SIZE, stacks } from "./stacks.mjs";
+import { pathToFileURL } from "node:url";
+
+// The pools are small so that sessions are reused. A hook needs the second connection.
+const POOL_SIZE = 2;
+
+const stacksURL = process.argv.length > 3 ? pathToFileURL(process.argv[2]) : new URL("stacks.mjs", import.meta.url);
+const { stacks } = await import(stacksURL);
+// The library must be the copy that the stack's adapter uses.
+const decree = await import(pathToFileURL(createRequire(stacksURL).resolve("@decree-tx/client")));
 
 class UserError extends Error {}
 class Interruption extends Error {}
@@ -21,8 +29,8 @@ const outcomes = [
   [Object, "database_error"],
 ];
 
-const open = stacks[process.argv[2]];
-if (!open) throw new Error("usage: node scenario.mjs pg|knex|prisma|prisma7");
+const open = stacks[process.argv.at(-1)];
+if (!open) throw new Error(`usage: node scenario.mjs [MODULE] ${Object.keys(stacks).join("|")}`);
 const databases = {};
 let poolSize;
 async function openDatabases(max) {

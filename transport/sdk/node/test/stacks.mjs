@@ -1,14 +1,13 @@
 import * as decree from "@decree-tx/client";
 
-// The pools are small so that sessions are reused. A hook needs the second connection.
-export const POOL_SIZE = 2;
+const onMySQL = (url) => url.startsWith("mysql:");
 
-// Each stack opens a database and returns its root object, its adapter, its plain transaction,
-// and the operations, which accept either the root object or a transaction.
+// Each stack opens a database with a pool of max connections. It returns its root object, its adapter,
+// its plain transaction, and the operations, which accept either the root object or a transaction.
+// nest runs work in the ORM's nested transaction, and only the library's own tests use it.
 export const stacks = {
-  async pg(url, { max = POOL_SIZE } = {}) {
-    const { Pool } = (await import("pg")).default;
-    const root = new Pool({ connectionString: url, max }).on("error", console.error);
+  async pg(url, { max }) {
+    const root = await newPool(url, max);
     return {
       root,
       adapter: decree.pg,
@@ -33,11 +32,11 @@ export const stacks = {
     };
   },
 
-  async knex(url, { max = POOL_SIZE } = {}) {
+  async knex(url, { max }) {
     const { default: knex } = await import("knex");
     // knex logs to standard output, which carries the responses.
     const log = { warn: console.error, error: console.error, deprecate: console.error };
-    const root = knex({ client: url.startsWith("mysql:") ? "mysql2" : "pg", connection: url, pool: { min: 0, max }, log });
+    const root = knex({ client: onMySQL(url) ? "mysql2" : "pg", connection: url, pool: { min: 0, max }, log });
     return {
       root,
       adapter: decree.knex,
@@ -46,12 +45,13 @@ export const stacks = {
       raw: async (db, sql) => db.raw(sql),
       rows: (db, sql) => db.raw(sql).then((result) => result.rows ?? result[0]),
       afterCommit: (trx, hook) => trx.executionPromise.then(hook, () => {}),
+      nest: (trx, work) => trx.transaction(work),
       close: () => root.destroy(),
       plain: (work) => root.transaction(work),
     };
   },
 
-  async prisma(url, { max = POOL_SIZE, ...options } = {}) {
+  async prisma(url, { max, ...options }) {
     const { PrismaClient } = await import("@prisma/client");
     const { PrismaPg } = await import("@prisma/adapter-pg");
     const { Client } = (await import("pg")).default;
@@ -67,11 +67,132 @@ export const stacks = {
     return prismaStack(new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max, Client: ReleasingClient }), ...options }));
   },
 
-  async prisma7(url, { max = POOL_SIZE, ...options } = {}) {
+  async prisma7(url, { max, ...options }) {
     const { PrismaClient, PrismaPg } = await import("./prisma7/index.mjs");
     return prismaStack(new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max }), ...options }));
   },
+
+  // When "billing" is on MySQL, "orders" is still on PostgreSQL.
+  async mysql2(url, { max, ...options }) {
+    if (!onMySQL(url)) return stacks.pg(url, { max });
+    const root = (await newPool(url, max, options)).promise();
+    return {
+      root,
+      adapter: decree.mysql2,
+      insert: async (db, id, note) => db.query("INSERT INTO item (id, note) VALUES (?, ?)", [id, note]),
+      read: async (db, id) => (await db.execute("SELECT note FROM item WHERE id = ?", [id]))[0][0],
+      raw: async (db, sql) => db.query(sql),
+      rows: async (db, sql) => (await db.query(sql))[0],
+      close: () => root.end(),
+      async plain(work) {
+        const connection = await root.getConnection();
+        try {
+          await connection.beginTransaction();
+          await work(connection);
+          await connection.commit();
+        } catch (error) {
+          await connection.rollback();
+          throw error;
+        } finally {
+          connection.release();
+        }
+      },
+    };
+  },
+
+  async drizzle(url, { max }) {
+    const { eq, sql } = await import("drizzle-orm");
+    const { drizzle } = await import(onMySQL(url) ? "drizzle-orm/mysql2" : "drizzle-orm/node-postgres");
+    const { pgTable, mysqlTable, bigint, text, withReplicas } = await import(onMySQL(url) ? "drizzle-orm/mysql-core" : "drizzle-orm/pg-core");
+    const item = (pgTable ?? mysqlTable)("item", { id: bigint("id", { mode: "number" }).primaryKey(), note: text("note") });
+    const pool = await newPool(url, max);
+    const root = drizzle(pool, { schema: { item }, mode: "default" });
+    return {
+      root,
+      item,
+      withReplicas,
+      adapter: decree.drizzle,
+      insert: async (db, id, note) => db.insert(item).values({ id, note }),
+      read: async (db, id) => db.query.item.findFirst({ where: eq(item.id, id) }),
+      raw: async (db, text) => db.execute(sql.raw(text)),
+      rows: async (db, text) => db.execute(sql.raw(text)).then((result) => result.rows ?? result[0]),
+      nest: (tx, work) => tx.transaction(work),
+      close: () => (pool.promise?.() ?? pool).end(),
+      plain: (work) => root.transaction(work),
+    };
+  },
+
+  async typeorm(url, { max, ...options }) {
+    const { DataSource, EntitySchema } = await import("typeorm");
+    const item = new EntitySchema({ name: "item", columns: { id: { type: "bigint", primary: true }, note: { type: "varchar" } } });
+    const root = await new DataSource({ type: onMySQL(url) ? "mysql" : "postgres", url, poolSize: max, entities: [item], ...options }).initialize();
+    return {
+      root,
+      adapter: decree.typeorm,
+      insert: async (db, id, note) => db.getRepository(item).insert({ id, note }),
+      read: async (db, id) => db.getRepository(item).findOneBy({ id }),
+      raw: async (db, sql) => db.query(sql),
+      rows: async (db, sql) => db.query(sql),
+      afterCommit(manager, hook) {
+        // A subscriber that stayed would make the library refuse joined blocks.
+        const remove = () => (root.subscribers = root.subscribers.filter((each) => each !== subscriber));
+        const subscriber = { afterTransactionCommit: () => remove() && hook(), afterTransactionRollback: remove };
+        root.subscribers.push(subscriber);
+      },
+      nest: (manager, work) => manager.transaction(work),
+      close: () => root.destroy(),
+      plain: (work) => root.transaction(work),
+    };
+  },
+
+  async sequelize(url, { max, ...options }) {
+    const { Sequelize, DataTypes } = await import("sequelize");
+    const root = new Sequelize(url, { pool: { max }, logging: false, ...options });
+    const item = root.define("item", { id: { type: DataTypes.BIGINT, primaryKey: true }, note: DataTypes.STRING }, { tableName: "item", timestamps: false });
+    const on = (db) => ({ transaction: db === root ? null : db });
+    return {
+      root,
+      item,
+      adapter: decree.sequelize,
+      insert: (db, id, note) => item.create({ id, note }, on(db)),
+      read: (db, id) => item.findByPk(id, on(db)),
+      raw: (db, sql) => root.query(sql, on(db)),
+      rows: (db, sql) => root.query(sql, { ...on(db), type: "SELECT" }),
+      afterCommit: (transaction, hook) => transaction.afterCommit(hook),
+      nest: (transaction, work) => root.transaction({ transaction }, work),
+      close: () => root.close(),
+      plain: (work) => root.transaction(work),
+    };
+  },
+
+  async kysely(url, { max, ...options }) {
+    const { Kysely, MysqlDialect, PostgresDialect, sql } = await import("kysely");
+    const pool = await newPool(url, max);
+    // Kysely does not listen for the errors of a pg client that is in use, so a broken connection would crash the process.
+    if (!onMySQL(url)) pool.on("connect", (client) => client.on("error", () => {}));
+    const root = new Kysely({ dialect: new (onMySQL(url) ? MysqlDialect : PostgresDialect)({ pool, ...options }) });
+    return {
+      root,
+      adapter: decree.kysely,
+      insert: async (db, id, note) => db.insertInto("item").values({ id, note }).execute(),
+      read: async (db, id) => db.selectFrom("item").select("note").where("id", "=", id).executeTakeFirst(),
+      raw: async (db, text) => sql.raw(text).execute(db),
+      rows: async (db, text) => (await sql.raw(text).execute(db)).rows,
+      nest: (trx, work) => trx.transaction().execute(work),
+      close: () => root.destroy(),
+      plain: (work) => root.transaction().execute(work),
+    };
+  },
+
+  "pg-promise": async (url, options) => (await import("./pg-promise-stack.mjs")).stacks["pg-promise"](url, options),
 };
+
+/** Returns a pg Pool or a callback pool of mysql2. */
+async function newPool(url, max, options) {
+  if (onMySQL(url)) return (await import("mysql2")).default.createPool({ uri: url, connectionLimit: max, ...options });
+  const { Pool } = (await import("pg")).default;
+  return new Pool({ connectionString: url, max }).on("error", console.error);
+}
 
 function prismaStack(root) {
   return {

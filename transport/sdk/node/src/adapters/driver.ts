@@ -1,26 +1,146 @@
-/** The part of a connection that pg and mysql2 have in common. */
+// Most ORMs send their statements through a pg client or a mysql2 connection. Their adapters give the ORM a view of that
+// connection which checks each statement, including those of savepoints and of builders that were created earlier.
+import type { BlockContext, Dialect } from "../database.js";
+import { RefusedError } from "../errors.js";
+
+/** The part of a connection that pg and the callback API of mysql2 have in common. */
 export interface DriverConnection {
   query(sql: string): unknown;
   on(event: "error", listener: () => void): unknown;
   off(event: "error", listener: () => void): unknown;
 }
 
+type Method = (...args: unknown[]) => unknown;
+type MysqlConnection = DriverConnection & Record<"execute" | "prepare" | "promise", Method>;
+
+/** A connection that a block has taken from its pool. */
+export interface Lease<C> {
+  /** The view for the ORM. */
+  checked: C;
+  /** Runs the library's SQL. */
+  execute: (sql: string) => Promise<unknown>;
+  /** Ends the lease, just before the connection returns to its pool or is closed. */
+  end(dirty?: boolean): void;
+}
+
+const MYSQL_DEADLOCK = 1213;
+
+export function lease<C extends DriverConnection>(connection: C, dialect: Dialect, block: BlockContext): Lease<C> {
+  // Without this listener, a connection that breaks between queries would crash the process. The next query reports the failure.
+  const ignoreError = () => {};
+  connection.on("error", ignoreError);
+  const query = connection.query.bind(connection) as Method;
+  const end = (dirty?: boolean) => void (dirty || connection.off("error", ignoreError));
+  if (dialect === "postgres") return { checked: checkPg(connection, query, block), execute: async (sql) => await query(sql), end };
+  const execute = (sql: string) => new Promise<void>((resolve, reject) => query(sql, (error?: Error) => (error ? reject(error) : resolve())));
+  return { checked: checkMysql(connection as C & MysqlConnection, query, block), execute, end };
+}
+
+function checkPg<C extends object>(client: C, query: Method, block: BlockContext): C {
+  return override(client, {
+    query(...args: unknown[]) {
+      try {
+        block.check(sqlOf(args[0]));
+      } catch (error) {
+        return failQuery(args, error as Error);
+      }
+      return query(...args);
+    },
+    release: refuseRelease,
+  });
+}
+
+/** Reports an error in the style of the call, which has a callback, a query object such as a cursor, or a promise. */
+function failQuery(args: unknown[], error: Error): unknown {
+  const config = args[0] as { callback?: unknown; submit?: unknown } | undefined;
+  const callback = config?.callback ?? args.at(-1);
+  if (typeof callback === "function") return process.nextTick(callback, error);
+  if (config?.submit) throw error;
+  return Promise.reject(error);
+}
+
+/** A refused statement throws. The promise API of mysql2, like every ORM, turns that into a rejection. */
+function checkMysql<C extends MysqlConnection>(connection: C, query: Method, block: BlockContext): C {
+  const checking = (send: Method, sql?: string): Method => (...args) => {
+    block.check(sql ?? sqlOf(args[0]));
+    return send(...args.map((arg) => (typeof arg !== "function" ? arg : (error: unknown, ...results: unknown[]) => {
+      failOnDeadlock(block, error);
+      (arg as Method)(error, ...results);
+    })));
+  };
+  const checked: C = override(connection, {
+    query: checking(query),
+    execute: checking((...args) => connection.execute(...args)),
+    prepare: checking((options, callback) => connection.prepare(options, (error: unknown, statement?: { execute: Method }) => {
+      (callback as Method)(error, statement && override(statement, { execute: checking(statement.execute.bind(statement), sqlOf(options)) }));
+    })),
+    promise: (...args: unknown[]) => connection.promise.apply(checked, args),
+    beginTransaction: () => block.fail(new RefusedError("this connection is already in a transaction; use SAVEPOINT for a nested one")),
+    // All four would end the branch. After the last two, MySQL would commit each statement alone.
+    commit: () => refuseEnd(block),
+    rollback: () => refuseEnd(block),
+    reset: () => refuseEnd(block),
+    changeUser: () => refuseEnd(block),
+    release: refuseRelease,
+    end: refuseRelease,
+  });
+  return checked;
+}
+
+/**
+ * On MySQL, a deadlock rolls back the whole branch with its savepoints. Later statements then report the deadlock too,
+ * so that an ORM's failed ROLLBACK TO SAVEPOINT cannot hide it.
+ */
+export function failOnDeadlock(block: BlockContext, error: unknown): void {
+  try {
+    if ((error as { errno?: number } | undefined)?.errno === MYSQL_DEADLOCK) block.fail(error);
+  } catch {
+    // The caller reports the error.
+  }
+}
+
+/** Closes a connection at once, for a pool that has no call to discard one. */
+export function disconnect(connection: object): void {
+  const closable = connection as { destroy?(): void; end(): unknown };
+  if (closable.destroy) closable.destroy();
+  else closable.end();
+}
+
+export function refuseEnd(block: BlockContext): never {
+  block.fail(new RefusedError("do not end this transaction yourself; return to commit it, or throw to abort it"));
+}
+
+export function refuseRelease(): never {
+  throw new RefusedError("do not release this connection; it returns to its pool when the transaction ends");
+}
+
+/** Returns the dialect for an ORM's name of a database. */
+export function dialectOf(adapter: string, name: string): Dialect {
+  if (name === "postgres" || name === "mysql") return name;
+  throw new RefusedError(`${adapter}() supports "postgres" and "mysql", not "${name}"`);
+}
+
+/** The library begins the branch, so the level that an ORM is configured to give its transactions would be lost silently. */
+export function requireIsolation(block: BlockContext, configured?: string | null): void {
+  if (!configured || block.isolation) return;
+  throw new RefusedError(`the ORM's isolationLevel, ${configured}, does not apply to this transaction; set its isolation option`, block.txid);
+}
+
 /** Returns a view of an object in which some members are replaced. The object itself is shared through a pool, and does not change. */
 export function override<T extends object>(target: T, members: object): T {
-  return new Proxy(target, { get: (_, name): unknown => Reflect.get(Object.hasOwn(members, name) ? members : target, name) });
+  return new Proxy(target, {
+    get(_, name): unknown {
+      if (Object.hasOwn(members, name)) return Reflect.get(members, name);
+      // The other methods must see the object itself, because they use private fields or give it to the pool.
+      const member: unknown = Reflect.get(target, name);
+      return typeof member === "function" && name !== "constructor" ? member.bind(target) : member;
+    },
+  });
 }
 
-/** Returns the SQL in the first argument of a query method. */
+/** Returns the SQL in the first argument of a query method. A pg-query-stream keeps it in its cursor. */
 export function sqlOf(query: unknown): string | undefined {
   if (typeof query === "string") return query;
-  const config = query as { text?: string; sql?: string } | undefined;
-  return config?.text ?? config?.sql;
+  const config = query as { text?: string; sql?: string; cursor?: { text?: string } } | undefined;
+  return config?.text ?? config?.sql ?? config?.cursor?.text;
 }
-
-/** Calls a connection's query method with the application's arguments. */
-export function forward(connection: DriverConnection, args: unknown[]): unknown {
-  return connection.query(...(args as [string]));
-}
-
-/** Without this listener, a connection that breaks between queries would crash the process. The next query reports the failure. */
-export function ignoreError(): void {}

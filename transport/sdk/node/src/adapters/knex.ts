@@ -1,6 +1,6 @@
-import { type BlockContext, Database, type Session } from "../database.js";
+import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type DriverConnection, forward, ignoreError, override, sqlOf } from "./driver.js";
+import { disconnect, type DriverConnection, lease, override, refuseEnd, sqlOf } from "./driver.js";
 
 interface KnexTransaction {
   commit(): PromiseLike<unknown>;
@@ -10,8 +10,6 @@ interface KnexTransaction {
 interface KnexConnection extends DriverConnection {
   __knex__disposed?: unknown;
   __knexTxId?: string;
-  destroy?(): void;
-  end(): unknown;
 }
 
 interface Knex<T> {
@@ -24,42 +22,39 @@ interface Knex<T> {
 export function knex<T extends KnexTransaction>(db: Knex<T>): Database<T> {
   if (!db.client) throw new TypeError("knex() needs a knex instance; use pg() for a pg Pool");
   if (db.isTransaction) throw new RefusedError("knex() needs the knex instance, not a transaction that is already open");
-  return new Database(db.client.dialect.replace("postgresql", "postgres"), (block) => open(db, block));
+  const dialect = db.client.dialect.replace("postgresql", "postgres") as Dialect;
+  return new Database(dialect, (block) => open(db, dialect, block));
 }
 
-async function open<T extends KnexTransaction>(db: Knex<T>, block: BlockContext): Promise<Session<T>> {
+async function open<T extends KnexTransaction>(db: Knex<T>, dialect: Dialect, block: BlockContext): Promise<Session<T>> {
   const connection = await db.client.acquireConnection();
-  connection.on("error", ignoreError);
+  const leased = lease(connection, dialect, block);
   const release = (dirty?: boolean) => {
+    leased.end(dirty);
     if (dirty) {
       // knex would close it only at the next checkout, and it would keep its locks until then.
       connection.__knex__disposed ??= "the transaction could not be rolled back";
-      if (connection.destroy) connection.destroy();
-      else connection.end();
-    } else {
-      connection.off("error", ignoreError);
+      disconnect(connection);
     }
     delete connection.__knexTxId;
     db.client.releaseConnection(connection);
   };
 
-  // Every statement passes here, including those of savepoints and of builders that were created earlier. The library
-  // begins and ends the real transaction, so knex's own BEGIN, COMMIT and ROLLBACK succeed without being sent.
+  // The library begins and ends the real transaction, so knex's own BEGIN, COMMIT and ROLLBACK succeed without being sent.
   let running = false;
   const query = (...args: unknown[]) => {
     const sql = sqlOf(args[0]);
     if (!running && /^(BEGIN|COMMIT|ROLLBACK);?$/.test(sql ?? "")) return (args.at(-1) as (error: null, result: object) => void)(null, {});
-    block.check(sql);
-    return forward(connection, args);
+    return leased.checked.query(...(args as [string]));
   };
-  const trx = await db.transactionProvider({ connection: override(connection, { query }) })().catch((error: unknown) => {
+  const trx = await db.transactionProvider({ connection: override(leased.checked, { query }) })().catch((error: unknown) => {
     release();
     throw error;
   });
   running = true;
 
   const [commit, rollback] = [trx.commit.bind(trx), trx.rollback.bind(trx)];
-  trx.commit = trx.rollback = () => block.fail(new RefusedError("do not end this transaction yourself; return to commit it, or throw to abort it"));
+  trx.commit = trx.rollback = () => refuseEnd(block);
   if (block.joined) {
     // This promise is knex's after-commit hook. Here it would resolve at PREPARE, before the decision.
     Object.defineProperty(trx, "executionPromise", {
@@ -71,7 +66,7 @@ async function open<T extends KnexTransaction>(db: Knex<T>, block: BlockContext)
   }
   return {
     handle: trx,
-    execute: (sql) => new Promise<void>((resolve, reject) => forward(connection, [sql, (error?: Error) => (error ? reject(error) : resolve())])),
+    execute: leased.execute,
     async close(failure, dirty) {
       running = false;
       const ended = failure ? rollback(failure) : commit();

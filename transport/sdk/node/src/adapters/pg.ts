@@ -1,13 +1,13 @@
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { type DriverConnection, forward, ignoreError, override, sqlOf } from "./driver.js";
+import { type DriverConnection, lease } from "./driver.js";
 
 interface PgClient extends DriverConnection {
   query(sql: string): Promise<unknown>;
   release(destroy?: boolean): void;
 }
 
-interface PgPool<C> {
+export interface PgPool<C = PgClient> {
   readonly totalCount: number;
   // Both overloads are listed because TypeScript pairs overloads from the last one when it infers C.
   connect(): Promise<C>;
@@ -17,39 +17,18 @@ interface PgPool<C> {
 /** Runs a branch on a connection from a pg Pool. The handle is a PoolClient. */
 export function pg<C extends PgClient>(pool: PgPool<C>): Database<C> {
   if (typeof pool.totalCount !== "number") {
-    throw new RefusedError("pg() needs a Pool, because a single client may already be in a transaction");
+    throw new RefusedError("a pg Pool is needed, because a single client may already be in a transaction");
   }
   return new Database("postgres", async (block) => {
     const client = await pool.connect();
-    client.on("error", ignoreError);
+    const leased = lease(client, "postgres", block);
     return {
-      handle: override(client, {
-        query(...args: unknown[]) {
-          try {
-            block.check(sqlOf(args[0]));
-          } catch (error) {
-            return failQuery(args, error as Error);
-          }
-          return forward(client, args);
-        },
-        release() {
-          throw new RefusedError("do not release this client; it returns to its pool when the transaction ends");
-        },
-      }),
-      execute: (sql) => client.query(sql),
+      handle: leased.checked,
+      execute: leased.execute,
       close(_, dirty = false) {
+        leased.end(dirty);
         client.release(dirty);
-        if (!dirty) client.off("error", ignoreError);
       },
     };
   });
-}
-
-/** Reports an error in the style of the call, which has a callback, a query object such as a cursor, or a promise. */
-function failQuery(args: unknown[], error: Error): unknown {
-  const config = args[0] as { callback?: unknown; submit?: unknown } | undefined;
-  const callback = config?.callback ?? args.at(-1);
-  if (typeof callback === "function") return process.nextTick(callback, error);
-  if (config?.submit) throw error;
-  return Promise.reject(error);
 }

@@ -64,7 +64,7 @@ export function prisma<P extends Record<keyof PrismaClient, unknown>>(db: P): Da
     throw new RefusedError("prisma() does not support this version of Prisma; use Prisma 6 or 7");
   }
   const branches = intercepted.get(root) ?? intercept(root);
-  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, true);
+  return new Database("postgres", (block) => open(client, branches, block) as Promise<Session<PrismaTransaction<P>>>, { managed: true });
 }
 
 function open(client: Internals, branches: Branches, block: BlockContext): Promise<Session> {

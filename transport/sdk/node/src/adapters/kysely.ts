@@ -1,0 +1,116 @@
+// Kysely keeps its pool and the driver's connection private, so this adapter works with Kysely's own DatabaseConnection.
+import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
+import { RefusedError } from "../errors.js";
+import { failOnDeadlock, override } from "./driver.js";
+
+interface Kysely<T> {
+  readonly isTransaction: boolean;
+  transaction(): { execute(run: (trx: T) => Promise<never>): Promise<unknown> };
+}
+
+interface Connection {
+  executeQuery(query: { sql: string }, ...options: unknown[]): Promise<unknown>;
+  streamQuery(query: { sql: string }, ...options: unknown[]): AsyncIterable<unknown>;
+}
+
+interface Internals extends Kysely<object> {
+  withPlugin(plugin: object): Internals;
+  getExecutor(): {
+    adapter: { supportsReturning: boolean; supportsTransactionalDdl: boolean };
+    provideConnection(consumer: (connection: Connection) => Promise<unknown>): Promise<unknown>;
+  };
+}
+
+const UNSUPPORTED = "kysely() supports only Kysely's PostgresDialect and MysqlDialect";
+const NO_PLUGIN = {
+  transformQuery: ({ node }: { node: unknown }) => node,
+  transformResult: ({ result }: { result: unknown }) => Promise.resolve(result),
+};
+const END_SESSION = { postgres: "SELECT pg_terminate_backend(pg_backend_pid())", mysql: "KILL CONNECTION_ID()" };
+
+/** Runs a branch in a Kysely transaction, with PostgresDialect or MysqlDialect. The handle is a Transaction, with the instance's plugins. */
+export function kysely<T extends object>(db: Kysely<T>): Database<T> {
+  if (db.isTransaction) throw new RefusedError("kysely() needs the Kysely instance, not a transaction that is already open");
+  const internals = db as unknown as Internals;
+  // SQLite has only the first feature, and SQL Server only the second. Class names would not survive a bundler.
+  const { supportsReturning, supportsTransactionalDdl } = internals.getExecutor().adapter;
+  if (supportsReturning !== supportsTransactionalDdl) throw new RefusedError(UNSUPPORTED);
+  const dialect = supportsReturning ? "postgres" : "mysql";
+  return new Database(dialect, (block) => open(internals, dialect, block) as Promise<Session<T>>);
+}
+
+async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
+  const view = {} as Connection;
+  const handle = await transactionOn(db, view);
+  let release: (value?: unknown) => void;
+  const connection = await new Promise<Connection>((resolve, reject) => {
+    db.getExecutor().provideConnection((provided) => (resolve(provided), new Promise((done) => (release = done)))).catch(reject);
+  });
+  Object.setPrototypeOf(view, override(connection, {})); // Kysely 0.29 has more methods, which cancel a query.
+  view.executeQuery = async (query, ...options) => {
+    block.check(query.sql);
+    return connection.executeQuery(query, ...options).catch((error: unknown) => {
+      failOnDeadlock(block, error);
+      throw error;
+    });
+  };
+  view.streamQuery = async function* (query, ...options) {
+    block.check(query.sql);
+    yield* connection.streamQuery(query, ...options);
+  };
+  Object.assign(handle, { transaction: savepoints(handle, (sql) => view.executeQuery(raw(sql))) });
+  const execute = (sql: string) => connection.executeQuery(raw(sql));
+  return {
+    handle,
+    execute,
+    async close(_, dirty) {
+      // Only the server can close the connection. The second statement fails once the driver has noticed, and the pool then drops it.
+      if (dirty) for (const sql of [END_SESSION[dialect], "SELECT 1"]) await execute(sql).catch(() => {});
+      release();
+    },
+  };
+}
+
+/**
+ * Returns a Transaction whose statements go to the view. Kysely's BEGIN is dropped, and its callback never ends, so it sends no
+ * COMMIT. A dialect that begins in another way may use HTTP or several servers, and so cannot keep a branch on one connection.
+ */
+function transactionOn(db: Internals, view: Connection): Promise<object> {
+  const own = db.withPlugin(NO_PLUGIN); // This copies the executor.
+  own.getExecutor().provideConnection = (consumer) => consumer(view);
+  let begun = false;
+  view.executeQuery = () => {
+    begun = true;
+    return Promise.resolve({ rows: [] });
+  };
+  return new Promise((resolve, reject) => {
+    own.transaction().execute((trx) => new Promise((_, fail) => (begun ? resolve(trx) : fail(new Error("the dialect sent no BEGIN")))))
+      .catch((cause: unknown) => reject(new RefusedError(UNSUPPORTED, undefined, { cause })));
+  });
+}
+
+/** Returns a replacement for the handle's transaction method, which in Kysely only throws. */
+function savepoints(handle: object, run: (sql: string) => Promise<unknown>): () => object {
+  let count = 0;
+  const refuse = () => {
+    throw new RefusedError("a nested transaction is a savepoint, which cannot have its own isolation level or access mode");
+  };
+  const execute = async (work: (trx: object) => Promise<unknown>) => {
+    const savepoint = `SAVEPOINT decree_${++count}`;
+    await run(savepoint);
+    try {
+      const value = await work(handle);
+      await run(`RELEASE ${savepoint}`);
+      return value;
+    } catch (error) {
+      await run(`ROLLBACK TO ${savepoint}`);
+      throw error;
+    }
+  };
+  return () => ({ execute, setIsolationLevel: refuse, setAccessMode: refuse });
+}
+
+/** Returns what CompiledQuery.raw would. */
+function raw(sql: string) {
+  return { sql, parameters: [], query: { kind: "RawNode", sqlFragments: [sql], parameters: [] }, queryId: { queryId: "decree" } };
+}

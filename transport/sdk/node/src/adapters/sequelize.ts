@@ -1,0 +1,120 @@
+import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
+import { RefusedError } from "../errors.js";
+import { dialectOf, type DriverConnection, lease, override, refuseEnd, requireIsolation } from "./driver.js";
+
+interface Sequelize<T> {
+  getDialect(): string;
+  transaction(): Promise<T>;
+}
+
+interface Connection extends DriverConnection {
+  /** Sequelize's log shows this ID before each statement. */
+  uuid?: string;
+}
+
+interface Transaction {
+  id: string;
+  savepoints: Transaction[];
+  connection: Connection;
+  finished?: "commit" | "rollback";
+  commit(): unknown;
+  rollback(): unknown;
+  afterCommit(hook: (transaction: Transaction) => unknown): void;
+}
+
+/** The namespace of Sequelize.useCLS, which supplies the transaction of every query that names none. */
+interface Namespace {
+  run(work: () => void): unknown;
+  get(name: "transaction"): object | null | undefined;
+  set(name: "transaction", transaction: object): unknown;
+}
+
+interface Internals {
+  constructor: { Transaction: new (db: Internals) => Transaction; _cls?: Namespace };
+  options: { isolationLevel?: string | null };
+  connectionManager: {
+    getConnection(options: { uuid: string }): Promise<Connection>;
+    releaseConnection(connection: Connection): unknown;
+    destroyConnection(connection: Connection): unknown;
+  };
+}
+
+/** The txid of each transaction that a block has put in the namespace. */
+const ambientTxids = new WeakMap<object, string>();
+
+/** Runs a branch in a Sequelize 6 transaction, on PostgreSQL or MySQL. The handle is a Transaction, for the `transaction` option of queries. */
+export function sequelize<T extends object>(db: Sequelize<T>): Database<T> {
+  if (typeof db.getDialect !== "function") throw new RefusedError("sequelize() needs the Sequelize instance, not a transaction that is already open");
+  const dialect = dialectOf("sequelize", db.getDialect());
+  return new Database(dialect, (block) => open(db as unknown as Internals, dialect, block) as Promise<Session<T>>);
+}
+
+async function open(db: Internals, dialect: Dialect, block: BlockContext): Promise<Session> {
+  requireIsolation(block, db.options.isolationLevel);
+  const transaction = new db.constructor.Transaction(db);
+  const connection = await db.connectionManager.getConnection({ uuid: transaction.id });
+  connection.uuid = transaction.id;
+  const leased = lease(connection, dialect, override(block, { check: (sql?: string) => check(block, sql) }));
+  transaction.connection = leased.checked;
+  transaction.commit = transaction.rollback = () => refuseEnd(block);
+  const hooks: (() => unknown)[] = [];
+  let closed = false;
+
+  /** Applies to the transaction and all of its savepoints, whose hooks Sequelize would run as soon as they are released. */
+  const adopt = (each: Transaction, isParentUndone = () => false) => {
+    let finished: Transaction["finished"];
+    const isUndone = () => finished === "rollback" || isParentUndone();
+    // After a deadlock on MySQL, Sequelize would refuse further statements with an error that does not mention it.
+    Object.defineProperty(each, "finished", {
+      get() {
+        if (finished && !closed) block.check();
+        return finished;
+      },
+      set: (state: typeof finished) => (finished = state),
+    });
+    each.afterCommit = (hook) => {
+      if (block.joined) block.fail(new RefusedError("afterCommit is not available in a joined transaction, which ends before the decision"));
+      if (typeof hook !== "function") throw new TypeError("afterCommit needs a function");
+      block.check();
+      hooks.push(() => isUndone() || hook.call(each, each));
+    };
+    const { savepoints } = each;
+    each.savepoints = override(savepoints, { push: (savepoint: Transaction) => savepoints.push(adopt(savepoint, isUndone)) });
+    return each;
+  };
+  return {
+    handle: adopt(transaction),
+    execute: leased.execute,
+    around: (work) => withAmbient(db.constructor._cls, transaction, block, work),
+    close(_, dirty) {
+      closed = true;
+      leased.end(dirty);
+      connection.uuid = undefined;
+      return Promise.resolve(dirty ? db.connectionManager.destroyConnection(connection) : db.connectionManager.releaseConnection(connection));
+    },
+    async afterCommit() {
+      transaction.finished = "commit";
+      for (const hook of hooks) await hook();
+    },
+  };
+}
+
+function check(block: BlockContext, sql?: string): void {
+  block.check(sql);
+  if (!sql || !/^(SET search_path to [^;]*;)?CREATE OR REPLACE FUNCTION pg_temp\.testfunc\(/.test(sql)) return;
+  block.fail(new RefusedError("findOrCreate uses a temporary function, which PostgreSQL cannot prepare; use findCreateFind", block.txid));
+}
+
+/** All Sequelize instances share one namespace, so with two in a block, a query that names no transaction could reach the wrong database. */
+function withAmbient(namespace: Namespace | undefined, transaction: Transaction, block: BlockContext, work: () => Promise<void>): Promise<void> {
+  if (!namespace) return work();
+  const refuse = () => block.fail(new RefusedError("CLS cannot choose between several Sequelize databases; pass the transaction option to each query", block.txid));
+  const outer = namespace.get("transaction");
+  const shared = outer && ambientTxids.get(outer) === block.txid;
+  const ambient = shared ? (Object.create(transaction, { connection: { get: refuse }, afterCommit: { value: refuse } }) as object) : transaction;
+  ambientTxids.set(ambient, block.txid);
+  return new Promise((resolve) => namespace.run(() => {
+    namespace.set("transaction", ambient);
+    resolve(work());
+  }));
+}

@@ -1,0 +1,20 @@
+// What adapters.mjs and orms.mjs share. They run beside an installed copy of the package, with the same environment as scenario.mjs.
+import { randomInt } from "node:crypto";
+import { Client } from "@decree-tx/client";
+import { stacks } from "./stacks.mjs";
+
+export const decree = new Client();
+export const url = process.env.BILLING_URL;
+export const onMySQL = url.startsWith("mysql:");
+export const newID = () => randomInt(2 ** 40, 2 ** 47);
+
+/** Opens a stack on "billing", and adds functions that run a block or a joined block on it and look for a committed row. */
+export async function open(name, options) {
+  const db = await stacks[name](url, { max: 2, ...options });
+  return {
+    ...db,
+    run: (work, settings) => decree.transaction({ billing: db.adapter(db.root), ...settings }, work),
+    join: (work) => decree.transaction({}, ({ tx }) => decree.join(tx.header, { billing: db.adapter(db.root) }, work)),
+    exists: async (id) => Boolean(await db.read(db.root, id)),
+  };
+}
