@@ -3,23 +3,26 @@
 # unpacked into the user's cache directory, and nothing is installed on the system.
 set -euo pipefail
 
-# The Python environment comes from conda-forge, because Debian 12 has neither SQLAlchemy 2 nor ruff.
-python_packages=(python=3.12 pip setuptools psycopg=3.3 sqlalchemy=2.1 django=6.0 mysqlclient=2.2 psycopg2=2.9 alembic=1 ruff=0.16 mypy=1.20)
-# The system's Node is used if it is at least this version and has npm.
-node_version=20
+# The newest and the oldest Python that the manual claims.
+newest_python=3.14
+oldest_python=3.10
+# The newest and the oldest Node that the manual claims. The system's Node is used if it is that version and has npm.
+newest_node=26
+oldest_node=20
 
 usage() {
   cat <<'TXT'
-Usage: scripts/orm-programs.sh python | node
+Usage: scripts/orm-programs.sh python | python-oldest | node | node-oldest
 
 Prints a directory for PATH:
 
-  python   has python (with pip, psycopg, psycopg2, SQLAlchemy, Alembic and Django), ruff and mypy
-  node     has node and npm
+  python   has python with the drivers and ORMs from PyPI, ruff and mypy; python-oldest has the
+           oldest versions that the library supports, and no linters
+  node     has node and npm; node-oldest has the oldest version that the library supports
 
   PATH=$(scripts/orm-programs.sh python):$PATH ruff check transport/sdk/python
 
-Both come from conda-forge, which requires micromamba, unless the system's Node is recent enough.
+Both come from conda-forge, which requires micromamba, unless the system has that version of Node.
 They are unpacked once, into $XDG_CACHE_HOME/decree-orm or ~/.cache/decree-orm.
 TXT
 }
@@ -27,11 +30,12 @@ TXT
 fail() { printf 'orm-programs.sh: %s\n' "$*" >&2; exit 1; }
 
 # environment NAME PACKAGE... creates an environment unless it exists, and prints its bin directory.
-# The directory's name depends on the packages, so a change to the list creates a new environment.
+# It also installs the packages from PyPI that the file $requirements lists, if that is set.
+# The directory's name depends on the packages, so a change to a list creates a new environment.
 environment() {
   local name=$1 cache=${XDG_CACHE_HOME:-$HOME/.cache}/decree-orm at log
   shift
-  at=$cache/$name-$(cksum <<<"$*" | cut -d ' ' -f 1)
+  at=$cache/$name-$(cksum <<<"$*${requirements:+$(cat "$requirements")}" | cut -d ' ' -f 1)
   mkdir -p "$cache"
   exec 9>"$cache/$name.lock"
   flock 9 # Another run may be creating it.
@@ -44,19 +48,37 @@ environment() {
     log=$(CONDA_PKGS_DIRS=$at.downloads micromamba create -y --no-pyc -p "$at" --override-channels -c conda-forge "$@" 2>&1 </dev/null) ||
       { printf '%s\n' "$log" >&2; fail "cannot install $* from conda-forge"; }
     rm -rf "$at.downloads"
+    if [ -n "$requirements" ]; then
+      log=$("$at/bin/python" -m pip install --no-compile -r "$requirements" 2>&1 </dev/null) ||
+        { printf '%s\n' "$log" >&2; fail "cannot install the packages in $requirements from PyPI"; }
+    fi
     touch "$at/complete"
   fi
   echo "$at/bin"
 }
 
-system_node_is_usable() {
-  command -v node >/dev/null && [ -x "$(dirname "$(command -v node)")/npm" ] &&
-    [ "$(node -p 'parseInt(process.versions.node)')" -ge "$node_version" ]
+# node_directory VERSION prints the directory of a major version of Node.
+node_directory() {
+  if command -v node >/dev/null && [ -x "$(dirname "$(command -v node)")/npm" ] &&
+    [ "$(node -p 'parseInt(process.versions.node)')" -eq "$1" ]; then
+    dirname "$(command -v node)"
+  else
+    environment node "nodejs=$1"
+  fi
 }
 
+# python_directory VERSION newest|oldest prints the directory of a Python that has those requirements.
+python_directory() {
+  requirements=$(dirname "$0")/../transport/sdk/python/tests/requirements-$2.txt
+  environment python "python=$1" pip setuptools mysqlclient=2.2 # PyPI has no Linux wheel of mysqlclient.
+}
+
+requirements=
 case ${1-} in
-  python) environment python "${python_packages[@]}" ;;
-  node) if system_node_is_usable; then dirname "$(command -v node)"; else environment node "nodejs=$node_version"; fi ;;
+  python) python_directory "$newest_python" newest ;;
+  python-oldest) python_directory "$oldest_python" oldest ;;
+  node) node_directory "$newest_node" ;;
+  node-oldest) node_directory "$oldest_node" ;;
   -h | --help) usage ;;
   *) usage >&2; exit 2 ;;
 esac

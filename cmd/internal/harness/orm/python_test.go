@@ -16,22 +16,44 @@ var pythonStacks = []support{
 	{name: "sqlalchemy", postgres: true, mysql: true},
 	{name: "django", postgres: true, mysql: true},
 	{name: "django+pgbouncer", postgres: true},
+	{name: "asyncpg", postgres: true},
+	{name: "psycopg-async", postgres: true},
+	{name: "sqlalchemy-async", postgres: true, mysql: true},                     // with asyncpg and asyncmy
+	{name: "sqlalchemy-async-psycopg", postgres: true, mysql: true, long: true}, // with psycopg and aiomysql
+	{name: "sqlalchemy-binds", postgres: true, mysql: true, long: true},         // one scoped_session for both databases
+	{name: "peewee", postgres: true, long: true},                                // the manual's example of an adapter
 }
 
-// installPython installs the library from a pip requirement, beside a copy of the scenario program.
+// installPython builds a wheel from a pip requirement, and installs it in a new virtual environment
+// beside a copy of the scenario program.
 func (in *installation) installPython(name, requirement string) (launcher, error) {
-	bin, err := in.script("orm-programs.sh", "python")
+	program := "python"
+	if *oldest {
+		program = "python-oldest"
+	}
+	bin, err := in.script("orm-programs.sh", program)
 	if err != nil {
 		return launcher{}, err
 	}
-	python, app, site := filepath.Join(bin, "python"), filepath.Join(in.dir, name), filepath.Join(in.dir, name+"-site")
+	base, app := filepath.Join(bin, "python"), filepath.Join(in.dir, name)
+	python := filepath.Join(app, "venv", "bin", "python")
 	if err := in.copy(pythonLibrary+"/tests", app); err != nil {
 		return launcher{}, err
 	}
 	// The environment has no bytecode yet. Without it, every start would compile the ORM again.
-	env := []string{"PYTHONPATH=" + site, "PYTHONDONTWRITEBYTECODE="}
-	_, err = run(app, env, python, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--target", site, requirement)
-	return launcher{args: []string{python, filepath.Join(app, "scenario.py")}, env: env}, err
+	env := []string{"PYTHONDONTWRITEBYTECODE="}
+	for _, command := range [][]string{
+		{base, "-m", "pip", "wheel", "--no-index", "--no-build-isolation", "--wheel-dir", "wheels", requirement},
+		{base, "-m", "venv", "--without-pip", "venv"},
+		{base, "-m", "pip", "--python", python, "install", "--no-index", "--find-links", "wheels", "decree"},
+		{python, "-c", "import decree.adapter"},                                 // It needs no other package.
+		{base, "-m", "venv", "--without-pip", "--system-site-packages", "venv"}, // This adds the ORMs.
+	} {
+		if _, err := run(app, env, command[0], command[1:]...); err != nil {
+			return launcher{}, err
+		}
+	}
+	return launcher{args: []string{python, filepath.Join(app, "scenario.py")}, env: env}, nil
 }
 
 // pip installs the last commit here, so this test does not see uncommitted changes.
@@ -54,10 +76,14 @@ func TestPythonUnitTests(t *testing.T) {
 	must(t, installed.mysql)
 	ordersDB, billingDB := startDatabase(t, databases.Postgres, orders), startDatabase(t, databases.MySQL, billing)
 	check(t, billingDB.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN, PROCESS ON *.* TO app"))
+	check(t, ordersDB.server.Exec(t.Context(), "", "ALTER ROLE app CREATEDB")) // Django creates its test databases.
 	env := slices.Concat(python.env, []string{"DECREE_BIN=" + must(t, installed.decree),
 		"ORDERS_URL=" + ordersDB.url(ordersDB.address), "BILLING_URL=" + billingDB.url(billingDB.address)})
 	_, err := run(installed.source(pythonLibrary+"/tests"), env, python.args[0], "-m", "unittest")
 	check(t, err)
+	if *oldest {
+		return // The tests of the releases need Python 3.11.
+	}
 	forEachRelease(t, pythonLibrary, func(t *testing.T, released string, upgraded bool) {
 		env := env
 		if !upgraded {

@@ -65,10 +65,21 @@ func (s *postgresSession) statements(request []message) (sql []string, complete 
 			return sql, true
 		}
 	}
-	return sql, false
+	return sql, awaitsDescription(request)
+}
+
+// awaitsDescription reports whether a request ends with Describe and Flush, as when asyncpg prepares
+// a statement. The server does not send ReadyForQuery then.
+func awaitsDescription(request []message) bool {
+	n := len(request)
+	return n > 1 && request[n-2][0] == 'D' && request[n-1][0] == 'H'
 }
 
 func (s *postgresSession) execute(request []message, fail int) ([]message, error) {
+	if awaitsDescription(request) {
+		// The last message is RowDescription, NoData or ErrorResponse.
+		return s.roundTrip(request, func(m message) bool { return m[0] == 'T' || m[0] == 'n' || m[0] == 'E' })
+	}
 	if fail == 0 {
 		return s.roundTrip(request, s.isReady)
 	}

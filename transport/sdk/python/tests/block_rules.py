@@ -1,4 +1,4 @@
-"""Tests of the rules in docs/reference/blocks.md. test_blocks runs them on every stack."""
+"""Tests of the rules in docs/reference/blocks.md. They run on every stack."""
 
 import itertools
 import json
@@ -24,7 +24,10 @@ def interrupting(number, error):
             raise error
 
     def around(wait):
-        return lambda self: (point(), wait(self), point())[1]
+        async def interrupted(self):
+            return (point(), await wait(self), point())[1]
+
+        return interrupted
 
     with ExitStack() as patches:
         patches.enter_context(mock.patch.object(logging.getLogger("decree"), "disabled", True))
@@ -38,20 +41,23 @@ def requests(lose=lambda verb: False):
     """Yields the list of the calls to decree, and loses those that `lose` selects."""
     sent, send = [], _http.Connection.send
 
-    def record(connection, path, headers, body, timeout):
+    async def record(connection, path, headers, body, timeout):
         verb = path.rpartition(":")[2]
         sent.append((verb, json.loads(body)))
         if not lose(verb):
-            send(connection, path, headers, body, timeout)
+            await send(connection, path, headers, body, timeout)
 
     with mock.patch.object(_http.Connection, "send", record):
         yield sent
 
 
 class Rules:
+    def reach_deadline(self, begin):
+        begin.deadline = 0
+
     def warm_client(self):
         """Returns a client that has a template, and a connection to the leader."""
-        client = self.enterContext(decree.Client())
+        client = self.enterContext(self.stack.Client())
         for _ in range(2):
             self.block(client=client).run(lambda _: None)
         return client
@@ -76,11 +82,11 @@ class Rules:
                     break
 
     def test_an_interrupted_commit_is_unknown_without_an_answer(self):
-        client = self.enterContext(decree.Client())
+        client = self.enterContext(self.stack.Client())
 
         def interrupt(path, *args, **options):
             if path.endswith(":commit"):
-                decree.Client._post(client, path, *args, **options)
+                self.stack.Client._post(client, path, *args, **options)
             raise TimeoutError
 
         with self.assertRaises(decree.Unknown), self.block(client=client):
@@ -182,7 +188,7 @@ class Rules:
         with lost, self.assertRaises(decree.Aborted) as caught, self.block(client=client) as tx:
             for db in self.urls:
                 self.stack.insert_now(db, self.id, "hung")
-            tx._begin.deadline = 0
+            self.reach_deadline(tx._begin)
             for engine in (self.engines[db] for db in self.urls):
                 with engine.connect() as other:  # This waits for the block's lock.
                     other.exec_driver_sql(f"INSERT INTO item VALUES ({self.id}, 'other')")
@@ -198,11 +204,11 @@ class Rules:
         self.assert_written(True)
 
     def test_an_abort_before_the_branch_begins_is_not_a_constraint_violation(self):
-        client = self.enterContext(decree.Client())
+        client = self.enterContext(self.stack.Client())
 
         def abort_at_once(path, body, txid, **options):
-            answer = decree.Client._post(client, path, body, txid, **options)
-            decree.Client._post(client, f"/{txid}:abort", {"reason": "too late"}, txid)
+            answer = self.stack.Client._post(client, path, body, txid, **options)
+            self.stack.Client._post(client, f"/{txid}:abort", {"reason": "too late"}, txid)
             return answer
 
         client._post = abort_at_once

@@ -1,11 +1,15 @@
 """The application that the scenario suite in cmd/internal/harness/orm drives.
 
-Usage: scenario.py psycopg | sqlalchemy | django
+Usage: scenario.py STACK
+
+STACK is a name in stacks.STACKS, or MODULE:CLASS for a class like those in stacks.py.
 
 It reads one JSON request per line, runs the request's steps in a transaction block, and prints one
 JSON response. DECREE_ENDPOINTS, ORDERS_URL and BILLING_URL name the cluster and the databases.
 """
 
+import asyncio
+import importlib
 import json
 import os
 import signal
@@ -15,6 +19,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
+import bridge
 from stacks import STACKS
 
 import decree
@@ -39,6 +44,18 @@ class Interrupted(Exception):
     armed = False
 
     @classmethod
+    def install_in_loop(cls):
+        """Makes SIGUSR2 cancel the current task instead."""
+        task = asyncio.current_task()
+
+        def cancel():
+            if cls.armed:
+                task.cancel()
+            emit({"interrupted": True})
+
+        task.get_loop().add_signal_handler(signal.SIGUSR2, cancel)
+
+    @classmethod
     def install(cls):
         # Python runs no handler while mysqlclient waits, so a thread acknowledges the signal.
         reader, writer = os.pipe()
@@ -61,15 +78,22 @@ class Interrupted(Exception):
         threading.Thread(target=acknowledge, daemon=True).start()
 
 
-class Client(decree.Client):
-    """A client that can run a function between PREPARE and the ORM's COMMIT."""
+def new_client(stack):
+    """Returns a client that can run a function between PREPARE and the ORM's COMMIT."""
 
-    before_commit = None
+    class Client(stack.Client):
+        before_commit = None
 
-    def _post(self, path, *args, **options):
-        if path.endswith(":commit") and self.before_commit:
-            self.before_commit()
-        return super()._post(path, *args, **options)
+        def _post(self, path, *args, **options):
+            if path.endswith(":commit") and self.before_commit:
+                self.before_commit()
+            return super()._post(path, *args, **options)
+
+    return Client()
+
+
+def readline():
+    return sys.stdin.readline()
 
 
 def emit(message):
@@ -113,7 +137,7 @@ class Run:
                 self.client.before_commit = lambda: self.write_late(write)
             case "pause":
                 emit({"paused": tx.header, "txid": tx.txid})
-                sys.stdin.readline()
+                readline()
             case "nested":
                 pass
             case _:
@@ -133,8 +157,8 @@ class Run:
             try:
                 if (step.get("run") or runs) == runs:
                     self.step(tx, step)
-            except (decree.Error, UserError, self.stack.error):
-                if not step.get("catch"):
+            except Exception as error:
+                if not (step.get("catch") and isinstance(error, (decree.Error, UserError, self.stack.error))):
                     raise
         return self.request.get("value")
 
@@ -173,6 +197,13 @@ class Run:
                 Interrupted.armed = False
         except Interrupted as error:
             self.response.update(outcome="interrupted", error=str(error))
+        except asyncio.CancelledError as error:
+            outcome = decree.outcome_of(error)
+            self.response.update(outcome="interrupted" if outcome in ("aborted", None) else outcome, error=repr(error))
+            if outcome == "committed":
+                self.response["txid"] = error.decree_txid
+            elif outcome == "unknown" and self.request.get("join"):
+                self.response["outcome"] = "joined"  # The block has prepared, and its caller decides.
         except decree.Error as error:
             self.response.update(outcome=OUTCOMES[type(error)], error=str(error), txid=error.txid)
             self.response["values"] = getattr(error, "values", None)
@@ -204,7 +235,8 @@ def repeat(stack, client, request, offsets):
 
 def repeat_concurrently(stack, urls, client, request):
     count, started = min(request["clients"], request["repeat"]), []
-    connected = threading.Barrier(count, lambda: started.append(time.perf_counter()))
+    barrier = bridge.Barrier if stack.asynchronous else threading.Barrier
+    connected = barrier(count, lambda: started.append(time.perf_counter()))
 
     def work(number):
         try:
@@ -221,15 +253,22 @@ def repeat_concurrently(stack, urls, client, request):
         return response
 
     with ThreadPoolExecutor(count) as pool:
-        return max(pool.map(work, range(count)), key=lambda r: (r["outcome"] != "committed", r["seconds"]))
+        responses = (bridge.in_tasks if stack.asynchronous else pool.map)(work, range(count))
+        return max(responses, key=lambda r: (r["outcome"] != "committed", r["seconds"]))
 
 
-def main():
+def serve(kind):
+    global readline
     urls = {db: url for db in ("orders", "billing") if (url := os.environ.get(f"{db.upper()}_URL"))}
-    stack, client = STACKS[sys.argv[1]](urls), Client()
-    Interrupted.install()
+    stack = kind(urls)
+    client = new_client(stack)
+    if stack.asynchronous:
+        readline = bridge.line_reader(sys.stdin)
+        Interrupted.install_in_loop()
+    else:
+        Interrupted.install()
     emit({"ready": True})
-    while line := sys.stdin.readline():
+    while line := readline():
         if line.isspace():  # This was meant to resume a pause that was interrupted.
             continue
         stack.reconnect()
@@ -244,4 +283,9 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    module, _, name = sys.argv[1].rpartition(":")
+    kind = getattr(importlib.import_module(module), name) if module else STACKS[name]
+    if kind.asynchronous:
+        bridge.run(serve, kind)
+    else:
+        serve(kind)

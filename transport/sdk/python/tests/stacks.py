@@ -3,8 +3,11 @@
 Each class takes a database URL for each participant and keeps its connections until close is called.
 """
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from urllib.parse import unquote, urlsplit
+
+import bridge
+from bridge import wait
 
 import decree
 
@@ -12,7 +15,35 @@ SELECT = "SELECT note FROM item WHERE id = %s"
 INSERT = "INSERT INTO item (id, note) VALUES (%s, %s)"
 
 
-class Psycopg:
+class Stack:
+    """The defaults for a stack that has no hooks or pool of its own."""
+
+    asynchronous, Client = False, decree.Client
+
+    def reconnect(self):
+        pass
+
+    def hook(self, tx, db, function):
+        tx.on_commit(function)
+
+    def late_writer(self, db, id):
+        return lambda: self.insert(db, id, "late")
+
+    def end_request(self):
+        pass
+
+
+class AsyncStack(Stack):
+    """Its methods must be called inside bridge.run."""
+
+    asynchronous, Client = True, bridge.Client
+
+    def use(self, transaction, join):
+        self.block = lambda **options: bridge.Block(transaction(**bridge.unwrap(options)))
+        self.join = lambda header, **options: bridge.Block(join(header, **bridge.unwrap(options)))
+
+
+class Psycopg(Stack):
     def __init__(self, urls):
         import psycopg
 
@@ -49,91 +80,239 @@ class Psycopg:
             self.others[db] = self.connect(db, autocommit=True)
         return (self.others[db].execute(SELECT, (id,)).fetchone() or [None])[0]
 
-    def hook(self, tx, db, function):
-        tx.on_commit(function)
-
-    def late_writer(self, db, id):
-        return lambda: self.insert(db, id, "late")
-
-    def end_request(self):
-        pass
-
     def close(self):
         for connection in [*self.handles.values(), *self.others.values()]:
             connection.close()
 
 
-class SQLAlchemy:
-    def __init__(self, urls, driver="psycopg"):
+class AsyncPsycopg(AsyncStack, Psycopg):
+    def __init__(self, urls):
+        import psycopg
+
+        def connect(db, **options):
+            return bridge.Sync(wait(psycopg.AsyncConnection.connect(urls[db], prepare_threshold=None, **options)))
+
+        self.use(decree.psycopg.async_transaction, decree.psycopg.async_join)
+        self.error, self.connect = psycopg.Error, connect
+        self.handles, self.others = {db: connect(db) for db in urls}, {}
+
+    def sql(self, db, sql):
+        cursor = self.handles[db].execute(sql)
+        return wait(cursor.fetchone()) if cursor.description else None
+
+    def plain(self, db):
+        return bridge.entered(self.handles[db].transaction())
+
+    def read(self, db, id):
+        return (wait(self.handles[db].execute(SELECT, (id,)).fetchone()) or [None])[0]
+
+    def read_elsewhere(self, db, id):
+        if db not in self.others or self.others[db].closed:
+            self.others[db] = self.connect(db, autocommit=True)
+        return (wait(self.others[db].execute(SELECT, (id,)).fetchone()) or [None])[0]
+
+
+class Asyncpg(AsyncStack):
+    def __init__(self, urls):
+        import asyncpg
+
+        self.use(decree.asyncpg.transaction, decree.asyncpg.join)
+        self.error = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+        self.pools = {db: wait(asyncpg.create_pool(url, min_size=0, max_size=2)) for db, url in urls.items()}
+        self.handles = {db: wait(pool.acquire()) for db, pool in self.pools.items()}
+
+    def reconnect(self):
+        for db, proxy in self.handles.items():
+            if not proxy._con or proxy.is_closed():
+                with suppress(*self.error, OSError):
+                    wait(self.pools[db].release(proxy))
+                    self.handles[db] = wait(self.pools[db].acquire())
+
+    def sql(self, db, sql):
+        return wait(self.handles[db].fetchrow(sql))
+
+    def plain(self, db):
+        return bridge.entered(self.handles[db].transaction())
+
+    def insert(self, db, id, note):
+        wait(self.handles[db].execute(INSERT % ("$1", "$2"), id, note))
+
+    insert_now = insert
+
+    def read(self, db, id):
+        return wait(self.handles[db].fetchval(SELECT % "$1", id))
+
+    def read_elsewhere(self, db, id):
+        return wait(self.pools[db].fetchval(SELECT % "$1", id))
+
+    def close(self):
+        for pool in self.pools.values():
+            pool.terminate()
+
+
+class SQLAlchemy(Stack):
+    postgres, mysql = "psycopg", "mysqldb"
+
+    def __init__(self, urls, driver=None):
         import sqlalchemy
         from sqlalchemy import orm
 
-        class Base(orm.DeclarativeBase):
-            pass
+        def model():
+            class Base(orm.DeclarativeBase):
+                pass
 
-        class Item(Base):
-            __tablename__ = "item"
-            id = orm.mapped_column(sqlalchemy.BigInteger, primary_key=True, autoincrement=False)
-            note = orm.mapped_column(sqlalchemy.String(200))
+            class Item(Base):
+                __tablename__ = "item"
+                id = orm.mapped_column(sqlalchemy.BigInteger, primary_key=True, autoincrement=False)
+                note = orm.mapped_column(sqlalchemy.String(200))
+
+            return Item
 
         def engine(url):
             scheme, rest = url.split("://")
             if scheme == "mysql":
-                return sqlalchemy.create_engine(f"mysql+mysqldb://{rest}", pool_size=1)
-            options = {"prepare_threshold": None} if driver == "psycopg" else {}
-            return sqlalchemy.create_engine(f"postgresql+{driver}://{rest}", pool_size=1, connect_args=options)
+                return self.create_engine(f"mysql+{self.mysql}://{rest}", pool_size=1)
+            name = driver or self.postgres
+            options = {"prepare_threshold": None} if name == "psycopg" else {}
+            return self.create_engine(f"postgresql+{name}://{rest}", pool_size=1, connect_args=options)
 
-        self.block, self.join = decree.sqlalchemy.transaction, decree.sqlalchemy.join
-        self.error, self.event, self.Item = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event, Item
-        self.handles = {db: orm.Session(engine(url)) for db, url in urls.items()}
-        self.others = {db: engine(url) for db, url in urls.items()}
+        self.error, self.event = sqlalchemy.exc.SQLAlchemyError, sqlalchemy.event
         self.listeners, self.text = [], sqlalchemy.text
+        self.models = {db: model() for db in urls}
+        self.engines, self.others = ({db: engine(url) for db, url in urls.items()} for _ in range(2))
+        self.configure(orm)
 
-    def reconnect(self):
-        pass  # The pool replaces broken connections.
+    def create_engine(self, url, **options):
+        import sqlalchemy
+
+        return sqlalchemy.create_engine(url, **options)
+
+    def configure(self, orm):
+        """Sets handles, which the block gets, and sessions, which the other methods use."""
+        self.block, self.join = decree.sqlalchemy.transaction, decree.sqlalchemy.join
+        self.handles = self.sessions = {db: orm.Session(engine) for db, engine in self.engines.items()}
 
     def sql(self, db, sql):
-        self.handles[db].flush()
-        result = self.handles[db].execute(self.text(sql.replace(":", r"\:")))
+        self.sessions[db].flush()
+        result = self.sessions[db].execute(
+            self.text(sql.replace(":", r"\:")), bind_arguments={"bind": self.engines[db]}
+        )
         return result.first() if result.returns_rows else None
 
     def plain(self, db):
-        return self.handles[db].begin()
+        return self.sessions[db].begin()
 
     def insert(self, db, id, note):
-        self.handles[db].add(self.Item(id=id, note=note))
+        self.sessions[db].add(self.models[db](id=id, note=note))
 
     def insert_now(self, db, id, note):
-        self.handles[db].flush()
-        self.handles[db].execute(self.Item.__table__.insert().values(id=id, note=note))
+        self.sessions[db].flush()
+        self.sessions[db].execute(self.models[db].__table__.insert().values(id=id, note=note))
 
     def read(self, db, id):
-        return self.handles[db].query(self.Item.note).filter_by(id=id).scalar()
+        return self.sessions[db].query(self.models[db].note).filter_by(id=id).scalar()
 
     def read_elsewhere(self, db, id):
         with self.others[db].connect() as connection:
-            return connection.exec_driver_sql(SELECT, (id,)).scalar()
+            return connection.exec_driver_sql(SELECT % int(id)).scalar()
 
     def hook(self, tx, db, function):
-        self.listeners.append((self.handles[db], "after_commit", lambda _: function()))
+        self.listeners.append((self.sessions[db], "after_commit", lambda _: function()))
         self.event.listen(*self.listeners[-1])
 
     def late_writer(self, db, id):
-        connection = self.handles[db].connection()
-        return lambda: connection.exec_driver_sql(INSERT, (id, "late"))
+        connection = self.sessions[db].connection({"bind": self.engines[db]})
+        return lambda: connection.exec_driver_sql(INSERT % (int(id), "'late'"))
 
     def end_request(self):
         while self.listeners:
             self.event.remove(*self.listeners.pop())
 
     def close(self):
-        for db, session in self.handles.items():
+        for db, session in self.sessions.items():
             session.close()
-            session.get_bind().dispose()
+            self.engines[db].dispose()
             self.others[db].dispose()
 
 
-class Django:
+class SQLAlchemyBinds(SQLAlchemy):
+    def configure(self, orm):
+        self.block, self.join = decree.sqlalchemy.transaction, decree.sqlalchemy.join
+        scoped = orm.scoped_session(orm.sessionmaker(binds={self.models[db]: e for db, e in self.engines.items()}))
+        self.handles = {db: (scoped, engine) for db, engine in self.engines.items()}
+        self.sessions = dict.fromkeys(self.engines, scoped())
+
+    def plain(self, db):
+        return nullcontext() if self.sessions[db].in_transaction() else super().plain(db)
+
+
+class AsyncSQLAlchemy(AsyncStack, SQLAlchemy):
+    """Inside bridge.run, an AsyncSession's own Session works as it does in AsyncSession.run_sync."""
+
+    postgres, mysql = "asyncpg", "asyncmy"
+    hook, late_writer, end_request = SQLAlchemy.hook, SQLAlchemy.late_writer, SQLAlchemy.end_request
+
+    def create_engine(self, url, **options):
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        return create_async_engine(url, **options).sync_engine
+
+    def configure(self, orm):
+        from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+
+        self.use(decree.sqlalchemy.async_transaction, decree.sqlalchemy.async_join)
+        self.handles = {db: AsyncSession(AsyncEngine(engine)) for db, engine in self.engines.items()}
+        self.sessions = {db: session.sync_session for db, session in self.handles.items()}
+
+
+class AsyncSQLAlchemyPsycopg(AsyncSQLAlchemy):
+    postgres, mysql = "psycopg", "aiomysql"
+
+
+class Peewee(Stack):
+    """Uses the adapter that docs/build/adapters.md builds."""
+
+    def __init__(self, urls):
+        import peewee
+        import peewee_adapter
+        import psycopg
+
+        def database(url):
+            return peewee_adapter.Database(url.replace("postgres:", "postgresql:"), prefer_psycopg3=True)
+
+        self.block, self.join = peewee_adapter.stack.transaction, peewee_adapter.stack.join
+        self.error = (peewee.PeeweeException, psycopg.Error)
+        self.handles, self.others = ({db: database(url) for db, url in urls.items()} for _ in range(2))
+
+    def reconnect(self):
+        for database in [*self.handles.values(), *self.others.values()]:
+            if not database.is_closed() and database.connection().closed:
+                database.close()
+
+    def sql(self, db, sql):
+        cursor = self.handles[db].execute_sql(sql)
+        return cursor.fetchone() if cursor.description else None
+
+    def plain(self, db):
+        return self.handles[db].atomic()
+
+    def insert(self, db, id, note):
+        self.handles[db].execute_sql(INSERT, (id, note))
+
+    insert_now = insert
+
+    def read(self, db, id):
+        return (self.handles[db].execute_sql(SELECT, (id,)).fetchone() or [None])[0]
+
+    def read_elsewhere(self, db, id):
+        return (self.others[db].execute_sql(SELECT, (id,)).fetchone() or [None])[0]
+
+    def close(self):
+        for database in [*self.handles.values(), *self.others.values()]:
+            database.close()
+
+
+class Django(Stack):
     """Django's settings are global, so a process can create only one instance."""
 
     def __init__(self, urls):
@@ -205,11 +384,15 @@ class Django:
     def hook(self, tx, db, function):
         self.transaction.on_commit(function, using=db)
 
-    def late_writer(self, db, id):
-        return lambda: self.insert(db, id, "late")
 
-    def end_request(self):
-        pass
-
-
-STACKS = {"psycopg": Psycopg, "sqlalchemy": SQLAlchemy, "django": Django}
+STACKS = {
+    "psycopg": Psycopg,
+    "psycopg-async": AsyncPsycopg,
+    "asyncpg": Asyncpg,
+    "sqlalchemy": SQLAlchemy,
+    "sqlalchemy-binds": SQLAlchemyBinds,
+    "sqlalchemy-async": AsyncSQLAlchemy,
+    "sqlalchemy-async-psycopg": AsyncSQLAlchemyPsycopg,
+    "django": Django,
+    "peewee": Peewee,
+}

@@ -3,6 +3,7 @@
 DECREE_BIN names the decree binary.
 """
 
+import asyncio
 import json
 import os
 import pickle
@@ -13,11 +14,14 @@ import threading
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from decimal import Decimal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest import mock
 
+import bridge
+import compatibility  # noqa: F401
 from decree_fixture import DECREE
 
 import decree
@@ -339,6 +343,8 @@ class ScriptedNodes(unittest.TestCase):
 
 
 class SecuredCluster(unittest.TestCase):
+    Client, block = decree.Client, staticmethod(decree.psycopg.transaction)
+
     @classmethod
     def setUpClass(cls):
         command = [DECREE, "dev", "--port", "0", "--tls", "-o", "json"]
@@ -348,7 +354,7 @@ class SecuredCluster(unittest.TestCase):
         cls.urls = [f"https://{node['http']}" for node in cls.dev["nodes"]]
 
     def client(self, **options):
-        return self.enterContext(decree.Client(self.urls, ca=self.dev["ca"], **options))
+        return self.enterContext(self.Client(self.urls, ca=self.dev["ca"], **options))
 
     def add(self, client, account, amount=1, **options):
         ops = [{"op": "add", "key": account, "amount": amount, "min": 0}, {"op": "get", "key": account}]
@@ -357,13 +363,13 @@ class SecuredCluster(unittest.TestCase):
     def test_certificate_from_the_environment(self):
         env = {"ENDPOINTS": ",".join(self.urls), "CA": self.dev["ca"]}
         env |= {"CERT": self.dev["certificate"], "KEY": self.dev["key"]}
-        with mock.patch.dict(os.environ, {f"DECREE_{k}": v for k, v in env.items()}), decree.Client() as client:
+        with mock.patch.dict(os.environ, {f"DECREE_{k}": v for k, v in env.items()}), self.Client() as client:
             self.assertEqual(self.add(client, "cert").results, {"bank-a": {"cert": "1"}})
 
     def test_pem_text_and_the_addresses_of_the_command_line(self):
         ca, cert, key = (Path(self.dev[name]).read_text() for name in ("ca", "certificate", "key"))
         self.enterContext(mock.patch.dict(os.environ, DECREE_ENDPOINTS=", ".join(n["grpc"] for n in self.dev["nodes"])))
-        with decree.Client(ca=ca, cert=cert, key=key) as client:
+        with self.Client(ca=ca, cert=cert, key=key) as client:
             self.assertEqual(self.add(client, "text").results, {"bank-a": {"text": "1"}})
 
     def test_token_file_is_read_again(self):
@@ -378,7 +384,7 @@ class SecuredCluster(unittest.TestCase):
 
     def test_does_not_trust_an_unknown_authority(self):
         with self.assertRaisesRegex(decree.Unavailable, "CERTIFICATE_VERIFY_FAILED"):
-            self.add(decree.Client(self.urls, token=self.dev["token"]), "untrusted")
+            self.add(self.Client(self.urls, token=self.dev["token"]), "untrusted")
 
     def test_key_is_replayed_and_abort_has_its_reason(self):
         client = self.client(token=self.dev["token"])
@@ -396,7 +402,7 @@ class SecuredCluster(unittest.TestCase):
             self.add(client, "final", key="late")
         self.assertEqual(client.inquire_key("late"), decree.KeyOutcome("aborted"))
         with self.assertRaisesRegex(decree.Aborted, "gave up"):
-            decree.Block(self.fail, {}, client, 5).run(self.fail, key="late")
+            self.block(client=client).run(self.fail, key="late")
         paid = self.add(client, "final", key="paid")
         outcome = client.inquire_key("paid")
         self.assertEqual((outcome.outcome, outcome.result.txid), ("committed", paid.txid))
@@ -410,3 +416,65 @@ class SecuredCluster(unittest.TestCase):
         with ThreadPoolExecutor(8) as pool:
             results = [result.results["bank-a"] for result in pool.map(lambda a: self.add(client, a), accounts)]
         self.assertEqual(results, [{account: "1"} for account in accounts])
+
+
+class SecuredClusterWithAsyncio(bridge.InLoop, SecuredCluster):
+    Client = bridge.Client
+
+    def block(self, **options):
+        return bridge.Block(decree.psycopg.async_transaction(**options))
+
+    def test_threads_get_their_own_responses(self):
+        client, accounts = self.client(token=self.dev["token"]), [f"thread-{i}" for i in range(40)]
+
+        def in_new_loop(batch):
+            return bridge.run(bridge.in_tasks, lambda a: self.add(client, a).results["bank-a"], batch)
+
+        with ThreadPoolExecutor(2) as pool:
+            results = list(pool.map(in_new_loop, [accounts[i : i + 10] for i in range(0, 40, 10)]))
+        self.assertEqual([result for batch in results for result in batch], [{account: "1"} for account in accounts])
+
+
+class NodesInTheSameLoop(unittest.IsolatedAsyncioTestCase):
+    """A client that blocked the loop would never get a response from these nodes."""
+
+    async def node(self, respond):
+        async def serve(reader, writer):
+            with closing(writer):
+                head = await reader.readuntil(b"\r\n\r\n")
+                await reader.readexactly(int(head.rpartition(b" ")[2]))
+                await respond(reader, writer)
+
+        server = await asyncio.start_server(serve, "127.0.0.1", 0)
+        self.addCleanup(server.close)
+        return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+    async def test_sends_a_large_request_past_a_dead_a_silent_and_a_busy_node(self):
+        async def trickle(_, writer):
+            status, body = responses.pop(0)
+            for byte in f"HTTP/1.0 {status}\r\n\r\n{json.dumps(body)}".encode():
+                writer.write(bytes([byte]))
+                await asyncio.sleep(0)
+
+        responses, dead = [rejection(429, "BUSY"), COMMITTED], self.enterContext(socket.socket())
+        dead.bind(("127.0.0.1", 0))
+        silent = await self.node(lambda reader, _: reader.read())
+        urls = [f"http://127.0.0.1:{dead.getsockname()[1]}", silent, await self.node(trickle)]
+        self.enterContext(mock.patch("time.sleep", side_effect=AssertionError))
+        async with decree.AsyncClient(urls, request_timeout=1) as client:
+            self.assertEqual((await client.submit({"a": "x" * 8_000_000})).txid, "t")
+
+    async def test_a_cancelled_submit_has_an_unknown_outcome(self):
+        async def cancel(reader, _):
+            task.cancel()
+            await reader.read()
+
+        async def submit():
+            try:
+                await client.submit({"a": {}})
+            except asyncio.CancelledError as error:
+                return decree.outcome_of(error)
+
+        client = decree.AsyncClient(await self.node(cancel))
+        task = asyncio.create_task(submit())
+        self.assertEqual(await task, "unknown")

@@ -4,8 +4,9 @@ import hashlib
 import socket
 import unittest
 
-from decree._http import Connection, Node
-from decree._protocol import MAX_TEMPLATES, Statements, Templates, ends_transaction
+from decree._http import Node
+from decree._io import IO, run
+from decree._protocol import MAX_TEMPLATES, Statements, Templates, ends_transaction, may_write
 
 
 class Protocol(unittest.TestCase):
@@ -34,15 +35,27 @@ class Protocol(unittest.TestCase):
         ):
             self.assertFalse(ends_transaction(sql, postgres=True), sql)
 
+    def test_tells_reads_from_statements_that_may_write(self):
+        for sql in ("(SELECT 1) UNION SELECT 2;", "/* x */ with a AS (SELECT t.update FROM t) SELECT 'delete'"):
+            self.assertFalse(may_write(sql), sql)
+        for sql in (
+            "CALL p()",
+            "WITH a AS (DELETE FROM t RETURNING 1) SELECT 1",
+            "SELECT 1; TRUNCATE t",
+            "SELECT 1 INTO t",
+            "SELECT 1 FROM t FOR UPDATE",
+        ):
+            self.assertTrue(may_write(sql), sql)
+
 
 class Responses(unittest.TestCase):
     def receive(self, data):
         with socket.create_server(("127.0.0.1", 0)) as server:
-            connection = Connection(Node(f"http://127.0.0.1:{server.getsockname()[1]}", None), 60)
+            connection = run(Node(f"http://127.0.0.1:{server.getsockname()[1]}", None, IO()).connect(60))
             self.addCleanup(connection.close)
             with server.accept()[0] as peer:
                 peer.sendall(data)
-        return connection.receive().body, connection.reusable
+        return run(connection.receive()).body, connection.reusable
 
     def test_reads_every_framing(self):
         for data, reusable in (

@@ -1,4 +1,4 @@
-"""Two-phase commit for psycopg, SQLAlchemy and Django, coordinated by a decree cluster.
+"""Two-phase commit for Django, SQLAlchemy, psycopg and asyncpg, coordinated by a decree cluster.
 
 with decree.django.atomic(orders="default", billing="billing") as tx:
     order = Order.objects.create(item="tea")
@@ -9,14 +9,18 @@ with decree.django.atomic(orders="default", billing="billing") as tx:
 import importlib
 from typing import TYPE_CHECKING
 
-from ._block import HEADER, Block
-from ._client import Client, KeyOutcome, ReadResult, Result
-from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown
-from ._transaction import Transaction
+from ._block import HEADER, AsyncBlock, Block
+from ._client import AsyncClient, Client
+from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, outcome_of
+from ._messages import KeyOutcome, ReadResult, Result
+from ._transaction import AsyncTransaction, Transaction, current
 
 __all__ = [
     "HEADER",
     "Aborted",
+    "AsyncBlock",
+    "AsyncClient",
+    "AsyncTransaction",
     "Block",
     "Client",
     "Damaged",
@@ -29,9 +33,13 @@ __all__ = [
     "Transaction",
     "Unavailable",
     "Unknown",
+    "current",
+    "outcome_of",
 ]
 
 if TYPE_CHECKING:
+    from . import adapter as adapter
+    from . import asyncpg as asyncpg
     from . import django as django
     from . import psycopg as psycopg
     from . import sqlalchemy as sqlalchemy
@@ -39,6 +47,6 @@ else:
 
     def __getattr__(name):
         # Each of these modules imports its own stack, so it is loaded only when it is used.
-        if name in ("django", "psycopg", "sqlalchemy"):
+        if name in ("adapter", "asyncpg", "django", "psycopg", "sqlalchemy"):
             return importlib.import_module(f".{name}", __name__)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -3,20 +3,25 @@
 decree decides while the ORM's own transactions are still open. An abort therefore reaches the ORM
 as a rollback, and its after-commit hooks run only when the data is visible.
 
-A signal handler can raise any exception at any wait. The reported outcome therefore depends on
-how far the attempt has come, and each phase is recorded before its first request is sent.
+A signal handler can raise any exception at any wait, and so can the cancellation of a task. The
+reported outcome therefore depends on how far the attempt has come, and each phase is recorded
+before its first request is sent. The steps that end an attempt are protected from cancellation.
 """
 
+import inspect
 import socket
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
+from typing import Any, Generic, TypeVar
 
-from ._branch import Branch, execute
+from ._adapter import Adapter, execute
 from ._drivers import IDLE
-from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown
+from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, record_outcome
+from ._io import GRACE
 from ._protocol import JSON, Statements, has_class, is_conflict, is_database_error, is_permanent, rejected_with
-from ._transaction import GRACE, Transaction, abort_reason, log
+from ._transaction import BaseTransaction, abort_reason, latest, log
+
+X = TypeVar("X", bound=BaseTransaction)
 
 # Listeners that keep writing to each other's sessions would never stop. SQLAlchemy has the same limit.
 MAX_FLUSHES = 100
@@ -24,96 +29,122 @@ MAX_FLUSHES = 100
 Phase = IntEnum("Phase", ["CONNECTING", "BEGINNING", "WORKING", "FLUSHING", "PREPARING", "COMMITTING"])
 
 
-class Attempt:
-    def __init__(self, tx: Transaction, branches: Mapping[str, Branch]) -> None:
-        self.tx, self.named = tx, branches
+class Attempt(Generic[X]):
+    def __init__(self, tx: X, branches: Mapping[str, Adapter[Any]], interruptions: list[BaseException]) -> None:
+        self.tx, self.named, self.io = tx, branches, tx._client._io
         self.branches = list(branches.values())
         self.phase = Phase.CONNECTING
         #: Whether it failed in a way that another run of the function can overcome.
         self.retryable = False
         #: Whether it failed in a way that an outdated template would explain.
         self.restartable = False
-        # The exceptions that interrupted the cleanup.
-        self.interruptions: list[BaseException] = []
+        # The exceptions that interrupted the attempt or its cleanup.
+        self.interruptions = interruptions
+        # The last exception of an after-commit hook.
+        self.hook_error: BaseException | None = None
 
-    def start(self, statements: Callable[[], Sequence[JSON]]) -> None:
-        """Opens the branches. If that fails, it ends the attempt and raises the error."""
+    async def start(self, statements: Sequence[JSON] | None, **settings: str) -> None:
+        """Opens the branches. If that fails, it ends the attempt and raises the error.
+
+        A joined block has no statements yet, and gets them from :enlist with its settings.
+        """
         tx = self.tx
         try:
-            if len(found := statements()) != len(self.branches) or not tx._header:
-                raise Refused("the cluster is too old for transaction blocks; upgrade decree", tx.txid)
-            for (name, branch), sql in zip(self.named.items(), found, strict=True):
-                if not sql.get("dialect"):
-                    raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
-                branch.sql = Statements(sql, tx.txid)
-            tx._enlisted.update(self.named)
-            for name in sorted(self.named):
-                self.named[name].check()  # This fails if two participants were given the same connection.
-                self.named[name].open()
-            self.phase = Phase.BEGINNING
-            if tx._begin:
-                tx._begin.on_expiry = self._disconnect
-            execute(self.branches, "begin")
-            for branch in self.branches:
-                branch.guard()
-            self.phase = Phase.WORKING
+            self._raise_urgent_interruption()
+            if statements is None:
+                enlisted = [await tx._enlist(name, {}, external=True, **settings) for name in self.named]
+                statements = [answer.get("sql") or {} for answer in enlisted]
+            await self._open(statements)
+            latest.set(tx)
         except BaseException as error:
-            self.fail(error)
+            await self.fail(error)
             raise
 
-    def finish(self) -> None:
+    async def _open(self, statements: Sequence[JSON]) -> None:
+        tx = self.tx
+        if len(statements) != len(self.branches) or not tx._header:
+            raise Refused("the cluster is too old for transaction blocks; upgrade decree", tx.txid)
+        for (name, branch), sql in zip(self.named.items(), statements, strict=True):
+            if not sql.get("dialect"):
+                raise Refused(f"participant {name!r} is not a SQL database; use tx.add for it", tx.txid)
+            branch._sql = Statements(sql, tx.txid)
+        tx._enlisted.update(self.named)
+        for name in sorted(self.named):
+            await self.named[name]._open()
+        self.phase = Phase.BEGINNING
+        if tx._begin:
+            tx._begin.on_expiry = self._disconnect
+        await execute(self.branches, "begin")
+        for branch in self.branches:
+            branch.guard()
+        self.phase = Phase.WORKING
+
+    async def finish(self) -> None:
         """Prepares the branches and, unless the transaction is joined, commits."""
         tx = self.tx
         try:
-            self._flush()
-            tx._check_begin()
+            await self._flush()
+            await tx._check_begin()
             self.phase = Phase.PREPARING
-            execute(self.branches, "prepare")
+            await execute(self.branches, "prepare")
             if not tx._joined:
                 tx._commit_request["votes"] = [{"branch": i + 1, "vote": "commit"} for i in range(len(self.branches))]
                 self.phase = Phase.COMMITTING
-                tx._commit()
-            self._release()
+                await tx._commit()
+            await self.io.protect(self._release(), self.interruptions)
         except BaseException as error:
-            if not self.fail(error):
+            if not await self.fail(error):
                 raise
         try:
-            _call_all([branch.run_hooks for branch in self.branches] + tx._hooks)
+            for hook in tx._hooks:
+                await self._run_hook(self._call_hook, hook)
             self._raise_urgent_interruption()
+            if self.hook_error is not None:
+                raise self.hook_error
         except BaseException as error:
-            _record_outcome(error, tx.txid, "committed" if tx.result else "unknown")
+            record_outcome(error, tx.txid, "committed" if tx.result else "unknown")
             raise
 
-    def fail(self, error: BaseException) -> bool:
+    async def fail(self, error: BaseException) -> bool:
         """Ends the attempt after an error. It raises the exception that should replace the error, if any.
 
         It returns True if the transaction has committed nevertheless.
         """
         self.tx._open = False
-        verdict = self._settle(error) if self.phase == Phase.COMMITTING else error
+        if not isinstance(error, Exception):
+            self.interruptions.append(error)
+        verdict = await self.io.protect(self._end(error), self.interruptions)
         if self.tx.result:
-            self._note(error)
-            self._release()
             return True
-        outcome = self._outcome(verdict)
         try:
-            self._roll_back(outcome == "aborted")
-            # After Unknown or Damaged, an abort cannot be delivered or cannot change anything.
-            if outcome == "aborted":
-                verdict = self._abort(verdict)
-                outcome = self._outcome(verdict)
             self._raise_urgent_interruption()
         except BaseException as interruption:
-            _record_outcome(interruption, self.tx.txid, outcome)
-            raise
-        if not isinstance(error, Exception):
-            _record_outcome(error, self.tx.txid, outcome)
-        elif verdict is not error:
+            record_outcome(interruption, self.tx.txid, self._outcome(verdict))
+            if interruption is not error:
+                raise
+            return False
+        if verdict is not error:
             raise verdict from (None if error.__cause__ is verdict else error)
         return False
 
+    async def _end(self, error: BaseException) -> BaseException:
+        """Frees the connections and tells decree. It returns what to report unless the transaction has committed."""
+        verdict = await self._settle(error) if self.phase == Phase.COMMITTING else error
+        if self.tx.result:
+            self._note(error)
+            await self._release()
+            return verdict
+        # After Unknown or Damaged, an abort cannot be delivered or cannot change anything.
+        aborted = self._outcome(verdict) == "aborted"
+        try:
+            await self._roll_back(aborted)
+            return await self._abort(verdict) if aborted else verdict
+        except BaseException as interruption:
+            record_outcome(interruption, self.tx.txid, self._outcome(verdict))
+            raise
+
     def _disconnect(self) -> None:
-        """Frees the locks of a block that hangs. It runs in the watcher's thread."""
+        """Frees the locks of a block that hangs. For a synchronous block it runs in the watcher's thread."""
         for branch in self.branches:
             if not (driver := branch.driver):
                 continue
@@ -130,20 +161,22 @@ class Attempt:
             return "unknown" if isinstance(verdict, Unknown) else "damaged"
         return "aborted"
 
-    def _flush(self) -> None:
+    async def _flush(self) -> None:
         tx = self.tx
         self.phase = Phase.FLUSHING
         # A flush runs listeners, which can call tx.add or write to a session that was already flushed.
         for _ in range(MAX_FLUSHES):
-            for failure in (tx._failure, *[branch.failure for branch in self.branches]):
+            for failure in (tx._failure, *[branch._failure for branch in self.branches]):
                 if failure:
                     raise failure
-            if not [branch for branch in self.branches if branch.flush()]:
+            if not [branch for branch in self.branches if await branch._call(branch.flush)]:
                 break
         else:
             raise Refused(
                 f"the sessions still have changes after {MAX_FLUSHES} flushes; check their listeners", tx.txid
             )
+        if tx._unfinished:
+            raise Refused("a call of tx.add or tx.prepare has not finished; await it inside the block", tx.txid)
         tx._open = False
         for branch in self.branches:
             branch.seal()
@@ -151,7 +184,7 @@ class Attempt:
             message = "a joined transaction cannot have after-commit hooks, because it ends before the decision"
             raise Refused(f"{message}; use tx.add, or a hook in the calling service", tx.txid)
 
-    def _settle(self, error: BaseException) -> BaseException:
+    async def _settle(self, error: BaseException) -> BaseException:
         """Returns what to report for an error during :commit, unless it finds a commit and sets the result."""
         tx = self.tx
         # A rejection that follows a lost response says nothing about the first request.
@@ -159,9 +192,9 @@ class Attempt:
         if tx.result or (isinstance(error, Error) and not cause and not rejected_with(error, "TRANSACTION_COMMITTED")):
             return error
         try:
-            tx._resolve(cause or error)
+            await tx._resolve(cause or error)
             if isinstance(cause, Rejected):
-                tx._raise(cause)
+                await tx._raise(cause)
         except Error as verdict:
             return verdict
         except BaseException as interruption:
@@ -169,39 +202,62 @@ class Attempt:
             return Unknown("the transaction may or may not have committed: the call was interrupted", tx.txid)
         return error
 
-    def _release(self) -> None:
-        """Ends the empty transactions that follow PREPARE. No failure here changes the outcome."""
-        parallel = [branch for branch in self.branches if branch.driver and branch.driver.overlaps]
+    async def _release(self) -> None:
+        """Ends the empty transactions that follow PREPARE, and runs the ORMs' hooks. No failure changes the outcome."""
+        # If a driver does not know the status, its ORM would send a second COMMIT.
+        parallel = [b for b in self.branches if b.driver and b.driver.overlaps and b.driver.status() is not None]
         try:
-            execute(parallel, "commit")
+            await execute(parallel, "commit")
         except BaseException as error:
             self._note(error)
             for branch in parallel:
                 if branch.driver and branch.driver.status() != IDLE:
-                    self._try(branch.close)
+                    await self._try(branch._close)
         for branch in self.branches:
-            if not self._try(branch.commit):
-                self._try(branch.close)
+            if not await self._try(branch._release, True):
+                await self._try(branch._close)
+        await self._try(self._close_begin)
+        for branch in self.branches:
+            await self._run_hook(branch._call, branch.run_hooks)
+
+    async def _close_begin(self) -> None:
         if self.tx._begin:
-            self._try(self.tx._begin.close)
+            self.tx._begin.close()
 
-    def _roll_back(self, aborted: bool) -> None:
-        if begin := self.tx._begin:
-            self._try(begin.close)
-        for branch in reversed(self.branches):
+    async def _call_hook(self, hook: Callable[[], object]) -> None:
+        result = hook()
+        if self.io.asynchronous and inspect.isawaitable(result):
+            await result
+
+    async def _run_hook(self, call: Callable[[Any], Awaitable[object]], hook: Callable[[], object]) -> None:
+        """Keeps a hook's exception for later, so that the other hooks still run."""
+        try:
+            await call(hook)
+        except BaseException as error:
+            if not isinstance(error, Exception):
+                self.interruptions.append(error)
+            elif error is not self.hook_error:
+                error.__context__, self.hook_error = error.__context__ or self.hook_error, error
+
+    async def _roll_back(self, aborted: bool) -> None:
+        await self._try(self._close_begin)
+        begin = self.tx._begin
+        for branch in self.branches:  # This comes first, because branches that share a session roll back together.
             if aborted and begin and not begin.succeeded and self.phase >= Phase.PREPARING:
-                branch.undo = (*branch.undo, "discard")  # decree may not know the branch.
+                branch._undo_steps = (*branch._undo_steps, "discard")  # decree may not know the branch.
             elif begin and begin.expired and self.phase < Phase.PREPARING:
-                self._try(branch.close)
-            if not self._try(branch.rollback):
-                self._try(branch.close)
+                await self._try(branch._close)
+        for branch in reversed(self.branches):
+            if not await self._try(branch._roll_back):
+                await self._try(branch._close)
+                await self._try(branch._release, False)
 
-    def _abort(self, error: BaseException) -> BaseException:
+    async def _abort(self, error: BaseException) -> BaseException:
         """Sends :abort, and returns what to report. If decree is unreachable, the timeout aborts the transaction."""
         confirmed = None
         for patience in (None, GRACE):
             try:
-                confirmed = self.tx._abort(error, patience)
+                confirmed = await self.tx._abort(error, patience)
             except Damaged as damaged:
                 return damaged
             except (Rejected, Unavailable, Unknown) as failure:
@@ -234,7 +290,8 @@ class Attempt:
                     error.add_note(str(confirmed))
             elif self.phase == Phase.BEGINNING:
                 restartable = tx._begin is not None
-                if has_class(error, "IntegrityError"):  # This is how older clusters reject an aborted branch.
+                # This is how older clusters reject an aborted branch.
+                if has_class(error, "IntegrityError", "UniqueViolationError"):
                     error = Aborted(f"transaction {tx.txid} was aborted before it began", tx.txid, retry=True)
         if isinstance(error, Aborted):
             # The abort of another transaction, raised by the function, is not retried.
@@ -246,9 +303,9 @@ class Attempt:
             self.retryable, self.restartable = retryable, restartable
         return error
 
-    def _try(self, step: Callable[[], None]) -> bool:
+    async def _try(self, step: Callable[..., Awaitable[None]], *args: object) -> bool:
         try:
-            step()
+            await step(*args)
         except BaseException as error:
             self._note(error)
             return False
@@ -265,24 +322,3 @@ class Attempt:
         for interruption in self.interruptions:
             if not isinstance(interruption, Exception):
                 raise interruption
-
-
-def _call_all(hooks: Sequence[Callable[[], object]]) -> None:
-    """Calls every hook in order, even if an earlier one raises. The last exception propagates."""
-    failure = None
-    for hook in hooks:
-        try:
-            hook()
-        except BaseException as error:
-            if error is not failure:
-                error.__context__ = error.__context__ or failure
-            failure = error
-    if failure is not None:
-        raise failure
-
-
-def _record_outcome(error: BaseException, txid: str, outcome: str) -> None:
-    vars(error).update(decree_outcome=outcome, decree_txid=txid)
-    if not isinstance(error, Exception):
-        with suppress(AttributeError):  # Python 3.10 has no notes.
-            error.add_note(f"the outcome of decree transaction {txid} is: {outcome}")

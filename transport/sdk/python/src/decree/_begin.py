@@ -1,19 +1,22 @@
 """A :begin whose response the block does not wait for.
 
-A block normally reads the response itself, when it is about to prepare or has ended. One thread
-for the whole process checks on the blocks that take longer, and has a lost request repeated.
-Unless the first request succeeds, decree cannot enforce the timeout on time, so this thread does.
+Something else must read the response, and repeat a request that was lost. Unless the first request
+succeeds, decree cannot enforce the timeout on time, so that is done here too.
 """
 
+import asyncio
 import os
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 
-from ._client import Client, decode, encode, rejection
+from ._cluster import Cluster
 from ._errors import Rejected, Unavailable
 from ._http import Connection, is_network_error
+from ._io import run
+from ._messages import decode, encode, rejection
 from ._protocol import JSON, Template, is_permanent
 
 PATH = "/v1/transactions:begin"
@@ -27,8 +30,8 @@ REPEAT_PATIENCE = 3.0
 IDLE_TICKS = 50
 
 
-class Begin:
-    def __init__(self, client: Client, request: JSON, shape: object, template: Template) -> None:
+class Begin(ABC):
+    def __init__(self, client: Cluster, request: JSON, shape: object, template: Template) -> None:
         self.client, self.request, self.shape, self.template = client, request, shape, template
         self.succeeded = False
         self.rejection: Rejected | None = None
@@ -37,82 +40,54 @@ class Begin:
         self.deadline = self.sent_at + float(request["timeout"].removesuffix("s"))
         #: Whether the first request succeeded, so that decree has the same deadline.
         self.punctual = False
-        #: Whether the watcher has enforced the deadline, by calling on_expiry.
+        #: Whether the deadline was enforced here, by calling on_expiry.
         self.expired = False
         self.on_expiry: Callable[[], None] | None = None
-        # This belongs to the thread that has removed self from the watcher's pending requests.
         self.connection: Connection | None = None
 
-    def send(self) -> bool:
+    @abstractmethod
+    def _watch(self) -> None:
+        """Arranges for the response to be read, and for the deadline to be enforced."""
+
+    @abstractmethod
+    def poll(self) -> None:
+        """Reads the response if it has arrived."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Stops repeating the request."""
+
+    async def send(self) -> bool:
         """Sends the request and returns True, unless that would need a new connection."""
         client = self.client
-        headers = client._headers()
+        headers = await client._headers()
         if not (connection := client._preferred.take_idle()):
             return False
         try:
-            connection.send(PATH, headers, encode(self.request), client._request_timeout)
+            await connection.send(PATH, headers, encode(self.request), client._request_timeout)
             self.connection = connection
-            _watcher.unconfirmed[self] = True
-            _watcher.add(self)
+            self._watch()
         except BaseException as error:
-            self.closed = True
-            _watcher.pending.pop(self, None)
+            self.closed, self.connection = True, None
             connection.close()
             if is_network_error(error, self.sent_at, client._request_timeout):
                 return False
             raise
         return True
 
-    def poll(self) -> None:
-        """Reads the response if it has arrived."""
-        if _watcher.pending.pop(self, False):
-            try:
-                self._receive()
-            finally:
-                self._hand_back()
-
-    def close(self) -> None:
-        """Stops repeating the request."""
-        self.closed, self.on_expiry = True, None
-        _watcher.unconfirmed.pop(self, None)
-        self.poll()
-
     def overdue(self) -> bool:
         return not self.punctual and time.perf_counter() > self.deadline
-
-    def enforce_deadline(self) -> None:
-        """The watcher calls this after check."""
-        if self.punctual or self.closed:
-            _watcher.unconfirmed.pop(self, None)
-        elif (on_expiry := self.on_expiry) and self.overdue():
-            _watcher.unconfirmed.pop(self, None)
-            self.expired = True
-            on_expiry()
 
     def drop_template(self) -> None:
         self.client._templates.pop(self.shape, None)
 
-    def check(self) -> None:
-        """Starts to repeat the request if it has failed or is overdue. The watcher calls it."""
-        age = time.perf_counter() - self.sent_at
-        if age < TICK or not _watcher.pending.pop(self, False):
-            return
-        self._receive()
-        if self.connection and age > SILENCE:
-            self._fail(self.connection)
-        if self.connection or self._done():
-            self._hand_back()
-        else:
-            threading.Thread(target=self._repeat, name="decree-begin", daemon=True).start()
+    def _expire(self) -> None:
+        if on_expiry := self.on_expiry:
+            self.expired = True
+            on_expiry()
 
     def _done(self) -> bool:
         return self.succeeded or self.closed or self.expired or self.rejection is not None
-
-    def _hand_back(self) -> None:
-        if not self._done():
-            _watcher.add(self)
-        elif self.connection:
-            self.connection.close()
 
     def _fail(self, connection: Connection) -> None:
         self.connection = None
@@ -124,13 +99,16 @@ class Begin:
         self.client._templates.learn(self.shape, self.template, answer)
         self.succeeded = True
 
-    def _receive(self) -> None:
-        if not (connection := self.connection) or not connection.readable():
+    async def _receive(self) -> None:
+        if not (connection := self.connection):
             return
         self.connection, started = None, time.perf_counter()
         try:
-            response = connection.receive()
+            response = await connection.receive()
             answer = decode(response)
+        except asyncio.CancelledError:  # The block has ended, which says nothing about the node.
+            connection.close()
+            raise
         except BaseException as error:
             self._fail(connection)
             if is_network_error(error, started, self.client._request_timeout):
@@ -148,14 +126,97 @@ class Begin:
         else:
             self._fail(connection)
 
-    def _repeat(self) -> None:
+    async def _repeat(self) -> None:
+        txid = self.request["txid"]
         while not self._done():
             try:
-                self._succeed(self.client._send(PATH, self.request, self.request["txid"], patience=REPEAT_PATIENCE))
+                self._succeed(await self.client._send(PATH, self.request, txid, patience=REPEAT_PATIENCE))
             except Rejected as error:
                 self.rejection = error
             except (Unavailable, OSError):  # OSError means that the token file is unreadable.
-                time.sleep(SILENCE / 2)
+                await self.client._io.sleep(SILENCE / 2)
+
+
+class TaskBegin(Begin):
+    """For an asynchronous block. A task reads the response, and a timer enforces the deadline."""
+
+    def _watch(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.timer = loop.call_later(self.deadline - time.perf_counter(), self._expire)
+        self.task = loop.create_task(self._follow())
+
+    async def _follow(self) -> None:
+        if self.connection:
+            self.connection.timeout = SILENCE
+        await self._receive()
+        if self.punctual:
+            self.timer.cancel()
+        await self._repeat()
+
+    def poll(self) -> None:
+        pass
+
+    def close(self) -> None:
+        self.closed, self.on_expiry = True, None
+        self.timer.cancel()
+        self.task.cancel()
+        if self.connection:  # The task has not started.
+            self.connection.close()
+
+
+class ThreadBegin(Begin):
+    """For a synchronous block, which normally reads the response itself when it is about to prepare or has ended.
+
+    One thread for the whole process checks on the blocks that take longer. The connection belongs
+    to the thread that has removed self from the watcher's pending requests.
+    """
+
+    def _watch(self) -> None:
+        _watcher.unconfirmed[self] = True
+        _watcher.add(self)
+
+    def poll(self) -> None:
+        if _watcher.pending.pop(self, False):
+            try:
+                self._receive_if_ready()
+            finally:
+                self._hand_back()
+
+    def close(self) -> None:
+        self.closed, self.on_expiry = True, None
+        _watcher.unconfirmed.pop(self, None)
+        self.poll()
+
+    def enforce_deadline(self) -> None:
+        """The watcher calls this after check."""
+        if self.punctual or self.closed:
+            _watcher.unconfirmed.pop(self, None)
+        elif self.on_expiry and self.overdue():
+            _watcher.unconfirmed.pop(self, None)
+            self._expire()
+
+    def check(self) -> None:
+        """Starts to repeat the request if it has failed or is overdue. The watcher calls it."""
+        age = time.perf_counter() - self.sent_at
+        if age < TICK or not _watcher.pending.pop(self, False):
+            return
+        self._receive_if_ready()
+        if self.connection and age > SILENCE:
+            self._fail(self.connection)
+        if self.connection or self._done():
+            self._hand_back()
+        else:
+            threading.Thread(target=lambda: run(self._repeat()), name="decree-begin", daemon=True).start()
+
+    def _receive_if_ready(self) -> None:
+        if self.connection and self.connection.readable():
+            run(self._receive())
+
+    def _hand_back(self) -> None:
+        if not self._done():
+            _watcher.add(self)
+        elif self.connection:
+            self.connection.close()
 
 
 class _Watcher:
@@ -165,12 +226,12 @@ class _Watcher:
         self.reset()
 
     def reset(self) -> None:
-        self.pending: dict[Begin, bool] = {}
-        self.unconfirmed: dict[Begin, bool] = {}
+        self.pending: dict[ThreadBegin, bool] = {}
+        self.unconfirmed: dict[ThreadBegin, bool] = {}
         self.idle_ticks = 0
         self.thread: threading.Thread | None = None
 
-    def add(self, begin: Begin) -> None:
+    def add(self, begin: ThreadBegin) -> None:
         self.pending[begin] = True
         self.idle_ticks = 0
         # A race can start a second thread, which ends at its first tick.

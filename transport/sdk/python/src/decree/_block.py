@@ -5,111 +5,129 @@ import inspect
 import json
 import os
 import re
-import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
-from . import _protocol
+from ._adapter import Adapter
 from ._attempt import Attempt
-from ._begin import Begin
-from ._branch import Branch
-from ._client import Client, Result, backoff, identify, result_of
-from ._errors import Aborted, Error, Refused, Rejected
+from ._begin import Begin, TaskBegin, ThreadBegin
+from ._client import AsyncClient, Client
+from ._cluster import Cluster, backoff
+from ._errors import Aborted, Error, Refused, Rejected, record_outcome
+from ._io import run
+from ._messages import Result, identify, result_of
 from ._protocol import JSON, Template
-from ._transaction import Transaction
+from ._transaction import AsyncTransaction, BaseTransaction, Transaction
 
 #: The HTTP header that carries Transaction.header to another service.
 HEADER = "Decree-Transaction"
+# A cancelled block waits this many seconds for the response to :begin, so that it can abort and free its key.
+BEGIN_GRACE = 1.0
 
 T = TypeVar("T")
+R = TypeVar("R")
+P = ParamSpec("P")
+X = TypeVar("X", bound=BaseTransaction)
+
+# The default clients, by class and DECREE_ENDPOINTS. A test suite may start several clusters, one after the other.
+_clients: dict[tuple[type[Cluster], str | None], Cluster] = {}
 
 
-@functools.cache
-def _client_for(_endpoints: str | None) -> Client:
-    return Client()
+class BaseBlock(Generic[T, X]):
+    """The protocol of a block. Its subclasses add the synchronous and the asynchronous API."""
 
-
-def _default_client() -> Client:
-    # A test suite may start several clusters, one after the other.
-    return _client_for(os.environ.get("DECREE_ENDPOINTS"))
-
-
-def _checked(adapt: Callable[[T], Branch], databases: Mapping[str, T]) -> dict[str, Branch]:
-    branches = {name: adapt(database) for name, database in databases.items()}
-    for name in sorted(branches):  # Django takes its connections here.
-        branches[name].check()
-    return branches
-
-
-def settings(databases: dict[str, T], is_database: Callable[[Any], bool], **values: Any) -> dict[str, str]:
-    """Returns the fields for isolation and lock_timeout.
-
-    These are also valid names for participants, so it adds a value that is a database to databases instead.
-    """
-    for name, value in values.items():
-        if value is not None and is_database(value):
-            databases[name], values[name] = value, None
-    return _protocol.settings(**values)
-
-
-class Block(Generic[T]):
-    """A transaction that has not begun. Use it in a `with` statement, or call `run`."""
+    _client_class: type[Cluster]
+    _transaction_class: type[X]
+    _begin_class: type[Begin]
 
     def __init__(
         self,
-        adapt: Callable[[T], Branch],
+        adapter: type[Adapter[T]],
         databases: Mapping[str, T],
-        client: Client | None,
-        timeout: float,
-        settings: dict[str, str] | None = None,
+        client: Cluster | None,
+        settings: dict[str, str],
+        timeout: float = 30,
+        header: str | None = None,
     ) -> None:
-        if "key" in databases:
+        """With a header, the block joins another service's transaction."""
+        if "key" in databases and header is None:
             raise Refused("a with statement cannot be skipped for a committed key; use .run(function, key=...)")
-        self._adapt, self._databases, self._client = adapt, databases, client
-        self._request: JSON = {"timeout": f"{timeout:.3f}s", "external": list(databases), **(settings or {})}
+        if isinstance(client, Cluster) and not isinstance(client, self._client_class):
+            raise TypeError(f"this block needs a decree.{self._client_class.__name__}, not {type(client).__name__}")
+        self._adapter, self._databases, self._client = adapter, databases, client
+        self._settings, self._header = settings, header
+        self._request: JSON = {"timeout": f"{timeout:.3f}s", "external": list(databases), **settings}
         # Blocks with the same shape share a template.
-        self._shape = (*databases, *(settings or {}).items())
-        self._entered: Attempt | None = None
+        self._shape = (*databases, *settings.items())
+        self._entered: Attempt[X] | None = None
 
-    def _start(self, key: str | None, may_retry: bool = False, wait: bool = False) -> Attempt | Result | None:
+    async def _resources(self) -> tuple[Mapping[str, Adapter[T]], Cluster]:
+        """Returns the adapters and the client for one attempt."""
+        adapters = await checked(self._adapter, self._databases)
+        kind = self._client_class
+        name = kind, os.environ.get("DECREE_ENDPOINTS")
+        return adapters, self._client or _clients.get(name) or _clients.setdefault(name, await kind._io.offload(kind))
+
+    async def _start(self, key: str | None, may_retry: bool = False, wait: bool = False) -> Attempt[X] | Result | None:
         """Returns an attempt with open branches, or the result of a committed key.
 
         If may_retry is true, it returns None after a retryable failure.
         """
-        branches = _checked(self._adapt, self._databases)
-        client = self._client or _default_client()
-        request = identify(key) | self._request | {"secret": os.urandom(16).hex()}
-        if template := None if wait else client._templates.get(self._shape):
-            request["template"] = template.id
-        begin = Begin(client, request | {"started": True}, self._shape, template) if template and key is None else None
-        if begin and begin.send():
-            tx = Transaction(client, request["txid"], f"{request['txid']}.{request['secret']}")
-            tx._begin = begin
-        else:
-            answer = self._wait_for_begin(client, request, template)
-            if answer.get("outcome"):
-                return result_of(answer)
-            template = client._templates.learn(self._shape, template, answer)
-            tx = Transaction(client, answer["txid"], answer.get("join", ""))
-        if template:
-            tx._commit_request["branches"] = []
-        statements = template.branches if template else [b.get("sql") or {} for b in answer.get("branches") or ()]
-        attempt = Attempt(tx, branches)
+        interruptions: list[BaseException] = []
         try:
-            attempt.start(lambda: statements)
+            adapters, client = await self._resources()
+            begun = await self._begin(client, key, wait, interruptions)
+        except BaseException as error:
+            if isinstance(error, Exception) and not interruptions:
+                raise
+            begun = None
+            interruptions.append(error)
+        if not isinstance(begun, tuple):
+            for interruption in interruptions:
+                record_outcome(interruption, begun.txid if begun else "", "committed" if begun else "aborted")
+                raise interruption
+            return begun
+        tx, statements = begun
+        attempt = Attempt(tx, adapters, interruptions)
+        try:
+            await attempt.start(statements)
             return attempt
         except Exception:
             client._templates.pop(self._shape, None)
             if not attempt.restartable and not (attempt.retryable and may_retry):
                 raise
-        return self._start(key, may_retry, wait=True) if attempt.restartable else None
+        return await self._start(key, may_retry, wait=True) if attempt.restartable else None
 
-    def _wait_for_begin(self, client: Client, request: JSON, template: Template | None) -> JSON:
+    async def _begin(
+        self, client: Cluster, key: str | None, wait: bool, interruptions: list[BaseException]
+    ) -> tuple[X, list[JSON]] | Result:
+        """Returns the transaction with the statements of its branches, or the result of a committed key."""
+        request = identify(key) | self._request | {"secret": os.urandom(16).hex()}
+        if template := None if wait else client._templates.get(self._shape):
+            request["template"] = template.id
+        begin = None
+        if template and key is None:
+            begin = self._begin_class(client, request | {"started": True}, self._shape, template)
+        if begin and await begin.send():
+            tx = self._transaction_class(client, request["txid"], f"{request['txid']}.{request['secret']}")
+            tx._begin = begin
+        else:
+            waiting = self._wait_for_begin(client, request, template)
+            answer = await client._io.protect(waiting, interruptions, BEGIN_GRACE)
+            if answer.get("outcome"):
+                return result_of(answer)
+            template = client._templates.learn(self._shape, template, answer)
+            tx = self._transaction_class(client, answer["txid"], answer.get("join", ""))
+        if not template:
+            return tx, [branch.get("sql") or {} for branch in answer.get("branches") or ()]
+        tx._commit_request["branches"] = []
+        return tx, list(template.branches)
+
+    async def _wait_for_begin(self, client: Cluster, request: JSON, template: Template | None) -> JSON:
         try:
-            return client._post(":begin", request, request.get("txid", ""))
+            return await client._call(":begin", request, request.get("txid", ""))
         except Error as error:
             client._templates.pop(self._shape, None)
             reason = error.reason if isinstance(error, Rejected) else ""
@@ -119,25 +137,113 @@ class Block(Generic[T]):
             if not template or reason not in ("TEMPLATE_STALE", "INVALID_REQUEST"):
                 raise
         del request["template"]
-        return self._wait_for_begin(client, request, None)
+        return await self._wait_for_begin(client, request, None)
 
-    def __enter__(self) -> Transaction:
+    async def _join(self, header: str) -> Attempt[X]:
+        # The header comes from the network, and the txid becomes part of a URL.
+        if not (match := re.fullmatch(r"([0-9a-fA-F-]{36})\.([A-Za-z0-9_-]{16,64})", header)):
+            raise Refused(f"the {HEADER} header is missing or does not have the form TXID.SECRET")
+        adapters, client = await self._resources()
+        attempt = Attempt(self._transaction_class(client, match[1], header, match[2]), adapters, [])
+        await attempt.start(None, **self._settings)
+        return attempt
+
+    async def _open(self) -> Attempt[X]:
+        attempt = await (self._start(None) if self._header is None else self._join(self._header))
+        assert isinstance(attempt, Attempt), "only a key can be replayed"
+        return attempt
+
+    async def _enter(self) -> X:
         if self._entered:
             raise Refused("this block is already open; create a new one for each with statement")
-        attempt = self._start(None)
-        assert isinstance(attempt, Attempt), "only a key can be replayed"
-        self._entered = attempt
-        return attempt.tx
+        self._entered = await self._open()
+        return self._entered.tx
+
+    async def _exit(self, error: BaseException | None) -> None:
+        attempt, self._entered = self._entered, None
+        assert attempt, "the block was not entered"
+        if error is None:
+            await attempt.finish()
+        else:
+            await attempt.fail(error)
+
+    async def _run(self, function: Callable[[X], Any], key: str | None, attempts: int) -> Result:
+        if self._header is not None:
+            raise Refused("only the calling service can repeat a transaction; use a with statement to join it")
+        number = 1
+        while not isinstance(attempt := await self._start(key, number < attempts), Result):
+            if attempt:
+                try:
+                    value = await _call(attempt, function, key is not None)
+                    assert attempt.tx.result
+                    return replace(attempt.tx.result, value=value)
+                except Exception:
+                    if not attempt.retryable or number >= attempts:
+                        raise
+            try:
+                await self._client_class._io.sleep(backoff(number))
+            except BaseException as interruption:
+                record_outcome(interruption, attempt.tx.txid if attempt else "", "aborted")
+                raise
+            number += 1
+        return attempt
+
+
+async def checked(adapter: type[Adapter[T]], databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
+    adapters = adapter.for_attempt(databases)
+    for name in sorted(adapters):  # Django takes its connections here.
+        await adapters[name]._call(adapters[name].check)
+    return adapters
+
+
+async def _call(attempt: Attempt[X], function: Callable[[X], Any], store: bool) -> Any:
+    """Calls the application's function, ends the attempt, and returns the function's value."""
+    tx = attempt.tx
+    try:
+        value = function(tx)
+        if tx._client._io.asynchronous and inspect.isawaitable(value):
+            value = await value
+        if inspect.iscoroutine(value):
+            value.close()
+            raise Refused("the function is asynchronous, so its work would run after the commit")
+        if store:
+            # The first call returns the same types as a replay does.
+            value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
+    except BaseException as error:
+        await attempt.fail(error)
+        raise
+    await attempt.finish()
+    return value
+
+
+class Block(BaseBlock[T, Transaction]):
+    """A transaction that has not begun. Use it in a `with` statement or as a decorator, or call `run`."""
+
+    _client_class, _transaction_class, _begin_class = Client, Transaction, ThreadBegin
+
+    def __enter__(self) -> Transaction:
+        return run(self._enter())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        attempt, self._entered = self._entered, None
-        assert attempt, "the block was not entered"
-        if error is None:
-            attempt.finish()
-        else:
-            attempt.fail(error)
+        run(self._exit(error))
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Runs each call of the function in a transaction of its own, which decree.current returns."""
+        lazy = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
+        if any(test(function) for test in lazy):
+            raise Refused("the function is asynchronous or a generator, so its work would run after the commit")
+
+        async def call(*args: Any, **options: Any) -> Any:
+            return await _call(await self._open(), lambda _: function(*args, **options), False)
+
+        @functools.wraps(function)
+        def decorated(*args: P.args, **options: P.kwargs) -> R:
+            result: R = run(call(*args, **options))
+            return result
+
+        return decorated
 
     def run(self, function: Callable[[Transaction], Any], *, key: str | None = None, attempts: int = 1) -> Result:
         """Calls function(tx) in a transaction, and returns its return value as Result.value.
@@ -147,54 +253,24 @@ class Block(Generic[T]):
         a lock timeout or a serialization failure, the function runs again, up to `attempts` times in total.
         It does not if it may already have called a participant that has prepare_last; see Aborted.no_rerun.
         """
-        number = 1
-        while not isinstance(attempt := self._start(key, number < attempts), Result):
-            if attempt:
-                try:
-                    return _run(attempt, function, key is not None)
-                except Exception:
-                    if not attempt.retryable or number >= attempts:
-                        raise
-            time.sleep(backoff(number))
-            number += 1
-        return attempt
+        return run(self._run(function, key, attempts))
 
 
-def _run(attempt: Attempt, function: Callable[[Transaction], Any], store: bool) -> Result:
-    tx = attempt.tx
-    try:
-        value = function(tx)
-        if inspect.iscoroutine(value):
-            value.close()
-            raise Refused("the function is asynchronous, so its work would run after the commit")
-        if store:
-            # The first call returns the same types as a replay does.
-            value = tx._commit_request["value"] = json.loads(json.dumps(value, allow_nan=False))
-    except BaseException as error:
-        attempt.fail(error)
-        raise
-    attempt.finish()
-    assert tx.result
-    return replace(tx.result, value=value)
+class AsyncBlock(BaseBlock[T, AsyncTransaction]):
+    """A transaction that has not begun. Use it in an `async with` statement, or await `run`."""
 
+    _client_class, _transaction_class, _begin_class = AsyncClient, AsyncTransaction, TaskBegin
 
-@contextmanager
-def join(
-    adapt: Callable[[T], Branch],
-    databases: Mapping[str, T],
-    client: Client | None,
-    header: str,
-    settings: dict[str, str],
-) -> Iterator[Transaction]:
-    # The header comes from the network, and the txid becomes part of a URL.
-    if not (match := re.fullmatch(r"([0-9a-fA-F-]{36})\.([A-Za-z0-9_-]{16,64})", header or "")):
-        raise Refused(f"the {HEADER} header is missing or does not have the form TXID.SECRET")
-    tx = Transaction(client or _default_client(), match[1], header, match[2])
-    attempt = Attempt(tx, _checked(adapt, databases))
-    attempt.start(lambda: [tx._enlist(name, {}, external=True, **settings).get("sql") or {} for name in databases])
-    try:
-        yield tx
-    except BaseException as error:
-        attempt.fail(error)
-        raise
-    attempt.finish()
+    async def __aenter__(self) -> AsyncTransaction:
+        return await self._enter()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._exit(error)
+
+    async def run(
+        self, function: Callable[[AsyncTransaction], Awaitable[Any]], *, key: str | None = None, attempts: int = 1
+    ) -> Result:
+        """Awaits function(tx) in a transaction. See Block.run."""
+        return await self._run(function, key, attempts)

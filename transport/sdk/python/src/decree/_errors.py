@@ -1,6 +1,7 @@
 """The exceptions of this package. Their attributes have defaults so that they can be pickled."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -64,3 +65,26 @@ class Unavailable(Error):
 
 class Refused(Error):
     """The library was used in a way that cannot be atomic, such as inside an open transaction."""
+
+
+def record_outcome(error: BaseException, txid: str, outcome: str) -> None:
+    vars(error).update(decree_outcome=outcome, decree_txid=txid)
+    if not isinstance(error, Exception):
+        with suppress(AttributeError):  # Python 3.10 has no notes.
+            error.add_note(f"the outcome of decree transaction {txid or '(not begun)'} is: {outcome}")
+
+
+def outcome_of(error: BaseException | None) -> str | None:
+    """Returns "committed", "aborted", "unknown" or "damaged" for the transaction that a cancellation interrupted.
+
+    It also accepts KeyboardInterrupt, and the TimeoutError that asyncio raises for a cancellation.
+    It returns None if the exception says nothing about a transaction.
+    """
+    seen = set()
+    while error is not None and id(error) not in seen:
+        if outcome := vars(error).get("decree_outcome"):
+            return str(outcome)
+        seen.add(id(error))
+        # The context of other exceptions can be about an earlier transaction.
+        error = error.__cause__ or (None if isinstance(error, Exception) else error.__context__)
+    return None

@@ -9,9 +9,12 @@ import tempfile
 import time
 from collections import deque
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
+
+from ._io import IO
 
 #: The path of a PEM file, or its text.
 PEM = str | os.PathLike[str] | None
@@ -38,19 +41,13 @@ class Response(NamedTuple):
 
 
 class Connection:
-    """An HTTP/1.1 connection, used by one thread at a time. It must be closed after any exception."""
+    """An HTTP/1.1 connection, used by one thread or task at a time. It must be closed after any exception."""
 
-    def __init__(self, node: "Node", timeout: float) -> None:
-        self.node, self.pid, self.reusable = node, os.getpid(), True
+    def __init__(self, node: "Node", sock: socket.socket) -> None:
+        self.node, self.socket, self.pid, self.reusable = node, sock, os.getpid(), True
         self.buffer = bytearray()
-        self.socket = socket.create_connection(node.address, min(timeout, CONNECT_TIMEOUT))
-        try:
-            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if node.tls:
-                self.socket = node.tls.wrap_socket(self.socket, server_hostname=node.address[0])
-        except BaseException:
-            self.close()
-            raise
+        #: How many seconds each wait for the node may take.
+        self.timeout = CONNECT_TIMEOUT
 
     def close(self) -> None:
         self.socket.close()
@@ -69,21 +66,22 @@ class Connection:
         poll.register(self.socket, select.POLLIN)
         return bool(poll.poll(0))
 
-    def send(self, path: str, headers: str, body: bytes, timeout: float) -> None:
+    async def send(self, path: str, headers: str, body: bytes, timeout: float) -> None:
         """Sends a POST request. The timeout also applies to each wait for its response."""
-        if self.socket.gettimeout() != timeout:
-            self.socket.settimeout(timeout)
+        self.timeout = timeout
         head = (
             f"POST {self.node.prefix}{path} HTTP/1.1\r\nHost: {self.node.host}\r\n{headers}"
             f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         )
-        self.socket.sendall(head.encode("latin-1") + body)
+        rest = memoryview(head.encode("latin-1") + body)
+        while rest:
+            rest = rest[await self.node.io.transfer(self.socket, timeout, partial(self.socket.send, rest), True) :]
 
-    def receive(self) -> Response:
+    async def receive(self) -> Response:
         """Reads a response. It raises OSError if the response is incomplete or malformed."""
         status = 100
         while status < 200:
-            head = self._read_until(b"\r\n\r\n").lower()
+            head = (await self._read_until(b"\r\n\r\n")).lower()
             if not (match := _STATUS.match(head)):
                 raise ConnectionError("the response is not HTTP/1.1")
             status, self.reusable = int(match[2]), match[1] == b"1"
@@ -93,49 +91,54 @@ class Connection:
         if status in (204, 304):
             body = b""
         elif b"chunked" in headers.get(b"transfer-encoding", b""):
-            body = self._read_chunks()
+            body = await self._read_chunks()
         elif (length := headers.get(b"content-length", b"")).isdigit():
-            body = self._read(int(length))
+            body = await self._read(int(length))
         else:
             self.reusable = False
-            body = self._read(len(self.buffer)) + b"".join(iter(lambda: self.socket.recv(65536), b""))
+            while data := await self._recv():
+                self.buffer += data
+            body = await self._read(len(self.buffer))
         return Response(status, headers, body)
 
-    def _read_chunks(self) -> bytes:
+    async def _read_chunks(self) -> bytes:
         chunks: list[bytes] = []
-        while match := _CHUNK_SIZE.match(self._read_until(b"\r\n")):
+        while match := _CHUNK_SIZE.match(await self._read_until(b"\r\n")):
             if not (size := int(match[0], 16)):
-                while self._read_until(b"\r\n"):  # These are the trailers.
+                while await self._read_until(b"\r\n"):  # These are the trailers.
                     pass
                 return b"".join(chunks)
-            chunks.append(self._read(size, skip=2))
+            chunks.append(await self._read(size, skip=2))
         raise ConnectionError("the response has a malformed chunk")
 
-    def _read_until(self, separator: bytes) -> bytes:
+    async def _read_until(self, separator: bytes) -> bytes:
         while (end := self.buffer.find(separator)) < 0:
             if len(self.buffer) > MAX_HEADER_BYTES:
                 raise ConnectionError("the response's headers are too long")
-            self._fill()
-        return self._read(end, len(separator))
+            await self._fill()
+        return await self._read(end, len(separator))
 
-    def _read(self, size: int, skip: int = 0) -> bytes:
+    async def _read(self, size: int, skip: int = 0) -> bytes:
         while len(self.buffer) < size + skip:
-            self._fill()
+            await self._fill()
         data = bytes(self.buffer[:size])
         del self.buffer[: size + skip]
         return data
 
-    def _fill(self) -> None:
-        if not (data := self.socket.recv(65536)):
+    async def _fill(self) -> None:
+        if not (data := await self._recv()):
             raise ConnectionError("the connection was closed before the response was complete")
         self.buffer += data
+
+    async def _recv(self) -> bytes:
+        return await self.node.io.transfer(self.socket, self.timeout, partial(self.socket.recv, 65536))
 
 
 class Node:
     """One endpoint and its idle connections."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
-        parts = urlsplit(url)
+    def __init__(self, url: str, tls: ssl.SSLContext | None, io: IO) -> None:
+        self.io, parts = io, urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(f"endpoint {url!r} must have the form http://HOST:PORT or https://HOST:PORT")
         self.url, self.prefix = url, quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
@@ -148,6 +151,19 @@ class Node:
         self.idle: deque[Connection] = deque()  # pop and append are atomic
         #: When a call last failed here, by time.monotonic.
         self.failed_at = float("-inf")
+
+    async def connect(self, timeout: float) -> Connection:
+        timeout = min(timeout, CONNECT_TIMEOUT)
+        sock = await self.io.connect(self.address, timeout)
+        try:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self.tls:
+                sock = self.tls.wrap_socket(sock, server_hostname=self.address[0], do_handshake_on_connect=False)
+                await self.io.transfer(sock, timeout, sock.do_handshake)
+        except BaseException:
+            sock.close()
+            raise
+        return Connection(self, sock)
 
     def take_idle(self) -> Connection | None:
         with suppress(IndexError):

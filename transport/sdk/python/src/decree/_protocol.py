@@ -14,6 +14,12 @@ ISOLATION_LEVELS = ("read committed", "repeatable read", "serializable")
 CONFLICTS = ("40001", "40P01", "55P03", 1205, 1213, 1614, 3572)
 # After a deadlock, MySQL rejects the ORM's ROLLBACK TO SAVEPOINT with one of these.
 SAVEPOINT_LOST = (1305, 1399)
+# These are the base classes of the errors in PEP 249, SQLAlchemy and asyncpg.
+DATABASE_ERRORS = (
+    *("DatabaseError", "InterfaceError"),
+    *("DBAPIError", "PendingRollbackError"),
+    *("PostgresError", "InternalClientError"),
+)
 # An application has few combinations of participants and settings, unless it computes its lock timeouts.
 MAX_TEMPLATES = 256
 
@@ -93,7 +99,7 @@ def has_class(error: BaseException, *names: str) -> bool:
 
 
 def is_database_error(error: BaseException) -> bool:
-    return has_class(error, "DatabaseError", "InterfaceError", "DBAPIError", "PendingRollbackError")
+    return has_class(error, *DATABASE_ERRORS)
 
 
 def is_conflict(error: BaseException | None) -> bool:
@@ -108,7 +114,8 @@ def is_conflict(error: BaseException | None) -> bool:
                 code = code.get("C")
             if any(c in CONFLICTS for c in (code, getattr(error, "sqlstate", ""), getattr(error, "pgcode", ""))):
                 return True
-        error = error.__cause__ or (error.__context__ if code in SAVEPOINT_LOST else None)
+        # Some ORMs keep the driver's error only in the attribute orig.
+        error = error.__cause__ or (error.__context__ if code in SAVEPOINT_LOST else getattr(error, "orig", None))
     return False
 
 
@@ -131,3 +138,13 @@ def ends_transaction(sql: str, postgres: bool) -> bool:
         return False
     sql = _QUOTED.sub(" ", sql)
     return bool(_FIRST_ENDS.match(sql) or (postgres and _LATER_ENDS.search(sql)))
+
+
+_READ = re.compile(r"[\s(]*(?:select|with|values|table|show|explain|set|savepoint|release|rollback)\b", re.IGNORECASE)
+_WRITE = re.compile(r"(?<!\.)\b(?:into|delete|update)\b|;\s*\S", re.IGNORECASE)
+
+
+def may_write(sql: str) -> bool:
+    """Reports whether a statement's text could change or lock rows. It cannot see what a function does."""
+    sql = _QUOTED.sub(" ", sql)
+    return not _READ.match(sql) or bool(_WRITE.search(sql))

@@ -2,25 +2,25 @@
 
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, NoReturn
 
 from ._begin import Begin
-from ._client import Client, Encoded, Result, encode, result_of
+from ._cluster import Cluster
 from ._errors import Aborted, Damaged, Refused, Rejected, Unavailable, Unknown
+from ._io import GRACE, run
+from ._messages import Encoded, Result, encode, result_of
 from ._protocol import JSON, rejected_with
-
-# After an interruption, each call to decree gets this many seconds. The caller has already run out of time.
-GRACE = 5.0
 
 log = logging.getLogger("decree")
 
 
-class Transaction:
-    """An open transaction. Use it only inside its block, from one thread."""
+class BaseTransaction:
+    """What Transaction and AsyncTransaction have in common."""
 
-    def __init__(self, client: Client, txid: str, header: str, secret: str | None = None) -> None:
+    def __init__(self, client: Cluster, txid: str, header: str, secret: str | None = None) -> None:
         self.txid = txid
         self._header = header
         #: The result, once the transaction has committed. It stays None in a joined transaction.
@@ -39,6 +39,9 @@ class Transaction:
         self._may_have_prepared = False
         # decree's report of the abort, once there is one.
         self._confirmed: Aborted | None = None
+        # How many calls of add and prepare have not been awaited to their end.
+        self._unfinished = 0
+        self._outer = _innermost()
 
     @property
     def header(self) -> str:
@@ -50,15 +53,6 @@ class Transaction:
     def header(self, value: str) -> None:
         self._header = value
 
-    def add(self, participant: str, payload: Any) -> None:
-        """Adds a branch that decree runs when the transaction commits."""
-        self._enlist(participant, {"json": payload})
-
-    def prepare(self, participant: str, payload: Any) -> Any:
-        """Prepares a branch now and returns its result. Raises Aborted if the participant votes no."""
-        self._may_have_prepared = True
-        return self._enlist(participant, {"json": payload}, prepare=True).get("result")
-
     def on_commit(self, hook: Callable[[], object]) -> None:
         """Calls hook after the transaction has committed. A joined transaction cannot have hooks."""
         self._check_open()
@@ -68,7 +62,7 @@ class Transaction:
         if not self._open:
             raise Refused(f"the block of transaction {self.txid} has ended", self.txid)
 
-    def _enlist(self, participant: str, branch: JSON, **options: object) -> JSON:
+    async def _enlist(self, participant: str, branch: JSON, **options: object) -> JSON:
         self._check_open()
         try:
             # An older cluster would take a second identical branch for a retry, and run it only once.
@@ -80,34 +74,34 @@ class Transaction:
             if not options and "branches" in self._commit_request:
                 self._commit_request["branches"].append(Encoded(encode(branch).decode()))
                 return {}
-            self._check_begin()
+            await self._check_begin()
             headers = f"Decree-Call-Id: {os.urandom(16).hex()}\r\n"
             try:
-                return self._call("enlist", {"branch": branch, **options}, headers=headers)
+                return await self._call("enlist", {"branch": branch, **options}, headers=headers)
             except Rejected as error:
-                self._raise(error)
+                await self._raise(error)
         except BaseException as error:
             # Even if the application catches this, the rest must not commit without the branch.
             self._failure = self._failure or error
             raise
 
-    def _call(self, verb: str, body: JSON, **options: Any) -> JSON:
+    async def _call(self, verb: str, body: JSON, **options: Any) -> JSON:
         begin = self._begin
         if begin and not begin.succeeded and not begin.rejection:
             body = body | {"begin": begin.request}
         try:
-            return self._client._post(f"/{self.txid}:{verb}", body | self._joined, self.txid, **options)
+            return await self._client._call(f"/{self.txid}:{verb}", body | self._joined, self.txid, **options)
         except Rejected as error:
             if begin and ("begin" in body or error.reason == "TEMPLATE_STALE"):
                 begin.drop_template()
             raise
 
-    def _check_begin(self) -> None:
+    async def _check_begin(self) -> None:
         """Raises the error of :begin if that is known to have failed."""
         if self._begin:
             self._begin.poll()
             if self._begin.rejection:
-                self._raise(self._begin.rejection)
+                await self._raise(self._begin.rejection)
             if self._begin.expired or self._begin.overdue():
                 raise self._timed_out()
 
@@ -119,7 +113,7 @@ class Transaction:
             f"another caller requested the commit of {self.txid}, which may lack some of this block's work", self.txid
         )
 
-    def _raise(self, error: Rejected) -> NoReturn:
+    async def _raise(self, error: Rejected) -> NoReturn:
         """Raises a rejection, as Aborted if that is what it means."""
         if error.reason == "TEMPLATE_STALE":
             raise Aborted(error.message, self.txid, "refused", "", error.message, retry=True) from error
@@ -128,7 +122,7 @@ class Transaction:
         # Only :abort returns the reason. Delivery could wait for this thread's own open branches.
         aborted = Aborted(error.message, self.txid)
         with suppress(Rejected, Unavailable, Unknown):
-            aborted = self._abort(None, wait="decision")
+            aborted = await self._abort(None, wait="decision")
         aborted.values = error._values or aborted.values  # A joined service does not get them from :abort.
         raise aborted from None
 
@@ -141,15 +135,15 @@ class Transaction:
         detail = "decree did not confirm the abort"
         return Aborted(f"transaction {self.txid} was aborted: {detail}", self.txid, "client", "", detail, no_rerun=True)
 
-    def _commit(self, patience: float | None = None) -> None:
+    async def _commit(self, patience: float | None = None) -> None:
         try:
-            answer = self._call("commit", self._commit_request, commits=True, patience=patience)
+            answer = await self._call("commit", self._commit_request, commits=True, patience=patience)
         except (Rejected, Unknown) as error:
             if rejected_with(error, "SEALED") or rejected_with(error.__cause__, "SEALED"):
                 self.result = None
                 raise self._taken_over() from None
             if isinstance(error, Rejected):
-                self._raise(error)
+                await self._raise(error)
             raise
         self.result = self._result_of(answer | {"replayed": False})
 
@@ -160,12 +154,12 @@ class Transaction:
             self._confirmed = aborted
             raise
 
-    def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
+    async def _abort(self, cause: BaseException | None, patience: float | None = None, **body: str) -> Aborted:
         """Aborts the transaction and returns decree's confirmation. Without one, it raises an error."""
         if cause is not None:
             body["reason"] = abort_reason(cause)
         try:
-            self._result_of(self._call("abort", body, patience=patience))
+            self._result_of(await self._call("abort", body, patience=patience))
         except Aborted as aborted:
             return aborted
         except Rejected as error:
@@ -174,16 +168,16 @@ class Transaction:
                 raise
             # decree may have rejected only the :begin that the call carried.
             begin.rejection = error
-            return self._abort(cause, patience, **body)
+            return await self._abort(cause, patience, **body)
         raise Rejected(f"transaction {self.txid} has committed", self.txid, "TRANSACTION_COMMITTED", 409)
 
-    def _resolve(self, cause: BaseException) -> None:
+    async def _resolve(self, cause: BaseException) -> None:
         """Ends the doubt after a :commit that was cut short.
 
         If it returns, either result is set, or decree has confirmed an abort.
         """
         try:
-            self._abort(cause, GRACE, wait="decision")
+            await self._abort(cause, GRACE, wait="decision")
             return
         except Damaged:
             raise
@@ -194,7 +188,7 @@ class Transaction:
         # Repeating the :commit adds the branches' results, and waits until the writes are visible.
         self.result = Result(self.txid, owed=tuple(sorted(self._enlisted)))
         try:
-            self._commit(GRACE)
+            await self._commit(GRACE)
         except Damaged:
             self.result = None
             raise
@@ -202,6 +196,58 @@ class Transaction:
             if not self.result:
                 raise
             log.warning("transaction %s has committed, but its results are unavailable: %r", self.txid, error)
+
+
+class Transaction(BaseTransaction):
+    """An open transaction. Use it only inside its block, from one thread."""
+
+    def add(self, participant: str, payload: Any) -> None:
+        """Adds a branch that decree runs when the transaction commits."""
+        run(self._enlist(participant, {"json": payload}))
+
+    def prepare(self, participant: str, payload: Any) -> Any:
+        """Prepares a branch now and returns its result. Raises Aborted if the participant votes no."""
+        self._may_have_prepared = True
+        return run(self._enlist(participant, {"json": payload}, prepare=True)).get("result")
+
+
+class AsyncTransaction(BaseTransaction):
+    """An open transaction of an asynchronous block. Its hooks can be coroutine functions."""
+
+    def add(self, participant: str, payload: Any) -> Coroutine[Any, Any, None]:
+        """See Transaction.add. The block aborts unless the result is awaited."""
+        self._unfinished += 1
+        return self._awaited(participant, payload)
+
+    def prepare(self, participant: str, payload: Any) -> Coroutine[Any, Any, Any]:
+        """See Transaction.prepare. The block aborts unless the result is awaited."""
+        self._unfinished += 1
+        self._may_have_prepared = True
+        return self._awaited(participant, payload, prepare=True)
+
+    async def _awaited(self, participant: str, payload: Any, **options: object) -> Any:
+        try:
+            return (await self._enlist(participant, {"json": payload}, **options)).get("result")
+        finally:
+            self._unfinished -= 1
+
+
+# This is never reset, because a framework may enter and leave a block in different contexts.
+latest: ContextVar[BaseTransaction | None] = ContextVar("decree_transaction", default=None)
+
+
+def _innermost() -> BaseTransaction | None:
+    tx = latest.get()
+    while tx and not tx._open:
+        tx = tx._outer
+    return tx
+
+
+def current() -> Transaction:
+    """Returns the transaction of the innermost block, for code that is not given it, such as a decorated function."""
+    if not isinstance(tx := _innermost(), Transaction):
+        raise Refused("there is no current transaction; call this inside a synchronous block")
+    return tx
 
 
 def abort_reason(cause: BaseException) -> str:

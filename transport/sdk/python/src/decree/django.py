@@ -1,20 +1,27 @@
 """Transaction blocks for Django, on PostgreSQL and MySQL."""
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
-from typing import Any
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, ParamSpec, TypeVar
 
 from django.db import Error, connections, transaction
 
-from . import _block
-from ._branch import Branch
-from ._client import Client
-from ._drivers import driver_for
+from ._block import Block, checked
+from ._cluster import Cluster
+from ._drivers import IN_ERROR, Driver
 from ._errors import Refused
-from ._transaction import Transaction
+from ._simulation import SimulatedClient, Simulation
+from .adapter import Adapter, Stack, driver_for
+
+__all__ = ["Simulation", "atomic", "join", "simulate"]
+
+R = TypeVar("R")
+P = ParamSpec("P")
+
+IN_TRANSACTION = "database {!r} is already in a transaction; call decree outside of atomic() and ATOMIC_REQUESTS"
 
 
-class _Branch(Branch):
+class _Adapter(Adapter[str]):
     # This is set for as long as the branch is responsible for the connection.
     block: Any = None
     hooks: Sequence[Any] = ()
@@ -24,6 +31,10 @@ class _Branch(Branch):
             raise TypeError(f"expected an alias in DATABASES, not {alias!r}; attempts is an argument of run")
         self.alias, self.connection = alias, connections[alias]
 
+    @classmethod
+    def is_database(cls, value: object) -> bool:
+        return isinstance(value, str) and value in connections
+
     def check(self) -> None:
         if self.connection.connection is None and not self.connection.in_atomic_block:
             try:
@@ -32,10 +43,7 @@ class _Branch(Branch):
                 self.disconnect()  # Django would keep a connection whose set-up was interrupted.
                 raise
         if self.connection.in_atomic_block or not self.connection.autocommit:
-            raise Refused(
-                f"database {self.alias!r} is already in a transaction; "
-                "call decree outside of atomic(), ATOMIC_REQUESTS and django.test.TestCase"
-            )
+            raise Refused(IN_TRANSACTION.format(self.alias))
 
     def open(self) -> None:
         self.block = transaction.atomic(self.alias, durable=True)
@@ -66,25 +74,21 @@ class _Branch(Branch):
     def has_hooks(self) -> bool:
         return bool(self.hooks)
 
-    def rollback(self) -> None:
+    def release(self, committed: bool) -> None:
         if not self.driver or self.connection.closed_in_transaction:
             self.close()
-        self.run_undo()
         if self.block:
-            self.connection.set_rollback(True)
-            self.commit()
-
-    def commit(self) -> None:
-        if self.block:
+            if not committed:
+                self.connection.set_rollback(True)
             self.block.__exit__(None, None, None)
             if self.connection.in_atomic_block:  # An inner atomic() was never left.
                 self.disconnect()
-            self.release()
+            self.unguard()
 
     def close(self) -> None:
         if self.block:
             self.disconnect()
-            self.release()
+            self.unguard()
 
     def disconnect(self) -> None:
         """Makes Django connect again for the next statement, which resets the rest of its state."""
@@ -95,7 +99,7 @@ class _Branch(Branch):
             connection.close()
         connection.connection = None
 
-    def release(self) -> None:
+    def unguard(self) -> None:
         if self.wrap in self.connection.execute_wrappers:
             self.connection.execute_wrappers.remove(self.wrap)
         self.block = self.driver = None
@@ -106,36 +110,99 @@ class _Branch(Branch):
             self.connection.run_and_clear_commit_hooks()
 
 
-def _is_database(value: object) -> bool:
-    return isinstance(value, str) and value in connections
+class _IdleDriver(Driver):
+    """A simulated branch has no statements of decree's, and its savepoint does the rollback."""
+
+    def start(self, statements: Sequence[str], begin: bool = False) -> None:
+        pass
+
+    async def finish(self) -> None:
+        pass
+
+    async def rollback(self) -> None:
+        pass
 
 
-def atomic(
-    *,
-    client: Client | None = None,
-    timeout: float = 30,
-    isolation: str | None = None,
-    lock_timeout: float | str | None = None,
-    **aliases: str,
-) -> _block.Block[str]:
-    """Returns a block that commits in all databases or in none.
+class _SimulatedAdapter(_Adapter):
+    """Uses an ordinary atomic block, which is a savepoint inside a TestCase."""
 
-    The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
-    Each other keyword names a participant, and its value is the alias of that database in DATABASES.
+    def check(self) -> None:
+        if self.connection.in_atomic_block and not self.connection.atomic_blocks[-1]._from_testcase:
+            raise Refused(IN_TRANSACTION.format(self.alias))
+
+    def open(self) -> None:
+        self.earlier_hooks = len(self.connection.run_on_commit)
+        self.block = transaction.atomic(self.alias, durable=True)
+        self.block.__enter__()
+        self.driver = _IdleDriver(None)
+
+    def flush(self) -> bool:
+        if driver_for(self.connection.connection).status() == IN_ERROR:
+            with self.connection.cursor() as cursor:
+                cursor.execute("SELECT 1")  # This fails as PREPARE TRANSACTION would.
+        return super().flush()
+
+    def seal(self) -> None:
+        hooks = self.connection.run_on_commit
+        self.hooks, self.connection.run_on_commit = hooks[self.earlier_hooks :], hooks[: self.earlier_hooks]
+
+    def release(self, committed: bool) -> None:
+        if block := self.block:
+            self.unguard()
+            if not committed:
+                self.connection.set_rollback(True)
+            block.__exit__(None, None, None)
+
+    def run_hooks(self) -> None:
+        if self.connection.in_atomic_block:  # They wait for captureOnCommitCallbacks, as all hooks in a TestCase do.
+            self.connection.run_on_commit += self.hooks
+        else:
+            super().run_hooks()
+
+
+def _simulation_of_test_case(aliases: Collection[str]) -> Simulation | None:
+    """Returns a simulation if TestCase or pytest-django has wrapped the databases in a transaction."""
+    if not any(alias in connections and _test_case_blocks(connections[alias]) for alias in aliases or ["default"]):
+        return None
+    # All blocks of a test must find the same simulation, whichever aliases they have.
+    owner = next(blocks[-1] for c in connections.all(initialized_only=True) if (blocks := _test_case_blocks(c)))
+    simulation: Simulation = vars(owner).setdefault("_decree_simulation", Simulation())
+    return simulation
+
+
+def _test_case_blocks(connection: Any) -> list[Any]:
+    # Django's own durable blocks make the same exception.
+    return [block for block in getattr(connection, "atomic_blocks", ()) if block._from_testcase]
+
+
+class _Block(Block[str]):
+    async def _resources(self) -> tuple[Mapping[str, Adapter[str]], Cluster]:
+        if simulation := Simulation.active or _simulation_of_test_case(self._databases.values()):
+            return await checked(_SimulatedAdapter, self._databases), SimulatedClient(simulation)
+        return await super()._resources()
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        # A view is exempt from ATOMIC_REQUESTS in the databases of its block.
+        decorated = super().__call__(function)
+        exempt = getattr(function, "_non_atomic_requests", ())
+        vars(decorated)["_non_atomic_requests"] = {*exempt, *self._databases.values()}
+        return decorated
+
+
+class _Stack(Stack[str]):
+    _block = _Block
+
+
+_stack = _Stack(_Adapter)
+
+#: The value of each participant's keyword is the alias of its database in DATABASES.
+atomic, join = _stack.transaction, _stack.join
+
+
+def simulate(**participants: Callable[[Any], Any]) -> Simulation:
+    """Returns a context manager for tests. Inside it, Django blocks use ordinary transactions and no cluster.
+
+    Each keyword names a participant. Its function gets the payload of tx.add or tx.prepare, and
+    returns the result or raises Aborted for a no vote.
     """
-    settings = _block.settings(aliases, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.Block(_Branch, aliases, client, timeout, settings)
-
-
-def join(
-    header: str,
-    /,
-    *,
-    client: Client | None = None,
-    isolation: str | None = None,
-    lock_timeout: float | str | None = None,
-    **aliases: str,
-) -> AbstractContextManager[Transaction]:
-    """Returns a block that prepares its work as part of the calling service's transaction."""
-    settings = _block.settings(aliases, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.join(_Branch, aliases, client, header, settings)
+    return Simulation(participants)

@@ -1,39 +1,43 @@
-"""Transaction blocks for psycopg 3."""
+"""Transaction blocks for psycopg 3, with synchronous or asynchronous connections."""
 
 import functools
-from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, TypeVar
 
-from psycopg import Connection
+from psycopg import AsyncConnection, Connection
 from psycopg.sql import Composable
 
-from . import _block
-from ._branch import Branch
-from ._client import Client
-from ._drivers import IDLE, UNKNOWN, Psycopg
+from ._drivers import IDLE, UNKNOWN
 from ._errors import Refused
-from ._transaction import Transaction
+from .adapter import Adapter, AsyncStack, Stack, driver_for
+
+T = TypeVar("T")
 
 
 @functools.lru_cache(maxsize=32)
 def _screening(factory: type[Any]) -> type[Any]:
-    """Returns a cursor class that lets its connection's branch screen each statement."""
+    """Returns a cursor class that lets its connection's adapter screen each statement."""
 
     class Cursor(factory):  # type: ignore[misc]
         def execute(self, query: Any, *args: Any, **options: Any) -> Any:
-            if branch := getattr(self.connection, "_decree_branch", None):
-                branch.screen(query.as_bytes(self) if isinstance(query, Composable) else query)
+            if adapter := getattr(self.connection, "_decree_adapter", None):
+                adapter.screen(query.as_bytes(self) if isinstance(query, Composable) else query)
             return super().execute(query, *args, **options)
 
     return Cursor
 
 
-class _Branch(Branch):
+class _Adapter(Adapter[T]):
     """It does the bookkeeping of Connection.transaction itself, which would send BEGIN separately."""
 
-    def __init__(self, connection: Connection[Any]) -> None:
-        if not isinstance(connection, Connection):
-            raise TypeError(f"expected a synchronous psycopg.Connection, not {type(connection).__name__}")
+    kind: type[Any] = Connection
+    saved: tuple[bool, Any] | None = None
+
+    def __init__(self, connection: T) -> None:
+        if not isinstance(connection, self.kind):
+            raise TypeError(
+                f"expected a psycopg.{self.kind.__name__}, not {type(connection).__name__}; "
+                "transaction and join take a Connection, and async_transaction and async_join an AsyncConnection"
+            )
         self.connection: Any = connection
 
     def check(self) -> None:
@@ -46,7 +50,7 @@ class _Branch(Branch):
         connection = self.connection
         connection._check_connection_ok()
         self.saved = connection._autocommit, connection.cursor_factory
-        self.driver = Psycopg(connection)
+        self.driver = driver_for(connection)
         connection._num_transactions = 1  # psycopg now rejects commit() and rollback().
 
     def can_reopen(self) -> bool:
@@ -54,63 +58,31 @@ class _Branch(Branch):
 
     def guard(self) -> None:
         connection = self.connection
-        connection._decree_branch = self
+        connection._decree_adapter = self
         if isinstance(connection.cursor_factory, type):
             connection.cursor_factory = _screening(connection.cursor_factory)
         # A cursor that is older than the block is not screened. If it ends the transaction,
         # psycopg asks for a BEGIN statement before it runs anything else.
         connection._autocommit, connection._get_tx_start_command = False, self.refuse
 
-    def release(self) -> None:
-        if self.driver:
+    def release(self, committed: bool) -> None:
+        if self.saved:
             connection = self.connection
             connection._autocommit, connection.cursor_factory = self.saved
-            connection._num_transactions, connection._decree_branch = 0, None
+            connection._num_transactions, connection._decree_adapter = 0, None
             vars(connection).pop("_get_tx_start_command", None)
 
-    def rollback(self) -> None:
-        self.release()
-        self.run_undo()
-
     def close(self) -> None:
-        if self.driver:
-            self.connection.pgconn.finish()  # Connection.close can return it to its pool instead.
-            self.commit()
-
-    def commit(self) -> None:
-        self.release()
-        self.driver = None
+        self.connection.pgconn.finish()  # Connection.close can return it to its pool instead.
+        self.release(False)
 
 
-def _is_database(value: object) -> bool:
-    return isinstance(value, Connection)
+class _AsyncAdapter(_Adapter[AsyncConnection[Any]]):
+    kind = AsyncConnection
 
 
-def transaction(
-    *,
-    client: Client | None = None,
-    timeout: float = 30,
-    isolation: str | Connection[Any] | None = None,
-    lock_timeout: float | Connection[Any] | None = None,
-    **connections: Connection[Any],
-) -> _block.Block[Connection[Any]]:
-    """Returns a block that commits on all connections or on none. The other keywords name the participants.
+_stack: Stack[Connection[Any]] = Stack(_Adapter)
+_async_stack = AsyncStack(_AsyncAdapter)
 
-    The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
-    """
-    settings = _block.settings(connections, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.Block(_Branch, connections, client, timeout, settings)
-
-
-def join(
-    header: str,
-    /,
-    *,
-    client: Client | None = None,
-    isolation: str | Connection[Any] | None = None,
-    lock_timeout: float | Connection[Any] | None = None,
-    **connections: Connection[Any],
-) -> AbstractContextManager[Transaction]:
-    """Returns a block that prepares its work as part of the calling service's transaction."""
-    settings = _block.settings(connections, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.join(_Branch, connections, client, header, settings)
+transaction, join = _stack.transaction, _stack.join
+async_transaction, async_join = _async_stack.transaction, _async_stack.join

@@ -1,57 +1,51 @@
-"""Transaction blocks for SQLAlchemy sessions, on PostgreSQL and MySQL."""
+"""Transaction blocks for SQLAlchemy's Session and AsyncSession, on PostgreSQL and MySQL."""
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager
-from typing import Any
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import PendingRollbackError
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.orm.session import SessionTransactionState
+from sqlalchemy.util import await_only, greenlet_spawn
 
-from . import _block
-from ._branch import Branch
-from ._client import Client
-from ._drivers import driver_for
+from ._drivers import AsyncDriver, Asyncpg, Driver
 from ._errors import Refused
-from ._transaction import Transaction, log
+from ._io import run
+from ._protocol import may_write
+from ._sqlalchemy_binds import Bind, resolve
+from ._transaction import log
+from .adapter import Adapter, AsyncStack, Stack, driver_for
+
+if TYPE_CHECKING:  # Importing these needs greenlet.
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_scoped_session
+
+T = TypeVar("T")
+_Session: TypeAlias = "Session | scoped_session[Any]"
+_AsyncSession: TypeAlias = "AsyncSession | async_scoped_session[Any]"
+
+READ_ONLY = {"postgresql": "SET TRANSACTION READ ONLY", "mysql": "START TRANSACTION READ ONLY"}
 
 
-class _Branch(Branch):
+class _SessionWork:
+    """One attempt's use of a session, which has an adapter for each of its engines that is a participant."""
+
+    block: Any = None
     opened = flushed = False
-    # This is true while the branch itself runs the before_commit listeners.
+    # This is true while the block itself runs the before_commit listeners.
     preparing = False
 
     def __init__(self, session: Session) -> None:
-        if not isinstance(session, Session):
-            raise TypeError(f"expected a synchronous sqlalchemy.orm.Session, not {type(session).__name__}")
         self.session = session
-        self.connection: Connection | None = None
+        self.adapters: list[_Adapter[Any]] = []
         self.listeners: list[tuple[Any, Callable[..., Any]]] = []
 
-    def check(self) -> None:
-        bind = self.session.get_bind()
-        if self.session.in_transaction() or (isinstance(bind, Connection) and bind.in_transaction()):
-            raise Refused("the session is already in a transaction; commit or roll back first")
-        if self.session.twophase:
-            raise Refused("a session with twophase=True would end decree's branch itself; remove that option")
-
     def open(self) -> None:
-        self.opened = True
-        self.block = self.session.begin()
-        self.connection = self.session.connection()
-        raw = self.connection.connection.dbapi_connection
-        if getattr(raw, "autocommit", False) is True:
-            raise Refused("the engine's isolation level is AUTOCOMMIT, so its writes cannot be undone")
-        self.driver = driver_for(raw)
-        # A failed flush rolls back at once, so the undo statements cannot wait for the block to end.
-        self.listen(self.connection, "rollback", self.before_rollback)
-
-    def guard(self) -> None:
-        self.listen(self.session, "before_commit", self.refuse_session_commit)
-        self.listen(self.session, "after_begin", self.refuse_other_connection)
-        self.listen(self.connection, "commit", self.refuse_commit)
-        self.listen(self.connection, "before_cursor_execute", self.before_execute)
+        if not self.opened:
+            self.opened = True
+            self.block = self.session.begin()
+            self.listen(self.session, "before_commit", self.refuse_session_commit)
+            self.listen(self.session, "after_begin", self.after_begin)
 
     def listen(self, target: Any, name: str, listener: Callable[..., Any]) -> None:
         """Does what event.listen does, without the inspection and the registry that make it slow."""
@@ -73,28 +67,28 @@ class _Branch(Branch):
         if not session.in_nested_transaction() and not self.preparing:
             raise Refused("session.commit() would commit one database alone; use session.flush() in the block")
 
-    def refuse_other_connection(self, _session: Session, _block: Any, connection: Connection) -> None:
-        if connection is not self.connection:
+    def after_begin(self, _session: Session, block: Any, connection: Connection) -> None:
+        first = self.adapters[0]
+        if block.nested:
+            return
+        if block is not self.block:
             # The session keeps this connection even if the application catches the error.
-            self.listen(connection, "before_cursor_execute", self.before_execute)
-            self.refuse("the session was rolled back or has a second engine, so this work is not in the branch")
+            self.listen(connection, "before_cursor_execute", first.before_execute)
+            first.refuse("the session was rolled back inside the block, so this work is not in the branch")
+        if not any(adapter.bind in (connection, connection.engine) for adapter in self.adapters):
+            # This is a replica or another database. A function could write, which only the server can see.
+            own_transaction = block._connections[connection][3] and not connection._is_autocommit_isolation()
+            if own_transaction and (sql := READ_ONLY.get(connection.dialect.name)):
+                connection.exec_driver_sql(sql)
+            self.listen(connection, "before_cursor_execute", self.refuse_write)
 
-    def refuse_commit(self, _connection: Connection) -> None:
-        self.close()  # SQLAlchemy sends no ROLLBACK after a commit that failed.
-        self.refuse()
-
-    def before_execute(self, _connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
-        self.screen(sql)
+    def refuse_write(self, connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
+        if may_write(sql):
+            self.adapters[0].refuse(
+                f"the session sent a write or a row lock to {connection.engine.url!r}, which is not part of the "
+                "transaction; route it to a participant's engine, or add that engine as participant=(session, engine)"
+            )
         return sql, parameters
-
-    def before_rollback(self, connection: Connection) -> None:
-        if not connection.invalidated:
-            self.run_undo()
-        self.driver = None  # The connection can return to its pool before the block ends.
-
-    def translate(self, error: Exception) -> None:
-        if self.connection:
-            self.connection._handle_dbapi_exception(error, None, None, None, None)
 
     def flush(self) -> bool:
         if not self.block.is_active:
@@ -112,83 +106,192 @@ class _Branch(Branch):
             self.session.flush()
         return True
 
-    def seal(self) -> None:
-        self.block._state = SessionTransactionState.PREPARED
-
-    def has_hooks(self) -> bool:
-        return bool(self.session.dispatch.after_commit)
-
-    def rollback(self) -> None:
+    def roll_back(self) -> None:
         if not self.opened:
             return
-        self.failure = None  # SQLAlchemy first rolls back to any open savepoints.
+        self.opened = False
+        for adapter in self.adapters:
+            adapter._failure = None  # SQLAlchemy first rolls back to any open savepoints.
         try:
             self.session.rollback()
         except BaseException:
             self.close()
-            self.session.close()
             raise
         finally:
             self.stop_listening()
+
+    def close(self) -> None:
+        for adapter in self.adapters:
+            adapter.wait(adapter._close())
+        # Unlike a rollback, closing does not mark the committed objects as unsaved.
+        self.session.close()
+
+    def commit(self) -> None:
+        if not self.opened:
+            return
+        self.opened, session = False, self.session
+        try:
+            self.block.commit()
+        except BaseException as error:
+            commit_failed = self.block._state is SessionTransactionState.PREPARED
+            hooks = (
+                session.dispatch.after_commit if session.in_transaction() else session.dispatch.after_transaction_end
+            )
+            if commit_failed:
+                self.close()
+                session.dispatch.after_commit(session)
+            else:
+                session.close()
+            if (hooks and not commit_failed) or not isinstance(error, Exception):
+                raise
+            txid = self.adapters[0]._sql.txid
+            log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", txid, error)
+
+
+class _Adapter(Adapter[T]):
+    """One connection of a session."""
+
+    asynchronous = False
+
+    def __init__(self, work: _SessionWork, bind: Bind) -> None:
+        self.work, self.bind = work, bind
+        self.connection: Connection | None = None
+        work.adapters.append(self)
+
+    @classmethod
+    def for_attempt(cls, databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
+        works: dict[Session, _SessionWork] = {}
+        return {
+            name: cls(works.get(session) or works.setdefault(session, _SessionWork(session)), bind)
+            for name, (session, bind) in resolve(databases, cls.asynchronous).items()
+        }
+
+    def wait(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs a coroutine from inside one of SQLAlchemy's synchronous calls."""
+        run(work)
+
+    def check(self) -> None:
+        session, bind = self.work.session, self.bind
+        if (session.in_transaction() and not self.work.opened) or (
+            isinstance(bind, Connection) and bind.in_transaction()
+        ):
+            raise Refused("the session is already in a transaction; commit or roll back first")
+        if session.twophase:
+            raise Refused("a session with twophase=True would end decree's branch itself; remove that option")
+
+    def open(self) -> None:
+        self.work.open()
+        self.connection = self.work.session.connection({"bind": self.bind})
+        raw = self.connection.connection.dbapi_connection
+        if getattr(raw, "autocommit", False) is True:
+            raise Refused("the engine's isolation level is AUTOCOMMIT, so its writes cannot be undone")
+        self.driver = self.driver_for(raw)
+        # A failed flush rolls back at once, so the undo statements cannot wait for the block to end.
+        self.work.listen(self.connection, "rollback", self.before_rollback)
+
+    def driver_for(self, raw: Any) -> Driver:
+        return driver_for(raw)
+
+    def guard(self) -> None:
+        self.work.listen(self.connection, "commit", self.refuse_commit)
+        self.work.listen(self.connection, "before_cursor_execute", self.before_execute)
+
+    def refuse_commit(self, _connection: Connection) -> None:
+        self.close()  # SQLAlchemy sends no ROLLBACK after a commit that failed.
+        self.refuse()
+
+    def before_execute(self, _connection: Connection, _cursor: Any, sql: str, parameters: Any, *_: Any) -> Any:
+        self.screen(sql)
+        return sql, parameters
+
+    def before_rollback(self, connection: Connection) -> None:
+        if not connection.invalidated:
+            self.wait(self._undo())
+        self.driver = None  # The connection can return to its pool before the block ends.
+
+    def translate(self, error: Exception) -> None:
+        if self.connection:
+            self.connection._handle_dbapi_exception(error, None, None, None, None)
+
+    def flush(self) -> bool:
+        return self.work.flush()
+
+    def seal(self) -> None:
+        self.work.block._state = SessionTransactionState.PREPARED
+
+    def has_hooks(self) -> bool:
+        return bool(self.work.session.dispatch.after_commit)
+
+    async def _roll_back(self) -> None:
+        if self.driver:
+            await self.driver.drain()
+        await self._release(False)  # The undo statements run in before_rollback.
+
+    def release(self, committed: bool) -> None:
+        if committed:
+            self.work.stop_listening()  # SQLAlchemy cannot commit without running the hooks, so run_hooks does both.
+        else:
+            self.work.roll_back()
 
     def close(self) -> None:
         if self.connection and not self.connection.closed:
             self.connection.invalidate()
         self.driver = None
 
-    def commit(self) -> None:
-        # SQLAlchemy cannot commit without running the hooks, so run_hooks does both.
-        self.stop_listening()
-
     def run_hooks(self) -> None:
-        session = self.session
+        self.work.commit()
+
+
+class _AsyncAdapter(_Adapter[T]):
+    """An AsyncSession wraps a Session, whose calls suspend if they are made in a greenlet."""
+
+    asynchronous = True
+
+    async def _call(self, method: Callable[..., Any], *args: object) -> Any:
+        return await greenlet_spawn(method, *args)
+
+    def wait(self, work: Coroutine[Any, Any, None]) -> None:
+        await_only(work)
+
+    def driver_for(self, raw: Any) -> Driver:
+        driver = driver_for(getattr(raw, "driver_connection", None))
+        if not isinstance(driver, AsyncDriver):
+            raise Refused("an AsyncSession needs the driver asyncpg, psycopg, asyncmy or aiomysql")
+        return _Asyncpg(raw) if isinstance(driver, Asyncpg) else driver
+
+
+class _Asyncpg(Asyncpg):
+    """SQLAlchemy's wrapper of an asyncpg connection has its own record of the transaction, and its own errors."""
+
+    def __init__(self, wrapper: Any) -> None:
+        super().__init__(wrapper.driver_connection)
+        self.wrapper = wrapper
+
+    def begin_statement(self) -> str:
+        level = self.wrapper.isolation_level
+        modes = {
+            f"ISOLATION LEVEL {level}".replace("_", " "): level,
+            "READ ONLY": self.wrapper.readonly,
+            "DEFERRABLE": self.wrapper.deferrable,
+        }
+        return " ".join(["BEGIN", *(mode for mode, wanted in modes.items() if wanted)])
+
+    def track(self, transaction: Any) -> None:
+        super().track(transaction)
+        self.wrapper._transaction = transaction
+        if hasattr(self.wrapper, "_started"):  # SQLAlchemy 2.0
+            self.wrapper._started = transaction is not None
+
+    async def run(self, statements: Sequence[str], begin: bool) -> None:
         try:
-            self.block.commit()
-        except BaseException as error:
-            commit_failed = self.block._state is SessionTransactionState.PREPARED
-            if commit_failed:
-                self.close()
-            hooks = (
-                session.dispatch.after_commit if session.in_transaction() else session.dispatch.after_transaction_end
-            )
-            # Unlike a rollback, closing does not mark the committed objects as unsaved.
-            session.close()
-            if commit_failed:
-                session.dispatch.after_commit(session)
-            if (hooks and not commit_failed) or not isinstance(error, Exception):
-                raise
-            log.warning("transaction %s: ignoring an error in the final, empty COMMIT: %r", self.sql.txid, error)
+            await super().run(statements, begin)
+        except Exception as error:
+            self.wrapper._handle_exception(error)
 
 
-def _is_database(value: object) -> bool:
-    return isinstance(value, Session)
+_stack: "Stack[_Session | tuple[_Session, Engine]]" = Stack(_Adapter)
+_async_stack: "AsyncStack[_AsyncSession | tuple[_AsyncSession, AsyncEngine]]" = AsyncStack(_AsyncAdapter)
 
-
-def transaction(
-    *,
-    client: Client | None = None,
-    timeout: float = 30,
-    isolation: str | Session | None = None,
-    lock_timeout: float | Session | None = None,
-    **sessions: Session,
-) -> _block.Block[Session]:
-    """Returns a block that commits all sessions or none. The other keywords name the participants.
-
-    The timeouts are in seconds. isolation is "read committed", "repeatable read" or "serializable".
-    """
-    settings = _block.settings(sessions, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.Block(_Branch, sessions, client, timeout, settings)
-
-
-def join(
-    header: str,
-    /,
-    *,
-    client: Client | None = None,
-    isolation: str | Session | None = None,
-    lock_timeout: float | Session | None = None,
-    **sessions: Session,
-) -> AbstractContextManager[Transaction]:
-    """Returns a block that prepares its work as part of the calling service's transaction."""
-    settings = _block.settings(sessions, _is_database, isolation=isolation, lock_timeout=lock_timeout)
-    return _block.join(_Branch, sessions, client, header, settings)
+#: The value of each participant's keyword is a session, or (session, engine) if the session has several engines.
+transaction, join = _stack.transaction, _stack.join
+async_transaction, async_join = _async_stack.transaction, _async_stack.join

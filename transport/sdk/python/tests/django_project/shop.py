@@ -1,0 +1,61 @@
+"""A Django project in one file: its settings, and an application that has adopted decree."""
+
+import os
+from urllib.parse import urlsplit
+
+from django.db import connections, transaction
+from django.http import JsonResponse
+from django.urls import path
+
+import decree
+
+_url = urlsplit(os.environ["ORDERS_URL"])
+SECRET_KEY, ROOT_URLCONF, USE_TZ = "test", "shop", True
+DATABASES = {
+    "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "ATOMIC_REQUESTS": True},
+    "orders": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": _url.path[1:],
+        "USER": _url.username,
+        "PASSWORD": _url.password,
+        "HOST": _url.hostname,
+        "PORT": _url.port,
+        "TEST": {"DEPENDENCIES": []},
+    },
+}
+mails = []
+
+
+def sql(alias, statement):
+    with connections[alias].cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def create_tables():
+    for alias in DATABASES:
+        sql(alias, "CREATE TABLE IF NOT EXISTS item (id int PRIMARY KEY)")
+
+
+def rows():
+    return [[id for (id,) in sql(alias, "SELECT id FROM item ORDER BY id")] for alias in DATABASES]
+
+
+def block():
+    return decree.django.atomic(billing="default", orders="orders")
+
+
+def write(id):
+    for alias in DATABASES:
+        sql(alias, f"INSERT INTO item VALUES ({id})")
+
+
+@block()
+def checkout(request, id):
+    write(id)
+    decree.current().add("events", {"order": id})
+    transaction.on_commit(lambda: mails.append(id))
+    return JsonResponse({"order": id})
+
+
+urlpatterns = [path("checkout/<int:id>", checkout)]

@@ -1,0 +1,106 @@
+"""That project's tests, which run without a cluster. test_django_suites runs them with both test runners."""
+
+from contextlib import suppress
+
+import pytest
+import shop
+from django.db import DatabaseError, transaction
+from django.test import TestCase, TransactionTestCase
+
+import decree
+
+
+class InTestCase(TestCase):
+    databases = "__all__"
+
+    @classmethod
+    def setUpTestData(cls):
+        shop.create_tables()
+
+    def test_a_view_writes_and_its_hooks_wait_for_the_capture(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            self.assertEqual(self.client.post("/checkout/1").json(), {"order": 1})
+            self.assertNotIn(1, shop.mails)
+        self.assertEqual((shop.rows(), shop.mails[-1]), ([[1], [1]], 1))
+
+    def test_an_exception_undoes_only_the_block(self):
+        shop.write(1)
+        with self.captureOnCommitCallbacks() as hooks, self.assertRaises(ZeroDivisionError), shop.block():
+            transaction.on_commit(self.fail)
+            shop.write(2)
+            raise ZeroDivisionError
+        self.assertEqual((shop.rows(), hooks), ([[1], [1]], []))
+
+    def test_a_key_is_replayed_within_one_test(self):
+        results = [shop.block().run(lambda _: shop.write(1) or 7, key="order") for _ in range(2)]
+        self.assertEqual([(result.value, result.replayed) for result in results], [(7, False), (7, True)])
+
+    test_a_key_is_free_in_the_next_test = test_a_key_is_replayed_within_one_test
+
+    def test_what_fails_in_production_fails_here(self):
+        def swallow(_):
+            with suppress(DatabaseError):
+                shop.sql("orders", "SELECT 1/0")
+
+        for error, work in (
+            (decree.Refused, lambda _: shop.sql("orders", "COMMIT")),
+            (decree.Refused, lambda tx: [tx.add("events", {}) for _ in range(2)]),
+            (decree.Refused, lambda _: shop.block().run(self.fail)),
+            (TypeError, lambda tx: tx.add("events", object())),
+            (DatabaseError, swallow),
+        ):
+            self.assertRaises(error, shop.block().run, lambda tx, work=work: shop.write(1) or work(tx))
+            self.assertEqual(shop.rows(), [[], []])
+        with transaction.atomic():
+            self.assertRaises(decree.Refused, shop.block().run, self.fail)
+
+    def test_prepare_needs_a_simulated_participant(self):
+        def pay(tx):
+            return tx.prepare("payments", {"cents": 5})
+
+        self.assertRaisesRegex(decree.Refused, r"simulate\(payments=", shop.block().run, pay)
+        with decree.django.simulate(payments=lambda payload: {"id": payload["cents"]}) as simulation:
+            self.assertEqual(shop.block().run(pay).value, {"id": 5})
+        self.assertEqual(simulation.committed, [("payments", {"cents": 5})])
+
+    def test_a_no_vote_aborts(self):
+        def decline(_):
+            raise decree.Aborted("declined", values={"code": 51})
+
+        for call in ("add", "prepare"):
+            simulation = decree.django.simulate(payments=decline)
+            with simulation, self.assertRaises(decree.Aborted) as caught, shop.block() as tx:
+                shop.write(1)
+                getattr(tx, call)("payments", {})
+            self.assertEqual((caught.exception.participant, caught.exception.values), ("payments", {"code": 51}))
+            self.assertEqual((shop.rows(), simulation.committed), ([[], []], []))
+
+    def test_a_service_can_join_and_its_failure_aborts_the_caller(self):
+        with decree.django.atomic() as caller, decree.django.join(caller.header, a="default", b="orders"):
+            shop.write(1)
+        with self.assertRaises(decree.Aborted), decree.django.atomic(a="default") as caller:
+            joined = decree.django.join(caller.header, b="orders")
+            with suppress(ZeroDivisionError), joined:
+                shop.write(2)
+                raise ZeroDivisionError
+        self.assertEqual(shop.rows(), [[1], [1]])
+
+
+class InTransactionTestCase(TransactionTestCase):
+    databases = "__all__"
+
+    def test_blocks_call_decree_unless_they_are_simulated(self):
+        shop.create_tables()
+        self.assertRaisesRegex(ValueError, "DECREE_ENDPOINTS", self.client.post, "/checkout/3")
+        with decree.django.simulate() as simulation:
+            self.client.post("/checkout/3")
+        self.assertEqual((shop.rows(), shop.mails[-1]), ([[3], [3]], 3))
+        self.assertEqual(simulation.committed, [("events", {"order": 3})])
+
+
+@pytest.mark.django_db(databases="__all__")
+def test_a_view_works_under_the_django_db_mark(client, django_capture_on_commit_callbacks):
+    shop.create_tables()
+    with django_capture_on_commit_callbacks(execute=True):
+        client.post("/checkout/4")
+    assert (shop.rows(), shop.mails[-1]) == ([[4], [4]], 4)
