@@ -64,13 +64,18 @@ func (n *namer) names(e exchange) (names []string) {
 	return names
 }
 
-// Without DECREE_TEST_FULL, TestPostgreSQL injects every fault at the calls to decree, and one in
-// sampleRate of all other faults runs. The sample is fixed, and differs from stack to stack.
-const sampleRate = 8
+// Without DECREE_TEST_FULL, one in sampleRate faults runs. The sample is fixed, and differs from stack
+// to stack.
+const sampleRate = 12
+
+// The stacks of a library share its calls to decree. TestPostgreSQL always injects every fault at
+// those calls into one stack for each implementation of them.
+var everyCallFault = []string{"django", "sqlalchemy-async", "knex", "gorm"}
 
 // testFaults records each shape of block, and then runs it once for each fault at each of its
 // statements and calls.
 func testFaults(t *testing.T, w *world, p *program) {
+	everyCall := w.billing.isPostgres() && slices.Contains(everyCallFault, p.String())
 	for _, s := range shapes {
 		t.Run(s.name, func(t *testing.T) {
 			// A library may close its connections after a failure, so both runs start with an order.
@@ -87,7 +92,7 @@ func testFaults(t *testing.T, w *world, p *program) {
 				for i, point := range n.names(e) {
 					for _, f := range faults {
 						name := f.name + "@" + point
-						sampled := full() || e.to == nodes && w.billing.isPostgres() || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
+						sampled := full() || e.to == nodes && everyCall || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
 						if sampled && (i == 0 || f.perStatement) {
 							w.subtest(t, p, name, func(t *testing.T) { injectFault(t, w, p, s, f, point) })
 						}

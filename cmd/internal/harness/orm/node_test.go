@@ -78,6 +78,7 @@ func TestNodeUnitTests(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(nodeStacks)...))
 	node := must(t, installed.node)
+	must(t, installed.manual) // Some tests compare the manual's code with their own.
 	env := slices.Concat(node.env, []string{"DECREE_BIN=" + must(t, installed.decree)})
 	_, err := run(installed.source(nodeLibrary), env, filepath.Join(filepath.Dir(node.args[0]), "npm"), "test")
 	check(t, err)

@@ -129,6 +129,9 @@ class Asyncpg(AsyncStack):
                     self.handles[db] = wait(self.pools[db].acquire())
 
     def sql(self, db, sql):
+        if ";" in sql:  # Only execute takes several statements.
+            wait(self.handles[db].execute(sql))
+            return None
         return wait(self.handles[db].fetchrow(sql))
 
     def plain(self, db):
