@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// This file implements docs/reference/blocks.md, apart from the work on the databases.
+// This file implements docs/reference/blocks.md and the protocol in docs/build/adapters.md,
+// apart from the work on the databases.
 
 // A Cluster opens and joins interactive transactions. *[Client] and *[Groups] implement it.
 type Cluster interface {

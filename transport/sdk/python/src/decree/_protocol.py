@@ -1,4 +1,4 @@
-"""The parts of docs/reference/blocks.md that need no I/O: settings, templates and the kinds of errors."""
+"""The parts of the protocol (docs/build/adapters.md) that need no I/O: settings, templates and kinds of errors."""
 
 import hashlib
 import re
