@@ -286,8 +286,8 @@ class Attempt(Generic[X]):
                 retryable = confirmed.retry
                 if self.phase != Phase.WORKING:
                     error = confirmed
-                elif hasattr(error, "add_note"):  # Python 3.10 has no notes.
-                    error.add_note(str(confirmed))
+                else:  # Python 3.10 has no add_note.
+                    vars(error).setdefault("__notes__", []).append(str(confirmed))
             elif self.phase == Phase.BEGINNING:
                 restartable = tx._begin is not None
                 # This is how older clusters reject an aborted branch.

@@ -99,7 +99,8 @@ def has_class(error: BaseException, *names: str) -> bool:
 
 
 def is_database_error(error: BaseException) -> bool:
-    return has_class(error, *DATABASE_ERRORS)
+    # SQLAlchemy 2.0 gives most of asyncpg's errors a class that is only called Error.
+    return has_class(error, *DATABASE_ERRORS) or hasattr(error, "sqlstate")
 
 
 def is_conflict(error: BaseException | None) -> bool:
