@@ -70,6 +70,11 @@ func commitsWithOneCall(t *testing.T, w *world, p *program) {
 		check(t, err)
 		return epoch
 	}
+	// A block waits for :begin unless it has a connection to its node. An idle one may have been
+	// closed, and a library changes nodes until it has found the leader.
+	for range w.cluster.Nodes {
+		w.wantUsable(t, p)
+	}
 	before, begin := epoch(), newGate()
 	defer begin.open()
 	p.tap.intercept(func(e exchange) action {

@@ -198,8 +198,5 @@ async def execute(adapters: Sequence[Adapter[Any]], step: str) -> None:
                 raise
             failures.append((adapter, error))
     for adapter, failure in failures:
-        try:
-            raise failure
-        except Exception:
-            await adapter._call(adapter.translate, failure)
-            raise
+        await adapter._call(adapter.translate, failure)
+        raise failure

@@ -211,7 +211,10 @@ class _Adapter(Adapter[T]):
 
     def translate(self, error: Exception) -> None:
         if self.connection:
-            self.connection._handle_dbapi_exception(error, None, None, None, None)
+            try:
+                raise error  # SQLAlchemy reads sys.exc_info, which is empty in a new greenlet.
+            except Exception:
+                self.connection._handle_dbapi_exception(error, None, None, None, None)
 
     def flush(self) -> bool:
         return self.work.flush()
