@@ -284,6 +284,25 @@ class EveryAsyncStack(EveryStack):
             result = bridge.wait(tasks[0])
             self.assertTrue(result.replayed if key else result is None)
 
+    def test_a_task_of_a_failed_attempt_cannot_write_in_the_next_one(self):
+        tasks, resume, late = [], asyncio.Event(), next(ids)
+
+        def write_late():
+            bridge.wait(resume.wait())
+            self.stack.sql("orders", f"INSERT INTO item VALUES ({late}, 'late')")
+
+        def work(tx):
+            if not tasks:
+                tasks.append(asyncio.ensure_future(bridge.spawn(write_late)))
+                raise decree.Aborted("a conflict", tx.txid, retry=True)
+            resume.set()
+            self.assertRaisesRegex(decree.Refused, "task was started", bridge.wait, tasks[0])
+            self.write()
+
+        self.block().run(work, attempts=2)
+        self.assert_written(True)
+        self.assertIsNone(self.stack.read_elsewhere("orders", late))
+
     def test_an_add_that_is_not_awaited_aborts(self):
         with self.assertRaisesRegex(decree.Refused, "await"), self.block() as tx:
             self.write()

@@ -9,6 +9,7 @@ import unittest
 from contextlib import suppress
 from unittest import mock
 
+import anyio
 import bridge
 import compatibility  # noqa: F401
 import databases
@@ -84,11 +85,45 @@ class Psycopg(EveryStack, unittest.TestCase):
         self.assert_written(True)
 
 
-class AsyncPsycopg(bridge.InLoop, EveryAsyncStack, unittest.TestCase):
+class AsyncDriver(EveryAsyncStack):
+    def test_a_task_that_outlives_a_failed_block_cannot_write(self):
+        resume = asyncio.Event()
+
+        def write_late():
+            wait(resume.wait())
+            self.stack.insert_now("orders", self.id, "late")
+
+        with self.assertRaises(ZeroDivisionError), self.block():
+            task = asyncio.ensure_future(bridge.spawn(write_late))
+            raise ZeroDivisionError
+        resume.set()
+        self.assertRaisesRegex(decree.Refused, "task was started", wait, task)
+        self.assert_written(False)
+        with self.stack.plain("orders"):  # The caller can still use the connection.
+            self.assertIsNone(self.stack.read("orders", self.id))
+
+    def test_the_timeout_error_of_anyio_leads_to_the_outcome_and_is_not_repeated_during_the_cleanup(self):
+        async def hang(_):
+            scopes[0].deadline = 0
+            await asyncio.Event().wait()
+
+        async def main():
+            with anyio.fail_after(600) as scope:
+                scopes.append(scope)
+                await self.block().block.run(hang)
+
+        scopes = []
+        with mock.patch("asyncio.wait", wraps=asyncio.wait) as waits, self.assertRaises(TimeoutError) as caught:
+            wait(main())
+        self.assertEqual(decree.outcome_of(caught.exception), "aborted")
+        self.assertLess(waits.call_count, 10)
+
+
+class AsyncPsycopg(bridge.InLoop, AsyncDriver, unittest.TestCase):
     kind, urls = stacks.AsyncPsycopg, Psycopg.urls
 
 
-class Asyncpg(bridge.InLoop, EveryAsyncStack, unittest.TestCase):
+class Asyncpg(bridge.InLoop, AsyncDriver, unittest.TestCase):
     kind, urls = stacks.Asyncpg, Psycopg.urls
 
     def test_savepoints_cursors_and_bulk_writes_are_in_the_branch(self):

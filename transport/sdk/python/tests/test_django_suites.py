@@ -18,7 +18,7 @@ class Suites(unittest.TestCase):
         self.assertIn(summary, done.stdout + done.stderr)
 
     def test_passes_with_the_runner_of_django(self):
-        self.check(["django", "test", "--noinput", "suite"], "Ran 9 tests")
+        self.check(["django", "test", "--noinput", "suite"], "Ran 11 tests")
 
     def test_passes_with_pytest_django(self):
-        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "10 passed")
+        self.check(["pytest", "-p", "no:cacheprovider", "suite.py"], "12 passed")

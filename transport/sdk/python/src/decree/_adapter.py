@@ -8,6 +8,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 from ._drivers import ACTIVE, IDLE, UNKNOWN, Driver
 from ._errors import Refused
 from ._protocol import Statements, ends_transaction, is_database_error
+from ._transaction import refuse_late_task
 
 ENDED = "a COMMIT or ROLLBACK inside the block aborts the transaction; use a savepoint to undo part of the work"
 
@@ -104,6 +105,7 @@ class Adapter(ABC, Generic[T]):
 
     def screen(self, sql: object) -> None:
         """Refuses a statement that would end the database's transaction, or run after its end."""
+        refuse_late_task()  # It could belong to an earlier attempt.
         if isinstance(sql, bytes):
             sql = sql.decode(errors="replace")
         if self._failure or not self.driver or self.driver.status() == IDLE:

@@ -111,10 +111,14 @@ class Attempt(Generic[X]):
         It returns True if the transaction has committed nevertheless.
         """
         self.tx._open = False
+        if self.io.asynchronous and self.phase >= Phase.WORKING:
+            self.tx._abandoned = True
+            latest.set(self.tx._outer)  # Only the tasks that the block has started keep the transaction.
         if not isinstance(error, Exception):
             self.interruptions.append(error)
         verdict = await self.io.protect(self._end(error), self.interruptions)
         if self.tx.result:
+            self.tx._abandoned = False
             return True
         try:
             self._raise_urgent_interruption()

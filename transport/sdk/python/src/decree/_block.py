@@ -54,6 +54,8 @@ class BaseBlock(Generic[T, X]):
         """With a header, the block joins another service's transaction."""
         if "key" in databases and header is None:
             raise Refused("a with statement cannot be skipped for a committed key; use .run(function, key=...)")
+        if isinstance(databases.get("attempts"), int):
+            raise TypeError("a with statement cannot be repeated; use .run(function, attempts=...)")
         if isinstance(client, Cluster) and not isinstance(client, self._client_class):
             raise TypeError(f"this block needs a decree.{self._client_class.__name__}, not {type(client).__name__}")
         self._adapter, self._databases, self._client = adapter, databases, client
@@ -192,7 +194,10 @@ class BaseBlock(Generic[T, X]):
 async def checked(adapter: type[Adapter[T]], databases: Mapping[str, T]) -> Mapping[str, Adapter[T]]:
     adapters = adapter.for_attempt(databases)
     for name in sorted(adapters):  # Django takes its connections here.
-        await adapters[name]._call(adapters[name].check)
+        try:
+            await adapters[name]._call(adapters[name].check)
+        except Refused as error:
+            raise Refused(f"participant {name!r}: {error}") from None
     return adapters
 
 
@@ -236,7 +241,7 @@ class Block(BaseBlock[T, Transaction]):
             raise Refused("the function is asynchronous or a generator, so its work would run after the commit")
 
         async def call(*args: Any, **options: Any) -> Any:
-            return await _call(await self._open(), lambda _: function(*args, **options), False)
+            return await _call(await self._open(), lambda _: self._check_value(function(*args, **options)), False)
 
         @functools.wraps(function)
         def decorated(*args: P.args, **options: P.kwargs) -> R:
@@ -244,6 +249,10 @@ class Block(BaseBlock[T, Transaction]):
             return result
 
         return decorated
+
+    def _check_value(self, value: R) -> R:
+        """Raises an exception if a decorated function has returned a value that must abort the transaction."""
+        return value
 
     def run(self, function: Callable[[Transaction], Any], *, key: str | None = None, attempts: int = 1) -> Result:
         """Calls function(tx) in a transaction, and returns its return value as Result.value.

@@ -1,9 +1,10 @@
 """The exceptions of this package. Their attributes have defaults so that they can be pickled."""
 
+from asyncio import CancelledError
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 
 @dataclass(eq=False)
@@ -74,17 +75,18 @@ def record_outcome(error: BaseException, txid: str, outcome: str) -> None:
             error.add_note(f"the outcome of decree transaction {txid or '(not begun)'} is: {outcome}")
 
 
-def outcome_of(error: BaseException | None) -> str | None:
-    """Returns "committed", "aborted", "unknown" or "damaged" for the transaction that a cancellation interrupted.
+def outcome_of(error: BaseException | None) -> Literal["committed", "aborted", "unknown", "damaged"] | None:
+    """Returns the outcome of the transaction that a cancellation interrupted.
 
-    It also accepts KeyboardInterrupt, and the TimeoutError that asyncio raises for a cancellation.
+    It also accepts KeyboardInterrupt, and the TimeoutError that asyncio or AnyIO raises for a cancellation.
     It returns None if the exception says nothing about a transaction.
     """
     seen = set()
     while error is not None and id(error) not in seen:
-        if outcome := vars(error).get("decree_outcome"):
-            return str(outcome)
+        if "decree_outcome" in vars(error):
+            return vars(error)["decree_outcome"]  # type: ignore[no-any-return]
         seen.add(id(error))
         # The context of other exceptions can be about an earlier transaction.
-        error = error.__cause__ or (None if isinstance(error, Exception) else error.__context__)
+        related = not isinstance(error, Exception) or isinstance(error.__context__, CancelledError)
+        error = error.__cause__ or (error.__context__ if related else None)
     return None

@@ -9,8 +9,10 @@ import errno
 import os
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -121,7 +123,10 @@ class AsyncIO(IO):
                 task.cancel()
                 deadline = loop.time() + limit
             try:
-                await asyncio.wait([task], timeout=None if deadline is None else deadline - loop.time())
+                # Without its own shield, AnyIO would keep the loop busy with cancellations until the work ends.
+                anyio = None if deadline is None else sys.modules.get("anyio")
+                with anyio.CancelScope(shield=True) if anyio else nullcontext():
+                    await asyncio.wait([task], timeout=None if deadline is None else deadline - loop.time())
             except asyncio.CancelledError as cancellation:
                 if deadline is None:
                     interruptions.append(cancellation)

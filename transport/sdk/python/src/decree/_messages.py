@@ -124,6 +124,7 @@ def decode(response: Response) -> JSON:
 
 
 def rejection(response: Response, answer: JSON, txid: str) -> Rejected:
-    message = answer.get("message") or f"HTTP status {response.status}"
+    text = "" if answer else response.body[:200].decode(errors="replace").strip()  # JSON could have secrets.
+    message = answer.get("message") or f"HTTP status {response.status}{text and ': '}{text}"
     txid, values = answer.get("txid") or txid, answer.get("values") or {}
     return Rejected(message, txid, answer.get("reason", ""), response.status, _values=values)

@@ -41,6 +41,8 @@ class BaseTransaction:
         self._confirmed: Aborted | None = None
         # How many calls of add and prepare have not been awaited to their end.
         self._unfinished = 0
+        # Whether an asynchronous block has failed. The tasks that it started may still be running.
+        self._abandoned = False
         self._outer = _innermost()
 
     @property
@@ -232,7 +234,8 @@ class AsyncTransaction(BaseTransaction):
             self._unfinished -= 1
 
 
-# This is never reset, because a framework may enter and leave a block in different contexts.
+# This is never reset, because a framework may enter and leave a block in different contexts. A task
+# inherits it from the block that started the task.
 latest: ContextVar[BaseTransaction | None] = ContextVar("decree_transaction", default=None)
 
 
@@ -241,6 +244,12 @@ def _innermost() -> BaseTransaction | None:
     while tx and not tx._open:
         tx = tx._outer
     return tx
+
+
+def refuse_late_task() -> None:
+    """Stops a task that has outlived its failed block, as the others in asyncio.gather do when one fails."""
+    if (tx := latest.get()) and tx._abandoned:
+        raise Refused(f"this task was started in the block of transaction {tx.txid}, which has failed", tx.txid)
 
 
 def current() -> Transaction:

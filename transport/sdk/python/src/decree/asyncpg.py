@@ -6,6 +6,7 @@ from typing import Any
 from asyncpg import Connection
 
 from ._errors import Refused
+from ._transaction import refuse_late_task
 from .adapter import Adapter, AsyncStack, driver_for
 
 # Every statement passes through one of these methods of asyncpg's protocol, as its first argument.
@@ -54,16 +55,24 @@ class _Adapter(Adapter[Any]):
         return not self.connection.is_closed()
 
     def guard(self) -> None:
-        self.connection._protocol = _Guard(self.connection._protocol, self.screen)
+        self.set_screen(self.screen)
+
+    def set_screen(self, screen: Callable[[object], None] | None) -> None:
+        protocol = getattr(self.connection._protocol, "unguarded", self.connection._protocol)
+        self.connection._protocol = _Guard(protocol, screen) if screen and protocol else protocol
 
     def release(self, committed: bool) -> None:
-        connection = self.connection
-        connection._top_xact = None
-        if isinstance(connection._protocol, _Guard):
-            connection._protocol = connection._protocol.unguarded
+        self.connection._top_xact = None
+        self.set_screen(None if committed or self.connection.is_closed() else self.screen_after_failure)
+
+    def screen_after_failure(self, _sql: object) -> None:
+        """Keeps the block's remaining tasks off the connection until other code uses it."""
+        refuse_late_task()
+        self.set_screen(None)
 
     def close(self) -> None:
-        self.release(False)
+        self.connection._top_xact = None
+        self.set_screen(None)
         self.connection.terminate()
 
 

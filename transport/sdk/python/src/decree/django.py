@@ -1,10 +1,12 @@
 """Transaction blocks for Django, on PostgreSQL and MySQL."""
 
+import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import Error, connections, transaction
+from django.http.response import HttpResponseBase
 
 from ._block import Block, checked
 from ._cluster import Cluster
@@ -18,7 +20,10 @@ __all__ = ["Simulation", "atomic", "join", "simulate"]
 R = TypeVar("R")
 P = ParamSpec("P")
 
-IN_TRANSACTION = "database {!r} is already in a transaction; call decree outside of atomic() and ATOMIC_REQUESTS"
+IN_TRANSACTION = (
+    "database {!r} is already in a transaction; call decree outside of atomic(). With ATOMIC_REQUESTS, "
+    "make the block the view's outermost decorator, or mark the view with non_atomic_requests"
+)
 
 
 class _Adapter(Adapter[str]):
@@ -28,7 +33,7 @@ class _Adapter(Adapter[str]):
 
     def __init__(self, alias: str) -> None:
         if not isinstance(alias, str):
-            raise TypeError(f"expected an alias in DATABASES, not {alias!r}; attempts is an argument of run")
+            raise TypeError(f"expected an alias in DATABASES, not {alias!r}")
         self.alias, self.connection = alias, connections[alias]
 
     @classmethod
@@ -132,9 +137,9 @@ class _SimulatedAdapter(_Adapter):
 
     def open(self) -> None:
         self.earlier_hooks = len(self.connection.run_on_commit)
-        self.block = transaction.atomic(self.alias, durable=True)
-        self.block.__enter__()
-        self.driver = _IdleDriver(None)
+        block = transaction.atomic(self.alias, durable=True)
+        block.__enter__()
+        self.block, self.driver = block, _IdleDriver(None)
 
     def flush(self) -> bool:
         if driver_for(self.connection.connection).status() == IN_ERROR:
@@ -175,15 +180,36 @@ def _test_case_blocks(connection: Any) -> list[Any]:
     return [block for block in getattr(connection, "atomic_blocks", ()) if block._from_testcase]
 
 
+class _ErrorResponse(Exception):
+    """Aborts the transaction of a decorated view, and carries the response that the view returned."""
+
+
 class _Block(Block[str]):
     async def _resources(self) -> tuple[Mapping[str, Adapter[str]], Cluster]:
         if simulation := Simulation.active or _simulation_of_test_case(self._databases.values()):
             return await checked(_SimulatedAdapter, self._databases), SimulatedClient(simulation)
         return await super()._resources()
 
+    def _check_value(self, value: R) -> R:
+        # Django REST framework turns a view's exception into a response, and marks that with `exception`.
+        if isinstance(value, HttpResponseBase) and value.status_code >= 400:
+            rolling_back = any(connections[alias].needs_rollback for alias in self._databases.values())
+            if rolling_back or getattr(value, "exception", False):
+                raise _ErrorResponse(value)
+        return value
+
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        in_transaction = super().__call__(function)
+
+        @functools.wraps(function)
+        def decorated(*args: P.args, **options: P.kwargs) -> R:
+            try:
+                return in_transaction(*args, **options)
+            except _ErrorResponse as error:
+                response: R = error.args[0]
+                return response
+
         # A view is exempt from ATOMIC_REQUESTS in the databases of its block.
-        decorated = super().__call__(function)
         exempt = getattr(function, "_non_atomic_requests", ())
         vars(decorated)["_non_atomic_requests"] = {*exempt, *self._databases.values()}
         return decorated

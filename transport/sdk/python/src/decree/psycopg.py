@@ -8,6 +8,7 @@ from psycopg.sql import Composable
 
 from ._drivers import IDLE, UNKNOWN
 from ._errors import Refused
+from ._transaction import refuse_late_task
 from .adapter import Adapter, AsyncStack, Stack, driver_for
 
 T = TypeVar("T")
@@ -79,6 +80,19 @@ class _Adapter(Adapter[T]):
 
 class _AsyncAdapter(_Adapter[AsyncConnection[Any]]):
     kind = AsyncConnection
+
+    def release(self, committed: bool) -> None:
+        super().release(committed)
+        connection = self.connection
+
+        def start_query() -> Any:
+            """Keeps the block's remaining tasks off the connection until other code uses it."""
+            refuse_late_task()
+            del connection._start_query
+            return connection._start_query()
+
+        if not committed and not connection.closed:
+            connection._start_query = start_query  # psycopg calls this once a statement has the connection's lock.
 
 
 _stack: Stack[Connection[Any]] = Stack(_Adapter)

@@ -11,6 +11,7 @@ import decree
 
 _url = urlsplit(os.environ["ORDERS_URL"])
 SECRET_KEY, ROOT_URLCONF, USE_TZ = "test", "shop", True
+REST_FRAMEWORK = {"DEFAULT_AUTHENTICATION_CLASSES": [], "UNAUTHENTICATED_USER": None}
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "ATOMIC_REQUESTS": True},
     "orders": {

@@ -1,11 +1,15 @@
 """That project's tests, which run without a cluster. test_django_suites runs them with both test runners."""
 
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 import shop
-from django.db import DatabaseError, transaction
-from django.test import TestCase, TransactionTestCase
+from django.db import DatabaseError, connection, transaction
+from django.http import HttpResponse
+from django.test import RequestFactory, TestCase, TransactionTestCase
+from rest_framework.decorators import api_view
+from rest_framework.exceptions import ValidationError
 
 import decree
 
@@ -22,6 +26,27 @@ class InTestCase(TestCase):
             self.assertEqual(self.client.post("/checkout/1").json(), {"order": 1})
             self.assertNotIn(1, shop.mails)
         self.assertEqual((shop.rows(), shop.mails[-1]), ([[1], [1]], 1))
+
+    def test_an_exception_that_rest_framework_turns_into_a_response_aborts(self):
+        def reject(request):
+            shop.write(1)
+            raise ValidationError("sold out")
+
+        view = shop.block()(api_view(["POST"])(reject))
+        for atomic_requests in (True, False):
+            with mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=atomic_requests):
+                self.assertEqual((view(RequestFactory().post("/")).status_code, shop.rows()), (400, [[], []]))
+
+    def test_set_rollback_aborts_and_only_an_error_response_is_returned(self):
+        @shop.block()
+        def view(status):
+            shop.write(1)
+            transaction.set_rollback(True)
+            return HttpResponse(status=status)
+
+        self.assertEqual(view(409).status_code, 409)
+        self.assertRaises(transaction.TransactionManagementError, view, 200)
+        self.assertEqual(shop.rows(), [[], []])
 
     def test_an_exception_undoes_only_the_block(self):
         shop.write(1)
