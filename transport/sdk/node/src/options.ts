@@ -49,11 +49,12 @@ const TRANSACTION_OPTIONS = [...JOIN_OPTIONS, "key", "attempts"];
 
 export function settingsOf(options: TransactionOptions, joined: boolean): BlockSettings {
   const databases: [string, Database][] = [];
+  const known = joined ? JOIN_OPTIONS : TRANSACTION_OPTIONS;
   for (const [name, value] of Object.entries(options)) {
     if (name === "tx") throw new TypeError('"tx" is reserved and cannot name a participant');
     if (value instanceof Database) databases.push([name, value]);
-    else if (!(joined ? JOIN_OPTIONS : TRANSACTION_OPTIONS).includes(name)) {
-      throw new TypeError(`"${name}" is not an option; wrap a database in its adapter, such as pg() or prisma()`);
+    else if (!known.includes(name)) {
+      throw new TypeError(`"${name}" is not an option; use one of ${known.join(", ")}, or wrap a database in its adapter, such as pg() or prisma()`);
     }
   }
   const attempts = unlessDatabase(options.attempts) ?? 1;

@@ -280,8 +280,8 @@ function guard<H extends object>(handle: H, check: () => void): H {
   return new Proxy<H>(handle, {
     apply,
     get(_, name) {
-      check();
       const member: unknown = Reflect.get(handle, name);
+      if (typeof member !== "string") check(); // An after-commit hook may log an ID.
       return typeof member === "function" ? new Proxy(member, { apply }) : member;
     },
   });

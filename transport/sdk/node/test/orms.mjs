@@ -80,6 +80,12 @@ if (onMySQL) describe("mysql2", () => {
   });
 });
 
+test("an adapter rejects a wrong argument without printing it", () => {
+  for (const adapter of [drizzle, kysely, mysql2, sequelize, typeorm]) {
+    for (const wrong of [undefined, url, {}]) assert.throws(() => adapter(wrong), refused(/^(?!.*secret).*need/));
+  }
+});
+
 describe("Drizzle", () => {
   test("with replicas, selects and relational queries use the branch", async (t) => {
     const db = await openFor(t, "drizzle");
@@ -105,8 +111,13 @@ describe("Drizzle", () => {
       await statement.execute();
       billing.rollback();
     }), /Rollback/);
-    await assert.rejects(statement.execute(), (error) => (error.cause ?? error).name === "RefusedError");
+    await assert.rejects(statement.execute(), (error) => /Rollback/.test((error.cause ?? error).message));
     assert.equal(await db.exists(id), false);
+  });
+
+  test("rollback() aborts even if its error is caught", async (t) => {
+    const db = await openFor(t, "drizzle");
+    await assert.rejects(db.run(({ billing }) => assert.throws(() => billing.rollback())), /Rollback/);
   });
 
   test("other drivers and a single client are refused", async () => {
@@ -204,7 +215,7 @@ describe("Sequelize", () => {
     const [id, events] = [newID(), []];
     await db.run(async ({ billing }) => {
       await db.insert(billing, id, "tea");
-      await db.nest(billing, (nested) => nested.afterCommit(async () => events.push(await db.exists(id))));
+      await db.nest(billing, (nested) => nested.afterCommit(async () => events.push(billing.id && await db.exists(id))));
       await assert.rejects(db.nest(billing, (nested) => db.nest(nested, (inner) => inner.afterCommit(assert.fail)).then(outOfStock)), /out of stock/);
       assert.deepEqual(events, []);
     });
@@ -259,6 +270,12 @@ describe("Sequelize", () => {
     assert.deepEqual(found, [true, false, true]);
   });
 
+  test("with CLS, a block inside a Sequelize transaction is refused", async (t) => {
+    const db = await openFor(t, "sequelize");
+    await useCLS(t, db);
+    await assert.rejects(db.plain(() => db.run(assert.fail)), refused(/already open/));
+  });
+
   test("with CLS and two databases, each query must name its transaction", async (t) => {
     const db = await openFor(t, "sequelize");
     const other = await stacks.sequelize(process.env.ORDERS_URL, { max: 1 });
@@ -287,6 +304,23 @@ describe("Kysely", () => {
     }), /out of stock/);
     await assert.rejects(db.insert(derived, late, "tea"), refused());
     assert.deepEqual([kinds, await db.exists(id), await db.exists(late)], [["SelectQueryNode"], false, false]);
+  });
+
+  test("savepoints that overlap or are not awaited abort, and those that nest do not", async (t) => {
+    const db = await openFor(t, "kysely");
+    const [kept, undone] = [newID(), newID()];
+    const nest = (handle) => db.nest(handle, (nested) => db.insert(nested, undone, "tea").then(outOfStock));
+    await assert.rejects(db.run(({ billing }) => Promise.allSettled([nest(billing), nest(billing)])), refused(/overlap/));
+    await assert.rejects(db.run(({ billing }) => void db.nest(billing, () => new Promise(() => {})).catch(() => {})), refused(/still open/));
+    await db.run(({ billing }) => db.nest(billing, (nested) => db.insert(nested, kept, "tea").then(() => assert.rejects(nest(nested), /out of stock/))));
+    assert.deepEqual([await db.exists(kept), await db.exists(undone)], [true, false]);
+  });
+
+  test("queued statements that are not awaited all commit", async (t) => {
+    const db = await openFor(t, "kysely");
+    const ids = [newID(), newID(), newID()];
+    await db.run(({ billing }) => ids.forEach((id) => db.insert(billing, id, "tea")));
+    for (const id of ids) assert.ok(await db.exists(id));
   });
 
   test("streams run in the branch", async (t) => {

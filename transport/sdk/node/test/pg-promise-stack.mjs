@@ -3,6 +3,8 @@ import { pgPromise } from "./pg-promise-adapter.mjs";
 
 const connect = initialize({ noWarnings: true });
 
+// A stack opens a pool of max connections. root is what the adapter takes, and plain runs work in the ORM's own transaction.
+// The other functions get either a transaction or root: read returns a row or nothing, and rows returns an array.
 export const stacks = {
   "pg-promise"(url, { max }) {
     const root = connect({ connectionString: url, max });

@@ -168,8 +168,6 @@ export const stacks = {
   async kysely(url, { max, ...options }) {
     const { Kysely, MysqlDialect, PostgresDialect, sql } = await import("kysely");
     const pool = await newPool(url, max);
-    // Kysely does not listen for the errors of a pg client that is in use, so a broken connection would crash the process.
-    if (!onMySQL(url)) pool.on("connect", (client) => client.on("error", () => {}));
     const root = new Kysely({ dialect: new (onMySQL(url) ? MysqlDialect : PostgresDialect)({ pool, ...options }) });
     return {
       root,

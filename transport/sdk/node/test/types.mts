@@ -61,6 +61,7 @@ export async function handleTypes(decree: Client, pool: MysqlPool, source: DataS
     true satisfies Same<typeof d, KyselyTransaction<Tables>>;
     // @ts-expect-error There is no such table.
     d.selectFrom("missing");
+    return [a, b, c];
   });
 }
 
@@ -70,6 +71,8 @@ export function wrongArguments(pool: CallbackPool, manager: EntityManager): void
   mysql2(pool.promise());
   // @ts-expect-error A manager may be in a transaction.
   typeorm(manager);
+  // @ts-expect-error It has a transaction method, but is not a Drizzle database.
+  drizzle(manager);
 }
 
 export const schema = { item: pgTable("item", { id: integer("id").primaryKey() }) };
@@ -86,11 +89,12 @@ export async function drizzleTypes(decree: Client, db: NodePgDatabase<typeof sch
     void a.query.missing;
     // @ts-expect-error MySQL has no DISTINCT ON.
     void b.selectDistinctOn;
+    return c.query.item.findFirst();
   });
 }
 
 export async function ownAdapter(decree: Client, open: () => Promise<Session<Date>>): Promise<void> {
-  await decree.transaction({ own: new Database("postgres", open) }, ({ own }) => true satisfies Same<typeof own, Date>);
+  await decree.transaction({ own: new Database("postgres", open) }, ({ own }) => [own, true satisfies Same<typeof own, Date>]);
   // @ts-expect-error There is no such dialect.
   new Database("sqlite", open);
 }

@@ -114,6 +114,12 @@ export function refuseRelease(): never {
   throw new RefusedError("do not release this connection; it returns to its pool when the transaction ends");
 }
 
+/** Rejects an argument without printing it, because it could be a URL with a password. */
+export function requireMethod(adapter: string, wanted: string, argument: unknown, method: string): void {
+  if (typeof (argument as Record<string, unknown> | null | undefined)?.[method] === "function") return;
+  throw new RefusedError(`${adapter}() needs ${wanted}`);
+}
+
 /** Returns the dialect for an ORM's name of a database. */
 export function dialectOf(adapter: string, name: string): Dialect {
   if (name === "postgres" || name === "mysql") return name;

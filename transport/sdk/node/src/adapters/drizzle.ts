@@ -1,5 +1,6 @@
 import { Database } from "../database.js";
 import { RefusedError } from "../errors.js";
+import { requireMethod } from "./driver.js";
 import { mysql2, type PromisePool } from "./mysql2.js";
 import { pg, type PgPool } from "./pg.js";
 
@@ -19,15 +20,24 @@ const ENTITY_KIND = Symbol.for("drizzle:entityKind");
  * Runs a branch in a Drizzle transaction. The database must come from drizzle-orm/node-postgres or drizzle-orm/mysql2, and
  * have a pool. The handle is the `tx` of `db.transaction`.
  */
-export function drizzle<T extends object>(db: Drizzle<T>): Database<T> {
+export function drizzle<T extends object>(db: Drizzle<T> & { selectDistinct: unknown }): Database<T> {
+  requireMethod("drizzle", "a Drizzle database", db, "selectDistinct");
   if ("nestedIndex" in db) throw new RefusedError("drizzle() needs the database, not a transaction that is already open");
   // The result of withReplicas has the primary's session.
-  const { session } = db as { session?: DrizzleSession<T> };
-  if (!session) throw new TypeError("drizzle() needs a Drizzle database; use pg() or mysql2() for a pool");
+  const { session } = db as unknown as { session: DrizzleSession<T> };
   const driver = driverOf(session);
   return new Database(driver.dialect, async (block) => {
     const own = Object.create(session) as DrizzleSession<T>;
     const handle = await transactionOf(own);
+    const rollback = (handle as { rollback(): never }).rollback.bind(handle);
+    // Drizzle's method only throws, so the block would commit if the application caught the error.
+    Reflect.set(handle, "rollback", () => {
+      try {
+        rollback();
+      } catch (error) {
+        block.fail(error);
+      }
+    });
     const opened = await driver.open(block);
     own.client = opened.handle;
     return { ...opened, handle };

@@ -1,7 +1,8 @@
 // Kysely keeps its pool and the driver's connection private, so this adapter works with Kysely's own DatabaseConnection.
+import type { EventEmitter } from "node:events";
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { failOnDeadlock, override } from "./driver.js";
+import { failOnDeadlock, override, requireMethod } from "./driver.js";
 
 interface Kysely<T> {
   readonly isTransaction: boolean;
@@ -13,7 +14,7 @@ interface Connection {
   streamQuery(query: { sql: string }, ...options: unknown[]): AsyncIterable<unknown>;
 }
 
-interface Internals extends Kysely<object> {
+interface Internals extends Kysely<Internals> {
   withPlugin(plugin: object): Internals;
   getExecutor(): {
     adapter: { supportsReturning: boolean; supportsTransactionalDdl: boolean };
@@ -30,6 +31,7 @@ const END_SESSION = { postgres: "SELECT pg_terminate_backend(pg_backend_pid())",
 
 /** Runs a branch in a Kysely transaction, with PostgresDialect or MysqlDialect. The handle is a Transaction, with the instance's plugins. */
 export function kysely<T extends object>(db: Kysely<T>): Database<T> {
+  requireMethod("kysely", "a Kysely instance", db, "getExecutor");
   if (db.isTransaction) throw new RefusedError("kysely() needs the Kysely instance, not a transaction that is already open");
   const internals = db as unknown as Internals;
   // SQLite has only the first feature, and SQL Server only the second. Class names would not survive a bundler.
@@ -46,6 +48,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
   const connection = await new Promise<Connection>((resolve, reject) => {
     db.getExecutor().provideConnection((provided) => (resolve(provided), new Promise((done) => (release = done)))).catch(reject);
   });
+  if (dialect === "postgres") await surviveDisconnection(connection);
   Object.setPrototypeOf(view, override(connection, {})); // Kysely 0.29 has more methods, which cancel a query.
   view.executeQuery = async (query, ...options) => {
     block.check(query.sql);
@@ -58,11 +61,18 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
     block.check(query.sql);
     yield* connection.streamQuery(query, ...options);
   };
-  Object.assign(handle, { transaction: savepoints(handle, (sql) => view.executeQuery(raw(sql))) });
+  const outermost: Level = { depth: 0 };
+  Object.assign(handle, { transaction: savepoints(handle, outermost, block, (sql) => view.executeQuery(raw(sql))) });
   const execute = (sql: string) => connection.executeQuery(raw(sql));
   return {
     handle,
     execute,
+    async around(work) {
+      await work();
+      // Kysely queues the statements of a transaction. This waits for those that the function did not await.
+      await handle.getExecutor().provideConnection(() => Promise.resolve());
+      if (outermost.nesting) block.fail(new RefusedError("a nested transaction is still open; await it", block.txid));
+    },
     async close(_, dirty) {
       // Only the server can close the connection. The second statement fails once the driver has noticed, and the pool then drops it.
       if (dirty) for (const sql of [END_SESSION[dialect], "SELECT 1"]) await execute(sql).catch(() => {});
@@ -75,7 +85,7 @@ async function open(db: Internals, dialect: Dialect, block: BlockContext): Promi
  * Returns a Transaction whose statements go to the view. Kysely's BEGIN is dropped, and its callback never ends, so it sends no
  * COMMIT. A dialect that begins in another way may use HTTP or several servers, and so cannot keep a branch on one connection.
  */
-function transactionOn(db: Internals, view: Connection): Promise<object> {
+function transactionOn(db: Internals, view: Connection): Promise<Internals> {
   const own = db.withPlugin(NO_PLUGIN); // This copies the executor.
   own.getExecutor().provideConnection = (consumer) => consumer(view);
   let begun = false;
@@ -89,25 +99,71 @@ function transactionOn(db: Internals, view: Connection): Promise<object> {
   });
 }
 
+/** The transaction or one of its savepoints. */
+interface Level {
+  depth: number;
+  /** Whether it has an open savepoint. */
+  nesting?: boolean;
+}
+
 /** Returns a replacement for the handle's transaction method, which in Kysely only throws. */
-function savepoints(handle: object, run: (sql: string) => Promise<unknown>): () => object {
-  let count = 0;
+function savepoints(handle: object, level: Level, block: BlockContext, run: (sql: string) => Promise<unknown>): () => object {
   const refuse = () => {
     throw new RefusedError("a nested transaction is a savepoint, which cannot have its own isolation level or access mode");
   };
   const execute = async (work: (trx: object) => Promise<unknown>) => {
-    const savepoint = `SAVEPOINT decree_${++count}`;
-    await run(savepoint);
+    // Rolling back to one savepoint would also undo the work of the other.
+    if (level.nesting) block.fail(new RefusedError("nested transactions cannot overlap; await each one, and nest further on the handle that it passes", block.txid));
+    const inner: Level = { depth: level.depth + 1 };
+    const savepoint = `SAVEPOINT decree_${inner.depth}`;
+    level.nesting = true;
+    await run(savepoint).catch((error: unknown) => {
+      level.nesting = false;
+      throw error;
+    });
     try {
-      const value = await work(handle);
+      const value = await work(override(handle, { transaction: savepoints(handle, inner, block, run) }));
       await run(`RELEASE ${savepoint}`);
       return value;
     } catch (error) {
       await run(`ROLLBACK TO ${savepoint}`);
       throw error;
+    } finally {
+      level.nesting = false;
     }
   };
   return () => ({ execute, setIsolationLevel: refuse, setAccessMode: refuse });
+}
+
+const surviving = new WeakSet<Connection>();
+
+/**
+ * Kysely does not listen for the errors of a pg client that is in use, so the process would crash when decree disconnects an
+ * aborted branch. The client is private, but it shows its protocol connection to a query object that fails without sending
+ * anything. The client's "error" event throws into that connection's events, after the client has failed all its queries.
+ */
+async function surviveDisconnection(connection: Connection): Promise<void> {
+  if (surviving.has(connection)) return;
+  surviving.add(connection);
+  // Kysely's log expects a string.
+  const probe = Object.assign(new String("-- decree: prepare for a lost connection"), {
+    state: "end", // pg-native would otherwise wait for it.
+    callback() {}, // pg replaces this with a function that clears its query_timeout.
+    submit: () => new Error("nothing to send"),
+    handleError(_: Error, events: EventEmitter) {
+      probe.callback();
+      const emit = events.emit.bind(events);
+      events.emit = (name, ...args: unknown[]) => {
+        try {
+          return emit(name, ...args);
+        } catch (error) {
+          if (name !== "error" && name !== "errorMessage" && name !== "end") throw error;
+          return true;
+        }
+      };
+    },
+  });
+  await connection.executeQuery(raw(probe as unknown as string)).catch(() => {});
 }
 
 /** Returns what CompiledQuery.raw would. */

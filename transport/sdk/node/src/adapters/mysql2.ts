@@ -15,7 +15,7 @@ export interface PromisePool<C = PromiseConnection> {
 
 /** Runs a branch on a connection from a pool of mysql2/promise. The handle is a PoolConnection. */
 export function mysql2<C extends PromiseConnection>(pool: PromisePool<C>): Database<C> {
-  if (!pool.pool) {
+  if (!pool?.pool) {
     throw new RefusedError("a pool from mysql2/promise is needed, not a single connection or a cluster; for a callback pool, pass pool.promise()");
   }
   return new Database("mysql", async (block) => {

@@ -1,6 +1,6 @@
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { dialectOf, type DriverConnection, lease, override, refuseEnd, requireIsolation } from "./driver.js";
+import { dialectOf, type DriverConnection, lease, override, refuseEnd, requireIsolation, requireMethod } from "./driver.js";
 
 interface Sequelize<T> {
   getDialect(): string;
@@ -44,7 +44,7 @@ const ambientTxids = new WeakMap<object, string>();
 
 /** Runs a branch in a Sequelize 6 transaction, on PostgreSQL or MySQL. The handle is a Transaction, for the `transaction` option of queries. */
 export function sequelize<T extends object>(db: Sequelize<T>): Database<T> {
-  if (typeof db.getDialect !== "function") throw new RefusedError("sequelize() needs the Sequelize instance, not a transaction that is already open");
+  requireMethod("sequelize", "a Sequelize instance, not a model or a transaction", db, "getDialect");
   const dialect = dialectOf("sequelize", db.getDialect());
   return new Database(dialect, (block) => open(db as unknown as Internals, dialect, block) as Promise<Session<T>>);
 }
@@ -110,6 +110,9 @@ function withAmbient(namespace: Namespace | undefined, transaction: Transaction,
   if (!namespace) return work();
   const refuse = () => block.fail(new RefusedError("CLS cannot choose between several Sequelize databases; pass the transaction option to each query", block.txid));
   const outer = namespace.get("transaction");
+  if (outer && !ambientTxids.has(outer) && !(outer as Transaction).finished) {
+    throw new RefusedError("a Sequelize transaction is already open in this CLS context, and would not include the block", block.txid);
+  }
   const shared = outer && ambientTxids.get(outer) === block.txid;
   const ambient = shared ? (Object.create(transaction, { connection: { get: refuse }, afterCommit: { value: refuse } }) as object) : transaction;
   ambientTxids.set(ambient, block.txid);

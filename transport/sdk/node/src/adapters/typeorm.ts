@@ -1,6 +1,6 @@
 import { type BlockContext, Database, type Dialect, type Session } from "../database.js";
 import { RefusedError } from "../errors.js";
-import { dialectOf, disconnect, type DriverConnection, lease, refuseRelease, requireIsolation } from "./driver.js";
+import { dialectOf, disconnect, type DriverConnection, lease, refuseRelease, requireIsolation, requireMethod } from "./driver.js";
 
 type TransactionEvent = `${"before" | "after"}Transaction${"Start" | "Commit" | "Rollback"}`;
 
@@ -20,9 +20,7 @@ interface DataSource<M> {
 
 /** Runs a branch in a TypeORM transaction, on PostgreSQL or MySQL. The handle is an EntityManager. */
 export function typeorm<M extends object>(source: DataSource<M>): Database<M> {
-  if (typeof source.createQueryRunner !== "function") {
-    throw new RefusedError("typeorm() needs the DataSource, because an EntityManager or a QueryRunner may already be in a transaction");
-  }
+  requireMethod("typeorm", "a DataSource, not an EntityManager or a QueryRunner", source, "createQueryRunner");
   const dialect = dialectOf("typeorm", source.options.type);
   return new Database(dialect, (block) => open(source, dialect, block));
 }
