@@ -18,6 +18,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
 // A proxy stands between one program and the nodes, over HTTP or gRPC. It has one address for each
@@ -47,6 +49,11 @@ func newProxy(t testing.TB, tap *tap, endpoints []string, grpc bool) *proxy {
 		})
 		server.Config.Protocols = &protocols
 		server.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }
+		// After close, the system could give a port of its own choice to another program's proxy.
+		check(t, server.Listener.Close())
+		listener, err := net.Listen("tcp", ports.ForTest(t))
+		check(t, err)
+		server.Listener = listener
 		server.Start()
 		p.servers, p.addresses = append(p.servers, server), append(p.addresses, server.Listener.Addr().String())
 	}
