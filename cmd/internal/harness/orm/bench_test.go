@@ -42,7 +42,9 @@ func BenchmarkOrder(b *testing.B) {
 			}
 			w := startWorld(b, databases.Postgres, config)
 			for _, s := range stacksOn(databases.Postgres) {
-				b.Run(s.String(), func(b *testing.B) { l.measure(b, w, s, links) })
+				if !s.pgbouncer { // The delay would not apply to the pooler's links.
+					b.Run(s.String(), func(b *testing.B) { l.measure(b, w, s, links) })
+				}
 			}
 			w.audit(b)
 		})
