@@ -16,9 +16,10 @@ func updateSQL(id int64) string { return fmt.Sprint("UPDATE item SET note = note
 
 func insertSQL(id int64) string { return fmt.Sprintf("INSERT INTO item VALUES (%d, '%s')", id, note) }
 
-// newRow commits a row in both databases and returns its ID.
+// newRow commits a row in both databases and returns its ID. The ID is negative because InnoDB can
+// also lock the gap before a row that is the first on its page, which would block an order's insert.
 func (w *world) newRow(t testing.TB) int64 {
-	id := w.newID()
+	id := -w.newID()
 	check(t, w.orders.begin(t, insertSQL(id)).Commit())
 	check(t, w.billing.begin(t, insertSQL(id)).Commit())
 	return id
