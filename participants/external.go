@@ -36,6 +36,10 @@ type BranchTemplate struct {
 	Discard []string
 	// LockName is the text whose hash is the value of {lock}. It can contain {txid}.
 	LockName string
+	// XID is set for a database whose transactions get their name when they start. Adopt runs
+	// instead of Begin in a transaction that was started with this name and has already done work.
+	XID   string
+	Adopt []string
 	// Scope identifies the database and the marker tables. decree can finish a branch
 	// that was started from an earlier template if that had the same scope.
 	Scope string
@@ -55,7 +59,7 @@ func (t BranchTemplate) Fill(id txn.TxID) BranchTemplate {
 			(*list)[i] = values.Replace(statement)
 		}
 	}
-	t.LockName = ""
+	t.LockName, t.XID, t.Adopt = "", "", nil
 	return t
 }
 

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -43,6 +44,9 @@ func (s *Server) parseBranchOptions(isolation string, lockTimeout *durationpb.Du
 func parseStarted(req *decreev1.BeginRequest, bad *invalidError) string {
 	if !req.GetStarted() {
 		return ""
+	}
+	if req.GetTemplateOnly() {
+		bad.add(reasonInvalidRequest, "template_only", "cannot be combined with started")
 	}
 	if req.GetTxid() == "" || req.GetSecret() == "" || req.GetTemplate() == "" {
 		bad.add(reasonInvalidRequest, "started", "requires txid, secret and template; with a key, wait for the response instead")
@@ -105,5 +109,18 @@ func sqlMessage(t participants.BranchTemplate) *decreev1.BranchSQL {
 	if t.Dialect == "" {
 		return nil
 	}
-	return &decreev1.BranchSQL{Dialect: t.Dialect, Begin: t.Begin, Prepare: t.Prepare, Rollback: t.Rollback, Discard: t.Discard, LockName: t.LockName}
+	return &decreev1.BranchSQL{
+		Dialect: t.Dialect, Begin: t.Begin, Prepare: t.Prepare, Rollback: t.Rollback, Discard: t.Discard,
+		LockName: t.LockName, Xid: t.XID, Adopt: t.Adopt,
+	}
+}
+
+// checkRegistered returns an error for the first name that is not a participant.
+func (s *Server) checkRegistered(names []string) error {
+	for _, name := range names {
+		if _, ok := s.cfg.Machine.Participant(name); !ok {
+			return fmt.Errorf("%w %q", coordinator.ErrUnknownParticipant, name)
+		}
+	}
+	return nil
 }

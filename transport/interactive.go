@@ -42,6 +42,9 @@ func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*
 			if err != nil {
 				return nil, err
 			}
+			if req.GetTemplateOnly() {
+				return &decreev1.BeginResponse{Template: templateMessage(template, req.GetTemplate())}, s.checkRegistered(o.External)
+			}
 			r, err := s.cfg.Coordinator.Open(ctx, o)
 			if err != nil {
 				return nil, err
@@ -80,7 +83,7 @@ func (s *Server) parseOpening(req *decreev1.BeginRequest) (o coordinator.Opening
 		o.Secret = rand.Text()
 		req.Secret = o.Secret
 	}
-	return o, options, s.checkBlockLevel(req.GetStarted() || options != participants.BranchOptions{})
+	return o, options, s.checkBlockLevel(req.GetStarted() || req.GetTemplateOnly() || options != participants.BranchOptions{})
 }
 
 // checkJoinLevel returns a request's mistakes, or else rejects it if it uses fields that the log

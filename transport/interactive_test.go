@@ -55,6 +55,19 @@ func TestCommitCarriesItsBeginAndBranches(t *testing.T) {
 	}
 }
 
+func TestBeginWithTemplateOnlyOpensNothing(t *testing.T) {
+	post := followerPoster(t, newTestCluster(t))
+	const key = `"key": "order-1"`
+	described := post(":begin", `{"template_only": true, `+key+`}`, http.StatusOK)
+	begun := post(":begin", `{`+key+`}`, http.StatusOK) // An open attempt would hold the key.
+	if described["join"] != nil || described["template"].(map[string]any)["id"] != begun["template"].(map[string]any)["id"] {
+		t.Errorf("template_only returned %v, and a real call %v", described, begun)
+	}
+	if got := post(":begin", `{"template_only": true, "external": ["nope"]}`, http.StatusNotFound); got["reason"] != "UNKNOWN_PARTICIPANT" {
+		t.Errorf("an unknown participant got %v", got)
+	}
+}
+
 func TestCallIDTellsARetryFromASecondBranch(t *testing.T) {
 	post := followerPoster(t, newTestCluster(t))
 	path := "/" + post(":begin", `{}`, http.StatusOK)["txid"].(string)

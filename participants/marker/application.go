@@ -28,8 +28,8 @@ type Application struct {
 // Template holds the statements of an application's branch in any transaction, with the
 // placeholders {txid}, {millis} and {lock}. participants.BranchTemplate describes the fields.
 type Template struct {
-	Begin, Prepare, Rollback, Discard []string
-	LockName                          string
+	Begin, Prepare, Rollback, Discard, Adopt []string
+	LockName, XID                            string
 }
 
 const (
@@ -152,7 +152,7 @@ func (m MySQL) Template(a Application, isolation string) Template {
 		m.qualifier, a.Branch.Cluster, txidNanos, lock, alreadyUsed)
 
 	seconds := a.lockTimeoutIn(time.Second)
-	setup := raise(checks) + `, @decree_owner = CONCAT_WS(' ', CONNECTION_ID(), ` + MySQLStarted + `, ` + lock + `),` +
+	settings := `, @decree_owner = CONCAT_WS(' ', CONNECTION_ID(), ` + MySQLStarted + `, ` + lock + `),` +
 		fmt.Sprintf(` @decree_lock_wait = IFNULL(@decree_lock_wait, @@innodb_lock_wait_timeout), SESSION innodb_lock_wait_timeout = %d,`, seconds) +
 		fmt.Sprintf(` @decree_metadata_wait = IFNULL(@decree_metadata_wait, @@lock_wait_timeout), SESSION lock_wait_timeout = %d`, min(seconds, MySQLMaxMetadataWait))
 	const restoreMetadataWait = `SET SESSION lock_wait_timeout = CAST(IFNULL(@decree_metadata_wait, @@lock_wait_timeout) AS UNSIGNED), @decree_metadata_wait = NULL`
@@ -161,7 +161,7 @@ func (m MySQL) Template(a Application, isolation string) Template {
 	if isolation != "" {
 		// Older versions of MariaDB lack the variable, and would fail without giving the reason.
 		const previous = "IFNULL(@decree_isolation, @@transaction_isolation)"
-		setup += ` /*!80000 , @decree_isolation = ` + previous + `, SESSION transaction_isolation = ` + quote(strings.ReplaceAll(isolation, " ", "-")) + ` */`
+		settings += ` /*!80000 , @decree_isolation = ` + previous + `, SESSION transaction_isolation = ` + quote(strings.ReplaceAll(isolation, " ", "-")) + ` */`
 		restore += `, SESSION transaction_isolation = ` + previous + `, @decree_isolation = NULL`
 	}
 
@@ -170,15 +170,14 @@ func (m MySQL) Template(a Application, isolation string) Template {
 	// longer owns the branch, and so protects a branch that is already prepared.
 	shield := XID{GTRID: "{txid}", BQUAL: "shield_{lock}"}.String()
 	const readOnly = "START TRANSACTION READ ONLY"
-	return Template{
+	// A tombstone must not cause a duplicate key error, which applications take to mean that
+	// their own row exists.
+	mark := fmt.Sprintf("INSERT IGNORE INTO %sdecree_branch (gid, state, owner, reason) VALUES (%s, 'prepared', @decree_owner, %s)", m.qualifier, quote(a.gid()), m.database)
+	checkMark := raise("WHEN ROW_COUNT() <> 1 THEN " + quote(alreadyUsed))
+	t := Template{
 		// The checks run before the COMMIT, which releases their locks: a prepared branch must
-		// not keep the fence locked. A tombstone must not cause a duplicate key error, which
-		// applications take to mean that their own row exists.
-		Begin: []string{
-			setup, "COMMIT", "XA START " + xid,
-			fmt.Sprintf("INSERT IGNORE INTO %sdecree_branch (gid, state, owner, reason) VALUES (%s, 'prepared', @decree_owner, %s)", m.qualifier, quote(a.gid()), m.database),
-			raise("WHEN ROW_COUNT() <> 1 THEN " + quote(alreadyUsed)),
-		},
+		// not keep the fence locked.
+		Begin:   []string{raise(checks) + settings, "COMMIT", "XA START " + xid, mark, checkMark},
 		Prepare: []string{"XA END " + xid, "XA PREPARE " + xid, restore, readOnly},
 		// XA ROLLBACK waits for a backup's global read lock. If it timed out, the connection would
 		// return to its pool with the branch still open.
@@ -189,4 +188,12 @@ func (m MySQL) Template(a Application, isolation string) Template {
 		Discard:  []string{"ROLLBACK", "XA ROLLBACK " + xid, readOnly},
 		LockName: nameLockPrefix + a.gid(),
 	}
+	if isolation == "" {
+		// Unlike SET, SELECT INTO locks no rows, unless the session's own level is SERIALIZABLE.
+		t.XID, t.Adopt = xid, []string{
+			"SELECT CASE " + checks + " END INTO @decree_refusal",
+			raise("WHEN @decree_refusal IS NOT NULL THEN @decree_refusal") + settings, mark, checkMark,
+		}
+	}
+	return t
 }

@@ -182,6 +182,36 @@ func TestConfirmRequiresTheMarkerRow(t *testing.T) {
 	}
 }
 
+func TestAdoptTurnsALocalTransactionIntoABranch(t *testing.T) {
+	server := databases.Shared(t, databases.MySQLOrMariaDB())
+	db := newTestDatabase(t, server)
+	r := db.registered(t, server.DSN(db.database), "")
+	p, app, b := openAs(t, r), db.application(t), branchOf("")
+	template, err := Driver{}.BranchTemplate(r, b.Cluster, b.Number, participants.BranchOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	template.Begin = append([]string{"XA START " + template.XID, insertTea}, template.Adopt...)
+	branch := template.Fill(b.TxID)
+	if !db.isMySQL() {
+		app.fail("MariaDB cannot run a decree branch", branch.Begin...)
+		app.rollBack(branch.BranchSQL)
+		return
+	}
+	before := app.state()
+	app.run(slices.Concat(branch.Begin, branch.Prepare, []string{"ROLLBACK"})...)
+	wantConfirmation(t, p, b, "")
+	app.run("SELECT 1 FROM decree_fence FOR UPDATE NOWAIT") // The branch must not keep the fence locked.
+	if err := p.Abort(withinPatience(t), b); err != nil {
+		t.Fatal(err)
+	}
+	app.fail(refusedBranch, branch.Begin...)
+	app.rollBack(branch.BranchSQL)
+	if after := app.state(); after != before {
+		t.Errorf("the session is %q, and was %q", after, before)
+	}
+}
+
 func TestTemplateOptionsEndWithTheBranch(t *testing.T) {
 	server := databases.Shared(t, databases.MySQLOrMariaDB())
 	db := newTestDatabase(t, server)

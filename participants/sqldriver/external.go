@@ -36,6 +36,8 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 		BranchSQL: participants.BranchSQL{Dialect: t.Dialect, Begin: sql.Begin, Prepare: sql.Prepare, Rollback: sql.Rollback},
 		Discard:   sql.Discard,
 		LockName:  sql.LockName,
+		XID:       sql.XID,
+		Adopt:     sql.Adopt,
 		Scope:     t.Dialect + " " + t.Schema + " " + t.Identity,
 	}, nil
 }

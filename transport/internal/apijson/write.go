@@ -34,6 +34,8 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.BeginResponse.join":     true,
 	"decree.v1.BranchSQL.discard":      true,
 	"decree.v1.BranchSQL.lock_name":    true,
+	"decree.v1.BranchSQL.xid":          true,
+	"decree.v1.BranchSQL.adopt":        true,
 	"decree.v1.Branch.result":          true,
 	"decree.v1.EnlistResponse.result":  true,
 	"decree.v1.Result.value":           true,

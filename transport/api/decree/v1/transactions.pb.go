@@ -1259,7 +1259,9 @@ type BeginRequest struct {
 	// response. It requires txid, secret and template. The leader may then delay the
 	// response briefly, so that the whole transaction fits into one log entry. If the template
 	// is for another cluster or database, the call fails with TEMPLATE_STALE.
-	Started       bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
+	Started bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
+	// If true, nothing is opened, and the response has only the template.
+	TemplateOnly  bool `protobuf:"varint,10,opt,name=template_only,json=templateOnly,proto3" json:"template_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1353,6 +1355,13 @@ func (x *BeginRequest) GetTemplate() string {
 func (x *BeginRequest) GetStarted() bool {
 	if x != nil {
 		return x.Started
+	}
+	return false
+}
+
+func (x *BeginRequest) GetTemplateOnly() bool {
+	if x != nil {
+		return x.TemplateOnly
 	}
 	return false
 }
@@ -1729,7 +1738,12 @@ type BranchSQL struct {
 	Discard []string `protobuf:"bytes,5,rep,name=discard,proto3" json:"discard,omitempty"`
 	// Set only in a template. Replace {txid} in this text and take its SHA-256. The value of
 	// {lock} is the first eight bytes as a signed big-endian integer, in decimal.
-	LockName      string `protobuf:"bytes,6,opt,name=lock_name,json=lockName,proto3" json:"lock_name,omitempty"`
+	LockName string `protobuf:"bytes,6,opt,name=lock_name,json=lockName,proto3" json:"lock_name,omitempty"`
+	// Set only in a MySQL template without an isolation level. An application that does not know
+	// yet whether it will need decree can run XA START with this ID. It then either commits in one
+	// phase, or runs adopt instead of begin, which turns its transaction into this branch.
+	Xid           string   `protobuf:"bytes,7,opt,name=xid,proto3" json:"xid,omitempty"`
+	Adopt         []string `protobuf:"bytes,8,rep,name=adopt,proto3" json:"adopt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1804,6 +1818,20 @@ func (x *BranchSQL) GetLockName() string {
 		return x.LockName
 	}
 	return ""
+}
+
+func (x *BranchSQL) GetXid() string {
+	if x != nil {
+		return x.Xid
+	}
+	return ""
+}
+
+func (x *BranchSQL) GetAdopt() []string {
+	if x != nil {
+		return x.Adopt
+	}
+	return nil
 }
 
 type BranchVote struct {
@@ -3022,7 +3050,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x12SubmitManyResponse\x125\n" +
 	"\aanswers\x18\x01 \x03(\v2\x1b.decree.v1.SubmissionAnswerR\aanswers\x12\x1a\n" +
 	"\bdraining\x18\x02 \x01(\bR\bdraining\x12\x16\n" +
-	"\x06window\x18\x03 \x01(\rR\x06window\"\xaf\x02\n" +
+	"\x06window\x18\x03 \x01(\rR\x06window\"\xd4\x02\n" +
 	"\fBeginRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x123\n" +
 	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x10\n" +
@@ -3032,7 +3060,9 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\tisolation\x18\x06 \x01(\tR\tisolation\x12<\n" +
 	"\flock_timeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\vlockTimeout\x12\x1a\n" +
 	"\btemplate\x18\b \x01(\tR\btemplate\x12\x18\n" +
-	"\astarted\x18\t \x01(\bR\astarted\"\x82\x02\n" +
+	"\astarted\x18\t \x01(\bR\astarted\x12#\n" +
+	"\rtemplate_only\x18\n" +
+	" \x01(\bR\ftemplateOnly\"\x82\x02\n" +
 	"\rBeginResponse\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x126\n" +
 	"\bdeadline\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x12\n" +
@@ -3059,14 +3089,16 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12 \n" +
 	"\vparticipant\x18\x04 \x01(\tR\vparticipant\x12&\n" +
 	"\x03sql\x18\x05 \x01(\v2\x14.decree.v1.BranchSQLR\x03sql\x12\x16\n" +
-	"\x06result\x18\x06 \x01(\fR\x06result\"\xa8\x01\n" +
+	"\x06result\x18\x06 \x01(\fR\x06result\"\xd0\x01\n" +
 	"\tBranchSQL\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x14\n" +
 	"\x05begin\x18\x02 \x03(\tR\x05begin\x12\x18\n" +
 	"\aprepare\x18\x03 \x03(\tR\aprepare\x12\x1a\n" +
 	"\brollback\x18\x04 \x03(\tR\brollback\x12\x18\n" +
 	"\adiscard\x18\x05 \x03(\tR\adiscard\x12\x1b\n" +
-	"\tlock_name\x18\x06 \x01(\tR\blockName\"\x8f\x01\n" +
+	"\tlock_name\x18\x06 \x01(\tR\blockName\x12\x10\n" +
+	"\x03xid\x18\a \x01(\tR\x03xid\x12\x14\n" +
+	"\x05adopt\x18\b \x03(\tR\x05adopt\"\x8f\x01\n" +
 	"\n" +
 	"BranchVote\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
