@@ -120,7 +120,7 @@ monitoring: ## check and test the alert rules with promtool
 man: build ## write the manual pages of all commands into bin/man
 	env -u DECREE_ENDPOINTS -u DECREE_CA -u DECREE_CERT -u DECREE_KEY -u DECREE_TOKEN_FILE $(BIN) man bin/man
 
-lint: ## run gofmt, go vet, staticcheck, go mod tidy, shellcheck, actionlint, mypy, ruff, ESLint and tsc
+lint: ## run gofmt, go vet, staticcheck, go mod tidy, shellcheck, actionlint, mypy, ruff, ESLint, tsc and Checkstyle
 	scripts/lint.sh
 
 compatible: ## check that Go programs written for the releases still compile
@@ -154,7 +154,7 @@ bench: build databases ## run the benchmarks on an idle machine, or some of them
 	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench)
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
-orm-test: databases ## test the Python, Node and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
+orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
 	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) ./cmd/internal/harness/orm $(ORM)
 
 orm-bench: databases ## measure what decree adds to an order in each ORM, or a part (ORM='-bench Order/Delayed -stacks pg')

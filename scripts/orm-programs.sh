@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Provides the programs that the Python and Node libraries are tested and linted with. They are
+# Provides the programs that the Python, Node and Java libraries are tested and linted with. They are
 # unpacked into the user's cache directory, and nothing is installed on the system.
 set -euo pipefail
 
@@ -12,17 +12,19 @@ oldest_node=20
 
 usage() {
   cat <<'TXT'
-Usage: scripts/orm-programs.sh python | python-oldest | node | node-oldest
+Usage: scripts/orm-programs.sh python | python-oldest | node | node-oldest | java
 
 Prints a directory for PATH:
 
   python   has python with the drivers and ORMs from PyPI, ruff and mypy; python-oldest has the
            oldest versions that the library supports, and no linters
   node     has node and npm; node-oldest has the oldest version that the library supports
+  java     has mvn, which finds a JDK in that directory or on the system
 
   PATH=$(scripts/orm-programs.sh python):$PATH ruff check transport/sdk/python
 
-Both come from conda-forge, which requires micromamba, unless the system has that version of Node.
+They come from conda-forge, which requires micromamba, unless the system has that version of Node,
+or has Maven and JDK 17.
 They are unpacked once, into $XDG_CACHE_HOME/decree-orm or ~/.cache/decree-orm.
 TXT
 }
@@ -67,6 +69,14 @@ node_directory() {
   fi
 }
 
+java_directory() {
+  if command -v mvn >/dev/null && [[ $(javac -version 2>&1) == 'javac 17'* ]]; then
+    dirname "$(command -v mvn)"
+  else
+    environment java openjdk=17 maven
+  fi
+}
+
 # python_directory VERSION newest|oldest prints the directory of a Python that has those requirements.
 python_directory() {
   requirements=$(dirname "$0")/../transport/sdk/python/tests/requirements-$2.txt
@@ -79,6 +89,7 @@ case ${1-} in
   python-oldest) python_directory "$oldest_python" oldest ;;
   node) node_directory "$newest_node" ;;
   node-oldest) node_directory "$oldest_node" ;;
+  java) java_directory ;;
   -h | --help) usage ;;
   *) usage >&2; exit 2 ;;
 esac

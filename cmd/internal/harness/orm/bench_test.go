@@ -42,7 +42,8 @@ func BenchmarkOrder(b *testing.B) {
 			}
 			w := startWorld(b, databases.Postgres, config)
 			for _, s := range stacksOn(databases.Postgres) {
-				if !s.pgbouncer { // The delay would not apply to the pooler's links.
+				// The delay would not apply to the pooler's links, and Java has BenchmarkSpring.
+				if !s.pgbouncer && s.language != "java" {
 					b.Run(s.String(), func(b *testing.B) { l.measure(b, w, s, links) })
 				}
 			}

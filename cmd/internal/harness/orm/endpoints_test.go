@@ -16,7 +16,7 @@ import (
 
 func TestEndpointForms(t *testing.T) {
 	t.Parallel()
-	languages := stacks("psycopg", "pg", "sql")
+	languages := stacks("psycopg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	for _, scheme := range []string{"http", "https"} {
 		t.Run(scheme, func(t *testing.T) {

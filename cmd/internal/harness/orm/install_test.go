@@ -20,7 +20,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-const pythonLibrary, nodeLibrary = "transport/sdk/python", "transport/sdk/node"
+const pythonLibrary, nodeLibrary, javaLibrary = "transport/sdk/python", "transport/sdk/node", "transport/sdk/java"
 
 // These flags shorten a run while you work on one library.
 var (
@@ -58,8 +58,8 @@ func TestMain(m *testing.M) {
 type installation struct {
 	checkout, dir string
 
-	decree, manual, mysql, pgbouncer   func() (string, error)
-	python, pythonFromGit, node, goapp func() (launcher, error)
+	decree, manual, mysql, pgbouncer         func() (string, error)
+	python, pythonFromGit, node, java, goapp func() (launcher, error)
 }
 
 // A launcher says how to start a scenario program. The stack's name is appended to args.
@@ -93,6 +93,7 @@ func newInstallation(checkout, dir string) *installation {
 		return in.installPython("python-from-git", "git+file://"+checkout+"#subdirectory="+pythonLibrary)
 	})
 	in.node = sync.OnceValues(in.installNode)
+	in.java = sync.OnceValues(in.installJava)
 	in.goapp = sync.OnceValues(in.buildGo)
 	return in
 }

@@ -228,8 +228,8 @@ func (p *program) kill() {
 }
 
 // interrupt sends SIGUSR2, which the program acknowledges with the line {"interrupted":true}. Python
-// then raises an exception, Go cancels the context, and Node rejects the function while its steps
-// keep running. The wait for the acknowledgement is limited, because a library may defer signals.
+// then raises an exception, Go cancels the context, Java interrupts the thread, and Node rejects the
+// function while its steps keep running. The wait for the acknowledgement is limited, because a library may defer signals.
 // A proxy may call interrupt while another goroutine waits for the response.
 func (p *program) interrupt(wait bool) {
 	p.signals.Add(1)

@@ -86,7 +86,11 @@ func commitsWithOneCall(t *testing.T, w *world, p *program) {
 	id := w.newID()
 	r := order(id, add(id, validCard))
 	got := p.run(t, r, "committed")
-	p.await(t, begin)
+	if p.language == "java" { // Its :commit carries the only :begin.
+		equal(t, "the calls of :begin", p.tap.count("begin"), 0)
+	} else {
+		p.await(t, begin)
+	}
 	equal(t, "the calls of :enlist and :abort", p.tap.count("enlist")+p.tap.count("abort"), 0)
 	if epoch() == before { // A busy machine can cause an election, and so a retry.
 		equal(t, "the calls of :commit", p.tap.count("commit"), 1)

@@ -51,7 +51,7 @@ func stacksOn(engine databases.Engine) []stack {
 	if *programCommand != "" && *onlyStacks != "" {
 		return stacks(strings.Split(*onlyStacks, ",")...)
 	}
-	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, goStacks), func(s support) bool {
+	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, javaStacks, goStacks), func(s support) bool {
 		works := s.postgres && engine == databases.Postgres || s.mysql && engine == databases.MySQL
 		return !works || s.long && !full() && *onlyStacks == ""
 	}))...)
@@ -71,6 +71,8 @@ func stacks(wanted ...string) []stack {
 			s.language, s.install = "python", installed.python
 		case slices.Contains(names(nodeStacks), s.orm):
 			s.language, s.install = "node", installed.node
+		case slices.Contains(names(javaStacks), s.orm):
+			s.language, s.install = "java", installed.java
 		case slices.Contains(names(goStacks), s.orm):
 			s.language, s.install, s.grpc = "go", installed.goapp, true
 		case *programCommand == "":

@@ -1,0 +1,78 @@
+//go:build orm
+
+package orm
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
+)
+
+// javaStacks are the stacks of the Java library's scenario program.
+var javaStacks = []support{
+	{name: "jdbc", postgres: true, mysql: true},
+	{name: "spring-data-jpa", postgres: true, mysql: true},
+}
+
+// quickJVM makes a short-lived JVM use less CPU time.
+const quickJVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+
+// installJava runs "mvn install" on a copy of the library, and builds the scenario program and the
+// other tests against the installed jars.
+func (in *installation) installJava() (launcher, error) {
+	bin, err := in.script("orm-programs.sh", "java")
+	if err != nil {
+		return launcher{}, err
+	}
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return launcher{}, err
+	}
+	tests := filepath.Join(in.dir, "java")
+	l := launcher{
+		// env finds java on the PATH below.
+		args: []string{"env", "java", "-cp", tests + "/target/classes:" + tests + "/target/dependency/*", "io.github.decreetx.tests.Scenario"},
+		env: []string{
+			"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
+			"JDK_JAVA_OPTIONS=" + quickJVM,
+			// The user's own Maven repository must not get this build of the library.
+			"MAVEN_OPTS=" + os.Getenv("MAVEN_OPTS") + " -Dmaven.repo.local=" + filepath.Join(cache, "decree-orm", "maven"),
+			"_JAVA_SR_SIGNUM=40", // The JVM would otherwise keep SIGUSR2 for itself.
+		},
+	}
+	if err := in.copy(javaLibrary, in.source(javaLibrary)); err != nil {
+		return l, err
+	}
+	if err := in.copy(javaLibrary+"/tests", tests); err != nil {
+		return l, err
+	}
+	if err := maven(in.source(javaLibrary), l.env, "install"); err != nil {
+		return l, err
+	}
+	return l, maven(tests, l.env, "test-compile", "dependency:copy-dependencies", "-DincludeScope=runtime")
+}
+
+func maven(dir string, env []string, args ...string) error {
+	_, err := run(dir, env, "env", append([]string{"mvn", "--batch-mode", "--quiet"}, args...)...)
+	return err
+}
+
+// TestJavaLibrary runs the JUnit tests that need databases, on a cluster that requires TLS and a token.
+func TestJavaLibrary(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks(names(javaStacks)...))
+	java := must(t, installed.java)
+	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
+	w := startWorld(t, databases.MySQL, testcluster.Config{Nodes: 1, Access: []string{line}})
+	check(t, w.billing.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN ON *.* TO app"))
+	env := slices.Concat(java.env, w.newProgram(t, stack{}, false).env,
+		[]string{"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP, "DECREE_TOKEN=" + token, "DECREE_CA=" + w.cluster.Operator().CA})
+	check(t, maven(filepath.Join(installed.dir, "java"), env, "surefire:test"))
+	w.settle(t)
+}

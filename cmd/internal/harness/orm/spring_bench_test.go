@@ -1,0 +1,100 @@
+//go:build orm
+
+package orm
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+)
+
+// springWarmUp is the number of requests to a route before it is timed. HotSpot's optimizing compiler
+// waits for up to 15,000 calls of a method.
+const springWarmUp = 20_000
+
+// BenchmarkSpring sends requests to the Spring example on decree, and to the same example on Narayana
+// or, for one database, with Spring's JpaTransactionManager. Each iteration times both for a second,
+// so a change in the machine's load affects both. The figures are medians of the iterations.
+func BenchmarkSpring(b *testing.B) {
+	jars := map[string]string{"decree": buildSpringShop(b, "decree"), "narayana": buildSpringShop(b, "narayana")}
+	for _, delay := range []time.Duration{0, 5 * time.Millisecond} {
+		b.Run(map[bool]string{true: "Local", false: "Delayed"}[delay == 0], func(b *testing.B) {
+			links := &network{t: b}
+			var config testcluster.Config
+			if delay > 0 {
+				config.Proxy = links.proxy
+			}
+			w := startWorld(b, databases.Postgres, config)
+			var warehouses, participants []string
+			for _, name := range []string{"north", "south"} {
+				d := startDatabase(b, databases.Postgres, name)
+				w.register(b, d)
+				warehouses = append(warehouses, fmt.Sprintf("--shop.%s.url=%s", name, w.jdbcURL(b, d)))
+				participants = append(participants, fmt.Sprintf("--decree.participants.%s=%[1]sDataSource", name))
+			}
+			env := []string{"JDK_JAVA_OPTIONS=", "POOL_SIZE=64"}
+			decree := startSpringShop(b, w, jars["decree"], env, append(participants, warehouses...)...)
+			compare := func(name, path string, baseline *springShop) {
+				b.Run(name, func(b *testing.B) {
+					links.delay.Store(0)
+					for _, s := range []*springShop{decree, baseline} {
+						s.rate(b, path, 16, func(done int64) bool { return done < springWarmUp })
+					}
+					links.delay.Store(int64(delay))
+					for _, clients := range []int{1, 64} {
+						b.Run(fmt.Sprint(clients, "Clients"), func(b *testing.B) { compareRates(b, path, clients, decree, baseline) })
+					}
+				})
+			}
+			plain := startSpringShop(b, w, jars["decree"], env, "--spring.jta.enabled=false")
+			compare("OneDatabase", "/samples", plain)
+			plain.kill()
+			narayana := startSpringShop(b, w, jars["narayana"], env, warehouses...)
+			compare("TwoDatabases", "/orders", narayana)
+			compare("FourDatabases", "/deliveries", narayana)
+			w.settle(b)
+		})
+	}
+}
+
+func compareRates(b *testing.B, path string, clients int, decree, baseline *springShop) {
+	forASecond := func(s *springShop) float64 {
+		end := time.Now().Add(time.Second)
+		return s.rate(b, path, clients, func(int64) bool { return time.Now().Before(end) })
+	}
+	var own, other, ratios []float64
+	forASecond(decree) // The pools grow in this round.
+	forASecond(baseline)
+	for b.Loop() {
+		x, y := forASecond(decree), forASecond(baseline)
+		own, other, ratios = append(own, x), append(other, y), append(ratios, x/y)
+	}
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(median(own), "decree/s")
+	b.ReportMetric(median(other), "baseline/s")
+	b.ReportMetric(100*median(ratios), "percent")
+}
+
+// rate sends requests while more returns true, and returns how many succeeded in a second.
+func (s *springShop) rate(b *testing.B, path string, clients int, more func(done int64) bool) float64 {
+	var done atomic.Int64
+	var workers sync.WaitGroup
+	start := time.Now()
+	for range clients {
+		workers.Go(func() {
+			for more(done.Load()) && !b.Failed() {
+				if err := s.post(path, 250); err != nil {
+					b.Error(err)
+				}
+				done.Add(1)
+			}
+		})
+	}
+	workers.Wait()
+	return float64(done.Load()) / time.Since(start).Seconds()
+}

@@ -1,0 +1,169 @@
+//go:build orm
+
+package orm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest/databases"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+// TestSpringExample kills the example when one database has committed and the other has not, and
+// never starts it again. Narayana's log goes with the process, as it does in a pod without a volume.
+func TestSpringExample(t *testing.T) {
+	t.Parallel()
+	skipIfEmpty(t, stacks("spring-data-jpa"))
+	for _, manager := range []string{"decree", "narayana"} {
+		t.Run(manager, func(t *testing.T) {
+			jar := buildSpringShop(t, manager)
+			links := &commitDropper{t: t}
+			w := startWorld(t, databases.Postgres, testcluster.Config{Nodes: 1, Proxy: links.proxy})
+			shop := startSpringShop(t, w, jar, nil)
+			wantRows := func(want ...int64) error {
+				got := []int64{w.orders.count(t, "orders"), w.billing.count(t, "invoice")}
+				if slices.Sort(got); !slices.Equal(got, want) {
+					return fmt.Errorf("the databases have %d rows, want %d", got, want)
+				}
+				return nil
+			}
+			check(t, shop.post("/orders", 250))
+			if err := shop.post("/orders", -1); err == nil {
+				t.Error("an order with an invalid invoice succeeded")
+			}
+			check(t, wantRows(1, 1))
+
+			links.armed.Store(true)
+			response := make(chan error, 1)
+			go func() { response <- shop.post("/orders", 250) }()
+			eventually(t, "the first of the two commits", func() error { return wantRows(1, 2) })
+			shop.kill()
+			<-response
+			links.armed.Store(false)
+
+			if manager == "decree" {
+				eventually(t, "decree to finish the transaction", func() error { return wantRows(2, 2) })
+				w.settle(t)
+			} else {
+				check(t, wantRows(1, 2))
+				equal(t, "the branches that nobody will finish", len(w.orders.prepared(t))+len(w.billing.prepared(t)), 1)
+			}
+		})
+	}
+}
+
+// A commitDropper, while it is armed, lets one COMMIT PREPARED through and discards the others.
+type commitDropper struct {
+	t             testing.TB
+	armed, passed atomic.Bool
+}
+
+// proxy is a testcluster.Config.Proxy.
+func (d *commitDropper) proxy(_, address string) (string, error) {
+	return relay(d.t, address, func(ctx context.Context, client, server net.Conn) {
+		go func() {
+			defer client.Close()
+			_, _ = io.Copy(client, server) // Both ends see the connection close.
+		}()
+		for buffer := make([]byte, 64<<10); ; {
+			n, err := client.Read(buffer)
+			if err == nil && d.armed.Load() && bytes.Contains(buffer[:n], []byte("COMMIT PREPARED")) && d.passed.Swap(true) {
+				_ = poll.Wait(ctx, "the application's death", func() (bool, error) { return !d.armed.Load(), nil })
+				return
+			}
+			if err != nil || write(server, buffer[:n]) != nil {
+				return
+			}
+		}
+	}), nil
+}
+
+func (d *database) count(t testing.TB, table string) (n int64) {
+	t.Helper()
+	check(t, d.admin.QueryRowContext(t.Context(), "SELECT count(*) FROM "+table).Scan(&n))
+	return n
+}
+
+// buildSpringShop builds the example outside the checkout with one of its Maven profiles, and returns the jar.
+func buildSpringShop(t testing.TB, manager string) string {
+	java, dir := must(t, installed.java), t.TempDir()
+	check(t, installed.copy(javaLibrary+"/example", dir))
+	check(t, maven(dir, java.env, "package", "-P", manager))
+	return filepath.Join(dir, "target", manager, "shop.jar")
+}
+
+// A springShop is the example's process.
+type springShop struct {
+	url    string
+	client http.Client
+	kill   func()
+}
+
+func (w *world) jdbcURL(t testing.TB, d *database) string {
+	return fmt.Sprintf("jdbc:postgresql://%s/%s?user=app&password=secret&sslmode=disable", w.reach(t, d.address), d.name)
+}
+
+// startSpringShop waits until the example reports that it is healthy. env overrides the usual variables.
+func startSpringShop(t testing.TB, w *world, jar string, env []string, args ...string) *springShop {
+	address := ports.ForTest(t)
+	cmd := exec.Command("env", append([]string{"java", "-jar", jar, "--server.address=127.0.0.1", fmt.Sprint("--server.port=", port(t, address))}, args...)...)
+	output := &testcluster.Transcript{}
+	cmd.Dir, cmd.Stdout, cmd.Stderr = t.TempDir(), output, output
+	cmd.Env = slices.Concat(testcluster.Environment(), must(t, installed.java).env, w.newProgram(t, stack{}, false).env,
+		[]string{"ORDERS_URL=" + w.jdbcURL(t, w.orders), "BILLING_URL=" + w.jdbcURL(t, w.billing)}, env)
+	check(t, cmd.Start())
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		_ = cmd.Wait() // An early exit is reported below.
+	}()
+	s := &springShop{url: "http://" + address, client: http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
+	s.kill = func() {
+		_ = cmd.Process.Kill() // it may have exited
+		<-exited
+	}
+	t.Cleanup(func() {
+		s.kill()
+		if t.Failed() {
+			t.Log(output)
+		}
+	})
+	poll.NoError(t, "the example to be healthy", func() error {
+		select {
+		case <-exited:
+			t.Fatal("the example exited")
+		default:
+		}
+		return wantOK(s.client.Get(s.url + "/actuator/health"))
+	})
+	return s
+}
+
+func (s *springShop) post(path string, cents int) error {
+	return wantOK(s.client.Post(s.url+path, "application/json", strings.NewReader(fmt.Sprintf(`{"item": "tea", "cents": %d}`, cents))))
+}
+
+func wantOK(response *http.Response, err error) error {
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %s", response.Status, body)
+	}
+	return err
+}

@@ -1,0 +1,424 @@
+package io.github.decreetx;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.IntFunction;
+import java.util.function.Supplier;
+
+/**
+ * The databases and other participants of one transaction in this process.
+ *
+ * <p>JTA does not say in advance which databases a transaction will use, so each one starts as a local transaction. The commit
+ * then takes one of three forms:
+ *
+ * <ul>
+ *   <li>With one database and nothing else, it is a local commit, and decree never hears of it.
+ *   <li>With more, all databases become branches and prepare in parallel, and one :commit call also carries the :begin.
+ *   <li>If decree was needed earlier, for a key, a header, an early prepare or a lock timeout, :begin was called then. The
+ *       databases became branches at that point, and each later one does when it is first used.
+ * </ul>
+ */
+final class Attempt implements DecreeTransaction {
+    private enum Phase { RUNNING, PREPARING, COMMITTING, ENDED }
+
+    private final Protocol protocol;
+    private final Settings settings;
+    private final Executor executor;
+    private final long deadline;
+    private final List<Branch> branches = new CopyOnWriteArrayList<>();
+    /** The first error that rules out a commit, whatever the application does. */
+    private final AtomicReference<RuntimeException> failure = new AtomicReference<>();
+    /** Changes to COMMITTING and ENDED under the monitor, which keeps a timeout from interfering with a commit. */
+    private volatile Phase phase = Phase.RUNNING;
+
+    /** Guards the fields below, the protocol and the branches. */
+    private final ReentrantLock lock = new ReentrantLock();
+    private final Set<String> participants = new HashSet<>();
+    /** The branches that :commit carries. */
+    private final List<Object> added = new ArrayList<>();
+    /** Whether the application has prepared a branch early, or has read the header with which another service can. */
+    private boolean mayHavePreparedEarly;
+    /** decree's report of the abort, once there is one. */
+    private Decision aborted;
+
+    Attempt(Protocol protocol, Settings settings, Executor executor) {
+        this.protocol = protocol;
+        this.settings = settings;
+        this.executor = executor;
+        deadline = System.nanoTime() + settings.timeout().toNanos();
+    }
+
+    /**
+     * Begins the transaction at decree unless it has joined one, and takes a connection from each source in turn. If the key has
+     * already committed, it returns that decision instead. If it fails, it has aborted the transaction.
+     */
+    Decision open(String key, List<ParticipantDataSource> sources) {
+        lock.lock();
+        try {
+            List<String> names = sources.stream().map(source -> source.name).toList();
+            participants.addAll(names);
+            Protocol.Opening opening = protocol.joined()
+                    ? new Protocol.Opening(names.stream().map(protocol::enlistDatabase).toList(), null)
+                    : protocol.begin(key, names, remaining());
+            if (opening.replay() == null) {
+                for (ParticipantDataSource source : sources) {
+                    branches.add(new Branch(source));
+                }
+                inParallel(i -> () -> branches.get(i).begin(opening.branches().get(i)));
+            }
+            return opening.replay();
+        } catch (SQLException | RuntimeException e) {
+            throw abortAfter(e, "opening a branch");
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Returns the branch for a DataSource, and starts it on first use. */
+    Branch branchFor(ParticipantDataSource source) throws SQLException {
+        lock.lock();
+        try {
+            checkUsable();
+            for (Branch branch : branches) {
+                if (branch.source == source) {
+                    return branch;
+                }
+            }
+            Branch branch = new Branch(source);
+            branches.add(branch);
+            try {
+                start(branch);
+            } catch (SQLException | RuntimeException e) {
+                fail(explain(e));
+            }
+            checkUsable();
+            return branch;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    private void start(Branch branch) throws SQLException {
+        claim(branch.source.name);
+        if (protocol.begun()) {
+            branch.begin(protocol.enlistDatabase(branch.source.name));
+        } else if (branches.size() > 1 && settings.lockTimeout() != null) {
+            distribute();
+        } else {
+            branch.startLocal(branch.postgres ? null : protocol.xid(names()));
+        }
+    }
+
+    /** Begins the transaction at decree now instead of at the commit. */
+    private void distribute() throws SQLException {
+        if (!protocol.begun()) {
+            List<BranchSql> sql = protocol.begin(null, names(), remaining()).branches();
+            inParallel(i -> () -> branches.get(i).begin(sql.get(i)));
+        }
+    }
+
+    /** Throws unless the application may still run statements. */
+    void checkUsable() throws SQLException {
+        RuntimeException failed = failure.get();
+        if (failed != null) {
+            throw new SQLException(failed.getMessage(), "25000", failed);
+        }
+        if (phase != Phase.RUNNING) {
+            throw new SQLException("the transaction of this connection has ended; get a new connection from the DataSource", "25000");
+        }
+    }
+
+    void fail(RuntimeException error) {
+        failure.compareAndSet(null, error);
+    }
+
+    boolean failed() {
+        return failure.get() != null;
+    }
+
+    RuntimeException failure() {
+        return failure.get();
+    }
+
+    boolean joined() {
+        return protocol.joined();
+    }
+
+    boolean allBranchesRolledBack() {
+        return protocol.allBranchesRolledBack();
+    }
+
+    @Override
+    public String txid() {
+        return call(protocol::txid, true);
+    }
+
+    @Override
+    public String header() {
+        return call(() -> {
+            mayHavePreparedEarly = true;
+            return protocol.header();
+        }, true);
+    }
+
+    @Override
+    public void add(String participant, Object payload) {
+        call(() -> {
+            Map<String, Object> branch = newBranch(participant, payload);
+            return protocol.joined() ? protocol.enlist(Json.members("branch", branch)) : added.add(branch);
+        }, false);
+    }
+
+    @Override
+    public Object prepare(String participant, Object payload) {
+        return call(() -> {
+            Map<String, Object> branch = newBranch(participant, payload);
+            mayHavePreparedEarly = true;
+            return protocol.enlist(Json.members("branch", branch, "prepare", true)).get("result");
+        }, true);
+    }
+
+    private <T> T call(Supplier<T> action, boolean needsDecree) {
+        lock.lock();
+        try {
+            if (failed()) {
+                throw failure.get();
+            }
+            if (phase != Phase.RUNNING) {
+                throw new RefusedException("the transaction has ended");
+            }
+            try {
+                if (needsDecree) {
+                    distribute();
+                }
+                return action.get();
+            } catch (SQLException | RuntimeException e) {
+                fail(explain(e));
+                throw failure.get();
+            }
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    private Map<String, Object> newBranch(String participant, Object payload) {
+        claim(participant);
+        return Map.of("participant", participant, "json", Json.of(payload));
+    }
+
+    private void claim(String participant) {
+        if (!participants.add(participant)) {
+            throw new RejectedException("DUPLICATE_BRANCH",
+                    "participant \"" + participant + "\" already has a branch; combine its work into one payload", protocol.txid());
+        }
+    }
+
+    /**
+     * Commits, or only prepares if the transaction has joined another. Any exception other than UnknownOutcomeException and
+     * DamagedException means that the transaction will never commit. The value may be null.
+     */
+    Result<Object> commit(Json value) {
+        lock.lock();
+        try {
+            phase = Phase.PREPARING;
+            expireIfDue();
+            if (failed()) {
+                throw abort(failure.get());
+            }
+            boolean local = !protocol.begun() && branches.size() <= 1 && added.isEmpty();
+            try {
+                if (!local) {
+                    prepareBranches();
+                }
+                synchronized (this) {
+                    if (failed()) {
+                        throw failure.get();
+                    }
+                    phase = Phase.COMMITTING;
+                }
+                if (local && !branches.isEmpty()) {
+                    branches.get(0).commitLocal();
+                }
+            } catch (UnknownOutcomeException e) {
+                throw e;
+            } catch (SQLException | RuntimeException e) {
+                throw abortAfter(e, "preparing a branch");
+            }
+            return local || protocol.joined() ? new Result<>(local ? null : protocol.txid(), null, Map.of(), List.of(), false) : decide(value);
+        } finally {
+            end();
+            lock.unlock();
+        }
+    }
+
+    private void prepareBranches() throws SQLException {
+        List<BranchSql> sql = protocol.begun() ? null : protocol.beginAtCommit(names(), remaining());
+        try {
+            inParallel(i -> () -> branches.get(i).prepare(sql == null ? null : sql.get(i)));
+        } catch (SQLException | RuntimeException e) {
+            protocol.dropTemplate();
+            throw e;
+        }
+    }
+
+    private Result<Object> decide(Json value) {
+        Decision decision;
+        try {
+            decision = protocol.commit(value, added);
+        } catch (UnknownOutcomeException e) {
+            // The rejection of a repeated :commit does not prove that the first one failed, but a confirmed abort does.
+            boolean rejected = e.getCause() instanceof RejectedException cause
+                    && (Cluster.CONCLUSIVE.contains(cause.reason()) || cause.reason().equals("TEMPLATE_STALE"));
+            aborted = rejected ? protocol.abort("the commit was rejected", "delivery", false) : null;
+            if (aborted == null || !aborted.aborted()) {
+                throw e;
+            }
+            throw abortAfter((RejectedException) e.getCause(), null);
+        } catch (RuntimeException e) {
+            if (RejectedException.matches(e, "SEALED", "TRANSACTION_COMMITTED")) {
+                throw new UnknownOutcomeException(protocol.txid(), e);
+            }
+            throw abortAfter(e, null);
+        }
+        aborted = decision.aborted() ? decision : null;
+        // This call has decided the transaction, even if a retry has made decree report a replay.
+        Result<Object> result = decision.result();
+        return new Result<>(result.txid(), result.value(), result.results(), result.owed(), false);
+    }
+
+    /** Aborts a transaction that this process cannot have committed, and returns the error that reports it. */
+    RuntimeException abort(RuntimeException cause) {
+        lock.lock();
+        try {
+            return abortAfter(cause, null);
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** The step names what the library was doing with a database, or is null. */
+    private RuntimeException abortAfter(Exception cause, String step) {
+        // The error's message is not sent, because it can contain the application's data.
+        String reason = step == null ? "the application rolled back" : step + " failed with " + cause.getClass().getSimpleName();
+        boolean mayBePrepared = branches.stream().anyMatch(Branch::mayBePrepared);
+        rollBack(reason, cause instanceof UnavailableException);
+        // The calling service can still commit a joined branch that may be prepared.
+        if (aborted != null ? aborted.committed() : protocol.joined() && mayBePrepared) {
+            return new UnknownOutcomeException(protocol.txid(), cause);
+        }
+        if (aborted != null && aborted.damaged()) {
+            return aborted.error(cause);
+        }
+        if (cause instanceof SQLException && failed()) {
+            return failure.get(); // A timeout has closed the connection.
+        }
+        // After an abort by decree, the library's statements report only a closed connection or a used branch.
+        if (cause instanceof SQLException && aborted != null && !String.valueOf(aborted.reason().get("detail")).contains(reason)) {
+            return aborted.error(cause);
+        }
+        return explain(cause);
+    }
+
+    private void rollBack(String reason, boolean brief) {
+        synchronized (this) {
+            phase = phase == Phase.RUNNING ? Phase.PREPARING : phase; // Refuse late statements, but keep the timeout.
+        }
+        // This comes first, because decree's delivery would wait for the locks.
+        for (Branch branch : branches) {
+            branch.rollback();
+            if (!branch.mayBePrepared()) {
+                branch.release();
+            }
+        }
+        if (protocol.distributed() && (aborted == null || !Json.flag(Json.object(aborted.fields().get("result")), "delivered"))) {
+            Decision latest = protocol.abort(reason, "delivery", brief);
+            aborted = latest != null ? latest : aborted;
+        }
+        // decree rolls back only the branches of a :begin that it has accepted.
+        if (!protocol.joined() && (aborted == null || aborted.aborted() && !protocol.begun())) {
+            branches.forEach(Branch::discard);
+        }
+        end();
+    }
+
+    /** Turns an error of the library's own work into the one that the application gets. */
+    private RuntimeException explain(Exception error) {
+        if (RejectedException.matches(error, "TEMPLATE_STALE")) {
+            protocol.dropTemplate();
+            return new AbortedException(protocol.txid(), "refused", error.getMessage(), true, null);
+        }
+        if (RejectedException.matches(error, "TRANSACTION_ABORTED")) {
+            // The error does not say why. Delivery of the abort could wait for the locks that this process still holds.
+            aborted = aborted != null ? aborted : protocol.abort("the transaction was already aborted", "decision", false);
+            Map<String, Object> reason = new HashMap<>(Map.of("code", "unknown", "detail", error.getMessage()));
+            reason.putAll(aborted == null ? Map.of() : aborted.reason());
+            reason.putIfAbsent("values", ((RejectedException) error).values); // A joined service does not get them from :abort.
+            return new AbortedException(protocol.txid(), reason, null);
+        }
+        return error instanceof RuntimeException unchecked ? unchecked : new AbortedException(protocol.distributed() ? protocol.txid() : null,
+                "database", String.valueOf(error.getMessage()), SqlErrors.isRetryable(error), error);
+    }
+
+    /** Returns an error to report instead of a retryable one if the work must not run again, and otherwise null. */
+    AbortedException withholdRerun(Throwable error) {
+        lock.lock();
+        try {
+            Map<String, Object> reason = aborted != null ? aborted.reason()
+                    : Map.of("code", "client", "detail", "decree did not confirm the abort", "no_rerun", mayHavePreparedEarly);
+            return Json.flag(reason, "no_rerun") && SqlErrors.isRetryable(error) ? new AbortedException(protocol.txid(), reason, error) : null;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Frees the locks of a transaction that has timed out, without waiting for the application. It does not block. */
+    synchronized void expireIfDue() {
+        if (System.nanoTime() - deadline >= 0 && (phase == Phase.RUNNING || phase == Phase.PREPARING)) {
+            String detail = "it timed out after " + settings.timeout().toMillis() + " ms";
+            fail(new AbortedException(protocol.distributed() ? protocol.txid() : null, "timeout", detail, true, null));
+            branches.forEach(branch -> branch.killOnce(executor));
+        }
+    }
+
+    private void end() {
+        synchronized (this) {
+            phase = Phase.ENDED;
+        }
+        branches.forEach(Branch::release);
+    }
+
+    private List<String> names() {
+        return branches.stream().map(branch -> branch.source.name).toList();
+    }
+
+    private Duration remaining() {
+        return Duration.ofNanos(deadline - System.nanoTime());
+    }
+
+    /** Runs a step for each branch, and waits for all of them, so that no statement is still running during a rollback. */
+    private void inParallel(IntFunction<Branch.Step> steps) throws SQLException {
+        List<CompletableFuture<Exception>> errors = new ArrayList<>();
+        for (int i = 0; i < branches.size(); i++) {
+            Branch.Step step = steps.apply(i);
+            errors.add(CompletableFuture.supplyAsync(step::errorOrNull, i == branches.size() - 1 ? Runnable::run : executor));
+        }
+        for (Exception error : errors.stream().map(CompletableFuture::join).toList()) {
+            if (error instanceof SQLException checked) {
+                throw checked;
+            } else if (error != null) {
+                throw (RuntimeException) error;
+            }
+        }
+    }
+}

@@ -1,0 +1,261 @@
+package io.github.decreetx;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.ReentrantLock;
+
+/**
+ * A transaction's connection to one database. It starts as a local transaction, and can become a branch of a decree transaction
+ * at any time before the commit. Only {@link #killOnce} and {@link #use} may be called without the lock of its Attempt.
+ */
+final class Branch {
+    private enum State { NEW, LOCAL, BEGUN, PREPARING, PREPARED, ENDED }
+
+    interface Action<T> {
+        T run() throws SQLException;
+    }
+
+    interface Step {
+        void run() throws SQLException;
+
+        default Exception errorOrNull() {
+            try {
+                run();
+                return null;
+            } catch (SQLException | RuntimeException e) {
+                return e;
+            }
+        }
+    }
+
+    final ParticipantDataSource source;
+    final Connection connection;
+    final boolean postgres;
+
+    private final boolean autoCommit;
+    /** Held during each call of the application, so that none can overlap with the library's statements or follow them. */
+    private final ReentrantLock inUse = new ReentrantLock();
+    private volatile Statement running;
+    private boolean used; // guarded by inUse
+    private boolean released; // guarded by this
+    private State state = State.NEW;
+    private BranchSql sql;
+    private String xid;
+    private boolean mayBePrepared;
+    /** Whether the connection's state is unknown, so that it must not return to its pool. */
+    private boolean broken;
+    private final AtomicBoolean killed = new AtomicBoolean();
+
+    /** Takes a connection from the pool. */
+    Branch(ParticipantDataSource source) throws SQLException {
+        this.source = source;
+        connection = source.pool.getConnection();
+        try {
+            postgres = source.isPostgres(connection);
+            autoCommit = connection.getAutoCommit();
+            if (postgres) { // On MySQL this would cost two round trips, and XA START makes it unnecessary.
+                connection.setAutoCommit(false);
+            }
+        } catch (SQLException | RuntimeException e) {
+            quietly(connection::close);
+            throw e;
+        }
+    }
+
+    /** Starts a local transaction. MySQL can prepare only a transaction that had its XA ID from the start. */
+    void startLocal(String mysqlXid) throws SQLException {
+        state = State.LOCAL;
+        xid = mysqlXid;
+        if (!postgres) {
+            execute(List.of("XA START " + xid));
+        }
+    }
+
+    /** Runs a call of the application after the check. The statement is the one that a timeout must cancel, or null. */
+    <T> T use(Step check, Statement statement, Action<T> call) throws SQLException {
+        inUse.lock();
+        try {
+            running = statement;
+            check.run();
+            used = true;
+            return call.run();
+        } finally {
+            running = null;
+            inUse.unlock();
+        }
+    }
+
+    /** Makes this a branch of a decree transaction. */
+    void begin(BranchSql statements) throws SQLException {
+        execute(beginning(statements));
+    }
+
+    /** Prepares the branch. If it is still local, statements are its SQL, and PostgreSQL needs no extra round trip to begin it. */
+    void prepare(BranchSql statements) throws SQLException {
+        List<String> all = new ArrayList<>(statements == null ? List.of() : beginning(statements));
+        all.addAll(sql.prepare());
+        state = State.PREPARING;
+        mayBePrepared = true;
+        execute(all);
+        state = State.PREPARED;
+    }
+
+    private List<String> beginning(BranchSql statements) {
+        String dialect = postgres ? "postgres" : "mysql";
+        if (!dialect.equals(statements.dialect())) {
+            throw new RefusedException("the DataSource of \"" + source.name + "\" is a " + dialect
+                    + " database, but the participant is not registered with that driver");
+        }
+        boolean adopts = state == State.LOCAL && !postgres;
+        if (adopts && !xid.equals(statements.xid())) {
+            throw new AbortedException(null, "unavailable", "it started in the MySQL database \"" + source.name + "\" before this process "
+                    + "had reached the decree cluster, so it could not include another participant; run it again", true, null);
+        }
+        sql = statements;
+        state = State.BEGUN;
+        return adopts ? sql.adopt() : sql.begin();
+    }
+
+    /** Commits a local transaction. It throws UnknownOutcomeException if it may have committed, and SQLException if it has not. */
+    void commitLocal() throws SQLException {
+        if (!postgres) {
+            execute(List.of("XA END " + xid));
+        }
+        inUse.lock();
+        try {
+            if (!postgres) {
+                execute(List.of("XA COMMIT " + xid + " ONE PHASE"));
+            } else if (used) {
+                // After an error that the application has caught, COMMIT alone would roll back and report success.
+                try (PreparedStatement commit = connection.prepareStatement("SELECT 1;COMMIT")) {
+                    commit.execute();
+                }
+            }
+            state = State.ENDED;
+        } catch (SQLException e) {
+            if (SqlErrors.provesRollback(e)) {
+                throw e;
+            }
+            broken = true;
+            throw new UnknownOutcomeException(null, e);
+        } finally {
+            inUse.unlock();
+        }
+    }
+
+    boolean mayBePrepared() {
+        return mayBePrepared;
+    }
+
+    /** Rolls back unless the branch is prepared. It never fails. */
+    void rollback() {
+        if (state == State.NEW || state == State.PREPARED || state == State.ENDED) {
+            return;
+        }
+        inUse.lock();
+        try {
+            if (postgres) {
+                broken |= !quietly(connection::rollback);
+            } else if (state == State.LOCAL) {
+                attempt("XA END " + xid);
+                broken |= !attempt("XA ROLLBACK " + xid);
+            } else {
+                for (String statement : sql.rollback()) {
+                    // Some of these fail in every state, but those that restore the session's settings must succeed.
+                    broken |= !attempt(statement) && statement.startsWith("SET ");
+                }
+                broken |= !attempt("ROLLBACK"); // This fails if the XA transaction is still open.
+            }
+            state = State.ENDED;
+        } finally {
+            inUse.unlock();
+        }
+    }
+
+    /** Rolls back a branch that may be prepared. It must follow {@link #rollback}, and never fails. */
+    void discard() {
+        if (mayBePrepared && !broken && (!postgres || quietly(() -> connection.setAutoCommit(true)))) {
+            sql.discard().forEach(this::attempt);
+        }
+    }
+
+    /** Returns the connection to its pool, or closes it if it is not known to be clean. It never fails, and can be repeated. */
+    void release() {
+        synchronized (this) {
+            if (released) {
+                return;
+            }
+            released = true;
+        }
+        inUse.lock();
+        try {
+            if (broken || killed.get() || postgres && !quietly(this::restoreAutoCommit)) {
+                quietly(() -> connection.abort(Runnable::run));
+                quietly(() -> connection.createStatement().close()); // A pool evicts a connection when it sees such an error.
+            }
+            quietly(connection::close);
+        } finally {
+            inUse.unlock();
+        }
+    }
+
+    private void restoreAutoCommit() throws SQLException {
+        if (!connection.getAutoCommit()) {
+            connection.rollback(); // Turning autocommit on would commit. The driver sends nothing if no transaction is open.
+        }
+        connection.setAutoCommit(autoCommit);
+    }
+
+    /** Frees the branch's locks in the background, unless it is prepared. It can be repeated. */
+    void killOnce(Executor executor) {
+        if (!killed.getAndSet(true)) {
+            executor.execute(this::kill);
+        }
+    }
+
+    private synchronized void kill() {
+        if (released) {
+            return;
+        }
+        Statement statement = running;
+        if (statement != null) {
+            quietly(statement::cancel); // A server does not notice a closed connection while a statement waits.
+        }
+        quietly(() -> connection.abort(Runnable::run));
+    }
+
+    /** PostgreSQL takes several statements in one round trip and stops at the first error. MySQL's driver does not allow that. */
+    private void execute(List<String> statements) throws SQLException {
+        inUse.lock();
+        try (Statement statement = connection.createStatement()) {
+            statement.setEscapeProcessing(false);
+            running = statement;
+            for (String batch : postgres ? List.of(String.join(";\n", statements)) : statements) {
+                if (postgres || batch.startsWith("SELECT ")) {
+                    statement.execute(batch);
+                } else {
+                    // Before execute, MySQL's driver sends a query of its own, which would also reset ROW_COUNT().
+                    statement.executeUpdate(batch);
+                }
+            }
+        } finally {
+            running = null;
+            inUse.unlock();
+        }
+    }
+
+    private boolean attempt(String statement) {
+        return quietly(() -> execute(List.of(statement)));
+    }
+
+    /** Runs a step whose error cannot change the outcome, and returns whether it succeeded. */
+    private static boolean quietly(Step step) {
+        return step.errorOrNull() == null;
+    }
+}

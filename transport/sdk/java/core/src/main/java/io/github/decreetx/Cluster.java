@@ -1,0 +1,219 @@
+package io.github.decreetx;
+
+import java.io.IOException;
+import java.math.BigDecimal;
+import java.net.ConnectException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpConnectTimeoutException;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import javax.net.ssl.SSLHandshakeException;
+
+/** Sends requests to a cluster over kept-alive connections, and moves to the next node when one fails. */
+final class Cluster {
+    static final String TRANSACTIONS = "/v1/transactions";
+    /** These rejections of a submission also settle what happened to an earlier attempt whose response was lost. */
+    static final Set<String> CONCLUSIVE =
+            Set.of("TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE");
+    static final Duration BRIEF_TIMEOUT = Duration.ofSeconds(2);
+
+    /** These reasons prove that a temporary failure happened before the request ran. */
+    private static final Set<String> NOT_RUN = Set.of("NOT_LEADER", "BUSY", "KEY_IN_PROGRESS");
+    private static final Set<Integer> TEMPORARY_STATUS = Set.of(200, 408, 429, 499);
+    /** With this property the JDK repeats a POST by itself, so a failure to connect may follow an attempt that ran. */
+    private static final boolean JDK_REPEATS_POSTS = System.getProperty("jdk.httpclient.enableAllMethodRetry") != null;
+
+    private final Endpoints endpoints;
+    private final HttpClient http;
+    private final String token;
+    private final Path tokenFile;
+    private final Duration patience;
+    private final Duration requestTimeout;
+
+    /** One request, which must be safe to repeat. It is a GET if it has no body. */
+    static final class Call {
+        final String path;
+        final String body;
+        String txid;
+        String callId;
+        /** Set if the request can commit. After a lost response, only these rejections end the doubt. */
+        Set<String> conclusive;
+        /** Time that a healthy node may work on the request, in addition to the client's limits. */
+        Duration work = Duration.ZERO;
+        /** Whether to try each node only once, for at most BRIEF_TIMEOUT. */
+        boolean brief;
+
+        Call(String path, Map<String, Object> body) {
+            this.path = path;
+            this.body = body == null ? null : Json.of(body).toString();
+        }
+    }
+
+    /** The outcome of a request to one node, which has either a body or an error. */
+    private record Reply(Map<String, Object> body, RejectedException error, boolean temporary, boolean mayHaveRun, long retryAfterMs) {}
+
+    Cluster(Decree.Builder options) {
+        token = options.token;
+        tokenFile = options.tokenFile;
+        patience = options.patience;
+        requestTimeout = options.requestTimeout;
+        boolean hasPem = options.ca != null || options.cert != null || options.key != null;
+        endpoints = new Endpoints(options.endpoints, hasPem || options.sslContext != null || token != null || tokenFile != null);
+        // The tasks of this client never block, so they can run on the thread that has the data.
+        HttpClient.Builder builder = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Runnable::run);
+        if (options.sslContext != null || hasPem) {
+            builder.sslContext(options.sslContext != null ? options.sslContext : Pem.context(options.ca, options.cert, options.key));
+        }
+        http = builder.build();
+        authorization(); // A missing file is reported now.
+    }
+
+    /**
+     * Repeats a call until a node answers it or the client's patience ends. An interrupt does not end the call, because only
+     * decree's answer can tell the outcome. The thread's interrupt status is set again afterwards.
+     */
+    Map<String, Object> send(Call call) {
+        String authorization = authorization();
+        long deadline = System.nanoTime() + (call.brief ? BRIEF_TIMEOUT.multipliedBy(endpoints.size()) : patience.plus(call.work)).toNanos();
+        long limitMs = (call.brief ? BRIEF_TIMEOUT : requestTimeout.plus(call.work)).toMillis();
+        String txid = call.txid;
+        boolean inDoubt = false;
+        boolean interrupted = false;
+        try {
+            for (int attempt = 0; ; attempt++) {
+                interrupted |= Thread.interrupted();
+                String node = endpoints.current();
+                Reply reply = exchange(node, call, authorization, Math.max(1, Math.min(limitMs, millisUntil(deadline))));
+                RejectedException error = reply.error();
+                if (error == null) {
+                    return reply.body();
+                }
+                txid = error.txid() != null ? error.txid() : txid;
+                inDoubt |= reply.mayHaveRun();
+                interrupted |= Thread.interrupted();
+                if (reply.temporary()) {
+                    endpoints.onFailure(node);
+                }
+                long pauseMs = call.brief ? 0 : Math.max(backoffMs(attempt), reply.retryAfterMs());
+                if (!reply.temporary() || pauseMs >= millisUntil(deadline) || call.brief && attempt + 1 >= endpoints.size()) {
+                    if (call.conclusive != null && inDoubt && !call.conclusive.contains(error.reason())) {
+                        throw new UnknownOutcomeException(txid, error);
+                    }
+                    throw reply.temporary() && !error.reason().equals("KEY_IN_PROGRESS") ? new UnavailableException(txid, error) : error;
+                }
+                pause(pauseMs);
+            }
+        } finally {
+            if (interrupted) {
+                Thread.currentThread().interrupt();
+            }
+        }
+    }
+
+    private String authorization() {
+        try {
+            String value = (token != null || tokenFile == null ? Objects.toString(token, "") : Files.readString(tokenFile)).strip();
+            if (!value.matches("[!-~]*")) {
+                throw new IllegalArgumentException("the decree token must be one word of printable ASCII");
+            }
+            return value.isEmpty() ? null : "Bearer " + value;
+        } catch (IOException e) {
+            throw new IllegalArgumentException("cannot read the decree token file: " + e, e);
+        }
+    }
+
+    private Reply exchange(String node, Call call, String authorization, long timeoutMs) {
+        HttpRequest.Builder request = HttpRequest.newBuilder(URI.create(node + call.path)).timeout(Duration.ofMillis(timeoutMs));
+        if (call.body != null) {
+            request.POST(HttpRequest.BodyPublishers.ofString(call.body)).header("Content-Type", "application/json");
+        }
+        if (authorization != null) {
+            request.header("Authorization", authorization);
+        }
+        if (call.callId != null) {
+            request.header("Decree-Call-Id", call.callId);
+        }
+        if (call.path.endsWith(":commit")) {
+            // The node then responds with what it knows before this client stops waiting. The header has at most eight digits.
+            request.header("Grpc-Timeout", Math.min(timeoutMs * 9 / 10 + 1, 99_999_999) + "m");
+        }
+        try {
+            HttpResponse<String> response = http.send(request.build(), head -> {
+                var body = HttpResponse.BodySubscribers.ofString(StandardCharsets.UTF_8);
+                body.getBody().toCompletableFuture().orTimeout(timeoutMs, TimeUnit.MILLISECONDS); // The other timeout ends at the headers.
+                return body;
+            });
+            if (response.headers().firstValue("Decree-Follower").isPresent()) {
+                endpoints.onFollower(node);
+            }
+            return interpret(response);
+        } catch (IOException | InterruptedException e) {
+            if (e instanceof InterruptedException) {
+                Thread.currentThread().interrupt();
+            }
+            boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || e instanceof SSLHandshakeException;
+            String why = e instanceof ConnectException && e.getMessage() == null ? "cannot connect" : e.toString();
+            var error = new RejectedException("UNAVAILABLE", "cannot reach " + node + ": " + why, null);
+            return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0);
+        }
+    }
+
+    private static Reply interpret(HttpResponse<String> response) {
+        int status = response.statusCode();
+        String text = response.body();
+        Map<String, Object> body;
+        try {
+            body = Json.object(Json.parse(text));
+        } catch (IllegalArgumentException e) {
+            body = Map.of(); // The response comes from a proxy, and only its status is meaningful.
+        }
+        if (status == 200 && !body.isEmpty()) {
+            return new Reply(body, null, false, true, 0);
+        }
+        String reason = status == 501 ? "UNIMPLEMENTED" : Objects.requireNonNullElse(Json.text(body, "reason"), "HTTP_" + status);
+        String message = Objects.requireNonNullElse(Json.text(body, "message"),
+                "unexpected HTTP " + status + " response: " + text.substring(0, Math.min(200, text.length())));
+        boolean temporary = status >= 500 && status != 501 || TEMPORARY_STATUS.contains(status) || reason.equals("KEY_IN_PROGRESS");
+        // After a restore, the cluster cannot determine whether a lost transaction had committed.
+        boolean mayHaveRun = temporary && !NOT_RUN.contains(reason) || reason.equals("TXID_LOST") || reason.equals("KEYS_LOST");
+        long retryAfter = response.headers().firstValue("Retry-After").filter(s -> s.matches("\\d{1,6}")).map(Long::valueOf).orElse(0L);
+        var error = new RejectedException(reason, message, Json.text(body, "txid"), Json.object(body.get("values")));
+        return new Reply(null, error, temporary, mayHaveRun, retryAfter * 1000);
+    }
+
+    private static long millisUntil(long deadline) {
+        return TimeUnit.NANOSECONDS.toMillis(deadline - System.nanoTime());
+    }
+
+    /** Returns a random pause that doubles from 20 ms to one second, which is about one election. */
+    static long backoffMs(int attempt) {
+        long longest = Math.min(1000, 20L << Math.min(attempt, 6));
+        return ThreadLocalRandom.current().nextLong(longest / 2, longest + 1);
+    }
+
+    /** Sleeps, and returns false with the interrupt status set if the thread is interrupted. */
+    static boolean pause(long millis) {
+        try {
+            Thread.sleep(millis);
+            return true;
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
+    }
+
+    /** Formats a duration for a request. */
+    static String seconds(Duration duration) {
+        return duration == null ? null : BigDecimal.valueOf(Math.max(1, duration.toMillis()), 3).toPlainString() + "s";
+    }
+}

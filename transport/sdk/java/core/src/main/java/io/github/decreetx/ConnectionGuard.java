@@ -1,0 +1,163 @@
+package io.github.decreetx;
+
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
+final class ConnectionGuard implements InvocationHandler {
+    private final DecreeTransactionManager manager;
+    /** These two are null for a connection that was taken outside a transaction. */
+    private final JtaTransaction owner;
+    private final Branch branch;
+    private final Connection target;
+    private final Connection handle;
+    private final Set<Statement> statements = ConcurrentHashMap.newKeySet();
+    private volatile boolean closed;
+
+    private ConnectionGuard(DecreeTransactionManager manager, JtaTransaction owner, Branch branch, Connection target) {
+        this.manager = manager;
+        this.owner = owner;
+        this.branch = branch;
+        this.target = target;
+        handle = (Connection) proxy(Connection.class, this);
+    }
+
+    static Connection outside(DecreeTransactionManager manager, Connection connection) {
+        return new ConnectionGuard(manager, null, null, connection).handle;
+    }
+
+    static Connection inside(DecreeTransactionManager manager, JtaTransaction owner, Branch branch) {
+        return new ConnectionGuard(manager, owner, branch, branch.connection).handle;
+    }
+
+    @Override
+    public Object invoke(Object proxy, Method method, Object[] args) throws SQLException {
+        String name = method.getName();
+        if (isAboutProxy(proxy, method, args)) {
+            return answerForProxy(proxy, method, args);
+        }
+        if (Statement.class.isAssignableFrom(method.getReturnType())) {
+            Statement statement = (Statement) guarded(target, method, args);
+            statements.add(statement);
+            return proxy(method.getReturnType(), (p, m, a) -> invokeOnStatement(statement, p, m, a));
+        }
+        if (owner == null) {
+            return forward(target, method, args);
+        }
+        switch (name) {
+            case "close":
+                closed = true;
+                for (Statement statement : statements) {
+                    statement.close();
+                }
+                return null;
+            case "isClosed":
+                return closed || !owner.isOpen();
+            case "getAutoCommit":
+                return false;
+            case "getWarnings", "clearWarnings":
+                return owner.isOpen() ? forward(target, method, args) : null;
+            default:
+                if (name.equals("setAutoCommit") && !(Boolean) args[0]) {
+                    return null;
+                }
+                if (name.equals("commit") || name.equals("setAutoCommit") || name.equals("abort") || name.equals("rollback") && args == null) {
+                    throw refuse("do not call Connection." + name + " in a JTA transaction; the transaction manager ends it");
+                }
+                return branch.use(this::check, null, () -> forward(target, method, args));
+        }
+    }
+
+    private Object invokeOnStatement(Statement statement, Object proxy, Method method, Object[] args) throws SQLException {
+        String name = method.getName();
+        if (isAboutProxy(proxy, method, args)) {
+            return answerForProxy(proxy, method, args);
+        } else if (name.startsWith("execute") || name.equals("addBatch")) {
+            return guarded(statement, method, args);
+        } else if (name.equals("getConnection")) {
+            return handle;
+        } else if (name.equals("close")) {
+            statements.remove(statement);
+        }
+        return forward(statement, method, args);
+    }
+
+    /** Forwards a call that creates or runs a statement. Its first argument, if that is text, is SQL. */
+    private Object guarded(Object receiver, Method method, Object[] args) throws SQLException {
+        if (owner == null) {
+            check();
+            return forward(receiver, method, args);
+        }
+        if (args != null && args[0] instanceof String sql && SqlText.endsTransaction(branch.postgres, sql)) {
+            throw refuse("do not send COMMIT or ROLLBACK in a JTA transaction; the transaction manager ends it");
+        }
+        return branch.use(this::check, receiver instanceof Statement statement ? statement : null, () -> forward(receiver, method, args));
+    }
+
+    /** A thread without a transaction may work for one that is not suspended. */
+    private void check() throws SQLException {
+        JtaTransaction current = manager.current();
+        if (current != owner && (current != null || owner.suspended)) {
+            var refused = new RefusedException("this connection was not taken in the thread's current transaction, so its statements "
+                    + "would not be part of it; get the connection from the DataSource after the transaction has begun");
+            if (current != null) {
+                current.attempt.fail(refused);
+            }
+            throw new SQLException(refused.getMessage(), "25000", refused);
+        }
+        if (owner != null) {
+            owner.attempt.checkUsable();
+        }
+        if (closed) {
+            throw new SQLException("the connection is closed", "08003");
+        }
+    }
+
+    /** The transaction aborts even if the application catches the error. */
+    private SQLException refuse(String message) {
+        var refused = new RefusedException(message);
+        if (owner.isOpen()) {
+            owner.attempt.fail(refused);
+        }
+        return new SQLException(message, "2D000", refused);
+    }
+
+    private static boolean isAboutProxy(Object proxy, Method method, Object[] args) {
+        return method.getDeclaringClass() == Object.class || method.getName().equals("unwrap") && ((Class<?>) args[0]).isInstance(proxy);
+    }
+
+    private Object answerForProxy(Object proxy, Method method, Object[] args) {
+        return switch (method.getName()) {
+            case "equals" -> proxy == args[0];
+            case "hashCode" -> System.identityHashCode(proxy);
+            case "toString" -> "decree wrapper on " + target;
+            default -> proxy;
+        };
+    }
+
+    private static Object proxy(Class<?> type, InvocationHandler handler) {
+        return Proxy.newProxyInstance(ConnectionGuard.class.getClassLoader(), new Class<?>[] {type}, handler);
+    }
+
+    private static Object forward(Object receiver, Method method, Object[] args) throws SQLException {
+        try {
+            return method.invoke(receiver, args);
+        } catch (InvocationTargetException e) {
+            if (e.getCause() instanceof SQLException checked) {
+                throw checked;
+            } else if (e.getCause() instanceof Error error) {
+                throw error;
+            }
+            throw (RuntimeException) e.getCause();
+        } catch (IllegalAccessException e) {
+            throw new IllegalStateException("the methods of JDBC are public", e);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+package io.github.decreetx;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.TimeUnit;
+import javax.net.ssl.SSLContext;
+import javax.sql.DataSource;
+
+/** A client for one decree cluster, with its transaction manager. Create one for the whole process; it is safe for concurrent use. */
+public final class Decree implements AutoCloseable {
+    private static final Duration ONE_SHOT_TIMEOUT = Duration.ofSeconds(15);
+    private static final int SUBMIT_ATTEMPTS = 3;
+    /** A transaction's locks are freed at most this long after its timeout. */
+    private static final long TIMEOUT_CHECK_MS = 200;
+
+    final Block.Scope scope;
+
+    private final Cluster cluster;
+    private final Templates templates;
+    private final DecreeTransactionManager manager;
+    private final ScheduledExecutorService timer;
+    private final Map<String, ParticipantDataSource> sources = new ConcurrentHashMap<>();
+
+    private Decree(Builder options) {
+        ThreadFactory threads = task -> {
+            Thread thread = new Thread(task, "decree");
+            thread.setDaemon(true);
+            return thread;
+        };
+        var workers = Executors.newCachedThreadPool(threads); // Its threads end when they have been idle for a minute.
+        scope = options.scope;
+        cluster = new Cluster(options);
+        templates = new Templates(cluster, workers);
+        manager = new DecreeTransactionManager(cluster, templates, workers, new Settings(options.timeout, options.lockTimeout, null));
+        timer = Executors.newSingleThreadScheduledExecutor(threads);
+        timer.scheduleWithFixedDelay(manager::expireTransactions, TIMEOUT_CHECK_MS, TIMEOUT_CHECK_MS, TimeUnit.MILLISECONDS);
+    }
+
+    /** Returns a builder whose defaults come from the DECREE_ environment variables. */
+    public static Builder builder() {
+        return new Builder();
+    }
+
+    /** Returns the TransactionManager, which is also the UserTransaction and the TransactionSynchronizationRegistry. */
+    public DecreeTransactionManager transactionManager() {
+        return manager;
+    }
+
+    /** Wraps an ordinary pool for the database that is registered under this name. Each participant can have one pool. */
+    public ParticipantDataSource dataSource(String participant, DataSource pool) {
+        var source = new ParticipantDataSource(Objects.requireNonNull(participant), Objects.requireNonNull(pool), manager);
+        if (sources.putIfAbsent(participant, source) != null) {
+            throw new IllegalArgumentException("participant \"" + participant + "\" already has a DataSource");
+        }
+        return source;
+    }
+
+    ParticipantDataSource registered(String participant) {
+        ParticipantDataSource source = sources.get(participant);
+        if (source == null) {
+            throw new IllegalArgumentException("participant \"" + participant + "\" has no DataSource; these have: " + sources.keySet());
+        }
+        return source;
+    }
+
+    /** Returns the thread's transaction. Throws IllegalStateException if it has none. */
+    public DecreeTransaction current() {
+        return manager.required().attempt;
+    }
+
+    /** Returns a new block, which runs a function with an idempotency key, with retries, or in another service's transaction. */
+    public Block block() {
+        return new Block(this);
+    }
+
+    /**
+     * Checks that the leader answers this client and knows the participant of every DataSource. It tries each node once, for at
+     * most two seconds. Throws UnavailableException if none can serve it, and another DecreeException for a wrong setting.
+     */
+    public void check() {
+        if (sources.isEmpty()) {
+            templates.fetch(List.of(), true);
+        }
+        sources.keySet().forEach(participant -> templates.fetch(List.of(participant), true));
+    }
+
+    /** Runs a one-shot transaction with a random key, which covers only the retries of this call. */
+    public Result<Object> submit(Map<String, ?> payloads) {
+        return submit(UUID.randomUUID().toString(), payloads);
+    }
+
+    /** Runs a one-shot transaction with a timeout of 15 seconds. */
+    public Result<Object> submit(String key, Map<String, ?> payloads) {
+        return submit(key, payloads, ONE_SHOT_TIMEOUT);
+    }
+
+    /**
+     * Runs a one-shot transaction, given a payload for each participant. It is not part of the thread's transaction. It makes three
+     * attempts if it aborts for a temporary reason, and throws unless it commits without damage.
+     */
+    public Result<Object> submit(String key, Map<String, ?> payloads, Duration timeout) {
+        Cluster.Call call = oneShot(Cluster.TRANSACTIONS, checkKey(key), payloads, timeout);
+        call.conclusive = Cluster.CONCLUSIVE;
+        for (int attempt = 1; ; attempt++) {
+            Decision decision = new Decision(cluster.send(call));
+            boolean again = Json.flag(decision.reason(), "retry") && !decision.damaged() && attempt < SUBMIT_ATTEMPTS;
+            if (!again || !Cluster.pause(Cluster.backoffMs(attempt))) {
+                return decision.result();
+            }
+        }
+    }
+
+    /** Runs a consistent read with a timeout of 15 seconds. */
+    public ReadResult read(Map<String, ?> payloads) {
+        return read(payloads, ONE_SHOT_TIMEOUT);
+    }
+
+    /** Runs a payload of queries for each SQL participant, in snapshots that agree with each other. */
+    public ReadResult read(Map<String, ?> payloads, Duration timeout) {
+        Map<String, Object> response = cluster.send(oneShot("/v1/reads", null, payloads, timeout));
+        return new ReadResult((Long) response.get("position"), Json.object(response.get("results")), Json.texts(response.get("damaged")));
+    }
+
+    private static Cluster.Call oneShot(String path, String key, Map<String, ?> payloads, Duration timeout) {
+        var branches = payloads.entrySet().stream().map(e -> Map.of("participant", e.getKey(), "json", Json.of(e.getValue()))).toList();
+        var call = new Cluster.Call(path,
+                Json.members("key", key, "branches", branches, "timeout", Cluster.seconds(Settings.check("timeout", timeout))));
+        call.work = timeout;
+        return call;
+    }
+
+    /**
+     * Aborts the request with this key, even if it has not reached the cluster yet. If this returns, nothing has committed with the
+     * key, and nothing will. If the key has committed, it throws RejectedException with the reason TRANSACTION_COMMITTED.
+     */
+    public void abortKey(String key, String reason) {
+        Decision decision = askAboutKey(":abort", Json.members("key", checkKey(key), "reason", reason));
+        if (!decision.aborted() || decision.damaged()) {
+            throw decision.error(null);
+        }
+    }
+
+    /** Returns the outcome of the request with this key. If nothing has committed or is in progress, it aborts the key first. */
+    public KeyOutcome inquireKey(String key) {
+        Decision decision = askAboutKey(":inquire", Json.members("key", checkKey(key)));
+        if (decision.committed() || decision.damaged()) {
+            return new KeyOutcome("committed", decision.result(), Map.of());
+        }
+        return new KeyOutcome(decision.aborted() ? "aborted" : "undecided", null, Json.object(decision.reason().get("values")));
+    }
+
+    private Decision askAboutKey(String verb, Map<String, Object> request) {
+        try {
+            return new Decision(cluster.send(new Cluster.Call(Cluster.TRANSACTIONS + verb, request)));
+        } catch (UnavailableException | RejectedException e) {
+            boolean unknown = e instanceof UnavailableException || RejectedException.matches(e, "KEYS_LOST", "TXID_LOST");
+            throw unknown ? new UnknownOutcomeException(null, e) : e;
+        }
+    }
+
+    static String checkKey(String key) {
+        if (key == null || key.isEmpty()) {
+            throw new IllegalArgumentException("the idempotency key is missing; it must have 1 to 255 printable ASCII characters");
+        }
+        return key;
+    }
+
+    /** Refuses new transactions and stops enforcing timeouts. Open transactions can still end. It does not close the pools. */
+    @Override
+    public void close() {
+        manager.close();
+        timer.shutdown();
+    }
+
+    /** The settings of a client. {@link #build} reports an invalid one as IllegalArgumentException, and does not connect. */
+    public static final class Builder {
+        List<String> endpoints = List.of(Objects.toString(variable("ENDPOINTS"), "").split(","));
+        String token = variable("TOKEN");
+        Path tokenFile = variable("TOKEN_FILE") == null ? null : Path.of(variable("TOKEN_FILE"));
+        String ca = variable("CA");
+        String cert = variable("CERT");
+        String key = variable("KEY");
+        SSLContext sslContext;
+        Duration patience = Duration.ofSeconds(30);
+        Duration requestTimeout = Duration.ofSeconds(10);
+        Duration timeout = Duration.ofSeconds(60);
+        Duration lockTimeout;
+        Block.Scope scope = new Block.Scope() {
+            @Override
+            public <T, E extends Exception> T run(Block.Work<T, E> work, DecreeTransaction tx) throws E {
+                return work.run(tx);
+            }
+        };
+
+        private Builder() {}
+
+        private static String variable(String name) {
+            String value = System.getenv("DECREE_" + name);
+            return value == null || value.isEmpty() ? null : value;
+        }
+
+        /** Sets the nodes, each as a URL or as HOST:PORT. */
+        public Builder endpoints(List<String> value) {
+            endpoints = List.copyOf(value);
+            return this;
+        }
+
+        /** Sets a bearer token, which requires TLS. */
+        public Builder token(String value) {
+            token = value;
+            return this;
+        }
+
+        /** Sets a file with the token. It is read for every call, so that it can be rotated. */
+        public Builder tokenFile(Path value) {
+            token = null;
+            tokenFile = value;
+            return this;
+        }
+
+        /** Sets the cluster's authority, as PEM text or the path of a PEM file. It replaces Java's own authorities. */
+        public Builder ca(String value) {
+            ca = value;
+            return this;
+        }
+
+        /** Sets the client certificate, as PEM text or the path of a PEM file. */
+        public Builder cert(String value) {
+            cert = value;
+            return this;
+        }
+
+        /** Sets the private key of the client certificate, as PEM text or the path of a PEM file. */
+        public Builder key(String value) {
+            key = value;
+            return this;
+        }
+
+        /** Sets a TLS context to use instead of ca, cert and key. */
+        public Builder sslContext(SSLContext value) {
+            sslContext = value;
+            return this;
+        }
+
+        /** Sets how long a call is retried on all nodes. The default is 30 seconds. */
+        public Builder patience(Duration value) {
+            patience = Settings.check("patience", value);
+            return this;
+        }
+
+        /** Sets how long a call waits for one node before it moves to the next. The default is 10 seconds. */
+        public Builder requestTimeout(Duration value) {
+            requestTimeout = Settings.check("requestTimeout", value);
+            return this;
+        }
+
+        /** Sets the timeout of a transaction that has none of its own. The default is 60 seconds. */
+        public Builder timeout(Duration value) {
+            timeout = Settings.check("timeout", value);
+            return this;
+        }
+
+        /** Limits each wait for a lock from the moment that a transaction uses a second database. This costs extra round trips. */
+        public Builder lockTimeout(Duration value) {
+            lockTimeout = Settings.check("lockTimeout", value);
+            return this;
+        }
+
+        /** Sets what runs around the function of each block. It is meant for framework integrations. */
+        public Builder scope(Block.Scope value) {
+            scope = Objects.requireNonNull(value);
+            return this;
+        }
+
+        public Decree build() {
+            return new Decree(this);
+        }
+    }
+}

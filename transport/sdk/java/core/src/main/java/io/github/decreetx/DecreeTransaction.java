@@ -1,0 +1,22 @@
+package io.github.decreetx;
+
+/**
+ * What a transaction can do beyond JTA. Each method makes it a decree transaction, even if it uses only one database. If one
+ * fails, the transaction aborts even if you catch the exception. {@link Json} describes payloads and results.
+ */
+public interface DecreeTransaction {
+    /** The HTTP header that carries a transaction to another service. */
+    String HEADER = "Decree-Transaction";
+
+    /** Returns the transaction's ID. */
+    String txid();
+
+    /** Returns the value of {@link #HEADER}. It contains a secret, so do not log it. */
+    String header();
+
+    /** Adds a branch that decree runs at commit. An unknown participant or an invalid payload may be reported only then. */
+    void add(String participant, Object payload);
+
+    /** Prepares a branch now and returns its result. Throws AbortedException if the participant votes no. */
+    Object prepare(String participant, Object payload);
+}

@@ -1,0 +1,202 @@
+package io.github.decreetx;
+
+import jakarta.transaction.HeuristicMixedException;
+import jakarta.transaction.HeuristicRollbackException;
+import jakarta.transaction.InvalidTransactionException;
+import jakarta.transaction.NotSupportedException;
+import jakarta.transaction.RollbackException;
+import jakarta.transaction.Status;
+import jakarta.transaction.Synchronization;
+import jakarta.transaction.SystemException;
+import jakarta.transaction.Transaction;
+import jakarta.transaction.TransactionManager;
+import jakarta.transaction.TransactionSynchronizationRegistry;
+import jakarta.transaction.UserTransaction;
+import java.time.Duration;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
+import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
+
+/**
+ * The three interfaces of Jakarta Transactions, which {@link Decree#transactionManager} returns. It is safe for concurrent use.
+ *
+ * <p>A commit throws RollbackException only if the transaction will never commit, SystemException if its outcome is unknown, and a
+ * heuristic exception for damage. The cause is a {@link DecreeException} or the error of a callback.
+ */
+public final class DecreeTransactionManager implements TransactionManager, UserTransaction, TransactionSynchronizationRegistry {
+    private final Cluster cluster;
+    private final Templates templates;
+    private final Executor executor;
+    private final Settings defaults;
+    private final ThreadLocal<JtaTransaction> current = new ThreadLocal<>();
+    private final ThreadLocal<Duration> timeout = new ThreadLocal<>();
+    private final Set<JtaTransaction> open = ConcurrentHashMap.newKeySet();
+    private volatile boolean closed;
+
+    DecreeTransactionManager(Cluster cluster, Templates templates, Executor executor, Settings defaults) {
+        this.cluster = cluster;
+        this.templates = templates;
+        this.executor = executor;
+        this.defaults = defaults;
+    }
+
+    @Override
+    public void begin() throws NotSupportedException {
+        if (current.get() != null) {
+            throw new NotSupportedException("this thread already has a transaction, and nested transactions are not supported");
+        }
+        Duration own = timeout.get();
+        begin(own == null ? defaults : new Settings(own, defaults.lockTimeout(), null), protocol -> { });
+    }
+
+    JtaTransaction begin(Settings settings, Consumer<Protocol> setUp) {
+        if (closed) {
+            throw new IllegalStateException("the decree client is closed");
+        }
+        Protocol protocol = new Protocol(cluster, templates, settings);
+        setUp.accept(protocol);
+        JtaTransaction transaction = new JtaTransaction(this, new Attempt(protocol, settings, executor));
+        open.add(transaction);
+        current.set(transaction);
+        return transaction;
+    }
+
+    @Override
+    public void commit() throws RollbackException, HeuristicMixedException, HeuristicRollbackException, SystemException {
+        required().commit();
+    }
+
+    @Override
+    public void rollback() throws SystemException {
+        required().rollback();
+    }
+
+    @Override
+    public void setRollbackOnly() {
+        required().setRollbackOnly();
+    }
+
+    @Override
+    public int getStatus() {
+        JtaTransaction transaction = current.get();
+        return transaction == null ? Status.STATUS_NO_TRANSACTION : transaction.getStatus();
+    }
+
+    @Override
+    public Transaction getTransaction() {
+        return current.get();
+    }
+
+    @Override
+    public void setTransactionTimeout(int seconds) throws SystemException {
+        if (seconds < 0 || seconds > Settings.LONGEST.toSeconds()) {
+            throw new SystemException("the timeout is " + seconds + " seconds; it must be at most 24 hours, or 0 for the default");
+        }
+        timeout.set(seconds == 0 ? null : Duration.ofSeconds(seconds));
+    }
+
+    @Override
+    public Transaction suspend() {
+        JtaTransaction transaction = current.get();
+        if (transaction != null) {
+            transaction.suspended = true;
+            current.remove();
+        }
+        return transaction;
+    }
+
+    @Override
+    public void resume(Transaction suspended) throws InvalidTransactionException {
+        if (current.get() != null) {
+            throw new IllegalStateException("this thread already has a transaction");
+        }
+        if (suspended instanceof JtaTransaction transaction && open.contains(transaction)) {
+            transaction.suspended = false;
+            current.set(transaction);
+        } else if (suspended != null) {
+            throw new InvalidTransactionException("the transaction has ended, or belongs to another transaction manager");
+        }
+    }
+
+    @Override
+    public Object getTransactionKey() {
+        return current.get();
+    }
+
+    @Override
+    public void putResource(Object key, Object value) {
+        required().resources.put(Objects.requireNonNull(key), value);
+    }
+
+    @Override
+    public Object getResource(Object key) {
+        return required().resources.get(Objects.requireNonNull(key));
+    }
+
+    @Override
+    public void registerInterposedSynchronization(Synchronization callback) {
+        required().registerInterposed(callback);
+    }
+
+    @Override
+    public int getTransactionStatus() {
+        return getStatus();
+    }
+
+    @Override
+    public boolean getRollbackOnly() {
+        int status = required().getStatus();
+        return status == Status.STATUS_MARKED_ROLLBACK || status == Status.STATUS_ROLLING_BACK || status == Status.STATUS_ROLLEDBACK;
+    }
+
+    Settings defaults() {
+        return defaults;
+    }
+
+    /** Returns the thread's transaction, or null. */
+    JtaTransaction current() {
+        return current.get();
+    }
+
+    JtaTransaction required() {
+        JtaTransaction transaction = current.get();
+        if (transaction == null) {
+            throw new IllegalStateException("this thread has no transaction");
+        }
+        return transaction;
+    }
+
+    /** Runs callbacks in the context of a transaction, which need not be the thread's own. */
+    boolean within(JtaTransaction transaction, BooleanSupplier callbacks) {
+        JtaTransaction own = current.get();
+        current.set(transaction);
+        try {
+            return callbacks.getAsBoolean();
+        } finally {
+            current.set(own);
+        }
+    }
+
+    /** Other threads stay associated with a transaction that has ended, so that their statements fail instead of committing alone. */
+    void forget(JtaTransaction transaction) {
+        open.remove(transaction);
+        leave(transaction);
+    }
+
+    void leave(JtaTransaction transaction) {
+        if (current.get() == transaction) {
+            current.remove();
+        }
+    }
+
+    void expireTransactions() {
+        open.forEach(transaction -> transaction.attempt.expireIfDue());
+    }
+
+    void close() {
+        closed = true;
+    }
+}

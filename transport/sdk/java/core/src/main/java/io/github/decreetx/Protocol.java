@@ -1,0 +1,191 @@
+package io.github.decreetx;
+
+import java.security.SecureRandom;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HexFormat;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.UUID;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.IntStream;
+
+/** Makes the calls to decree for one transaction. The lock of its Attempt guards it. */
+final class Protocol {
+    private static final Pattern HEADER = Pattern.compile("([0-9a-fA-F-]{36})\\.([\\w-]{16,64})");
+    private static final SecureRandom RANDOM = new SecureRandom();
+
+    private final Cluster cluster;
+    private final Templates templates;
+    private final Settings settings;
+    private volatile String txid;
+    private String secret;
+    private boolean joined;
+    private boolean begun;
+    /** The :begin request that :commit and :abort carry if there was no separate call. */
+    private Map<String, Object> carriedBegin;
+    private List<String> external = List.of();
+    /** The numbers of the branches that this process runs and votes for. */
+    private final List<Long> numbers = new ArrayList<>();
+
+    /** The response to :begin, which has either the statements of the branches or the decision of an earlier attempt. */
+    record Opening(List<BranchSql> branches, Decision replay) {}
+
+    Protocol(Cluster cluster, Templates templates, Settings settings) {
+        this.cluster = cluster;
+        this.templates = templates;
+        this.settings = settings;
+    }
+
+    /** Returns the txid, or null if none has been needed yet. */
+    String txid() {
+        return txid;
+    }
+
+    boolean joined() {
+        return joined;
+    }
+
+    /** Returns whether decree is known to have the transaction. */
+    boolean begun() {
+        return begun;
+    }
+
+    /** Returns whether decree may have to hear of an abort. */
+    boolean distributed() {
+        return begun || carriedBegin != null;
+    }
+
+    String header() {
+        return txid + "." + secret;
+    }
+
+    void join(String header) {
+        Matcher parts = HEADER.matcher(String.valueOf(header));
+        if (!parts.matches()) {
+            throw new RejectedException("INVALID_REQUEST", "the Decree-Transaction header is missing or malformed", null);
+        }
+        txid = parts.group(1);
+        secret = parts.group(2);
+        joined = true;
+        begun = true;
+    }
+
+    /** Returns the XA ID for the last of these participants. Without one from decree, the transaction can only stay local. */
+    String xid(List<String> participants) {
+        int last = participants.size() - 1;
+        String xid = last == 0 ? templates.firstXid(participants.get(0)) : templates.get(participants).branches().get(last).xid();
+        return (xid != null ? xid : "'{txid}','local'").replace("{txid}", chooseTxid());
+    }
+
+    /** Opens the transaction and waits for the response. The key may be null. */
+    Opening begin(String key, List<String> participants, Duration timeout) {
+        Map<String, Object> request = beginRequest(key, participants, timeout);
+        request.putAll(branchOptions());
+        Map<String, Object> response;
+        try {
+            response = cluster.send(new Cluster.Call(Cluster.TRANSACTIONS + ":begin", request));
+        } catch (RejectedException e) {
+            throw RejectedException.matches(e, "TRANSACTION_ABORTED") ? new AbortedException(e.txid(), "client", e.getMessage(), false, null) : e;
+        }
+        if (response.containsKey("outcome")) {
+            return new Opening(List.of(), new Decision(response));
+        }
+        txid = Json.text(response, "txid");
+        begun = true;
+        Templates.Template template = Templates.Template.parse(response);
+        templates.remember(participants, template);
+        return new Opening(template.fill(txid), null);
+    }
+
+    /** Returns the statements of the branches from a cached template. decree first hears of the transaction with :commit. */
+    List<BranchSql> beginAtCommit(List<String> participants, Duration timeout) {
+        Templates.Template template = templates.get(participants);
+        carriedBegin = beginRequest(null, participants, timeout);
+        carriedBegin.putAll(Map.of("template", template.id(), "started", true));
+        return template.fill(txid);
+    }
+
+    /** Makes the next transaction ask for a new template, because this one's statements may be out of date. */
+    void dropTemplate() {
+        templates.drop(external);
+    }
+
+    BranchSql enlistDatabase(String participant) {
+        Map<String, Object> request = Json.members("branch", Map.of("participant", participant), "external", true);
+        request.putAll(branchOptions());
+        Map<String, Object> response = enlist(request);
+        numbers.add((Long) response.get("branch"));
+        return BranchSql.parse(response.get("sql"));
+    }
+
+    Map<String, Object> enlist(Map<String, Object> request) {
+        Cluster.Call call = call("enlist", request);
+        call.callId = UUID.randomUUID().toString();
+        return cluster.send(call);
+    }
+
+    Decision commit(Json value, List<Object> added) {
+        List<Map<String, Object>> votes = numbers.stream().map(number -> Json.members("branch", number, "vote", "commit")).toList();
+        Cluster.Call call = call("commit", Json.members("votes", votes, "value", value, "branches", added));
+        call.conclusive = Set.of("TRANSACTION_ABORTED");
+        return new Decision(cluster.send(call));
+    }
+
+    /** Returns null if the call fails. The transaction then aborts at its timeout. */
+    Decision abort(String reason, String wait, boolean brief) {
+        try {
+            Cluster.Call call = call("abort", Json.members("reason", reason, "wait", wait));
+            call.brief = brief;
+            Decision decision = new Decision(cluster.send(call));
+            return decision.aborted() ? decision : null;
+        } catch (DecreeException | IllegalArgumentException e) {
+            return RejectedException.matches(e, "TRANSACTION_COMMITTED") ? new Decision(Map.of("txid", txid, "outcome", "committed")) : null;
+        }
+    }
+
+    /** Returns whether decree confirms that every branch has rolled back against the decision. */
+    boolean allBranchesRolledBack() {
+        var call = new Cluster.Call(Cluster.TRANSACTIONS + "/" + txid, null);
+        call.brief = true;
+        try {
+            List<?> branches = Json.list(Json.object(cluster.send(call).get("transaction")).get("branches"));
+            return !branches.isEmpty() && branches.stream().allMatch(b -> "RECEIPT_HEURISTIC_ABORT".equals(Json.object(b).get("receipt")));
+        } catch (DecreeException | IllegalArgumentException e) {
+            return false;
+        }
+    }
+
+    private Map<String, Object> beginRequest(String key, List<String> participants, Duration timeout) {
+        byte[] bytes = new byte[24];
+        RANDOM.nextBytes(bytes);
+        secret = HexFormat.of().formatHex(bytes);
+        external = participants;
+        IntStream.rangeClosed(1, participants.size()).forEach(number -> numbers.add((long) number));
+        return Json.members("key", key, "txid", key == null ? chooseTxid() : null, "secret", secret, "timeout", Cluster.seconds(timeout),
+                "external", participants);
+    }
+
+    private Map<String, Object> branchOptions() {
+        return Json.members("isolation", settings.isolation(), "lock_timeout", Cluster.seconds(settings.lockTimeout()));
+    }
+
+    private Cluster.Call call(String verb, Map<String, Object> request) {
+        request.putAll(Json.members("secret", joined ? secret : null, "begin", carriedBegin));
+        var call = new Cluster.Call(Cluster.TRANSACTIONS + "/" + txid + ":" + verb, request);
+        call.txid = txid;
+        return call;
+    }
+
+    /** A version 7 UUID is a version 4 UUID whose first 48 bits are the Unix time in milliseconds. */
+    private String chooseTxid() {
+        if (txid == null) {
+            UUID random = UUID.randomUUID();
+            long high = System.currentTimeMillis() << 16 | 0x7000 | random.getMostSignificantBits() & 0xfff;
+            txid = new UUID(high, random.getLeastSignificantBits()).toString();
+        }
+        return txid;
+    }
+}

@@ -1,0 +1,97 @@
+package io.github.decreetx;
+
+import java.util.Locale;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Finds the statements in an application's SQL that would end its transaction. */
+final class SqlText {
+    private static final String[] KEYWORDS = {"commit", "rollback", "end", "abort", "prepare"};
+    private static final Pattern ENDING =
+            Pattern.compile("(?:commit|end|abort|prepare transaction(?! as | \\()|rollback(?!(?: work| transaction)? to )) ");
+    private static final Pattern FUNCTION = Pattern.compile("create (or replace )?(function|procedure) ");
+    private static final String NAME_START = "a-z_\\x{80}-\\x{10ffff}";
+    /** A token is a line comment, the start of a block comment or of an escape string, a dollar quote, a word, or one other character. */
+    private static final Pattern TOKEN = Pattern.compile(
+            "--[^\\r\\n]*|/\\*|e'|\\$(?:[N][N\\d]*+)?\\$|[N][N\\d$]*|\\S".replace("N", NAME_START));
+    private static final Pattern COMMENT_MARK = Pattern.compile("/\\*|\\*/");
+    private static final Pattern ESCAPE_MARK = Pattern.compile("\\\\.|''|'", Pattern.DOTALL);
+    /** ENDING needs no more than the first few words of a statement. */
+    private static final int HEAD_LENGTH = 40;
+
+    private final String sql;
+    private int at;
+
+    private SqlText(String sql) {
+        this.sql = sql;
+    }
+
+    /**
+     * PostgreSQL commits whatever follows such a statement, even in the same query, so it has to be found before it is sent.
+     * MySQL rejects it inside an XA transaction, and quotes strings differently, so only the first statement is read there.
+     */
+    static boolean endsTransaction(boolean postgres, String sql) {
+        String lower = sql.toLowerCase(Locale.ROOT);
+        for (String keyword : KEYWORDS) {
+            if (lower.contains(keyword)) {
+                return new SqlText(lower).scan(postgres);
+            }
+        }
+        return false;
+    }
+
+    private boolean scan(boolean postgres) {
+        StringBuilder head = new StringBuilder();
+        String previous = "";
+        boolean inFunctionBody = false;
+        for (String token = nextToken(); token != null; token = nextToken()) {
+            if (token.equals(";")) {
+                if (ENDING.matcher(head).lookingAt() || !postgres) {
+                    break;
+                }
+                if (!inFunctionBody) {
+                    head.setLength(0);
+                }
+            } else if (head.length() < HEAD_LENGTH) {
+                head.append(token).append(' ');
+            }
+            // The semicolons and the END of CREATE FUNCTION ... BEGIN ATOMIC belong to that statement.
+            if (previous.equals("begin") && token.equals("atomic")) {
+                inFunctionBody = FUNCTION.matcher(head).lookingAt();
+            } else if (token.equals("end") && (previous.equals(";") || previous.equals("atomic"))) {
+                inFunctionBody = false;
+            }
+            previous = token;
+        }
+        return ENDING.matcher(head).lookingAt();
+    }
+
+    /** Returns PostgreSQL's next token that is not a comment, or null. Of quoted text, it returns only the opening quote. */
+    private String nextToken() {
+        String token = next(TOKEN);
+        while (token != null && (token.equals("/*") || token.startsWith("--"))) {
+            int depth = token.equals("/*") ? 1 : 0;
+            while (depth > 0) {
+                depth += "/*".equals(next(COMMENT_MARK)) ? 1 : -1;
+            }
+            token = next(TOKEN);
+        }
+        if ("e'".equals(token)) {
+            String mark;
+            do {
+                mark = next(ESCAPE_MARK);
+            } while (mark != null && !mark.equals("'"));
+        } else if (token != null && (token.equals("'") || token.equals("\"") || token.length() > 1 && token.startsWith("$"))) {
+            int end = sql.indexOf(token, at);
+            at = end < 0 ? sql.length() : end + token.length();
+        }
+        return token;
+    }
+
+    private String next(Pattern pattern) {
+        Matcher match = pattern.matcher(sql);
+        boolean found = match.find(at);
+        at = found ? match.end() : sql.length();
+        return found ? match.group() : null;
+    }
+}
