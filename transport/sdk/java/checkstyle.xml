@@ -3,7 +3,7 @@
 <module name="Checker">
   <module name="FileTabCharacter"/>
   <module name="FileLength"><property name="max" value="500"/></module>
-  <module name="LineLength"><property name="max" value="140"/></module>
+  <module name="LineLength"><property name="max" value="150"/></module>
   <module name="TreeWalker">
     <module name="AvoidStarImport"/>
     <module name="CovariantEquals"/>

@@ -93,6 +93,11 @@ func testFaults(t *testing.T, w *world, p *program) {
 					for _, f := range faults {
 						name := f.name + "@" + point
 						sampled := full() || e.to == nodes && everyCall || crc32.ChecksumIEEE([]byte(t.Name()+name))%sampleRate == 0
+						// pgjdbc sends the first statement without waiting for BEGIN, so it would commit alone
+						// under any transaction manager.
+						if p.language == "java" && f.perStatement && strings.HasSuffix(point, ":BEGIN") {
+							continue
+						}
 						if sampled && (i == 0 || f.perStatement) {
 							w.subtest(t, p, name, func(t *testing.T) { injectFault(t, w, p, s, f, point) })
 						}

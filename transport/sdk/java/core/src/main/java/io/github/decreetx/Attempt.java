@@ -161,7 +161,7 @@ final class Attempt implements DecreeTransaction {
 
     @Override
     public String txid() {
-        return call(protocol::txid, true);
+        return protocol.distributed() ? protocol.txid() : call(protocol::txid, true);
     }
 
     @Override
@@ -358,9 +358,12 @@ final class Attempt implements DecreeTransaction {
             protocol.dropTemplate();
             return new AbortedException(protocol.txid(), "refused", error.getMessage(), true, null);
         }
-        if (RejectedException.matches(error, "TRANSACTION_ABORTED")) {
+        if (RejectedException.matches(error, "TRANSACTION_ABORTED", "SEALED")) {
             // The error does not say why. Delivery of the abort could wait for the locks that this process still holds.
             aborted = aborted != null ? aborted : protocol.abort("the transaction was already aborted", "decision", false);
+            if (RejectedException.matches(error, "SEALED") && (aborted == null || !aborted.aborted())) {
+                return (RejectedException) error;
+            }
             Map<String, Object> reason = new HashMap<>(Map.of("code", "unknown", "detail", error.getMessage()));
             reason.putAll(aborted == null ? Map.of() : aborted.reason());
             reason.putIfAbsent("values", ((RejectedException) error).values); // A joined service does not get them from :abort.

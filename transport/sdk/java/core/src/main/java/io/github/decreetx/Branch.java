@@ -236,7 +236,7 @@ final class Branch {
         try (Statement statement = connection.createStatement()) {
             statement.setEscapeProcessing(false);
             running = statement;
-            for (String batch : postgres ? List.of(String.join(";\n", statements)) : statements) {
+            for (String batch : postgres ? List.of(String.join(";", statements)) : statements) {
                 if (postgres || batch.startsWith("SELECT ")) {
                     statement.execute(batch);
                 } else {

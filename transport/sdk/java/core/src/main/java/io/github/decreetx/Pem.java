@@ -87,7 +87,7 @@ final class Pem {
         return found;
     }
 
-    private static PrivateKey privateKey(String text, PublicKey publicKey) throws GeneralSecurityException {
+    static PrivateKey privateKey(String text, PublicKey publicKey) throws GeneralSecurityException {
         Matcher block = KEY.matcher(text);
         if (!block.find()) {
             throw new IllegalArgumentException("the key has no unencrypted private key in PEM form");

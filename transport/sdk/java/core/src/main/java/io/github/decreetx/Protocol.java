@@ -12,7 +12,7 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 
-/** Makes the calls to decree for one transaction. The lock of its Attempt guards it. */
+/** Makes the calls to decree for one transaction. The lock of its Attempt guards it, except for reading the volatile fields. */
 final class Protocol {
     private static final Pattern HEADER = Pattern.compile("([0-9a-fA-F-]{36})\\.([\\w-]{16,64})");
     private static final SecureRandom RANDOM = new SecureRandom();
@@ -23,9 +23,9 @@ final class Protocol {
     private volatile String txid;
     private String secret;
     private boolean joined;
-    private boolean begun;
+    private volatile boolean begun;
     /** The :begin request that :commit and :abort carry if there was no separate call. */
-    private Map<String, Object> carriedBegin;
+    private volatile Map<String, Object> carriedBegin;
     private List<String> external = List.of();
     /** The numbers of the branches that this process runs and votes for. */
     private final List<Long> numbers = new ArrayList<>();
@@ -95,7 +95,7 @@ final class Protocol {
         }
         txid = Json.text(response, "txid");
         begun = true;
-        Templates.Template template = Templates.Template.parse(response);
+        Templates.Template template = Templates.Template.parse(participants, response);
         templates.remember(participants, template);
         return new Opening(template.fill(txid), null);
     }

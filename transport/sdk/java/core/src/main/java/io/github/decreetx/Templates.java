@@ -22,10 +22,10 @@ final class Templates {
     private final Map<String, Lookup> lookups = new ConcurrentHashMap<>();
 
     record Template(String id, List<BranchSql> branches) {
-        static Template parse(Map<String, Object> response) {
+        static Template parse(List<String> participants, Map<String, Object> response) {
             Map<String, Object> template = Json.object(response.get("template"));
             if (template.isEmpty()) {
-                throw new RefusedException("decree returned no SQL for these DataSources; each must be a PostgreSQL or MySQL participant");
+                throw new RefusedException("a DataSource needs a PostgreSQL or MySQL participant, but not all of " + participants + " are");
             }
             return new Template(Json.text(template, "id"), Json.list(template.get("branches")).stream().map(BranchSql::parse).toList());
         }
@@ -53,7 +53,7 @@ final class Templates {
         call.brief = brief;
         Template template;
         try {
-            template = Template.parse(cluster.send(call));
+            template = Template.parse(participants, cluster.send(call));
         } catch (RejectedException e) {
             if (e.getMessage().contains("template_only")) {
                 throw new RejectedException("UNIMPLEMENTED", "this cluster is too old for the Java library; upgrade all of its nodes", null);

@@ -21,11 +21,14 @@ class Databases {
     @Value("${shop.pool-class:com.zaxxer.hikari.HikariDataSource}")
     private Class<? extends DataSource> poolClass;
 
+    @Value("${shop.driver-class:org.postgresql.Driver}")
+    private String driverClass;
+
     @Value("${spring.jta.enabled:true}")
     private boolean jta;
 
     private DataSource pool(String url) {
-        return DataSourceBuilder.create().type(poolClass).url(url).build();
+        return DataSourceBuilder.create().type(poolClass).driverClassName(driverClass).url(url).build();
     }
 
     @Bean

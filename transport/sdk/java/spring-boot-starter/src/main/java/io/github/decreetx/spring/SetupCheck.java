@@ -139,9 +139,12 @@ final class SetupCheck implements SmartInitializingSingleton {
             beans.getBeansOfType(EntityManagerFactory.class).forEach((name, factory) -> {
                 DataSource source = dataSourceOf(factory);
                 if (isExcluded(source)) {
-                    return;
-                }
-                if (!joinsTransactions(factory)) {
+                    if (!joinsTransactions(factory) && beans.getBeanProvider(ResourceTransactionManager.class).stream()
+                            .noneMatch(manager -> manager.getResourceFactory() == factory)) {
+                        problems.add("The EntityManagerFactory \"" + name + "\" has no JpaTransactionManager, so its changes would be lost. "
+                                + "Its DataSource is excluded, so add one, and name it in the transactionManagerRef of its repositories.");
+                    }
+                } else if (!joinsTransactions(factory)) {
                     problems.add("The EntityManagerFactory \"" + name + "\" does not join JTA transactions, so its changes would be lost. "
                             + "Build it with jta(true) or setJtaDataSource, and remove any hibernate.transaction.jta.platform property.");
                 } else if (source == null || !takesPart(source) && !beans.getBeansOfType(DataSource.class).containsValue(source)) {

@@ -23,10 +23,6 @@ final class Pools {
                 : "jdbc:postgresql" + address + "&sslmode=disable";
     }
 
-    static boolean isPostgres(String database) {
-        return url(database).startsWith("jdbc:postgresql");
-    }
-
     /** The pools are small so that sessions are reused. */
     static HikariDataSource open(String database) {
         HikariDataSource pool = new Watched();

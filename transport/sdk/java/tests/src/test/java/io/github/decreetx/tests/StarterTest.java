@@ -1,0 +1,124 @@
+package io.github.decreetx.tests;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import com.zaxxer.hikari.HikariDataSource;
+import io.github.decreetx.spring.DecreeAutoConfiguration;
+import jakarta.persistence.EntityManagerFactory;
+import java.util.Map;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.boot.health.contributor.Status;
+import org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration;
+import org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration;
+import org.springframework.boot.jdbc.autoconfigure.DataSourceTransactionManagerAutoConfiguration;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.context.ApplicationContext;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.jta.JtaTransactionManager;
+
+/** Checks which setups the starter accepts. */
+class StarterTest {
+    private ApplicationContext beans;
+
+    private final ApplicationContextRunner runner = new ApplicationContextRunner()
+            .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DataSourceTransactionManagerAutoConfiguration.class))
+            .withInitializer(context -> beans = context);
+    private final ApplicationContextRunner withOrders =
+            runner.withBean("orders", HikariDataSource.class, () -> Pools.open("orders")).withPropertyValues("decree.participants.orders=orders");
+
+    private DataSource source(String name) {
+        return beans.getBean(name, DataSource.class);
+    }
+
+    private static void assertRefused(ApplicationContextRunner setup, String... words) {
+        setup.run(context -> assertThat(context).getFailure().hasMessageContainingAll(words));
+    }
+
+    private ApplicationContextRunner withEntities(boolean jta, Map<String, ?> properties) {
+        return withOrders.withBean("entities", LocalContainerEntityManagerFactoryBean.class, () -> {
+            var factory = JpaSetup.entities("orders", source("orders"));
+            if (!jta) {
+                factory.setJtaDataSource(null);
+                factory.setDataSource(source("orders"));
+            }
+            factory.setJpaPropertyMap(properties);
+            return factory;
+        });
+    }
+
+    @Test
+    void worksWithBootsOwnDataSourceAndJpa() {
+        runner.withConfiguration(AutoConfigurations.of(DataSourceAutoConfiguration.class, HibernateJpaAutoConfiguration.class))
+                .withPropertyValues("spring.datasource.url=" + Pools.url("orders"), "decree.participants.orders=dataSource").run(context -> {
+                    assertThat(context).hasSingleBean(EntityManagerFactory.class).hasSingleBean(HikariDataSource.class);
+                    assertThat(context.getBean(PlatformTransactionManager.class)).isExactlyInstanceOf(JtaTransactionManager.class);
+                    assertThat(context.getBean(HealthIndicator.class).health().getStatus()).isEqualTo(Status.UP);
+                });
+    }
+
+    @Test
+    void startsWhileDecreeIsDown() {
+        // The database's port is one that this test owns, and that is not decree.
+        String notDecree = Pools.url("orders").split("/")[2];
+        withOrders.withPropertyValues("decree.endpoints=" + notDecree)
+                .run(context -> assertThat(context.getBean(HealthIndicator.class).health().getStatus()).isEqualTo(Status.DOWN));
+    }
+
+    @Test
+    void refusesResourceLocalJpa() {
+        assertRefused(withEntities(false, Map.of()), "\"entities\" does not join", "jta(true)");
+        assertRefused(withEntities(true, Map.of("hibernate.transaction.jta.platform", "JBossTS")), "\"entities\" does not join");
+    }
+
+    @Test
+    void excludedJpaNeedsItsOwnTransactionManager() {
+        ApplicationContextRunner setup = withEntities(false, Map.of())
+                .withPropertyValues("decree.participants.orders=other", "decree.excluded-data-sources=orders")
+                .withBean("other", HikariDataSource.class, () -> Pools.open("orders"));
+        assertRefused(setup, "\"entities\" has no JpaTransactionManager");
+        setup.withBean("own", JpaTransactionManager.class, () -> new JpaTransactionManager(beans.getBean(EntityManagerFactory.class)))
+                .run(context -> assertThat(context).hasNotFailed());
+    }
+
+    @Test
+    void refusesJpaWithAPoolOfItsOwn() {
+        assertRefused(withOrders.withBean("entities", LocalContainerEntityManagerFactoryBean.class,
+                () -> JpaSetup.entities("billing", Rows.BILLING)), "\"entities\" does not get its connections");
+    }
+
+    @Test
+    void refusesSpringsLocalTransactionManagers() {
+        for (String name : new String[] {"transactionManager", "other"}) {
+            assertRefused(withOrders.withBean(name, JdbcTransactionManager.class, () -> new JdbcTransactionManager(source("orders"))),
+                    "\"" + name + "\" (JdbcTransactionManager) does not use decree");
+            assertRefused(withEntities(false, Map.of()).withBean(name, JpaTransactionManager.class,
+                    () -> new JpaTransactionManager(beans.getBean(EntityManagerFactory.class))), "(JpaTransactionManager) does not use decree");
+        }
+    }
+
+    @Test
+    void refusesADataSourceThatIsNeitherAParticipantNorExcluded() {
+        ApplicationContextRunner setup = withOrders.withBean("reports", HikariDataSource.class, () -> Pools.open("billing"))
+                .withBean("lazy", LazyConnectionDataSourceProxy.class, () -> new LazyConnectionDataSourceProxy(source("orders")))
+                .withBean("reporting", JdbcTransactionManager.class, () -> new JdbcTransactionManager(source("reports")));
+        assertRefused(setup, "\"reports\" would commit each statement by itself");
+        setup.withPropertyValues("decree.excluded-data-sources=reports").run(context -> assertThat(context).hasNotFailed());
+    }
+
+    @Test
+    void refusesWrongNamesAndTokens() {
+        assertRefused(withOrders.withPropertyValues("decree.participants.billing=biling"), "\"biling\", but the DataSource beans are [orders]");
+        assertRefused(withOrders.withPropertyValues("decree.token=wrong"), "does not accept");
+        for (String participant : new String[] {"ordres", "payments"}) {
+            assertRefused(runner.withBean("orders", HikariDataSource.class, () -> Pools.open("orders"))
+                    .withPropertyValues("decree.participants." + participant + "=orders"), participant);
+        }
+    }
+}
