@@ -38,7 +38,6 @@
           <version>3.16.0</version>
           <configuration>
             <parameters>true</parameters>
-            <failOnWarning>true</failOnWarning>
             <compilerArgs>
               <arg>-Xlint:all</arg>
             </compilerArgs>

@@ -58,8 +58,9 @@ func (in *installation) installJava() (launcher, error) {
 	return l, maven(tests, l.env, "test-compile", "dependency:copy-dependencies", "-DincludeScope=runtime")
 }
 
+// maven makes warnings errors. The projects do not, so that a newer JDK cannot break a user's build.
 func maven(dir string, env []string, args ...string) error {
-	_, err := run(dir, env, "env", append([]string{"mvn", "--batch-mode", "--quiet"}, args...)...)
+	_, err := run(dir, env, "env", append([]string{"mvn", "--batch-mode", "--quiet", "-Dmaven.compiler.failOnWarning=true"}, args...)...)
 	return err
 }
 

@@ -85,7 +85,6 @@
             <root>${project.basedir}/src/main/java</root>
             <root>${project.basedir}/src/${manager}/java</root>
           </compileSourceRoots>
-          <failOnWarning>true</failOnWarning>
           <compilerArgs>
             <arg>-Xlint:all</arg>
           </compilerArgs>
