@@ -64,6 +64,30 @@ func maven(dir string, env []string, args ...string) error {
 	return err
 }
 
+// testJTARules covers the transactions that decree hears of only at the commit, or not at all.
+func testJTARules(t *testing.T, w *world, p *program) {
+	w.subtest(t, p, "LocalTransactionsMakeNoCall", func(t *testing.T) {
+		r := order(w.newID())
+		r.Plain = true // Each insert gets a JTA transaction of its own.
+		p.run(t, r, "committed")
+		if slices.ContainsFunc(p.tap.recording(), func(e exchange) bool { return e.to == nodes }) {
+			t.Error("the program called decree")
+		}
+	})
+	if !full() { // The orphan scan takes up to 30 seconds.
+		return
+	}
+	w.subtest(t, p, "KilledBeforeItsOnlyCall", func(t *testing.T) {
+		id, commit := w.newID(), p.tap.holdRequest("commit")
+		p.send(order(id))
+		p.await(t, commit)
+		p.kill()
+		w.awaitNothingPrepared(t, p)
+		w.wantRows(t, id, false)
+		check(t, p.start())
+	})
+}
+
 // TestJavaLibrary runs the JUnit tests that need databases, on a cluster that requires TLS and a token.
 func TestJavaLibrary(t *testing.T) {
 	t.Parallel()

@@ -51,6 +51,9 @@ func testRules(t *testing.T, w *world, p *program) {
 	for _, s := range rules {
 		w.subtest(t, p, s.name, func(t *testing.T) { s.run(t, w, p, w.newID()) })
 	}
+	if p.language == "java" {
+		testJTARules(t, w, p)
+	}
 	if full() {
 		t.Run("DecreeUnreachable", func(t *testing.T) { decreeUnreachable(t, w, p.stack) })
 	}
