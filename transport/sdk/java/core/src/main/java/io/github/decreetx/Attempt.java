@@ -247,7 +247,9 @@ final class Attempt implements DecreeTransaction {
                     }
                     phase = Phase.COMMITTING;
                 }
-                if (local && !branches.isEmpty()) {
+                if (!local) {
+                    branches.forEach(Branch::release); // decree needs none of them, and may keep this thread waiting.
+                } else if (!branches.isEmpty()) {
                     branches.get(0).commitLocal();
                 }
             } catch (UnknownOutcomeException e) {
@@ -337,9 +339,7 @@ final class Attempt implements DecreeTransaction {
         // This comes first, because decree's delivery would wait for the locks.
         for (Branch branch : branches) {
             branch.rollback();
-            if (!branch.mayBePrepared()) {
-                branch.release();
-            }
+            branch.release();
         }
         if (protocol.distributed() && (aborted == null || !Json.flag(Json.object(aborted.fields().get("result")), "delivered"))) {
             Decision latest = protocol.abort(reason, "delivery", brief);
@@ -416,11 +416,13 @@ final class Attempt implements DecreeTransaction {
             Branch.Step step = steps.apply(i);
             errors.add(CompletableFuture.supplyAsync(step::errorOrNull, i == branches.size() - 1 ? Runnable::run : executor));
         }
-        for (Exception error : errors.stream().map(CompletableFuture::join).toList()) {
-            if (error instanceof SQLException checked) {
-                throw checked;
-            } else if (error != null) {
-                throw (RuntimeException) error;
+        List<Exception> results = errors.stream().map(CompletableFuture::join).toList();
+        for (int i = 0; i < results.size(); i++) {
+            if (results.get(i) instanceof SQLException e) {
+                String message = "the database of \"" + branches.get(i).source.name + "\" reported: " + e.getMessage();
+                throw new SQLException(message, e.getSQLState(), e.getErrorCode(), e);
+            } else if (results.get(i) != null) {
+                throw (RuntimeException) results.get(i);
             }
         }
     }

@@ -178,10 +178,16 @@ final class Branch {
         }
     }
 
-    /** Rolls back a branch that may be prepared. It must follow {@link #rollback}, and never fails. */
+    /** Rolls back a branch that may be prepared, on another connection. It must follow {@link #release}, and never fails. */
     void discard() {
-        if (mayBePrepared && !broken && (!postgres || quietly(() -> connection.setAutoCommit(true)))) {
-            sql.discard().forEach(this::attempt);
+        if (mayBePrepared) {
+            quietly(() -> {
+                Branch other = new Branch(source);
+                if (!postgres || quietly(() -> other.connection.setAutoCommit(true))) {
+                    sql.discard().forEach(other::attempt);
+                }
+                other.release();
+            });
         }
     }
 

@@ -27,10 +27,12 @@ final class Cluster {
             Set.of("TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE");
     static final Duration BRIEF_TIMEOUT = Duration.ofSeconds(2);
 
+    /** Failures that last this long are an outage and not an election. */
+    private static final Duration OUTAGE = Duration.ofSeconds(5);
     /** These reasons prove that a temporary failure happened before the request ran. */
     private static final Set<String> NOT_RUN = Set.of("NOT_LEADER", "BUSY", "KEY_IN_PROGRESS");
     private static final Set<Integer> TEMPORARY_STATUS = Set.of(200, 408, 429, 499);
-    /** With this property the JDK repeats a POST by itself, so a failure to connect may follow an attempt that ran. */
+    /** With this property the JDK repeats a POST automatically, so a failure to connect may follow an attempt that ran. */
     private static final boolean JDK_REPEATS_POSTS = System.getProperty("jdk.httpclient.enableAllMethodRetry") != null;
 
     private final Endpoints endpoints;
@@ -39,6 +41,8 @@ final class Cluster {
     private final Path tokenFile;
     private final Duration patience;
     private final Duration requestTimeout;
+    /** When the current series of failed requests began, or null if the last request was served. */
+    private volatile Long failingSince;
 
     /** One request, which must be safe to repeat. It is a GET if it has no body. */
     static final class Call {
@@ -80,7 +84,7 @@ final class Cluster {
 
     /**
      * Repeats a call until a node answers it or the client's patience ends. An interrupt does not end the call, because only
-     * decree's answer can tell the outcome. The thread's interrupt status is set again afterwards.
+     * decree's answer shows the outcome. The thread's interrupt status is set again afterwards.
      */
     Map<String, Object> send(Call call) {
         String authorization = authorization();
@@ -95,6 +99,8 @@ final class Cluster {
                 String node = endpoints.current();
                 Reply reply = exchange(node, call, authorization, Math.max(1, Math.min(limitMs, millisUntil(deadline))));
                 RejectedException error = reply.error();
+                boolean served = !reply.temporary() || error.reason().equals("KEY_IN_PROGRESS");
+                failingSince = served ? null : Objects.requireNonNullElseGet(failingSince, System::nanoTime);
                 if (error == null) {
                     return reply.body();
                 }
@@ -109,7 +115,7 @@ final class Cluster {
                     if (call.conclusive != null && inDoubt && !call.conclusive.contains(error.reason())) {
                         throw new UnknownOutcomeException(txid, error);
                     }
-                    throw reply.temporary() && !error.reason().equals("KEY_IN_PROGRESS") ? new UnavailableException(txid, error) : error;
+                    throw served ? error : new UnavailableException(txid, endpoints.size(), error.getMessage());
                 }
                 pause(pauseMs);
             }
@@ -118,6 +124,16 @@ final class Cluster {
                 Thread.currentThread().interrupt();
             }
         }
+    }
+
+    /** Returns whether no request has been served for longer than an election takes. */
+    boolean isDown() {
+        Long since = failingSince;
+        return since != null && isOutage(since);
+    }
+
+    boolean isOutage(long failingSinceNanos) {
+        return System.nanoTime() - failingSinceNanos > Math.min(OUTAGE.toNanos(), patience.toNanos());
     }
 
     private String authorization() {
@@ -162,8 +178,8 @@ final class Cluster {
                 Thread.currentThread().interrupt();
             }
             boolean unsent = e instanceof ConnectException || e instanceof HttpConnectTimeoutException || e instanceof SSLHandshakeException;
-            String why = e instanceof ConnectException && e.getMessage() == null ? "cannot connect" : e.toString();
-            var error = new RejectedException("UNAVAILABLE", "cannot reach " + node + ": " + why, null);
+            String why = e instanceof ConnectException && e.getMessage() == null ? "no connection" : e.toString();
+            var error = new RejectedException("UNAVAILABLE", node + ": " + why, null);
             return new Reply(null, error, true, !unsent || JDK_REPEATS_POSTS, 0);
         }
     }

@@ -5,6 +5,8 @@ import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
+import java.sql.DatabaseMetaData;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.Set;
@@ -12,6 +14,8 @@ import java.util.concurrent.ConcurrentHashMap;
 
 /** Stands between the application and a connection, and refuses every statement that would run in the wrong transaction or end it. */
 final class ConnectionGuard implements InvocationHandler {
+    private static final Set<String> WRITES = Set.of("addBatch", "insertRow", "updateRow", "deleteRow");
+
     private final DecreeTransactionManager manager;
     /** These two are null for a connection that was taken outside a transaction. */
     private final JtaTransaction owner;
@@ -46,7 +50,7 @@ final class ConnectionGuard implements InvocationHandler {
         if (Statement.class.isAssignableFrom(method.getReturnType())) {
             Statement statement = (Statement) guarded(target, method, args);
             statements.add(statement);
-            return proxy(method.getReturnType(), (p, m, a) -> invokeOnStatement(statement, p, m, a));
+            return wrap(method.getReturnType(), statement, null);
         }
         if (owner == null) {
             return forward(target, method, args);
@@ -71,22 +75,31 @@ final class ConnectionGuard implements InvocationHandler {
                 if (name.equals("commit") || name.equals("setAutoCommit") || name.equals("abort") || name.equals("rollback") && args == null) {
                     throw refuse("do not call Connection." + name + " in a JTA transaction; the transaction manager ends it");
                 }
-                return branch.use(this::check, null, () -> forward(target, method, args));
+                return wrap(method.getReturnType(), branch.use(this::check, null, () -> forward(target, method, args)), null);
         }
     }
 
-    private Object invokeOnStatement(Statement statement, Object proxy, Method method, Object[] args) throws SQLException {
-        String name = method.getName();
-        if (isAboutProxy(proxy, method, args)) {
-            return answerForProxy(proxy, method, args);
-        } else if (name.startsWith("execute") || name.equals("addBatch")) {
-            return guarded(statement, method, args);
-        } else if (name.equals("getConnection")) {
+    /** Wraps the objects that can run SQL or lead back to the connection. The parent is the statement that it came from, or null. */
+    private Object wrap(Class<?> type, Object value, Object parent) {
+        if (type == Connection.class) {
             return handle;
-        } else if (name.equals("close")) {
-            statements.remove(statement);
         }
-        return forward(statement, method, args);
+        boolean statement = Statement.class.isAssignableFrom(type);
+        if (statement && parent instanceof Statement) {
+            return parent;
+        }
+        boolean wraps = statement || owner != null && (type == ResultSet.class || type == DatabaseMetaData.class);
+        return value == null || !wraps ? value : proxy(type, (proxy, method, args) -> {
+            String name = method.getName();
+            if (isAboutProxy(proxy, method, args)) {
+                return answerForProxy(proxy, method, args);
+            }
+            if (statement && name.equals("close")) {
+                statements.remove(value);
+            }
+            Object result = name.startsWith("execute") || WRITES.contains(name) ? guarded(value, method, args) : forward(value, method, args);
+            return wrap(method.getReturnType(), result, statement ? proxy : parent);
+        });
     }
 
     /** Forwards a call that creates or runs a statement. Its first argument, if that is text, is SQL. */

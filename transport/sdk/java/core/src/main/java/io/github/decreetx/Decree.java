@@ -87,9 +87,9 @@ public final class Decree implements AutoCloseable {
      */
     public void check() {
         if (sources.isEmpty()) {
-            templates.fetch(List.of(), true);
+            templates.fetch(List.of());
         }
-        sources.keySet().forEach(participant -> templates.fetch(List.of(participant), true));
+        sources.keySet().forEach(participant -> templates.fetch(List.of(participant)));
     }
 
     /** Runs a one-shot transaction with a random key, which covers only the retries of this call. */
@@ -177,6 +177,7 @@ public final class Decree implements AutoCloseable {
     @Override
     public void close() {
         manager.close();
+        templates.close();
         timer.shutdown();
     }
 

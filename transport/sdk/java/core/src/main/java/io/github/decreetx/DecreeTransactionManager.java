@@ -164,7 +164,7 @@ public final class DecreeTransactionManager implements TransactionManager, UserT
     JtaTransaction required() {
         JtaTransaction transaction = current.get();
         if (transaction == null) {
-            throw new IllegalStateException("this thread has no transaction");
+            throw new IllegalStateException("this thread has no transaction; make the call in a transactional method or a block");
         }
         return transaction;
     }

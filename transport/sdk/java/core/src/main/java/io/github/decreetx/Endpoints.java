@@ -25,7 +25,8 @@ final class Endpoints {
             }
         }
         if (urls.isEmpty()) {
-            throw new IllegalArgumentException("no decree endpoints: configure them, or set DECREE_ENDPOINTS");
+            throw new IllegalArgumentException(
+                    "no decree endpoints: set DECREE_ENDPOINTS, the Spring property decree.endpoints, or Builder.endpoints");
         }
         current = urls.get(0);
         if (urls.stream().anyMatch(url -> url.startsWith("https:") != usesTls())) {

@@ -1,6 +1,5 @@
 package io.github.decreetx;
 
-import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -12,20 +11,24 @@ import java.util.concurrent.TimeUnit;
 final class Templates {
     /** There is one template for each order in which transactions use databases. A full cache is emptied. */
     private static final int MAX_TEMPLATES = 256;
-    private static final long LOOKUP_PAUSE_NANOS = Duration.ofSeconds(1).toNanos();
+    private static final long ELECTION_PAUSE_MS = 100;
+    private static final long LOOKUP_PAUSE_MS = 1000;
 
     private final Cluster cluster;
     private final Executor executor;
     private final Map<List<String>, Template> templates = new ConcurrentHashMap<>();
     /** The XA ID of each MySQL participant as a first branch. It outlives its template, because it rarely changes. */
     private final Map<String, String> firstXids = new ConcurrentHashMap<>();
-    private final Map<String, Lookup> lookups = new ConcurrentHashMap<>();
+    /** Each of these completes when the first request for such an ID has ended or has taken too long. */
+    private final Map<String, CompletableFuture<Void>> lookups = new ConcurrentHashMap<>();
+    private volatile boolean closed;
 
     record Template(String id, List<BranchSql> branches) {
         static Template parse(List<String> participants, Map<String, Object> response) {
             Map<String, Object> template = Json.object(response.get("template"));
             if (template.isEmpty()) {
-                throw new RefusedException("a DataSource needs a PostgreSQL or MySQL participant, but not all of " + participants + " are");
+                throw new RefusedException("only a PostgreSQL or MySQL participant can have a DataSource; check the driver of "
+                        + String.join(" and ", participants));
             }
             return new Template(Json.text(template, "id"), Json.list(template.get("branches")).stream().map(BranchSql::parse).toList());
         }
@@ -35,22 +38,36 @@ final class Templates {
         }
     }
 
-    /** A background request for a template. Transactions wait only for the first one. */
-    private record Lookup(CompletableFuture<?> running, long startedAt, CompletableFuture<?> first) {}
-
     Templates(Cluster cluster, Executor executor) {
         this.cluster = cluster;
         this.executor = executor;
     }
 
+    /**
+     * Returns a template, and throws UnavailableException soon in an outage. The caller holds connections and locks, which
+     * transactions that do not need decree would otherwise have to wait for.
+     */
     Template get(List<String> participants) {
         Template known = templates.get(participants);
-        return known != null ? known : fetch(participants, false);
+        if (known != null && !cluster.isDown()) {
+            return known;
+        }
+        long start = System.nanoTime();
+        while (true) {
+            try {
+                return fetch(participants);
+            } catch (UnavailableException e) {
+                if (cluster.isDown() || cluster.isOutage(start) || !Cluster.pause(ELECTION_PAUSE_MS)) {
+                    throw e;
+                }
+            }
+        }
     }
 
-    Template fetch(List<String> participants, boolean brief) {
+    /** Asks each node at most once. */
+    Template fetch(List<String> participants) {
         var call = new Cluster.Call(Cluster.TRANSACTIONS + ":begin", Map.of("external", participants, "template_only", true));
-        call.brief = brief;
+        call.brief = true;
         Template template;
         try {
             template = Template.parse(participants, cluster.send(call));
@@ -84,17 +101,26 @@ final class Templates {
      */
     String firstXid(String participant) {
         if (!firstXids.containsKey(participant)) {
-            lookups.compute(participant, this::renew).first().join();
+            lookups.computeIfAbsent(participant, name -> lookUp(name, executor)
+                    .completeOnTimeout(null, Cluster.BRIEF_TIMEOUT.toMillis(), TimeUnit.MILLISECONDS)).join();
         }
         return firstXids.get(participant);
     }
 
-    private Lookup renew(String participant, Lookup last) {
-        if (last != null && (!last.running().isDone() || System.nanoTime() - last.startedAt() < LOOKUP_PAUSE_NANOS)) {
-            return last;
-        }
-        CompletableFuture<?> running = CompletableFuture.runAsync(() -> fetch(List.of(participant), true), executor);
-        return new Lookup(running, System.nanoTime(), last != null ? last.first()
-                : running.exceptionally(error -> null).completeOnTimeout(null, Cluster.BRIEF_TIMEOUT.toMillis(), TimeUnit.MILLISECONDS));
+    /** Makes one request, and keeps trying in the background if it fails, until the client is closed. */
+    private CompletableFuture<Void> lookUp(String participant, Executor when) {
+        return CompletableFuture.runAsync(() -> {
+            try {
+                fetch(List.of(participant));
+            } catch (DecreeException | IllegalArgumentException e) {
+                if (!closed) {
+                    lookUp(participant, CompletableFuture.delayedExecutor(LOOKUP_PAUSE_MS, TimeUnit.MILLISECONDS, executor));
+                }
+            }
+        }, when);
+    }
+
+    void close() {
+        closed = true;
     }
 }

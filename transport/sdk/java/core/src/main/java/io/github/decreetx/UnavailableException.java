@@ -4,7 +4,8 @@ package io.github.decreetx;
 public final class UnavailableException extends DecreeException {
     private static final long serialVersionUID = 1;
 
-    UnavailableException(String txid, Throwable cause) {
-        super("no decree node could serve the request: " + cause.getMessage(), txid, cause);
+    UnavailableException(String txid, int nodes, String lastError) {
+        super("decree is unavailable on " + (nodes == 1 ? "its endpoint" : "all " + nodes + " endpoints") + "; the last error was: " + lastError,
+                txid, null);
     }
 }

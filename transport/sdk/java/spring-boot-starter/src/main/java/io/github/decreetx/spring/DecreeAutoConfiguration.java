@@ -60,6 +60,11 @@ public final class DecreeAutoConfiguration {
     }
 
     @Bean
+    static BeanPostProcessor decreeOpenEntityManagers() {
+        return new OpenEntityManagers();
+    }
+
+    @Bean
     SetupCheck decreeSetupCheck(Decree decree, DecreeProperties properties, ListableBeanFactory beans) {
         return new SetupCheck(decree, properties, beans);
     }
@@ -67,14 +72,14 @@ public final class DecreeAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = {"org.springframework.orm.jpa.AbstractEntityManagerFactoryBean", "org.hibernate.Session"})
     static class HibernateConfiguration {
-        /** Hibernate finds Narayana and Atomikos by itself, so a factory that is built by hand may not name a JTA platform. */
+        /** A factory may name the JTA platform of another manager, or none, because Hibernate detects Narayana and Atomikos. */
         @Bean
         static BeanPostProcessor decreeJtaPlatform(ObjectProvider<DecreeTransactionManager> manager) {
             return new BeanPostProcessor() {
                 @Override
                 public Object postProcessBeforeInitialization(Object bean, String name) {
                     if (bean instanceof AbstractEntityManagerFactoryBean factory) {
-                        factory.getJpaPropertyMap().putIfAbsent("hibernate.transaction.jta.platform", new HibernatePlatform(manager.getObject()));
+                        factory.getJpaPropertyMap().put("hibernate.transaction.jta.platform", new HibernatePlatform(manager.getObject()));
                     }
                     return bean;
                 }

@@ -1,6 +1,7 @@
 package io.github.decreetx.spring;
 
 import io.github.decreetx.DecreeTransactionManager;
+import jakarta.transaction.Synchronization;
 import jakarta.transaction.TransactionManager;
 import jakarta.transaction.UserTransaction;
 import org.hibernate.engine.transaction.jta.platform.internal.AbstractJtaPlatform;
@@ -18,6 +19,12 @@ final class HibernatePlatform extends AbstractJtaPlatform {
     @Override
     protected TransactionManager locateTransactionManager() {
         return manager;
+    }
+
+    /** Hibernate must leave the transaction before Spring's after-commit callbacks, which are interposed, can start another. */
+    @Override
+    public void registerSynchronization(Synchronization callback) {
+        manager.registerInterposedSynchronization(callback);
     }
 
     @Override

@@ -27,7 +27,7 @@ import org.springframework.util.ClassUtils;
 
 /** Stops the application at startup if a transaction could leave out some of its writes and still report success. */
 final class SetupCheck implements SmartInitializingSingleton {
-    private static final boolean HAS_JPA =
+    static final boolean HAS_JPA =
             ClassUtils.isPresent("jakarta.persistence.EntityManagerFactory", SetupCheck.class.getClassLoader())
             && ClassUtils.isPresent("org.springframework.orm.jpa.EntityManagerFactoryInfo", SetupCheck.class.getClassLoader());
 
@@ -75,7 +75,7 @@ final class SetupCheck implements SmartInitializingSingleton {
         properties.excludedDataSources().stream().filter(sources::containsKey).map(sources::get).forEach(excluded::add);
         sources.forEach((name, source) -> {
             if (!isExcluded(source) && !takesPart(source)) {
-                problems.add("The DataSource \"" + name + "\" would commit each statement by itself, outside the transaction. Set "
+                problems.add("The DataSource \"" + name + "\" would commit each statement separately, outside the transaction. Set "
                         + "decree.participants.NAME=" + name + " with its participant's name, or list it in decree.excluded-data-sources.");
             }
         });
@@ -146,7 +146,7 @@ final class SetupCheck implements SmartInitializingSingleton {
                     }
                 } else if (!joinsTransactions(factory)) {
                     problems.add("The EntityManagerFactory \"" + name + "\" does not join JTA transactions, so its changes would be lost. "
-                            + "Build it with jta(true) or setJtaDataSource, and remove any hibernate.transaction.jta.platform property.");
+                            + "Build it with jta(true) or setJtaDataSource. A provider other than Hibernate also needs decree's TransactionManager.");
                 } else if (source == null || !takesPart(source) && !beans.getBeansOfType(DataSource.class).containsValue(source)) {
                     problems.add("The EntityManagerFactory \"" + name + "\" does not get its connections from a DataSource bean that "
                             + "decree.participants names, so its changes would commit outside the transaction.");

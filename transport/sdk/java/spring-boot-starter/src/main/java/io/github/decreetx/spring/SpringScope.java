@@ -7,7 +7,7 @@ import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.jta.JtaTransactionManager;
 
-/** Tells Spring about a block's transaction, so that all code in the block shares one EntityManager and can register callbacks. */
+/** Opens a Spring transaction scope for a block's transaction, so that all code in the block shares one EntityManager and can register callbacks. */
 record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Block.Scope {
     @Override
     public <T, E extends Exception> T run(Block.Work<T, E> work, DecreeTransaction tx) throws E {
@@ -15,6 +15,7 @@ record SpringScope(ObjectProvider<JtaTransactionManager> managers) implements Bl
         TransactionStatus status = manager.getTransaction(TransactionDefinition.withDefaults());
         T value;
         try {
+            OpenEntityManagers.join();
             value = work.run(tx);
         } catch (Exception | Error e) {
             manager.rollback(status);

@@ -173,7 +173,7 @@ final class Request {
         return null;
     }
 
-    /** Uses JDBC, because JPA would mark the transaction for rollback by itself. */
+    /** Uses JDBC, because JPA would already mark the transaction for rollback. */
     private void swallow(String db, long id) throws Exception {
         stack.read(db, id); // This flushes the first insert.
         try (Connection connection = stack.source(db).getConnection(); Statement statement = connection.createStatement()) {

@@ -227,7 +227,8 @@ class SpecificationTest {
     void connectionsCannotEndTheTransaction(String method) throws Exception {
         manager.begin();
         insertBoth();
-        Connection connection = STACK.source("orders").getConnection().createStatement().getConnection();
+        Connection connection = STACK.source("orders").getConnection().createStatement().executeQuery("SELECT 1").getStatement()
+                .getConnection().getMetaData().getSchemas().getStatement().getConnection();
         Map<String, ThrowingCallable> calls =
                 Map.of("commit", connection::commit, "rollback", connection::rollback, "setAutoCommit", () -> connection.setAutoCommit(true));
         assertThatThrownBy(calls.get(method)).hasMessageContaining("do not call Connection." + method);

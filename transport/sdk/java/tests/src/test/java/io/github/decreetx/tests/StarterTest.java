@@ -74,7 +74,11 @@ class StarterTest {
     @Test
     void refusesResourceLocalJpa() {
         assertRefused(withEntities(false, Map.of()), "\"entities\" does not join", "jta(true)");
-        assertRefused(withEntities(true, Map.of("hibernate.transaction.jta.platform", "JBossTS")), "\"entities\" does not join");
+    }
+
+    @Test
+    void replacesAnotherManagersPlatform() {
+        withEntities(true, Map.of("hibernate.transaction.jta.platform", "JBossTS")).run(context -> assertThat(context).hasNotFailed());
     }
 
     @Test
@@ -108,7 +112,7 @@ class StarterTest {
         ApplicationContextRunner setup = withOrders.withBean("reports", HikariDataSource.class, () -> Pools.open("billing"))
                 .withBean("lazy", LazyConnectionDataSourceProxy.class, () -> new LazyConnectionDataSourceProxy(source("orders")))
                 .withBean("reporting", JdbcTransactionManager.class, () -> new JdbcTransactionManager(source("reports")));
-        assertRefused(setup, "\"reports\" would commit each statement by itself");
+        assertRefused(setup, "\"reports\" would commit each statement separately");
         setup.withPropertyValues("decree.excluded-data-sources=reports").run(context -> assertThat(context).hasNotFailed());
     }
 
