@@ -8,9 +8,11 @@ import java.util.concurrent.Callable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Keeps one EntityManager for "orders" open around each test, as Spring Boot does for a web request by default. */
@@ -66,17 +68,34 @@ class OpenInViewTest {
         assertThat(committedNote()).isEqualTo("tea");
     }
 
+    /** A TransactionalEventListener runs in afterCompletion. */
     @ParameterizedTest
-    @ValueSource(booleans = {false, true})
-    void afterCommitCallbackCanStartATransaction(boolean inBlock) throws Exception {
+    @CsvSource({"false, afterCommit", "false, afterCompletion", "true, afterCommit", "true, afterCompletion"})
+    void callbackCanStartATransaction(boolean inBlock, String phase) throws Exception {
         long later = Rows.newId();
         run(inBlock, () -> {
-            STACK.afterCommit(() -> STACK.transaction(TransactionDefinition.PROPAGATION_REQUIRES_NEW, 0, () -> {
-                STACK.insert("orders", later, "tea");
-                return STACK.items("billing").save(new Item(later, "tea"));
-            }));
+            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                @Override
+                public void afterCommit() {
+                    writeIf(phase.equals("afterCommit"), later);
+                }
+
+                @Override
+                public void afterCompletion(int status) {
+                    writeIf(phase.equals("afterCompletion"), later);
+                }
+            });
             return STACK.items("orders").count();
         });
         assertThat(Rows.where(later)).isEqualTo("orders billing");
+    }
+
+    private static void writeIf(boolean wanted, long row) {
+        if (wanted) {
+            STACK.transaction(TransactionDefinition.PROPAGATION_REQUIRES_NEW, 0, () -> {
+                STACK.insert("orders", row, "tea");
+                return STACK.items("billing").save(new Item(row, "tea"));
+            });
+        }
     }
 }
