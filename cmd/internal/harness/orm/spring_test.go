@@ -59,7 +59,7 @@ func TestSpringExample(t *testing.T) {
 				w.settle(t)
 			} else {
 				check(t, wantRows(1, 2))
-				equal(t, "the branches that nobody will finish", len(w.orders.prepared(t))+len(w.billing.prepared(t)), 1)
+				equal(t, "the branches that stay prepared", len(w.orders.prepared(t))+len(w.billing.prepared(t)), 1)
 			}
 		})
 	}

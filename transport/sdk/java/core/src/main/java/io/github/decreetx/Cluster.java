@@ -25,7 +25,6 @@ final class Cluster {
     /** These rejections of a submission also settle what happened to an earlier attempt whose response was lost. */
     static final Set<String> CONCLUSIVE =
             Set.of("TRANSACTION_ABORTED", "KEY_REUSED", "UNKNOWN_PARTICIPANT", "INVALID_REQUEST", "PAYLOAD_TOO_LARGE");
-    static final Duration BRIEF_TIMEOUT = Duration.ofSeconds(2);
 
     /** Failures that last this long are an outage and not an election. */
     private static final Duration OUTAGE = Duration.ofSeconds(5);
@@ -34,6 +33,9 @@ final class Cluster {
     private static final Set<Integer> TEMPORARY_STATUS = Set.of(200, 408, 429, 499);
     /** With this property the JDK repeats a POST automatically, so a failure to connect may follow an attempt that ran. */
     private static final boolean JDK_REPEATS_POSTS = System.getProperty("jdk.httpclient.enableAllMethodRetry") != null;
+
+    /** How long a brief call waits for one node. */
+    final Duration briefTimeout;
 
     private final Endpoints endpoints;
     private final HttpClient http;
@@ -54,7 +56,7 @@ final class Cluster {
         Set<String> conclusive;
         /** Time that a healthy node may work on the request, in addition to the client's limits. */
         Duration work = Duration.ZERO;
-        /** Whether to try each node only once, for at most BRIEF_TIMEOUT. */
+        /** Whether to try each node only once, for at most briefTimeout. */
         boolean brief;
 
         Call(String path, Map<String, Object> body) {
@@ -71,6 +73,7 @@ final class Cluster {
         tokenFile = options.tokenFile;
         patience = options.patience;
         requestTimeout = options.requestTimeout;
+        briefTimeout = requestTimeout.dividedBy(2);
         boolean hasPem = options.ca != null || options.cert != null || options.key != null;
         endpoints = new Endpoints(options.endpoints, hasPem || options.sslContext != null || token != null || tokenFile != null);
         // The tasks of this client never block, so they can run on the thread that has the data.
@@ -88,8 +91,8 @@ final class Cluster {
      */
     Map<String, Object> send(Call call) {
         String authorization = authorization();
-        long deadline = System.nanoTime() + (call.brief ? BRIEF_TIMEOUT.multipliedBy(endpoints.size()) : patience.plus(call.work)).toNanos();
-        long limitMs = (call.brief ? BRIEF_TIMEOUT : requestTimeout.plus(call.work)).toMillis();
+        long deadline = System.nanoTime() + (call.brief ? briefTimeout.multipliedBy(endpoints.size()) : patience.plus(call.work)).toNanos();
+        long limitMs = (call.brief ? briefTimeout : requestTimeout.plus(call.work)).toMillis();
         String txid = call.txid;
         boolean inDoubt = false;
         boolean interrupted = false;

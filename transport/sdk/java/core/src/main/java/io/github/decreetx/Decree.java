@@ -83,7 +83,7 @@ public final class Decree implements AutoCloseable {
 
     /**
      * Checks that the leader answers this client and knows the participant of every DataSource. It tries each node once, for at
-     * most two seconds. Throws UnavailableException if none can serve it, and another DecreeException for a wrong setting.
+     * most half of the request timeout. Throws UnavailableException if none can serve it, and another DecreeException for a wrong setting.
      */
     public void check() {
         if (sources.isEmpty()) {

@@ -102,7 +102,7 @@ final class Templates {
     String firstXid(String participant) {
         if (!firstXids.containsKey(participant)) {
             lookups.computeIfAbsent(participant, name -> lookUp(name, executor)
-                    .completeOnTimeout(null, Cluster.BRIEF_TIMEOUT.toMillis(), TimeUnit.MILLISECONDS)).join();
+                    .completeOnTimeout(null, cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS)).join();
         }
         return firstXids.get(participant);
     }

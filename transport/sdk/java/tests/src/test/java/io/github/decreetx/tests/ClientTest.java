@@ -21,7 +21,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 
 /** Covers what the ORM suite does not reach. */
 class ClientTest {
-    private static final JdbcStack STACK = new JdbcStack(Decree.builder().build());
+    private static final JdbcStack STACK = new JdbcStack(Clients.builder().build());
 
     private final Decree decree = STACK.decree();
     private final long id = Rows.newId();
@@ -87,7 +87,7 @@ class ClientTest {
     @ParameterizedTest
     @CsvSource({"orders billing", "billing orders"})
     void lockTimeoutAppliesFromTheSecondDatabase(String databases) throws Exception {
-        JdbcStack stack = new JdbcStack(Decree.builder().lockTimeout(Duration.ofSeconds(7)).build());
+        JdbcStack stack = new JdbcStack(Clients.builder().lockTimeout(Duration.ofSeconds(7)).build());
         stack.transaction(0, () -> {
             insertInto(stack, databases);
             assertThat(JdbcStack.query(stack.source("orders"), "SHOW lock_timeout")).isEqualTo("7s");
@@ -100,7 +100,7 @@ class ClientTest {
     @Test
     void mySqlTransactionFromBeforeTheFirstContactCannotGrow(@TempDir Path directory) throws Exception {
         Path file = Files.writeString(directory.resolve("token"), "wrong");
-        JdbcStack stack = new JdbcStack(Decree.builder().tokenFile(file).build());
+        JdbcStack stack = new JdbcStack(Clients.builder().tokenFile(file).build());
         assertThatThrownBy(stack.decree()::check).isInstanceOf(RejectedException.class);
         stack.decree().transactionManager().begin();
         insertInto(stack, "billing orders");

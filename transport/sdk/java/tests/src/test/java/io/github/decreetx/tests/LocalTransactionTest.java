@@ -4,7 +4,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.decreetx.AbortedException;
-import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeTransactionManager;
 import io.github.decreetx.UnavailableException;
 import io.github.decreetx.UnknownOutcomeException;
@@ -43,7 +42,7 @@ class LocalTransactionTest {
                 }
             }
         }).start();
-        stack = new JdbcStack(Decree.builder().endpoints(List.of("127.0.0.1:" + node.getLocalPort())).patience(Duration.ofMillis(1)).build());
+        stack = new JdbcStack(Clients.builder().endpoints(List.of("127.0.0.1:" + node.getLocalPort())).patience(Duration.ofMillis(1)).build());
     }
 
     @AfterAll

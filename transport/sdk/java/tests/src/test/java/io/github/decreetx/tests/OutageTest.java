@@ -4,7 +4,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
-import io.github.decreetx.Decree;
 import io.github.decreetx.UnavailableException;
 import java.io.IOException;
 import java.net.InetAddress;
@@ -48,7 +47,7 @@ class OutageTest {
         try (ServerSocket listener = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"))) {
             threads.submit(() -> relay(listener));
             JdbcStack stack = new JdbcStack(
-                    Decree.builder().endpoints(List.of("127.0.0.1:" + listener.getLocalPort())).patience(Duration.ofSeconds(8)).build());
+                    Clients.builder().endpoints(List.of("127.0.0.1:" + listener.getLocalPort())).patience(Duration.ofSeconds(8)).build());
             Callable<?> order = () -> {
                 long id = Rows.newId();
                 stack.insert("orders", id, "tea");

@@ -3,7 +3,6 @@ package io.github.decreetx.tests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import io.github.decreetx.Decree;
 import io.github.decreetx.DecreeTransactionManager;
 import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.HeuristicRollbackException;
@@ -31,7 +30,7 @@ import org.postgresql.xa.PGXADataSource;
 
 /** Checks the requirements of Jakarta Transactions 2.0 and of its API documentation. */
 class SpecificationTest {
-    private static final JdbcStack STACK = new JdbcStack(Decree.builder().build());
+    private static final JdbcStack STACK = new JdbcStack(Clients.builder().build());
 
     private final DecreeTransactionManager manager = STACK.decree().transactionManager();
     private final long id = Rows.newId();

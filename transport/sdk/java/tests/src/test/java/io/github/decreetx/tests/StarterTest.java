@@ -29,7 +29,7 @@ class StarterTest {
 
     private final ApplicationContextRunner runner = new ApplicationContextRunner()
             .withConfiguration(AutoConfigurations.of(DecreeAutoConfiguration.class, DataSourceTransactionManagerAutoConfiguration.class))
-            .withInitializer(context -> beans = context);
+            .withPropertyValues(Clients.REQUEST_TIMEOUT).withInitializer(context -> beans = context);
     private final ApplicationContextRunner withOrders =
             runner.withBean("orders", HikariDataSource.class, () -> Pools.open("orders")).withPropertyValues("decree.participants.orders=orders");
 
@@ -67,7 +67,7 @@ class StarterTest {
     void startsWhileDecreeIsDown() {
         // The database's port is one that this test owns, and that is not decree.
         String notDecree = Pools.url("orders").split("/")[2];
-        withOrders.withPropertyValues("decree.endpoints=" + notDecree)
+        withOrders.withPropertyValues("decree.endpoints=" + notDecree, "decree.request-timeout=2s")
                 .run(context -> assertThat(context.getBean(HealthIndicator.class).health().getStatus()).isEqualTo(Status.DOWN));
     }
 
