@@ -79,9 +79,12 @@ const (
 	// LevelVerify adds a Lineage's Scope and Horizon and ReportLoss's Withdraw, and shares a lineage's record
 	// among the names of one database.
 	LevelVerify Level = 19
+	// LevelSerializable changes no encoding. Nodes at this level read registrations with "serializable", and
+	// validate the branches of those participants before a commit.
+	LevelSerializable Level = 20
 
 	// Newest is this binary's.
-	Newest = LevelVerify
+	Newest = LevelSerializable
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
