@@ -28,9 +28,12 @@ type Drive struct {
 	proposing bool // a decision has been proposed, possibly before the Stage entry was applied
 	stopped   bool // a proposal failed or its outcome is unknown; all further events are ignored
 
-	contention *Contention // decides which prepares are sequential; may be nil
-	began      uint64      // Contention.clock when the drive was opened; 0 if it was resumed
-	sequential bool        // a prepare was held back because of contention
+	policy     Policy // has no Contention if the drive resumed a sealed transaction
+	began      uint64 // Contention.clock when the drive was opened; 0 if it was resumed
+	sequential bool   // a prepare was held back because of contention
+
+	unvalidated []int // the serializable branches, until all of them have passed validation
+	validating  bool  // their validation has been requested
 
 	voteDetails []BranchVote // the application's rejection reasons, and the branches' results
 	earlyVotes  []RecordVote // votes that arrived while the transaction was Active
@@ -42,6 +45,8 @@ type Drive struct {
 type Acts struct {
 	Propose Command // the command to propose, or nil
 	Calls   []Work  // the calls to make to participants
+	// Validate lists the branches whose reads must be validated. The result goes to [Drive.OnValidated].
+	Validate []int
 	// Refused means that the client must receive the proposal's error. The other fields still apply.
 	Refused bool
 	End     End
@@ -73,14 +78,19 @@ const (
 // is safe only if every participant can list its prepared branches, because the orphan scan must find them if
 // the entry is lost (R4). For an interactive transaction, eager means that the application may already be
 // preparing its external branches.
-func Open(s Stage, eager bool) (*Drive, Acts) { return (*Contention)(nil).Open(s, eager) }
+func Open(s Stage, eager bool) (*Drive, Acts) { return Policy{}.Open(s, eager) }
 
 // Open is like the function [Open], but the drive prepares contended participants sequentially.
 func (c *Contention) Open(s Stage, eager bool) (*Drive, Acts) {
-	d := newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
-	d.owner, d.timeout, d.contention = s.Owner, s.Timeout, c
-	if c != nil {
-		d.began = c.clock
+	return Policy{Contention: c}.Open(s, eager)
+}
+
+// Open is like the function [Open], but the drive follows the policy.
+func (p Policy) Open(s Stage, eager bool) (*Drive, Acts) {
+	d := p.newDrive(s.ID, s.Branches, ContentFingerprint(s.Interactive, s.Branches))
+	d.owner, d.timeout = s.Owner, s.Timeout
+	if p.Contention != nil {
+		d.began = p.Contention.clock
 	}
 	a := Acts{Propose: s}
 	d.eager = eager && len(s.Branches) > 0
@@ -120,17 +130,23 @@ func (d *Drive) timeoutReason() Reason {
 
 // Resume builds a drive from a transaction's applied state. The leader calls it at the start of its epoch, and
 // after a proposal with an unknown outcome. now is cluster time.
-func Resume(tx *Transaction, now Time) (*Drive, Acts) { return (*Contention)(nil).Resume(tx, now) }
+func Resume(tx *Transaction, now Time) (*Drive, Acts) { return Policy{}.Resume(tx, now) }
 
 // Resume is like the function [Resume], but the drive prepares contended participants sequentially.
 func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
-	d := newDrive(tx.ID, tx.Branches, tx.Fingerprint)
+	return Policy{Contention: c}.Resume(tx, now)
+}
+
+// Resume is like the function [Resume], but the drive follows the policy.
+func (p Policy) Resume(tx *Transaction, now Time) (*Drive, Acts) {
+	d := p.newDrive(tx.ID, tx.Branches, tx.Fingerprint)
 	d.owner, d.timeout = tx.Owner, tx.Timeout
-	// Once a transaction is sealed, an earlier drive may have prepared any of its branches. Holding
-	// such a branch back would hide its locks from the search for deadlocks.
 	if tx.State == Active {
-		d.contention = c
 		d.ballot = NewBallot(nil) // Not even a deferred branch has a vote before the transaction is sealed.
+	} else {
+		// An earlier drive may have prepared any of the branches. Holding such a branch back would hide
+		// its locks from the search for deadlocks.
+		d.policy.Contention = nil
 	}
 	if !tx.State.Decided() && now >= tx.Deadline() {
 		d.ballot.RequestAbort(d.timeoutReason())
@@ -138,8 +154,8 @@ func (c *Contention) Resume(tx *Transaction, now Time) (*Drive, Acts) {
 	return d, d.advance(tx)
 }
 
-func newDrive(id TxID, branches []Branch, fingerprint Fingerprint) *Drive {
-	d := &Drive{id: id, fingerprint: fingerprint, ballot: NewBallot(branches)}
+func (p Policy) newDrive(id TxID, branches []Branch, fingerprint Fingerprint) *Drive {
+	d := &Drive{id: id, fingerprint: fingerprint, policy: p, ballot: NewBallot(branches)}
 	d.setBranches(branches)
 	return d
 }
@@ -150,7 +166,10 @@ func (d *Drive) setBranches(branches []Branch) {
 	d.branches = branches
 	n := min(len(d.receipts), len(branches))
 	d.requested, d.receipts = d.requested[:n], d.receipts[:n]
-	for len(d.receipts) < len(branches) {
+	for i := n; i < len(branches); i++ {
+		if d.policy.validates(&branches[i]) {
+			d.unvalidated = append(d.unvalidated, i+1)
+		}
 		d.requested = append(d.requested, 0)
 		d.receipts = append(d.receipts, ReceiptNone)
 	}
@@ -262,11 +281,11 @@ func (d *Drive) AfterBarrier(tx *Transaction, now Time) (*Drive, Acts) {
 	unstaged := tx == nil && d.tx == nil || tx != nil && tx.Tombstone() && tx.Decision() == Abort && len(tx.Branches) == 0
 	switch {
 	case d.eager && unstaged:
-		next := newDrive(d.id, d.branches, d.fingerprint)
+		next := Policy{}.newDrive(d.id, d.branches, d.fingerprint)
 		next.eager, next.owner, next.timeout = true, d.owner, d.timeout
 		return next, next.abortUnstaged(nil)
 	case tx != nil && !tx.State.Finished():
-		return d.contention.Resume(tx, now)
+		return d.policy.Resume(tx, now)
 	default:
 		return nil, Acts{}
 	}
@@ -279,7 +298,7 @@ func (d *Drive) advance(tx *Transaction) Acts {
 		return Acts{} // the drive has already seen a later state, after a barrier
 	}
 	d.setState(tx)
-	a := Acts{Propose: d.consider()}
+	a := Acts{Propose: d.consider(), Validate: d.nextValidations()}
 	for _, w := range Pending(tx) {
 		a.Calls = d.request(a.Calls, w)
 	}
@@ -321,14 +340,14 @@ func (d *Drive) request(calls []Work, w Work) []Work {
 	return append(calls, w)
 }
 
-// consider returns the decision to propose. It returns nil if the ballot has no verdict yet, or if a decision
-// was already proposed or applied.
+// consider returns the decision to propose. It returns nil if the ballot has no verdict yet, if a commit must
+// wait for validation, or if a decision was already proposed or applied.
 func (d *Drive) consider() Command {
 	if d.stopped || d.proposing || d.Decided() {
 		return nil
 	}
 	verdict, ok := d.ballot.Verdict()
-	if !ok {
+	if !ok || verdict.Decision == Commit && len(d.unvalidated) > 0 {
 		return nil
 	}
 	if verdict.Decision == Commit {
@@ -365,7 +384,7 @@ func (d *Drive) OnVote(branch int, v Vote, result []byte, why Reason) Acts {
 		d.addResult(branch, result)
 	}
 	d.ballot.Cast(branch, v, why)
-	return Acts{Propose: d.consider(), Calls: d.nextPrepares()}
+	return Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}
 }
 
 // addResult keeps a branch's result for the commit. A result that exceeds the size limits aborts the

@@ -1,5 +1,7 @@
 package txn
 
+import "slices"
+
 // Unsealed returns the state of an interactive transaction that can still be sealed, and otherwise nil. Before
 // the Stage entry is applied, that state has only the txid and the proposed branches.
 func (d *Drive) Unsealed() *Transaction {
@@ -12,15 +14,38 @@ func (d *Drive) Unsealed() *Transaction {
 	return nil
 }
 
-// WithCommit makes a Prepare command commit the transaction too, if no vote is missing after it and no abort
-// was requested. Like any commit, the command may be proposed right behind the Stage entry (R4). The caller
-// proposes it and passes the result to [Drive.OnOtherCommand].
-func (d *Drive) WithCommit(c Prepare) Prepare {
-	if d.stopped || d.proposing || d.Unsealed() == nil || d.ballot.abort.Code != ReasonNone {
-		return c
+// ToValidate returns the branches that must pass validation before [Drive.WithCommit] can add a commit to c.
+// It returns none if c cannot commit anyway. The caller must first have confirmed the votes in c.
+func (d *Drive) ToValidate(c Prepare) []int {
+	if len(d.unvalidated) == 0 || d.branchesToCommit(c) == 0 {
+		return nil
 	}
-	if sealed, err := prepare(At{}, d.Unsealed(), c); err == nil && allVotedYes(sealed.Branches) {
-		c.CommitBranches = len(sealed.Branches)
+	return slices.Clone(d.unvalidated)
+}
+
+// WithCommit makes a Prepare command commit the transaction too, if no vote is missing after it, no abort
+// was requested, and validated has all serializable branches. Like any commit, the command may be proposed right
+// behind the Stage entry (R4). The caller proposes it and passes the result to [Drive.OnOtherCommand].
+func (d *Drive) WithCommit(c Prepare, validated ...int) Prepare {
+	if slices.Equal(validated, d.unvalidated) {
+		c.CommitBranches = d.branchesToCommit(c)
 	}
 	return c
+}
+
+// branchesToCommit returns the number of branches after c if all of them have then voted yes, and otherwise 0.
+func (d *Drive) branchesToCommit(c Prepare) int {
+	if d.stopped || d.proposing || d.Unsealed() == nil || d.ballot.abort.Code != ReasonNone {
+		return 0
+	}
+	sealed, err := prepare(At{}, d.Unsealed(), c)
+	if err != nil || !allVotedYes(sealed.Branches) {
+		return 0
+	}
+	for i := range c.Branches {
+		if d.policy.validates(&c.Branches[i]) {
+			return 0
+		}
+	}
+	return len(sealed.Branches)
 }

@@ -10,11 +10,11 @@ func (d *Drive) mustWait(branch int) bool {
 		return !d.othersVotedYes(branch)
 	}
 	participant := d.branches[branch-1].Participant
-	if !d.contention.Sequential(participant) {
+	if !d.policy.Contention.Sequential(participant) {
 		return false
 	}
 	for i := range d.branches {
-		if b := &d.branches[i]; !b.Last && d.contention.preparesBefore(b.Participant, participant) && !d.ballot.hasVoted(i+1) {
+		if b := &d.branches[i]; !b.Last && d.policy.Contention.preparesBefore(b.Participant, participant) && !d.ballot.hasVoted(i+1) {
 			d.sequential = true
 			return true
 		}
@@ -22,14 +22,15 @@ func (d *Drive) mustWait(branch int) bool {
 	return false
 }
 
-// othersVotedYes reports whether it is the turn of a branch that is prepared last.
+// othersVotedYes reports whether it is the turn of a branch that is prepared last. It also waits for validation,
+// because a conflict after its prepare could not be retried.
 func (d *Drive) othersVotedYes(branch int) bool {
 	for i := range d.branches {
 		if (!d.branches[i].Last || i+1 < branch) && !d.ballot.hasVoted(i+1) {
 			return false
 		}
 	}
-	return d.ballot.abort.Code == ReasonNone
+	return d.ballot.abort.Code == ReasonNone && len(d.unvalidated) == 0
 }
 
 // HoldsBack reports whether any prepare of the drive may have to wait for another branch's vote.

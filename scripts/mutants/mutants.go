@@ -43,8 +43,8 @@ var mutants = []mutant{
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRejectedDecisionIsRetriedWithBackoff",
 		breaks: "Commit calls are sent when the decision is proposed, before it is applied.",
-		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares()}", to: `
-			a := Acts{Propose: d.consider(), Calls: d.nextPrepares()}
+		in:     "fsm/txn Drive.OnVote", from: "return Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}", to: `
+			a := Acts{Propose: d.consider(), Calls: d.nextPrepares(), Validate: d.nextValidations()}
 			if c, ok := a.Propose.(Decide); ok && c.Decision == Commit {
 				for i := range d.branches {
 					a.Calls = d.request(a.Calls, Work{CommitBranch, i + 1})
