@@ -50,7 +50,7 @@ func (q *participantQueue) readRegistration() {
 	}
 	traits := q.t.drivers.Traits(r.Driver)
 	q.revision, q.keys, q.timeout, q.journal = r.Revision, traits.Keys, q.t.drivers.Timeout(r), q.t.drivers.KeepsJournal(r)
-	q.last = q.t.drivers.PreparesLast(r)
+	q.last, q.validate = q.t.drivers.PreparesLast(r), q.t.drivers.Serializable(r)
 	q.deliveries.Slots, q.deliveries.MaxRun = q.t.cfg.DeliveriesInFlight, traits.MaxRun
 	if q.keys != nil {
 		q.deliveries.Slots *= orderedSlots

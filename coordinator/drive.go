@@ -65,7 +65,7 @@ func (t *term) begin(s txn.Stage, client txn.TraceContext, running bool) *drive 
 	d := newDrive(t, s.ID, nil)
 	d.beginTrace(client)
 	s.Branches = d.withTrace(s.Branches)
-	core, acts := t.contention.Open(s, running || !s.Interactive && t.allRecover(s.Branches))
+	core, acts := t.policy.Open(s, running || !s.Interactive && t.allRecover(s.Branches))
 	d.Drive = core
 	d.recording.Begin(t.clock.Now(), false)
 	d.register()
@@ -100,6 +100,9 @@ func (d *drive) carryOut(a txn.Acts, err error) {
 	}
 	for _, w := range a.Calls {
 		d.t.queue(d.Branches()[w.Branch-1].Participant).add(d, w)
+	}
+	if len(a.Validate) > 0 {
+		d.startValidation(a.Validate)
 	}
 	if d.HoldsBack() {
 		d.noteHeldBack()
@@ -395,7 +398,7 @@ func (d *drive) writeHeldStaging() {
 // client's command has left an unfinished transaction without a drive. mu is held.
 func (t *term) resume(tx *txn.Transaction) *drive {
 	now := t.log.Now()
-	core, acts := t.contention.Resume(tx, now)
+	core, acts := t.policy.Resume(tx, now)
 	d := newDrive(t, tx.ID, core)
 	if c := replicatedTrace(tx); c != "" {
 		d.beginTrace(c)

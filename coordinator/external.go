@@ -13,12 +13,12 @@ import (
 
 // This file confirms the votes of external branches, which applications run themselves.
 
-// externalBranch returns the queue of a branch's participant, and the branch in the form that drivers take.
-func (t *term) externalBranch(tx *txn.Transaction, number int) (*participantQueue, participants.Branch) {
+// branchAt returns the queue of a branch's participant, and the branch in the form that drivers take.
+func (t *term) branchAt(id txn.TxID, branches []txn.Branch, number int) (*participantQueue, participants.Branch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	q := t.queue(tx.Branches[number-1].Participant)
-	return q, q.branch(tx.ID, number, tx.Branches[number-1])
+	q := t.queue(branches[number-1].Participant)
+	return q, q.branch(id, number, branches[number-1])
 }
 
 // checkJoinable rejects a joined branch whose vote the leader could not get from its participant.
@@ -49,6 +49,7 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 	for _, r := range tx.Results() {
 		size += len(r.Result)
 	}
+	var yes []int
 	for _, v := range votes {
 		if v.Vote == txn.VoteAbort || v.Branch < 1 || v.Branch > len(tx.Branches) || !tx.Branches[v.Branch-1].External {
 			return txn.Reason{}, nil // the state machine aborts the transaction or rejects the votes
@@ -56,18 +57,39 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 		if size += len(v.Result); size > txn.MaxResults {
 			return txn.Reason{}, fmt.Errorf("%w: the results exceed the limit of %d bytes", ErrTooLarge, txn.MaxResults)
 		}
+		if v.Vote == txn.VoteCommit {
+			yes = append(yes, v.Branch)
+		}
 	}
+	return t.checkPrepared(ctx, tx.ID, tx.Branches, yes, func(ctx context.Context, p participants.Participant, b participants.Branch) (participants.Vote, error) {
+		if confirmer, ok := p.(participants.Confirmer); ok {
+			return confirmer.ConfirmPrepared(ctx, b)
+		}
+		if tx.Branches[b.Number-1].Joined {
+			return participants.No("the participant cannot confirm that the joined branch is prepared"), nil
+		}
+		return participants.Yes(), nil // the application's vote is trusted
+	})
+}
+
+// preparedCheck asks a participant about a branch that has voted yes.
+type preparedCheck func(context.Context, participants.Participant, participants.Branch) (participants.Vote, error)
+
+// checkPrepared runs a check for the branches with the given numbers, in parallel. It returns the reason to abort,
+// if there is one. It returns an error only if ctx or the term has ended.
+func (t *term) checkPrepared(ctx context.Context, id txn.TxID, branches []txn.Branch, numbers []int, check preparedCheck) (txn.Reason, error) {
 	ctx, done, err := t.enter(ctx)
 	if err != nil {
 		return txn.Reason{}, err
 	}
 	defer done()
-	reasons := make([]txn.Reason, len(votes))
+	timed, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.timeoutErrorFor(txn.CommitBranch))
+	defer cancel()
+	reasons := make([]txn.Reason, len(numbers))
 	var calls sync.WaitGroup
-	for i, v := range votes {
-		if v.Vote == txn.VoteCommit {
-			calls.Go(func() { reasons[i] = t.confirm(ctx, tx, v.Branch) })
-		}
+	for i, number := range numbers {
+		q, b := t.branchAt(id, branches, number)
+		calls.Go(func() { reasons[i] = q.checkPrepared(timed, b, check) })
 	}
 	calls.Wait()
 	if ctx.Err() != nil || t.ctx.Err() != nil {
@@ -81,26 +103,18 @@ func (t *term) confirmVotes(ctx context.Context, tx *txn.Transaction, votes []tx
 	return txn.Reason{}, nil
 }
 
-// confirm returns a reason to abort unless a branch is prepared. If the driver does not support confirmation,
-// the application's vote is trusted, except for a joined branch.
-func (t *term) confirm(ctx context.Context, tx *txn.Transaction, number int) txn.Reason {
-	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.DeliveryTimeout, t.timeoutErrorFor(txn.CommitBranch))
-	defer cancel()
-	q, b := t.externalBranch(tx, number)
-	vote := participants.Yes()
+// checkPrepared returns a reason to abort unless the check votes yes.
+func (q *participantQueue) checkPrepared(ctx context.Context, b participants.Branch, check preparedCheck) txn.Reason {
+	var vote participants.Vote
 	err := q.driver.call(ctx, func(p participants.Participant) (err error) {
-		if confirmer, ok := p.(participants.Confirmer); ok {
-			vote, err = confirmer.ConfirmPrepared(ctx, b)
-		} else if tx.Branches[number-1].Joined {
-			vote = participants.No("the participant cannot confirm that the joined branch is prepared")
-		}
+		vote, err = check(ctx, p, b)
 		return err
 	})
 	switch {
 	case err != nil:
-		return prepareFailedReason(tx.ID, number, explainTimeout(ctx, err))
+		return prepareFailedReason(b.TxID, b.Number, explainTimeout(ctx, err))
 	case vote.Kind != txn.VoteCommit:
-		return txn.Reason{Code: txn.ReasonVote, Branch: number, Detail: truncateDetail(vote.Reason), Retry: vote.Retry}
+		return txn.Reason{Code: txn.ReasonVote, Branch: b.Number, Detail: truncateDetail(vote.Reason), Retry: vote.Retry}
 	}
 	return txn.Reason{}
 }

@@ -30,6 +30,7 @@ type participantQueue struct {
 	timeout  time.Duration                 // for a delivery; 0 means Config.DeliveryTimeout
 	journal  bool                          // new branches need a journal
 	last     bool                          // new branches are prepared last
+	validate bool                          // new branches must pass validation
 	keys     func(payload []byte) []string // nil unless commits are ordered by key
 
 	unfinished *btree.BTreeG[txn.TxID] // transactions with a branch here that has not ended

@@ -79,6 +79,10 @@ func (d *drive) seal(ctx context.Context, p txn.Prepare) error {
 		return err
 	}
 	why, err := t.confirmVotes(ctx, tx, p.Votes)
+	var validated []int
+	if err == nil && why.Code == txn.ReasonNone {
+		validated, why, err = d.validateForSeal(ctx, p)
+	}
 	if err != nil {
 		return err
 	}
@@ -88,7 +92,7 @@ func (d *drive) seal(ctx context.Context, p txn.Prepare) error {
 			p.Votes[i].Retry = false
 		}
 	}
-	answers, err := d.writeSeal(ctx, p, why)
+	answers, err := d.writeSeal(ctx, p, validated, why)
 	if answers == nil {
 		return err
 	}
@@ -102,7 +106,7 @@ func (d *drive) seal(ctx context.Context, p txn.Prepare) error {
 
 // writeSeal proposes the Prepare command, or requests an abort if there is a reason for one. It returns no
 // channel if it has not proposed the command.
-func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, why txn.Reason) (<-chan commandResult, error) {
+func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, validated []int, why txn.Reason) (<-chan commandResult, error) {
 	t := d.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -134,7 +138,7 @@ func (d *drive) writeSeal(ctx context.Context, p txn.Prepare, why txn.Reason) (<
 	}
 	d.SetRejectionReasons(p.Votes)
 	if t.view.HoldsBlocks() {
-		p = d.WithCommit(p)
+		p = d.WithCommit(p, validated...)
 	}
 	if d.sealCommits = p.CommitBranches != 0; d.sealCommits {
 		d.noteProposal(txn.Decide{ID: d.id, Decision: txn.Commit})

@@ -75,7 +75,7 @@ func (c *Coordinator) BranchSQL(tx *txn.Transaction, number int, o participants.
 	}
 	r, _ := t.view.Participant(name)
 	if driver, ok := t.drivers[r.Driver].(participants.SQLDriver); ok && err == nil {
-		_, branch := t.externalBranch(tx, number)
+		_, branch := t.branchAt(tx.ID, tx.Branches, number)
 		sql.BranchSQL, err = driver.BranchSQL(r, branch)
 	}
 	return sql, err
@@ -125,6 +125,6 @@ func (t *term) branchTemplate(participant string, number int, o participants.Bra
 	if cache.entries == nil || len(cache.entries) == maxCachedTemplates {
 		cache.entries = make(map[templateKey]*cachedTemplate)
 	}
-	cache.entries[key] = &cachedTemplate{template, sha256.Sum256(fmt.Appendf(nil, "%q", template))}
+	cache.entries[key] = &cachedTemplate{template, sha256.Sum256(fmt.Appendf(nil, "%#v", template))}
 	return cache.entries[key], nil
 }

@@ -42,6 +42,7 @@ type term struct {
 	sequentialStagings []*drive // see holdStaging
 	resuming           bool     // see resumeTogether
 	contention         txn.Contention
+	policy             txn.Policy
 	bytes              int                 // the payload bytes of undecided transactions
 	callerCommands     int                 // commands from propose that are being replicated
 	deliveryTimeout    *async.Deadlines    // shared contexts for blocking deliveries
@@ -71,6 +72,7 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	t.workers.MaxIdle = maxIdleWorkers
 	t.orphans = newOrphanScanner(t)
 	t.contention.Drives = t.drivesAt
+	t.policy = txn.Policy{Contention: &t.contention, Serializable: t.serializable}
 	return t
 }
 

@@ -21,6 +21,7 @@
 //   - [Starter] makes a call without a goroutine.
 //   - [RunCommitter] commits several branches that share a key in one call.
 //   - [Confirmer] checks that an application has prepared its branch.
+//   - [Validator] checks a branch's reads, so that transactions are serializable across participants.
 //   - [LockReporter] reports lock waits, so that decree can detect deadlocks.
 //   - [Snapshotter] takes part in consistent reads.
 //   - [StatusReporter] proves the outcome of a branch.

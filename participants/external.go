@@ -43,6 +43,9 @@ type BranchTemplate struct {
 	// Scope identifies the database and the marker tables. decree can finish a branch
 	// that was started from an earlier template if that had the same scope.
 	Scope string
+	// Serializable means that even a transaction that uses no other participant must go
+	// through decree, or it would not be validated. See [Traits.Serializable].
+	Serializable bool
 }
 
 // Fill returns a copy of the template with the placeholders replaced for one transaction.

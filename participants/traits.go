@@ -33,6 +33,9 @@ type Traits struct {
 	// taken effect, its transaction is not run again automatically. It requires KeepsJournal, and the driver
 	// must save a record before it sends a prepare.
 	PreparesLast func(config []byte) bool
+	// Serializable reports whether each branch must pass validation before its transaction commits. The
+	// driver's participants must implement [Validator].
+	Serializable func(config []byte) bool
 
 	// ResultPolicy says what happens to a branch whose result cannot be stored.
 	ResultPolicy ResultPolicy
@@ -83,6 +86,11 @@ func (d Drivers) KeepsJournal(r Registration) bool {
 // PreparesLast returns [Traits.PreparesLast] for r.
 func (d Drivers) PreparesLast(r Registration) bool {
 	return ask(d.Traits(r.Driver).PreparesLast, r.Config)
+}
+
+// Serializable returns [Traits.Serializable] for r.
+func (d Drivers) Serializable(r Registration) bool {
+	return ask(d.Traits(r.Driver).Serializable, r.Config)
 }
 
 // Level returns [Traits.Level] for r.

@@ -111,7 +111,7 @@ func sqlMessage(t participants.BranchTemplate) *decreev1.BranchSQL {
 	}
 	return &decreev1.BranchSQL{
 		Dialect: t.Dialect, Begin: t.Begin, Prepare: t.Prepare, Rollback: t.Rollback, Discard: t.Discard,
-		LockName: t.LockName, Xid: t.XID, Adopt: t.Adopt,
+		LockName: t.LockName, Xid: t.XID, Adopt: t.Adopt, Serializable: t.Serializable,
 	}
 }
 

@@ -23,6 +23,9 @@ type Application struct {
 	Identity string
 	// LockTimeout is rounded up to milliseconds on PostgreSQL, and to seconds on MySQL.
 	LockTimeout time.Duration
+	// Serializable makes a PostgreSQL branch fail to begin at any other isolation level, and
+	// take the lock that [Postgres.Witness] looks for.
+	Serializable bool
 }
 
 // Template holds the statements of an application's branch in any transaction, with the
@@ -35,6 +38,7 @@ type Template struct {
 const (
 	wrongDatabase = "this connection does not point at the database that is registered with decree for this participant"
 	alreadyUsed   = "decree has aborted this branch, or it was already started"
+	weakIsolation = "this decree participant is serializable, so set the isolation level of the block or the connection to serializable"
 	strayCommit   = "decree refused a COMMIT inside a transaction block, and rolled the branch back"
 	// guardCursor appears in the error `cursor "..." does not exist`. A name has at most 63 bytes.
 	guardCursor = `"decree branch (do not commit or roll back inside the block)"`
@@ -83,6 +87,10 @@ func (p Postgres) Template(a Application, isolation string) Template {
 	if _, place, ok := strings.Cut(a.Identity, ":"); ok {
 		state += fmt.Sprintf(` WHEN concat((pg_control_system()).system_identifier, '/', current_database()) <> %s THEN %s`,
 			postgresText(place), raise(wrongDatabase))
+	}
+	if a.Serializable {
+		state += fmt.Sprintf(` WHEN NOT %s THEN %s WHEN NOT pg_try_advisory_xact_lock({lock}%s) THEN %s`,
+			isSerializable, raise(weakIsolation), p.serializableMask, raise(alreadyUsed))
 	}
 	// Unlike =, texteq keeps the planner from considering an index for this tiny table.
 	state += fmt.Sprintf(` WHEN (SELECT horizon FROM %sdecree_fence WHERE texteq(cluster, '%s')) > %s OR NOT pg_try_advisory_xact_lock({lock}) THEN %s ELSE 'prepared' END`,

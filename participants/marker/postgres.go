@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"regexp"
 	"strings"
 
@@ -42,8 +43,13 @@ type Postgres struct {
 	// through a restart of the server. The first, exclusive, is on the branch's
 	// name, so that pg_locks tells who is at work on it. The second is on the name
 	// with the digest, so that it can be told what the branch that holds the first
-	// was prepared with: its row is still invisible.
+	// was prepared with: its row is still invisible. A SERIALIZABLE transaction
+	// takes a third lock, which Witness looks for.
 	Insert string
+	// Witness reads the marker row of a prepared branch: gid, the name's lock. In a
+	// SERIALIZABLE transaction, that fails if the branch's reads are out of date. It
+	// returns whether the row is visible, and whether the branch holds its third lock.
+	Witness string
 	// Tombstone is an abort's row: gid, reason, the name's lock, cluster, epoch,
 	// txid time. It touches no row where there is one already, where somebody is at
 	// work on the branch, or where the fence is closed to the caller: Look tells.
@@ -118,6 +124,9 @@ type Postgres struct {
 	Forget string
 
 	qualifier string // goes before the name of a marker table
+	// serializableMask turns the key of the lock on a branch's name into that of its third lock. It depends
+	// on the schema, because a witness would not notice a conflict of a branch whose row is in another one.
+	serializableMask string
 }
 
 // NewPostgres is the SQL for tables in a schema, PostgresSchema where it is empty.
@@ -140,8 +149,9 @@ func NewPostgres(schema string) (Postgres, error) {
 			` AND classid::bigint << 32 | objid::bigint = $1 AND mode = 'ExclusiveLock' AND pid <> pg_backend_pid()` + condition + `)` +
 			` SELECT pid, pg_terminate_backend(pid) FROM worker`
 	}
+	mask := fmt.Sprintf(" # %d", uint64(postgresLock("serializable\x00"+schema))>>1)
 	return Postgres{
-		qualifier: in("@"),
+		qualifier: in("@"), serializableMask: mask,
 		Tables: []string{
 			// The key's collation compares bytes, so that ranges over it hold what
 			// Horizon says. The digest is what the branch was prepared with.
@@ -170,7 +180,9 @@ func NewPostgres(schema string) (Postgres, error) {
 		// whatever was sent behind it in one batch is not run.
 		Insert: in(`INSERT INTO @decree_branch (gid, digest, state) VALUES ($1, $2, CASE` +
 			` WHEN pg_try_advisory_xact_lock($3) AND pg_try_advisory_xact_lock_shared($4)` +
+			` AND CASE WHEN ` + isSerializable + ` THEN pg_try_advisory_xact_lock($3` + mask + `) ELSE true END` +
 			` AND NOT ` + fence("$5", "$6", "$7") + ` THEN 'prepared' END)`),
+		Witness: in(`SELECT EXISTS (SELECT FROM @decree_branch WHERE gid = $1), NOT pg_try_advisory_xact_lock_shared($2::bigint` + mask + `)`),
 		Tombstone: in(`INSERT INTO @decree_branch (gid, state, reason) SELECT $1, 'aborted', $2` +
 			` WHERE pg_try_advisory_xact_lock_shared($3) AND NOT ` + fence("$4", "$5", "$6") +
 			` ON CONFLICT (gid) DO NOTHING`),
@@ -228,6 +240,7 @@ func NewPostgres(schema string) (Postgres, error) {
 var postgresSchema = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,62}$`)
 
 const (
+	isSerializable = `current_setting('transaction_isolation') = 'serializable'`
 	// postgresTablesLock is any number that nobody else uses.
 	postgresTablesLock = "6009914532137"
 	// postgresAdvisory picks the advisory locks of this database, whose keys have

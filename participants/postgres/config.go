@@ -62,6 +62,10 @@ type Config struct {
 	// "repeatable read" or "serializable". The default is the database's
 	// setting for the role.
 	Isolation string `json:"isolation,omitempty"`
+	// Serializable makes transactions serializable across all participants that
+	// have this setting. It implies the isolation level "serializable", and rejects
+	// an application's branch at any other level.
+	Serializable bool `json:"serializable,omitempty"`
 	// MaxConnections limits each node's connections to the database. The
 	// default is 32. One eighth of them are reserved for commits and aborts. If
 	// the limit is lower than the number of concurrent callers, branches wait
@@ -92,6 +96,9 @@ func parseConfig(raw []byte) (Config, error) {
 	if err := input.Decode(raw, &c); err != nil {
 		return Config{}, fmt.Errorf(`config: %w; expected an object such as {"dsn": "env:ORDERS_DSN", "catalogue": {...}}`, err)
 	}
+	if c.Serializable && c.Isolation == "" {
+		c.Isolation = "serializable"
+	}
 	return c, c.Validate()
 }
 
@@ -112,7 +119,11 @@ func (c Config) Validate() error {
 		problems = append(problems, err)
 	}
 	switch c.Isolation {
-	case "", "read committed", "repeatable read", "serializable":
+	case "", "serializable":
+	case "read committed", "repeatable read":
+		if c.Serializable {
+			problems = append(problems, fmt.Errorf(`isolation: %q is too weak for "serializable": true; remove one of the two settings`, c.Isolation))
+		}
 	default:
 		problems = append(problems, fmt.Errorf(`isolation: invalid value %.32q; use "read committed", "repeatable read" or "serializable"`, c.Isolation))
 	}

@@ -42,7 +42,7 @@ func (Driver) Check(config []byte) error {
 
 // Traits implements [participants.TraitsDriver].
 func (Driver) Traits() participants.Traits {
-	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes}
+	return participants.Traits{NamesResults: namesResults, NamesTypes: namesTypes, Serializable: serializable, Level: level}
 }
 
 func namesResults(config []byte) bool {

@@ -34,7 +34,7 @@ func (Driver) BranchTemplate(r participants.Registration, cluster string, number
 	}
 	return sqldriver.Templates{
 		Dialect: "postgres", Identity: r.Identity, Schema: cmp.Or(cfg.Schema, marker.PostgresSchema),
-		LockTimeout: time.Duration(cfg.LockTimeout), Build: sql.Template,
+		LockTimeout: time.Duration(cfg.LockTimeout), Serializable: cfg.Serializable, Build: sql.Template,
 	}.For(cluster, number, o)
 }
 

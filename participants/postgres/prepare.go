@@ -96,7 +96,7 @@ func (p *participant) vote(ctx context.Context, w work) (participants.Vote, erro
 		run = func(context.Context, *session, work) (participants.Vote, error) {
 			return participants.No("%s", err.Error()), nil
 		}
-	} else if w.statements = parsed; allLookReadOnly(parsed) {
+	} else if w.statements = parsed; allLookReadOnly(parsed) && !p.cfg.Serializable { // validation needs a prepared branch
 		run = p.readOnly
 	}
 	for retry := backoff(0); ; {

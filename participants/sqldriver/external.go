@@ -12,11 +12,12 @@ import (
 
 // Templates builds the statements for the branches that applications run in one registered database.
 type Templates struct {
-	Dialect     string
-	Identity    string
-	Schema      string
-	LockTimeout time.Duration // the participant's setting
-	Build       func(a marker.Application, isolation string) marker.Template
+	Dialect      string
+	Identity     string
+	Schema       string
+	LockTimeout  time.Duration // the participant's setting
+	Serializable bool          // the participant's setting
+	Build        func(a marker.Application, isolation string) marker.Template
 }
 
 // For returns the template of a branch. It rejects input that is not safe in SQL text.
@@ -31,7 +32,9 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 	case o.LockTimeout < 0:
 		return participants.BranchTemplate{}, fmt.Errorf("the lock timeout is %s; it must not be negative", o.LockTimeout)
 	}
-	sql := t.Build(marker.Application{Branch: name, Identity: t.Identity, LockTimeout: cmp.Or(o.LockTimeout, t.LockTimeout)}, o.Isolation)
+	sql := t.Build(marker.Application{
+		Branch: name, Identity: t.Identity, LockTimeout: cmp.Or(o.LockTimeout, t.LockTimeout), Serializable: t.Serializable,
+	}, o.Isolation)
 	return participants.BranchTemplate{
 		BranchSQL: participants.BranchSQL{Dialect: t.Dialect, Begin: sql.Begin, Prepare: sql.Prepare, Rollback: sql.Rollback},
 		Discard:   sql.Discard,
@@ -39,6 +42,8 @@ func (t Templates) For(cluster string, number int, o participants.BranchOptions)
 		XID:       sql.XID,
 		Adopt:     sql.Adopt,
 		Scope:     t.Dialect + " " + t.Schema + " " + t.Identity,
+
+		Serializable: t.Serializable,
 	}, nil
 }
 

@@ -36,6 +36,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.BranchSQL.lock_name":    true,
 	"decree.v1.BranchSQL.xid":          true,
 	"decree.v1.BranchSQL.adopt":        true,
+	"decree.v1.BranchSQL.serializable": true,
 	"decree.v1.Branch.result":          true,
 	"decree.v1.EnlistResponse.result":  true,
 	"decree.v1.Result.value":           true,

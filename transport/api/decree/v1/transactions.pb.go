@@ -1742,8 +1742,11 @@ type BranchSQL struct {
 	// Set only in a MySQL template without an isolation level. An application that does not know
 	// yet whether it will need decree can run XA START with this ID. It then either commits in one
 	// phase, or runs adopt instead of begin, which turns its transaction into this branch.
-	Xid           string   `protobuf:"bytes,7,opt,name=xid,proto3" json:"xid,omitempty"`
-	Adopt         []string `protobuf:"bytes,8,rep,name=adopt,proto3" json:"adopt,omitempty"`
+	Xid   string   `protobuf:"bytes,7,opt,name=xid,proto3" json:"xid,omitempty"`
+	Adopt []string `protobuf:"bytes,8,rep,name=adopt,proto3" json:"adopt,omitempty"`
+	// The participant is serializable. A transaction that uses no other one must still go through
+	// decree, because a local commit is not validated.
+	Serializable  bool `protobuf:"varint,9,opt,name=serializable,proto3" json:"serializable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1832,6 +1835,13 @@ func (x *BranchSQL) GetAdopt() []string {
 		return x.Adopt
 	}
 	return nil
+}
+
+func (x *BranchSQL) GetSerializable() bool {
+	if x != nil {
+		return x.Serializable
+	}
+	return false
 }
 
 type BranchVote struct {
@@ -3089,7 +3099,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12 \n" +
 	"\vparticipant\x18\x04 \x01(\tR\vparticipant\x12&\n" +
 	"\x03sql\x18\x05 \x01(\v2\x14.decree.v1.BranchSQLR\x03sql\x12\x16\n" +
-	"\x06result\x18\x06 \x01(\fR\x06result\"\xd0\x01\n" +
+	"\x06result\x18\x06 \x01(\fR\x06result\"\xf4\x01\n" +
 	"\tBranchSQL\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x14\n" +
 	"\x05begin\x18\x02 \x03(\tR\x05begin\x12\x18\n" +
@@ -3098,7 +3108,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\adiscard\x18\x05 \x03(\tR\adiscard\x12\x1b\n" +
 	"\tlock_name\x18\x06 \x01(\tR\blockName\x12\x10\n" +
 	"\x03xid\x18\a \x01(\tR\x03xid\x12\x14\n" +
-	"\x05adopt\x18\b \x03(\tR\x05adopt\"\x8f\x01\n" +
+	"\x05adopt\x18\b \x03(\tR\x05adopt\x12\"\n" +
+	"\fserializable\x18\t \x01(\bR\fserializable\"\x8f\x01\n" +
 	"\n" +
 	"BranchVote\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +

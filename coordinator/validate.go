@@ -1,0 +1,53 @@
+package coordinator
+
+import (
+	"context"
+
+	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
+)
+
+// This file validates the reads of serializable branches (R17). txn.Drive decides when.
+
+// serializable implements [txn.Policy.Serializable]. mu is held.
+func (t *term) serializable(participant string) bool {
+	q := t.queue(participant)
+	q.readRegistration()
+	return q.validate
+}
+
+// startValidation validates branches in the background, and passes the result to the txn.Drive. mu is held.
+func (d *drive) startValidation(numbers []int) {
+	t, branches := d.t, d.Branches()
+	t.work.Go(func() {
+		why, err := t.checkPrepared(t.ctx, d.id, branches, numbers, validate)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if err != nil || t.ended || d.Stopped() || d.Decided() {
+			return
+		}
+		if why.Code != txn.ReasonNone {
+			d.writeHeldStaging()
+		}
+		d.carryOut(d.OnValidated(why), nil)
+	})
+}
+
+// validateForSeal validates a transaction whose votes are confirmed, if that lets p commit it. This saves a block
+// a second log entry. It returns the branches that it has validated, and the reason to abort if there is one.
+func (d *drive) validateForSeal(ctx context.Context, p txn.Prepare) (numbers []int, why txn.Reason, err error) {
+	d.t.mu.Lock()
+	numbers, branches := d.ToValidate(p), d.Branches()
+	d.t.mu.Unlock()
+	if len(numbers) > 0 {
+		why, err = d.t.checkPrepared(ctx, d.id, branches, numbers, validate)
+	}
+	return numbers, why, err
+}
+
+func validate(ctx context.Context, p participants.Participant, b participants.Branch) (participants.Vote, error) {
+	if validator, ok := p.(participants.Validator); ok {
+		return validator.Validate(ctx, b)
+	}
+	return participants.No("the participant is registered as serializable, but cannot validate a branch"), nil
+}
