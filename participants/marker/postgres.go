@@ -48,7 +48,8 @@ type Postgres struct {
 	Insert string
 	// Witness reads the marker row of a prepared branch: gid, the name's lock. In a
 	// SERIALIZABLE transaction, that fails if the branch's reads are out of date. It
-	// returns whether the row is visible, and whether the branch holds its third lock.
+	// returns whether the row is visible, which does not matter, and whether the
+	// branch holds its third lock.
 	Witness string
 	// Tombstone is an abort's row: gid, reason, the name's lock, cluster, epoch,
 	// txid time. It touches no row where there is one already, where somebody is at

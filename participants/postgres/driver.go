@@ -72,6 +72,7 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	p.background.Go(p.housekeep)
 	p.background.Go(func() { p.servers.Watch(p.ctx) })
 	p.background.Go(p.watchStandbys)
+	p.background.Go(p.runValidations)
 	return p, nil
 }
 
@@ -94,7 +95,8 @@ type participant struct {
 	fences            *sqldriver.Fences
 	servers           *sqldriver.Servers
 	hosts             *hosts
-	standbysSuspected chan struct{} // wakes watchStandbys
+	standbysSuspected chan struct{}    // wakes watchStandbys
+	validations       chan *validation // read only by runValidations
 	stop              context.CancelFunc
 	ctx               context.Context // cancelled by Close
 	background        sync.WaitGroup  // the goroutines that Open starts
@@ -134,6 +136,7 @@ func newParticipant(r participants.Registration, cfg Config, log hclog.Logger) (
 		alarm:        &alarm{log: log},
 
 		standbysSuspected: make(chan struct{}, 1),
+		validations:       make(chan *validation, maxWitnessed),
 	}
 	p.fences = sqldriver.NewFences(log, p.raiseFence)
 	p.servers = sqldriver.NewServers(r, log, p.fences.Reset)
