@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -36,6 +37,11 @@ func (d *drive) startValidation(numbers []int) {
 // validateForSeal validates a transaction whose votes are confirmed, if that lets p commit it. This saves a block
 // a second log entry. It returns the branches that it has validated, and the reason to abort if there is one.
 func (d *drive) validateForSeal(ctx context.Context, p txn.Prepare) (numbers []int, why txn.Reason, err error) {
+	p.Branches = slices.Clone(p.Branches)
+	for i, b := range p.Branches { // whether p can commit depends on these modes, which writeSeal sets later
+		r, _ := d.t.view.Participant(b.Participant)
+		p.Branches[i].Mode = r.Mode
+	}
 	d.t.mu.Lock()
 	numbers, branches := d.ToValidate(p), d.Branches()
 	d.t.mu.Unlock()

@@ -454,6 +454,31 @@ var mutants = []mutant{
 		in:     "coordinator owedCommits.wait", from: "select {", to: "if ctx.Err() == nil { return nil }; select {",
 	},
 	{
+		name: "witness-ends-too-early", rules: "R17", levels: "1", test: "coordinator.TestValidationWaitsForTheSerializableBranchesOnly",
+		breaks: "Witnesses run and end while a serializable branch has yet to prepare.",
+		in:     "fsm/txn Drive.nextValidations", from: "!d.ballot.hasVoted(branch)", to: "branch == 1 && !d.ballot.hasVoted(branch)",
+	},
+	{
+		name: "commit-without-a-witness", rules: "R17", levels: "1", test: "coordinator.TestNewLeaderValidatesAgain",
+		breaks: "A new leader commits a sealed transaction without validating it.",
+		in:     "fsm/txn Policy.Resume", from: "d.policy.Contention = nil", to: "d.policy.Contention, d.unvalidated = nil, nil",
+	},
+	{
+		name: "block-commits-without-a-witness", rules: "R17", levels: "1", test: "coordinator.TestBranchThatIsPreparedDuringValidationRepeatsIt",
+		breaks: "A block commits although a branch was prepared after its validation.",
+		in:     "fsm/txn Drive.WithCommit", from: "slices.Equal(validated, d.unvalidated)", to: "len(validated) <= len(d.unvalidated)",
+	},
+	{
+		name: "witness-ignores-isolation", rules: "R17", levels: "1", test: "TestValidationRejectsABranchWhoseConflictsAreNotTracked",
+		breaks: "A branch passes validation although PostgreSQL does not track its conflicts.",
+		in:     "participants/postgres participant.witness", from: "!a.rows[0].bool(1)", to: "false",
+	},
+	{
+		name: "block-ignores-isolation", rules: "R17", levels: "1", test: "participants/postgres.TestValidationRejectsABranchWhoseConflictsAreNotTracked",
+		breaks: "An application's branch claims to be serializable at any isolation level.",
+		in:     "participants/marker Postgres.Template", from: "isSerializable,", to: `"true",`,
+	},
+	{
 		name: "read-holds-nothing-back", rules: "R16", levels: "13", test: "coordinator.TestAReadSeesExactlyTheCommitsUpToItsPosition",
 		breaks: "Commits after the position of a consistent read are sent while it takes its snapshots.",
 		in:     "coordinator/internal/delivery Scheduler.isHeld", from: "s.holds > 0", to: "s.holds < 0",
