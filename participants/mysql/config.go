@@ -49,6 +49,9 @@ type Config struct {
 	LockTimeout Duration `json:"lock_timeout,omitempty"`
 	// ConnectTimeout limits how long it may take to connect. The default is 5s.
 	ConnectTimeout Duration `json:"connect_timeout,omitempty"`
+	// Serializable is a setting of the PostgreSQL driver. It is here only so
+	// that Validate can say why this driver rejects it.
+	Serializable *bool `json:"serializable,omitempty"`
 }
 
 const (
@@ -93,6 +96,9 @@ func (c Config) Validate() error {
 	}
 	if d := time.Duration(c.ConnectTimeout); d < 0 || d > maxConnectTimeout {
 		problems = append(problems, fmt.Errorf(`"connect_timeout" is %s; it must be positive and at most %s`, d, maxConnectTimeout))
+	}
+	if c.Serializable != nil {
+		problems = append(problems, errors.New(`"serializable": only PostgreSQL supports this setting, because MySQL and MariaDB lose the read locks of prepared branches when they restart; remove it`))
 	}
 	return errors.Join(problems...)
 }
