@@ -39,7 +39,7 @@ QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/h
 TIMEOUT ?= 30m
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -94,6 +94,9 @@ dba: databases ## run 40 random DBA operations on each database under load (SEED
 patroni: databases ## move money through switchovers, failovers and stray promotions under Patroni
 	bin=$$(scripts/database-programs.sh patroni-4.1) && \
 	PATH="$$bin:$$PATH" $(TEST) -count=1 -v -timeout $(TIMEOUT) -run Patroni ./cmd/internal/harness/banktest -patroni
+
+serializable: databases ## search 100,000 transactions over three databases for cycles, with and without serializable
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/harness/serial $(if $(SEED),-serial.seed=$(SEED))
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 	$(TEST) -count=1 ./fsm/txn -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))
@@ -151,7 +154,7 @@ chaos: ## inject faults at every protocol step for 500 failovers, and audit the 
 
 bench: build databases ## run the benchmarks on an idle machine, or some of them (BENCH='--only databases')
 	$(BIN) bench suite $(BENCH)
-	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench)
+	$(if $(BENCH),,$(MAKE) --no-print-directory orm-bench messages-bench reads-bench check-bench serializable-bench)
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
@@ -174,6 +177,9 @@ reads-bench: databases ## measure what ten consistent reads a second cost the wr
 
 check-bench: databases ## measure what the continuous check of commits costs (one minute)
 	$(GO) test -vet=off -run '^$$' -bench CommitCheck -benchtime 20x ./cmd/internal/harness/banktest
+
+serializable-bench: databases ## measure what serializable participants cost in throughput (four minutes)
+	$(GO) test -vet=off -run '^$$' -bench . -benchtime 20x ./cmd/internal/harness/serial
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh

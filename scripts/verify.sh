@@ -25,6 +25,7 @@ step chaos 'every fault at every protocol step, until 500 leaders have failed' m
 step chaos-tls 'three parts of the fault matrix on BoltDB, over TLS' scripts/chaos.sh --parts 3 --log-store boltdb --tls
 step dba 'random promotions, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
+step serializable 'no dependency cycle in 100,000 transactions over three databases, while nodes and databases fail'
 step nats-versions 'the NATS driver on every tested server version, with loss of quorum'
 step databases-matrix 'the drivers and the bank on every supported database version'
 
