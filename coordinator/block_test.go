@@ -16,7 +16,7 @@ import (
 
 func (databases) BranchTemplate(r participants.Registration, _ string, number int, o participants.BranchOptions) (participants.BranchTemplate, error) {
 	begin := fmt.Sprint("begin {txid} ", number, r.Revision, o)
-	return participants.BranchTemplate{BranchSQL: participants.BranchSQL{Dialect: "postgres", Begin: []string{begin}}, Scope: r.Identity}, nil
+	return participants.BranchTemplate{BranchSQL: participants.BranchSQL{Dialect: "postgres", Begin: []string{begin}}, Scope: r.Identity, Serializable: r.Config != nil}, nil
 }
 
 // preparedBlock returns the opening of a block that has prepared its branches at a and b without a call.
@@ -224,6 +224,20 @@ func TestTemplateIsStaleOnlyForAnotherDatabase(t *testing.T) {
 		r.mustDecide(res, err, txn.Commit)
 		time.Sleep(time.Minute)
 		r.wantBlock(second, participants.StatusAborted)
+	})
+}
+
+func TestTemplateIsStaleOnceAParticipantIsSerializable(t *testing.T) {
+	runWithDatabases(t, func(r *rig) {
+		o := r.preparedBlock()
+		r.log.mu.Lock()
+		r.log.participants["a"] = participants.Registration{Name: "a", Driver: "fake", Revision: 2, Config: []byte(`{"serializable": true}`)}
+		r.log.mu.Unlock()
+		if _, err := r.commitBlock(o); !errors.Is(err, ErrTemplateStale) {
+			t.Errorf("a block from before the setting got %v", err)
+		}
+		time.Sleep(time.Minute)
+		r.wantBlock(o, participants.StatusAborted)
 	})
 }
 

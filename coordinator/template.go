@@ -43,6 +43,9 @@ func (t *term) template(external []string, o participants.BranchOptions) (Templa
 		}
 		template.Branches = append(template.Branches, b.BranchTemplate)
 		scope, statements = fmt.Appendf(scope, "%q%q", name, b.Scope), append(statements, b.sum[:]...)
+		if b.Serializable { // A branch from before this setting could not pass validation.
+			scope = append(scope, "serializable"...)
+		}
 	}
 	template.ID = fmt.Sprintf("%.12x.%.12x", sha256.Sum256(scope), sha256.Sum256(statements))
 	return template, nil

@@ -144,8 +144,7 @@ func (p *participant) witness(ctx context.Context, s *session, branches []*valid
 		case a.err != nil:
 			return nil, a.err
 		case !a.rows[0].bool(1):
-			// This is retryable because a library may have used statements that it cached before the setting changed.
-			votes = append(votes, participants.Conflict(notSerializable))
+			votes = append(votes, participants.No(notSerializable))
 		default:
 			votes = append(votes, participants.Yes())
 		}

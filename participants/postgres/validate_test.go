@@ -19,11 +19,11 @@ func (b *testDatabase) serializable() *participant {
 	return mustOpen(b, b.registered(map[string]any{"serializable": true, "raw_sql": true}))
 }
 
-// wantValidation expects a yes vote if reason is empty, and otherwise a retryable no.
+// wantValidation expects a yes vote if reason is empty, and otherwise a no vote. Only a conflict is retryable.
 func wantValidation(t testing.TB, p *participant, b participants.Branch, reason string) {
 	t.Helper()
 	v, err := p.Validate(callContext(t), phaseTwo(b))
-	if err != nil || v.Reason != reason || (v.Kind == txn.VoteCommit) != (reason == "") || v.Retry != (reason != "") {
+	if err != nil || v.Reason != reason || (v.Kind == txn.VoteCommit) != (reason == "") || v.Retry != (reason == outdatedReads) {
 		t.Errorf("validate: %+v, %v; want the reason %q", v, err, reason)
 	}
 }

@@ -102,6 +102,42 @@ func serializationFailure(t *testing.T, w *world, p *program, id int64) {
 	w.wantBeliefTrue(t, p, r, got)
 }
 
+// testSerializable makes "orders" serializable while the programs have its templates, and leaves it so. The programs
+// take turns, because PostgreSQL would also report conflicts between neighbouring rows.
+func testSerializable(t *testing.T, w *world, programs []*program) {
+	w.registerAs(t, orders, w.orders, map[string]any{"serializable": true})
+	for _, p := range programs {
+		w.subtest(t, p, p.String(), func(t *testing.T) {
+			wantRejected := func(r request, outcomes ...string) {
+				t.Helper()
+				if got := p.run(t, r, outcomes...); !strings.Contains(got.Error, "set the isolation level") {
+					t.Errorf("the error %q does not say what to do", got.Error)
+				}
+				w.wantRows(t, r.Steps[0].ID, false)
+			}
+			w.verify(t, p, order(w.newID()), "aborted", "database_error") // from the old template
+			wantRejected(order(w.newID()), "database_error", "aborted")
+			if p.language == "java" {
+				local := order(w.newID())
+				local.Plain = true
+				wantRejected(local, "aborted")
+			}
+
+			r := order(w.newID())
+			r.Attempts, r.Isolation = 2, "serializable"
+			w.verify(t, p, r, "committed")
+			row := w.newRow(t)
+			r.Steps = order(w.newID(), read(orders, row), pause().once()).Steps
+			p.runUntilPaused(t, r)
+			check(t, w.orders.begin(t, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", updateSQL(row)).Commit())
+			p.resume()
+			got := p.expect(t, "committed")
+			equal(t, "the runs after a conflict that only validation finds", got.Runs, 2)
+			w.wantBeliefTrue(t, p, r, got)
+		})
+	}
+}
+
 func conflictAfterLastPrepare(t *testing.T, w *world, p *program, id int64) {
 	row := w.newRow(t)
 	r := order(id, read(orders, row), prepare(id, validCard).at(lastPayments), pause().once(), execute(orders, updateSQL(row)))

@@ -62,6 +62,7 @@ func testStacks(t *testing.T, billingEngine databases.Engine, stacks []stack) {
 	ok = ok && t.Run("LeaderKilled", func(t *testing.T) { testLeaderKills(t, w, programs) })
 	ok = ok && t.Run("Orders", func(t *testing.T) { testOrders(t, w, programs) })
 	ok = ok && t.Run("OwedCommit", func(t *testing.T) { testOwedCommit(t, w, programs) })
+	ok = ok && t.Run("Serializable", func(t *testing.T) { testSerializable(t, w, programs) })
 	if ok {
 		w.audit(t)
 	}

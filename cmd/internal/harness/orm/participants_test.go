@@ -12,7 +12,7 @@ import (
 
 // testChangedRegistration changes "orders" while every program has a template for it.
 func testChangedRegistration(t *testing.T, w *world, programs []*program, staging *database) {
-	w.registerAs(t, orders, w.orders, "9s")
+	w.registerAs(t, orders, w.orders, map[string]any{"lock_timeout": "9s"})
 	for _, p := range programs {
 		// A block that has begun from the old template still commits.
 		eventually(t, p.String()+" to use the new lock timeout", func() error {
@@ -25,7 +25,7 @@ func testChangedRegistration(t *testing.T, w *world, programs []*program, stagin
 	moveTo := func(d *database) {
 		w.settle(t)
 		check(t, w.cluster.Admin.DeleteParticipant(t.Context(), orders))
-		w.registerAs(t, orders, d, "")
+		w.registerAs(t, orders, d, nil)
 	}
 	// The programs can still prepare in the old database, where decree no longer looks.
 	moveTo(staging)

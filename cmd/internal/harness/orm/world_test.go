@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"maps"
 	"os"
 	"strconv"
 	"strings"
@@ -139,10 +140,10 @@ func (d *database) url(address string) string {
 
 // register makes the database a participant. On PostgreSQL decree uses the application's role,
 // because only that role or a superuser can end the application's branches.
-func (w *world) register(t testing.TB, d *database) { w.registerAs(t, d.name, d, "") }
+func (w *world) register(t testing.TB, d *database) { w.registerAs(t, d.name, d, nil) }
 
-// registerAs is register with another name, and with a lock timeout unless that is empty.
-func (w *world) registerAs(t testing.TB, name string, d *database, lockTimeout string) {
+// registerAs is register with another name, and with more settings.
+func (w *world) registerAs(t testing.TB, name string, d *database, settings map[string]any) {
 	driver, dsn, placeholder := "mysql", d.server.DSN(d.name), "?"
 	if d.isPostgres() {
 		driver, dsn, placeholder = "postgres", d.url(w.reach(t, d.address)), "$1"
@@ -155,9 +156,7 @@ func (w *world) registerAs(t testing.TB, name string, d *database, lockTimeout s
 		catalogue["insert"] = map[string]any{"sql": "INSERT INTO item VALUES ($1, '" + note + "') RETURNING note", "params": []any{"id"}, "returns": "rows"}
 	}
 	config := map[string]any{"dsn": "file:" + file, "catalogue": catalogue}
-	if lockTimeout != "" {
-		config["lock_timeout"] = lockTimeout
-	}
+	maps.Copy(config, settings)
 	w.put(t, name, driver, config)
 }
 

@@ -1,5 +1,6 @@
 package io.github.decreetx;
 
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -23,8 +24,9 @@ import java.util.function.Supplier;
  * then takes one of three forms:
  *
  * <ul>
- *   <li>With one database and nothing else, it is a local commit, and decree never hears of it.
- *   <li>With more, all databases become branches and prepare in parallel, and one :commit call also carries the :begin.
+ *   <li>With one database and nothing else, it is a local commit, and decree never hears of it. A serializable participant
+ *       is the exception, because decree must validate all of its transactions.
+ *   <li>Otherwise, all databases become branches and prepare in parallel, and one :commit call also carries the :begin.
  *   <li>If decree was needed earlier, for a key, a header, an early prepare or a lock timeout, :begin was called then. The
  *       databases became branches at that point, and each later one does when it is first used.
  * </ul>
@@ -236,8 +238,9 @@ final class Attempt implements DecreeTransaction {
             if (failed()) {
                 throw abort(failure.get());
             }
-            boolean local = !protocol.begun() && branches.size() <= 1 && added.isEmpty();
+            boolean local;
             try {
+                local = canCommitLocally();
                 if (!local) {
                     prepareBranches();
                 }
@@ -262,6 +265,18 @@ final class Attempt implements DecreeTransaction {
             end();
             lock.unlock();
         }
+    }
+
+    private boolean canCommitLocally() throws SQLException {
+        if (protocol.begun() || branches.size() > 1 || !added.isEmpty()) {
+            return false;
+        }
+        if (branches.isEmpty() || !branches.get(0).postgres) {
+            return true;
+        }
+        Boolean serializable = protocol.isSerializable(branches.get(0).source.name);
+        // While the setting is unknown, only a connection at this level can belong to an application that relies on it.
+        return serializable != null ? !serializable : branches.get(0).connection.getTransactionIsolation() != Connection.TRANSACTION_SERIALIZABLE;
     }
 
     private void prepareBranches() throws SQLException {

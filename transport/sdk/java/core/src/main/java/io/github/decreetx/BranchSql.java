@@ -10,12 +10,13 @@ import java.util.function.UnaryOperator;
 
 /** decree's statements for one branch. In a template they have placeholders, and only there are xid and adopt set. */
 record BranchSql(String dialect, List<String> begin, List<String> adopt, List<String> prepare, List<String> rollback,
-        List<String> discard, String xid, String lockName) {
+        List<String> discard, String xid, String lockName, boolean serializable) {
 
     static BranchSql parse(Object json) {
         Map<String, Object> sql = Json.object(json);
         return new BranchSql(Json.text(sql, "dialect"), list(sql, "begin"), list(sql, "adopt"), list(sql, "prepare"),
-                list(sql, "rollback"), list(sql, "discard"), Json.text(sql, "xid"), Json.text(sql, "lock_name"));
+                list(sql, "rollback"), list(sql, "discard"), Json.text(sql, "xid"), Json.text(sql, "lock_name"),
+                Json.flag(sql, "serializable"));
     }
 
     /** Leaves out the empty transaction that protects against late statements, because this library stops those itself. */
@@ -30,7 +31,7 @@ record BranchSql(String dialect, List<String> begin, List<String> adopt, List<St
         UnaryOperator<String> one = text -> text.replace("{txid}", txid).replace("{millis}", millis).replace("{lock}", lock);
         UnaryOperator<List<String>> all = statements -> statements.stream().map(one).toList();
         return new BranchSql(dialect, all.apply(begin), all.apply(adopt), all.apply(prepare), all.apply(rollback), all.apply(discard),
-                xid == null ? null : one.apply(xid), null);
+                xid == null ? null : one.apply(xid), null, serializable);
     }
 
     private static long hash(String text) {

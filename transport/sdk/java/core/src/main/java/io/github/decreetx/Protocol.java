@@ -80,6 +80,11 @@ final class Protocol {
         return (xid != null ? xid : "'{txid}','local'").replace("{txid}", chooseTxid());
     }
 
+    /** Returns whether a participant is registered as serializable, or null if that is unknown. */
+    Boolean isSerializable(String participant) {
+        return templates.isSerializable(participant);
+    }
+
     /** Opens the transaction and waits for the response. The key may be null. */
     Opening begin(String key, List<String> participants, Duration timeout) {
         Map<String, Object> request = beginRequest(key, participants, timeout);

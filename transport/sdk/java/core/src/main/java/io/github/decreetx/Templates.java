@@ -19,7 +19,9 @@ final class Templates {
     private final Map<List<String>, Template> templates = new ConcurrentHashMap<>();
     /** The XA ID of each MySQL participant as a first branch. It outlives its template, because it rarely changes. */
     private final Map<String, String> firstXids = new ConcurrentHashMap<>();
-    /** Each of these completes when the first request for such an ID has ended or has taken too long. */
+    /** Whether each participant was serializable in the latest template that had it. */
+    private final Map<String, Boolean> serializable = new ConcurrentHashMap<>();
+    /** Each of these completes when the first request about a participant has ended or has taken too long. */
     private final Map<String, CompletableFuture<Void>> lookups = new ConcurrentHashMap<>();
     private volatile boolean closed;
 
@@ -89,22 +91,32 @@ final class Templates {
         if (!participants.isEmpty() && template.branches().get(0).xid() != null) {
             firstXids.put(participants.get(0), template.branches().get(0).xid());
         }
+        for (int i = 0; i < participants.size(); i++) {
+            serializable.put(participants.get(i), template.branches().get(i).serializable());
+        }
     }
 
     void drop(List<String> participants) {
         templates.remove(participants);
     }
 
-    /**
-     * Returns the XA ID for a transaction that starts in this MySQL participant, or null if decree has not supplied it yet.
-     * Such a transaction must work while decree is down, so only the first request of the process is awaited, and only briefly.
-     */
+    /** Returns the XA ID for a transaction that starts in this MySQL participant, or null if decree has not supplied it yet. */
     String firstXid(String participant) {
-        if (!firstXids.containsKey(participant)) {
+        return learn(firstXids, participant);
+    }
+
+    /** Returns whether a participant is registered as serializable, or null if decree has not said so yet. */
+    Boolean isSerializable(String participant) {
+        return learn(serializable, participant);
+    }
+
+    /** A local transaction must work while decree is down, so only the first request of the process is awaited, and only briefly. */
+    private <T> T learn(Map<String, T> known, String participant) {
+        if (!known.containsKey(participant)) {
             lookups.computeIfAbsent(participant, name -> lookUp(name, executor)
                     .completeOnTimeout(null, cluster.briefTimeout.toMillis(), TimeUnit.MILLISECONDS)).join();
         }
-        return firstXids.get(participant);
+        return known.get(participant);
     }
 
     /** Makes one request, and keeps trying in the background if it fails, until the client is closed. */

@@ -74,6 +74,15 @@ class LocalTransactionTest {
     }
 
     @Test
+    void oneDatabaseRollsBackIfItsParticipantMayBeSerializable() throws Exception {
+        manager.begin();
+        stack.execute("orders", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE");
+        stack.insert("orders", id, "tea");
+        assertThatThrownBy(manager::commit).isInstanceOf(RollbackException.class).hasCauseInstanceOf(UnavailableException.class);
+        assertThat(Rows.where(id)).isEmpty();
+    }
+
+    @Test
     void caughtErrorIsNotReportedAsACommit() throws Exception {
         manager.begin();
         stack.insert("orders", id, "tea");
