@@ -38,6 +38,7 @@ func TestExamples(t *testing.T) {
 		{"docs/build/go-sdk.md", true, ""},
 		{"docs/build/sql-databases.md", true, "psql"},
 		{"docs/build/consistent-reads.md", true, "curl psql pg_dump"},
+		{"docs/build/serializable.md", true, "psql"},
 		{"docs/build/http-services.md", true, "curl python3"},
 		{"docs/build/writing-a-participant.md", true, "curl node"},
 		{"docs/build/testing.md", true, "curl python3"},
