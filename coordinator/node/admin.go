@@ -138,6 +138,9 @@ func (n *Node) probe(ctx context.Context, r participants.Registration, old fsm.P
 	if err == nil && old.Identity != "" && old.Identity != r.Identity {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("%s now points to a different resource; it previously pointed to %s", r.Name, old.Identity))
 	}
+	if err == nil && n.cfg.Drivers.Serializable(registration(old)) && !n.cfg.Drivers.Serializable(r) {
+		r.Warnings = append(r.Warnings, fmt.Sprintf(`%s is no longer serializable; if that is a mistake, register it again with "serializable": true`, r.Name))
+	}
 	return r, err
 }
 

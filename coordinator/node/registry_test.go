@@ -86,7 +86,8 @@ func (p *probingDriver) NamesTypes(config []byte) bool {
 }
 
 func (p *probingDriver) Traits() participants.Traits {
-	return participants.Traits{Level: func(config []byte) (int, string) {
+	serializable := func(config []byte) bool { return strings.Contains(string(config), "serializable") }
+	return participants.Traits{Serializable: serializable, Level: func(config []byte) (int, string) {
 		if strings.Contains(string(config), "prepare_last") {
 			return int(fsm.LevelResend), "prepare_last"
 		}
@@ -135,6 +136,27 @@ func TestRegistrationProbesTheResource(t *testing.T) {
 		x.submit(coordinator.Submission{ID: newID(), Branches: []txn.Branch{txn.NewBranch("db", nil)}})
 		if got := <-driver.opened; got != "db 1" {
 			t.Errorf("opened with the identity %q", got)
+		}
+	})
+}
+
+func TestRegistrationWarnsIfItEndsSerializability(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		driver := &probingDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}}
+		driver.found.Store(probeResult{identity: "db"})
+		x := newTestCluster(t, func(x *testCluster) { x.extraDriver = driver })
+		const on, off = `{"serializable": true}`, `{}`
+		for i, config := range []string{off, on, on, off, off} {
+			err := x.atLeader(func(n *Node) error {
+				r, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte(config)})
+				if warns := strings.Contains(strings.Join(r.Warnings, " "), "no longer serializable"); warns != (i == 3) {
+					t.Errorf("registration %d has the warnings %q", i+1, r.Warnings)
+				}
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
 		}
 	})
 }

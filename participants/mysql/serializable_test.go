@@ -7,7 +7,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// A transaction could overwrite what a prepared branch has read, while the branch's transaction goes on to
+// A transaction could overwrite what a prepared branch has read, and the branch's transaction could then
 // conflict with it in another database. If this test fails, the server may be able to support the setting.
 func TestSerializableIsRejectedBecauseARestartDropsReadLocks(t *testing.T) {
 	err := Driver{}.Check([]byte(`{"dsn": "env:A", "raw_sql": true, "serializable": true}`))
