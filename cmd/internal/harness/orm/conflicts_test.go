@@ -107,7 +107,8 @@ func serializationFailure(t *testing.T, w *world, p *program, id int64) {
 func testSerializable(t *testing.T, w *world, programs []*program) {
 	w.registerAs(t, orders, w.orders, map[string]any{"serializable": true})
 	for _, p := range programs {
-		w.subtest(t, p, p.String(), func(t *testing.T) {
+		t.Run(p.String(), func(t *testing.T) {
+			p.tap.intercept(nil)
 			wantRejected := func(r request, outcomes ...string) {
 				t.Helper()
 				if got := p.run(t, r, outcomes...); !strings.Contains(got.Error, "set the isolation level") {
@@ -119,7 +120,8 @@ func testSerializable(t *testing.T, w *world, programs []*program) {
 			wantRejected(order(w.newID()), "database_error", "aborted")
 			if p.language == "java" {
 				local := order(w.newID())
-				local.Plain = true
+				local.Plain = true // Each insert gets a JTA transaction of its own, which has another template.
+				p.run(t, local, "aborted")
 				wantRejected(local, "aborted")
 			}
 
