@@ -134,7 +134,11 @@ var sharing = []promise{
 		for range crowd {
 			s.leads(old)
 			b, n := s.branch()
-			s.prepare(b)
+			// In the previous round, the next leader may have killed a session that the old one had already
+			// put back in its pool. That makes one prepare fail.
+			if v, err := old.Prepare(s.ctx(), s.again(b)); err != nil || v.Kind != txn.VoteCommit {
+				s.prepare(b)
+			}
 			before := s.phaseTwo(b)
 			s.leads(next)
 			ctx := s.ctx()
