@@ -130,7 +130,7 @@ var mutants = []mutant{
 	{
 		name: "vote-not-confirmed", rules: "R13", levels: "1", test: "coordinator.TestYesVoteThatIsNotConfirmedAborts",
 		breaks: "An application's yes is believed although its branch is not prepared.",
-		in:     "coordinator term.confirm", from: "vote.Kind != txn.VoteCommit", to: "false",
+		in:     "coordinator participantQueue.checkPrepared", from: "vote.Kind != txn.VoteCommit", to: "false",
 	},
 	{
 		name: "message-overtakes-its-entry", rules: "R13", levels: "1", test: "coordinator.TestDecisionsOfOneEntryAreOrderedByTxID",
@@ -155,7 +155,7 @@ var mutants = []mutant{
 	{
 		name: "deadline-that-passed-is-forgotten", rules: "R13", levels: "1", test: "TestResumeAfterTheDeadline",
 		breaks: "A new leader does not abort a transaction that timed out while there was no leader.",
-		in:     "fsm/txn Contention.Resume", from: "now >= tx.Deadline()", to: "now < 0",
+		in:     "fsm/txn Policy.Resume", from: "now >= tx.Deadline()", to: "now < 0",
 	},
 	{
 		name: "slow-holder-is-a-deadlock", rules: "R14", levels: "1", test: "coordinator.TestWaitsBehindASlowTransactionAreNotADeadlock",
