@@ -105,6 +105,16 @@ func serializationFailure(t *testing.T, w *world, p *program, id int64) {
 // testSerializable makes "orders" serializable while the programs have its templates, and leaves it so. The programs
 // take turns, because PostgreSQL would also report conflicts between neighbouring rows.
 func testSerializable(t *testing.T, w *world, programs []*program) {
+	for _, p := range programs { // PgBouncer refuses logins for a while after the previous test's restart of a database.
+		eventually(t, p.String()+" to commit again", func() error {
+			p.tap.intercept(nil)
+			p.send(order(w.newID()))
+			if got, err := p.next(); got.Outcome != "committed" {
+				return fmt.Errorf("it responded with %+v, %v", got, err)
+			}
+			return nil
+		})
+	}
 	w.registerAs(t, orders, w.orders, map[string]any{"serializable": true})
 	for _, p := range programs {
 		t.Run(p.String(), func(t *testing.T) {
