@@ -226,8 +226,8 @@ class EveryAsyncStack(EveryStack):
 
     def cancel_at_each_await(self, run, repeatedly):
         """Calls run(work) with a cancellation at its first await, then at its second, and so on."""
-        outcomes = set()
-        for number in itertools.count():
+        outcomes, number, misses = set(), 0, 0
+        while True:
             self.setUp()
             hook = mock.Mock()
 
@@ -247,9 +247,13 @@ class EveryAsyncStack(EveryStack):
                 self.assertEqual(self.admin.execute(OPEN).fetchall(), [])
                 if outcome == "aborted":
                     run(work)  # This needs the locks and the key of the cancelled block.
-            if not cancelled:
+            if cancelled:
+                outcomes.add(outcome)
+                number += 1
+            elif "committed" in outcomes or misses == 20:
                 break
-            outcomes.add(outcome)
+            else:  # The number of awaits varies, so a short run can end before any cancellation has followed a commit.
+                misses, number = misses + 1, number - 1
         self.assertEqual(outcomes, {"committed", "aborted"})
 
     def test_a_cancellation_at_any_await_leaves_a_true_outcome(self):
