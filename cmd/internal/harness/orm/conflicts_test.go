@@ -43,7 +43,16 @@ func (d *database) begin(t testing.TB, statements ...string) *sql.Tx {
 // awaitUnlocked waits until the transaction that inserted a row has been rolled back.
 func (d *database) awaitUnlocked(t testing.TB, id int64) {
 	t.Helper()
-	check(t, d.begin(t, insertSQL(id)).Rollback())
+	if d.isPostgres() { // Only another insert waits for a row that is not committed.
+		check(t, d.begin(t, insertSQL(id)).Rollback())
+		return
+	}
+	// In InnoDB, an insert that waits for a row gets a gap lock when the row is rolled back. Two such
+	// inserts with neighbouring IDs then deadlock, whereas a read that never waits cannot.
+	eventually(t, "the row to be unlocked", func() error {
+		_, err := d.admin.ExecContext(t.Context(), fmt.Sprintf("SELECT 1 FROM item WHERE id = %d FOR UPDATE NOWAIT", id))
+		return err
+	})
 }
 
 func lockTimeout(t *testing.T, w *world, p *program, id int64) {
