@@ -85,6 +85,7 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 		Decided:     stampMessage(t.Decided),
 		Finished:    stampMessage(t.Finished),
 		Key:         t.Key(),
+		Owner:       t.Owner.String(),
 	}
 	if t.Timeout > 0 {
 		m.Timeout = durationpb.New(t.Timeout)

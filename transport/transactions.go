@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -12,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
@@ -276,6 +278,7 @@ func (s *transactions) Get(ctx context.Context, req *decreev1.GetRequest) (*decr
 	t, known := s.visible(ctx, id)
 	if (!known || !t.State.Decided()) && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.Get, req)); err == nil {
+			s.addOwner(answer.GetTransaction())
 			return answer, nil
 		}
 		t, known = s.visible(ctx, id)
@@ -284,6 +287,23 @@ func (s *transactions) Get(ctx context.Context, req *decreev1.GetRequest) (*decr
 		return nil, refuse(s.missing(id), req.GetTxid())
 	}
 	return &decreev1.GetResponse{Transaction: s.transactionWithValues(t)}, nil
+}
+
+// addOwner fills in the owner, which a leader of an older release omits, from this node's state.
+// It returns false if the owner is unknown because this node has not applied the transaction yet.
+func (s *Server) addOwner(m *decreev1.Transaction) bool {
+	if m.GetOwner() != "" {
+		return true
+	}
+	id, err := txidOf(m.GetTxid())
+	if err != nil {
+		return false
+	}
+	t, known := s.cfg.Machine.Transaction(id)
+	if known {
+		m.Owner = t.Owner.String()
+	}
+	return known
 }
 
 // missing tells a txid that never was from one that may have been forgotten.
@@ -309,6 +329,7 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		States:      parseStates(req.GetStates(), &bad),
 		Participant: req.GetParticipant(),
 		Damaged:     req.GetDamaged(),
+		Owner:       parseOwner(req.GetOwner(), &bad),
 		Key:         req.GetKey(),
 		Before:      parseCursor(req.GetPageToken(), &bad),
 		Limit:       int(min(orDefault(req.GetPageSize(), defaultPage), maxPage)),
@@ -318,10 +339,13 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 	}
 	if q.Key != "" && hops(ctx) == 0 && !s.cfg.Coordinator.Leads() && s.checkKeys() == nil {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.List, req)); err == nil {
-			return answer, nil
+			return s.filterByOwner(answer, req.GetOwner())
 		}
 	}
-	if caller := coordinator.CallerOf(ctx); !caller.All {
+	if caller := coordinator.CallerOf(ctx); !caller.All && caller.Owner.Known() {
+		if q.Owner.Foreign(caller.Owner) {
+			return &decreev1.ListResponse{}, nil
+		}
 		q.Owner = caller.Owner
 	}
 	page, next, more := s.cfg.Machine.List(q)
@@ -333,4 +357,27 @@ func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*de
 		answer.NextPageToken = next.String()
 	}
 	return answer, nil
+}
+
+// parseOwner reads the owner filter of a list, which may be empty.
+func parseOwner(name string, bad *invalidError) txn.Owner {
+	if _, err := certs.Parse(name); name != "" && err != nil {
+		bad.add(reasonInvalidRequest, "owner", "%.100q is not an identity; use a role and a name, such as client/shop", name)
+		return txn.Owner{}
+	}
+	return txn.OwnerOf(name)
+}
+
+// filterByOwner completes the leader's page, because a leader of an older release reports no
+// owners and ignores the owner filter.
+func (s *Server) filterByOwner(page *decreev1.ListResponse, owner string) (*decreev1.ListResponse, error) {
+	for _, t := range page.GetTransactions() {
+		if !s.addOwner(t) && owner != "" {
+			return nil, refuse(&coordinator.BusyError{What: "this node does not know the owner of the newest transaction yet", RetryAfter: busyDelay}, "")
+		}
+	}
+	if owner != "" {
+		page.Transactions = slices.DeleteFunc(page.Transactions, func(t *decreev1.Transaction) bool { return t.GetOwner() != owner })
+	}
+	return page, nil
 }

@@ -46,6 +46,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.Result.replayed":        true,
 	"decree.v1.Result.results":         true,
 	"decree.v1.Transaction.key":        true,
+	"decree.v1.Transaction.owner":      true,
 
 	"decree.v1.Branch.resendable":         true,
 	"decree.v1.Branch.waits_for_database": true,

@@ -2646,18 +2646,21 @@ func (x *Stamp) GetTime() *timestamppb.Timestamp {
 }
 
 type Transaction struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Txid          string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
-	State         State                  `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.State" json:"state,omitempty"`
-	Interactive   bool                   `protobuf:"varint,3,opt,name=interactive,proto3" json:"interactive,omitempty"`
-	Branches      []*Branch              `protobuf:"bytes,4,rep,name=branches,proto3" json:"branches,omitempty"`
-	Timeout       *durationpb.Duration   `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	Reason        *AbortReason           `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	Damage        Receipt                `protobuf:"varint,7,opt,name=damage,proto3,enum=decree.v1.Receipt" json:"damage,omitempty"` // see Result.damage
-	Staged        *Stamp                 `protobuf:"bytes,8,opt,name=staged,proto3" json:"staged,omitempty"`
-	Decided       *Stamp                 `protobuf:"bytes,9,opt,name=decided,proto3" json:"decided,omitempty"`
-	Finished      *Stamp                 `protobuf:"bytes,10,opt,name=finished,proto3" json:"finished,omitempty"`
-	Key           string                 `protobuf:"bytes,11,opt,name=key,proto3" json:"key,omitempty"` // the idempotency key; see SubmitRequest.key
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Txid        string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	State       State                  `protobuf:"varint,2,opt,name=state,proto3,enum=decree.v1.State" json:"state,omitempty"`
+	Interactive bool                   `protobuf:"varint,3,opt,name=interactive,proto3" json:"interactive,omitempty"`
+	Branches    []*Branch              `protobuf:"bytes,4,rep,name=branches,proto3" json:"branches,omitempty"`
+	Timeout     *durationpb.Duration   `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	Reason      *AbortReason           `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Damage      Receipt                `protobuf:"varint,7,opt,name=damage,proto3,enum=decree.v1.Receipt" json:"damage,omitempty"` // see Result.damage
+	Staged      *Stamp                 `protobuf:"bytes,8,opt,name=staged,proto3" json:"staged,omitempty"`
+	Decided     *Stamp                 `protobuf:"bytes,9,opt,name=decided,proto3" json:"decided,omitempty"`
+	Finished    *Stamp                 `protobuf:"bytes,10,opt,name=finished,proto3" json:"finished,omitempty"`
+	Key         string                 `protobuf:"bytes,11,opt,name=key,proto3" json:"key,omitempty"` // the idempotency key; see SubmitRequest.key
+	// The identity that began the transaction, such as "client/shop". It is empty if the
+	// cluster did not authenticate the caller.
+	Owner         string `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2769,14 +2772,24 @@ func (x *Transaction) GetKey() string {
 	return ""
 }
 
+func (x *Transaction) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 type ListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	States        []State                `protobuf:"varint,1,rep,packed,name=states,proto3,enum=decree.v1.State" json:"states,omitempty"` // only transactions in these states; empty means all
-	Participant   string                 `protobuf:"bytes,2,opt,name=participant,proto3" json:"participant,omitempty"`                    // only transactions with a branch on this participant
-	Damaged       bool                   `protobuf:"varint,3,opt,name=damaged,proto3" json:"damaged,omitempty"`                           // only transactions with a heuristic outcome
-	PageSize      uint32                 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`         // default 100, at most 1000
-	PageToken     string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	Key           string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"` // only transactions submitted with this idempotency key
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	States      []State                `protobuf:"varint,1,rep,packed,name=states,proto3,enum=decree.v1.State" json:"states,omitempty"` // only transactions in these states; empty means all
+	Participant string                 `protobuf:"bytes,2,opt,name=participant,proto3" json:"participant,omitempty"`                    // only transactions with a branch on this participant
+	Damaged     bool                   `protobuf:"varint,3,opt,name=damaged,proto3" json:"damaged,omitempty"`                           // only transactions with a heuristic outcome
+	PageSize    uint32                 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`         // default 100, at most 1000
+	PageToken   string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	Key         string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"` // only transactions submitted with this idempotency key
+	// Only transactions that this identity began, such as "client/shop". A server that predates
+	// this field ignores it and reports no owners, so check Transaction.owner in the response.
+	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2849,6 +2862,13 @@ func (x *ListRequest) GetPageToken() string {
 func (x *ListRequest) GetKey() string {
 	if x != nil {
 		return x.Key
+	}
+	return ""
+}
+
+func (x *ListRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
 	}
 	return ""
 }
@@ -3170,7 +3190,7 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\x05Stamp\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc1\x03\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\x03\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12&\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x10.decree.v1.StateR\x05state\x12 \n" +
@@ -3183,7 +3203,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\adecided\x18\t \x01(\v2\x10.decree.v1.StampR\adecided\x12,\n" +
 	"\bfinished\x18\n" +
 	" \x01(\v2\x10.decree.v1.StampR\bfinished\x12\x10\n" +
-	"\x03key\x18\v \x01(\tR\x03key\"\xc1\x01\n" +
+	"\x03key\x18\v \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\f \x01(\tR\x05owner\"\xd7\x01\n" +
 	"\vListRequest\x12(\n" +
 	"\x06states\x18\x01 \x03(\x0e2\x10.decree.v1.StateR\x06states\x12 \n" +
 	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x18\n" +
@@ -3191,7 +3212,8 @@ const file_decree_v1_transactions_proto_rawDesc = "" +
 	"\tpage_size\x18\x04 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x12\x10\n" +
-	"\x03key\x18\x06 \x01(\tR\x03key\"r\n" +
+	"\x03key\x18\x06 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\a \x01(\tR\x05owner\"r\n" +
 	"\fListResponse\x12:\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x16.decree.v1.TransactionR\ftransactions\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\"\n" +
