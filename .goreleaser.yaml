@@ -6,13 +6,14 @@ builds:
   - main: ./cmd/decree
     env: [CGO_ENABLED=0]
     flags: [-trimpath]
-    ldflags: [-s] # the version is the module's, from the build information
+    ldflags: [-s] # the version is a constant in cmd/internal/version
     mod_timestamp: "{{ .CommitTimestamp }}"
     goos: [linux, darwin]
     goarch: [amd64, arm64]
 
-gomod:
-  proxy: true # built from the module as others get it, so that the version is in it
+# A release takes the version in its file names from its tag. A snapshot needs no tag.
+snapshot:
+  version_template: 0.4.0
 
 archives:
   - name_template: "decree_{{ .Version }}_{{ .Os }}_{{ .Arch }}"

@@ -6,7 +6,7 @@
 #   docker run --rm decree version
 #
 # The image has no shell or curl, so the health check runs `decree health`. The build context
-# includes .git, from which the binary gets its version.
+# includes .git, from which the binary gets the commit that it shows beside its version.
 
 FROM --platform=$BUILDPLATFORM golang:1.26 AS build
 WORKDIR /src

@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-mapfile -t releases <scripts/releases.txt
+mapfile -t releases < <(cut -d' ' -f1 scripts/releases.txt)
 module=github.com/decree-tx/decree
 # Each with all packages below it. The client returns messages of the API.
 held=(participants transport/client transport/branch transport/api)
@@ -23,14 +23,13 @@ accepted=(
 )
 
 [ ${#releases[@]} -gt 0 ] || { echo 'compatible: scripts/releases.txt lists no release' >&2; exit 1; }
-for release in "${releases[@]}"; do
-  git cat-file -e "$release^{commit}" 2>/dev/null && continue
-  echo "compatible: this clone lacks the release commit ${release::7}. Run git fetch --unshallow." >&2
-  exit 1
-done
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+
+for release in "${releases[@]}"; do
+  scripts/release-source.sh "$release" "$work/$release"
+done
 
 # Without paths in them, the release's packages come from Go's build cache, whatever the
 # directory is called.
@@ -44,7 +43,6 @@ done
 
 status=0
 for release in "${releases[@]}"; do
-  scripts/release-source.sh "$release" "$work/$release"
   for packages in "${held[@]}"; do
     (cd "$work/$release" && "$work/apidiff" -m -w "$work/released.api" "$module/$packages")
     "$work/apidiff" -m -incompatible "$work/released.api" "$work/${packages//\//-}.api"
@@ -53,11 +51,11 @@ for release in "${releases[@]}"; do
   # grep exits with 1 if no line is left, and with a higher status if it failed.
   broken=$(grep -vxE -e "$(printf '%s\n' "${accepted[@]}")" "$work/differences" || [ $? = 1 ])
   if [ -z "$broken" ]; then
-    echo "compatible: the Go API is compatible with ${release::7}"
+    echo "compatible: the Go API is compatible with $release"
     continue
   fi
   printf '%s\n' "$broken"
-  echo "compatible: programs written for ${release::7} may not compile. Restore what they use," \
+  echo "compatible: programs written for $release may not compile. Restore what they use," \
     "or accept the difference in scripts/compatible.sh with a reason." >&2
   status=1
 done

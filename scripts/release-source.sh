@@ -1,20 +1,22 @@
 #!/usr/bin/env bash
-# Usage: scripts/release-source.sh COMMIT DIRECTORY
+# Usage: scripts/release-source.sh VERSION DIRECTORY
 #
-# Writes the source of a release to a new directory, ready to build. The releases require raft-wal
-# v0.4.2, which not every module proxy serves. They get this checkout's version instead, together
-# with cluster/internal/raftwal, which corrects that version. Nothing else is changed.
+# Writes the source of a release in scripts/releases.txt to a new directory, ready to build. A release
+# that requires raft-wal v0.4.2, which not every module proxy serves, gets this checkout's version
+# instead, together with cluster/internal/raftwal, which corrects that version. Nothing else is changed.
 set -euo pipefail
 fail() { echo "release-source.sh: $*" >&2; exit 2; }
-[[ $# = 2 && -n $2 ]] || fail 'give a commit and a new directory'
+[[ $# = 2 && -n $2 ]] || fail 'give a version, such as 0.3.0, and a new directory'
 root=$(cd "$(dirname "$0")/.." && pwd)
 library=github.com/hashicorp/raft-wal
 package=cluster/internal/raftwal
 
-git -C "$root" cat-file -e "$1^{commit}" 2>/dev/null || fail "this clone has no commit $1; if it is shallow, run git fetch --unshallow"
+commit=$(awk -v version="$1" '$1 == version {print $2}' "$root/scripts/releases.txt")
+[ -n "$commit" ] || fail "there is no release '$1'; give one of $(cut -d' ' -f1 "$root/scripts/releases.txt" | xargs)"
+git -C "$root" cat-file -e "$commit^{commit}" 2>/dev/null || fail "this clone lacks the commit of release $1; if it is shallow, run git fetch --unshallow"
 mkdir -p "$2"
 [ -z "$(ls -A "$2")" ] || fail "$2 is not empty; give a new directory"
-git -C "$root" archive "$1" | tar -x -C "$2"
+git -C "$root" archive "$commit" | tar -x -C "$2"
 cd "$2"
 grep -q "$library v0.4.2" go.mod || exit 0
 

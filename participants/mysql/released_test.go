@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// released is what commit e6cbbd0 left in a database, to the last byte: branches that were
+// released is what release 0.1.0 left in a database, to the last byte: branches that were
 // committed, refused, aborted before they came, and prepared.
 const released = `
 CREATE TABLE decree_branch (

@@ -8,7 +8,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// released reproduces exactly what release e6cbbd0 left in a database: one branch each that committed, voted
+// released reproduces exactly what release 0.1.0 left in a database: one branch each that committed, voted
 // no, was aborted before its prepare, and is still prepared.
 const released = `
 CREATE TABLE decree_branch (

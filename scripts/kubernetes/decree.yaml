@@ -125,7 +125,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: decree
-          image: decree:latest # pin a version
+          image: decree:0.4.0 # add the name of your registry
           args:
             - server
             - --config=/etc/decree/decree.yaml

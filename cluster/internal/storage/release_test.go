@@ -1,6 +1,6 @@
 package storage
 
-// These tests use a directory that release e6cbbd0 wrote, without checksums. Upgrades and downgrades must keep
+// These tests use a directory that release 0.1.0 wrote, without checksums. Upgrades and downgrades must keep
 // every entry, the term and the vote.
 
 import (
@@ -24,7 +24,7 @@ import (
 // releasedDir returns a copy of that directory. It has a snapshot at index 123 and entries 60 to 152.
 func releasedDir(t *testing.T, kind LogStore) Dir {
 	t.Helper()
-	archive, err := zip.OpenReader(filepath.Join("testdata", "e6cbbd0.zip"))
+	archive, err := zip.OpenReader(filepath.Join("testdata", "release-0.1.0.zip"))
 	must(t, err)
 	defer archive.Close()
 	from, err := fs.Sub(archive, string(kind))

@@ -4,13 +4,13 @@ package e2e
 
 import (
 	"context"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/transport/client"
@@ -19,57 +19,50 @@ import (
 const repositoryRoot = "../../../.."
 
 // firstWithHistory is the first release that keeps finished transactions on disk.
-const firstWithHistory = "7435bc275326cbc30ea31abcddbcd06a7d2426bf"
+const firstWithHistory = "0.3.0"
 
-// releases returns the commits in scripts/releases.txt, split before firstWithHistory.
-func releases(t *testing.T) (withoutHistory, withHistory []string) {
+// splitReleases returns the versions in scripts/releases.txt, split before firstWithHistory.
+func splitReleases(t *testing.T) (withoutHistory, withHistory []string) {
 	t.Helper()
-	list, err := os.ReadFile(filepath.Join(repositoryRoot, "scripts", "releases.txt"))
-	commits := strings.Fields(string(list))
-	i := slices.Index(commits, firstWithHistory)
+	versions := releases.Versions(t, repositoryRoot)
+	i := slices.Index(versions, firstWithHistory)
 	if i < 0 {
-		t.Fatalf("scripts/releases.txt does not list %s: %v", firstWithHistory, err)
+		t.Fatalf("scripts/releases.txt does not list %s", firstWithHistory)
 	}
-	return commits[:i], commits[i:]
+	return versions[:i], versions[i:]
 }
 
-// forEachRelease runs a subtest with the binary of each commit in scripts/releases.txt.
+// forEachRelease runs a subtest with the binary of each release in scripts/releases.txt.
 func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
-	forEachCommit(t, slices.Concat(releases(t)), test)
+	forEachVersion(t, slices.Concat(splitReleases(t)), test)
 }
 
-func forEachCommit(t *testing.T, commits []string, test func(t *testing.T, release string)) {
+func forEachVersion(t *testing.T, versions []string, test func(t *testing.T, release string)) {
 	t.Helper()
 	long(t)
-	for _, commit := range commits {
-		t.Run(commit[:7], func(t *testing.T) { test(t, buildRelease(t, commit)) })
+	for _, version := range versions {
+		t.Run(version, func(t *testing.T) { test(t, buildRelease(t, version)) })
 	}
 }
 
-// buildRelease builds a commit from the repository's history, once. The binary has failpoints,
+// buildRelease builds a release from the repository's history, once. The binary has failpoints,
 // which do nothing unless a test sets them.
-func buildRelease(t *testing.T, commit string) string {
+func buildRelease(t *testing.T, version string) string {
 	t.Helper()
 	long(t)
+	commit := releases.Commit(t, repositoryRoot, version)
 	builds.Lock()
 	defer builds.Unlock()
 	if path, ok := builds.done[commit]; ok {
 		return path
 	}
-	if err := exec.Command("git", "-C", repositoryRoot, "cat-file", "-e", commit+"^{commit}").Run(); err != nil {
-		stop := t.Skipf
-		if os.Getenv("CI") != "" {
-			stop = t.Fatalf
-		}
-		stop("this clone lacks the release commit %s (%v): run git fetch --unshallow", commit, err)
-	}
-	dir := filepath.Join(builds.dir, commit)
+	dir := filepath.Join(builds.dir, version)
 	// With -trimpath the build cache applies, whatever the directory is called.
 	const script = `rm -rf "$3"; "$1"/scripts/release-source.sh "$2" "$3"; cd "$3"
 		CGO_ENABLED=0 go build -trimpath -buildvcs=false -tags failpoints -o decree ./cmd/decree`
-	if out, err := exec.Command("sh", "-euc", script, "sh", repositoryRoot, commit, dir).CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", commit, err, out)
+	if out, err := exec.Command("sh", "-euc", script, "sh", repositoryRoot, version, dir).CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", version, err, out)
 	}
 	builds.done[commit] = filepath.Join(dir, "decree")
 	return builds.done[commit]

@@ -12,7 +12,7 @@ import (
 )
 
 func TestAKeyWaitsForTheUpgrade(t *testing.T) {
-	const lastWithoutKeys = "e6cbbd0a48c59d88b3e92ba4ddc13649c45f419b"
+	const lastWithoutKeys = "0.1.0"
 	before, after := buildRelease(t, lastWithoutKeys), build(t, "")
 	c := startClusterOf(t, testcluster.Config{Binary: before})
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -13,8 +13,8 @@ import (
 // TestHistoryOfAReleaseIsKept follows keys that are only in a release's history store, and no longer
 // in its log, through a mixed cluster, a rollback, the upgrade and a restore.
 func TestHistoryOfAReleaseIsKept(t *testing.T) {
-	_, withHistory := releases(t)
-	forEachCommit(t, withHistory, func(t *testing.T, release string) {
+	_, withHistory := splitReleases(t)
+	forEachVersion(t, withHistory, func(t *testing.T, release string) {
 		current := build(t, "failpoints")
 		c := startClusterFrom(t, release, frequentSnapshots())
 		ctx, cancel := context.WithTimeout(t.Context(), 10*patience)

@@ -66,8 +66,8 @@ func rollingUpgrade(t *testing.T, before string) {
 // TestSnapshotsCrossVersions makes a node of each version catch up from a snapshot that a leader of
 // the other version took, and then lead. TestHistoryOfAReleaseIsKept does that for the later releases.
 func TestSnapshotsCrossVersions(t *testing.T) {
-	withoutHistory, _ := releases(t)
-	forEachCommit(t, withoutHistory, func(t *testing.T, release string) {
+	withoutHistory, _ := splitReleases(t)
+	forEachVersion(t, withoutHistory, func(t *testing.T, release string) {
 		current := build(t, "")
 		c := startClusterFrom(t, release, testcluster.Config{Binary: release})
 		n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
