@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -111,15 +110,6 @@ func TestErrorsPageListsEveryExitCode(t *testing.T) {
 		codes = append(codes, m[1])
 	}
 	checkListed(t, errorsPage, sectionRows(t, errorsPage, "Exit codes"), codes)
-}
-
-func TestUpgradingPageListsEveryFormatLevel(t *testing.T) {
-	const page = "docs/operate/upgrading.md"
-	var levels []string
-	for level := range int(fsm.Newest) {
-		levels = append(levels, strconv.Itoa(level+1))
-	}
-	checkListed(t, page, sectionRows(t, page, "Format levels"), levels)
 }
 
 // sectionRows returns the table rows of one section of a page, keyed by their first cell.

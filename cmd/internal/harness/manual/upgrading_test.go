@@ -1,0 +1,68 @@
+package manual
+
+import (
+	"fmt"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/releases"
+	"github.com/decree-tx/decree/cmd/internal/version"
+	"github.com/decree-tx/decree/fsm"
+)
+
+const upgradingPage = "docs/operate/upgrading.md"
+
+func TestUpgradingPageHasASectionForEveryEarlierRelease(t *testing.T) {
+	page := readRepositoryFile(t, upgradingPage)
+	for _, release := range releases.Versions(t, repository) {
+		if release != version.Number && !strings.Contains(page, "\n## From "+release+"\n") {
+			t.Errorf("%s has no section \"From %s\"", upgradingPage, release)
+		}
+	}
+}
+
+func TestUpgradingPageListsEveryFormatLevel(t *testing.T) {
+	versions := slices.Compact(append(releases.Versions(t, repository), version.Number))
+	rows := sectionRows(t, upgradingPage, "Format levels")
+	checkListed(t, upgradingPage, rows, versions)
+	previous := 0
+	for _, number := range versions {
+		newest := int(fsm.Newest)
+		if number != version.Number {
+			newest = newestLevelOfRelease(t, number)
+		}
+		want := fmt.Sprintf("%d to %d", previous+1, newest)
+		if newest <= previous+1 {
+			want = strconv.Itoa(newest)
+		}
+		if row := rows[number]; row != nil && row[1] != want {
+			t.Errorf("%s gives version %s the levels %q, want %q", upgradingPage, number, row[1], want)
+		}
+		previous = newest
+	}
+}
+
+// newestLevelOfRelease reads the value of fsm.Newest from a release's source.
+func newestLevelOfRelease(t *testing.T, release string) int {
+	t.Helper()
+	source, err := exec.Command("git", "-C", repository, "show", releases.Commit(t, repository, release)+":fsm/level.go").Output()
+	if err != nil {
+		t.Fatalf("read fsm/level.go of release %s: %v", release, err)
+	}
+	valueOf := func(constant string) string {
+		m := regexp.MustCompile(`\n\t` + constant + ` +(?:Level +)?= (\w+)`).FindSubmatch(source)
+		if m == nil {
+			t.Fatalf("fsm/level.go of release %s does not define %s", release, constant)
+		}
+		return string(m[1])
+	}
+	level, err := strconv.Atoi(valueOf(valueOf("Newest")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return level
+}
