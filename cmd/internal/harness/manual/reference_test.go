@@ -6,17 +6,19 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/cmd/internal/commands"
 	"github.com/decree-tx/decree/cmd/internal/config"
 )
 
-var updateReference = flag.Bool("update", false, "regenerate docs/reference/configuration.md and commands.md")
+var updateReference = flag.Bool("update", false, "regenerate the pages that list the settings and commands")
 
 const (
 	// repository is the top directory, relative to this package.
@@ -61,24 +63,40 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page := commandPage{connection: tx.PersistentFlags()}
-
-	page.WriteString("| Command | Description |\n|---|---|\n")
+	var forUsers, forContributors []*cobra.Command
 	for _, cmd := range root.Commands() {
-		if !cmd.Hidden {
-			title := commandTitle(cmd)
-			fmt.Fprintf(&page, "| [%s](#%s) | %s |\n", title, strings.ReplaceAll(title, " ", "-"), tableCell(cmd.Short))
+		switch {
+		case cmd.Hidden || cmd.Name() == "help":
+		case cmd.GroupID == testingGroup:
+			forContributors = append(forContributors, cmd)
+		default:
+			forUsers = append(forUsers, cmd)
 		}
 	}
-	page.WriteString("\n## Global flags\n\nEvery command accepts these flags.\n")
-	page.flagTable(root.PersistentFlags(), func(*pflag.Flag) bool { return true })
-	page.WriteString("\n## Connection flags\n\nCommands that connect to a cluster accept these flags.\n")
-	page.flagTable(page.connection, func(*pflag.Flag) bool { return true })
-	for _, cmd := range root.Commands() {
-		page.command(cmd, "##")
+
+	manual := commandPage{connection: tx.PersistentFlags()}
+	manual.WriteString("| Command | Description |\n|---|---|\n")
+	for _, cmd := range forUsers {
+		fmt.Fprintf(&manual, "| [%s](#%s) | %s |\n", commandTitle(cmd), commandAnchor(cmd), tableCell(cmd.Short))
 	}
-	checkGenerated(t, "docs/reference/commands.md", page.String())
+	manual.WriteString("\n## Global flags\n\nEvery command accepts these flags.\n")
+	manual.flagTable(visibleFlags(root.PersistentFlags()))
+	manual.WriteString("\n## Connection flags\n\nCommands that connect to a cluster accept these flags.\n")
+	manual.flagTable(visibleFlags(manual.connection))
+	for _, cmd := range forUsers {
+		manual.command(cmd, "##", nil)
+	}
+	checkGenerated(t, "docs/reference/commands.md", manual.String())
+
+	internals := commandPage{connection: tx.PersistentFlags()}
+	for _, cmd := range forContributors {
+		internals.command(cmd, "##", nil)
+	}
+	checkGenerated(t, "docs/internals/test-commands.md", strings.TrimPrefix(internals.String(), "\n"))
 }
+
+// testingGroup is the ID under which "decree help" lists the commands that test decree itself.
+const testingGroup = "try"
 
 // commandPage formats help texts as Markdown.
 type commandPage struct {
@@ -86,60 +104,133 @@ type commandPage struct {
 	connection *pflag.FlagSet // listed once instead of under every command
 }
 
-// command writes the section of cmd, and those of its subcommands.
-func (p *commandPage) command(cmd *cobra.Command, heading string) {
-	if cmd.Hidden {
-		return
-	}
+// command writes the section of cmd, and those of its subcommands. shared has the rows of the flags
+// that the section of its parent describes.
+func (p *commandPage) command(cmd *cobra.Command, heading string, shared []string) {
 	fmt.Fprintf(p, "\n%s %s\n\n%s\n", heading, commandTitle(cmd), tableCell(cmd.Short))
+	if help := helpText(cmd); help != "" {
+		fmt.Fprintf(p, "\n```text\n%s\n```\n", help)
+	}
+
+	var own []*pflag.Flag
+	var names, notes []string
+	for _, f := range p.flags(cmd) {
+		if slices.Contains(shared, flagRow(f)) {
+			names = append(names, codeSpan("--"+f.Name))
+		} else {
+			own = append(own, f)
+		}
+	}
+	p.flagTable(own)
+	if len(names) > 0 {
+		notes = append(notes, fmt.Sprintf("[Shared flags](#%s): %s.", commandAnchor(cmd.Parent()), strings.Join(names, ", ")))
+	}
+	if slices.ContainsFunc(visibleFlags(cmd.NonInheritedFlags()), config.Reads) {
+		notes = append(notes, "Every [setting](configuration.md#settings) is also a flag of this command.")
+	}
+	if strings.Contains(cmd.Long, cli.ExitCodeHelp) {
+		notes = append(notes, "See the [exit codes](errors.md#exit-codes).")
+	}
+	if len(notes) > 0 {
+		fmt.Fprintf(p, "\n%s\n", strings.Join(notes, " "))
+	}
+
+	rows := p.sharedFlags(cmd)
+	for _, sub := range subcommands(cmd) {
+		p.command(sub, "###", rows)
+	}
+}
+
+// sharedFlags describes the flags that three or more subcommands of cmd have, and returns their rows.
+func (p *commandPage) sharedFlags(cmd *cobra.Command) (rows []string) {
+	var shared []*pflag.Flag
+	uses := map[string]int{}
+	for _, sub := range subcommands(cmd) {
+		for _, f := range p.flags(sub) {
+			row := flagRow(f)
+			if uses[row]++; uses[row] == 3 {
+				shared, rows = append(shared, f), append(rows, row)
+			}
+		}
+	}
+	if len(shared) < 2 {
+		return nil // A link to one flag is no shorter than its description.
+	}
+	p.WriteString("\nSeveral subcommands share these flags.\n")
+	p.flagTable(shared)
+	return rows
+}
+
+// subcommands returns the subcommands that get a section. The help that cobra writes for each shell's
+// completion script is left out.
+func subcommands(cmd *cobra.Command) []*cobra.Command {
+	if cmd.Name() == "completion" {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(sub *cobra.Command) bool { return sub.Hidden })
+}
+
+// helpText returns the help of cmd without the list of exit codes, and without the paragraphs that a
+// subcommand repeats.
+func helpText(cmd *cobra.Command) string {
 	var help []string
 	if cmd.Runnable() && !cmd.HasAvailableSubCommands() {
 		help = append(help, "Usage: "+cmd.UseLine())
 	}
-	if cmd.Long != "" {
-		help = append(help, strings.Trim(cmd.Long, "\n"))
+	long := strings.Replace(cmd.Long, ":\n\n"+cli.ExitCodeHelp, ".", 1)
+	for paragraph := range strings.SplitSeq(strings.Trim(long, "\n"), "\n\n") {
+		repeats := func(sub *cobra.Command) bool { return strings.Contains(sub.Long, paragraph) }
+		if paragraph != "" && !slices.ContainsFunc(subcommands(cmd), repeats) {
+			help = append(help, paragraph)
+		}
 	}
 	if cmd.Example != "" {
 		help = append(help, "Examples:\n"+strings.Trim(cmd.Example, "\n"))
 	}
-	if len(help) > 0 {
-		fmt.Fprintf(p, "\n```text\n%s\n```\n", strings.Join(help, "\n\n"))
-	}
+	return strings.Join(help, "\n\n")
+}
 
-	hasSettings := false
-	p.flagTable(cmd.NonInheritedFlags(), func(f *pflag.Flag) bool {
-		hasSettings = hasSettings || config.Reads(f)
-		shared := p.connection.Lookup(f.Name)
-		return !config.Reads(f) && (shared == nil || shared.Usage != f.Usage)
+// flags returns the flags of cmd that are neither settings nor connection flags.
+func (p *commandPage) flags(cmd *cobra.Command) []*pflag.Flag {
+	return slices.DeleteFunc(visibleFlags(cmd.NonInheritedFlags()), func(f *pflag.Flag) bool {
+		connection := p.connection.Lookup(f.Name)
+		return config.Reads(f) || connection != nil && connection.Usage == f.Usage
 	})
-	if hasSettings {
-		p.WriteString("\nEvery [setting](configuration.md#settings) is also a flag of this command.\n")
+}
+
+func visibleFlags(set *pflag.FlagSet) (flags []*pflag.Flag) {
+	set.VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden {
+			flags = append(flags, f)
+		}
+	})
+	return flags
+}
+
+// flagTable writes nothing if there are no flags.
+func (p *commandPage) flagTable(flags []*pflag.Flag) {
+	if len(flags) > 0 {
+		p.WriteString("\n| Flag | Description |\n|---|---|\n")
 	}
-	for _, sub := range cmd.Commands() {
-		p.command(sub, "###")
+	for _, f := range flags {
+		p.WriteString(flagRow(f))
 	}
 }
 
-// flagTable lists the visible flags that include accepts. It writes nothing if there are none.
-func (p *commandPage) flagTable(flags *pflag.FlagSet, include func(*pflag.Flag) bool) {
-	header := "\n| Flag | Default | Description |\n|---|---|---|\n"
-	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Hidden || !include(f) {
-			return
-		}
-		value, usage := pflag.UnquoteUsage(f)
-		name := strings.TrimSpace("--" + f.Name + " " + value)
-		if f.Shorthand != "" {
-			name = "-" + f.Shorthand + ", " + name
-		}
-		initial := strings.Trim(f.DefValue, "[]")
-		if initial == "0" || initial == "0s" || initial == "false" {
-			initial = ""
-		}
-		fmt.Fprintf(p, "%s| %s | %s | %s |\n", header, codeSpan(name), codeSpan(initial), tableCell(usage))
-		header = ""
-	})
+func flagRow(f *pflag.Flag) string {
+	value, usage := pflag.UnquoteUsage(f)
+	name := strings.TrimSpace("--" + f.Name + " " + value)
+	if f.Shorthand != "" {
+		name = "-" + f.Shorthand + ", " + name
+	}
+	description := tableCell(usage)
+	if initial := strings.Trim(f.DefValue, "[]"); !slices.Contains([]string{"", "0", "0s", "false"}, initial) {
+		description += " Default: " + codeSpan(initial) + "."
+	}
+	return fmt.Sprintf("| %s | %s |\n", codeSpan(name), description)
 }
+
+func commandAnchor(cmd *cobra.Command) string { return strings.ReplaceAll(commandTitle(cmd), " ", "-") }
 
 // commandTitle is what a user types to run cmd, or to read it if it is a help topic.
 func commandTitle(cmd *cobra.Command) string {
