@@ -1,7 +1,7 @@
 """A FastAPI service that takes stock and writes an order in one database, and an invoice in another.
 
 It needs DECREE_ENDPOINTS, and the PostgreSQL URLs of the participants "orders" and "billing" in
-ORDERS_URL and BILLING_URL. docs/build/python.md shows how to run it.
+ORDERS_URL and BILLING_URL. README.md shows how to run it.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The parts of the protocol (docs/build/adapters.md) that need no I/O: settings, templates and kinds of errors."""
+"""The parts of the protocol (transport/sdk/DESIGN.md) that need no I/O: settings, templates and kinds of errors."""
 
 import hashlib
 import re
