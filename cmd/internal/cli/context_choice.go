@@ -24,6 +24,11 @@ type contextChoice struct {
 
 	context string // the value of --context
 	wrong   error  // why the context is unusable; Connect reports it
+	// ownEndpoints is set if the endpoints come from a flag or variable instead of the context.
+	ownEndpoints bool
+	// notApplied explains why the default context was not applied to those endpoints, if the
+	// reason is a server's certificate.
+	notApplied string
 }
 
 func (d *ConnectionFlags) registerContext(flags *pflag.FlagSet) {
@@ -32,15 +37,18 @@ func (d *ConnectionFlags) registerContext(flags *pflag.FlagSet) {
 
 // ApplyContext fills in the unset flags from the selected context and returns that context. A
 // context named by --context overrides environment variables; the one in DECREE_CONTEXT and the
-// default do not. If the user gives endpoints and names no context, none is applied, so that its
-// credentials are never sent to another cluster.
+// default do not. If the user gives endpoints and names no context, see applyDefaultTo.
 func (d *ConnectionFlags) ApplyContext(flags *pflag.FlagSet) config.Context {
 	if flags.Lookup(contextFlag) == nil {
 		return config.Context{}
 	}
 	name := d.context
 	d.ContextFromFlag = name != ""
-	if !flags.Changed(contextFlag) && !d.said(flags, "endpoints", EndpointsEnv) {
+	d.ownEndpoints = d.said(flags, "endpoints", EndpointsEnv)
+	if !flags.Changed(contextFlag) {
+		if d.ownEndpoints {
+			return d.applyDefaultTo(flags, SplitAddresses(d.Endpoints))
+		}
 		name, d.wrong = DefaultContext()
 	}
 	if name == "" || d.wrong != nil {
@@ -56,6 +64,31 @@ func (d *ConnectionFlags) ApplyContext(flags *pflag.FlagSet) config.Context {
 	return c
 }
 
+// applyDefaultTo applies the default context only if the endpoints belong to its cluster, so that its
+// credentials are never sent to another one. It may block for probeTimeout. A user who gives a CA as
+// well has described the whole connection. A context that cannot be read is not an error here,
+// because the command may not need it.
+func (d *ConnectionFlags) applyDefaultTo(flags *pflag.FlagSet, endpoints []string) config.Context {
+	name, err := DefaultContext()
+	if err != nil || name == "" || d.said(flags, "ca", CAEnv) {
+		return config.Context{}
+	}
+	c, err := readContext(name)
+	if err != nil {
+		return config.Context{}
+	}
+	belongs, rejected := belongsTo(c, endpoints)
+	if rejected != nil {
+		d.notApplied = fmt.Sprintf("the context %s was not used for these endpoints (%s)", name, Escape(rejected.Error()))
+	}
+	if !belongs {
+		return config.Context{}
+	}
+	d.ContextName = name
+	d.fill(flags, c)
+	return c
+}
+
 // said reports whether a flag or, unless a context is named, its variable is set.
 func (d *ConnectionFlags) said(flags *pflag.FlagSet, flag, variable string) bool {
 	return flags.Changed(flag) || !d.ContextFromFlag && os.Getenv(variable) != ""
@@ -63,7 +96,7 @@ func (d *ConnectionFlags) said(flags *pflag.FlagSet, flag, variable string) bool
 
 func (d *ConnectionFlags) fill(flags *pflag.FlagSet, c config.Context) {
 	s := &d.Security
-	if !d.said(flags, "endpoints", EndpointsEnv) {
+	if !d.ownEndpoints {
 		d.Endpoints = c.Endpoints
 	}
 	if !d.said(flags, "ca", CAEnv) {

@@ -192,7 +192,10 @@ func (e *Env) hint(err error) string {
 	if _, unknown := errors.AsType[*client.UnknownError](err); errors.Is(err, ErrStopped) && !unknown {
 		return "" // whoever stopped it knows why
 	}
-	if errors.Is(err, client.ErrUnavailable) && e.Conn.ContextName != "" {
+	if errors.Is(err, client.ErrUnavailable) && e.Conn.notApplied != "" {
+		return e.Conn.notApplied + "\n  for another cluster, name its context with --context, or pass its --ca and your credentials"
+	}
+	if errors.Is(err, client.ErrUnavailable) && e.Conn.ContextName != "" && !e.Conn.ownEndpoints {
 		return "check that the cluster is running; decree context show " + e.Conn.ContextName + " shows the endpoints that were used"
 	}
 	if h := hintFor(err); h != "" {
