@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -15,8 +14,10 @@ import (
 // former cluster has already reported (R15).
 type SingleNode struct {
 	ID          string
-	RaftAddress string   // the address that other nodes will dial
-	LogStore    LogStore // default: BoltDB, which a node can open with either log store
+	RaftAddress string // the address that other nodes will dial
+	// LogStore may be zero. The first node to start then uses the store in its [Config], or WAL if that is
+	// zero too.
+	LogStore LogStore
 	// Term must be higher than every term that the cluster has seen. The node becomes the leader in the next
 	// term.
 	Term uint64
@@ -27,7 +28,7 @@ type SingleNode struct {
 
 func (l SingleNode) validate() error {
 	problems := []error{checkID(l.ID), checkDialable(l.RaftAddress)}
-	if l.LogStore != BoltDB && l.LogStore != WAL {
+	if l.LogStore != "" && l.LogStore != BoltDB && l.LogStore != WAL {
 		problems = append(problems, fmt.Errorf("invalid log store %q: expected %s or %s", l.LogStore, BoltDB, WAL))
 	}
 	if l.Term == 0 || l.Index == 0 {
@@ -60,7 +61,6 @@ func RestoreWith(dir string, build Builder, log hclog.Logger) error {
 // forStorage is the [storage.Builder] that validates and writes the node that build provides.
 func (build Builder) forStorage(historyDir string, write storage.WriteFunc) error {
 	return build(historyDir, func(node SingleNode) error {
-		node.LogStore = cmp.Or(node.LogStore, BoltDB)
 		if err := node.validate(); err != nil {
 			return err
 		}

@@ -64,6 +64,22 @@ func TestRestoreRequiresEmptyDirectory(t *testing.T) {
 	}
 }
 
+func TestFirstStartChoosesTheLogStoreAfterARestore(t *testing.T) {
+	for _, tt := range []struct{ restored, started, want LogStore }{
+		{"", "", WAL}, {"", WAL, WAL}, {"", BoltDB, BoltDB}, {BoltDB, "", BoltDB}, {WAL, "", WAL},
+	} {
+		dir := filepath.Join(t.TempDir(), "n1")
+		must(t, Restore(dir, singleNode(tt.restored), hclog.NewNullLogger()))
+		for _, selected := range []LogStore{tt.started, ""} { // A later start keeps the choice.
+			checkSingleNode(t, dir, selected)
+			_, err := os.Stat(filepath.Join(dir, "raft.db"))
+			if isBolt := err == nil; isBolt != (tt.want == BoltDB) {
+				t.Errorf("%+v: after a start with %q, raft.db: %v", tt, selected, err)
+			}
+		}
+	}
+}
+
 func TestRestoreRejectsInvalidNode(t *testing.T) {
 	for name, broken := range map[string]func(*SingleNode){
 		"no id":         func(l *SingleNode) { l.ID = "" },

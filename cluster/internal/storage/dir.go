@@ -150,6 +150,9 @@ func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.markDecided(); err != nil {
+		return nil, err
+	}
 	if o.mark, err = d.openWatermark(o.raftStore); err != nil {
 		return nil, fmt.Errorf("watermark: %w", err)
 	}

@@ -28,6 +28,10 @@ const (
 	walNew    = "wal.new"
 )
 
+// undecidedFile marks a rebuilt directory for which no log store was chosen. Its empty log is in bbolt, which
+// can be opened with either store, and the first node to open it chooses as it would for an empty directory.
+const undecidedFile = "log-store-undecided"
+
 // logState says which log is active in a directory.
 type logState int
 
@@ -79,11 +83,30 @@ func (d Dir) effectiveLogStore(state logState) LogStore {
 	switch {
 	case d.kind != "":
 		return d.kind
-	case state == stateBolt:
+	case state == stateBolt && !d.undecided():
 		return BoltDB
 	default:
 		return WAL
 	}
+}
+
+// undecided reports whether the bbolt log is from a rebuild that chose no store, and is still empty. Older
+// releases use the log without removing undecidedFile.
+func (d Dir) undecided() bool {
+	if !exists(d.path(undecidedFile)) {
+		return false
+	}
+	found, _, err := inspectBolt(d.path(boltFile))
+	return err == nil && found.index == 0
+}
+
+// markDecided removes undecidedFile, if it exists.
+func (d Dir) markDecided() error {
+	if !exists(d.path(undecidedFile)) {
+		return nil
+	}
+	fsys := d.fileSystem()
+	return errors.Join(fsys.remove(d.path(undecidedFile)), fsys.syncDir(d.dir))
 }
 
 // openLog opens the active log, after creating or migrating it if necessary. It first finishes or discards a

@@ -280,3 +280,12 @@ func TestOpenDirectoryIsLocked(t *testing.T) {
 		}
 	})
 }
+
+// An older release uses a restored bbolt log without removing undecidedFile. An upgrade must not migrate it.
+func TestUsedLogIsNotUndecided(t *testing.T) {
+	dir := populatedDir(t, BoltDB).dir
+	must(t, writeSynced(filepath.Join(dir, undecidedFile), nil))
+	if kind, err := NewDir(dir, "").LogStore(); err != nil || kind != BoltDB {
+		t.Errorf("the log store is %s: %v", kind, err)
+	}
+}

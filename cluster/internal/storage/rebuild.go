@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -26,7 +27,8 @@ const (
 type Builder func(historyDir string, write WriteFunc) error
 
 // WriteFunc opens an empty store of the given kind, passes it to fill, and closes it. fill must
-// call PutIdentity last, because the identity marks the content as complete.
+// call PutIdentity last, because the identity marks the content as complete. If kind is zero, the
+// first node that opens the directory chooses the store.
 type WriteFunc func(kind LogStore, fill func(Store) error) error
 
 // Create fills an empty or missing directory, and leaves it empty or missing if build fails. It returns
@@ -130,7 +132,7 @@ func existingFiles(dir string) (names []string, err error) {
 
 // nodeFiles lists the files and directories in which any release stores a node's data. The identity must come
 // first: see move.
-var nodeFiles = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, snapshotDir, HistoryDir}
+var nodeFiles = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, undecidedFile, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
 type rebuild struct {
@@ -167,11 +169,16 @@ func (r rebuild) buildWith(build Builder) error {
 }
 
 func (r rebuild) write(kind LogStore, fill func(Store) error) error {
-	store, err := Dir{dir: r.stage(), kind: kind, fs: r.fs, segment: r.segment}.Open(r.log)
+	store, err := Dir{dir: r.stage(), kind: cmp.Or(kind, BoltDB), fs: r.fs, segment: r.segment}.Open(r.log)
 	if err != nil {
 		return err
 	}
-	err = fill(store)
+	if kind == "" {
+		err = writeSynced(filepath.Join(r.stage(), undecidedFile), nil)
+	}
+	if err == nil {
+		err = fill(store)
+	}
 	if err := errors.Join(err, store.Close()); err != nil {
 		return fmt.Errorf("rebuild %s: %w", r.dir, err)
 	}
