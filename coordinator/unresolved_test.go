@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 	"testing"
 	"time"
 
@@ -138,6 +139,26 @@ func TestNothingIsPresumedAfterARestore(t *testing.T) {
 		if _, err := r.c.Arbitrate(background, []txn.Command{txn.Arbitrate{ID: r.id(), Decision: txn.Commit}}); !errors.Is(err, txn.ErrNotLost) {
 			t.Errorf("arbitrating a transaction that is not lost: %v", err)
 		}
+	})
+}
+
+func TestRejectionAfterARestoreSaysWhatIsKnown(t *testing.T) {
+	run(t, Config{}, func(r *rig) {
+		r.restore(r.save())
+		until := time.Now().Add(txn.MaxSkew + time.Second).UTC().Format(time.RFC3339)
+		id := r.id()
+		wantRejection := func(want string) {
+			t.Helper()
+			_, err := r.run(background, transfer(id, "a", "b"))
+			if !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "it may have committed") {
+				t.Errorf("got %v, want ErrLost with %q", err, want)
+			}
+		}
+		wantRejection("accepts no new txids until " + until)
+
+		time.Sleep(txn.MaxSkew + time.Second)
+		wantRejection("has no record of this txid, which dates from before " + until)
+		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)
 	})
 }
 
