@@ -60,6 +60,7 @@ type endpoint struct {
 	hostPort  string
 	conn      *grpc.ClientConn
 	submitter *submitmany.Client
+	port      portCheck
 
 	up bool // its health stream is open; guarded by endpoints.mu
 }
@@ -109,6 +110,9 @@ func newEndpoints(cfg Config) (*endpoints, error) {
 			return nil, fmt.Errorf("decree: endpoint %q: %w", address, err)
 		}
 		e := &endpoint{address: address, hostPort: hostPort, conn: conn}
+		if len(cfg.DialOptions) == 0 {
+			e.port.address = hostPort
+		}
 		e.submitter = submitmany.New(ctx, conn, e.ready)
 		p.all = append(p.all, e)
 	}
@@ -324,14 +328,7 @@ func (e *endpoint) connectError(ctx context.Context) string {
 	for _, wrapping := range []string{"connection error: desc = ", `"`, "transport: ", "Error while dialing: ", "dial tcp " + e.hostPort + ": ", "connect: "} {
 		why = strings.TrimPrefix(why, wrapping) // gRPC's and the system's
 	}
-	why = strings.ReplaceAll(strings.TrimSuffix(why, `"`), `\"`, `"`)
-	if strings.Contains(why, "looked like an HTTP/1.1 header") { // what a node answers to plain text
-		return "it speaks TLS, but this client uses plaintext; configure the cluster's CA certificate"
-	}
-	if strings.Contains(why, "reading server preface") || strings.HasSuffix(why, "broken pipe") || strings.HasSuffix(why, "reset by peer") {
-		return "the connection was closed, so this may be a Raft port; gRPC has another port (with decree dev, use 7101 instead of 7301)"
-	}
-	return why
+	return e.port.explain(ctx, strings.ReplaceAll(strings.TrimSuffix(why, `"`), `\"`, `"`))
 }
 
 // unreachableError is definite: nothing was sent.
