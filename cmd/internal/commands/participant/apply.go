@@ -41,15 +41,16 @@ differs. The file maps each participant's name to its driver and that driver's s
     dsn: env:ORDERS_DSN
     catalogue:
       order: {sql: "INSERT INTO orders (item) VALUES ($1)", params: [item]}
-  bank: {driver: grpc, target: "10.0.0.9:7401"}
+  billing: {driver: mysql, dsn: "env:BILLING_DSN", raw_sql: true}
 
-The command validates the whole file and prints its plan before it changes anything. If the
-cluster rejects a participant, the earlier changes remain. Fix the file and apply it again.
+The command validates the whole file and prints its plan before it changes anything. The plan
+names the settings that differ, without their values. If the cluster rejects a participant, the
+earlier changes remain. Fix the file and apply it again.
 
 If a database has lost decree's marker tables, for example because a test suite reset its
 schema, the command restores them.`,
 		Example: `  decree participant apply -f participants.yaml --dry-run
-  decree participant apply -f participants.yaml --prune --reason "billing is retired"`,
+  decree participant apply -f participants.yaml --prune --reason "payments is retired"`,
 		Args: cobra.NoArgs,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			wanted, err := participantsFile(env, file)
@@ -140,6 +141,8 @@ type applyStep struct {
 	verb string // add, change, keep, restore, remove or stay
 	name string
 	to   *decreev1.Participant // nil for remove and stay
+	// changes names the settings that differ, for the verb change.
+	changes []string
 }
 
 // plan compares what a file wants with what is registered.
@@ -151,14 +154,18 @@ func plan(wanted, registered []*decreev1.Participant, prune bool) (steps []apply
 	for _, w := range wanted {
 		r := has[w.GetName()]
 		delete(has, w.GetName())
-		verb := "change"
+		step := applyStep{verb: "change", name: w.GetName(), to: w}
 		switch {
 		case r == nil:
-			verb = "add"
-		case r.GetDriver() == w.GetDriver() && proto.Equal(r.GetConfig(), w.GetConfig()):
-			verb = "keep"
+			step.verb = "add"
+		case r.GetDriver() != w.GetDriver():
+			step.changes = []string{"changes the driver from " + r.GetDriver() + " to " + w.GetDriver()}
+		case proto.Equal(r.GetConfig(), w.GetConfig()):
+			step.verb = "keep"
+		default:
+			step.changes = changedSettings("", r.GetConfig(), w.GetConfig())
 		}
-		steps = append(steps, applyStep{verb, w.GetName(), w})
+		steps = append(steps, step)
 	}
 	verb := "stay"
 	if prune {
@@ -168,6 +175,26 @@ func plan(wanted, registered []*decreev1.Participant, prune bool) (steps []apply
 		steps = append(steps, applyStep{verb: verb, name: name})
 	}
 	return steps
+}
+
+// changedSettings names each setting that differs, by its path after prefix. It never includes a value,
+// because a header or a URL may contain a secret and plans are often printed in CI logs.
+func changedSettings(prefix string, from, to *structpb.Struct) (changes []string) {
+	names := slices.Concat(slices.Collect(maps.Keys(from.GetFields())), slices.Collect(maps.Keys(to.GetFields())))
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		switch before, after := from.GetFields()[name], to.GetFields()[name]; {
+		case before == nil:
+			changes = append(changes, "adds "+prefix+name)
+		case after == nil:
+			changes = append(changes, "removes "+prefix+name)
+		case before.GetStructValue() != nil && after.GetStructValue() != nil:
+			changes = append(changes, changedSettings(prefix+name+".", before.GetStructValue(), after.GetStructValue())...)
+		case !proto.Equal(before, after):
+			changes = append(changes, "changes "+prefix+name)
+		}
+	}
+	return changes
 }
 
 // checkTimeout bounds the checks of the databases, so that one that is down does not
@@ -244,6 +271,8 @@ func showSteps(env *cli.Env, steps []applyStep) error {
 			note = " is not in the file: --prune removes it"
 		} else if s.verb == "restore" {
 			note = ": its marker tables are missing"
+		} else if len(s.changes) > 0 {
+			note = " (" + cli.Escape(strings.Join(s.changes, ", ")) + ")"
 		}
 		env.Out.Linef("%-7s %s%s", s.verb, s.name, note)
 	}

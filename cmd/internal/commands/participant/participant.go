@@ -77,10 +77,10 @@ statement, "SELECT LAST_INSERT_ID() AS id": {"statements": [{"name": ...}, {"nam
 
 A registration never contains secrets. --dsn specifies where each node reads the connection
 string: env:NAME for an environment variable of the server process, or file:/PATH.`,
-		Example: `  decree participant put bank-a --target 127.0.0.1:7401
-  decree participant put orders --driver postgres --dsn env:ORDERS_DSN --catalogue @orders.json
+		Example: `  decree participant put orders --driver postgres --dsn env:ORDERS_DSN --catalogue @orders.json
   decree participant put payments --driver mysql --dsn file:/etc/decree/payments.dsn --raw-sql
   decree participant put stock --url https://stock.example.com/decree
+  decree participant put bank-a --target 127.0.0.1:7401
   decree participant put orders --driver postgres --dsn env:ORDERS_DSN --replace --reason "restored on PostgreSQL 18"
   decree participant put dice --driver sim --config '{"success_rate": 0.9}'`,
 		Args: cobra.ExactArgs(1),

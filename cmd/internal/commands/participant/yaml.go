@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 
 	"go.yaml.in/yaml/v3"
 
@@ -27,6 +28,14 @@ func readYAML(env *cli.Env, path string) (value any, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if value, err = decodeYAML(content); err != nil {
+		return nil, explainYAML(content, err)
+	}
+	return value, nil
+}
+
+// decodeYAML decodes the only document in content.
+func decodeYAML(content []byte) (value any, err error) {
 	documents := yaml.NewDecoder(bytes.NewReader(content))
 	for {
 		var document yaml.Node
@@ -34,16 +43,50 @@ func readYAML(env *cli.Env, path string) (value any, err error) {
 		case errors.Is(err, io.EOF):
 			return value, nil
 		case err != nil:
-			return nil, explainYAML(content, err)
+			return nil, syntaxError{err}
 		case document.Content[0].Tag == "!!null":
 			continue
 		case value != nil:
 			return nil, fmt.Errorf("line %d: only one YAML document is allowed; remove the ---", document.Line)
 		}
-		if err := errors.Join(keepAsWritten(&document), document.Decode(&value)); err != nil {
+		if err := keepAsWritten(&document); err != nil {
+			return nil, err
+		}
+		if err := document.Decode(&value); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// syntaxError means that a file is not YAML, or has a key that JSON cannot represent.
+type syntaxError struct{ error }
+
+func isSyntaxError(err error) bool {
+	_, is := errors.AsType[syntaxError](err)
+	return is
+}
+
+// placeholder matches a template's {{placeholder}}, whose braces YAML reads as mappings.
+var placeholder = regexp.MustCompile(`\{\{[^{}\n]*\}\}`)
+
+// unquotedPlaceholder returns an error for the first placeholder that causes a syntax error, or nil if
+// there is none. Whether a placeholder needs quotes depends on its surroundings, so the parser decides:
+// the placeholders are replaced with plain text, and then put back one by one.
+func unquotedPlaceholder(content []byte) error {
+	parsesWithPlaceholdersUpTo := func(end int) bool {
+		_, err := decodeYAML(slices.Concat(content[:end], placeholder.ReplaceAll(content[end:], []byte("x"))))
+		return !isSyntaxError(err)
+	}
+	if !parsesWithPlaceholdersUpTo(0) {
+		return nil
+	}
+	for _, at := range placeholder.FindAllIndex(content, -1) {
+		if !parsesWithPlaceholdersUpTo(at[1]) {
+			return fmt.Errorf(`line %d: YAML reads the braces of %s as a mapping; put the whole value in quotes, as in "%[2]s"`,
+				1+bytes.Count(content[:at[0]], []byte("\n")), content[at[0]:at[1]])
+		}
+	}
+	return nil
 }
 
 // pasted matches what editors and web pages leave in YAML: a tab that indents, a special space
@@ -52,6 +95,12 @@ var pasted = regexp.MustCompile(`(?m)(?:^ *(\t|\x60{3})|(?:^ *|:)([\x{A0}\x{202F
 
 // explainYAML adds to a syntax error a likely cause that is hard to see.
 func explainYAML(content []byte, err error) error {
+	if !isSyntaxError(err) {
+		return err
+	}
+	if unquoted := unquotedPlaceholder(content); unquoted != nil {
+		return unquoted
+	}
 	at := pasted.FindSubmatchIndex(content)
 	if at == nil {
 		return err
@@ -87,8 +136,11 @@ func keepAsWritten(n *yaml.Node) error {
 	}
 	var problems []error
 	for i, child := range n.Content {
-		if n.Kind == yaml.MappingNode && i%2 == 0 && child.Kind == yaml.ScalarNode && child.Tag != "!!merge" {
+		switch isKey := n.Kind == yaml.MappingNode && i%2 == 0; {
+		case isKey && child.Kind == yaml.ScalarNode && child.Tag != "!!merge":
 			child.Tag = "!!str"
+		case isKey && (child.Kind == yaml.MappingNode || child.Kind == yaml.SequenceNode):
+			return syntaxError{fmt.Errorf("line %d: a key must be text, not a mapping or a list; put quotes around text that has braces or brackets", child.Line)}
 		}
 		problems = append(problems, keepAsWritten(child))
 	}
