@@ -77,7 +77,7 @@ func TestStatusOfExpiredCertificates(t *testing.T) {
 func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 	node := newLone(t)
 	node.startAndLead(t)
-	statusSays(t, node.grpc, cli.ExitOK, "All is well. No participants are registered yet. Add one with decree participant put NAME")
+	statusSays(t, node.grpc, cli.ExitOK, "All is well. No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn ")
 	nobody := ports.ForTest(t)
 	run(t, nil, "", "participant", "put", "mail", "--target", nobody, "--endpoints", node.grpc)
 	statusSays(t, node.grpc, cli.ExitFailed, "mail is unreachable: connection refused. Nothing is lost", "Start mail ("+nobody+"); decree retries automatically.")

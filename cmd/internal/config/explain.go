@@ -64,6 +64,7 @@ type reading struct {
 	settings []setting // of config
 	origins  map[string]origin
 	problems []*Problem
+	rejected []string // the settings whose values could not be read
 }
 
 // Explain is Load, and also returns where each value comes from, and each mistake by
@@ -101,6 +102,7 @@ func (r *reading) complain(at origin, err error) {
 func (r *reading) set(s setting, text string, at origin) {
 	if err := s.value.set(text); err != nil {
 		r.complain(at, err)
+		r.rejected = append(r.rejected, s.name)
 		return
 	}
 	r.origins[s.name] = at
@@ -115,6 +117,8 @@ func (r *reading) validate() {
 		}
 		if at, set := r.origins[p.Setting]; set {
 			p = &Problem{Setting: at.name, Place: at.place, Text: p.Text}
+		} else if slices.Contains(r.rejected, p.Setting) {
+			continue // The setting is not missing: its value was already reported.
 		}
 		r.problems = append(r.problems, p)
 	}

@@ -101,8 +101,10 @@ func TestHome(t *testing.T) {
 	if err := os.MkdirAll("~/decree/wal", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := dataDir(); err == nil || !strings.Contains(err.Error(), "use ./~/decree") {
+	if got, err := dataDir(); err == nil || !strings.Contains(err.Error(), "literally named ~") || !strings.Contains(err.Error(), "use ./~/decree") {
 		t.Errorf("a node would start empty in %s: %v", got, err)
+	} else if strings.Contains(err.Error(), "data-dir: missing") {
+		t.Errorf("the rejected setting is also reported as missing: %v", err)
 	}
 	if err := os.Rename("~/decree", filepath.Join(home, "decree")); err != nil {
 		t.Fatal(err)

@@ -30,7 +30,8 @@ func Path(path string) (string, error) {
 	expanded := filepath.Join(home, rest)
 	if holds(named) && !holds(expanded) {
 		here, _ := os.Getwd()
-		return "", fmt.Errorf("the path expands to %s, which has no data, but %s does: move the data to the first path, or use %s", expanded, filepath.Join(here, path), named)
+		return "", fmt.Errorf("~ means your home directory, where %s is missing or empty, but a directory that is literally named ~ has data at %s: "+
+			"move the data to the first path, or use %s to keep it where it is", expanded, filepath.Join(here, path), named)
 	}
 	return expanded, nil
 }

@@ -303,7 +303,8 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 
 func (s sighting) wellText() string {
 	if len(s.participants) == 0 {
-		return "No participants are registered yet. Add one with decree participant put NAME --target HOST:PORT"
+		return "No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn env:VARIABLE, " +
+			"or see decree participant put --help"
 	}
 	return fmt.Sprintf("%s is the leader, and all participants are reachable.", s.best.GetLeader())
 }

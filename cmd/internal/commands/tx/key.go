@@ -23,7 +23,8 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 	var either string
 	flags := cmd.Flags()
 	flags.StringVar(key, cli.IdempotencyKeyFlag, "", usage)
-	flags.StringVar(&either, certKeyFlag, "", "with --cert, the PEM file or text of its private key; otherwise short for --idempotency-key (env "+cli.KeyEnv+")")
+	flags.StringVar(&either, certKeyFlag, "", "PEM `file` or text with the private key for --cert (env "+cli.KeyEnv+"); "+
+		"without --cert, the flag is an alias of --"+cli.IdempotencyKeyFlag+", but the variable is not")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		named := flags.Changed(cli.IdempotencyKeyFlag)
 		switch {
