@@ -24,7 +24,7 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 	flags := cmd.Flags()
 	flags.StringVar(key, cli.IdempotencyKeyFlag, "", usage)
 	flags.StringVar(&either, certKeyFlag, "", "PEM `file` or text with the private key for --cert (env "+cli.KeyEnv+"); "+
-		"without --cert, the flag is an alias of --"+cli.IdempotencyKeyFlag+", but the variable is not")
+		"without --cert, --key is the same as --"+cli.IdempotencyKeyFlag)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		named := flags.Changed(cli.IdempotencyKeyFlag)
 		switch {
