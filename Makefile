@@ -37,9 +37,11 @@ QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/h
 # The race detector makes the tests some five times slower; a test that has not
 # ended by then hangs.
 TIMEOUT ?= 30m
+# Only the command line sets the base port, because many shells export PORT for other programs.
+PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -136,7 +138,10 @@ check-generated: ## fail if the checked-in generated code is out of date
 	scripts/check-generated.sh
 
 demo: build ## watch three nodes move money while their leader is killed
-	scripts/demo.sh
+	scripts/demo.sh $(if $(PORT),--port $(PORT))
+
+tutorial: build ## run three nodes and two throwaway PostgreSQL databases until Ctrl-C (PORT=8100)
+	@exec scripts/tutorial.sh $(if $(PORT),-p $(PORT)) start
 
 # On a new machine compiling takes the processor, and installing the network.
 shop: ## run the shop example while its processes are killed, and audit the orders

@@ -74,7 +74,7 @@ pid_of() {
   local pid args _
   [ -f "$dir/$1.pid" ] && pid=$(<"$dir/$1.pid") || return 1
   for _ in {1..20}; do
-    args=$(ps -o args= -p "$pid" 2>/dev/null) || return 1
+    args=$(ps -ww -o args= -p "$pid" 2>/dev/null) || return 1
     case " $args " in
       *" --data-dir $dir/$1 "*) printf '%s' "$pid"; return ;;
       ' ['*) sleep 0.01 ;; # it has no command line while it becomes the server
@@ -115,8 +115,8 @@ halt() {
   local node pid
   for node in "$@"; do
     pid=$(pid_of "$node") || continue
-    kill -TERM "$pid"
-    kill -CONT "$pid"
+    # The node may be exiting already, because Ctrl-C reaches it too.
+    { kill -TERM "$pid" && kill -CONT "$pid"; } 2>/dev/null || true
   done
   for node in "$@"; do
     if pid=$(pid_of "$node") && ! gone "$pid" 15; then

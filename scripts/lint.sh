@@ -77,6 +77,7 @@ check 'GitHub workflows' pinned . actionlint .github/workflows/*.yml
 check 'Python programs' python_programs
 check 'Python library' in_library python 'ruff check --quiet; ruff format --check --quiet; mypy --no-error-summary'
 check 'Node library' in_library node 'npm ci --silent --no-audit --no-fund; npm run --silent lint; npm run --silent typecheck'
+check 'Node tutorial' in_library node 'npm run --silent build; cd tutorial; npm install --silent --no-audit --no-fund; npm run --silent typecheck'
 check 'Java library' in_library java 'mvn --batch-mode --quiet --non-recursive checkstyle:check'
 
 [ ${#failed[@]} = 0 ] || { printf 'lint failed: %s\n' "${failed[*]}" >&2; exit 1; }

@@ -7,23 +7,26 @@ set -euo pipefail
 
 usage() {
   cat <<'TXT'
-Usage: scripts/test-databases.sh [--check]
+Usage: scripts/test-databases.sh [--check] [--tutorial]
 
-  --check   only tell what is missing; fails if anything is
+  --check      only tell what is missing; fails if anything is
+  --tutorial   only what scripts/tutorial.sh needs, which is PostgreSQL and ps
 
-Installs with apt-get, as root or through sudo where that asks for no password.
+Installs with apt-get, as root or through sudo. sudo asks for a password only in a terminal.
 TXT
 }
 
 fail() { printf 'test-databases.sh: %s\n' "$*" >&2; exit 1; }
 
-check=
-case ${1-} in
-  '') ;;
-  --check) check=yes ;;
-  -h | --help) usage; exit 0 ;;
-  *) usage >&2; exit 2 ;;
-esac
+check='' tutorial=''
+for argument; do
+  case $argument in
+    --check) check=yes ;;
+    --tutorial) tutorial=yes ;;
+    -h | --help) usage; exit 0 ;;
+    *) usage >&2; exit 2 ;;
+  esac
+done
 
 # have PROGRAM: is it where the tests look for it?
 have() {
@@ -48,33 +51,38 @@ need() {
 }
 
 need postgresql postgres initdb psql pg_dump
-need mariadb-server-core mariadbd mariadb-install-db
-need mariadb-client-core mariadb
-need mariadb-client mariadb-dump
-need nodejs node
-need curl curl
-need python3 python3
-need jq jq
-if [ -n "${CI-}" ]; then # Elsewhere the tests that use these may be skipped.
+need procps ps
+if [ -z "$tutorial" ]; then
+  need mariadb-server-core mariadbd mariadb-install-db
+  need mariadb-client-core mariadb
+  need mariadb-client mariadb-dump
+  need nodejs node
+  need curl curl
+  need python3 python3
+  need jq jq
+fi
+if [ -z "$tutorial" ] && [ -n "${CI-}" ]; then # Elsewhere the tests that use these may be skipped.
   need default-jdk-headless javac
   need groff-base groff
   need strace strace
   need e2fsprogs mkfs.ext4
-  need procps ps
 fi
 
 [ ${#packages[@]} -gt 0 ] || exit 0
 echo "test-databases.sh: missing: ${missing[*]}"
 [ -z "$check" ] || exit 1
 
-advice="install the packages yourself, then try again: ${packages[*]}
-  (names as in Debian and Ubuntu; the tests start servers of their own, so none needs to run.
-  make test-short leaves out the tests against databases.)"
-command -v apt-get >/dev/null || fail "apt-get is not installed; $advice"
+advice="Install these packages, and then try again. No server needs to run. On Debian and Ubuntu, run as root:
+  apt-get update && apt-get install ${packages[*]}
+On another system, install the equivalent packages, and put their programs on the PATH."
+[ -n "$tutorial" ] || advice+=$'\nTo test without them, run: make test-short'
+command -v apt-get >/dev/null || fail "apt-get is not installed. $advice"
 
 as_root=()
 if [ "$(id -u)" != 0 ]; then
-  sudo -n true 2>/dev/null || fail "installing needs root; $advice"
+  sudo -n true 2>/dev/null ||
+    { [ -t 0 ] && command -v sudo >/dev/null && sudo -v -p "Password of %p, to install ${packages[*]}: "; } ||
+    fail "installing needs root. $advice"
   as_root=(sudo -n)
 fi
 
@@ -96,10 +104,10 @@ quietly() {
 
 echo "test-databases.sh: installing ${packages[*]}"
 no_cluster
-quietly apt-get update || fail "apt-get update failed; $advice"
+quietly apt-get update || fail "apt-get update failed. $advice"
 # --force-confold: our createcluster.conf is there before the package's own.
 quietly apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-confold "${packages[@]}" ||
-  fail "apt-get install failed; $advice"
+  fail "apt-get install failed. $advice"
 
 hash -r
-exec "$0" --check
+exec "$0" --check "$@"

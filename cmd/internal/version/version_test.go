@@ -32,6 +32,7 @@ func TestManifestsHaveTheNumber(t *testing.T) {
 		"transport/sdk/java/core/pom.xml":                mavenArtifact,
 		"transport/sdk/java/spring-boot-starter/pom.xml": mavenArtifact,
 		"transport/sdk/java/example/pom.xml":             mavenArtifact,
+		"transport/sdk/java/tutorial/pom.xml":            mavenArtifact,
 		"transport/sdk/java/tests/pom.xml":               mavenArtifact,
 	} {
 		if !checkCopies(t, filepath.Join(root, name), pattern) {

@@ -14,13 +14,16 @@ import (
 
 // demoCommand is behind `make demo`.
 func demoCommand(env *cli.Env) *cobra.Command {
-	cfg := demo.Config{Port: testcluster.UsualPort, Out: env.Out.Writer}
+	cfg := demo.Config{Out: env.Out.Writer}
 	cmd := &cobra.Command{
 		Use:    "demo",
 		Short:  "run a guided demo with real processes and audit the result",
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if cfg.Port < 0 || cfg.Port > 65000 {
+				return cli.Usagef("--port %d: must be between 1 and 65000, or 0 for any free ports", cfg.Port)
+			}
 			if cfg.Binary, err = os.Executable(); err != nil {
 				return err
 			}
@@ -34,6 +37,7 @@ func demoCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().String("script", "", "the cluster's `script`")
 	_ = cmd.Flags().MarkDeprecated("script", "the demo starts its own nodes")
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "keep data and logs in this `directory` (default: a temporary one)")
+	cmd.Flags().IntVar(&cfg.Port, "port", testcluster.UsualPort, "serve gRPC at `port`+1 to +3, HTTP at +101 to +103 and Raft at +201 to +203, if they are free")
 	cmd.Flags().Uint64Var(&cfg.Seed, "seed", 0, "random seed, to repeat a run")
 	return cmd
 }

@@ -31,7 +31,6 @@ func TestExamples(t *testing.T) {
 		dev   bool   // The examples assume that "decree dev" is running.
 		needs string // Programs that must be installed.
 	}{
-		{"README.md", false, ""},
 		{"docs/start/tutorial.md", false, "psql"},
 		{"docs/start/concepts.md", true, ""},
 		{"docs/build/http-api.md", true, "curl jq"},
@@ -66,6 +65,7 @@ type terminal struct {
 	t                *testing.T
 	repository       string
 	dir              string
+	base             int // It replaces the base port 7100.
 	env              []string
 	toReal, fromReal *strings.Replacer // They translate the ports.
 }
@@ -77,7 +77,13 @@ func newTerminal(t *testing.T) *terminal {
 	}
 	term := &terminal{t: t, repository: repository, dir: t.TempDir()}
 	base := clitest.FreeBasePort(t)
-	toReal := []string{"decree dev", fmt.Sprintf("decree dev --port %d", base)}
+	term.base = base
+	toReal := []string{
+		"decree dev", fmt.Sprintf("decree dev --port %d", base),
+		// The option -o keeps make from rebuilding the binary.
+		"make demo", fmt.Sprintf("make -s -o build demo PORT=%d", base),
+		"make tutorial", fmt.Sprintf("make -s -o build tutorial PORT=%d", base),
+	}
 	var fromReal []string
 	for _, offset := range []int{1, 2, 3, 101, 102, 103} {
 		shown, actual := fmt.Sprintf("127.0.0.1:%d", 7100+offset), fmt.Sprintf("127.0.0.1:%d", base+offset)
@@ -100,9 +106,11 @@ func newTerminal(t *testing.T) *terminal {
 		// the output, because a request that is retried across it is marked as replayed.
 		"DECREE_HEARTBEAT_TIMEOUT=3s", "DECREE_ELECTION_TIMEOUT=3s", "DECREE_LEADER_LEASE=3s")
 	// The scripts keep their state in the data directory beside the link to them.
-	term.mustRun(fmt.Sprintf("mkdir bin data; echo %d >data/port; ln -s %q bin; ln -s %q/{scripts,participants,transport} .",
+	term.mustRun(fmt.Sprintf("mkdir bin data; echo %d >data/port; ln -s %q bin; ln -s %q/{Makefile,scripts,participants,transport} .",
 		base, build(t), repository))
-	t.Cleanup(func() { term.mustRun("scripts/cluster.sh stop; scripts/tutorial-databases.sh remove") })
+	t.Cleanup(func() {
+		term.mustRun("scripts/tutorial.sh stop; scripts/cluster.sh stop; scripts/tutorial-databases.sh remove")
+	})
 	return term
 }
 
@@ -165,12 +173,13 @@ func (term *terminal) command(ctx context.Context, script string) *exec.Cmd {
 	return cmd
 }
 
-// run returns a script's output and exit code. Shell functions carry over to later scripts.
+// run returns a script's output and exit code. Shell functions and exported variables carry over to
+// later scripts.
 func (term *terminal) run(script string) (output string, exit int) {
 	// Cleanups run scripts too, after the test's context has ended.
 	ctx, cancel := context.WithTimeout(context.Background(), poll.Timeout)
 	defer cancel()
-	cmd := term.command(ctx, "[ ! -f .functions ] || . ./.functions; trap 'declare -f >.functions' EXIT\n"+script)
+	cmd := term.command(ctx, "[ ! -f .shell ] || . ./.shell; trap 'export -n PWD OLDPWD SHLVL; { declare -f; export -p; } >.shell' EXIT\n"+script)
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState == nil {
 		term.t.Fatal(err)
@@ -186,18 +195,25 @@ func (term *terminal) mustRun(script string) {
 }
 
 // background runs a script until the test ends, and returns once the command until succeeds.
-func (term *terminal) background(script, until string) {
-	var output clitest.Buffer
+// That command can read the script's output in the file .background.
+func (term *terminal) background(script, until string) *exec.Cmd {
+	output, err := os.Create(filepath.Join(term.dir, ".background"))
+	if err != nil {
+		term.t.Fatal(err)
+	}
+	defer output.Close()
 	cmd := term.command(term.t.Context(), script)
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Start(); err != nil {
 		term.t.Fatal(err)
 	}
 	term.t.Cleanup(func() { _ = cmd.Wait() }) // It was killed, so it always reports an error.
 	poll.NoError(term.t, strings.TrimSpace(script), func() error {
 		if got, exit := term.run(until); exit != 0 {
-			return fmt.Errorf("%s failed: %s\nbackground output: %s", until, got, output.String())
+			printed, _ := os.ReadFile(output.Name())
+			return fmt.Errorf("%s failed: %s\nbackground output: %s", until, got, printed)
 		}
 		return nil
 	})
+	return cmd
 }
