@@ -42,6 +42,25 @@ func benchmarkApply(b *testing.B, batch, kept int) {
 	}
 }
 
+// BenchmarkApplyWithHistory also stores the transactions on disk, 64 in each entry and about 10,000
+// in each second of cluster time. The time includes encoding the entries.
+func BenchmarkApplyWithHistory(b *testing.B) {
+	const batch = 64
+	j := newJournal(b)
+	j.must(RaiseLevel{Level: LevelChecksums})
+	if err := j.m.OpenHistory(HistoryOptions{Dir: b.TempDir()}); err != nil {
+		b.Fatal(err)
+	}
+	defer j.m.CloseHistory()
+	for n := 0; n < b.N; n += batch {
+		j.now = j.now.Add(6 * time.Millisecond)
+		j.m.ApplyBatch(j.transactions(b, n, batch))
+	}
+	if got := j.m.Stats(); got.Unfinished != 0 || got.Retained < b.N {
+		b.Fatalf("%+v", got)
+	}
+}
+
 // filled is a machine that holds n finished transactions.
 func filled(b *testing.B, n int) *journal {
 	b.Helper()

@@ -37,7 +37,8 @@ func (m *Machine) OpenHistory(o HistoryOptions) error {
 		o.FS = vfs.Default
 	}
 	store, err := history.Open(history.Options{
-		FS: o.FS, Dir: o.Dir, Logger: m.log.Named("history"), Fail: func(err error) { m.stop(storeFailed(err)) },
+		FS: o.FS, Dir: o.Dir, Logger: m.log.Named("history"), Terms: appendTerms,
+		Fail: func(err error) { m.stop(storeFailed(err)) },
 	})
 	if err != nil {
 		return storeFailed(err)
@@ -127,6 +128,7 @@ func (m *Machine) moveToDisk(commands int) error {
 	if err := s.store.Put(records, s.index); err != nil {
 		return err
 	}
+	s.store.Applied(s.index, len(records))
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s.stored.index = s.index

@@ -166,6 +166,9 @@ var (
 func sameReads(t tester, got, want *Machine) {
 	t.Helper()
 	sameTransactions(t, "the list", listAll(got, Query{}), listAll(want, Query{}))
+	for _, q := range []Query{{States: []txn.State{txn.Aborted}}, {Participant: "bank"}} {
+		sameTransactions(t, fmt.Sprintf("the list for %+v", q), listAll(got, q), listAll(want, q))
+	}
 	for _, key := range someKeys {
 		sameTransactions(t, "the runs of "+key, listAll(got, Query{Key: key}), listAll(want, Query{Key: key}))
 		sameTransactions(t, "the last runs of "+key, got.LastRuns(key), want.LastRuns(key))

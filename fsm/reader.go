@@ -53,11 +53,11 @@ func (r reader) resolve(i item) (_ *txn.Transaction, err error) {
 }
 
 // descendStored yields the transactions on disk up to an id, from the greatest, and sets *err when
-// it ends.
-func (r reader) descendStored(from txn.TxID, err *error) iter.Seq[item] {
+// it ends. If there are terms, it skips most transactions that have none of them.
+func (r reader) descendStored(from txn.TxID, terms []history.Term, err *error) iter.Seq[item] {
 	return func(yield func(item) bool) {
 		if r.view.Index > 0 {
-			*err = r.store.Descend(r.view, from, func(stored history.Record) bool {
+			*err = r.store.Descend(r.view, from, terms, func(stored history.Record) bool {
 				return yield(item{id: stored.ID, record: bytes.Clone(stored.Data), expiry: stored.Expires})
 			})
 		}

@@ -43,6 +43,9 @@ func (m *Machine) Restore(from io.ReadCloser) error {
 	s.store = store
 	m.replaceState(s)
 	m.snapshotIsDurable(store, s.cluster.Forgotten, s.contents())
+	if store != nil && !m.frozen {
+		store.UpdatePostings(s.stored.index)
+	}
 	m.log.Info("restored a snapshot", "index", s.index, "epoch", s.cluster.Epoch,
 		"transactions", m.Stats().Retained, "unfinished", s.unfinished, "participants", len(s.participants))
 	return nil

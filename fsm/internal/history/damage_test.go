@@ -51,7 +51,7 @@ func newFixture(t *testing.T, fs vfs.FS) *fixture {
 }
 
 func (f *fixture) open() (err error) {
-	f.Store, err = Open(Options{FS: f.fs, Dir: "history", Logger: hclog.NewNullLogger(), Fail: func(err error) { f.failure.Store(&err) }})
+	f.Store, err = Open(Options{FS: f.fs, Dir: "history", Logger: hclog.NewNullLogger(), Terms: lastDigit, Fail: func(err error) { f.failure.Store(&err) }})
 	return err
 }
 

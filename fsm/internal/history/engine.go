@@ -21,10 +21,12 @@ import (
 // These sizes bound the store's memory, whatever the size of the history. Pebble counts memtables
 // against the cache.
 const (
-	recordsMemtable = 4 << 20
-	recordsCache    = 3 * recordsMemtable
-	keysMemtable    = 1 << 20 // for deletions; new keys collect in recentKeys
-	keysCache       = 2*keysMemtable + 16<<20
+	recordsMemtable  = 4 << 20
+	recordsCache     = 3 * recordsMemtable
+	keysMemtable     = 1 << 20 // for deletions; new keys collect in recentKeys
+	keysCache        = 2*keysMemtable + 16<<20
+	postingsMemtable = 1 << 20
+	postingsCache    = 3 * postingsMemtable
 	// filteredKeyBytes is the size of the keys database up to which its bloom filters, about a
 	// twentieth of it, fit in the cache.
 	filteredKeyBytes = 20 * (keysCache - 2*keysMemtable) * 3 / 4
@@ -89,6 +91,12 @@ func keysOptions(o Options, h *health, size *atomic.Int64) *pebble.Options {
 		limit *= 10 // each level is a tenth of the one below
 	}
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
+	return opts
+}
+
+func postingsOptions(o Options, h *health) *pebble.Options {
+	opts := commonOptions(o, h)
+	opts.MemTableSize, opts.CacheSize = postingsMemtable, postingsCache
 	return opts
 }
 

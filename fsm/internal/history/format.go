@@ -3,6 +3,7 @@ package history
 import (
 	"encoding/binary"
 	"fmt"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -15,6 +16,11 @@ import (
 //	records/  a range key at byte 0xff         ->  the synced index, as a varint
 //	keys/     txid[8:], txid[6:8], txid[:6]    ->  nothing
 //	keys/     a zero byte                      ->  the synced index and syncState.deleted, as varints
+//	postings/ 1, term (8), last (6), last - first (1), expires in seconds (varint)  ->  nothing
+//	postings/ a zero byte                      ->  the log index that the postings cover, as a varint
+//
+// The postings belong to no level: each node derives its own, and older releases ignore the folder.
+// A change to their format or to the terms needs a new folder name.
 //
 // Release 7435bc2 ignores the range key and the second varint, and writes neither.
 //
@@ -24,8 +30,9 @@ import (
 // A txid has a second record when an abort of unknown content later adopts branches, or when an
 // expired txid is decided again. The record with the greatest visible index counts.
 const (
-	recordsDir = "records"
-	keysDir    = "keys"
+	recordsDir  = "records"
+	keysDir     = "keys"
+	postingsDir = "postings"
 
 	idBytes        = len(txn.TxID{})
 	recordKeyBytes = idBytes + 8
@@ -41,6 +48,11 @@ const (
 	// The range key lies after all txids, next to the newest records. At the other end it would make
 	// every new table overlap all older ones.
 	syncedFrom, syncedTo = "\xff", "\xff\x00"
+
+	coveredKey    = "\x00"
+	postingPrefix = 1
+	// The offsets in a posting's key of the span's last millisecond, its length and the expiry.
+	postingLastAt, postingLengthAt, postingExpiresAt = 9, 15, 16
 )
 
 func recordKey(id txn.TxID, index uint64) []byte {
@@ -95,8 +107,39 @@ func parseRunKey(key []byte) (id txn.TxID, err error) {
 }
 
 // firstKeyAfter is greater than the key of every record whose id is not later than t.
-func firstKeyAfter(t txn.Time) []byte {
+func firstKeyAfter(t txn.Time) []byte { return firstKeyAt(t.Std().UnixMilli() + 1) }
+
+// firstKeyAt is greater than the key of every record whose id is before a millisecond.
+func firstKeyAt(millis int64) []byte {
 	var id txn.TxID
-	binary.BigEndian.PutUint64(id[:], uint64(t.Std().UnixMilli()+1)<<16)
+	binary.BigEndian.PutUint64(id[:], uint64(millis)<<16)
 	return recordKey(id, 0)
 }
+
+// millisOf reads a timestamp of 48 bits, as at the start of a txid.
+func millisOf(b []byte) int64 { return int64(binary.BigEndian.Uint64(b) >> 16) }
+
+// appendPosting rounds the expiry up to a second.
+func appendPosting(b []byte, p posting) []byte {
+	b = binary.BigEndian.AppendUint64(append(b, postingPrefix), uint64(p.term))
+	b = binary.BigEndian.AppendUint64(b, uint64(p.last)<<16|uint64(p.last-p.first)<<8)
+	return binary.AppendUvarint(b[:len(b)-1], uint64(p.expires/txn.Time(time.Second))+1)
+}
+
+func parsePosting(key []byte) posting {
+	last := millisOf(key[postingLastAt:])
+	seconds, _ := binary.Uvarint(key[postingExpiresAt:])
+	return posting{
+		term:    Term(binary.BigEndian.Uint64(key[1:])),
+		span:    span{last - int64(key[postingLengthAt]), last},
+		expires: txn.Time(seconds) * txn.Time(time.Second),
+	}
+}
+
+// postingsFrom sorts between a term's postings that end before a millisecond and its others.
+func postingsFrom(term Term, millis int64) []byte {
+	return appendPosting(nil, posting{term: term, span: span{millis, millis}})[:postingLengthAt]
+}
+
+// termEnd sorts directly after all postings of a term.
+func termEnd(term Term) []byte { return postingsFrom(term, 1<<48-1) }

@@ -3,6 +3,7 @@ package history
 import (
 	"bytes"
 	"fmt"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -29,29 +30,67 @@ func (s *Store) Get(v View, id txn.TxID) (data []byte, err error) {
 	return data, err
 }
 
+// missesPerVisit is how many records without the terms Descend reads for each one that it visits.
+// Reading them takes about as long as the caller needs to decode one.
+const missesPerVisit = 16
+
 // Descend visits the transactions of a view whose id is at most from, the greatest first, until
-// visit returns false. It includes expired ones, so that the caller can bound its work. The record's data is valid only during the call, which must not use the
-// store.
-func (s *Store) Descend(v View, from txn.TxID, visit func(Record) bool) error {
+// visit returns false. If there are terms, it skips most transactions that have none of them. It
+// includes some of those, and expired ones, so that the caller can bound its work. The record's data
+// is valid only during the call, which must not use the store.
+func (s *Store) Descend(v View, from txn.TxID, terms []Term, visit func(Record) bool) error {
 	if v.Index == 0 {
 		return nil
 	}
 	return s.iterate(s.records, &pebble.IterOptions{UpperBound: recordKey(from, v.Index+1)}, func(it *pebble.Iterator) error {
-		var last txn.TxID
-		for it.Last(); it.Valid(); it.Prev() {
-			r, err := recordAt(it)
-			if err != nil {
+		if len(terms) == 0 {
+			return descend(it, v, func(int64) (span, error) { return span{0, unknownSpan.last}, nil }, visit)
+		}
+		q, err := s.newSearch(v, terms)
+		defer q.close()
+		if err != nil {
+			return err
+		}
+		var has []Term
+		misses := 0
+		return descend(it, v, q.next, func(r Record) bool {
+			has = s.opts.Terms(has[:0], r.Data)
+			if slices.ContainsFunc(terms, func(t Term) bool { return slices.Contains(has, t) }) {
+				return visit(r)
+			}
+			misses++
+			return misses%missesPerVisit != 0 || visit(r)
+		})
+	})
+}
+
+// descend visits the latest version of each transaction in the spans that next returns. All
+// versions of a transaction are in the same millisecond, so a span never separates them.
+func descend(it *pebble.Iterator, v View, next func(at int64) (span, error), visit func(Record) bool) error {
+	var last txn.TxID
+	within := unknownSpan
+	for it.Last(); it.Valid(); {
+		r, err := recordAt(it)
+		if err != nil {
+			return err
+		}
+		if at := millisOf(r.ID[:]); at < within.first {
+			if within, err = next(at); within == noSpan {
 				return err
 			}
-			if r.Index > v.Index || r.ID == last {
-				continue // a later or an earlier version of the transaction
+			if within.last < at {
+				it.SeekLT(firstKeyAt(within.last + 1))
+				continue
 			}
+		}
+		if r.Index <= v.Index && r.ID != last { // otherwise it is a later or an earlier version
 			if last = r.ID; !visit(r) {
 				break
 			}
 		}
-		return nil
-	})
+		it.Prev()
+	}
+	return nil
 }
 
 // walk visits the records of a view that were stored after a log index, by id. It calls pause after

@@ -12,6 +12,8 @@
 // The store does not trust its files. When it opens, it checks how far each database is complete
 // (synced.go). Streams and a background scrub compare the records with the replicated [Checksums].
 //
+// Each node also derives an index for filtered lists from its records (postings.go).
+//
 // fsm/DESIGN.md has the reasons and the rejected alternatives.
 package history
 
@@ -59,6 +61,8 @@ type Options struct {
 	// Fail is called, from any goroutine, when background work meets an error that it cannot
 	// retry. It should end the process.
 	Fail func(error)
+	// Terms appends the terms of a record's data. It is called from several goroutines.
+	Terms func(terms []Term, data []byte) []Term
 }
 
 // ErrClosed is returned by every call after Close.
@@ -95,6 +99,7 @@ type Store struct {
 	measuring             sync.Mutex   // held by Bytes
 	recordBytes, keyBytes atomic.Int64 // as Bytes last measured them
 
+	postings postings
 	sweeper
 }
 
@@ -127,6 +132,9 @@ func Open(o Options) (_ *Store, err error) {
 	if err := errors.Join(syncDir(o.FS, o.FS.PathDir(o.Dir)), s.loadSynced(), s.loadNewest()); err != nil {
 		return nil, err
 	}
+	if err := s.postings.open(o); err != nil {
+		return nil, err
+	}
 	s.Bytes()
 	opened := time.Now()
 	s.running, s.stop = context.WithCancel(context.Background())
@@ -140,6 +148,7 @@ func Open(o Options) (_ *Store, err error) {
 		return s.maintainFilter()
 	})
 	s.background(s.keysDue, func() error { return s.flushKeys(0) })
+	s.background(s.postings.wake, s.maintainPostings)
 	return s, nil
 }
 
@@ -205,7 +214,7 @@ func (s *Store) loadNewest() error {
 // lost; the log replays it.
 func (s *Store) Close() error {
 	s.stop()
-	if s.health.waiting.Load() > 0 {
+	if s.health.waiting.Load() > 0 || s.postings.health.waiting.Load() > 0 {
 		// Pebble would wait for that write too. Its files are as safe as after a crash.
 		return fmt.Errorf("close the history: %w", syscall.ENOSPC)
 	}
@@ -221,7 +230,7 @@ func (s *Store) Close() error {
 }
 
 func (s *Store) closeDatabases() (err error) {
-	for _, db := range []*pebble.DB{s.records, s.keys} {
+	for _, db := range []*pebble.DB{s.records, s.keys, s.postings.db} {
 		if db != nil {
 			err = errors.Join(err, db.Close())
 		}
@@ -343,9 +352,12 @@ func (s *Store) Bytes() int64 {
 			s.recordBytes.Store(tableBytes(s.records))
 			s.keyBytes.Store(tableBytes(s.keys))
 		}
+		if s.postings.health.stale.Swap(false) {
+			s.postings.bytes.Store(tableBytes(s.postings.db))
+		}
 		return nil
 	})
-	return s.recordBytes.Load() + s.keyBytes.Load()
+	return s.recordBytes.Load() + s.keyBytes.Load() + s.postings.bytes.Load()
 }
 
 // tableBytes does not use Pebble's metrics, which wait for a write to the manifest.

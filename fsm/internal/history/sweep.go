@@ -100,6 +100,7 @@ func (s *Store) sweep() error {
 		return fmt.Errorf("free the space of expired history: %w", err)
 	}
 	s.done = before
+	async.Signal(s.postings.wake)
 	return nil
 }
 

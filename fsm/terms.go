@@ -1,0 +1,109 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/decree-tx/decree/fsm/internal/history"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// The history store indexes a finished transaction under one term for each filter that selects it:
+// its state, with its owner or any owner, and with one of its participants or any participant. A
+// combination of filters is then as fast as one, even if each of them alone matches often.
+
+// termOf hashes a filter, in which an empty owner or participant means any. Terms are stored on
+// disk, so the hash must not change.
+func termOf(state txn.State, owner, participant []byte) history.Term {
+	var buf [256]byte
+	b := append(append(buf[:0], byte(state)), owner...)
+	return history.Term(xxhash.Sum64(append(append(b, 0), participant...)))
+}
+
+// terms returns the terms of which a transaction on disk must have one to be selected. It returns
+// none if the query selects all of them.
+func (q Query) terms() (terms []history.Term) {
+	for _, state := range []txn.State{txn.Committed, txn.Aborted} {
+		if len(q.States) == 0 || slices.Contains(q.States, state) {
+			terms = append(terms, termOf(state, []byte(q.Owner.String()), []byte(q.Participant)))
+		}
+	}
+	if len(terms) == 2 && !q.Owner.Known() && q.Participant == "" {
+		return nil
+	}
+	return terms
+}
+
+// The numbers of the fields in fsm.proto that terms are made of.
+const (
+	recordTransactionField   = 3
+	transactionStateField    = 2
+	transactionBranchesField = 5
+	transactionOwnerField    = 11
+	branchParticipantField   = 1
+)
+
+// appendTerms appends the terms of an encoded transaction. It picks their fields from the record,
+// because decoding all of it takes several times as long.
+func appendTerms(terms []history.Term, record []byte) []history.Term {
+	var (
+		state txn.State
+		owner []byte
+		buf   [8][]byte
+	)
+	participants := buf[:1] // the first is any participant
+	for rest := firstField(record, recordTransactionField); len(rest) > 0; {
+		var number protowire.Number
+		var value []byte
+		switch number, value, rest = nextField(rest); number {
+		case transactionStateField:
+			n, _ := protowire.ConsumeVarint(value)
+			state = txn.State(n)
+		case transactionBranchesField:
+			participants = append(participants, firstField(value, branchParticipantField))
+		case transactionOwnerField:
+			owner = value
+		}
+	}
+	for _, participant := range participants {
+		terms = append(terms, termOf(state, nil, participant))
+		if len(owner) > 0 {
+			terms = append(terms, termOf(state, owner, participant))
+		}
+	}
+	return terms
+}
+
+// nextField splits off the first field of an encoded message. The value has no length prefix. It
+// returns zeros if the message is malformed.
+func nextField(message []byte) (number protowire.Number, value, rest []byte) {
+	number, kind, tag := protowire.ConsumeTag(message)
+	if tag < 0 {
+		return 0, nil, nil
+	}
+	rest = message[tag:]
+	var size int
+	if kind == protowire.BytesType {
+		value, size = protowire.ConsumeBytes(rest)
+	} else if size = protowire.ConsumeFieldValue(number, kind, rest); size >= 0 {
+		value = rest[:size]
+	}
+	if size < 0 {
+		return 0, nil, nil
+	}
+	return number, value, rest[size:]
+}
+
+// firstField returns the value of a field in an encoded message, or nil if it has none.
+func firstField(message []byte, want protowire.Number) []byte {
+	for len(message) > 0 {
+		number, value, rest := nextField(message)
+		if number == want {
+			return value
+		}
+		message = rest
+	}
+	return nil
+}
