@@ -27,6 +27,7 @@ func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRe
 	if !leading && hops(ctx) == 0 {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewTimelinesClient, decreev1.TimelinesClient.GetTimeline, req)); err == nil {
 			answer.Recordings = merged(answer.GetRecordings(), s.recordings(id))
+			s.addOwner(answer.GetTransaction())
 			return answer, nil
 		}
 	}

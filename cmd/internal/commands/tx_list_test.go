@@ -74,3 +74,24 @@ func TestListOfAStuckTransaction(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestListShowsOwnersOnlyIfThereAreAny(t *testing.T) {
+	for owner, want := range map[string]string{
+		"":            "TXID KEY STATE BRANCHES STAGED TOOK DETAIL",
+		"client/shop": "TXID KEY STATE BRANCHES STAGED TOOK OWNER DETAIL",
+	} {
+		node := &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID, Key: "order-1", Owner: owner}}}
+		header, row, _ := strings.Cut(run(t, node, "", "tx", "list").stdout, "\n")
+		if strings.Join(strings.Fields(header), " ") != want || owner != "" && strings.Index(row, owner) != strings.Index(header, "OWNER") {
+			t.Errorf("with the owner %q:\n%s\n%s", owner, header, row)
+		}
+	}
+}
+
+func TestShowNamesTheOwner(t *testing.T) {
+	node := &fakeNode{timeline: someTimeline()}
+	node.timeline.Transaction.Owner = "client/shop"
+	if got := run(t, node, "", "tx", "show", someTxID).stdout; !strings.Contains(strings.Join(strings.Fields(got), " "), "owner client/shop") {
+		t.Error(got)
+	}
+}

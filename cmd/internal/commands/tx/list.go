@@ -176,21 +176,8 @@ func list(ctx context.Context, env *cli.Env, c *client.Client, f *listFlags, lim
 			env.Out.Linef("%s", t.GetTxid())
 		}
 	default:
-		header := []string{"TXID", "STATE", "BRANCHES", "STAGED", "TOOK", "DETAIL"}
-		keyed := slices.ContainsFunc(found, func(t *decreev1.Transaction) bool { return t.GetKey() != "" })
-		if keyed {
-			header = slices.Insert(header, 1, "KEY")
-		}
 		addFailures(ctx, c, found)
-		var rows [][]string
-		for _, t := range found {
-			row := transactionRow(t)
-			if keyed {
-				row = slices.Insert(row, 1, t.GetKey())
-			}
-			rows = append(rows, row)
-		}
-		env.Out.Table(header, rows)
+		env.Out.Table(transactionTable(found))
 		if more {
 			env.Out.Linef("... and more; see --limit")
 		}
@@ -212,6 +199,27 @@ func warnOfUnregistered(ctx context.Context, env *cli.Env, c *client.Client, par
 		warning += "; did you mean " + near + "?"
 	}
 	env.Warn(warning)
+}
+
+// transactionTable has the columns KEY and OWNER only if a transaction has a value for them. OWNER
+// comes just before the free text, so that scripts find the other columns in their usual places.
+func transactionTable(found []*decreev1.Transaction) (header []string, rows [][]string) {
+	header = []string{"TXID", "STATE", "BRANCHES", "STAGED", "TOOK", "DETAIL"}
+	for _, t := range found {
+		rows = append(rows, transactionRow(t))
+	}
+	insert := func(at int, name string, value func(*decreev1.Transaction) string) {
+		if !slices.ContainsFunc(found, func(t *decreev1.Transaction) bool { return value(t) != "" }) {
+			return
+		}
+		header = slices.Insert(header, at, name)
+		for i, t := range found {
+			rows[i] = slices.Insert(rows[i], at, value(t))
+		}
+	}
+	insert(len(header)-1, "OWNER", (*decreev1.Transaction).GetOwner)
+	insert(1, "KEY", (*decreev1.Transaction).GetKey)
+	return header, rows
 }
 
 func transactionRow(t *decreev1.Transaction) []string {

@@ -125,6 +125,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	lines := []string{
 		"txid", t.GetTxid(),
 		"key", t.GetKey(),
+		"owner", t.GetOwner(),
 		"state", stateText(t.GetState()),
 		"kind", kind,
 		"timeout", t.GetTimeout().AsDuration().String(),
