@@ -256,6 +256,8 @@ func hintFor(err error) string {
 		return "pass the cluster's CA with --ca, and authenticate with --cert and --key, or with --token-file (DECREE_CA, DECREE_CERT, ...)"
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "gRPC has another"):
 		return "" // the error says it all
+	case strings.Contains(err.Error(), `received unexpected content-type "application/json"`):
+		return "this is an HTTP port that does not serve gRPC; use the node's grpc_addr, whose port is 7101 by default"
 	case errors.Is(err, client.ErrUnavailable):
 		return "is a cluster running at these endpoints? (--endpoints, DECREE_ENDPOINTS)"
 	default:
