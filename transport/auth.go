@@ -239,6 +239,9 @@ func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 		return nil, err
 	}
 	defer a.pass.Leave()
+	if err := g.checkGrant(a.who, req); err != nil {
+		return nil, refuse(err, "")
+	}
 	return handler(asCaller(ctx, a.who), req)
 }
 

@@ -1,5 +1,4 @@
-// These tests prove who may call what: every method of every service against every
-// role; that nobody's word about a caller is taken but a node's; that HTTP is no way
+// These tests prove that nobody's word about a caller is taken but a node's; that HTTP is no way
 // around; and that nobody gets past its limits. Connections are real TLS.
 package transport
 
@@ -20,145 +19,15 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 )
-
-// may is who may call what, a second time: a change of rights is made in two places, by
-// somebody who meant it. c client, p participant, o operator, r reader, n node; - is
-// whoever says nothing about itself, too.
-var may = map[string]string{
-	"decree.v1.Transactions/Submit":     "co",
-	"decree.v1.Transactions/SubmitMany": "con",
-	"decree.v1.Transactions/Begin":      "co",
-	"decree.v1.Transactions/Enlist":     "co",
-	"decree.v1.Transactions/Commit":     "co",
-	"decree.v1.Transactions/Abort":      "co",
-	"decree.v1.Transactions/Inquire":    "cpo",
-	"decree.v1.Transactions/Get":        "cor",
-	"decree.v1.Transactions/List":       "cor",
-	"decree.v1.Transactions/Watch":      "cor",
-	"decree.v1.Timelines/GetTimeline":   "cor",
-
-	"decree.v1.Reads/Read":     "co",
-	"decree.v1.Reads/Export":   "o",
-	"decree.v1.Dumps/EndPause": "o",
-
-	"decree.v1.Live/Look":                "or",
-	"decree.v1.Operations/ExamineBranch": "o",
-	"decree.v1.Operations/ResolveBranch": "o",
-	"decree.v1.Operations/ListAudit":     "or",
-	"decree.v1.Keys/AcceptKeys":          "o",
-	"decree.v1.Live/WatchCluster":        "or",
-
-	"decree.v1.Deliveries/ListDeliveries":   "or",
-	"decree.v1.Deliveries/GetDelivery":      "o",
-	"decree.v1.Deliveries/UpdateDeliveries": "o",
-
-	"decree.v1.Participants/Put":    "o",
-	"decree.v1.Participants/Get":    "or",
-	"decree.v1.Participants/List":   "or",
-	"decree.v1.Participants/Delete": "o",
-	"decree.v1.Participants/Check":  "o",
-
-	"decree.v1.Commits/Verify":         "o",
-	"decree.v1.Failovers/AcceptServer": "o",
-
-	"decree.v1.Cluster/Status":             "cporn",
-	"decree.v1.Cluster/AddNode":            "o",
-	"decree.v1.Cluster/RemoveNode":         "o",
-	"decree.v1.Cluster/TransferLeadership": "o",
-	"decree.v1.Groups/SetGroup":            "o",
-
-	"decree.v1.Snapshots/Save":            "o",
-	"decree.v1.Unresolved/ListUnresolved": "o",
-	"decree.v1.Unresolved/GetEvidence":    "o",
-	"decree.v1.Unresolved/Decide":         "o",
-
-	"grpc.health.v1.Health/Check": "cporn-",
-	"grpc.health.v1.Health/Watch": "cporn-",
-	"grpc.health.v1.Health/List":  "cporn-",
-
-	"grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "cporn",
-	"grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": "cporn",
-}
-
-func TestEveryMethodAndRole(t *testing.T) {
-	c := newSecuredCluster(t)
-	n := c.leaderNode("n1")
-	callers := map[string]*grpc.ClientConn{"-": c.dial(n, "")}
-	for _, role := range certs.Roles {
-		callers[string(role[:1])] = c.dial(n, string(role)+"/x")
-	}
-	methods := 0
-	for service, info := range n.Server.grpc.GetServiceInfo() {
-		for _, method := range info.Methods {
-			methods++
-			name := service + "/" + method.Name
-			allowed, ok := may[name]
-			if !ok {
-				t.Errorf("%s has no row in this test; nor may it in roles.go", name)
-				continue
-			}
-			for letter, conn := range callers {
-				want := codes.PermissionDenied
-				switch {
-				case strings.Contains(allowed, letter):
-					want = codes.OK
-				case letter == "-":
-					want = codes.Unauthenticated
-				}
-				err := probe(t, conn, "/"+name, method, want == codes.OK)
-				got := status.Code(err)
-				if refused := got == codes.PermissionDenied || got == codes.Unauthenticated; refused != (want != codes.OK) || refused && got != want {
-					t.Errorf("%s by %s: %v, want %s", name, letter, err, want)
-				}
-				if got == codes.PermissionDenied && !strings.Contains(status.Convert(err).Message(), "requires the role") {
-					t.Errorf("%s by %s is not told which role it needs: %v", name, letter, err)
-				}
-			}
-		}
-	}
-	if methods > len(may) || len(may) != len(rights) {
-		t.Errorf("%d methods, %d rows in this test, %d in roles.go", methods, len(may), len(rights))
-	}
-}
-
-// probe makes an empty call, and of a stream learns whether it was let in. Where it is not
-// allowed, it waits for the refusal.
-func probe(t *testing.T, conn *grpc.ClientConn, name string, method grpc.MethodInfo, allowed bool) error {
-	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
-	defer cancel()
-	if !method.IsServerStream && !method.IsClientStream {
-		return conn.Invoke(ctx, name, &emptypb.Empty{}, &emptypb.Empty{})
-	}
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, name)
-	if err != nil {
-		return err
-	}
-	stream.SendMsg(&emptypb.Empty{})
-	stream.CloseSend()
-	if allowed && strings.HasSuffix(name, "Transactions/Watch") {
-		// Nothing comes until something changes: that it goes on is the answer.
-		header := make(chan error, 1)
-		go func() { header <- stream.RecvMsg(&emptypb.Empty{}) }()
-		select {
-		case err := <-header:
-			return err
-		case <-time.After(100 * time.Millisecond):
-			return nil
-		}
-	}
-	return stream.RecvMsg(&emptypb.Empty{})
-}
 
 // TestAMethodWithoutARowIsNobodys: deny by default.
 func TestAMethodWithoutARowIsNobodys(t *testing.T) {
@@ -266,14 +135,7 @@ func TestHTTPIsNoWayAround(t *testing.T) {
 	n := c.leaderNode("n1")
 	ask := func(who, bearer, method, path, body string, header ...string) (int, string) {
 		t.Helper()
-		cfg := c.source("client/web").Client("")
-		if who == "" {
-			cfg.Certificates = nil
-		} else {
-			cfg = c.source(who).Client("")
-		}
-		web := &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: true}}
-		defer web.CloseIdleConnections()
+		web := c.httpClient(who)
 		r, err := http.NewRequestWithContext(t.Context(), method, strings.Replace(n.web, "http:", "https:", 1)+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)

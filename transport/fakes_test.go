@@ -104,7 +104,11 @@ func (c *fakeCoordinator) Submit(ctx context.Context, s coordinator.Submission) 
 
 func (c *fakeCoordinator) Open(ctx context.Context, o coordinator.Opening) (coordinator.Result, error) {
 	if c.begin == nil {
-		return coordinator.Result{Transaction: &txn.Transaction{ID: o.ID, State: txn.Active, Interactive: true, Timeout: o.Timeout}}, nil
+		tx := &txn.Transaction{ID: o.ID, State: txn.Active, Interactive: true, Timeout: o.Timeout}
+		for _, name := range o.External {
+			tx.Branches = append(tx.Branches, txn.Branch{Participant: name, External: true})
+		}
+		return coordinator.Result{Transaction: tx}, nil
 	}
 	tx, err := c.begin(ctx, o.ID, o.Timeout)
 	return coordinator.Result{Transaction: tx}, err

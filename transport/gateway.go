@@ -37,15 +37,20 @@ const (
 	httpMaxHeader     = 32 << 10
 )
 
+// publicRoutes returns the routes that need no identity, by their patterns.
+func (s *Server) publicRoutes() map[string]http.HandlerFunc {
+	public := map[string]http.HandlerFunc{"GET /healthz": s.healthz, "GET /readyz": s.readyz, "GET /v1/openapi.json": serveOpenAPI}
+	if s.cfg.Page != nil {
+		public["GET /{$}"], public["GET /ui/"] = s.cfg.Page.ServeHTTP, s.cfg.Page.ServeHTTP
+	}
+	return public
+}
+
 // newHTTP makes the HTTP server.
 func (s *Server) newHTTP() *http.Server {
 	root := http.NewServeMux()
-	root.HandleFunc("GET /healthz", s.healthz)
-	root.HandleFunc("GET /readyz", s.readyz)
-	root.HandleFunc("GET /v1/openapi.json", serveOpenAPI)
-	if s.cfg.Page != nil {
-		root.Handle("GET /{$}", s.cfg.Page)
-		root.Handle("GET /ui/", s.cfg.Page)
+	for pattern, handler := range s.publicRoutes() {
+		root.Handle(pattern, handler)
 	}
 	root.Handle("/", s.authenticated(http.HandlerFunc(s.serveAPI)))
 	server := &http.Server{

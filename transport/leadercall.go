@@ -85,6 +85,9 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 		}
 		f, after := judge(err)
 		switch {
+		case call.mayHaveRun && reasonOf(err) == reasonDenied:
+			// This leader's access file says nothing about what an earlier attempt did.
+			return giveUp(call, err)
 		case f == answered:
 			return none, err
 		case f == mayHaveRun:

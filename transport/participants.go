@@ -13,6 +13,7 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
@@ -63,7 +64,7 @@ func (s *registry) Put(ctx context.Context, req *decreev1.PutRequest) (*decreev1
 // is proposed: one that cannot be opened would stay in the log.
 func (s *registry) parseRegistration(p *decreev1.Participant) (participants.Registration, error) {
 	var bad invalidError
-	if !participantName.MatchString(p.GetName()) {
+	if !access.ParticipantName.MatchString(p.GetName()) {
 		bad.add(reasonInvalidRequest, "participant.name",
 			"invalid name %q: use up to 63 letters, digits, '.', '_' and '-', starting with a letter", p.GetName())
 	}

@@ -2,7 +2,6 @@ package transport
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"unicode/utf8"
 
@@ -16,9 +15,6 @@ import (
 
 // This file checks what can be checked without state. Any node does so before it forwards a
 // request, and reports all mistakes at once.
-
-// participantName is the rule of participants.proto.
-var participantName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]{0,62}$`)
 
 func (e *invalidError) add(reason, field, format string, args ...any) {
 	*e = append(*e, violation{reason: reason, field: field, text: fmt.Sprintf(format, args...)})

@@ -1,7 +1,9 @@
 package transport
 
 import (
+	"cmp"
 	"context"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -141,6 +143,15 @@ func (c *securedCluster) dial(n *testNode, who string, options ...grpc.DialOptio
 	}
 	c.t.Cleanup(func() { conn.Close() })
 	return conn
+}
+
+// httpClient is dial for the HTTP API.
+func (c *securedCluster) httpClient(who string) *http.Client {
+	c.t.Helper()
+	cfg := c.source(cmp.Or(who, "nobody/x")).Client("")
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: true}}
+	c.t.Cleanup(web.CloseIdleConnections)
+	return web
 }
 
 func beginning(id txn.TxID) *txn.Transaction {

@@ -205,7 +205,10 @@ func (c *streamCall) admit() (err error) {
 	if c.caller, err = g.submitter(from, c.submission.GetCaller()); err == nil && !from.node {
 		c.pass, err = g.enter(c.caller)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return g.checkGrant(c.caller, c.submission.GetRequest())
 }
 
 // start has this node's coordinator carry out the submission, if it leads. No goroutine

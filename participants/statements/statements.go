@@ -221,6 +221,16 @@ func (r *request) set(name string, value []byte) error {
 	return nil
 }
 
+// HasRawSQL reports whether a payload has a statement with SQL of its own. It reads the payload as
+// [Set.Parse] does, so a payload for which it returns false cannot run such a statement.
+func HasRawSQL(payload []byte) bool {
+	var r request
+	if input.EachField(payload, r.set) != nil {
+		return false
+	}
+	return r.SQL != "" || slices.ContainsFunc(r.statements, func(it item) bool { return it.SQL != "" })
+}
+
 // Parse reads a payload: {"statements": [...]}, or one statement alone. Its error
 // is a reason to vote no: the payload will not get better.
 func (s Set) Parse(payload []byte) ([]Statement, error) {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -199,6 +200,25 @@ func FuzzSet(f *testing.F) {
 			if err := checkSQL(s.SQL); err != nil || len(s.Args) > MaxArgs || checkRows(s.ExpectRows) != nil {
 				t.Fatalf("%+v passes: %v", s, err)
 			}
+		}
+	})
+}
+
+// FuzzHasRawSQL checks the detection against the parser that the drivers use.
+func FuzzHasRawSQL(f *testing.F) {
+	for _, seed := range []string{
+		`{"sql":"SELECT 1"}`, `{"SQL":"SELECT 1"}`, `{"\u0073ql":"SELECT 1"}`, "\ufeff" + `{"sql":"SELECT 1"}`, `{"sql":"","Sql":"SELECT 1"}`,
+		`{"Statements":[{"name":"a"},{"sQl":"SELECT 1"}]}`, `{"statements":[{"name":"a"}],"STATEMENTS":[{"sql":"SELECT 1"}]}`,
+		`{"name":"a"}`, `{"name":"a","sql":""}`, `{"statements":[{"name":"a"}]}`, `{"sql":1}`, `sql`,
+	} {
+		f.Add([]byte(seed))
+	}
+	set := Set{RawSQL: true, Catalogue: map[string]Entry{"a": {SQL: "SELECT 2"}}}
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		got := HasRawSQL(payload)
+		parsed, err := set.Parse(payload)
+		if want := slices.ContainsFunc(parsed, func(s Statement) bool { return s.Name == "" }); err == nil && got != want {
+			t.Errorf("HasRawSQL(%q) = %t, want %t", payload, got, want)
 		}
 	})
 }

@@ -6,6 +6,8 @@
 //	operator/ada  token=sha256:9f86d081...
 //	client/web    token=sha256:2c26b46b... rate=500 burst=1000 in-flight=200
 //	client/batch  rate=50                   # known by its certificate
+//	client/web    participants=orders,stock:catalogue
+//	client/*      participants=             # other clients may use no participant
 //
 // The file holds a token's SHA-256. That is enough, because a token is 32 random bytes
 // ([NewToken]) and not a password: nobody can try them all, and a slow hash would only make
@@ -63,6 +65,7 @@ type hash [sha256.Size]byte
 type table struct {
 	tokens map[hash]certs.Identity
 	limits map[certs.Identity]Limits
+	grants map[certs.Identity]Grant
 }
 
 // File holds the last valid content of an access file. A nil File has no tokens and no limits.
@@ -190,7 +193,7 @@ func NewToken(who certs.Identity) (token, line string) {
 // parse reads all lines, and reports everything that is wrong. It quotes no values, in case
 // somebody wrote a token in place of its hash.
 func parse(raw []byte) (*table, error) {
-	t := &table{tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{}}
+	t := &table{tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{}, grants: map[certs.Identity]Grant{}}
 	var problems []error
 	number := 0
 	for line := range strings.Lines(string(raw)) {
@@ -210,7 +213,11 @@ func parse(raw []byte) (*table, error) {
 // add adds one line.
 func (t *table) add(fields []string) error {
 	who, err := certs.Parse(fields[0])
-	if err != nil {
+	if who == otherClients {
+		if len(fields) != 2 || !strings.HasPrefix(fields[1], "participants=") {
+			return errOtherClients
+		}
+	} else if err != nil {
 		return err
 	}
 	var limits Limits
@@ -225,6 +232,8 @@ func (t *table) add(fields []string) error {
 		switch name {
 		case "token":
 			err = t.addToken(who, value)
+		case "participants":
+			err = t.addGrant(who, field)
 		case "rate":
 			limits.Rate, err = positive(value)
 		case "burst":
@@ -232,12 +241,15 @@ func (t *table) add(fields []string) error {
 		case "in-flight":
 			limits.InFlight, err = count(value)
 		default:
-			err = errors.New("unknown setting; expected token=, rate=, burst= or in-flight=")
+			err = errors.New("unknown setting; expected token=, participants=, rate=, burst= or in-flight=")
 		}
 		if err != nil {
 			return fmt.Errorf("%.20s: %w", name, err)
 		}
-		limited = limited || name != "token"
+		limited = limited || name != "token" && name != "participants"
+	}
+	if seen["token"] && seen["participants"] {
+		return errGrantBesideToken
 	}
 	if !limited {
 		return nil

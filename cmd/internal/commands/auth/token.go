@@ -13,9 +13,11 @@ not stored. Give it to the client, and append the printed line, which contains o
 token's hash, to every node's access file (decree server --access-file). Nodes reload that
 file automatically. To rotate a token, append a new line and remove the old one later.
 
-A line can also set rate limits for its identity:
+A new client may use every participant. Other lines in the file limit it to some participants,
+or to their catalogue statements, and set its rate limits:
 
-  client/web  token=sha256:... rate=500 burst=1000 in-flight=200`
+  client/web  participants=orders,stock:catalogue
+  client/web  rate=500 burst=1000 in-flight=200`
 
 func tokenCommand(env *cli.Env) *cobra.Command {
 	group := &cobra.Command{

@@ -1,0 +1,77 @@
+package access_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
+)
+
+func TestGrants(t *testing.T) {
+	f, _ := open(t, `
+client/web    participants=orders,stock:catalogue rate=5
+client/report participants=*:catalogue,scratch
+client/legacy participants=*
+client/batch  rate=5
+client/*      participants=
+`)
+	for _, tt := range []struct {
+		client, participant string
+		want                access.Permission
+	}{
+		{"web", "orders", access.Full}, {"web", "stock", access.Catalogue}, {"web", "billing", access.None}, {"web", "*", access.None},
+		{"report", "orders", access.Catalogue}, {"report", "scratch", access.Full},
+		{"legacy", "orders", access.Full},
+		{"batch", "orders", access.None}, {"unlisted", "orders", access.None},
+	} {
+		g, limited := f.Grant(certs.Identity{Role: certs.Client, Name: tt.client})
+		if got := g.At(tt.participant); !limited || got != tt.want {
+			t.Errorf("%s at %s: got %d (limited=%t), want %d", tt.client, tt.participant, got, limited, tt.want)
+		}
+	}
+	if _, limited := f.Grant(certs.Identity{Role: certs.Operator, Name: "web"}); limited {
+		t.Error("an operator is limited")
+	}
+	if _, own := f.Limits(certs.Identity{Role: certs.Client, Name: "report"}); own {
+		t.Error("a grant replaced the node's default rate limits")
+	}
+}
+
+func TestClientWithoutGrantIsNotLimited(t *testing.T) {
+	f, _ := open(t, "client/shop participants=orders\nclient/web rate=5")
+	for _, file := range []*access.File{f, nil} {
+		if _, limited := file.Grant(web); limited {
+			t.Error("client/web is limited")
+		}
+	}
+}
+
+func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
+	token, line := access.NewToken(web)
+	f, path := open(t, "client/web participants=orders")
+	for content, want := range map[string]string{
+		"client/web participants=orders, stock":                "entry 2 is invalid",
+		"client/web participants=stock:catalog":                "entry 1 is invalid",
+		"client/web participants=stock*":                       "entry 1 is invalid",
+		"client/web participants=" + token + "!":               "entry 1 is invalid",
+		"client/web participants=stock:catalogue,stock":        "entry 2 repeats",
+		"client/web participants=a\nclient/web participants=b": "line 2: participants: already set",
+		"client/web participant=orders":                        "unknown setting",
+		"client/web participants":                              "expected a list",
+		"operator/ada participants=orders":                     "only a client",
+		"reader/ada participants=orders":                       "only a client",
+		"reader/* participants=orders":                         "invalid name",
+		"client/* rate=5":                                      "no other setting",
+		strings.Replace(line, "web", "*", 1):                   "no other setting",
+		line + " participants=orders":                          "on a line without a token",
+	} {
+		write(t, path, content)
+		if err := f.Reload(); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), token) {
+			t.Errorf("%q: got %v, want %q", content, err, want)
+		}
+		if g, limited := f.Grant(web); !limited || g.At("orders") != access.Full || g.At("stock") != access.None {
+			t.Errorf("%q changed the grant", content)
+		}
+	}
+}
