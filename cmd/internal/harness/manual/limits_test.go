@@ -141,9 +141,9 @@ func TestLimitsPageMatchesTheSource(t *testing.T) {
 }
 
 func TestLimitsPageHasTheParticipantNamePattern(t *testing.T) {
-	pattern := regexp.MustCompile("participantName += regexp.MustCompile\\((`.*`)\\)").FindStringSubmatch(sourceBelow(t, "transport"))
+	pattern := regexp.MustCompile("ParticipantName += regexp.MustCompile\\((`.*`)\\)").FindStringSubmatch(sourceBelow(t, "transport"))
 	if pattern == nil {
-		t.Fatal("found no participantName in transport")
+		t.Fatal("found no ParticipantName in transport")
 	}
 	if !strings.Contains(readRepositoryFile(t, limitsPage), pattern[1]) {
 		t.Errorf("%s does not say that a participant's name must match %s", limitsPage, pattern[1])
