@@ -9,6 +9,7 @@ cd "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'chmod -R u+w "$work"; rm -rf "$work"' EXIT
 nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 # GoReleaser's own packager
+number=$(sed -n 's/^const Number = "\(.*\)"$/\1/p' cmd/internal/version/version.go)
 
 # go_install publishes the last commit in a proxy of files, and installs from there as
 # anybody would. A replace directive would fail it.
@@ -27,7 +28,7 @@ go_install() {
     GOPROXY="file://$work/proxy,file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)" \
     go install "$module/cmd/decree@$version")
   said=$("$work/bin/decree" version)
-  [[ $said == "decree $version "* ]] || { echo "the binary reports the wrong version: $said"; return 1; }
+  [[ $said == "decree $number "* ]] || { echo "the binary reports the wrong version: $said"; return 1; }
   echo "$said"
 }
 
@@ -57,7 +58,7 @@ debian_package() {
   { # GoReleaser's words for it, in nfpm's
     awk '/^nfpms:/ { on = 1; next } /^[a-z]/ { on = 0 } on' .goreleaser.yaml |
       sed -E 's/^ {2}- package_name/    name/; s/^ {4}//; s/^dependencies/depends/; /^(formats|bindir):/d'
-    printf '  - {src: %s, dst: /usr/bin/decree}\nversion: 0.0.1\narch: %s\n' "$work/bin/decree" "$(go env GOARCH)"
+    printf '  - {src: %s, dst: /usr/bin/decree}\nversion: %s\narch: %s\n' "$work/bin/decree" "$number" "$(go env GOARCH)"
   } >"$work/nfpm.yaml"
   CGO_ENABLED=0 GOFLAGS=-trimpath go run "$nfpm" package -f "$work/nfpm.yaml" -p deb -t "$work/decree.deb"
   if ! { command -v dpkg && [ -x /lib/systemd/systemd ] && unshare --mount true; } >/dev/null 2>&1; then

@@ -118,7 +118,7 @@ var importRules = []importRule{
 	// Command groups share code through cli and the packages below, never through each other.
 	{"cmd/internal/commands/harness", libraries + " cmd/internal/* cmd/internal/harness/..."},
 	{"cmd/internal/commands/*", libraries + " cmd/internal/*"},
-	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs participants/input transport transport/api/... transport/certs transport/client transport/troubles"},
+	{"cmd/internal/cli", "cmd/internal/config cmd/internal/logs cmd/internal/version participants/input transport transport/api/... transport/certs transport/client transport/troubles"},
 	{"cmd/internal/*", libraries + " cmd/internal/*"},
 }
 

@@ -1,9 +1,12 @@
 package cli
 
 import (
-	"cmp"
+	"regexp"
 	"runtime"
 	"runtime/debug"
+	"time"
+
+	"github.com/decree-tx/decree/cmd/internal/version"
 )
 
 // BuildInfo describes how the binary was built.
@@ -16,14 +19,26 @@ type BuildInfo struct {
 	Platform string `json:"platform"`
 }
 
+// pseudoVersion matches the time and the commit at the end of a module version that Go made up for an untagged commit.
+var pseudoVersion = regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})$`)
+
 // ReadBuildInfo returns the build information of the running binary.
 func ReadBuildInfo() BuildInfo {
-	b := BuildInfo{Version: "unknown", Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
+	info, _ := debug.ReadBuildInfo()
+	return newBuildInfo(info)
+}
+
+func newBuildInfo(info *debug.BuildInfo) BuildInfo {
+	b := BuildInfo{Version: version.Number, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	if info == nil {
 		return b
 	}
-	b.Version = cmp.Or(info.Main.Version, "(devel)")
+	// A binary that was installed from a module proxy has no vcs settings.
+	if m := pseudoVersion.FindStringSubmatch(info.Main.Version); m != nil {
+		if committed, err := time.Parse("20060102150405", m[1]); err == nil {
+			b.Revision, b.Time = m[2], committed.Format(time.RFC3339)
+		}
+	}
 	for _, s := range info.Settings {
 		switch s.Key {
 		case "vcs.revision":
@@ -37,14 +52,15 @@ func ReadBuildInfo() BuildInfo {
 	return b
 }
 
-// String returns the version as nodes report it to each other and to users.
+// String returns the version as nodes report it to each other and to users. It includes the commit if
+// that is known, as in "0.4.0 (0123456789ab)", because the builds between two releases share a number.
 func (b BuildInfo) String() string {
-	s := b.Version
-	if b.Revision != "" && b.Version == "(devel)" {
-		s += " " + b.Revision[:min(12, len(b.Revision))]
+	if b.Revision == "" {
+		return b.Version
 	}
+	commit := b.Revision[:min(12, len(b.Revision))]
 	if b.Modified {
-		s += " modified"
+		commit += ", modified"
 	}
-	return s
+	return b.Version + " (" + commit + ")"
 }

@@ -173,5 +173,5 @@ func tuneCollector(lookup func(string) (string, bool)) (release func()) {
 // metricsBuild is what monitoring is told of the binary.
 func metricsBuild() metrics.Build {
 	b := cli.ReadBuildInfo()
-	return metrics.Build{Version: b.String(), Revision: b.Revision, Go: b.Go}
+	return metrics.Build{Version: b.Version, Revision: b.Revision, Go: b.Go}
 }
