@@ -29,8 +29,9 @@ Its keys are flag names. Paths are absolute or relative to the file:
   key: operator-ada.key         # or token_file instead of cert and key
 
 The order of precedence is: flags, --context, DECREE_ variables, DECREE_CONTEXT, and the
-default context (decree context use). If --endpoints or DECREE_ENDPOINTS is set, a context
-applies only when you name it with --context.`
+default context (decree context use). If --endpoints or DECREE_ENDPOINTS is set, the default
+context's TLS settings and credentials apply only if its CA verifies those nodes and you do not
+set --ca.`
 
 func contextCommand(env *cli.Env) *cobra.Command {
 	group := &cobra.Command{
