@@ -17,7 +17,7 @@ var listSize = flag.Int("list.size", 10_000_000, "the number of `transactions` i
 const benchPerEntry = 100
 
 // BenchmarkList measures how long it takes to get the first 200 matches of a filter, or to learn
-// that there are fewer. That is the page that "decree tx list" asks for. The history begins without
+// that there are fewer. "decree tx list" asks for as many. The history begins without
 // an index, as after an upgrade, and each rate of transactions gets a history of its own.
 func BenchmarkList(b *testing.B) {
 	aborted, committed := []txn.State{txn.Aborted}, []txn.State{txn.Committed}
@@ -32,7 +32,7 @@ func BenchmarkList(b *testing.B) {
 		{"owner+aborted", Query{Owner: txn.OwnerOf("client/app0"), States: aborted}},
 		{"common-but-never-together", Query{Owner: txn.OwnerOf("client/app0"), Participant: "shop1", States: committed}},
 		{"one-in-1000", Query{Participant: "taxi"}},
-		{"no-match", Query{Participant: "nobody"}},
+		{"no-match", Query{Participant: "unknown"}},
 		{"preparing", Query{States: []txn.State{txn.Preparing}}},
 	}
 	for _, perSecond := range []int{100, 10_000} {

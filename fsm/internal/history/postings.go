@@ -131,7 +131,7 @@ func postingsFailed(err error) error {
 	return errors.New("the index of the history failed: " + err.Error())
 }
 
-// Applied tells the store that the state machine has stored so many more records, and is now at a
+// Applied notes that the state machine has stored so many more records, and is now at a
 // log index. The store's own Index cannot serve instead: a transfer leaves out what its snapshot has
 // forgotten, and a state that is still behind that snapshot stores those records later.
 func (s *Store) Applied(index uint64, records int) {
