@@ -54,12 +54,12 @@ func (f *fixture) checkSevens() error {
 func TestPostingsSurviveARestartAndCatchUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, vfs.NewMem())
-		f.fill(100)
+		f.fill(106)
 		f.updatePostings()
-		f.fill(100) // as if by a release that ignores the postings
+		f.fill(1) // A release that ignores the postings stores a match.
 		must(t, errors.Join(f.Close(), f.open()))
 		defer f.Close()
-		for _, want := range []uint64{100, 200} {
+		for _, want := range []uint64{106, 107} {
 			if covered := f.PostingsIndex(); covered != want {
 				t.Errorf("the postings cover entry %d, want %d", covered, want)
 			}
