@@ -185,6 +185,7 @@ type Load struct {
 	Failures          int           // deliveries that have failed in a row
 	LastError         string        // the latest of those failures, if any
 	FailingSince      txn.Time      // the cluster time of the first of those failures
+	Stalled           int           // deliveries that StuckDeliveries lists
 	SetAside          int           // deliveries that keep failing although the participant is up
 	SetAsideError     string        // the latest failure of a set-aside delivery
 	Pace              time.Duration // the moving average of the time that a prepare takes
@@ -219,6 +220,7 @@ func (c *Coordinator) Loads() []Load {
 			Participant: q.name, Unfinished: q.unfinished.Len(),
 			Preparing: q.preparing, PreparesWaiting: q.prepares.len(), Pace: time.Duration(q.prepareTime),
 			Delivering: s.Calls, DeliveriesWaiting: s.Waiting, SetAside: s.SetAside, SetAsideError: s.SetAsideError,
+			Stalled:  q.deliveries.CountStalled(time.Now()),
 			Failures: s.Failures, LastError: s.LastError, FailingSince: t.clock.ClusterTime(s.FailingSince),
 			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: scan.left.count, LeftExample: scan.left.example,
 		}

@@ -167,6 +167,20 @@ func TestUndeliverableMessageBlocksOnlyItsKey(t *testing.T) {
 		if err != nil || len(stuck) != 4 {
 			t.Errorf("%d deliveries are listed with the cause, want 4: %v", len(stuck), err)
 		}
+		var keys []string
+		for _, s := range stuck {
+			keys = append(keys, strings.Join(s.OrderingKeys, "+"))
+		}
+		if slices.Sort(keys); fmt.Sprint(keys) != "[x x x+z z]" {
+			t.Errorf("the stuck deliveries have the ordering keys %v", keys)
+		}
+		stalled := 0
+		for _, l := range r.c.Loads() {
+			stalled += l.Stalled
+		}
+		if stalled != len(stuck) {
+			t.Errorf("the loads count %d stalled deliveries, but %d are listed", stalled, len(stuck))
+		}
 		if _, err := r.c.ResolveDeliveries(background, []BranchID{{bad.ID, 1}}, txn.Undecided); err != nil {
 			t.Fatal(err)
 		}

@@ -31,6 +31,8 @@ type StuckDelivery struct {
 	// Reason says what the delivery is waiting for, such as "backoff" or "key-order".
 	Reason string
 	Next   txn.Time // the time of the next attempt; zero while one is in flight or none has failed
+	// OrderingKeys are the sorted keys of the branch's messages. They must not be modified.
+	OrderingKeys []string
 }
 
 // StuckQuery selects stuck deliveries.
@@ -83,6 +85,7 @@ func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck
 	}
 	s.Transaction, s.Branch = d.Transaction(), d.Transaction().Branch(q.name)
 	s.SetAside, s.Attempts, s.Next = status.SetAside, d.recording.Branch(s.Branch).Attempts(), q.t.clock.ClusterTime(status.Next)
+	s.OrderingKeys = status.Keys
 	switch stats := q.deliveries.Stats(); {
 	case status.Reason == delivery.Database:
 		s.LastError = q.whyWaiting(id)

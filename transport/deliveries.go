@@ -129,15 +129,29 @@ func (s *deliveries) damagedDelivery(tx *txn.Transaction, branch int) *decreev1.
 	return deliveryMessage(d, decreev1.DeliveryState_DELIVERY_STATE_DAMAGED)
 }
 
+// A delivery reports only so many ordering keys, of so many bytes, so that a full page stays small.
+const (
+	listedOrderingKeys = 3
+	listedKeyBytes     = 200
+)
+
 func deliveryMessage(d coordinator.StuckDelivery, state decreev1.DeliveryState) *decreev1.Delivery {
 	tx, decision := d.Transaction, decreev1.Outcome_OUTCOME_ABORTED
 	if tx.Decision() == txn.Commit {
 		decision = decreev1.Outcome_OUTCOME_COMMITTED
 	}
+	var orderingKeys []string
+	for _, key := range d.OrderingKeys[:min(len(d.OrderingKeys), listedOrderingKeys)] {
+		if len(key) > listedKeyBytes {
+			key = clip(key, listedKeyBytes) + "..."
+		}
+		orderingKeys = append(orderingKeys, key)
+	}
 	return &decreev1.Delivery{
 		Txid: tx.ID.String(), Branch: number(d.Branch), Participant: tx.Branches[d.Branch-1].Participant, Decision: decision, State: state,
 		Decided: timeMessage(tx.Decided.At), Attempts: number(d.Attempts), LastError: clean(d.LastError), NextAttempt: timeMessage(d.Next),
 		WaitReason: d.Reason, Resendable: tx.Branches[d.Branch-1].CheckResend() == nil,
+		Key: tx.Key(), OrderingKeys: orderingKeys, OrderingKeyCount: number(len(d.OrderingKeys)),
 	}
 }
 

@@ -219,6 +219,8 @@ func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 		request, names = &decreev1.ListRequest{}, nil
 	case target == "GET /v1/transactions:watch":
 		request, names = &decreev1.WatchRequest{}, nil
+	case target == "GET /v1/cluster":
+		request, names = &decreev1.StatusRequest{}, nil
 	case target == "GET /v1/live":
 		request, names = &decreev1.LookRequest{}, nil
 	case target == "GET /v1/live:watch":

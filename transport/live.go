@@ -107,7 +107,7 @@ func loadMessages(loads []coordinator.Load) []*decreev1.Load {
 			Orphans: number(l.Orphans), Scanned: timeMessage(l.Scanned),
 			LeftPrepared: number(l.LeftPrepared), LeftPreparedExample: clean(l.LeftExample),
 			LastError: clean(l.LastError), FailingSince: timeMessage(l.FailingSince),
-			SetAside: number(l.SetAside), SetAsideError: clean(l.SetAsideError),
+			Stalled: number(l.Stalled), SetAside: number(l.SetAside), SetAsideError: clean(l.SetAsideError),
 			RecentFailures: number(l.RecentFailures), RecentTransactions: number(l.RecentTransactions), RecentError: clean(l.RecentError),
 		})
 	}

@@ -2,12 +2,15 @@ package transport
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 // nodes is decree.v1.Cluster. Changes of the membership are not repeated where
@@ -18,14 +21,29 @@ type nodes struct {
 }
 
 // Status implements the RPC: this node's view.
-func (s *nodes) Status(context.Context, *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
+func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	answer := s.status()
 	for _, kind := range answer.GetFailingRequests() {
 		for _, f := range kind.GetFailures() {
 			f.Message = "" // every role may call Status, and the message can be about another client's request
 		}
 	}
+	if req.GetCaller() && s.guard != nil {
+		answer.Caller = callerMessage(callerOf(ctx))
+	}
 	return answer, nil
+}
+
+// callerMessage lists the methods of decree's API that an identity's role may call.
+func callerMessage(who certs.Identity) *decreev1.Caller {
+	caller := &decreev1.Caller{Identity: who.String()}
+	for method, row := range rights {
+		if name, ours := strings.CutPrefix(method, "/decree.v1."); ours && row.has(who.Role) {
+			caller.Methods = append(caller.Methods, name)
+		}
+	}
+	slices.Sort(caller.Methods)
+	return caller
 }
 
 func (s *Server) status() *decreev1.StatusResponse {

@@ -76,6 +76,7 @@ func (s *Scheduler) reason(e *entry, now time.Time) Reason {
 // Status describes one delivery.
 type Status struct {
 	Reason Reason
+	Keys   []string // sorted; must not be modified
 	// Failing is set from a failed attempt until the delivery ends or is resumed. LastError is that
 	// attempt's error. Next is when the retry is due, or zero if none is queued.
 	Failing   bool
@@ -95,15 +96,32 @@ func (s *Scheduler) Status(id txn.TxID, now time.Time) Status {
 	if e == nil {
 		return Status{}
 	}
-	status := Status{Reason: s.reason(e, now), Failing: e.retry != nil, SetAside: e.isAside(), LastError: e.lastError}
+	status := Status{Reason: s.reason(e, now), Keys: e.Keys, Failing: e.retry != nil, SetAside: e.isAside(), LastError: e.lastError}
 	if status.Failing && e.state == queued {
 		status.Next = s.dueAt(e)
 	}
 	if ahead := s.order.failingAhead(e, maxLanesSearched); ahead != nil {
 		status.Behind = &ahead.Delivery
 	}
-	status.Stalled = e.failed || e.Databases == Stalled || status.Behind != nil || s.health.unresponsive(now)
+	status.Stalled = s.isStalled(e, now)
 	return status
+}
+
+func (s *Scheduler) isStalled(e *entry, now time.Time) bool {
+	return e.failed || e.Databases == Stalled || s.health.unresponsive(now) || s.order.failingAhead(e, maxLanesSearched) != nil
+}
+
+// CountStalled returns the number of deliveries whose Status is Stalled. Unlike Stats, it may visit every delivery.
+func (s *Scheduler) CountStalled(now time.Time) (n int) {
+	if s.health.unresponsive(now) {
+		return len(s.entries)
+	}
+	for _, e := range s.entries {
+		if s.isStalled(e, now) {
+			n++
+		}
+	}
+	return n
 }
 
 // Stats describes all deliveries to the participant.

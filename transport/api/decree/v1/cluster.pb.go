@@ -92,6 +92,7 @@ func (x *Node) GetLeader() bool {
 
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Caller        bool                   `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"` // also report who is calling, and what they may call
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +125,13 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
 	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *StatusRequest) GetCaller() bool {
+	if x != nil {
+		return x.Caller
+	}
+	return false
 }
 
 type StatusResponse struct {
@@ -162,7 +170,9 @@ type StatusResponse struct {
 	// The kinds of request for which most recent calls to this node have failed.
 	FailingRequests []*FailingRequests `protobuf:"bytes,25,rep,name=failing_requests,json=failingRequests,proto3" json:"failing_requests,omitempty"`
 	// Set if the cluster was restored from a backup or recovered from the loss of a majority.
-	Restoration   *Restoration `protobuf:"bytes,26,opt,name=restoration,proto3" json:"restoration,omitempty"`
+	Restoration *Restoration `protobuf:"bytes,26,opt,name=restoration,proto3" json:"restoration,omitempty"`
+	// Set only if the request asked for it and the node authenticates its callers.
+	Caller        *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -379,6 +389,67 @@ func (x *StatusResponse) GetRestoration() *Restoration {
 	return nil
 }
 
+func (x *StatusResponse) GetCaller() *Caller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+// Caller is the identity that made a request.
+type Caller struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"` // for example "reader/ada"
+	// The methods that the identity's role may call, sorted, such as "Transactions/Abort".
+	Methods       []string `protobuf:"bytes,2,rep,name=methods,proto3" json:"methods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Caller) Reset() {
+	*x = Caller{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Caller) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Caller) ProtoMessage() {}
+
+func (x *Caller) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Caller.ProtoReflect.Descriptor instead.
+func (*Caller) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Caller) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *Caller) GetMethods() []string {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
+}
+
 // FailingRequests counts the recent requests of one kind that clients sent to one node.
 type FailingRequests struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -393,7 +464,7 @@ type FailingRequests struct {
 
 func (x *FailingRequests) Reset() {
 	*x = FailingRequests{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -405,7 +476,7 @@ func (x *FailingRequests) String() string {
 func (*FailingRequests) ProtoMessage() {}
 
 func (x *FailingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -418,7 +489,7 @@ func (x *FailingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
 func (*FailingRequests) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FailingRequests) GetKind() string {
@@ -457,7 +528,7 @@ type RequestFailure struct {
 
 func (x *RequestFailure) Reset() {
 	*x = RequestFailure{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +540,7 @@ func (x *RequestFailure) String() string {
 func (*RequestFailure) ProtoMessage() {}
 
 func (x *RequestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +553,7 @@ func (x *RequestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
 func (*RequestFailure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RequestFailure) GetReason() string {
@@ -521,7 +592,7 @@ type Restoration struct {
 
 func (x *Restoration) Reset() {
 	*x = Restoration{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +604,7 @@ func (x *Restoration) String() string {
 func (*Restoration) ProtoMessage() {}
 
 func (x *Restoration) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +617,7 @@ func (x *Restoration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
 func (*Restoration) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
@@ -581,7 +652,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +664,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +677,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -638,7 +709,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +721,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +734,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 type RemoveNodeRequest struct {
@@ -676,7 +747,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +759,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,7 +772,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -726,7 +797,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +809,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +822,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 type TransferLeadershipRequest struct {
@@ -764,7 +835,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -776,7 +847,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -789,7 +860,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -814,7 +885,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +897,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +910,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -851,8 +922,9 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fraft_address\x18\x02 \x01(\tR\vraftAddress\x12\x14\n" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
-	"\x06leader\x18\x04 \x01(\bR\x06leader\"\x0f\n" +
-	"\rStatusRequest\"\xab\a\n" +
+	"\x06leader\x18\x04 \x01(\bR\x06leader\"'\n" +
+	"\rStatusRequest\x12\x16\n" +
+	"\x06caller\x18\x01 \x01(\bR\x06caller\"\xd6\a\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -884,7 +956,11 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\rhistory_bytes\x18\x17 \x01(\x04R\fhistoryBytes\x12-\n" +
 	"\x13disk_low_in_seconds\x18\x18 \x01(\x04R\x10diskLowInSeconds\x12E\n" +
 	"\x10failing_requests\x18\x19 \x03(\v2\x1a.decree.v1.FailingRequestsR\x0ffailingRequests\x128\n" +
-	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\"r\n" +
+	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12)\n" +
+	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\">\n" +
+	"\x06Caller\x12\x1a\n" +
+	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
+	"\amethods\x18\x02 \x03(\tR\amethods\"r\n" +
 	"\x0fFailingRequests\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x125\n" +
@@ -929,45 +1005,47 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_decree_v1_cluster_proto_rawDescData
 }
 
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_decree_v1_cluster_proto_goTypes = []any{
 	(*Node)(nil),                       // 0: decree.v1.Node
 	(*StatusRequest)(nil),              // 1: decree.v1.StatusRequest
 	(*StatusResponse)(nil),             // 2: decree.v1.StatusResponse
-	(*FailingRequests)(nil),            // 3: decree.v1.FailingRequests
-	(*RequestFailure)(nil),             // 4: decree.v1.RequestFailure
-	(*Restoration)(nil),                // 5: decree.v1.Restoration
-	(*AddNodeRequest)(nil),             // 6: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 7: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 8: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 9: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 10: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 11: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 12: google.protobuf.Timestamp
-	(*Group)(nil),                      // 13: decree.v1.Group
+	(*Caller)(nil),                     // 3: decree.v1.Caller
+	(*FailingRequests)(nil),            // 4: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 5: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 6: decree.v1.Restoration
+	(*AddNodeRequest)(nil),             // 7: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 8: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 9: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 10: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 11: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 12: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 13: google.protobuf.Timestamp
+	(*Group)(nil),                      // 14: decree.v1.Group
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	12, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	12, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	13, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	3,  // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
-	5,  // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
-	4,  // 6: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	12, // 7: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	1,  // 8: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	6,  // 9: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	8,  // 10: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	10, // 11: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	2,  // 12: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	7,  // 13: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	9,  // 14: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	11, // 15: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	12, // [12:16] is the sub-list for method output_type
-	8,  // [8:12] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	13, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	13, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	14, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	4,  // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	6,  // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	3,  // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
+	5,  // 7: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	13, // 8: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	1,  // 9: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	7,  // 10: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	9,  // 11: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	11, // 12: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	2,  // 13: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	8,  // 14: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	10, // 15: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	12, // 16: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	13, // [13:17] is the sub-list for method output_type
+	9,  // [9:13] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -982,7 +1060,7 @@ func file_decree_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

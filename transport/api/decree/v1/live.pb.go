@@ -633,8 +633,11 @@ type Load struct {
 	// the reason.
 	LeftPrepared        uint32 `protobuf:"varint,21,opt,name=left_prepared,json=leftPrepared,proto3" json:"left_prepared,omitempty"`
 	LeftPreparedExample string `protobuf:"bytes,22,opt,name=left_prepared_example,json=leftPreparedExample,proto3" json:"left_prepared_example,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The deliveries that have failed or are held up by a failure. These are the ones that
+	// Deliveries.ListDeliveries reports as retrying or set aside.
+	Stalled       uint32 `protobuf:"varint,23,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Load) Reset() {
@@ -821,6 +824,13 @@ func (x *Load) GetLeftPreparedExample() string {
 	return ""
 }
 
+func (x *Load) GetStalled() uint32 {
+	if x != nil {
+		return x.Stalled
+	}
+	return 0
+}
+
 var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
@@ -873,7 +883,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x03p50\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12\x1f\n" +
 	"\vabort_share\x18\x06 \x01(\x01R\n" +
-	"abortShare\"\xe3\x06\n" +
+	"abortShare\"\xfd\x06\n" +
 	"\x04Load\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1e\n" +
 	"\n" +
@@ -902,7 +912,8 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x10checking_commits\x18\x13 \x01(\bR\x0fcheckingCommits\x12,\n" +
 	"\x12commit_check_error\x18\x14 \x01(\tR\x10commitCheckError\x12#\n" +
 	"\rleft_prepared\x18\x15 \x01(\rR\fleftPrepared\x122\n" +
-	"\x15left_prepared_example\x18\x16 \x01(\tR\x13leftPreparedExample2\x92\x01\n" +
+	"\x15left_prepared_example\x18\x16 \x01(\tR\x13leftPreparedExample\x12\x18\n" +
+	"\astalled\x18\x17 \x01(\rR\astalled2\x92\x01\n" +
 	"\x04Live\x127\n" +
 	"\x04Look\x12\x16.decree.v1.LookRequest\x1a\x17.decree.v1.LookResponse\x12Q\n" +
 	"\fWatchCluster\x12\x1e.decree.v1.WatchClusterRequest\x1a\x1f.decree.v1.WatchClusterResponse0\x01B>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"

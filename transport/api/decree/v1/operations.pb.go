@@ -224,10 +224,15 @@ type Delivery struct {
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"` // unset if no retry is scheduled
 	// What the delivery is waiting for, such as "backoff", "database" or "response". The runbook
 	// "Retry or resolve failing deliveries" lists the values. It is empty if the delivery has ended.
-	WaitReason    string `protobuf:"bytes,10,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
-	Resendable    bool   `protobuf:"varint,11,opt,name=resendable,proto3" json:"resendable,omitempty"` // true if DELIVERY_ACTION_RESEND applies to the delivery
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WaitReason string `protobuf:"bytes,10,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	Resendable bool   `protobuf:"varint,11,opt,name=resendable,proto3" json:"resendable,omitempty"` // true if DELIVERY_ACTION_RESEND applies to the delivery
+	Key        string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`                // the transaction's idempotency key, if it has one
+	// The first three ordering keys of a pending delivery's messages, in alphabetical order. A key
+	// of more than 200 bytes is cut and ends in "...". ordering_key_count counts all keys.
+	OrderingKeys     []string `protobuf:"bytes,13,rep,name=ordering_keys,json=orderingKeys,proto3" json:"ordering_keys,omitempty"`
+	OrderingKeyCount uint32   `protobuf:"varint,14,opt,name=ordering_key_count,json=orderingKeyCount,proto3" json:"ordering_key_count,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Delivery) Reset() {
@@ -335,6 +340,27 @@ func (x *Delivery) GetResendable() bool {
 		return x.Resendable
 	}
 	return false
+}
+
+func (x *Delivery) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Delivery) GetOrderingKeys() []string {
+	if x != nil {
+		return x.OrderingKeys
+	}
+	return nil
+}
+
+func (x *Delivery) GetOrderingKeyCount() uint32 {
+	if x != nil {
+		return x.OrderingKeyCount
+	}
+	return 0
 }
 
 type ListDeliveriesRequest struct {
@@ -1288,7 +1314,7 @@ var File_decree_v1_operations_proto protoreflect.FileDescriptor
 
 const file_decree_v1_operations_proto_rawDesc = "" +
 	"\n" +
-	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x03\n" +
+	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x04\n" +
 	"\bDelivery\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
@@ -1305,7 +1331,10 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"waitReason\x12\x1e\n" +
 	"\n" +
 	"resendable\x18\v \x01(\bR\n" +
-	"resendable\"\xcc\x01\n" +
+	"resendable\x12\x10\n" +
+	"\x03key\x18\f \x01(\tR\x03key\x12#\n" +
+	"\rordering_keys\x18\r \x03(\tR\forderingKeys\x12,\n" +
+	"\x12ordering_key_count\x18\x0e \x01(\rR\x10orderingKeyCount\"\xcc\x01\n" +
 	"\x15ListDeliveriesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.decree.v1.DeliveryStateR\x05state\x12%\n" +
