@@ -249,7 +249,7 @@ func find(t testing.TB, program, server string) string {
 	if path, err := exec.LookPath(program); err == nil {
 		return path
 	}
-	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
+	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/decree-tx/decree").Output()
 	if err != nil {
 		t.Fatalf("find the module: %v", err)
 	}

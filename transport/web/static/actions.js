@@ -1,22 +1,9 @@
 // What an operator does: each after signing in, where the node asks who calls, and after
 // typing what it is done to.
 
+import { access } from "./access.js";
 import { get, query, send, session } from "./api.js";
 import { and, count, h } from "./dom.js";
-
-// access is whether this node asks who calls: "open", "asks", or not known yet.
-const listeners = new Set();
-export const access = {
-  state: undefined,
-  onChange(f) { listeners.add(f); },
-  async ask() {
-    if (session.signedIn) return;
-    const state = await get("/v1/participants").then(() => "open", ({ status }) => (status === 401 || status === 403 ? "asks" : access.state));
-    if (state === access.state) return;
-    access.state = state;
-    listeners.forEach((f) => f());
-  },
-};
 
 function dialog(title, content, label, done, danger) {
   return new Promise((resolve) => {
@@ -149,8 +136,8 @@ export async function showRequest(d) {
   const box = h("dialog", { "aria-labelledby": "request-title" },
     h("form", { method: "dialog" }, h("h2", { id: "request-title" }, `Request to ${d.participant}`),
       found.problem ? h("p", { class: "wrong" }, found.problem.message) : [
-        found.request ? h("pre", { class: "told" }, found.request) : h("p", {}, "decree keeps no request for this branch. It sends only the decision."),
-        h("h2", {}, "Last answer"), h("pre", { class: "told" }, found.delivery.last_error || "The current leader has none.")],
+        found.request ? h("pre", { class: "told", tabindex: 0 }, found.request) : h("p", {}, "decree keeps no request for this branch. It sends only the decision."),
+        h("h2", {}, "Last answer"), h("pre", { class: "told", tabindex: 0 }, found.delivery.last_error || "The current leader has none.")],
       h("div", { class: "row end" }, h("button", { class: "primary", autofocus: true }, "Close"))));
   box.addEventListener("close", () => box.remove());
   document.body.append(box);
@@ -198,8 +185,9 @@ export const firstTransaction = () => dialog("Run a test transaction",
 
 export const check = (name) => send("POST", `/v1/participants/${encodeURIComponent(name)}:check`, {});
 
-// operator wraps a button's work: who is not signed in is asked first.
-export const operator = (label, work, props = {}) => h("button", {
+// operator returns a button that calls a method of the API, or false if the caller's role may not
+// call it. A caller who has not signed in is asked to do that first.
+export const operator = (method, label, work, props = {}) => access.allows(method) && h("button", {
   ...props,
   onclick: async () => {
     if (!session.signedIn && access.state === undefined) await access.ask();

@@ -1,8 +1,9 @@
 // The shell: which screen is shown, who is signed in, what the keyboard does, and whether
 // the node still answers.
 
+import { access } from "./access.js";
 import { session } from "./api.js";
-import { access, signIn } from "./actions.js";
+import { signIn } from "./actions.js";
 import { h, show, update } from "./dom.js";
 import { follow, live } from "./live.js";
 import { overview } from "./overview.js";
@@ -11,20 +12,20 @@ import { transaction } from "./transaction.js";
 import { participants } from "./participants.js";
 import { deliveries } from "./deliveries.js";
 import { cluster } from "./cluster.js";
-import { told } from "./verdict.js";
+import { headlines, told } from "./verdict.js";
 
 const screens = [
   { name: "Overview", path: "", key: "o", open: overview },
   { name: "Transactions", path: "tx", key: "t", open: transactions },
-  { name: "Participants", path: "participants", key: "p", open: participants },
-  { name: "Deliveries", path: "deliveries", key: "l", open: deliveries },
-  { name: "Cluster", path: "cluster", key: "c", open: cluster },
+  { name: "Participants", path: "participants", key: "p", open: participants, needs: "Participants/List" },
+  { name: "Deliveries", path: "deliveries", key: "l", open: deliveries, needs: "Deliveries/ListDeliveries" },
+  { name: "Cluster", path: "cluster", key: "c", open: cluster, needs: "Live/WatchCluster" },
 ];
 
 const main = document.getElementById("main");
 let shown; // ends the work of the screen that is shown
 
-const signedOut = () => live.state === "denied" && !session.signedIn;
+const signedOut = () => live.state === "denied" && !session.signedIn && !access.caller;
 
 function welcome() {
   show(main, h("section", { class: "card welcome" }, h("h1", {}, "Sign in"),
@@ -34,14 +35,13 @@ function welcome() {
 }
 
 function route() {
+  if (access.pending) return; // A screen must not show a button and then take it away.
   const [path, ...rest] = decodeURI(location.hash.replace(/^#\/?/, "")).split("?")[0].split("/");
   const screen = screens.find((x) => x.path === path) ?? screens[0];
   shown?.abort();
   shown = new AbortController();
-  for (const a of document.querySelectorAll("#nav a")) {
-    if (a.dataset.path === screen.path) a.setAttribute("aria-current", "page");
-    else a.removeAttribute("aria-current");
-  }
+  update(document.getElementById("nav"), screens.filter((x) => !x.needs || access.allows(x.needs))
+    .map((x) => h("a", { href: `#/${x.path}`, data: { key: x.name }, title: `g ${x.key}`, "aria-current": x === screen && "page" }, x.name)));
   if (signedOut()) {
     document.title = "Sign in · decree";
     welcome();
@@ -61,13 +61,14 @@ function chooseTheme() {
 
 function tools() {
   update(document.getElementById("tools"),
+    access.caller && h("span", { class: "caller dim", title: `Signed in as ${access.caller.identity}` }, access.caller.identity),
     h("button", { class: "icon", onclick: chooseTheme, title: "Switch theme", "aria-label": "Switch between the light and dark theme" }, "◐"),
     h("button", { class: "icon", onclick: help, title: "Keyboard shortcuts (?)", "aria-label": "Keyboard shortcuts" }, "?"),
     session.signedIn
       ? h("button", { onclick: () => session.signOut() }, "Sign out")
       : access.state === "open"
         ? h("span", { class: "open", title: "Authentication is off, so anyone who can reach this page can make changes. Use decree cert and decree token to secure the cluster." }, "Not secured")
-        : access.state === "asks" && h("button", { onclick: () => signIn() }, "Sign in"));
+        : access.state !== undefined && h("button", { onclick: () => signIn() }, "Sign in"));
 }
 
 const shortcuts = [
@@ -134,25 +135,30 @@ function banner() {
     out = !out;
     route();
   }
-  const one = /^#\/tx\/./.test(location.hash); // a transaction says itself what it waits for
-  const [worst, ...more] = live.troubles.filter((t) => !one || !/damage|participant|lock|transaction/.test(t.kind));
-  const words =
+  // A transaction's screen explains its own damage and what it waits for.
+  const [, txid] = /^#\/tx\/(.+)/.exec(location.hash) ?? [];
+  const explained = (t) => txid && (t.kind === "damage" ? t.subject === txid : /participant|lock|transaction/.test(t.kind));
+  const [first, more] = headlines(live.troubles.filter((t) => !explained(t)));
+  const connection =
     live.state === "lost" ? "Lost the connection to this node. You are seeing the last known state. Reconnecting automatically…"
-    : live.state === "denied" ? (session.signedIn ? `Access denied: ${live.problem.message}.` : "Sign in to see this cluster.")
-    : worst && [told(worst), more.length > 0 && [" ", h("a", { href: "#/" }, `(${more.length} more)`)]];
-  update(document.getElementById("banner"), words && h("p", {}, words));
+    : live.state === "denied" ? (signedOut() ? "Sign in to see this cluster." : `Access denied: ${live.problem.message}.`)
+    : undefined;
+  update(document.getElementById("banner"), connection ? h("p", {}, connection) : first.map((t) => h("p", { class: t.kind === "damage" && "damage" },
+    told(t), t === first.at(-1) && more.length > 0 && [" ", h("a", { href: "#/" }, `(${more.length} more)`)])));
   document.body.classList.toggle("stale", live.state === "lost");
 }
 
-show(document.getElementById("nav"), screens.map((x) => h("a", { href: `#/${x.path}`, data: { path: x.path }, title: `g ${x.key}` }, x.name)));
 document.querySelector(".skip").addEventListener("click", (e) => { e.preventDefault(); main.focus(); }); // its address would be taken for a screen's
 tools();
-access.onChange(tools);
 session.onChange(tools);
-session.onChange(() => access.ask());
 live.subscribe(banner, new AbortController().signal);
 addEventListener("hashchange", () => { route(); banner(); main.focus({ preventScroll: true }); scrollTo(0, 0); });
-session.onChange(route);
-route();
+access.onChange(() => { tools(); route(); banner(); });
+// If the node did not answer, ask again when the connection is back.
+let previous = live.state;
+live.subscribe(() => {
+  if (previous === "lost" && live.state === "live" && access.state === undefined) access.ask();
+  previous = live.state;
+}, new AbortController().signal);
 follow();
 access.ask();

@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { handOver, operator, removeNode } from "./actions.js";
-import { bytes, clock, count, day, h, show, time, update } from "./dom.js";
+import { bytes, clock, count, day, h, passage, show, time, update } from "./dom.js";
 import { live } from "./live.js";
 import { cause } from "./verdict.js";
 
@@ -31,14 +31,14 @@ function card(v, own, leader) {
   return h("article", { class: `card node${v.leading ? " leads" : ""}`, data: { key: v.node } },
     h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${v.error ? "bad" : "good"}` }), v.node), h("span", { class: `tag${v.leading ? " strong" : ""}` }, v.error ? "unreachable" : role)),
     h("p", { class: "dim" }, member?.raft_address, v === own && " · serving this page"),
-    v.error ? h("p", { class: "told" }, `Cannot reach this node: ${cause(v.error)}.`) : h("dl", { class: "facts" },
+    v.error ? passage(`Cannot reach this node: ${cause(v.error)}.`, "told") : h("dl", { class: "facts" },
       fact("Applied index", count(v.status.applied_index)), fact("Commit index", count(v.status.commit_index)), fact("Last log index", count(v.status.last_index)),
       behind !== undefined && !v.leading && fact("Lag", count(behind), behind === 1 ? "entry" : "entries"),
       fact("Disk", v.status.disk_low ? h("strong", { class: "bad" }, bytes(v.status.disk_free)) : bytes(v.status.disk_free), "free"),
       fact("History size", bytes(v.status.history_bytes)), fact("Disk reserve", bytes(v.status.disk_reserve)), fact("Version", v.status.version || "–")),
     leader && h("div", { class: "row" },
-      !v.leading && !v.error && role === "follower" && operator("Make leader…", () => handOver(v.node), { id: `lead-${v.node}` }),
-      !v.leading && operator("Remove…", () => removeNode(v.node), { class: "danger-quiet", id: `remove-${v.node}` })));
+      !v.leading && !v.error && role === "follower" && operator("Cluster/TransferLeadership", "Make leader…", () => handOver(v.node), { id: `lead-${v.node}` }),
+      !v.leading && operator("Cluster/RemoveNode", "Remove…", () => removeNode(v.node), { class: "danger-quiet", id: `remove-${v.node}` })));
 }
 
 const TRAIL = 5000;
@@ -52,7 +52,7 @@ async function keepTrail(trail, signal) {
       h("thead", {}, h("tr", {}, ["Time", "User", "Action", "Reason"].map((x) => h("th", { scope: "col" }, x)))),
       h("tbody", {}, records.map((r) => h("tr", {},
         h("td", { data: { label: "Time" } }, h("span", {}, `${day(time(r.time))} ${clock(time(r.time)).slice(0, 8)}`)),
-        h("td", { data: { label: "User" } }, h("span", {}, r.who || "unknown")),
+        h("td", { data: { label: "User" } }, h("div", {}, r.who || "unknown")),
         h("td", { data: { label: "Action" } }, h("div", {}, h("strong", {}, r.action), " ", r.target, r.refused && h("div", { class: "detail bad" }, "rejected"))),
         h("td", { data: { label: "Reason" } }, h("div", r.reason ? {} : { class: "dim" }, r.reason || "none"))))))));
   } catch { /* not for this reader, or the banner says it */ }

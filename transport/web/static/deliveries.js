@@ -1,16 +1,24 @@
 // The commits and aborts that have not succeeded, with the bulk actions on them.
 
+import { access } from "./access.js";
 import { get, query } from "./api.js";
 import { deliveryCount, operator, redirectDeliveries, resendDeliveries, resolveDeliveries, retryDeliveries, showRequest } from "./actions.js";
-import { clock, count, h, short, show, time, update, word } from "./dom.js";
+import { clock, count, h, passage, short, show, time, update, word } from "./dom.js";
 import { cause } from "./verdict.js";
 
 const PACE = 3000;
 const PAGE = 50;
+const READ = "Deliveries/GetDelivery";
+const UPDATE = "Deliveries/UpdateDeliveries";
 
 const nameOf = (d) => `${d.txid}/${d.branch}`;
 const isHeld = (d) => d.wait_reason === "database";
 const stateOf = (d) => (isHeld(d) ? "waits for a database" : word(d.state, "DELIVERY_STATE").replace("-", " "));
+
+function orderingKeys({ ordering_keys: keys = [], ordering_key_count: total }) {
+  return keys.length > 0 && h("div", { class: "detail ordering", title: keys.join(", ") }, total === 1 ? "Ordering key " : "Ordering keys ",
+    keys.map((key, i) => [i > 0 && ", ", h("code", {}, key)]), total > keys.length && ` and ${count(total - keys.length)} more`);
+}
 
 export function deliveries(main, signal, participant) {
   const chosen = new Map(); // the checked rows, by name
@@ -60,32 +68,34 @@ export function deliveries(main, signal, participant) {
   };
 
   function row(d) {
-    const cell = (label, content, props) => h("td", { data: { label }, ...props }, h("span", {}, content));
+    const cell = (label, content, props) => h("td", { data: { label }, ...props }, h("div", {}, content));
     const toggle = (e) => { if (e.target.checked) chosen.set(nameOf(d), d); else chosen.delete(nameOf(d)); render(); };
     return h("tr", { data: { key: nameOf(d) } },
-      cell("Transaction", [h("input", { type: "checkbox", checked: chosen.has(nameOf(d)), onchange: toggle, "aria-label": `Select ${nameOf(d)}` }), " ",
-        h("a", { href: `#/tx/${d.txid}` }, h("code", {}, short(d.txid)))]),
-      cell("Delivery", `${d.decision === "OUTCOME_COMMITTED" ? "commit" : "abort"} to ${d.participant}`),
-      cell("State", stateOf(d)), cell("Attempts", count(d.attempts)), cell("Next attempt", clock(time(d.next_attempt)).slice(0, 8)),
-      cell("Last error", cause(d.last_error ?? ""), { class: "answer" }),
-      cell("Request", operator("Show…", () => showRequest(d))));
+      cell("Key or ID", h("div", { class: "pick" },
+        access.allows(UPDATE) && h("input", { type: "checkbox", checked: chosen.has(nameOf(d)), onchange: toggle, "aria-label": `Select ${nameOf(d)}` }),
+        h("a", { href: `#/tx/${d.txid}` }, d.key && h("strong", { title: d.key }, d.key), h("code", {}, short(d.txid))))),
+      cell("Delivery", [`${d.decision === "OUTCOME_COMMITTED" ? "commit" : "abort"} to ${d.participant}`, orderingKeys(d)]),
+      cell("State", d.state === "DELIVERY_STATE_DAMAGED" ? h("span", { class: "state damaged" }, stateOf(d)) : stateOf(d)),
+      cell("Attempts", [count(d.attempts), d.next_attempt && h("div", { class: "detail" }, `next at ${clock(time(d.next_attempt)).slice(0, 8)}`)]),
+      cell("Last error", passage(cause(d.last_error ?? "")), { class: "answer" }),
+      access.allows(READ) && cell("Request", operator(READ, "Show…", () => showRequest(d))));
   }
 
   function render() {
     const scope = chosen.size ? deliveryCount(chosen.size) : "all matching";
     const turn = (label, change) => h("button", { id: label, onclick: () => { change(); load(); } }, label);
     update(box, page.deliveries.length === 0 ? h("p", { class: "empty" }, [...new FormData(filters).values()].some(Boolean) ? "No deliveries match these filters." : "No failing deliveries were found.") : [
-      h("div", { class: "row" }, operator(`Retry ${scope}…`, bulk(retryDeliveries), { id: "retry" }),
-        operator(`Resend ${scope}…`, bulk(resendDeliveries), { id: "resend" }),
-        operator(`Redirect ${scope}…`, bulk(redirectDeliveries), { id: "redirect" }),
-        operator(`Resolve ${scope}…`, bulk(resolveDeliveries), { id: "resolve", class: "danger-quiet" })),
+      h("div", { class: "row" }, operator(UPDATE, `Retry ${scope}…`, bulk(retryDeliveries), { id: "retry" }),
+        operator(UPDATE, `Resend ${scope}…`, bulk(resendDeliveries), { id: "resend" }),
+        operator(UPDATE, `Redirect ${scope}…`, bulk(redirectDeliveries), { id: "redirect" }),
+        operator(UPDATE, `Resolve ${scope}…`, bulk(resolveDeliveries), { id: "resolve", class: "danger-quiet" })),
       h("div", { class: "scroll" }, h("table", { class: "cards" },
-        h("thead", {}, h("tr", {}, ["Transaction", "Delivery", "State", "Attempts", "Next attempt", "Last error", "Request"].map((x) => h("th", { scope: "col" }, x)))),
+        h("thead", {}, h("tr", {}, ["Key or ID", "Delivery", "State", "Attempts", "Last error", access.allows(READ) && "Request"].filter(Boolean).map((x) => h("th", { scope: "col" }, x)))),
         h("tbody", {}, page.deliveries.map(row)))),
       page.deliveries.some((d) => d.resendable && d.state === "DELIVERY_STATE_DAMAGED") && h("p", { class: "dim" },
         "decree does not retry a damaged request. Check the service's records, then resend it or resolve it."),
       page.deliveries.some(isHeld) && h("p", { class: "dim" },
-        "A message or notification waits until its transaction's databases have the commit. Resend sends it anyway, and Resolve discards it.")],
+        "A message or notification waits until its transaction's databases have the commit.", access.allows(UPDATE) && " Resend sends it anyway, and Resolve discards it.")],
     h("div", { class: "row end" }, tokens.length > 1 && turn("Previous", () => tokens.pop()),
       page.next && turn("Next", () => tokens.at(-1) !== page.next && tokens.push(page.next))));
   }

@@ -145,4 +145,16 @@ export function bytes(n) {
 // STATE_COMMITTED is committed.
 export const word = (value, prefix) => (!value || value === `${prefix}_UNSPECIFIED` ? "" : value.replace(`${prefix}_`, "").toLowerCase().replaceAll("_", "-"));
 
+// LONG is the number of characters above which outside text could crowd out the rest of a screen.
+const LONG = 240;
+
+// passage holds outside text, such as an error. A long one scrolls within a few lines.
+export const passage = (text, cls = "") => h("div", text.length > LONG ? { class: `${cls} passage long`, tabindex: 0 } : { class: `${cls} passage` }, text);
+
+// abridged cuts the middle out of a long sentence, because an error often ends in its cause.
+export function abridged(text) {
+  const all = [...text];
+  return all.length <= LONG * 1.5 ? text : `${all.slice(0, LONG * 2 / 3).join("")} … ${all.slice(-LONG / 3).join("")}`;
+}
+
 export const short = (txid) => `${txid.slice(0, 8)}…${txid.slice(-6)}`;

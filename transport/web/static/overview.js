@@ -6,7 +6,7 @@ import { count, duration, h, inUse, short, show, span, update } from "./dom.js";
 import { live, oldest } from "./live.js";
 import { firstSteps } from "./participants.js";
 import { identity, renewed, state, took, why } from "./transactions.js";
-import { told } from "./verdict.js";
+import { headlines, told } from "./verdict.js";
 
 export function overview(main, signal) {
   const tile = (name) => {
@@ -71,5 +71,8 @@ export function overview(main, signal) {
 
 const rate = (n) => (n >= 100 ? count(Math.round(n)) : Number(n ?? 0).toFixed(n >= 10 ? 0 : 1));
 
-// others lists the problems after the first, which is in the banner.
-const others = () => live.troubles.length > 1 && h("section", { class: "card concerns" }, h("h2", {}, "Other problems"), h("ul", {}, live.troubles.slice(1).map((x) => h("li", {}, told(x)))));
+// others lists the problems that are not in the banner.
+function others() {
+  const [, rest] = headlines(live.troubles);
+  return rest.length > 0 && h("section", { class: "card concerns" }, h("h2", {}, "Other problems"), h("ul", {}, rest.map((x) => h("li", {}, told(x)))));
+}

@@ -1,8 +1,9 @@
 // Who takes part, and how they are.
 
+import { access } from "./access.js";
 import { get, now } from "./api.js";
 import { check, firstTransaction, operator, removeParticipant } from "./actions.js";
-import { clock, count, duration, h, show, span, spoken, time, update } from "./dom.js";
+import { abridged, clock, count, duration, h, show, span, spoken, time, update } from "./dom.js";
 import { live } from "./live.js";
 import { cause } from "./verdict.js";
 
@@ -14,14 +15,27 @@ const health = (l) => (!l ? 4 : l.down ? 0 : l.failures > 0 || l.set_aside > 0 |
 
 const transactions = (n) => `${count(n)} ${n === 1 ? "transaction" : "transactions"}`;
 
+// reasonFor says why a participant is not healthy.
+const reasonFor = (l) => cause(l.last_error || l.set_aside_error || l.commit_check_error || "")
+  || (l.checking_commits ? "decree is checking its database for lost commits" : l.left_prepared > 0 ? `a prepared branch needs an operator: ${l.left_prepared_example}` : "");
+
+// stalledLink leads to the deliveries that do not succeed. An older leader counts only those that
+// are set aside. A healthy participant's deliveries can be held up by another participant.
+function stalledLink(name, l) {
+  const n = l?.stalled || l?.set_aside;
+  return n > 0 && h("p", { class: "stalled" }, h("a", { href: `#/deliveries/${encodeURIComponent(name)}` },
+    `${count(n)} ${health(l) < 2 ? "failing" : "delayed"} ${n === 1 ? "delivery" : "deliveries"}`));
+}
+
 const unbroken = (command) => command.split(" ").map((word, i) => [i > 0 && " ", h("span", {}, word)]); // a line does not end in an option
 
 // firstSteps begin with a button: the page does not know the nodes' gRPC addresses, which commands need.
-export const firstSteps = (why) => h("section", { class: "card empty first" }, h("h2", {}, why),
-  operator("Run a test transaction…", firstTransaction, { class: "primary" }),
+export const firstSteps = (why) => h("section", { class: "card empty first" }, h("h2", {}, why), !access.allows("Participants/Put") ? h("p", {}, "An operator registers participants, and applications then submit transactions to them.") : [
+  operator("Participants/Put", "Run a test transaction…", firstTransaction, { class: "primary" }),
   h("p", {}, "Or run these commands in a terminal. Set ", h("code", {}, "DECREE_ENDPOINTS"), " first, unless the nodes run on the same machine on the default ports."),
   h("pre", {}, unbroken(`decree participant put hello --driver sim --config '{"success_rate": 1}'`), "\n", unbroken("decree tx submit --branch 'hello={}'")),
-  h("p", {}, "To register your own service:"), h("pre", {}, unbroken("decree participant put NAME --url ADDRESS")));
+  h("p", {}, "To register a PostgreSQL database, whose connection string the nodes have in ", h("code", {}, "ORDERS_DSN"), ":"),
+  h("pre", {}, unbroken("decree participant put orders --driver postgres --dsn env:ORDERS_DSN --raw-sql"))]);
 
 export function participants(main, signal, wanted) {
   const box = h("section", { class: "grid" });
@@ -53,25 +67,26 @@ export function participants(main, signal, wanted) {
     return h("article", { class: `card${p.name === chosen ? " chosen" : ""}`, id: `participant-${p.name}` },
       h("div", { class: "head" }, h("h2", {}, h("span", { class: `dot ${sign}` }), p.name), h("span", { class: "tag" }, p.driver)),
       address && h("p", { class: "address" }, h("code", {}, address)),
-      l?.failures ? h("p", { class: "told" }, h("strong", {}, l.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), l.last_error && `: ${cause(l.last_error)}`)
+      health(l) < 3 ? h("p", { class: "told" }, h("strong", {}, l.failing_since ? `${state} for ${spoken(now() - time(l.failing_since))}` : state), reasonFor(l) && `: ${abridged(reasonFor(l))}`)
         : h("p", { class: "dim" }, state),
+      stalledLink(p.name, l),
       h("dl", { class: "facts" },
         fact("Waiting for it", waiting === undefined ? "unknown" : waiting === 0 ? transactions(0)
           : h("a", { id: `open-${p.name}`, href: `#/tx?state=unfinished&at=${encodeURIComponent(p.name)}` }, transactions(waiting))),
         l && fact("Active prepares", count(l.preparing), l.prepares_waiting ? `+ ${count(l.prepares_waiting)} queued` : ""),
         l && fact("Active deliveries", count(l.delivering), l.deliveries_waiting ? `+ ${count(l.deliveries_waiting)} queued` : ""),
-        l?.set_aside > 0 && fact("Set aside", h("a", { href: `#/deliveries/${encodeURIComponent(p.name)}` }, count(l.set_aside))),
+        l?.set_aside > 0 && fact("Set aside", count(l.set_aside)),
         duration(l?.pace) > 0 && fact("Prepare time", span(duration(l.pace))),
         l?.scanned && fact("Orphaned branches", count(l.orphans), `as of ${clock(time(l.scanned)).slice(0, 8)}`)),
       told && h("p", { class: `told ${told.reachable ? "" : "bad"}`, role: "status" }, told.reachable
         ? `Connection OK. ${(told.warnings ?? []).join(" ")} ${told.recovers ? `Prepared branches: ${count(told.prepared)}.` : "This participant cannot list its prepared branches."}` : `Connection failed: ${told.error}`,
         told.promise && h("small", {}, ` decree relies on this guarantee from the service: ${told.promise}.`)),
       h("div", { class: "row" },
-        operator("Test connection", async () => {
+        operator("Participants/Check", "Test connection", async () => {
           try { checks.set(p.name, await check(p.name)); } catch (e) { checks.set(p.name, { reachable: false, error: e.message }); }
           render();
         }, { id: `check-${p.name}` }),
-        operator("Remove…", async () => { if (await removeParticipant(p.name)) load(); }, { class: "danger-quiet", id: `remove-${p.name}` })));
+        operator("Participants/Delete", "Remove…", async () => { if (await removeParticipant(p.name)) load(); }, { class: "danger-quiet", id: `remove-${p.name}` })));
   }
 
   async function load() {

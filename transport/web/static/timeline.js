@@ -189,7 +189,7 @@ export function draw(p, width) {
       const label = text(gutter, top + 15, "name", cut(name, width * 0.55));
       svg.append(label, text(width - 8, top + 15, "more", cut(more, width * 0.4, 6.2), "end"));
     } else {
-      svg.append(titled(text(gutter - 12, top + tall / 2 - 2, "name", cut(name, gutter - 20, 7.6), "end"), name), text(gutter - 12, top + tall / 2 + 15, "more", cut(more, gutter - 20, 6.2), "end"));
+      svg.append(titled(text(gutter - 12, top + tall / 2 - 2, "name", cut(name, gutter - 20, 9), "end"), name), text(gutter - 12, top + tall / 2 + 15, "more", cut(more, gutter - 20, 6.2), "end"));
     }
   });
 
@@ -308,7 +308,7 @@ function drawBranch(svg, p, b, x, y, right) {
     const from = settled ?? b.votedAt ?? p.start;
     const room = right - x(from);
     const flip = room < 180;
-    svg.append(titled(text(flip ? right + 8 : x(from), y + 25, `note ${words.cls}`, cut(words.text, flip ? right - 190 : room, 6.4), flip ? "end" : "start"), words.text));
+    svg.append(titled(text(flip ? right + 8 : x(from), y + 25, `note ${words.cls}`, cut(words.text, flip ? right - 190 : room, words.cls === "bad" ? 8 : 6.8), flip ? "end" : "start"), words.text));
   }
 }
 

@@ -1,10 +1,10 @@
 // One transaction, as it came to where it is.
 
-import { exactNumbers, get } from "./api.js";
+import { exactNumbers, get, query } from "./api.js";
 import { abort, examine, operator, resendDeliveries, resolve, showRequest } from "./actions.js";
-import { clock, count, day, h, show, span, time, update, word } from "./dom.js";
+import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
-import { verdict } from "./verdict.js";
+import { damageLabel, verdict } from "./verdict.js";
 
 const PACE = 1000; // of asking again, while it is unfinished
 
@@ -87,19 +87,20 @@ function heading(p, answer, refresh) {
     !p.over && p.asOf !== undefined && ["Elapsed", span(p.asOf - p.start)],
     !p.decided && p.deadline !== undefined && p.asOf !== undefined && ["Times out in", span(Math.max(0, p.deadline - p.asOf))],
     ["Started", `${day(p.start)} ${clock(p.start)}`],
+    x.owner && ["Owner", h("a", { href: `#/tx${query({ owner: x.owner })}` }, x.owner)],
     ["Type", x.interactive ? "interactive" : "one-shot"],
     p.decided && ["Decision", `log entry ${p.decided.index}, epoch ${p.decided.epoch}`],
   ].filter(Boolean);
   return [
     h("p", { class: "crumb" }, h("a", { href: "#/tx" }, "Transactions"), " / ", h("code", {}, x.txid), " ", copy),
     h("div", { class: "head" }, h("h1", { class: `outcome ${bad ? "damaged" : name}${v?.participant ? " stuck" : ""}` }, x.key && [h("span", { class: "tx-key" }, x.key), ": "], bad ? `${titles[name] ?? name}, damaged` : titles[name] ?? name),
-      !p.decided && operator("Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
+      !p.decided && operator("Transactions/Abort", "Abort…", async () => { if (await abort(x)) refresh(); }, { class: "danger-quiet" })),
     said(v),
     h("dl", { class: "facts" }, facts.map(([k, v]) => h("div", {}, h("dt", {}, k), h("dd", {}, v)))),
   ];
 }
 
-const said = (v) => v && h("p", { class: "verdict" }, h("strong", {}, v.problem), ` ${v.lost} `,
+const said = (v) => v && h("p", { class: `verdict${v.damaged ? " damage" : ""}` }, v.damaged && damageLabel(), h("strong", { title: v.problem }, abridged(v.problem)), ` ${v.lost} `,
   v.participant ? h("a", { href: `#/participants/${encodeURIComponent(v.participant)}` }, v.remedy) : v.remedy);
 
 function legend(p) {
@@ -132,10 +133,10 @@ function settled(p, b, tx, refresh, asked) {
     refresh();
   };
   return h("div", { class: "row" }, b.resendable || b.waits_for_database ? [
-    operator("Show request…", () => showRequest(delivery), { "aria-label": `Show request of branch ${b.number}` }),
-    operator("Resend…", report(() => resendDeliveries([delivery])), { "aria-label": `Resend branch ${b.number}` }),
-  ] : operator("Check status", report(() => examine(tx, b.number, b.participant)), { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
-    operator("Resolve…", async () => { if (await resolve(tx, b.number, b.participant)) refresh(); },
+    operator("Deliveries/GetDelivery", "Show request…", () => showRequest(delivery), { "aria-label": `Show request of branch ${b.number}` }),
+    operator("Deliveries/UpdateDeliveries", "Resend…", report(() => resendDeliveries([delivery])), { "aria-label": `Resend branch ${b.number}` }),
+  ] : operator("Operations/ExamineBranch", "Check status", report(() => examine(tx, b.number, b.participant)), { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
+    operator("Operations/ResolveBranch", "Resolve…", async () => { if (await resolve(tx, b.number, b.participant)) refresh(); },
     { class: "danger-quiet", "aria-label": `Resolve branch ${b.number}` }),
     asked.has(b.number) && h("p", { class: "told", role: "status" }, asked.get(b.number)));
 }
@@ -152,11 +153,11 @@ function branches(p, tx, refresh, asked) {
     const fields = [
       ["Branch", h("strong", {}, `${b.number}\u00a0`, h("a", { href: `#/tx?at=${encodeURIComponent(b.participant)}` }, b.participant))],
       ["Prepare sent", [at(prepare?.sent), b.prepares.length > 1 && h("span", { class: "dim" }, ` (${b.prepares.length} times)`), waitKinds(b).map((kind) => h("div", { class: "detail" }, waitLabels[kind]))]],
-      ["Vote", [b.answered ? h("span", { class: `vote-word ${word(b.answered, "VOTE")}` }, word(b.answered, "VOTE")) : h("span", { class: "dim" }, "–"), b.votedAt !== undefined && [" at ", at(b.votedAt)], b.detail && h("div", { class: "detail" }, b.detail)]],
+      ["Vote", [b.answered ? h("span", { class: `vote-word ${word(b.answered, "VOTE")}` }, word(b.answered, "VOTE")) : h("span", { class: "dim" }, "–"), b.votedAt !== undefined && [" at ", at(b.votedAt)], b.detail && passage(b.detail, "detail")]],
       ["Delivery", b.attempts ? (b.attempts === 1 ? ["1 attempt, at ", at(b.first)] : [`${count(b.attempts)} attempts, from `, at(b.first), " to ", at(b.last)]) : h("span", { class: "dim" }, "–")],
-      ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : b.waits_for_database ? "waits for a database" : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && h("div", { class: "detail bad" }, against[b.outcome], b.evidence && `: ${b.evidence}`), settled(p, b, tx, refresh, asked)]],
+      ["Acknowledged", [b.earlier ? h("span", { class: "dim" }, "yes, time not recorded") : b.waits_for_database ? "waits for a database" : at(b.acknowledged), b.outcome && b.outcome !== "RECEIPT_DONE" && passage(`${against[b.outcome]}${b.evidence ? `: ${b.evidence}` : ""}`, "detail bad"), settled(p, b, tx, refresh, asked)]],
       results && ["Result", hasResult(b) ? h("pre", { class: "result", tabindex: 0 }, JSON.stringify(b.result)) : h("span", { class: "dim" }, "none")],
-      failing && ["Last error", b.error ? h("span", { class: "detail" }, b.error) : h("span", { class: "dim" }, "none")],
+      failing && ["Last error", b.error ? passage(b.error, "detail") : h("span", { class: "dim" }, "none")],
       failing && ["Next attempt", next || h("span", { class: "dim" }, "–")],
     ].filter(Boolean);
     return h("tr", {}, fields.map(([label, content]) => h("td", { data: { label } }, h("div", {}, content))));

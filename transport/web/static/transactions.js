@@ -1,6 +1,7 @@
 // All transactions: found, filtered, and scrolled through without end. Only the rows that
 // can be seen are in the document.
 
+import { access } from "./access.js";
 import { get, query } from "./api.js";
 import { become, clock, count, day, h, inUse, short, show, span, time, update, word } from "./dom.js";
 import { released } from "./hold.js";
@@ -70,7 +71,11 @@ export function transactions(main, signal) {
   const asked = new URLSearchParams(location.hash.split("?")[1] ?? "");
   const find = h("input", { id: "find", type: "search", placeholder: "Key, ID, participant or reason", "aria-label": "Search by key, ID, participant or reason", spellcheck: "false", autocomplete: "off", value: asked.get("find") ?? "" });
   const kind = h("select", { "aria-label": "State" }, h("option", { value: "" }, "All states"), h("option", { value: "unfinished" }, "unfinished"), states.map((x) => h("option", { value: x }, x)));
-  const where = h("select", { "aria-label": "Participant" }, h("option", { value: "" }, "All participants"));
+  const option = (name) => h("option", { value: name }, name);
+  // The address may name a participant that has been removed, or that the caller may not list.
+  const where = h("select", { "aria-label": "Participant" }, h("option", { value: "" }, "All participants"), asked.get("at") ? option(asked.get("at")) : undefined);
+  const owner = h("input", { id: "owner", type: "search", list: "owners", placeholder: "Owner (role/name)", "aria-label": "Owner", spellcheck: "false", autocomplete: "off", value: asked.get("owner") ?? "" });
+  const owners = h("datalist", { id: "owners" }); // suggests the owners of the rows loaded so far
   const age = h("select", { "aria-label": "Age" }, ages.map(([v, words]) => h("option", { value: v }, words)));
   const damaged = h("input", { type: "checkbox", id: "damaged", checked: asked.has("damaged") });
   const told = h("span", { class: "dim", role: "status" });
@@ -78,21 +83,26 @@ export function transactions(main, signal) {
   const canvas = h("div", { class: "canvas" });
   const none = h("div", {});
   const list = h("div", { class: "list", tabindex: 0, role: "region", "aria-label": "Transactions" }, canvas, none);
-  const columns = h("div", { class: "trow thead", "aria-hidden": "true" }, ["State", "Key or ID", "Participants", "Started", "Duration"].map((x) => h("span", {}, x)));
+  const columns = h("div", { class: "trow thead", "aria-hidden": "true" },
+    Object.entries({ outcome: "State", name: "Key or ID", names: "Participants", owner: "Owner", when: "Started", took: "Duration" }).map(([cls, x]) => h("span", { class: `column-${cls}` }, x)));
+  const table = h("div", { class: "tablebox" }, columns, list, top);
   show(main, h("div", { class: "head" }, h("h1", {}, "Transactions"), told),
-    h("form", { class: "filters", role: "search", onsubmit: (e) => e.preventDefault() }, find, h("label", { class: "check" }, damaged, "Damaged only"), kind, where, age),
-    h("div", { class: "tablebox" }, columns, list, top));
+    h("form", { class: "filters", role: "search", onsubmit: (e) => e.preventDefault() }, find, h("label", { class: "check" }, damaged, "Damaged only"), kind, where, age, owner, owners),
+    table);
+  where.value = asked.get("at") ?? "";
   kind.value = asked.get("state") ?? "";
   age.value = asked.get("age") ?? "";
 
   const addresses = new Map(); // of participants, by name
-  get("/v1/participants", { signal }).then((all) => {
-    for (const p of all.participants) addresses.set(p.name, p.config?.target ?? p.config?.url);
-    where.append(...all.participants.map((p) => h("option", { value: p.name }, p.name)));
-    where.value = asked.get("at") ?? "";
-    if (where.value || sought(find.value).words) reload();
-  }, () => {});
+  if (access.allows("Participants/List")) {
+    get("/v1/participants", { signal }).then((all) => {
+      for (const p of all.participants) addresses.set(p.name, p.config?.target ?? p.config?.url);
+      where.append(...[...addresses.keys()].filter((name) => name !== asked.get("at")).map(option));
+      if (sought(find.value).words) reload();
+    }, () => {});
+  }
 
+  let ownedBy = ""; // the owner filter in force, which is not one that is half typed
   let rows = [];
   let token;
   let loading;
@@ -104,9 +114,10 @@ export function transactions(main, signal) {
   let newer = 0; // what came while somebody points at the rows
   const shown = new Map(); // the row of a txid
 
+  // The node evaluates all of these, so a rare match costs one request.
   const filter = () => ({
     states: kind.value === "unfinished" ? ["STATE_ACTIVE", "STATE_PREPARING", "STATE_COMMITTING", "STATE_ABORTING"] : kind.value ? [`STATE_${kind.value.toUpperCase()}`] : [],
-    participant: where.value, damaged: damaged.checked || undefined,
+    participant: where.value, owner: ownedBy, damaged: damaged.checked || undefined,
   });
   function start() {
     const { prefix } = sought(find.value);
@@ -125,7 +136,7 @@ export function transactions(main, signal) {
     try {
       const what = sought(find.value);
       const key = find.value.trim(); // which may look like anything, a txid too
-      const keyed = key && searched === 0 ? (await get(`/v1/transactions${query({ key, page_size: PAGE })}`, { signal })).transactions : [];
+      const keyed = key && searched === 0 ? (await get(`/v1/transactions${query({ ...filter(), key, page_size: PAGE })}`, { signal })).transactions : [];
       if (mineGeneration !== generation) return;
       if (what.prefix.length === 32 && keyed.length === 0) {
         const { transaction } = await get(`/v1/transactions/${hex(what.prefix)}`, { signal });
@@ -165,13 +176,14 @@ export function transactions(main, signal) {
   function reload() {
     if (signal.aborted) return; // the address is another screen's
     generation++;
+    ownedBy = owner.value.trim();
     rows = [];
     token = start();
     loading = false;
     chosen = -1;
     newer = searched = emptyPages = 0;
     list.scrollTop = 0;
-    const asking = query({ find: find.value.trim(), state: kind.value, at: where.value, age: age.value }) ;
+    const asking = query({ find: find.value.trim(), state: kind.value, at: where.value, owner: ownedBy, age: age.value });
     history.replaceState(null, "", `#/tx${damaged.checked ? (asking ? `${asking}&damaged` : "?damaged") : asking}`);
     more();
   }
@@ -228,7 +240,7 @@ export function transactions(main, signal) {
     const names = x.branches.map((b) => b.participant).join(", ");
     return h("a", { class: `trow${i === chosen ? " chosen" : ""}`, href: `#/tx/${x.txid}`, tabindex: -1, data: { row: i, txid: x.txid } },
       state(x), identity(x),
-      h("span", { class: "names", title: names }, names),
+      h("span", { class: "names", title: names }, names), h("span", { class: "owner", title: x.owner }, x.owner),
       h("span", { class: "when", title: day(began) }, clock(began)), h("span", { class: "took" }, took(x)),
       h("span", { class: "why", title: why(x) }, why(x)));
   }
@@ -255,12 +267,18 @@ export function transactions(main, signal) {
       }
       shown.get(txid).style.transform = `translateY(${i * ROW}px)`;
     }
+    for (const x of rows.slice(from, to)) {
+      if (x.owner && ![...owners.options].some((o) => o.value === x.owner)) owners.append(option(x.owner));
+    }
+    // A cluster without authentication has no owners, so it needs neither the column nor the filter.
+    table.classList.toggle("owned", owners.options.length > 0);
+    owner.hidden = access.state === "open" && owners.options.length === 0 && !asked.get("owner");
     top.hidden = newer === 0 && list.scrollTop < ROW * 20;
     top.textContent = newer === 0 ? "Back to top" : `${newer < 100 ? newer : "100 or more"} new`;
     const retained = Number((live.leader ?? live.own)?.status?.retained ?? 0);
     told.textContent = problem ? problem : loading && total === 0 ? "Loading…" : total === 0 ? "" : token === null ? `${count(total)} total` : `${count(total)}${retained ? ` of ${count(retained)}` : ""} loaded`;
-    const asked = find.value.trim() || kind.value || where.value || age.value || damaged.checked;
-    update(none, total === 0 && !loading && (problem || asked ? h("p", { class: "empty" }, problem || "No transactions match.") : firstSteps("No transactions yet")));
+    const filtered = find.value.trim() || kind.value || where.value || ownedBy || age.value || damaged.checked;
+    update(none, total === 0 && !loading && (problem || filtered ? h("p", { class: "empty" }, problem || "No transactions match.") : firstSteps("No transactions yet")));
     if (token !== null && !loading && to > total - 200 && total > 0) more();
   }
 
@@ -300,10 +318,14 @@ export function transactions(main, signal) {
   }, { signal });
 
   let typing;
-  find.addEventListener("input", () => {
-    clearTimeout(typing);
-    typing = setTimeout(() => released().then(reload), 200);
-  });
+  for (const field of [find, owner]) {
+    field.addEventListener("input", () => {
+      clearTimeout(typing);
+      if (field === owner && !/^$|.\/./.test(owner.value.trim())) return; // The node rejects a role without a name.
+      typing = setTimeout(() => released().then(reload), 200);
+    });
+  }
+  owner.addEventListener("change", () => owner.value.trim() !== ownedBy && released().then(reload));
   for (const x of [kind, where, age, damaged]) x.addEventListener("change", reload);
   if (sessionStorage.getItem("find")) {
     sessionStorage.removeItem("find");

@@ -1,8 +1,9 @@
 // Explains a transaction's state in three sentences: what is wrong and where, whether anything
 // is lost, and what to do. The wording follows transport/troubles.
 
+import { access } from "./access.js";
 import { now } from "./api.js";
-import { and, h, spoken, time, word } from "./dom.js";
+import { abridged, and, h, spoken, time, word } from "./dom.js";
 import { live } from "./live.js";
 
 const ended = (b) => b.acknowledged !== undefined || b.earlier || (b.receipt && b.receipt !== "RECEIPT_UNSPECIFIED");
@@ -38,9 +39,12 @@ function heldBack(branches) {
   return held.length ? ` The delivery to ${of(held)} waits until the databases have the commit.` : "";
 }
 
+const mayResolve = () => access.allows("Operations/ResolveBranch");
+
 const stranded = (held, dropped) => ({
   problem: `The delivery to ${of(held)} is held back, because the branch at ${dropped.participant} was resolved as aborted.`,
-  lost: "It may announce a change that does not exist.", remedy: "To discard it, resolve it as committed. To send it anyway, select Resend.",
+  lost: "It may announce a change that does not exist.",
+  remedy: mayResolve() ? "To discard it, resolve it as committed. To send it anyway, select Resend." : "Ask an operator to discard it or send it anyway.",
 });
 
 const undecided = { lost: "Nothing has been committed yet.", remedy: "The transaction aborts automatically if it times out." };
@@ -129,10 +133,12 @@ function damage(damaged, branches) {
   const open = damaged.filter((b) => !left(b));
   const b = open[0] ?? damaged[0];
   const [problem, lost] = b.resendable && b.receipt === "RECEIPT_HEURISTIC_HAZARD" ? unknownRequest : damages[b.receipt] ?? damages[b.outcome] ?? damages.RECEIPT_HEURISTIC_HAZARD;
-  const remedy = b.resendable ? "Check the service's records, then select Resend, or Resolve to record the outcome." : `Repair the data at ${b.participant}, then select Resolve to record the outcome.`;
+  const remedy = b.resendable
+    ? `Check the service's records, then ${mayResolve() ? "select Resend, or Resolve to record the outcome" : "ask an operator to resend or resolve the request"}.`
+    : `Repair the data at ${b.participant}, then ${mayResolve() ? "select Resolve" : "ask an operator"} to record the outcome.`;
   return {
     problem: `${b.participant} ${problem}${b.evidence ? ` (${b.evidence})` : ""}.`, lost: lost + heldBack(branches),
-    remedy: open.length ? remedy : "An operator has resolved the branch.",
+    remedy: open.length ? remedy : "An operator has resolved the branch.", damaged: open.length > 0,
   };
 }
 
@@ -140,5 +146,15 @@ function damage(damaged, branches) {
 export const place = ({ kind, subject }) => (kind === "damage" || kind === "transaction" ? `#/tx/${subject}` : ["participant", "lock", "failover", "prepared"].includes(kind) ? `#/participants/${encodeURIComponent(subject)}`
   : kind === "delivery" ? `#/deliveries/${encodeURIComponent(subject)}` : "#/cluster");
 
+// damageLabel marks damage with a word and a symbol, so that it does not depend on colour.
+export const damageLabel = () => [h("strong", { class: "damage-label" }, "Damage"), " "];
+
 // told is a trouble in its three sentences.
-export const told = (t) => [h("a", { href: place(t) }, t.problem), ` ${t.lost} ${t.remedy}`];
+export const told = (t) => [t.kind === "damage" && damageLabel(), h("a", { href: place(t), title: t.problem }, abridged(t.problem)), ` ${t.lost} ${t.remedy}`];
+
+// headlines splits troubles into those for the banner and the rest. The banner has the first
+// trouble, and also the first damage, which a node that is down must not hide.
+export function headlines(troubles) {
+  const first = [...new Set([troubles.find((t) => t.kind === "damage"), troubles[0]])].filter(Boolean);
+  return [first, troubles.filter((t) => !first.includes(t))];
+}

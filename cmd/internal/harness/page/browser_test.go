@@ -69,14 +69,17 @@ var (
 	phone = look{width: 390, height: 844, phone: true}
 )
 
-type signedOutKey struct{}
+type tokenKey struct{}
 
-// signedOut returns the same browser, but its new tabs start without a token.
-func signedOut(browser context.Context) context.Context {
-	return context.WithValue(browser, signedOutKey{}, true)
+// signedIn returns the same browser, but its new tabs start with this token.
+func signedIn(browser context.Context, token string) context.Context {
+	return context.WithValue(browser, tokenKey{}, token)
 }
 
-// open opens a tab that is signed in as an operator. When the test ends, nothing may have gone
+// signedOut returns the same browser, but its new tabs start without a token.
+func signedOut(browser context.Context) context.Context { return signedIn(browser, "") }
+
+// open opens a tab that is by default signed in as an operator. When the test ends, nothing may have gone
 // wrong in it.
 func open(t testing.TB, browser context.Context, url string, l look) *tab {
 	t.Helper()
@@ -91,8 +94,12 @@ func open(t testing.TB, browser context.Context, url string, l look) *tab {
 		scheme = "dark"
 	}
 	var signIn string
-	if browser.Value(signedOutKey{}) == nil {
-		signIn = fmt.Sprintf(`if (location.host) sessionStorage.setItem("token", %q);`, operatorToken)
+	token, chosen := browser.Value(tokenKey{}).(string)
+	if !chosen {
+		token = operatorToken
+	}
+	if token != "" {
+		signIn = fmt.Sprintf(`if (location.host) sessionStorage.setItem("token", %q);`, token)
 	}
 	p.run(
 		runtime.Enable(), log.Enable(),

@@ -3,6 +3,7 @@
 package page
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -47,6 +48,7 @@ type testCluster struct {
 	bin     string
 	service *service
 	web     *http.Client // trusts the cluster's CA
+	token   string       // for commands; the operator's if empty
 }
 
 // The clusters use TLS and tokens, as in production. Tabs and commands act as this operator.
@@ -61,7 +63,7 @@ func newTestCluster(t testing.TB) *testCluster {
 // startNodes starts a secured cluster without participants and waits for a leader.
 func startNodes(t testing.TB, cfg testcluster.Config) *testCluster {
 	t.Helper()
-	cfg.Access, cfg.PlainParticipants = []string{operatorAccess}, true
+	cfg.Access, cfg.PlainParticipants = append(cfg.Access, operatorAccess), true
 	x := startPlainNodes(t, cfg)
 	ca, err := certs.Open(certs.Files{CA: x.Operator().CA}, nil)
 	must(t, err)
@@ -141,7 +143,7 @@ func (x *testCluster) try(args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, x.bin, args...)
 	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
 	if x.secured() {
-		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+operatorToken)
+		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+cmp.Or(x.token, operatorToken))
 	}
 	out, err := cmd.CombinedOutput()
 	return string(out), err

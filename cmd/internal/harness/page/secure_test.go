@@ -134,10 +134,9 @@ func TestSignIn(t *testing.T) {
 			chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
 	}
 	signIn(c.reader)
-	remove()
-	p.reads("dialog .wrong", "requires the role operator")
-	p.press(escape)
-	p.wants("no dialog", `!document.querySelector("dialog")`)
+	p.reads("article", "ledger")
+	p.reads("#tools", "reader/ada")
+	p.wants("no dialog and no button", `!document.querySelector("dialog, main button")`)
 	p.wants("the token in this tab only", `document.cookie === "" && !JSON.stringify(localStorage).includes("token") && sessionStorage.getItem("token").length > 20`)
 
 	p.run(chromedp.Evaluate(`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign out").click()`, nil))
@@ -146,6 +145,7 @@ func TestSignIn(t *testing.T) {
 	signIn(c.operator)
 	remove()
 	p.reads(".empty", "No participants are registered")
+	p.reads(".empty pre", "--driver postgres")
 	if out := c.shell(p.eval(`document.querySelector(".empty pre").textContent`).(string)); !strings.Contains(out, "commit") {
 		t.Errorf("the first commands print %s", out)
 	}

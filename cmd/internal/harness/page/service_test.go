@@ -84,6 +84,8 @@ func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "commit":
 		async.Sleep(r.Context(), time.Duration(b.CommitMS)*time.Millisecond)
 		switch {
+		case b.FailCommits != 0 && b.Detail != "": // decree quotes only an error that is in JSON.
+			answer(http.StatusServiceUnavailable, map[string]string{"error": "unavailable", "detail": b.Detail})
 		case b.FailCommits != 0:
 			http.Error(w, b.Error, http.StatusServiceUnavailable)
 		case b.Heuristic != "":

@@ -16,6 +16,8 @@ import (
 	"github.com/chromedp/cdproto/emulation"
 	cdppage "github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 var pictures = flag.String("pictures", "", "write a picture of each state in each look into this directory")
@@ -70,6 +72,7 @@ func (g *gallery) see(name string) {
 		g.run(chromedp.Evaluate(`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, nil, awaited))
 		// Not innerWidth: that of a phone grows with what is too wide.
 		g.wants(title+": nothing wider than the window", fmt.Sprintf(`document.documentElement.scrollWidth <= %d`, l.width))
+		g.wantNothingCutOff(title, l.width)
 		if *pictures != "" {
 			var png []byte
 			g.run(chromedp.FullScreenshot(&png, 100))
@@ -79,6 +82,24 @@ func (g *gallery) see(name string) {
 		}
 		g.check(title)
 	}
+}
+
+// wantNothingCutOff checks that no tab, control or table needs sideways scrolling to be seen.
+func (p *tab) wantNothingCutOff(title string, width int) {
+	p.t.Helper()
+	poll.NoError(p.t, title+": nothing to be cut off", func() error {
+		cut := p.eval(fmt.Sprintf(`[
+			...[...document.querySelectorAll("nav a, button, input, select, .card, dialog")].filter((e) => {
+				const { left, right } = e.getBoundingClientRect();
+				return left < 0 || right > %d + 0.5;
+			}),
+			...[...document.querySelectorAll("html, nav, .scroll, .card, dialog")].filter((e) => e.scrollWidth > Math.min(e.clientWidth, %[1]d) + 1),
+		].map((e) => e.outerHTML.slice(0, 120)).join("\n")`, width))
+		if cut != "" {
+			return fmt.Errorf("these do not fit:\n%s", cut)
+		}
+		return nil
+	})
 }
 
 func (g *gallery) check(title string) {

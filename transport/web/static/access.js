@@ -1,0 +1,43 @@
+// Who is using the web UI, and which methods of the API their role may call. The node enforces
+// the roles. The UI uses them only to leave out controls that would fail.
+
+import { get, session } from "./api.js";
+
+const listeners = new Set();
+let asks = 0; // counts requests, so that a late answer is ignored
+
+// identify returns the state and the caller. A node that predates the parameter rejects it.
+async function identify() {
+  const refused = ({ status }) => status === 401 || status === 403;
+  try {
+    const { caller } = await get("/v1/cluster?caller=true");
+    return { state: caller ? "identified" : "open", caller };
+  } catch (problem) {
+    if (problem.status !== 400) return { state: refused(problem) ? "asks" : undefined };
+    return { state: await get("/v1/participants").then(() => "open", (e) => (refused(e) ? "asks" : undefined)) };
+  }
+}
+
+export const access = {
+  // state is "open" if the node does not authenticate, "identified" if it knows the caller, "asks"
+  // if it needs a token, and undefined if it has not answered.
+  state: undefined,
+  caller: undefined,
+  pending: true, // until the first request with the current token has ended
+  // allows reports whether to offer a method, such as "Transactions/Abort". Everything is offered
+  // unless the node has named the caller's methods.
+  allows(method) { return !this.caller || this.caller.methods.includes(method); },
+  onChange(f) { listeners.add(f); },
+  async ask() {
+    const mine = ++asks;
+    const { state, caller } = await identify();
+    if (mine !== asks) return;
+    Object.assign(access, { state, caller, pending: false });
+    listeners.forEach((f) => f());
+  },
+};
+
+session.onChange(() => {
+  access.pending = true;
+  access.ask();
+});
