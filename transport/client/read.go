@@ -35,6 +35,9 @@ type Filter struct {
 	Participant string // only transactions with a branch on this participant
 	Damaged     bool   // only transactions with damage
 	Key         string // only transactions submitted with this key
+	// Owner selects only transactions that this identity began, such as "client/shop". The list
+	// fails with [ErrLevel] if the responding node is too old to filter by it.
+	Owner string
 	// Since and Before, unless zero, select by the time in the txid: at or after Since, and before
 	// Before. They also limit how much of the history the server has to read.
 	Since, Before time.Time
@@ -57,7 +60,7 @@ const listPage = 200
 // first. It fetches pages as needed. An error ends the iteration.
 func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transaction, error] {
 	return func(yield func(*decreev1.Transaction, error) bool) {
-		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), PageSize: listPage}
+		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), Owner: text(f.Owner), PageSize: listPage}
 		req.PageToken = firstTxIDAt(f.Before) // a page token is the txid below which the page begins
 		least := firstTxIDAt(f.Since)
 		for {
@@ -69,6 +72,10 @@ func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transac
 			for _, t := range page.GetTransactions() {
 				if f.Key != "" && t.GetKey() != f.Key { // of a node that is too old to look for keys
 					continue
+				}
+				if f.Owner != "" && t.GetOwner() != f.Owner { // An older node ignores the filter and reports no owners.
+					yield(nil, &Error{Reason: ErrLevel, Message: "the node's version cannot filter by owner; upgrade all nodes, or ask one that is upgraded"})
+					return
 				}
 				if t.GetTxid() < least || !yield(t, nil) {
 					return

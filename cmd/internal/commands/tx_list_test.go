@@ -95,3 +95,23 @@ func TestShowNamesTheOwner(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestListByOwner(t *testing.T) {
+	node := &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID, Owner: "client/shop"}}}
+	got := run(t, node, "", "tx", "list", "-q", "--owner", "client/shop")
+	if owner := asked[*decreev1.ListRequest](t, node).GetOwner(); owner != "client/shop" || got.stdout != someTxID+"\n" {
+		t.Errorf("asked for %q and printed %q; %s", owner, got.stdout, got.stderr)
+	}
+	for _, malformed := range []string{"", "shop", "client/", "service/shop"} {
+		if got := run(t, node, "", "tx", "list", "--owner", malformed); got.exit != cli.ExitUsage || !strings.Contains(got.stderr, "such as client/shop") {
+			t.Errorf("--owner %q: exit %d: %s", malformed, got.exit, got.stderr)
+		}
+	}
+}
+
+func TestListByOwnerFailsOnAnOlderNode(t *testing.T) {
+	got := run(t, &fakeNode{list: []*decreev1.Transaction{{Txid: someTxID}}}, "", "tx", "list", "--owner", "client/shop")
+	if got.exit == cli.ExitOK || got.stdout != "" || !strings.Contains(got.stderr, "cannot filter by owner") {
+		t.Errorf("exit %d: %s%s", got.exit, got.stdout, got.stderr)
+	}
+}

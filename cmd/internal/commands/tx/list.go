@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/certs"
 	"github.com/decree-tx/decree/transport/client"
 	"github.com/decree-tx/decree/transport/troubles"
 )
@@ -32,6 +33,7 @@ func (f *listFlags) register(cmd *cobra.Command) {
 	flags.StringSliceVar(&f.states, "state", nil, "list only transactions in these `states`: "+strings.Join(stateNames(), ", "))
 	flags.BoolVar(&f.unfinished, "unfinished", false, "list only transactions that have not finished on every branch")
 	flags.StringVar(&f.filter.Participant, "participant", "", "list only transactions with a branch at this `participant`")
+	flags.StringVar(&f.filter.Owner, "owner", "", "list only transactions that this `identity` began, such as client/shop")
 	flags.BoolVar(&f.filter.Damaged, "damaged", false, "list only transactions with an unresolved branch that did not follow the decision")
 	flags.BoolVar(&f.stuck, "stuck", false, "list only transactions that were decided over a minute ago and are still not fully delivered")
 	flags.Var(&f.since, "since", "list only txids generated at or after this `time`: an age such as 10m, 2006-01-02T15:04:05Z, or a txid")
@@ -123,17 +125,22 @@ func listCommand(env *cli.Env) *cobra.Command {
 	var f listFlags
 	var limit int
 	var quiet bool
-	cmd := &cobra.Command{
+	var cmd *cobra.Command
+	cmd = &cobra.Command{
 		Use:        "list",
 		SuggestFor: []string{"ls"},
 		Short:      "list transactions, newest first",
 		Example: "  decree tx list --unfinished --before 5m\n" +
 			"  decree tx list --damaged -o json\n" +
+			"  decree tx list --owner client/shop\n" +
 			"  decree tx list --participant bank-a --state aborted --since 1h",
 		Args: cobra.NoArgs,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if limit < 1 {
 				return cli.Usagef("--limit %d: must be greater than zero", limit)
+			}
+			if _, err := certs.Parse(f.filter.Owner); err != nil && cmd.Flags().Changed("owner") { // An empty value would list everything.
+				return cli.Usagef("--owner %q is not an identity; use a role and a name, such as client/shop", f.filter.Owner)
 			}
 			if err := f.resolve(); err != nil {
 				return err
