@@ -174,7 +174,7 @@ func (c Cluster) CheckID(id TxID) error {
 		return fmt.Errorf("%w: created at %s, horizon is %s", ErrExpired, id.Time().Std(), c.Horizon.Std())
 	}
 	if c.Lost(id) {
-		return fmt.Errorf("%w: id created at %s, cluster restored at %s", ErrLost, id.Time().Std(), c.Restored.Until.Std())
+		return fmt.Errorf("%w: id created at %s, unknown ids are rejected up to %s", ErrLost, id.Time().Std(), c.Restored.Until.Std())
 	}
 	if id.Time() > c.Now.Add(MaxSkew) {
 		return fmt.Errorf("%w: created at %s, cluster time is %s", ErrFuture, id.Time().Std(), c.Now.Std())

@@ -22,7 +22,7 @@ import (
 // The postings belong to no level: each node derives its own, and older releases ignore the folder.
 // A change to their format or to the terms needs a new folder name.
 //
-// Release 7435bc2 ignores the range key and the second varint, and writes neither.
+// Release 0.3.0 ignores the range key and the second varint, and writes neither.
 //
 // Encoded [Checksums] are the numbers after and from, and then each period's first, last, count and
 // hash, in 8 bytes each. A record's hash is the XXH64 of its key and value.

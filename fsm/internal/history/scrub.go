@@ -62,7 +62,7 @@ func (s *Store) verify(want Contents, rest func() error) (Counts, error) {
 		return Counts{}, err
 	}
 	// Looking up the keys is much slower, so it comes second. Records without checksums are left out:
-	// release 7435bc2 deleted a key with the first of its records, so healthy nodes may lack such keys.
+	// release 0.3.0 deleted a key with the first of its records, so healthy nodes may lack such keys.
 	var keyed []Record
 	collect := func(r Record) {
 		if r.Keyed && want.Checksums.covers(r) {

@@ -187,7 +187,7 @@ func (s *Store) sleep(d time.Duration) error {
 	}
 }
 
-// reserveFile is disk space that release 7435bc2 set aside, and that is no longer needed.
+// reserveFile is disk space that release 0.3.0 set aside, and that is no longer needed.
 const reserveFile = "reserve"
 
 func syncDir(fs vfs.FS, name string) error {
