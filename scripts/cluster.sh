@@ -31,9 +31,10 @@ fail() { printf 'cluster.sh: %s\n' "$*" >&2; exit 1; }
 top=$(cd "$(dirname "$0")/.." && pwd)
 dir=$top/data
 port=
+self=cluster.sh # Advice repeats the option -d, without which a command would reach another cluster.
 while getopts 'd:p:h' option; do
   case $option in
-    d) dir=$OPTARG ;;
+    d) dir=$OPTARG self="cluster.sh -d $(printf %q "$OPTARG")" ;;
     p) port=$OPTARG ;;
     h) usage; exit 0 ;;
     *) usage >&2; exit 2 ;;
@@ -115,8 +116,8 @@ halt() {
   local node pid
   for node in "$@"; do
     pid=$(pid_of "$node") || continue
-    # The node may be exiting already, because Ctrl-C reaches it too.
-    { kill -TERM "$pid" && kill -CONT "$pid"; } 2>/dev/null || true
+    kill -TERM "$pid"
+    kill -CONT "$pid"
   done
   for node in "$@"; do
     if pid=$(pid_of "$node") && ! gone "$pid" 15; then
@@ -141,7 +142,7 @@ running_leader() {
     fi
     sleep 0.1
   done
-  fail 'there is no leader; see cluster.sh status'
+  fail "there is no leader; see $self status"
 }
 
 # await_leader waits until the nodes at the endpoints know a leader, and gives up
@@ -165,7 +166,7 @@ await_leader() {
 start() {
   local node pid
   for node in "${nodes[@]}"; do
-    if pid=$(pid_of "$node"); then fail "$node is already running (pid $pid); run cluster.sh stop first"; fi
+    if pid=$(pid_of "$node"); then fail "$node is already running (pid $pid); run $self stop first"; fi
   done
   for node in "${nodes[@]}"; do launch "$node"; done
   # Whoever has the ports of a node that has ended must not be taken for it.
@@ -215,7 +216,7 @@ kill_leader() {
   kill -KILL "$pid"
   gone "$pid" 5 || fail "$node (pid $pid) did not exit"
   rm -f "$dir/$node.pid"
-  printf 'killed %s (pid %s); bring it back with: cluster.sh restart\n' "$node" "$pid"
+  printf 'killed %s (pid %s); bring it back with: %s restart\n' "$node" "$pid" "$self"
 }
 
 pause_leader() {
@@ -224,7 +225,7 @@ pause_leader() {
   node=$(running_leader)
   pid=$(pid_of "$node")
   kill -STOP "$pid"
-  printf 'paused %s (pid %s); resume it with: cluster.sh resume\n' "$node" "$pid"
+  printf 'paused %s (pid %s); resume it with: %s resume\n' "$node" "$pid" "$self"
 }
 
 resume() {
@@ -256,7 +257,7 @@ restart() {
 ours() {
   local node
   for node in "${nodes[@]}"; do ! pid_of "$node" >/dev/null || return 0; done
-  fail "no node is running in $dir; start the cluster with: cluster.sh start"
+  fail "no node is running in $dir; start the cluster with: $self start"
 }
 
 logs() {

@@ -9,8 +9,8 @@ usage() {
   cat <<'TXT'
 Usage: scripts/test-databases.sh [--check] [--tutorial]
 
-  --check      only tell what is missing; fails if anything is
-  --tutorial   only what scripts/tutorial.sh needs, which is PostgreSQL and ps
+  --check      only report what is missing, and fail if anything is
+  --tutorial   install only what scripts/tutorial.sh needs, which is PostgreSQL and ps
 
 Installs with apt-get, as root or through sudo. sudo asks for a password only in a terminal.
 TXT

@@ -62,8 +62,18 @@ remove() {
 
 finish() {
   trap '' INT TERM HUP # A second Ctrl-C must not leave a server behind.
+  wait
   remove
   echo 'The cluster and the databases are stopped, and their data is deleted.'
+}
+
+# uninterrupted runs a command in its own process group, where Ctrl-C does not reach it. A server that
+# is half started cannot be stopped reliably, so finish waits for the command instead.
+uninterrupted() {
+  set -m
+  "$@" </dev/null >/dev/null &
+  set +m
+  wait $!
 }
 
 check_ports() {
@@ -108,11 +118,11 @@ start() {
   mkdir -p "$dir"
   chmod 700 "$dir" # It holds the passwords of the databases.
   echo 'Starting two PostgreSQL servers and three decree nodes.'
-  scripts/tutorial-databases.sh -d "$dir" -p $((port + 300)) start >/dev/null
+  uninterrupted scripts/tutorial-databases.sh -d "$dir" -p $((port + 300)) start
   write_environment
   # shellcheck source=/dev/null
   . "$dir/env"
-  scripts/cluster.sh -d "$dir" -p "$port" start >/dev/null
+  uninterrupted scripts/cluster.sh -d "$dir" -p "$port" start
   register stock "
     CREATE TABLE stock (item text PRIMARY KEY, quantity int NOT NULL);
     INSERT INTO stock VALUES ('coffee', 99), ('tea', 100)"

@@ -47,6 +47,7 @@ func TestTutorialScriptCleansUp(t *testing.T) {
 	pid, killedDatabases := start()
 	term.want("make tutorial", 2, "the tutorial is already running")
 	term.want(". data/tutorial/env; decree status", 0, "2 of 2 reachable")
+	term.want("scripts/cluster.sh -d data/tutorial start", 1, "run cluster.sh -d data/tutorial stop first")
 	term.want(`psql -w "${ORDERS_URL%=*}=wrong" -c 'SELECT 1'`, 2, "password authentication failed")
 
 	// The nodes and the databases outlive a killed script, so the next start must remove them.
@@ -63,10 +64,7 @@ func TestTutorialScriptCleansUp(t *testing.T) {
 	if err := syscall.Kill(-pid, syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	poll.Until(t, "the script to clean up", func() bool {
-		_, exit := term.run("grep -q 'their data is deleted' .background")
-		return exit == 0
-	})
+	term.awaitCleanup()
 	term.mustRun(fmt.Sprintf("test ! -e %q; test ! -e %q", killedDatabases, databases))
 	if left, _ := term.run("ls data"); left != "n1\nport\n" {
 		t.Errorf("the data directory has %q, want only what it had before the start", left)
@@ -75,6 +73,28 @@ func TestTutorialScriptCleansUp(t *testing.T) {
 		clitest.CheckPortsFree(t, fmt.Sprintf("127.0.0.1:%d", term.base+offset))
 	}
 	term.want("scripts/tutorial.sh stop", 0, "The tutorial is not running.")
+}
+
+func TestTutorialScriptCleansUpAfterAnInterruptedStart(t *testing.T) {
+	term := newTutorialTerminal(t)
+	cmd := term.background(fmt.Sprintf("exec scripts/tutorial.sh -p %d start", term.base), "test -d data/tutorial/postgres/orders")
+	databases, err := os.Readlink(filepath.Join(term.dir, "data/tutorial/postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The terminal is closed, most likely while initdb runs.
+	if err := syscall.Kill(-cmd.Process.Pid, syscall.SIGHUP); err != nil {
+		t.Fatal(err)
+	}
+	term.awaitCleanup()
+	term.mustRun(fmt.Sprintf("test ! -e %q; test ! -e data/tutorial", databases))
+}
+
+func (term *terminal) awaitCleanup() {
+	poll.Until(term.t, "the script to clean up", func() bool {
+		_, exit := term.run("grep -q 'their data is deleted' .background")
+		return exit == 0
+	})
 }
 
 func TestTutorialScriptRejectsBadPorts(t *testing.T) {
@@ -91,6 +111,22 @@ func TestTutorialScriptRejectsBadPorts(t *testing.T) {
 	term.mustRun("test ! -e data/tutorial; test ! -L data/tutorial.pid")
 }
 
+// The PATH has only bash and imitations of a few programs, so ps is missing and nothing is really installed.
+func TestInstallingAsAnOrdinaryUser(t *testing.T) {
+	term := newTutorialTerminal(t)
+	term.mustRun(`mkdir path; ln -s "$(command -v bash)" path
+		imitate() { printf '#!/bin/sh\n%s\n' "$2" >"path/$1"; chmod +x "path/$1"; }
+		imitate id 'echo 1000'; imitate apt-get 'exit 1'`)
+	const install = `PATH=$PWD/path scripts/test-databases.sh --tutorial`
+	term.want(install, 1, "run as root:\n  apt-get update && apt-get install ")
+
+	term.mustRun(`imitate sudo 'echo "$*" >>sudo.log'`)
+	term.want(install, 1, "missing: ") // It checks the result, and this sudo has installed nothing.
+	if log, _ := term.run("cat sudo.log"); !strings.Contains(log, " procps\n") || strings.Contains(log, "mariadb") {
+		t.Errorf("want an installation of procps without MariaDB, but sudo ran:\n%s", log)
+	}
+}
+
 // The programs themselves are run by TestTutorialPrograms, in package orm.
 func TestTutorialShowsTheRealProgram(t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/start/tutorial.md")
@@ -103,7 +139,7 @@ func TestTutorialShowsTheRealProgram(t *testing.T) {
 	}
 	_, program, found := strings.Cut(string(file), "\"\"\"\n\n")
 	if !found || !strings.Contains(string(page), "```python\n"+program+"```\n") {
-		t.Error("the page's Python program differs from tutorial.py, below its docstring")
+		t.Error("the tutorial's Python program differs from tutorial.py, below its docstring")
 	}
 }
 

@@ -43,7 +43,7 @@ func TestTutorialPrograms(t *testing.T) {
 			const nodePIDs = "cat data/tutorial/n?.pid"
 			before := tut.sh(t, nil, nodePIDs)
 			if got := tut.sh(t, envs[i], programs[i]); !output.MatchString(got) {
-				t.Errorf("the output differs from the page:\n%s", got)
+				t.Errorf("the output differs from the tutorial:\n%s", got)
 			}
 			if after := tut.sh(t, nil, nodePIDs); after == before || len(strings.Fields(after)) != 3 {
 				t.Errorf("no node was killed and restarted: the pids were %q and are %q", before, after)
@@ -91,7 +91,7 @@ func startTutorial(t *testing.T) tutorial {
 	return tutorial{dir, string(page)}
 }
 
-// block returns the first code block of a kind below a heading of the page.
+// block returns the first code block of a kind below a heading of the tutorial.
 func (tut tutorial) block(t *testing.T, heading, kind string) string {
 	m := regexp.MustCompile("(?is)\n### " + heading + "\n.*?```" + kind + "\n(.*?)\n```").FindStringSubmatch(tut.page)
 	if m == nil {
