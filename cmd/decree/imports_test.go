@@ -100,6 +100,7 @@ var importRules = []importRule{
 	{"coordinator/history", "coordinator/linearizability"},
 	{"transport/web", ""},
 	{"transport/examples/consumer", "transport/client"},
+	{"transport/examples/tutorial", "transport/client transport/branch/decreesql"},
 	// Load, bank and chaos reach a cluster as a user would.
 	{"cmd/internal/testcerts", "transport/certs transport/client"},
 	{"cmd/internal/harness/testcluster", "transport/client transport/api/... participants/loopback/ports cmd/internal/testcerts"},
