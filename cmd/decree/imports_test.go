@@ -78,7 +78,7 @@ var importRules = []importRule{
 	// One format for what the simulation, the chaos and the bank saw.
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
-	{"transport", "coordinator cluster fsm fsm/txn participants participants/input transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
+	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
 	{"transport/internal/portmux", ""},
