@@ -15,7 +15,7 @@ const REFRESH = 2000;
 const SEARCHED = 10000; // the latest transactions, for words: no index has them
 const TAIL = 6; // characters of a txid that tell it from others; fewer are in many by chance
 const RANDOM = /[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{16,}/gi; // so it is with any UUID or hash
-const EMPTY_PAGES = 25; // in a row, of 20,000 transactions each, before a search gives up
+const EMPTY_PAGES = 25; // in a row, before a search gives up
 const MARGIN = 8; // rows beyond those that can be seen
 
 // state is a transaction's, as a sign and a word: colour is never all there is.
@@ -158,7 +158,7 @@ export function transactions(main, signal) {
       problem = "";
       if (token !== null && emptyPages >= EMPTY_PAGES) {
         token = null;
-        problem = "The search stopped after 500,000 transactions without a match. Use decree tx list --before to search older ones.";
+        problem = "The search stopped before it reached the oldest transaction. Use decree tx list --before to search older ones.";
       }
     } catch (e) {
       if (e.name === "AbortError") return;
@@ -213,6 +213,7 @@ export function transactions(main, signal) {
   // merge adds what is new. Under a pointer or a focus the rows stay where they are, and
   // what is new waits.
   function merge(newest, next) {
+    if (newest.length === 0 && next) return; // The node has not reached the first match, so the rows stand.
     if (rows.length > 0 && inUse(canvas)) {
       const by = new Map(newest.map((x) => [x.txid, x]));
       rows = rows.map((x) => by.get(x.txid) ?? x);

@@ -144,4 +144,10 @@ func TestTransactionsAreFilteredByOwnerOnTheServer(t *testing.T) {
 		const lists = performance.getEntriesByType("resource").map((r) => new URL(r.name)).filter((u) => u.pathname === "/v1/transactions");
 		return lists.length > 0 && lists.every(({ searchParams: q }) => q.get("states") === "STATE_ABORTED" && q.get("participant") === "orders" && q.get("owner") === "client/shop");
 	})()`)
+
+	// The node may return an empty page although there are older matches.
+	p.eval(`window.refreshes = 0, window.real = fetch, window.fetch = (path, options) => path.includes("page_size=100")
+		? (refreshes++, Promise.resolve(Response.json({ transactions: [], next_page_token: "more" }))) : real(path, options), true`)
+	p.wants("two refreshes", `refreshes >= 2`)
+	p.lists(aborted)
 }
