@@ -89,6 +89,12 @@ func benchCommand(env *cli.Env) *cobra.Command {
 			if err != nil {
 				return cli.UsageError(err)
 			}
+			cfg.Security = client.Security{
+				CA: os.Getenv(cli.CAEnv), Certificate: os.Getenv(cli.CertEnv), Key: os.Getenv(cli.KeyEnv), TokenFile: os.Getenv(cli.TokenFileEnv),
+			}
+			if cfg.Security.TokenFile == "" {
+				cfg.Security.Token = os.Getenv(cli.TokenEnv)
+			}
 			return bench(cmd.Context(), env, cfg, f.plot)
 		},
 	}

@@ -47,7 +47,7 @@ type submitter interface {
 func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	c := &cluster{}
 	if len(cfg.Endpoints) > 0 {
-		elsewhere := client.Config{Endpoints: cfg.Endpoints}
+		elsewhere := client.Config{Endpoints: cfg.Endpoints, Security: cfg.Security}
 		admin, err := client.New(elsewhere)
 		if err != nil {
 			return c, err

@@ -61,6 +61,8 @@ type Config struct {
 	Endpoints []string
 	Targets   []Target
 	Nodes     int
+	// Security has the credentials for the cluster at Endpoints.
+	Security client.Security
 	// Groups is how many clusters of so many nodes share out the transactions by their
 	// txids, all with the same participants.
 	Groups int

@@ -318,7 +318,10 @@ func TestHundredThousand(t *testing.T) {
 	const many = 100_000
 	x := newTestCluster(t)
 	poll.Until(t, "a hundred thousand transactions", func() bool {
-		x.try("bench", "--clients", "512", "--duration", "10s", "--warmup", "0s", "--endpoints", strings.Join(x.Endpoints(), ","), "--participant", "ledger={}", "--participant", "archive={}")
+		out, err := x.try("bench", "--clients", "512", "--duration", "10s", "--warmup", "0s", "--endpoints", strings.Join(x.Endpoints(), ","), "--participant", "ledger={}", "--participant", "archive={}")
+		if err != nil {
+			t.Logf("decree bench: %v\n%s", err, out)
+		}
 		var st struct{ Retained json.Number }
 		if err := x.api("/v1/cluster", &st); err != nil {
 			return false

@@ -6,16 +6,22 @@ package page
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func TestUpdatesLeaveHandsAlone(t *testing.T) {
 	t.Parallel()
 	x := newTestCluster(t)
 	x.traffic("50")
+	poll.Until(t, "the load to begin", func() bool {
+		return strings.Contains(x.body(x.url(x.leader())+"/v1/transactions?participant=archive&page_size=1"), "txid")
+	})
 	s := tell(x)
 	home := x.leader()
 	p := open(t, newBrowser(t), x.url(home)+"/#/tx/"+s.pending, look{width: 1280, height: 1200})
