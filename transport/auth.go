@@ -76,14 +76,15 @@ func forwarded(ctx context.Context) context.Context {
 type guard struct {
 	access          *access.File
 	limiter         *access.Limiter
+	lacksCatalogue  func(participant string) bool
 	unauthenticated unauthenticatedCalls
 }
 
-func newGuard(s Security) *guard {
+func newGuard(s Security, lacksCatalogue func(string) bool) *guard {
 	if s.Certificates == nil {
 		return nil
 	}
-	return &guard{access: s.Access, limiter: access.NewLimiter(s.Access, s.Limits)}
+	return &guard{access: s.Access, limiter: access.NewLimiter(s.Access, s.Limits), lacksCatalogue: lacksCatalogue}
 }
 
 // admission is a call that was admitted.

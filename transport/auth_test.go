@@ -32,7 +32,7 @@ import (
 // TestAMethodWithoutARowIsNobodys: deny by default.
 func TestAMethodWithoutARowIsNobodys(t *testing.T) {
 	c := newSecuredCluster(t)
-	g := newGuard(Security{Certificates: c.source("node/n1")})
+	g := newGuard(Security{Certificates: c.source("node/n1")}, nil)
 	handler := func(context.Context, any) (any, error) { return nil, errors.New("it was called") }
 	_, err := g.unary(gatewayContext(t, "operator/ada"), nil, &grpc.UnaryServerInfo{FullMethod: "/decree.v1.New/Method"}, handler)
 	if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "no role may call") {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/statements"
 	"github.com/decree-tx/decree/transport/access"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -13,8 +14,13 @@ import (
 // This file limits clients to the participants that the access file grants them.
 //
 // The node that receives a request checks it, and so does the leader, each against its own file.
-// The check reads only the request. It does not depend on registrations, which a follower may
-// learn late, and it does not reveal whether a participant exists.
+// A denial does not reveal whether a participant outside the grant exists.
+
+// grantError is errDenied with a message of its own.
+type grantError string
+
+func (e grantError) Error() string { return string(e) }
+func (grantError) Unwrap() error   { return errDenied }
 
 // checkGrant returns an error if a request adds a branch that its caller may not use.
 func (g *guard) checkGrant(who certs.Identity, request any) error {
@@ -22,7 +28,29 @@ func (g *guard) checkGrant(who certs.Identity, request any) error {
 	if !limited {
 		return nil
 	}
-	c := limitedClient{who, grant}
+	err := limitedClient{who, grant, g.lacksCatalogue}.check(request)
+	if keyed, ok := request.(keyedRequest); ok && err != nil && keyed.GetKey() != "" {
+		return fmt.Errorf("%w; if this key was sent before, inquire about it, because that request may have committed", err)
+	}
+	return err
+}
+
+// lacksCatalogue reports whether a participant is registered and is not a SQL database. A follower
+// may not know a new participant yet, but the leader does.
+func (s *Server) lacksCatalogue(participant string) bool {
+	r, registered := s.cfg.Machine.Participant(participant)
+	_, isSQL := s.cfg.Drivers[r.Driver].(participants.SQLDriver)
+	return registered && !isSQL
+}
+
+// limitedClient is a client that has a grant.
+type limitedClient struct {
+	who            certs.Identity
+	grant          access.Grant
+	lacksCatalogue func(participant string) bool
+}
+
+func (c limitedClient) check(request any) error {
 	switch r := request.(type) {
 	case *decreev1.SubmitRequest:
 		return c.checkBranches(r.GetBranches()...)
@@ -47,12 +75,6 @@ func (g *guard) checkGrant(who certs.Identity, request any) error {
 	return nil
 }
 
-// limitedClient is a client that has a grant.
-type limitedClient struct {
-	who   certs.Identity
-	grant access.Grant
-}
-
 // checkBranches checks branches that decree runs.
 func (c limitedClient) checkBranches(branches ...*decreev1.NewBranch) error {
 	for _, b := range branches {
@@ -60,6 +82,9 @@ func (c limitedClient) checkBranches(branches ...*decreev1.NewBranch) error {
 		case access.None:
 			return c.denyParticipant(name)
 		case access.Catalogue:
+			if c.lacksCatalogue(name) {
+				return grantError(fmt.Sprintf("%s may run only catalogue statements at %.64q, which is not a SQL database; ask an operator to list it without :catalogue in the access file", c.who, name))
+			}
 			// The handler reports a malformed branch.
 			if statements.HasRawSQL(parseBranch(onlyBranch, b, new(invalidError)).Payload) {
 				return c.denySQL(name, "send raw SQL")
@@ -83,11 +108,11 @@ func (c limitedClient) checkExternal(names ...string) error {
 }
 
 func (c limitedClient) denyParticipant(name string) error {
-	return fmt.Errorf("%w: %s may not use the participant %.64q; check the name, or ask an operator to add it to participants= in the access file",
-		errDenied, c.who, name)
+	return grantError(fmt.Sprintf("%s may not use the participant %.64q; check the name, or ask an operator to add it to participants= in the access file",
+		c.who, name))
 }
 
 func (c limitedClient) denySQL(name, action string) error {
-	return fmt.Errorf("%w: %s may not %s at %.64q; use a statement from the participant's catalogue, or ask an operator to remove :catalogue in the access file",
-		errDenied, c.who, action, name)
+	return grantError(fmt.Sprintf("%s may not %s at %.64q; use a statement from the participant's catalogue, or ask an operator to remove :catalogue in the access file",
+		c.who, action, name))
 }

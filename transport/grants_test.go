@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,21 +20,31 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
+	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-const shopGrant = "client/shop participants=orders,stock:catalogue"
+const shopGrant = "client/shop participants=orders,stock:catalogue,payments:catalogue"
+
+type fakeSQLDriver struct{ participants.SQLDriver }
 
 // grantCluster starts a leader and a follower, each with its own access file.
 func grantCluster(t *testing.T, leaderFile, followerFile string) (c *securedCluster, leader, follower *testNode) {
 	c = newSecuredCluster(t, leaderFile)
-	leader = c.leaderNode("n1")
-	follower = c.node("n2", func(cfg *Config) { cfg.Security.Access = newSecuredCluster(t, followerFile).access })
+	drivers := participants.Drivers{"fake": fakeSQLDriver{}, "service": fakeDriver{}}
+	leader = c.node("n1", func(cfg *Config) { cfg.Drivers = drivers })
+	leader.coordinator.lead(true)
+	leader.node.believe("n1")
+	follower = c.node("n2", func(cfg *Config) {
+		cfg.Drivers, cfg.Security.Access = drivers, newSecuredCluster(t, followerFile).access
+	})
 	follower.follow("n1")
 	for _, n := range []*testNode{leader, follower} {
 		n.log.apply(fsm.RaiseLevel{Level: fsm.Newest})
+		n.log.register("orders", "stock", "billing")
+		n.log.apply(fsm.PutParticipant{Participant: fsm.Participant{Name: "payments", Driver: "service", Config: []byte("{}")}})
 	}
 	leader.coordinator.read = func(context.Context, []txn.Branch, time.Duration) (coordinator.ReadResult, error) {
 		return coordinator.ReadResult{}, nil
@@ -98,6 +109,7 @@ func TestGrantLimitsEveryWayToAddABranch(t *testing.T) {
 		{payloadBranch("stock", `{"sql":"DELETE FROM stock"}`), rawSQL},
 		{payloadBranch("stock", `{"statements":[{"name":"reserve"},{"sql":"DELETE FROM stock"}]}`), rawSQL},
 		{&decreev1.NewBranch{Participant: "stock", Content: &decreev1.NewBranch_Json{Json: asJSON}}, rawSQL},
+		{payloadBranch("payments", `{"name":"charge"}`), "not a SQL database"},
 		{payloadBranch("billing", `{"name":"charge"}`), noParticipant},
 		{payloadBranch("Orders", `{}`), noParticipant},
 	}
@@ -106,7 +118,6 @@ func TestGrantLimitsEveryWayToAddABranch(t *testing.T) {
 	for name, files := range map[string][2]string{"only the leader has the grant": {shopGrant, ""}, "only the follower has it": {"", shopGrant}} {
 		t.Run(name, func(t *testing.T) {
 			c, leader, follower := grantCluster(t, files[0], files[1])
-			leader.log.register("orders", "stock", "billing")
 			nodes := []*testNode{follower}
 			if files[0] != "" {
 				nodes = append(nodes, leader)
@@ -241,4 +252,31 @@ func TestDenialAfterAnAttemptThatMayHaveCommittedIsAnUnknownOutcome(t *testing.T
 	_, err := decreev1.NewTransactionsClient(c.dial(follower, "client/shop")).Submit(t.Context(),
 		&decreev1.SubmitRequest{Branches: []*decreev1.NewBranch{payloadBranch("orders", "{}")}})
 	wantReason(t, err, codes.DeadlineExceeded, reasonOutcomeUnknown)
+}
+
+func TestDenialOfAKeySaysThatItMayHaveCommittedBefore(t *testing.T) {
+	c, leader, _ := grantCluster(t, shopGrant, "")
+	_, err := decreev1.NewTransactionsClient(c.dial(leader, "client/shop")).Submit(t.Context(),
+		&decreev1.SubmitRequest{Key: "order-1", Branches: []*decreev1.NewBranch{payloadBranch("billing", "{}")}})
+	wantReason(t, err, codes.PermissionDenied, reasonDenied)
+	if !strings.Contains(err.Error(), "inquire about it") {
+		t.Error(err)
+	}
+}
+
+func TestAccessFileThatCannotBeReloadedIsATrouble(t *testing.T) {
+	c, leader, _ := grantCluster(t, shopGrant, "")
+	for _, tt := range []struct {
+		content string
+		want    bool
+	}{{"client/shop participant=orders", true}, {shopGrant, false}} {
+		c.put("access", []byte(tt.content))
+		if err := c.access.Reload(); (err != nil) != tt.want {
+			t.Fatalf("%s: %v", tt.content, err)
+		}
+		found := (&live{Server: leader.Server}).troubles([]*decreev1.View{{Status: leader.status()}}, time.Now())
+		if got := slices.ContainsFunc(found, func(t *decreev1.Trouble) bool { return t.GetKind() == "access-file" }); got != tt.want {
+			t.Errorf("%s: got %v", tt.content, found)
+		}
+	}
 }

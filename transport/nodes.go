@@ -76,6 +76,7 @@ func (s *Server) status() *decreev1.StatusResponse {
 		Group:            groupMessage(now.Group),
 		FailingRequests:  s.FailingRequests(),
 		Restoration:      s.restoration(now),
+		AccessFileStale:  s.cfg.Security.Access.Stale(),
 	}
 	for _, n := range st.Members {
 		answer.Nodes = append(answer.Nodes, &decreev1.Node{

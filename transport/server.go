@@ -92,13 +92,13 @@ func New(cfg Config) (*Server, error) {
 		health:     health.NewServer(),
 		leaderLink: newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security),
 		requests:   newRequestCounters(),
-		guard:      newGuard(cfg.Security),
 		handlers:   map[string]rpcHandler{},
 		calls:      make(chan struct{}, cfg.MaxCalls),
 		watches:    make(chan struct{}, cfg.MaxWatches),
 		workers:    &async.Pool{MaxIdle: maxIdleWorkers},
 		stopped:    make(chan struct{}),
 	}
+	s.guard = newGuard(cfg.Security, s.lacksCatalogue)
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())

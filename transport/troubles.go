@@ -38,6 +38,7 @@ func (s *live) troubles(views []*decreev1.View, now time.Time) (told []*decreev1
 	} else {
 		found = append(clients, found...)
 	}
+	found = append(found, troubles.AccessFiles(statuses)...)
 	for _, t := range found[:min(len(found), troublesTold)] {
 		told = append(told, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
 	}

@@ -78,6 +78,7 @@ type File struct {
 	// reads counts the changes of the content, so that a caller knows whether an earlier
 	// answer still holds.
 	reads atomic.Uint64
+	stale atomic.Bool
 
 	mu      sync.Mutex
 	raw     []byte // guarded by mu
@@ -120,7 +121,7 @@ func (f *File) Reload() error {
 	f.table.Store(t)
 	f.reads.Add(1)
 	if !first {
-		f.log.Info("reloaded the access file", "file", f.path, "tokens", len(t.tokens))
+		f.log.Info("reloaded the access file", "file", f.path, "tokens", len(t.tokens), "participant_limits", len(t.grants))
 	}
 	return nil
 }
@@ -139,7 +140,11 @@ func (f *File) report(err error) {
 		f.log.Info("the access file is readable again", "file", f.path)
 	}
 	f.failure = text
+	f.stale.Store(err != nil)
 }
+
+// Stale reports whether the last reload failed, so that an earlier version of the file applies.
+func (f *File) Stale() bool { return f != nil && f.stale.Load() }
 
 // Watch reads the file again every few seconds until ctx ends.
 func (f *File) Watch(ctx context.Context) {
@@ -218,7 +223,7 @@ func (t *table) add(fields []string) error {
 			return errOtherClients
 		}
 	} else if err != nil {
-		return err
+		return errors.New(strings.ReplaceAll(err.Error(), "\n", "; ")) // Each line of the result is one mistake.
 	}
 	var limits Limits
 	limited, seen := false, map[string]bool{}

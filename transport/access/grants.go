@@ -15,8 +15,8 @@ type Permission int
 const (
 	// None allows nothing.
 	None Permission = iota
-	// Catalogue allows payloads without SQL of their own. It does not allow a branch on the
-	// client's own connection.
+	// Catalogue allows the named statements of a SQL database. It does not allow raw SQL, a branch
+	// on the client's own connection, or any other kind of participant.
 	Catalogue
 	// Full allows everything that the participant's registration does.
 	Full
@@ -90,6 +90,9 @@ func (t *table) addGrant(who certs.Identity, setting string) error {
 		if catalogueOnly {
 			g.permissions[name] = Catalogue
 		}
+	}
+	if g.permissions[wildcard] == Full && len(g.permissions) > 1 {
+		return errors.New("* cannot be combined with other entries, because a misspelled name would give full access; list the participants, or use *:catalogue")
 	}
 	return nil
 }

@@ -57,6 +57,8 @@ func TestInvalidGrantKeepsThePreviousOne(t *testing.T) {
 		"client/web participants=" + token + "!":               "entry 1 is invalid",
 		"client/web participants=stock:catalogue,stock":        "entry 2 repeats",
 		"client/web participants=a\nclient/web participants=b": "line 2: participants: already set",
+		"client/web participants=*,stok:catalogue":             "cannot be combined",
+		"web participants=orders":                              "node; invalid name",
 		"client/web participant=orders":                        "unknown setting",
 		"client/web participants":                              "expected a list",
 		"operator/ada participants=orders":                     "only a client",

@@ -24,7 +24,7 @@ type Trouble struct {
 // Serious reports whether the trouble can explain failing requests or concerns data. The reports
 // of [Clients] come after such a trouble, but before mere warnings.
 func (t Trouble) Serious() bool {
-	return t.Kind != "node" && t.Kind != "disk-filling" && t.Kind != "delivery" && t.Kind != "transaction"
+	return t.Kind != "node" && t.Kind != "disk-filling" && t.Kind != "access-file" && t.Kind != "delivery" && t.Kind != "transaction"
 }
 
 const noneRuns = "Nothing is lost, but no transactions can run."
@@ -134,6 +134,20 @@ func DiskFilling(s *decreev1.StatusResponse) Trouble {
 		Lost:   "Nothing is lost, but new transactions will be rejected then.",
 		Remedy: "Add disk space, or lower the retention setting on every node.",
 	}
+}
+
+// AccessFiles reports the nodes that cannot reload their access file. A status may be nil.
+func AccessFiles(statuses []*decreev1.StatusResponse) (found []Trouble) {
+	for _, s := range statuses {
+		if s.GetAccessFileStale() {
+			found = append(found, Trouble{
+				Kind: "access-file", Subject: s.GetNode(), Problem: s.GetNode() + " cannot reload its access file.",
+				Lost:   "It still applies the earlier tokens and limits, and would not start again with this file.",
+				Remedy: "Run decree config check on that node, and correct the file.",
+			})
+		}
+	}
+	return found
 }
 
 // Room is an amount of disk in words.

@@ -82,6 +82,7 @@ type sighting struct {
 	frame
 	expired      *x509.Certificate // the caller's own; nil where it is good
 	participants []participantView
+	hidden       bool // the caller may not list the participants
 	damaged      []*decreev1.Transaction
 	delivering   []*decreev1.Transaction
 	refused      []troubles.Refusal
@@ -115,6 +116,7 @@ func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error)
 	if err != nil && !cli.IsUnsupported(err) {
 		return s, err
 	}
+	s.hidden = err != nil
 	s.participants = checkParticipants(ctx, c, registered, s.leading().GetLoads())
 	if s.damaged, err = readSome(ctx, c, client.Filter{Damaged: true}); err != nil {
 		return s, err
@@ -280,7 +282,11 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 		return
 	}
 	if len(found) == 0 {
-		env.Out.Print([]byte(env.Out.Paint(cli.Green, "All is well.") + " " + cli.Escape(s.wellText()) + "\n"))
+		verdict := "All is well."
+		if s.hidden {
+			verdict = "The nodes are healthy."
+		}
+		env.Out.Print([]byte(env.Out.Paint(cli.Green, verdict) + " " + cli.Escape(s.wellText()) + "\n"))
 	}
 	for i, t := range found {
 		if i == 1 {
@@ -302,6 +308,9 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 }
 
 func (s sighting) wellText() string {
+	if s.hidden {
+		return "The participants were not checked, because that needs the role operator or reader."
+	}
 	if len(s.participants) == 0 {
 		return "No participants are registered yet. Add a database with decree participant put NAME --driver postgres --dsn env:VARIABLE, " +
 			"or see decree participant put --help"

@@ -30,20 +30,27 @@ func (s sighting) troubles() []trouble {
 		}, cli.UsageError(errTrouble)}}
 	}
 	causes := slices.Concat(s.nodeTroubles(), s.damageTroubles(), s.diskTroubles(), s.participantTroubles(), s.lockTroubles(), s.loadTroubles(), s.stuckTroubles())
+	for _, t := range troubles.AccessFiles(s.statuses()) {
+		causes = append(causes, trouble{t, errTrouble})
+	}
 	if slices.ContainsFunc(causes, trouble.Serious) {
 		return append(causes, s.clientTroubles()...)
 	}
 	return append(s.clientTroubles(), causes...)
 }
 
+// statuses returns each endpoint's status, which is nil if it did not respond.
+func (s sighting) statuses() (all []*decreev1.StatusResponse) {
+	for _, v := range s.views {
+		all = append(all, v.status)
+	}
+	return all
+}
+
 // clientTroubles reports the requests that fail, whatever the cause.
 func (s sighting) clientTroubles() []trouble {
-	var statuses []*decreev1.StatusResponse
-	for _, v := range s.views {
-		statuses = append(statuses, v.status)
-	}
 	var found []trouble
-	for _, t := range troubles.Clients(s.best, statuses) {
+	for _, t := range troubles.Clients(s.best, s.statuses()) {
 		found = append(found, trouble{t, errTrouble})
 	}
 	return found

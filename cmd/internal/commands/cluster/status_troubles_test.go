@@ -88,3 +88,11 @@ func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
 		t.Errorf("with a cause: %+v", found)
 	}
 }
+
+func TestStaleAccessFileIsATrouble(t *testing.T) {
+	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1"}
+	s := sighting{frame: frame{best: n1, views: []nodeView{{status: n1}, {status: &decreev1.StatusResponse{Node: "n2", AccessFileStale: true}}}}}
+	if found := s.troubles(); len(found) != 1 || found[0].Kind != "access-file" || found[0].Subject != "n2" {
+		t.Errorf("got %+v", found)
+	}
+}

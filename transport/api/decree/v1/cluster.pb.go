@@ -171,6 +171,8 @@ type StatusResponse struct {
 	FailingRequests []*FailingRequests `protobuf:"bytes,25,rep,name=failing_requests,json=failingRequests,proto3" json:"failing_requests,omitempty"`
 	// Set if the cluster was restored from a backup or recovered from the loss of a majority.
 	Restoration *Restoration `protobuf:"bytes,26,opt,name=restoration,proto3" json:"restoration,omitempty"`
+	// True while this node cannot reload its access file, and applies an earlier version.
+	AccessFileStale bool `protobuf:"varint,28,opt,name=access_file_stale,json=accessFileStale,proto3" json:"access_file_stale,omitempty"`
 	// Set only if the request asked for it and the node authenticates its callers.
 	Caller        *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -387,6 +389,13 @@ func (x *StatusResponse) GetRestoration() *Restoration {
 		return x.Restoration
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetAccessFileStale() bool {
+	if x != nil {
+		return x.AccessFileStale
+	}
+	return false
 }
 
 func (x *StatusResponse) GetCaller() *Caller {
@@ -924,7 +933,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\"'\n" +
 	"\rStatusRequest\x12\x16\n" +
-	"\x06caller\x18\x01 \x01(\bR\x06caller\"\xd6\a\n" +
+	"\x06caller\x18\x01 \x01(\bR\x06caller\"\x82\b\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -956,7 +965,8 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\rhistory_bytes\x18\x17 \x01(\x04R\fhistoryBytes\x12-\n" +
 	"\x13disk_low_in_seconds\x18\x18 \x01(\x04R\x10diskLowInSeconds\x12E\n" +
 	"\x10failing_requests\x18\x19 \x03(\v2\x1a.decree.v1.FailingRequestsR\x0ffailingRequests\x128\n" +
-	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12)\n" +
+	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12*\n" +
+	"\x11access_file_stale\x18\x1c \x01(\bR\x0faccessFileStale\x12)\n" +
 	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\">\n" +
 	"\x06Caller\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
