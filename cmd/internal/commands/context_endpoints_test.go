@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
 )
 
 func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
@@ -25,7 +27,8 @@ func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
 	}
 	tokenFile, accessFile := filepath.Join(t.TempDir(), "token"), filepath.Join(t.TempDir(), "access")
 	mustWrite(t, tokenFile, token.Token)
-	mustWrite(t, accessFile, token.Line+"\n")
+	clientToken, clientLine := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
+	mustWrite(t, accessFile, token.Line+"\n"+clientLine+"\n")
 	// Both secure clusters accept the token, so a command succeeds wherever the token is sent.
 	startSecure := func() (node lone, ca string) {
 		node, dir := newLone(t), t.TempDir()
@@ -53,6 +56,8 @@ func TestEndpointsKeepTheDefaultContextOnlyForItsCluster(t *testing.T) {
 			t.Errorf("%s=%s: exit %d, %s", cli.EndpointsEnv, endpoint, exit, output.String())
 		}
 	}
+	// A client may not list the participants, so status must not say that there are none.
+	decree(cli.ExitOK, "The participants were not checked", "status", "--endpoints", production.grpc, "--token", clientToken)
 	decree(cli.ExitOK, "n1 ", "version", "--endpoints", production.grpc)
 	decree(cli.ExitFailed, "unauthenticated", "tx", "list", "--endpoints", production.grpc, "--token", "another")
 	decree(cli.ExitUnavailable, "the context production was not used for these endpoints", "tx", "list", "--endpoints", other.grpc)

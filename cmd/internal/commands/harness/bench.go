@@ -19,7 +19,8 @@ import (
 
 const benchHelp = `Starts three nodes and two participants as temporary processes and runs transactions against
 them. It reports throughput, latency, CPU time by role, log entries and bytes on disk. With
---endpoints it measures an existing cluster and its registered participants instead.
+--endpoints it measures an existing cluster and its registered participants instead, with the
+credentials in DECREE_CA, DECREE_CERT, DECREE_KEY, DECREE_TOKEN and DECREE_TOKEN_FILE.
 
 The default participants do nothing, so their figures describe the coordinator alone.
 --participants postgres, postgres+mariadb or postgres+mysql starts two throwaway database
