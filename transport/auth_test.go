@@ -1,5 +1,5 @@
-// These tests prove that nobody's word about a caller is taken but a node's; that HTTP is no way
-// around; and that nobody gets past its limits. Connections are real TLS.
+// These tests use real TLS connections. They check that only nodes can name another caller, that
+// HTTP has the same checks as gRPC, and that rate limits hold.
 package transport
 
 import (
