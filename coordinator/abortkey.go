@@ -162,7 +162,7 @@ func (t *term) beginKeyAbort(s txn.Stage) (*drive, error) {
 	if len(t.live) >= t.cfg.MaxUnfinished+maxCallerCommands {
 		return nil, &BusyError{What: "too many commands are waiting to be replicated", RetryAfter: time.Second}
 	}
-	if err := t.checkID(s.ID); err != nil {
+	if err := t.checkID(s); err != nil {
 		return nil, err
 	}
 	d := t.begin(s, "", false)

@@ -164,7 +164,7 @@ func sameContent(d *drive, finished *txn.Transaction, by txn.Owner, fingerprint 
 // checkNewTransaction checks everything that can be checked without writing to the log, so that a transaction is
 // rejected before its first prepare is sent (R4, R14). mu is held.
 func (t *term) checkNewTransaction(s txn.Stage) error {
-	if err := t.checkID(s.ID); err != nil {
+	if err := t.checkID(s); err != nil {
 		return err
 	}
 	for i, b := range s.Branches {
@@ -232,13 +232,17 @@ func (t *term) checkParticipant(b *txn.Branch) error {
 
 // checkID checks a new txid against cluster time. It reads the clock only if the txid is not valid at the
 // time of the last applied entry.
-func (t *term) checkID(id txn.TxID) error {
+func (t *term) checkID(s txn.Stage) error {
 	cluster := t.view.Cluster()
-	if cluster.CheckID(id) == nil {
+	if cluster.CheckID(s.ID) == nil {
 		return nil
 	}
 	cluster.Now = max(cluster.Now, t.log.Now())
-	return cluster.CheckID(id)
+	err := cluster.CheckID(s.ID)
+	if errors.Is(err, txn.ErrLost) {
+		return lostIDError{until: cluster.Restored.Until, now: cluster.Now, keyed: s.Key != ""}
+	}
+	return err
 }
 
 // Retire permanently stops the admission of new transactions and branches.

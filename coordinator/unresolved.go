@@ -360,11 +360,15 @@ func (r resolver) endReported(ctx context.Context, q *participantQueue, id txn.T
 type lostIDError struct {
 	until txn.Time // unknown txids up to this time are rejected
 	now   txn.Time
+	keyed bool // decree generated the txid for a request with a key
 }
 
 func (e lostIDError) Error() string {
 	const ifOld = "if it was first sent before the restore, it may have committed, and an operator must resolve it with decree tx decide"
 	until := e.until.Std().UTC().Add(time.Second).Format(time.RFC3339) // rounded up
+	if e.keyed {
+		return "the cluster was restored and accepts no new transactions until " + until + "; send the request again after that time, with the same key"
+	}
 	if e.now <= e.until {
 		return "the cluster was restored and accepts no new txids until " + until + ", because it cannot distinguish them from lost ones; " +
 			"if this transaction is new, start it again after that time with a new txid; " + ifOld

@@ -156,6 +156,13 @@ func TestRejectionAfterARestoreSaysWhatIsKnown(t *testing.T) {
 		}
 		wantRejection("accepts no new txids until " + until)
 
+		r.log.mu.Lock()
+		r.log.cluster.Restored.KeysAccepted = true
+		r.log.mu.Unlock()
+		if _, err := r.run(background, keyedTransfer("new", "a")); !errors.Is(err, txn.ErrLost) || !strings.Contains(err.Error(), "until "+until+"; send the request again") {
+			t.Errorf("a new key: got %v, want ErrLost with the time to wait for", err)
+		}
+
 		time.Sleep(txn.MaxSkew + time.Second)
 		wantRejection("has no record of this txid, which dates from before " + until)
 		r.mustRun(transfer(r.id(), "a", "b"), txn.Commit)

@@ -75,6 +75,7 @@ func Endpoints(failed []string, membersUp, restored bool) Trouble {
 		t.Lost, t.Remedy = "Nothing is lost.", "Correct the addresses in --endpoints or the context, or check your network path to them."
 	}
 	if restored {
+		t.Lost = "The restored cluster keeps working."
 		t.Remedy += " Never start a node from before the restore."
 	}
 	return t

@@ -30,6 +30,10 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
+	// A transaction would wait until its timeout for a cluster that is not running.
+	if _, err := c.Status(ctx); err != nil {
+		return fmt.Errorf("start the cluster with make tutorial: %w", err)
+	}
 	dbs := decreesql.Databases{}
 	for name, variable := range map[string]string{"orders": "ORDERS_URL", "stock": "STOCK_URL"} {
 		if dbs[name], err = sql.Open("pgx", os.Getenv(variable)); err != nil {

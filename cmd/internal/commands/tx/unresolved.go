@@ -224,6 +224,9 @@ func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason stri
 		env.Out.Object(results)
 		return nil
 	}
+	if len(txids) == 0 {
+		env.Out.Linef("no transactions are unresolved")
+	}
 	for _, r := range results {
 		if r.Outcome == "" {
 			env.Out.Linef("%s was skipped: there is no conclusive evidence", r.TxID)
