@@ -239,8 +239,9 @@ func (t *term) checkID(s txn.Stage) error {
 	}
 	cluster.Now = max(cluster.Now, t.log.Now())
 	err := cluster.CheckID(s.ID)
-	if errors.Is(err, txn.ErrLost) {
-		return lostIDError{until: cluster.Restored.Until, now: cluster.Now, keyed: s.Key != ""}
+	if lost, ok := errors.AsType[txn.LostIDError](err); ok {
+		lost.Keyed = s.Key != ""
+		return lost
 	}
 	return err
 }

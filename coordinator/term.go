@@ -167,7 +167,7 @@ func (t *term) unknownTxError(id txn.TxID) error {
 	case id.Time() < cluster.Horizon:
 		return fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired)
 	case cluster.Lost(id):
-		return lostIDError{until: cluster.Restored.Until, now: max(cluster.Now, t.log.Now())}
+		return txn.LostIDError{Until: cluster.Restored.Until, Now: max(cluster.Now, t.log.Now())}
 	}
 	return txn.ErrUnknown
 }

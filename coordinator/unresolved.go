@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -354,27 +353,3 @@ func (r resolver) endReported(ctx context.Context, q *participantQueue, id txn.T
 	}
 	return nil
 }
-
-// lostIDError is txn.ErrLost for a txid that the cluster has no record of. Only the client knows whether the
-// transaction is new or was first sent before the restore, so the message covers both (R15).
-type lostIDError struct {
-	until txn.Time // unknown txids up to this time are rejected
-	now   txn.Time
-	keyed bool // decree generated the txid for a request with a key
-}
-
-func (e lostIDError) Error() string {
-	const ifOld = "if it was first sent before the restore, it may have committed, and an operator must resolve it with decree tx decide"
-	until := e.until.Std().UTC().Add(time.Second).Format(time.RFC3339) // rounded up
-	if e.keyed {
-		return "the cluster was restored and accepts no new transactions until " + until + "; send the request again after that time, with the same key"
-	}
-	if e.now <= e.until {
-		return "the cluster was restored and accepts no new txids until " + until + ", because it cannot distinguish them from lost ones; " +
-			"if this transaction is new, start it again after that time with a new txid; " + ifOld
-	}
-	return "the cluster was restored and has no record of this txid, which dates from before " + until + "; " +
-		"if this transaction is new, check the client's clock and start it again with a new txid; " + ifOld
-}
-
-func (lostIDError) Unwrap() error { return txn.ErrLost }

@@ -160,6 +160,30 @@ func (e *GroupError) Error() string {
 
 func (e *GroupError) Unwrap() error { return ErrOtherGroup }
 
+// LostIDError is ErrLost for a txid that the cluster has no record of. Only the client knows whether the
+// transaction is new or was first sent before the restore, so the message covers both (R15).
+type LostIDError struct {
+	Until Time // unknown txids up to this time are rejected
+	Now   Time
+	Keyed bool // decree generated the txid for a request with a key
+}
+
+func (e LostIDError) Error() string {
+	const ifOld = "if it was first sent before the restore, it may have committed, and an operator must resolve it with decree tx decide"
+	until := e.Until.Std().Add(time.Second).Format(time.RFC3339) // rounded up
+	if e.Keyed {
+		return "the cluster was restored and accepts no new transactions until " + until + "; send the request again after that time, with the same key"
+	}
+	if e.Now <= e.Until {
+		return "the cluster was restored and accepts no new txids until " + until + ", because it cannot distinguish them from lost ones; " +
+			"if this transaction is new, start it again after that time with a new txid; " + ifOld
+	}
+	return "the cluster was restored and has no record of this txid, which dates from before " + until + "; " +
+		"if this transaction is new, check the client's clock and start it again with a new txid; " + ifOld
+}
+
+func (LostIDError) Unwrap() error { return ErrLost }
+
 // CheckID returns nil if an unknown txid may start a transaction. It returns ErrOtherGroup for another group's
 // txid, ErrExpired for one before the horizon, ErrLost for one that a restore may have lost, and ErrFuture for
 // one more than [MaxSkew] ahead of cluster time.
@@ -174,7 +198,7 @@ func (c Cluster) CheckID(id TxID) error {
 		return fmt.Errorf("%w: created at %s, horizon is %s", ErrExpired, id.Time().Std(), c.Horizon.Std())
 	}
 	if c.Lost(id) {
-		return fmt.Errorf("%w: id created at %s, unknown ids are rejected up to %s", ErrLost, id.Time().Std(), c.Restored.Until.Std())
+		return LostIDError{Until: c.Restored.Until, Now: c.Now}
 	}
 	if id.Time() > c.Now.Add(MaxSkew) {
 		return fmt.Errorf("%w: created at %s, cluster time is %s", ErrFuture, id.Time().Std(), c.Now.Std())

@@ -264,6 +264,9 @@ func TestRestoreAfterAllIsLost(t *testing.T) {
 			t.Errorf("an inquiry: %v, %v", r, err)
 		}
 	}
+	if _, err := c.Client.Get(ctx, lost); !errors.Is(err, client.ErrLost) || !strings.Contains(err.Error(), "if this transaction is new") {
+		t.Errorf("showing an unknown txid: got %v, want ErrLost with advice for a new transaction", err)
+	}
 	for _, bank := range []string{"bank-a", "bank-b"} {
 		if n := c.prepared(ctx, bank); n != 1 {
 			t.Errorf("%s holds %d prepared", bank, n)
