@@ -77,6 +77,7 @@ func TestADamagedNodeRefusesOrAnswersCorrectly(t *testing.T) {
 func inQuickSample(name string) bool {
 	return hashOf(name)%40 == 0 || slices.Contains([]string{
 		"boltdb,stopped,raft.db,older",
+		"boltdb,stopped,history/keys/N.sst,older",
 		"wal,killed,wal/,older",
 		"wal,killed,wal/N-N.wal,truncate",
 		"wal,stopped,history/records/,delete",

@@ -158,6 +158,11 @@ func TestADamagedStoreGivesNoWrongAnswer(t *testing.T) {
 		remove := func() { must(t, f.fs.RemoveAll(strings.TrimSuffix(path, "/"))) }
 		try(path+" is deleted", remove)
 		try(path+" is an older copy", func() { remove(); older.write(t, f.fs, path) })
+		for _, other := range paths {
+			if strings.HasSuffix(path, ".sst") && strings.HasSuffix(other, ".sst") {
+				try(path+" is a copy of "+other, func() { tree{path: good[other]}.write(t, f.fs, "") })
+			}
+		}
 		for n := 0; n < 8 && len(good[path]) > 0; n++ {
 			at, flipped := random.IntN(len(good[path])), bytes.Clone(good[path])
 			flipped[at] ^= 1 << random.IntN(8)
@@ -276,7 +281,7 @@ func TestARestartRemembersWhatWasDeleted(t *testing.T) {
 func TestExpiredRecordsAndKeysFreeTheirSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, vfs.NewMem())
-		defer f.Close()
+		defer func() { must(t, f.Close()) }()
 		for range 4 {
 			f.fill(2000)
 		}
@@ -287,6 +292,7 @@ func TestExpiredRecordsAndKeysFreeTheirSpace(t *testing.T) {
 			t.Errorf("after three quarters have expired, the records have %d of %d bytes and the keys %d of %d",
 				f.recordBytes.Load(), records, f.keyBytes.Load(), keys)
 		}
+		must(t, errors.Join(f.Close(), f.open())) // the compacted tables must pass the checks at the start
 		_, err := f.Verify(f.contents())
 		must(t, err)
 	})

@@ -104,7 +104,7 @@ func (p *postings) openDatabase(o Options) (err error) {
 	if err := checkNotDamaged(o); err != nil {
 		return err
 	}
-	db, err := pebble.Open(o.Dir, postingsOptions(o, h))
+	db, err := openChecked(o.Dir, postingsOptions(o, h))
 	if err != nil {
 		return err
 	}

@@ -96,7 +96,7 @@ func TestDamagedPostingsAreRebuilt(t *testing.T) {
 		const dir = "history/" + postingsDir
 		disk := vfs.NewCrashableMem()
 		f := newFixture(t, disk)
-		f.fill(300)
+		f.fill(3000) // The start reads only the first and last blocks of a table.
 		f.updatePostings()
 		must(t, f.Close())
 		names, err := disk.List(dir)
@@ -107,7 +107,7 @@ func TestDamagedPostingsAreRebuilt(t *testing.T) {
 			must(t, err)
 			good, err := io.ReadAll(file)
 			must(t, errors.Join(err, file.Close()))
-			for at := 0; at < len(good); at += len(good)/4 + 1 {
+			for at := 0; at < len(good); at += len(good)/6 + 1 {
 				flipped := bytes.Clone(good)
 				flipped[at] ^= 1
 				for _, content := range [][]byte{flipped, good[:at]} {

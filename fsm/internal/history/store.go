@@ -9,8 +9,9 @@
 //   - Storing a record again, or receiving it early from another node, does no harm.
 //   - A Raft snapshot only needs [Store.Sync] to have returned.
 //
-// The store does not trust its files. When it opens, it checks how far each database is complete
-// (synced.go). Streams and a background scrub compare the records with the replicated [Checksums].
+// The store does not trust its files. When it opens, it checks each table (tables.go) and how far each
+// database is complete (synced.go). Streams and a background scrub compare the records with the
+// replicated [Checksums].
 //
 // Each node also derives an index for filtered lists from its records (postings.go).
 //
@@ -122,10 +123,10 @@ func Open(o Options) (_ *Store, err error) {
 	if err := errors.Join(removeScratch(o.FS, records), removeScratch(o.FS, keys), o.FS.RemoveAll(o.FS.PathJoin(o.Dir, reserveFile))); err != nil {
 		return nil, err
 	}
-	if s.records, err = pebble.Open(records, recordsOptions(o, s.health)); err != nil {
+	if s.records, err = openChecked(records, recordsOptions(o, s.health)); err != nil {
 		return nil, err
 	}
-	if s.keys, err = pebble.Open(keys, keysOptions(o, s.health, &s.keyBytes)); err != nil {
+	if s.keys, err = openChecked(keys, keysOptions(o, s.health, &s.keyBytes)); err != nil {
 		return nil, err
 	}
 	s.health.opened.Store(true)

@@ -1,0 +1,43 @@
+package history
+
+import (
+	"errors"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// A false alarm would keep a healthy node from starting, whatever flushes and compactions have made of its tables.
+func TestIntactTablesPassTheCheck(t *testing.T) {
+	t.Logf("-history.seed=%d", *seed)
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(*seed, 0))
+		f := newFixture(t, vfs.NewMem())
+		expired := 0
+		for range 100 {
+			switch random.IntN(6) {
+			case 0, 1:
+				f.fill(1 + random.IntN(300))
+			case 2:
+				must(t, f.Put(nil, f.Index()+1)) // The next table has only the range key.
+			case 3:
+				expired += random.IntN(len(f.records) - expired + 1)
+				f.expire(noon.Add(time.Duration(expired) * time.Second))
+			case 4:
+				f.updatePostings()
+			case 5:
+				db := []*pebble.DB{f.Store.records, f.keys, f.postings.db}[random.IntN(3)]
+				must(t, db.Compact(t.Context(), []byte{0}, []byte{0xff, 0xff}, false))
+			}
+			must(t, errors.Join(f.Sync(), f.Close()))
+			// Open would hide a false alarm about the postings by rebuilding them.
+			must(t, checkTables("history/"+postingsDir, postingsOptions(f.opts, f.health)))
+			must(t, f.open())
+		}
+		must(t, f.Close())
+	})
+}
