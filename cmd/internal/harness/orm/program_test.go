@@ -116,6 +116,10 @@ func pause() step { return step{Op: "pause"} }
 // blockTimeout is longer than a test waits, so that it cannot hide a missing abort.
 const blockTimeout = poll.Timeout + time.Minute
 
+// startTimeout limits the start of a program. All stacks start at once, so Spring can need more than
+// poll.Timeout on a busy machine.
+const startTimeout = 3 * poll.Timeout
+
 // inBoth returns a request that runs the steps in a transaction over both databases.
 func inBoth(steps ...step) request {
 	return request{Databases: []string{orders, billing}, TimeoutMS: blockTimeout.Milliseconds(), Steps: steps}
@@ -210,7 +214,7 @@ func (p *program) start() error {
 		}
 		_ = cmd.Wait() // next reports an unexpected exit
 	}()
-	r, err := p.next()
+	r, err := p.nextWithin(startTimeout)
 	if err == nil && !r.Ready {
 		err = fmt.Errorf("%s wrote %+v before it was ready", p, r)
 	}
@@ -253,7 +257,9 @@ func (p *program) send(r request) { _ = json.NewEncoder(p.stdin).Encode(r) }
 func (p *program) resume() { _, _ = io.WriteString(p.stdin, "\n") }
 
 // next waits for the next response.
-func (p *program) next() (r response, err error) {
+func (p *program) next() (response, error) { return p.nextWithin(*hangTimeout) }
+
+func (p *program) nextWithin(limit time.Duration) (r response, err error) {
 	select {
 	case line, ok := <-p.responses:
 		if !ok {
@@ -263,8 +269,8 @@ func (p *program) next() (r response, err error) {
 			return r, fmt.Errorf("%s wrote %q: %w", p, line, err)
 		}
 		return r, nil
-	case <-time.After(*hangTimeout):
-		return r, fmt.Errorf("%s did not respond within %s:\n%s", p, *hangTimeout, p.stderr)
+	case <-time.After(limit):
+		return r, fmt.Errorf("%s did not respond within %s:\n%s", p, limit, p.stderr)
 	}
 }
 

@@ -5,6 +5,7 @@ package orm
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -141,14 +142,19 @@ func startSpringShop(t testing.TB, w *world, jar string, env []string, args ...s
 			t.Log(output)
 		}
 	})
-	poll.NoError(t, "the example to be healthy", func() error {
+	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
+	defer cancel()
+	var unhealthy error
+	err := poll.Wait(ctx, "the example to be healthy", func() (bool, error) {
 		select {
 		case <-exited:
-			t.Fatal("the example exited")
+			return false, errors.New("the example exited")
 		default:
 		}
-		return wantOK(s.client.Get(s.url + "/actuator/health"))
+		unhealthy = wantOK(s.client.Get(s.url + "/actuator/health"))
+		return unhealthy == nil, nil
 	})
+	check(t, errors.Join(err, unhealthy))
 	return s
 }
 
