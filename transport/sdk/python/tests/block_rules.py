@@ -62,6 +62,27 @@ class Rules:
             self.block(client=client).run(lambda _: None)
         return client
 
+    def test_an_interruption_that_leaves_psycopgs_lock_held_does_not_hang(self):
+        start, leaked, hung = _drivers.Psycopg.start, [], threading.Event()
+
+        def interrupted(driver, statements, begin=False):
+            if leaked or not any("PREPARE TRANSACTION" in sql for sql in statements):
+                return start(driver, statements, begin)
+            lock = driver.connection.lock
+            lock.acquire()
+            leaked.append(driver.connection)
+            watchdog = threading.Timer(60, lambda: (hung.set(), lock.release()))
+            watchdog.start()
+            self.addCleanup(watchdog.cancel)
+            raise TimeoutError
+
+        with suppress(TimeoutError), mock.patch.object(_drivers.Psycopg, "start", interrupted), self.block():
+            self.write()
+        self.assertFalse(hung.is_set())
+        self.assert_written(not leaked)  # Stacks with other drivers are not interrupted.
+        for connection in leaked:
+            self.assertEqual((connection.closed, connection.lock.locked()), (True, False))
+
     def test_an_interruption_at_any_wait_leaves_a_true_belief(self):
         for kind in (TimeoutError, KeyboardInterrupt):
             for number in itertools.count():

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import sys
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -62,7 +63,11 @@ class Driver:
 
 
 class Psycopg(Driver):
-    """A psycopg 3 connection. Its cursors would send BEGIN separately, and wait for each result."""
+    """A psycopg 3 connection. Its cursors would send BEGIN separately, and wait for each result.
+
+    In Python 3.14, a signal handler's exception can interrupt a with statement after it has acquired
+    the connection's lock, which is then never released. Such a connection counts as busy, and is closed.
+    """
 
     overlaps = True
 
@@ -78,8 +83,12 @@ class Psycopg(Driver):
         self.connection._num_transactions = 0  # Otherwise psycopg rejects the call.
         self.connection.rollback()
 
+    async def stop(self) -> None:
+        if self.connection.lock.locked():
+            self.connection.lock = threading.Lock()  # Later calls then fail instead of waiting forever.
+
     def status(self) -> int:
-        return int(self.connection.pgconn.transaction_status)
+        return ACTIVE if self.connection.lock.locked() else int(self.connection.pgconn.transaction_status)
 
 
 def _send_query(connection: Any, statements: Sequence[str], begin: bool) -> None:
