@@ -468,24 +468,22 @@ func TestAMissingHistoryStopsTheNode(t *testing.T) {
 
 // TestAFailedReadStopsTheNode checks that an unreadable key is never taken for an unused one.
 func TestAFailedReadStopsTheNode(t *testing.T) {
-	flipBytes := func(r *replica) vfs.FS {
+	var failing atomic.Bool
+	injectEIO := errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if failing.Load() && op.Kind == errorfs.OpFileReadAt && op.Offset == 0 && strings.HasSuffix(op.Path, ".sst") && strings.Contains(op.Path, "records") {
+			return syscall.EIO
+		}
+		return nil
+	})
+	flipBytes := func(r *replica) {
 		for _, path := range r.tables() {
 			f, err := r.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 			r.must(err)
 			_, err = f.WriteAt([]byte("damage"), 10)
 			r.must(errors.Join(err, f.Close()))
 		}
-		return r.fs
 	}
-	failReads := func(r *replica) vfs.FS {
-		return errorfs.Wrap(r.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if op.Kind == errorfs.OpFileReadAt && op.Offset == 0 && strings.HasSuffix(op.Path, ".sst") && strings.Contains(op.Path, "records") {
-				return syscall.EIO
-			}
-			return nil
-		}))
-	}
-	for name, spoil := range map[string]func(*replica) vfs.FS{"checksum": flipBytes, "EIO": failReads} {
+	for name, spoil := range map[string]func(*replica){"checksum": flipBytes, "EIO": func(*replica) { failing.Store(true) }} {
 		for how, read := range map[string]func(*journal){
 			"apply":  func(j *journal) { j.write(j.header(), payment("order", j.now.Add(time.Second))...) },
 			"lookup": func(j *journal) { j.m.LastRun(txn.Owner{}, "order") },
@@ -500,8 +498,10 @@ func TestAFailedReadStopsTheNode(t *testing.T) {
 				var halted atomic.Pointer[error]
 				r.m = New(Options{Halt: func(err error) { halted.Store(&err) }})
 				j.m = r.m
-				r.must(r.m.OpenHistory(HistoryOptions{FS: spoil(r), Dir: r.dir}))
+				failing.Store(false)
+				r.must(r.m.OpenHistory(HistoryOptions{FS: errorfs.Wrap(r.fs, injectEIO), Dir: r.dir}))
 				defer r.close()
+				spoil(r) // The start would find the damage in a table's first block.
 				r.must(restore(r.m, snapshot))
 
 				read(j)

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,18 +74,14 @@ func checkTable(name string, want pebble.TableInfo, opts *pebble.Options) (err e
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
-	first := it.First()
-	if it.Error() != nil {
-		return it.Error()
+	matches := isRange(want.Smallest) && isRange(want.Largest) // only such a table may have no single keys
+	if first := it.First(); first != nil {
+		matches = fits(first.K, want.Smallest, want)
+		last := it.Last()
+		matches = matches && last != nil && fits(last.K, want.Largest, want)
 	}
-	if first == nil && isRange(want.Smallest) && isRange(want.Largest) {
-		return nil
-	}
-	if first != nil && fits(first.K, want.Smallest, want) {
-		if last := it.Last(); it.Error() != nil || last != nil && fits(last.K, want.Largest, want) {
-			return it.Error()
-		}
+	if err := cmp.Or(it.Error(), it.Close()); err != nil || matches {
+		return err
 	}
 	return fmt.Errorf("%w: the file has other keys than the manifest lists for it", ErrDamaged)
 }
