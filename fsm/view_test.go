@@ -59,7 +59,8 @@ func TestListAgainstAModel(t *testing.T) {
 		}
 		var want []*txn.Transaction
 		j.m.state.transactions.descend(greatestID())(func(i item) bool {
-			if tx := i.transaction(); q.selects(tx) {
+			// From level 10 on, an expired transaction is hidden at once, although it may still be in memory.
+			if tx, known := j.m.Transaction(i.id); known && q.selects(tx) {
 				want = append(want, tx)
 			}
 			return true
