@@ -97,7 +97,8 @@ func (t *tree) try(ctx context.Context, m mutant, verbose bool) (report string, 
 // it failed. An error means that the tests did not run.
 func (t *tree) test(ctx context.Context, c command, overlay string) (failed bool, by, output string, err error) {
 	args := []string{"test", "-count=1", "-vet=off", "-failfast", "-ldflags=-s -w"}
-	env := os.Environ()
+	// make verify sets DECREE_TEST_FULL, and the full enumerations outlast the time limits here.
+	env := append(os.Environ(), "DECREE_TEST_FULL=")
 	if overlay != "" {
 		args = append(args, "-overlay", overlay)
 		// The evidence that a mutant leaves must not lie with that of real violations, nor
