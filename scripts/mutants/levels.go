@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,7 +122,16 @@ func (t *tree) test(ctx context.Context, c command, overlay string) (failed bool
 		return false, "", output, fmt.Errorf("the tests do not compile: go test %s\n%s", c.args, output)
 	}
 	if found := timedOut.FindStringSubmatch(output); found != nil {
-		return c.level == '1', found[1] + ", timeout", output, nil // at the others the machine may be busy
+		if overlay != "" && c.level != '1' {
+			return false, "", output, nil // the machine may be busy
+		}
+		// A timeout is the mutant's fault only if the same command ends in time without it.
+		if overlay != "" {
+			if failed, _, _, err := t.test(ctx, c, ""); err != nil || failed {
+				return false, "", output, cmp.Or(err, fmt.Errorf("%s also fails without the mutant: go test %s", found[1], c.args))
+			}
+		}
+		return true, found[1] + ", timeout", output, nil
 	}
 	if overlay != "" && c.level == '3' && !violated.MatchString(output) {
 		return false, "", output, nil

@@ -27,11 +27,11 @@ func Greatest(a, b int) int { return max(a, b) }
 
 const keptTest = "package kept\n\nimport \"testing\"\n\nfunc TestLeast(*testing.T) {}\n"
 
-func TestCheckFindsWhatFellBehind(t *testing.T) {
+func writeModule(t *testing.T, test string) string {
 	root := filepath.Join(t.TempDir(), "decree [copy]") // The path is not a pattern.
 	for name, text := range map[string]string{
 		"go.mod": "module example.com/kept\n\ngo 1.26.0\n", "kept/other.go": "package kept\n\nconst lowest = 0\n",
-		"kept/kept.go": kept, "kept/kept_test.go": keptTest,
+		"kept/kept.go": kept, "kept/kept_test.go": test,
 	} {
 		path := filepath.Join(root, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -41,6 +41,11 @@ func TestCheckFindsWhatFellBehind(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	return root
+}
+
+func TestCheckFindsWhatFellBehind(t *testing.T) {
+	root := writeModule(t, keptTest)
 	tests := []struct{ name, in, from, to, test, want string }{
 		{"it stands", "kept Pair.Least", "p.a < p.b", "p.a > lowest", "TestLeast", ""},
 		{"it has other blanks", "kept Pair.Least", "{if p.a<p.b {\nreturn p.a }", "{", "TestLeast", ""},
@@ -66,6 +71,23 @@ func TestCheckFindsWhatFellBehind(t *testing.T) {
 				t.Errorf("check: %v, want %q in it", err, tt.want)
 			}
 		})
+	}
+}
+
+func TestATestThatAlwaysTimesOutCatchesNothing(t *testing.T) {
+	root := writeModule(t, `package kept; import ("testing"; "time"); func TestLeast(*testing.T) { time.Sleep(time.Hour) }`)
+	m := mutant{name: "it", levels: "1", in: "kept Greatest", from: "max", to: "min", test: "TestLeast"}
+	tree, err := load(t.Context(), root, t.TempDir(), []mutant{m})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _, overlay, err := tree.mutate(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	caught, _, output, err := tree.test(t.Context(), command{'1', "-timeout 1s ./kept"}, overlay)
+	if caught || err == nil || !strings.Contains(err.Error(), "TestLeast also fails without the mutant") {
+		t.Errorf("caught: %t, error: %v\n%s", caught, err, output)
 	}
 }
 
