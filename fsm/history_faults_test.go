@@ -55,27 +55,35 @@ func TestAFailedReadStopsTheNode(t *testing.T) {
 			"list":   func(j *journal) { listAll(j.m, Query{}) },
 		} {
 			t.Run(name+" in "+how, func(t *testing.T) {
-				j, r := historyJournal(t)
-				j.pay("order")
-				j.payMany("other", 500)
-				snapshot := persist(t, j.m)
-				r.close()
-				var halted atomic.Pointer[error]
-				r.m = New(Options{Halt: func(err error) { halted.Store(&err) }})
-				j.m = r.m
-				failing.Store(false)
-				r.must(r.m.OpenHistory(HistoryOptions{FS: errorfs.Wrap(r.fs, injectEIO), Dir: r.dir}))
-				defer r.close()
-				spoil(r) // The start would find the damage in a table's first block.
-				r.must(restore(r.m, snapshot))
+				synctest.Test(t, func(t *testing.T) {
+					j, r := historyJournal(t)
+					r.close()
+					var halted atomic.Pointer[error]
+					r.m = New(Options{Halt: func(err error) { halted.Store(&err) }})
+					failing.Store(false)
+					r.must(r.m.OpenHistory(HistoryOptions{FS: errorfs.Wrap(r.fs, injectEIO), Dir: r.dir}))
+					defer r.close()
+					j.m = r.m
+					j.m.ApplyBatch(j.logs)
+					j.pay("order")
+					j.payMany("other", 500)
+					// The snapshot writes the table. After a restart, the indexer would find the fault first.
+					persist(t, j.m)
+					synctest.Wait()
+					spoil(r)
+					synctest.Wait()
+					if err := halted.Load(); err != nil {
+						t.Fatalf("halted before the read: %v", *err)
+					}
 
-				read(j)
-				if err := halted.Load(); err == nil || !strings.Contains((*err).Error(), "transaction history") {
-					t.Fatalf("halted with %v", err)
-				}
-				if out := j.m.Apply(j.log(raft.LogConfiguration, nil)).(Applied); out.Err == nil {
-					t.Error("the machine applied another entry")
-				}
+					read(j)
+					if err := halted.Load(); err == nil || !strings.Contains((*err).Error(), "transaction history") {
+						t.Fatalf("halted with %v", err)
+					}
+					if out := j.m.Apply(j.log(raft.LogConfiguration, nil)).(Applied); out.Err == nil {
+						t.Error("the machine applied another entry")
+					}
+				})
 			})
 		}
 	}
