@@ -169,7 +169,7 @@ type LostIDError struct {
 }
 
 func (e LostIDError) Error() string {
-	const ifOld = "if it was first sent before the restore, it may have committed, and an operator must resolve it with decree tx decide"
+	const ifOld = "if it was first sent before the restore, it may have committed, and an operator must check it with decree tx unresolved TXID and resolve it with decree tx decide"
 	until := e.Until.Std().Add(time.Second).Format(time.RFC3339) // rounded up
 	if e.Keyed {
 		return "the cluster was restored and accepts no new transactions until " + until + "; send the request again after that time, with the same key"
