@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/internal/history"
 	"github.com/decree-tx/decree/fsm/txn"
@@ -50,6 +51,12 @@ func (m *Machine) OpenHistory(o HistoryOptions) error {
 		store.Scrub(m.scrubPass)
 	}
 	return nil
+}
+
+// CheckHistory returns an error if the history in dir is recorded as damaged, or if one of its tables is
+// missing or wrong. It changes nothing, and does not read all records. The node must be stopped.
+func CheckHistory(dir string) error {
+	return history.Check(history.Options{FS: vfs.Default, Dir: dir, Logger: hclog.NewNullLogger(), Fail: func(error) {}})
 }
 
 // CloseHistory closes the history store, if there is one. Reads find nothing on disk afterwards.

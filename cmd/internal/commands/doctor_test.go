@@ -116,6 +116,10 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 	after.expect(t, "data "+node.dir, "ok", "belongs to node n1 (member)")
 	foreign := diagnose(t, node.doctorArgs("--node-id", "n2", "--peers", "n2="+node.raft)...)
 	foreign.expect(t, "data "+node.dir, "fail", `belongs to node "n1", but this node's id is "n2"`)
+	if err := os.WriteFile(filepath.Join(node.dir, "history", "DAMAGED"), []byte("checksum mismatch"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	diagnose(t, node.doctorArgs()...).expect(t, "data "+node.dir, "fail", "history on this node is damaged")
 	if err := os.Remove(filepath.Join(node.dir, "node.json")); err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
+	"github.com/decree-tx/decree/fsm"
 )
 
 const (
@@ -100,6 +101,10 @@ func (e *checker) owner(dir string) {
 		e.fresh = true
 		e.report("data", dir, OK, "", "empty")
 	default:
+		if err := fsm.CheckHistory(filepath.Join(dir, cluster.HistoryDir)); err != nil {
+			e.report("data", dir, Fail, "do not delete anything; if the history is damaged, add a new node with an empty directory and remove this one", "%s", err)
+			return
+		}
 		e.report("data", dir, OK, "", "belongs to node %s (%s)", e.Config.NodeID, phase)
 	}
 }

@@ -3,6 +3,7 @@ package history
 import (
 	"errors"
 	"io/fs"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -60,6 +61,12 @@ func (f files) holder(name string) vfs.FS {
 
 func (f files) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	return f.holder(name).Open(name, opts...)
+}
+
+// List leaves out the scratch files of earlier releases, which are still there when Check runs.
+func (f files) List(dir string) ([]string, error) {
+	names, err := f.FS.List(dir)
+	return slices.DeleteFunc(names, isScratch), err
 }
 
 func (f files) Remove(name string) error { return f.holder(name).Remove(name) }

@@ -6,10 +6,24 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 )
+
+// Check looks for recorded damage and for wrong tables as Open does, without changing the store. The
+// store must not be open. A store that does not exist passes.
+func Check(o Options) error {
+	if err := checkNotDamaged(o); err != nil {
+		return err
+	}
+	h := newHealth(o)
+	if err := checkTables(o.FS.PathJoin(o.Dir, recordsDir), recordsOptions(o, h)); err != nil {
+		return err
+	}
+	return checkTables(o.FS.PathJoin(o.Dir, keysDir), keysOptions(o, h, new(atomic.Int64)))
+}
 
 // openChecked opens a database after it has compared each table with the manifest. Pebble compares
 // only the sizes, and tables with the same number of keys often have the same size. A table that was
@@ -29,6 +43,7 @@ func checkTables(dir string, opts *pebble.Options) (err error) {
 	opts = opts.Clone()
 	opts.EnsureDefaults()
 	opts.ReadOnly = true
+	opts.DisableConsistencyCheck = true // checkTable compares the sizes, and reports a mismatch as damage
 	db, err := pebble.Open(dir, opts)
 	if errors.Is(err, pebble.ErrDBDoesNotExist) {
 		return nil
@@ -37,7 +52,9 @@ func checkTables(dir string, opts *pebble.Options) (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	levels, err := db.SSTables()
-	if err != nil {
+	if isNotExist(err) {
+		return fmt.Errorf("%w: a table is missing from %s: %w", ErrDamaged, dir, err)
+	} else if err != nil {
 		return err
 	}
 	for _, table := range slices.Concat(levels...) {
@@ -54,9 +71,14 @@ func checkTables(dir string, opts *pebble.Options) (err error) {
 	return nil
 }
 
-// checkTable compares a table's first and last keys, including their sequence numbers, with its bounds
-// in the manifest.
+// checkTable compares a table's size and its first and last keys, including their sequence numbers,
+// with the manifest.
 func checkTable(name string, want pebble.TableInfo, opts *pebble.Options) (err error) {
+	if info, err := opts.FS.Stat(name); err != nil {
+		return err
+	} else if uint64(info.Size()) != want.Size {
+		return fmt.Errorf("%w: the file has %d bytes, but the manifest lists %d", ErrDamaged, info.Size(), want.Size)
+	}
 	file, err := opts.FS.Open(name)
 	if err != nil {
 		return err

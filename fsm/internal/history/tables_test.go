@@ -3,6 +3,8 @@ package history
 import (
 	"errors"
 	"math/rand/v2"
+	"reflect"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,4 +42,47 @@ func TestIntactTablesPassTheCheck(t *testing.T) {
 		}
 		must(t, f.Close())
 	})
+}
+
+func TestCheckAcceptsTheStoreOfAnEarlierReleaseAndChangesNothing(t *testing.T) {
+	f := newFixture(t, vfs.NewMem())
+	f.fill(10)
+	must(t, f.Close())
+	tree{"history/records/000002.log": nil, "history/keys/OPTIONS-000003": []byte("[Version]\n")}.write(t, f.fs, "")
+	before := readTree(t, f.fs)
+	must(t, Check(f.opts))
+	if !reflect.DeepEqual(readTree(t, f.fs), before) {
+		t.Error("Check changed the files")
+	}
+}
+
+func TestAMissingOrTruncatedTableIsReportedAsDamage(t *testing.T) {
+	f := newFixture(t, vfs.NewMem())
+	f.fill(10)
+	must(t, f.Close())
+	good, opts := readTree(t, f.fs), f.opts
+	tables := 0
+	for path, content := range good {
+		if !strings.HasSuffix(path, ".sst") {
+			continue
+		}
+		tables++
+		for want, damage := range map[string]func(){
+			"missing from " + f.fs.PathDir(path):                         func() { must(t, f.fs.Remove(path)) },
+			path + ": " + ErrDamaged.Error() + ": the file has 20 bytes": func() { tree{path: content[:20]}.write(t, f.fs, "") },
+		} {
+			damage()
+			for _, err := range []error{Check(opts), f.open()} {
+				if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), want) {
+					t.Errorf("got %v, want damage with %q", err, want)
+				}
+			}
+			tree{path: content}.write(t, f.fs, "")
+		}
+	}
+	if tables < 2 {
+		t.Errorf("only %d tables were tried", tables)
+	}
+	must(t, f.open()) // The store opens again once the files are back.
+	must(t, f.Close())
 }
