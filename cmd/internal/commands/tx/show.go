@@ -110,7 +110,7 @@ func lastRun(ctx context.Context, c *client.Client, key string) (txid string, er
 	for t, err := range c.List(ctx, client.Filter{Key: key}) {
 		return t.GetTxid(), err
 	}
-	return "", fmt.Errorf("%w: found no transaction with the key %q; the key was never used, has expired, or was lost when the cluster was restored", client.ErrNotFound, key)
+	return "", fmt.Errorf("%w: the cluster has no transaction with the key %q; the key was never used, has expired, or was lost when the cluster was restored", client.ErrNotFound, key)
 }
 
 func showTransaction(env *cli.Env, t *decreev1.Transaction) {
