@@ -65,7 +65,7 @@ type Config struct {
 	Advertise  string   // host:port that the others dial; default: its address in Peers, else the bound address
 	APIAddress string   // where this node serves clients; reported to peers so that followers can forward requests
 	Dir        string   // data directory; one process at a time
-	LogStore   LogStore // log format in Dir; default: the existing format, or WAL in an empty directory
+	LogStore   LogStore // log format in Dir; default: the existing format, or BoltDB in an empty directory
 
 	// Peers lists the initial members, including this node, and must be the same on every node. After a
 	// node's first start, it is used only to find members whose addresses have changed. A node without Peers
@@ -77,6 +77,8 @@ type Config struct {
 	// uses. AddNode rejects a node with a lower Level.
 	Level      uint32
 	LevelInUse func() uint32
+	// Settings are the values, by name, that should be the same on every node. See [Node.Reports].
+	Settings map[string]string
 
 	FSM     raft.FSM     // preferably a raft.BatchingFSM, which must also respond to configuration entries
 	History History      // the FSM's on-disk history; nil if its snapshots hold the whole state

@@ -62,6 +62,8 @@ type infoResponse struct {
 	// Level is Config.Level, or 0 from releases that predate levels.
 	Level uint32 `json:"level,omitempty"`
 	Error string `json:"error,omitempty"` // why Admit was refused
+	// Report is nil from releases up to 0.4.0.
+	Report *Report `json:"report,omitempty"`
 
 	// Measured by the sender. They exclude opening and closing the connection.
 	asked time.Time
@@ -142,7 +144,7 @@ func (n *Node) describe(q infoRequest) infoResponse {
 	s := n.Status()
 	a.Members, a.Term, a.LastIndex, a.CommitIndex, a.DiskLow = s.Members, s.Term, s.LastIndex, s.CommitIndex, s.Disk.Low
 	a.Leader, a.Clock = n.isLeader(), n.cfg.Wall().UnixNano()
-	a.Level = n.cfg.Level
+	a.Level, a.Report = n.cfg.Level, n.report()
 	a.KnowsYou = memberOf(s.Members, q.ID) || n.fsm.committedHas(q.ID)
 	return a
 }
