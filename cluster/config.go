@@ -79,6 +79,9 @@ type Config struct {
 	LevelInUse func() uint32
 	// Settings are the values, by name, that should be the same on every node. See [Node.Reports].
 	Settings map[string]string
+	// SelfCheck, if set, returns the result of the node's latest check of itself, or nil before the first. It is
+	// reported to the other nodes, and must not block.
+	SelfCheck func() *SelfCheck
 
 	FSM     raft.FSM     // preferably a raft.BatchingFSM, which must also respond to configuration entries
 	History History      // the FSM's on-disk history; nil if its snapshots hold the whole state

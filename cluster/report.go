@@ -5,10 +5,23 @@ import "context"
 // Report is what a node tells the other members about its configuration and health. It is sent as JSON with
 // every response to an info request, so it must be small and cheap to build. Releases up to 0.4.0 send none.
 type Report struct {
-	Settings map[string]string `json:"settings,omitempty"` // Config.Settings
+	Settings  map[string]string `json:"settings,omitempty"`   // Config.Settings
+	SelfCheck *SelfCheck        `json:"self_check,omitempty"` // Config.SelfCheck
 }
 
-func (n *Node) report() *Report { return &Report{Settings: n.cfg.Settings} }
+// SelfCheck lists what a node lacks although it is running. Each field is empty if the check passed.
+type SelfCheck struct {
+	CannotLead    string `json:"cannot_lead,omitempty"`    // why transactions would fail if the node became the leader
+	CannotRestart string `json:"cannot_restart,omitempty"` // why the node would not start again
+}
+
+func (n *Node) report() *Report {
+	r := &Report{Settings: n.cfg.Settings}
+	if n.cfg.SelfCheck != nil {
+		r.SelfCheck = n.cfg.SelfCheck()
+	}
+	return r
+}
 
 // MemberReport is the result of asking one member for its [Report].
 type MemberReport struct {
