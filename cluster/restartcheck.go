@@ -1,9 +1,29 @@
 package cluster
 
-// CheckFiles returns an error if the node could not restart from its data directory as it is now.
+import (
+	"fmt"
+
+	"github.com/decree-tx/decree/cluster/internal/storage"
+)
+
+// fileChecker is a [Store] or a [History] that can check its files while it is in use.
+type fileChecker interface{ CheckFiles() error }
+
+// CheckFiles returns an error if a file that the node needs for a restart was deleted, replaced or truncated:
+// the log, the identity, the newest snapshot or the history. It is cheap enough to call every few seconds,
+// because it does not read the data, and so it does not notice data that was overwritten in place. It blocks
+// while the disk hangs. It returns nil if the node's [Storage] is not a data directory.
 func (n *Node) CheckFiles() error {
-	if s, ok := n.disk.store.(interface{ CheckFiles() error }); ok {
-		return s.CheckFiles()
+	store, ok := n.disk.store.(fileChecker)
+	if !ok {
+		return nil
+	}
+	err := store.CheckFiles()
+	if history, ok := n.cfg.History.(fileChecker); ok && err == nil {
+		err = history.CheckFiles()
+	}
+	if err != nil {
+		return fmt.Errorf(`%w; keep the node running, take a backup with "decree snapshot save", and then %s`, err, storage.ReplaceNodeAdvice)
 	}
 	return nil
 }

@@ -59,6 +59,16 @@ func CheckHistory(dir string) error {
 	return history.Check(history.Options{FS: vfs.Default, Dir: dir, Logger: hclog.NewNullLogger(), Fail: func(error) {}})
 }
 
+// CheckHistoryFiles returns an error if a file of the open history was deleted, replaced or truncated.
+func (m *Machine) CheckHistoryFiles() error {
+	if store := m.store(); store != nil {
+		if err := store.CheckFiles(); !errors.Is(err, history.ErrClosed) {
+			return err
+		}
+	}
+	return nil
+}
+
 // CloseHistory closes the history store, if there is one. Reads find nothing on disk afterwards.
 func (m *Machine) CloseHistory() error {
 	if store := m.store(); store != nil {

@@ -34,6 +34,9 @@ func (h historyStore) Open() error {
 
 func (h historyStore) Close() error { return h.CloseHistory() }
 
+// CheckFiles is called by [cluster.Node.CheckFiles].
+func (h historyStore) CheckFiles() error { return h.CheckHistoryFiles() }
+
 const (
 	// forecastRange is how far ahead a node warns of a full disk: long enough to add space during
 	// working hours.

@@ -11,6 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+
+	"github.com/decree-tx/decree/fsm/filewatch"
 )
 
 // raft-boltdb's buckets: one for the entries, keyed by index, and one for the term and vote.
@@ -22,7 +24,8 @@ const (
 // boltStore stores the log, term and vote in hashicorp/raft-boltdb, and adds checksums to them.
 type boltStore struct {
 	*raftboltdb.BoltStore
-	path string
+	path    string
+	watched *filewatch.Set
 }
 
 // openBolt opens or creates the bbolt log. Every write to it is synced.
@@ -32,7 +35,9 @@ func openBolt(path string) (_ *boltStore, err error) {
 	if err != nil {
 		return nil, classifyOpenError(path, err)
 	}
-	return &boltStore{bolt, path}, nil
+	watched := filewatch.New(os.Stat)
+	watched.Add(path)
+	return &boltStore{bolt, path, watched}, nil
 }
 
 // GetLog implements [raft.LogStore].

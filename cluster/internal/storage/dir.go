@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -143,6 +145,9 @@ func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
 			err = errors.Join(err, o.Close())
 		}
 	}()
+	if o.identity, err = os.ReadFile(d.path(IdentityFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
 	if o.snapshots, err = openSnapshots(d.dir, log); err != nil {
 		return nil, fmt.Errorf("snapshots: %w", err)
 	}
@@ -173,6 +178,7 @@ func IsWAL(s Store) bool {
 type raftStore interface {
 	raft.LogStore
 	raft.StableStore
+	checkLogFiles() error
 	Close() error
 }
 
@@ -183,6 +189,9 @@ type dirStore struct {
 	lock      *os.File
 	snapshots snapshotFiles
 	mark      *watermark
+
+	identityMu sync.Mutex
+	identity   []byte // guarded by identityMu: what IdentityFile should contain, or nil
 }
 
 // Snapshots implements [Store].
@@ -199,7 +208,13 @@ func (o *dirStore) Close() error {
 
 // PutIdentity implements [Store].
 func (o *dirStore) PutIdentity(raw []byte) error {
-	return replaceFile(filepath.Join(o.dir, IdentityFile), raw)
+	o.identityMu.Lock()
+	defer o.identityMu.Unlock()
+	if err := replaceFile(filepath.Join(o.dir, IdentityFile), raw); err != nil {
+		return err
+	}
+	o.identity = slices.Clone(raw)
+	return nil
 }
 
 // replaceFile replaces a file atomically and durably.

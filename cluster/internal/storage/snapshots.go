@@ -34,8 +34,9 @@ const (
 // snapshot whose metadata it cannot parse, and trusts any that it can, including the index and members.
 type snapshotFiles struct {
 	*raft.FileSnapshotStore
-	dir  string
-	mark *watermark
+	dir    string
+	mark   *watermark
+	newest *expectedSnapshot
 }
 
 // openSnapshots opens the snapshot store, and removes snapshots that a crash left partly written or partly
@@ -49,7 +50,9 @@ func openSnapshots(dir string, log hclog.Logger) (snapshotFiles, error) {
 	if err := os.Chmod(filepath.Join(dir, snapshotDir), 0o700); err != nil {
 		log.Warn("other users of this machine may be able to read the snapshots", "error", err)
 	}
-	return snapshotFiles{FileSnapshotStore: s, dir: dir}, removeUnfinished(dir)
+	newest := &expectedSnapshot{store: s, dir: filepath.Join(dir, snapshotDir)}
+	err = newest.update(func() error { return removeUnfinished(dir) })
+	return snapshotFiles{FileSnapshotStore: s, dir: dir, newest: newest}, err
 }
 
 func removeUnfinished(dir string) error {
@@ -88,7 +91,7 @@ func (s snapshotFiles) Create(version raft.SnapshotVersion, index, term uint64, 
 	if err != nil {
 		return nil, err
 	}
-	wrapped := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark}
+	wrapped := &snapshotSink{SnapshotSink: sink, dir: filepath.Join(s.dir, snapshotDir, sink.ID()), index: index, mark: s.mark, newest: s.newest}
 	unfinished := wrapped.dir + unfinishedSuffix
 	_ = os.Chmod(unfinished, 0o700) // openSnapshots has already warned if chmod does not work here
 	_ = os.Chmod(filepath.Join(unfinished, snapshotMeta), 0o600)
@@ -101,6 +104,7 @@ type snapshotSink struct {
 	dir      string // the final path, without unfinishedSuffix
 	index    uint64
 	mark     *watermark
+	newest   *expectedSnapshot
 	ended    bool
 	unsynced int // bytes
 }
@@ -131,7 +135,7 @@ func (s *snapshotSink) Close() error {
 	// entries, so those must be synced first.
 	err := syncDir(s.dir + unfinishedSuffix)
 	if err == nil {
-		err = s.SnapshotSink.Close()
+		err = s.newest.update(s.SnapshotSink.Close)
 	}
 	if err != nil {
 		return errors.Join(err, s.discard())

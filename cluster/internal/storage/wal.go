@@ -194,6 +194,7 @@ func openMeta(segs segments) (*walMeta, error) {
 	if err != nil {
 		return nil, err
 	}
+	segs.watched.Add(db.Path())
 	m := &walMeta{checkedDB: db, segments: segs}
 	current := false
 	err = db.View(func(tx *bbolt.Tx) error {

@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/decree-tx/decree/fsm/filewatch"
 )
 
 // fileSystem holds the operations that modify a data directory, so that tests can inject crashes.
@@ -77,10 +79,12 @@ type segments struct {
 	size int // the size at which a segment is sealed
 	fs   *fileSystem
 	tail *tailPosition
+	// watched holds the segments that are in use, and the metadata file.
+	watched *filewatch.Set
 }
 
 func (d Dir) segments() segments {
-	return segments{dir: d.path(walDir), size: d.segmentSize(), fs: d.fileSystem(), tail: new(tailPosition)}
+	return segments{dir: d.path(walDir), size: d.segmentSize(), fs: d.fileSystem(), tail: new(tailPosition), watched: filewatch.New(os.Stat)}
 }
 
 // Spare files are preallocated segments that let the log grow when the disk is full. Each is created as
@@ -178,6 +182,7 @@ func (s segments) OpenWriter(dir, name string) (types.WritableFile, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.watched.Add(f.Name())
 	return &segmentFile{WritableFile: s.fs.file(f), name: name, tail: s.tail}, nil
 }
 
@@ -210,17 +215,19 @@ func (s segments) trim(name string) {
 	s.tail.mu.Lock()
 	defer s.tail.mu.Unlock()
 	if s.tail.name == name { // the last write was the index, which ends the segment
-		_ = os.Truncate(filepath.Join(s.dir, name), s.tail.end) // on failure, compaction frees the space later
+		_ = s.watched.Truncate(filepath.Join(s.dir, name), s.tail.end) // on failure, compaction frees the space later
 		s.tail.name = ""
 	}
 }
 
 // OpenReader implements [types.VFS].
 func (s segments) OpenReader(dir, name string) (types.ReadableFile, error) {
+	s.watched.Add(filepath.Join(dir, name))
 	return os.Open(filepath.Join(dir, name))
 }
 
 // Delete implements [types.VFS].
 func (s segments) Delete(dir, name string) error {
+	s.watched.Forget(filepath.Join(dir, name))
 	return errors.Join(s.fs.remove(filepath.Join(dir, name)), s.fs.syncDir(dir))
 }

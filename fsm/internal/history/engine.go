@@ -152,8 +152,9 @@ func storedBetween(after, through uint64) []pebble.BlockPropertyFilter {
 // health receives Pebble's log messages and events.
 type health struct {
 	// Set once by newHealth.
-	opts    Options
-	changed chan struct{} // holds a token after a flush or a compaction
+	opts      Options
+	changed   chan struct{} // holds a token after a flush or a compaction
+	manifests manifestWatch
 
 	stale   atomic.Bool  // tables have changed since they were measured
 	opened  atomic.Bool  // Open has returned
@@ -166,7 +167,7 @@ type health struct {
 }
 
 func newHealth(o Options) *health {
-	h := &health{opts: o, changed: make(chan struct{}, 1)}
+	h := &health{opts: o, changed: make(chan struct{}, 1), manifests: newManifestWatch(o.FS)}
 	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	h.stale.Store(true)
 	return h

@@ -69,7 +69,10 @@ func (f files) List(dir string) ([]string, error) {
 	return slices.DeleteFunc(names, isScratch), err
 }
 
-func (f files) Remove(name string) error { return f.holder(name).Remove(name) }
+func (f files) Remove(name string) error {
+	f.health.manifests.forMarker(name, f.health.manifests.Forget)
+	return f.holder(name).Remove(name)
+}
 
 func (f files) Rename(from, to string) error { return f.holder(from).Rename(from, to) }
 
@@ -93,7 +96,8 @@ func (f files) Create(name string, category vfs.DiskWriteCategory) (file vfs.Fil
 		if err != nil {
 			return nil, err
 		}
-		return waitingFile{file, f.health}, nil
+		f.health.manifests.forMarker(name, f.health.manifests.Add)
+		return waitingFile{file, name, f.health}, nil
 	}
 	return f.FS.Create(name, category)
 }
@@ -101,10 +105,14 @@ func (f files) Create(name string, category vfs.DiskWriteCategory) (file vfs.Fil
 // waitingFile is a file whose writes wait for free space.
 type waitingFile struct {
 	vfs.File
+	name   string
 	health *health
 }
 
 func (f waitingFile) Write(p []byte) (written int, err error) {
+	// A write to a truncated manifest would restore its size, so the size is observed on both sides of it.
+	f.health.manifests.Observe(f.name)
+	defer f.health.manifests.Observe(f.name)
 	err = f.health.waitForSpace(func() error {
 		n, err := f.File.Write(p[written:])
 		written += n

@@ -100,6 +100,8 @@ type Store struct {
 	measuring             sync.Mutex   // held by Bytes
 	recordBytes, keyBytes atomic.Int64 // as Bytes last measured them
 
+	recordTables, keyTables checkedTables
+
 	postings postings
 	sweeper
 }
@@ -123,6 +125,8 @@ func Open(o Options) (_ *Store, err error) {
 	if err := errors.Join(removeScratch(o.FS, records), removeScratch(o.FS, keys), o.FS.RemoveAll(o.FS.PathJoin(o.Dir, reserveFile))); err != nil {
 		return nil, err
 	}
+	s.health.manifests.addExisting(records)
+	s.health.manifests.addExisting(keys)
 	if s.records, err = openChecked(records, recordsOptions(o, s.health)); err != nil {
 		return nil, err
 	}
@@ -363,11 +367,8 @@ func (s *Store) Bytes() int64 {
 
 // tableBytes does not use Pebble's metrics, which wait for a write to the manifest.
 func tableBytes(db *pebble.DB) (n int64) {
-	levels, _ := db.SSTables() // it fails only with options that read the tables
-	for _, tables := range levels {
-		for _, table := range tables {
-			n += int64(table.Size)
-		}
+	for _, table := range liveTables(db) {
+		n += int64(table.Size)
 	}
 	return n
 }
