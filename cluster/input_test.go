@@ -154,8 +154,8 @@ func TestOpenRejectsCorruptDirectory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			cfg := singleNodeConfig(t, "n1", dir)
-			if strings.HasPrefix(name, "raft.db") {
-				cfg.LogStore = cluster.BoltDB
+			if strings.HasPrefix(name, "wal") {
+				cfg.LogStore = cluster.WAL
 			}
 			n, err := open(t, cfg)
 			if err != nil {

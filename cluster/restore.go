@@ -15,8 +15,7 @@ import (
 type SingleNode struct {
 	ID          string
 	RaftAddress string // the address that other nodes will dial
-	// LogStore may be zero. The first node to start then uses the store in its [Config], or WAL if that is
-	// zero too.
+	// LogStore defaults to BoltDB, which a node migrates if it is started with WAL.
 	LogStore LogStore
 	// Term must be higher than every term that the cluster has seen. The node becomes the leader in the next
 	// term.

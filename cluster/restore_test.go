@@ -66,7 +66,7 @@ func TestRestoreRequiresEmptyDirectory(t *testing.T) {
 
 func TestFirstStartChoosesTheLogStoreAfterARestore(t *testing.T) {
 	for _, tt := range []struct{ restored, started, want LogStore }{
-		{"", "", WAL}, {"", WAL, WAL}, {"", BoltDB, BoltDB}, {BoltDB, "", BoltDB}, {WAL, "", WAL},
+		{"", "", BoltDB}, {"", WAL, WAL}, {"", BoltDB, BoltDB}, {BoltDB, "", BoltDB}, {WAL, "", WAL},
 	} {
 		dir := filepath.Join(t.TempDir(), "n1")
 		must(t, Restore(dir, singleNode(tt.restored), hclog.NewNullLogger()))

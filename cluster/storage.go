@@ -32,7 +32,7 @@ type Contents = storage.Contents
 type Store = storage.Store
 
 // LogStore selects the format of a node's log, term and vote. The zero value keeps the format
-// that the directory has, and selects WAL in an empty directory.
+// that the directory has, and selects BoltDB in an empty directory.
 type LogStore = storage.LogStore
 
 const (

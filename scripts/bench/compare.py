@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures binaries of decree by turns, so that what the machine does meanwhile is the same for all.
 
-scripts/bench/compare.py --flags '--ramp 1,64' ./decree-old bin/decree 'bin/decree --log-store boltdb'
+scripts/bench/compare.py --flags '--ramp 1,64' ./decree-old bin/decree 'bin/decree --log-store wal'
 scripts/bench/compare.py --flags '--clients 64 --keys' ./decree-old bin/decree
 scripts/bench/compare.py --flags '--participants postgres --ramp 1,64' ./decree-old bin/decree
 

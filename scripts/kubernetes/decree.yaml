@@ -16,7 +16,6 @@ data:
   # Settings that differ between nodes are in the StatefulSet's args.
   decree.yaml: |
     data_dir: /var/lib/decree
-    log_store: wal
     peers: decree-0=decree-0.decree:7301,decree-1=decree-1.decree:7301,decree-2=decree-2.decree:7301
     raft_addr: 0.0.0.0:7301
     grpc_addr: 0.0.0.0:7101

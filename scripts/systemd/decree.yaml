@@ -2,7 +2,6 @@
 # setting, and "decree config check" reports every error.
 node_id: n1
 data_dir: /var/lib/decree
-log_store: wal
 
 # Use the same list on every node. A node reads it only at its first start.
 peers: n1=10.0.0.1:7301,n2=10.0.0.2:7301,n3=10.0.0.3:7301

@@ -47,7 +47,7 @@ type Store interface {
 }
 
 // LogStore selects the store for a node's log, term and vote. The zero value keeps the store that the
-// directory already uses, and selects WAL for an empty directory.
+// directory already uses, and selects BoltDB for an empty directory.
 type LogStore string
 
 const (
@@ -155,9 +155,7 @@ func (d Dir) Open(log hclog.Logger) (_ Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := d.markDecided(); err != nil {
-		return nil, err
-	}
+	_ = os.Remove(d.path(undecidedFile)) // it does no harm if it stays
 	if o.mark, err = d.openWatermark(o.raftStore); err != nil {
 		return nil, fmt.Errorf("watermark: %w", err)
 	}

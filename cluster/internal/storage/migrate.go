@@ -28,8 +28,8 @@ const (
 	walNew    = "wal.new"
 )
 
-// undecidedFile marks a rebuilt directory for which no log store was chosen. Its empty log is in bbolt, which
-// can be opened with either store, and the first node to open it chooses as it would for an empty directory.
+// undecidedFile is left by a restore with release 0.4.0, which would migrate an empty bbolt log beside it.
+// It has no meaning now, and Open removes it.
 const undecidedFile = "log-store-undecided"
 
 // logState says which log is active in a directory.
@@ -83,30 +83,11 @@ func (d Dir) effectiveLogStore(state logState) LogStore {
 	switch {
 	case d.kind != "":
 		return d.kind
-	case state == stateBolt && !d.undecided():
+	case state == stateEmpty || state == stateBolt:
 		return BoltDB
 	default:
 		return WAL
 	}
-}
-
-// undecided reports whether the bbolt log is from a rebuild that chose no store, and is still empty. Older
-// releases use the log without removing undecidedFile.
-func (d Dir) undecided() bool {
-	if !exists(d.path(undecidedFile)) {
-		return false
-	}
-	found, _, err := inspectBolt(d.path(boltFile))
-	return err == nil && found.index == 0
-}
-
-// markDecided removes undecidedFile, if it exists.
-func (d Dir) markDecided() error {
-	if !exists(d.path(undecidedFile)) {
-		return nil
-	}
-	fsys := d.fileSystem()
-	return errors.Join(fsys.remove(d.path(undecidedFile)), fsys.syncDir(d.dir))
 }
 
 // openLog opens the active log, after creating or migrating it if necessary. It first finishes or discards a

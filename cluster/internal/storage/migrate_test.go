@@ -195,14 +195,14 @@ func TestUnknownStableKeyIsRejected(t *testing.T) {
 	}
 }
 
-// If no log store is chosen, an empty directory gets a WAL, an existing log keeps its store, and a committed
+// If no log store is chosen, an empty directory gets bbolt, an existing log keeps its store, and a committed
 // migration is finished.
 func TestDefaultLogStoreFollowsDirectory(t *testing.T) {
 	for name, tt := range map[string]struct {
 		make func(dir string) error
 		want logState
 	}{
-		"an empty directory": {os.RemoveAll, stateWAL},
+		"an empty directory": {os.RemoveAll, stateBolt},
 		"a bbolt log":        {func(string) error { return nil }, stateBolt},
 		"a wal": {func(dir string) error {
 			_, closeStore := mustOpen(t, inWAL(dir))
@@ -281,11 +281,15 @@ func TestOpenDirectoryIsLocked(t *testing.T) {
 	})
 }
 
-// An older release uses a restored bbolt log without removing undecidedFile. An upgrade must not migrate it.
-func TestUsedLogIsNotUndecided(t *testing.T) {
-	dir := populatedDir(t, BoltDB).dir
-	must(t, writeSynced(filepath.Join(dir, undecidedFile), nil))
-	if kind, err := NewDir(dir, "").LogStore(); err != nil || kind != BoltDB {
-		t.Errorf("the log store is %s: %v", kind, err)
+func TestUndecidedRestoreOfAnOlderReleaseOpens(t *testing.T) {
+	for selected, want := range map[LogStore]LogStore{"": BoltDB, BoltDB: BoltDB, WAL: WAL} {
+		dir := memoryDir(t)
+		s, closeStore := mustOpen(t, inBolt(dir))
+		must(t, s.SetUint64(KeyCurrentTerm, 7), takeSnapshot(s, 10), s.PutIdentity([]byte("n1")), writeSynced(filepath.Join(dir, undecidedFile), nil))
+		closeStore()
+		s, _ = mustOpen(t, Dir{dir: dir, kind: selected, segment: smallSegment})
+		if term, err := s.GetUint64(KeyCurrentTerm); term != 7 || IsWAL(s) != (want == WAL) || exists(filepath.Join(dir, undecidedFile)) {
+			t.Errorf("opened with %q: term %d (%v), files %v", selected, term, err, names(t, dir))
+		}
 	}
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -27,8 +26,7 @@ const (
 type Builder func(historyDir string, write WriteFunc) error
 
 // WriteFunc opens an empty store of the given kind, passes it to fill, and closes it. fill must
-// call PutIdentity last, because the identity marks the content as complete. If kind is zero, the
-// first node that opens the directory chooses the store.
+// call PutIdentity last, because the identity marks the content as complete. A zero kind means BoltDB.
 type WriteFunc func(kind LogStore, fill func(Store) error) error
 
 // Create fills an empty or missing directory, and leaves it empty or missing if build fails. It returns
@@ -169,17 +167,11 @@ func (r rebuild) buildWith(build Builder) error {
 }
 
 func (r rebuild) write(kind LogStore, fill func(Store) error) error {
-	store, err := Dir{dir: r.stage(), kind: cmp.Or(kind, BoltDB), fs: r.fs, segment: r.segment}.Open(r.log)
+	store, err := Dir{dir: r.stage(), kind: kind, fs: r.fs, segment: r.segment}.Open(r.log)
 	if err != nil {
 		return err
 	}
-	if kind == "" {
-		err = writeSynced(filepath.Join(r.stage(), undecidedFile), nil)
-	}
-	if err == nil {
-		err = fill(store)
-	}
-	if err := errors.Join(err, store.Close()); err != nil {
+	if err := errors.Join(fill(store), store.Close()); err != nil {
 		return fmt.Errorf("rebuild %s: %w", r.dir, err)
 	}
 	return errors.Join(r.fs.syncDir(r.stage()), r.fs.syncDir(r.dir))

@@ -185,7 +185,7 @@ func TestServerMistakes(t *testing.T) {
 		}
 		clitest.CheckPortsFree(t, node.raft)
 	})
-	for _, name := range []string{"wal/wal-meta.db", "node.json"} {
+	for _, name := range []string{"raft.db", "node.json"} {
 		t.Run("a corrupt "+name, func(t *testing.T) {
 			broken := newLone(t)
 			if err := os.CopyFS(broken.dir, os.DirFS(node.dir)); err != nil {

@@ -36,7 +36,7 @@ type Server struct {
 	DataDir string
 	// LogStore holds the log in DataDir: boltdb, or wal. One that boltdb held is moved
 	// when the node starts with wal, and there is no way back. Empty leaves a log as it is,
-	// and makes a wal in an empty directory.
+	// and selects boltdb in an empty directory.
 	LogStore string
 
 	// RaftAddr is where the node listens to its peers; RaftAdvertise is what they
@@ -167,7 +167,7 @@ func (c *Server) settings() []setting {
 	return []setting{
 		{"node-id", text(&c.NodeID), "permanent `id` of this node in the cluster"},
 		{"data-dir", path(&c.DataDir), "`directory` for this node's log and snapshots"},
-		{"log-store", word(&c.LogStore), "log store, `boltdb` or wal (default: the existing store, or wal in an empty directory); wal migrates a boltdb log irreversibly"},
+		{"log-store", word(&c.LogStore), "log store, `boltdb` or wal (default: the existing store, or boltdb in an empty directory); wal migrates a boltdb log irreversibly"},
 		{"raft-addr", text(&c.RaftAddr), "listen for Raft traffic from other nodes at `host:port`"},
 		{"raft-advertise", text(&c.RaftAdvertise), "Raft `host:port` that other nodes dial (default: this node's entry in peers, or raft-addr)"},
 		{"grpc-addr", text(&c.GRPCAddr), "serve gRPC at `host:port`"},

@@ -304,7 +304,7 @@ func restoreCommand(env *cli.Env) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&id, "node-id", "", "the node's `id`")
 	flags.StringVar(&r.dir, "data-dir", "", "the node's data `directory`, which must be empty or not exist")
-	flags.StringVar(&logStore, "log-store", "", "log `store` to create, boltdb or wal (default: the store that the node is first started with, which is wal unless you set one)")
+	flags.StringVar(&logStore, "log-store", "", "log `store` to create, boltdb or wal (default: the store that the node is first started with, which is boltdb unless you set one)")
 	r.register(cmd)
 	for _, name := range []string{"node-id", "data-dir", "raft-advertise"} {
 		_ = cmd.MarkFlagRequired(name)

@@ -360,7 +360,7 @@ func recoverFromALostQuorum(t *testing.T, snapshots bool) {
 		t.Errorf("without the word: %+v", unsure)
 	}
 	told := c.mustRun(append(args, "--yes")...)
-	if kept, err := filepath.Glob(filepath.Join(c.dataDir(survivor), "replaced-*", "wal")); err != nil || len(kept) != 1 || !strings.Contains(told, filepath.Dir(kept[0])) {
+	if kept, err := filepath.Glob(filepath.Join(c.dataDir(survivor), "replaced-*", "raft.db")); err != nil || len(kept) != 1 || !strings.Contains(told, filepath.Dir(kept[0])) {
 		t.Errorf("the old log is in %v (%v), and was told of:\n%s", kept, err, told)
 	}
 
