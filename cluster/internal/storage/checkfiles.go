@@ -19,9 +19,12 @@ func (o *dirStore) CheckFiles() error {
 	return cmp.Or(o.checkLogFiles(), o.checkIdentity(), o.snapshots.newest.check())
 }
 
-func (b *boltStore) checkLogFiles() error { return b.watched.Check() }
-
-func (w *walStore) checkLogFiles() error { return w.meta.segments.watched.Check() }
+func (o *dirStore) checkLogFiles() error {
+	if w, ok := o.raftStore.(*walStore); ok {
+		return w.meta.segments.watched.Check()
+	}
+	return o.raftStore.(*boltStore).watched.Check()
+}
 
 func (o *dirStore) checkIdentity() error {
 	o.identityMu.Lock()

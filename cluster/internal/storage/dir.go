@@ -176,7 +176,6 @@ func IsWAL(s Store) bool {
 type raftStore interface {
 	raft.LogStore
 	raft.StableStore
-	checkLogFiles() error
 	Close() error
 }
 
