@@ -64,9 +64,6 @@ func (n *Node) readClock(ctx context.Context, p Peer) (time.Time, error) {
 	if p.ID == n.cfg.ID {
 		return n.cfg.Wall().Round(0), nil
 	}
-	a, err := n.mux.askPeer(ctx, p.RaftAddress, n.infoRequest())
-	if err == nil && a.ID != p.ID {
-		err = fmt.Errorf("node %s responds at the address of %s", a.ID, p.ID)
-	}
+	a, err := n.askMember(ctx, p)
 	return time.Unix(0, a.Clock), err
 }

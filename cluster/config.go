@@ -117,8 +117,9 @@ type Config struct {
 	// Storage is where the node keeps its data; nil is files in Dir.
 	Storage Storage
 	// Exit ends the process. It is called at most once, when it is unsafe to continue: the disk failed, the
-	// leader's work outlived its term, or the node was removed ([ErrRemoved]). The default prints the error
-	// and exits with status 1. If Exit returns, as in tests, the node is disconnected and can only be closed.
+	// leader's work outlived its term, a leader contradicts the committed log ([ErrCommitConflict]), or the node
+	// was removed ([ErrRemoved]). The default prints the error and exits with status 1. If Exit returns, as in
+	// tests, the node is disconnected and can only be closed.
 	Exit func(error)
 }
 

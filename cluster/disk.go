@@ -182,12 +182,6 @@ func (d *disk) bootstrap(conf *raft.Config, trans raft.Transport) error {
 	return d.advance(phaseMember)
 }
 
-// snapshotMembers returns the newest snapshot's configuration and its index, or zero values if there is none.
-func (d *disk) snapshotMembers() (raft.Configuration, uint64) {
-	s := d.newestSnapshot()
-	return s.Configuration, s.ConfigurationIndex
-}
-
 // newestSnapshot returns the zero value if there is no snapshot or the snapshots cannot be listed.
 func (d *disk) newestSnapshot() raft.SnapshotMeta {
 	list, err := d.snapshots.List()

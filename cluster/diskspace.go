@@ -294,8 +294,8 @@ func (n *Node) yieldLeadership(done bool) bool {
 		if !m.Voter || m.ID == n.cfg.ID {
 			continue
 		}
-		a, err := n.mux.askPeer(ctx, m.RaftAddress, n.infoRequest())
-		if err != nil || a.ID != m.ID || a.DiskLow {
+		a, err := n.askMember(ctx, m.Peer)
+		if err != nil || a.DiskLow {
 			continue
 		}
 		n.log.Info("this node's disk is nearly full: transferring leadership to a node with free space", "to", m.ID)
@@ -334,8 +334,8 @@ func (n *Node) majorityLacksSpace() bool {
 			continue
 		}
 		asking.Go(func() {
-			switch a, err := n.mux.askPeer(ctx, m.RaftAddress, n.infoRequest()); {
-			case err != nil || a.ID != m.ID:
+			switch a, err := n.askMember(ctx, m.Peer); {
+			case err != nil:
 			case a.DiskLow:
 				low.Add(1)
 			default:

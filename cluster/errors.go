@@ -41,6 +41,10 @@ var (
 	ErrRemoved = errors.New("the node was removed from the cluster")
 )
 
+// ErrCommitConflict is passed to Config.Exit if a leader's log contradicts an entry that this node knows to be
+// committed. The node has kept the entry.
+var ErrCommitConflict = errors.New("refusing to replace a committed log entry")
+
 // withAdvice adds recovery instructions to an error that reports corrupt data.
 func withAdvice(err error) error {
 	if errors.Is(err, ErrCorruptDir) {

@@ -17,26 +17,41 @@ type TransportOptions struct {
 	Direct bool // use the library's transport, without rpcFilter
 }
 
-// NewTransport listens at an address and returns a Raft transport over it.
+// NewTransport listens at an address and returns a Raft transport over it, which has no handshake, like a legacy peer.
 // Close the transport, then call wait.
 func NewTransport(network Network, address string, o TransportOptions) (t raft.Transport, wait func(), err error) {
 	p, err := listen(Config{Bind: address, Advertise: address, Network: network, Logger: hclog.NewNullLogger()})
 	if err != nil {
 		return nil, nil, err
 	}
-	p.serveInfo(func(net.Conn) {})
-	bare := newNetworkTransport(p, 5*time.Second, hclog.NewNullLogger())
-	if o.Direct {
-		return withoutHeartbeats{bare}, p.wait, nil
+	p.start(func(conn *muxConn, kind byte) {
+		if kind != kindRaft {
+			conn.Close()
+			return
+		}
+		conn.SetDeadline(time.Time{})
+		p.handToRaft(conn)
+	})
+	dial := func(ctx context.Context, to Peer) (net.Conn, error) {
+		conn, err := p.dial(ctx, to.RaftAddress)
+		if err == nil {
+			_, err = conn.Write([]byte{kindRaft})
+		}
+		return conn, err
 	}
+	id, _, _ := net.SplitHostPort(address)
 	always := newFollowers(func(raft.ServerID, uint64) bool { return true })
-	return wrapTransport(bare, p, 5*time.Second, always), p.wait, nil
+	own := newTransport(id, streamLayer{p, dial, 5 * time.Second}, hclog.NewNullLogger(), always)
+	if o.Direct {
+		return withoutHeartbeats{own.NetworkTransport}, p.wait, nil
+	}
+	return own, p.wait, nil
 }
 
 // Receive runs the transport's rpcFilter, if it has one, until ctx is done.
 func Receive(ctx context.Context, t raft.Transport, r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore) {
 	if own, ok := t.(transport); ok {
-		newRPCFilter(r, log, snapshots, own).run(ctx)
+		newRPCFilter(r, log, snapshots, own, &commitGuard{stop: func(err error) { panic(err) }}).run(ctx)
 	}
 }
 
@@ -52,3 +67,21 @@ func AdoptingSnapshots(s raft.SnapshotStore) raft.SnapshotStore { return adoptin
 type withoutHeartbeats struct{ *raft.NetworkTransport }
 
 func (withoutHeartbeats) SetHeartbeatHandler(func(raft.RPC)) {}
+
+// Ask queries a member through the handshake.
+func (n *Node) Ask(ctx context.Context, p Peer) error {
+	_, err := n.askMember(ctx, p)
+	return err
+}
+
+// Duplicated reports whether a second process keeps claiming to be a member.
+func (n *Node) Duplicated(id string) bool { return n.processes.duplicated(id) }
+
+// DialRaft opens and closes a Raft connection to a member.
+func (n *Node) DialRaft(ctx context.Context, p Peer) error {
+	conn, err := n.dialRaft(ctx, p)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}

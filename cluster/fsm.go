@@ -15,17 +15,20 @@ type fsmObserver struct {
 	fsm        raft.FSM
 	batch      raft.BatchingFSM // fsm, if it supports batches
 	disk       *disk
+	roster     *roster
+	guard      *commitGuard
 	onSnapshot func() // called as a snapshot begins, before the state machine's Snapshot
 
-	applying atomic.Uint64 // first index of the batch being applied, or 0
+	applying     atomic.Uint64 // first index of the batch being applied, or 0
+	hasClusterID bool          // owned by the goroutine that applies entries
 
 	mu        sync.Mutex
 	committed raft.Configuration // guarded by mu
 	index     uint64             // guarded by mu: the log index of committed
 }
 
-func newFSMObserver(inner raft.FSM, d *disk, onSnapshot func()) *fsmObserver {
-	s := &fsmObserver{fsm: inner, disk: d, onSnapshot: onSnapshot}
+func newFSMObserver(inner raft.FSM, d *disk, r *roster, g *commitGuard, onSnapshot func()) *fsmObserver {
+	s := &fsmObserver{fsm: inner, disk: d, roster: r, guard: g, onSnapshot: onSnapshot}
 	s.batch, _ = inner.(raft.BatchingFSM)
 	return s
 }
@@ -42,6 +45,13 @@ func (s *fsmObserver) ApplyBatch(ls []*raft.Log) []any {
 	}
 	s.applying.Store(ls[0].Index)
 	defer s.applying.Store(0)
+	s.guard.onApply(ls)
+	answers := s.apply(ls)
+	s.recordClusterID()
+	return answers
+}
+
+func (s *fsmObserver) apply(ls []*raft.Log) []any {
 	if s.batch != nil {
 		return s.batch.ApplyBatch(ls)
 	}
@@ -82,8 +92,21 @@ func (s *fsmObserver) Restore(r io.ReadCloser) error {
 	if err := s.fsm.Restore(r); err != nil {
 		return err
 	}
-	s.setCommitted(s.disk.snapshotMembers())
+	newest := s.disk.newestSnapshot()
+	s.setCommitted(newest.Configuration, newest.ConfigurationIndex)
+	s.guard.onRestore(newest)
+	s.recordClusterID()
 	return nil
+}
+
+// recordClusterID copies the state machine's cluster ID, once it has one, to the roster.
+func (s *fsmObserver) recordClusterID() {
+	if named, ok := s.fsm.(interface{ ClusterID() string }); ok && !s.hasClusterID {
+		if id := named.ClusterID(); id != "" {
+			s.roster.update(func(r *rosterState) { r.Cluster.ID = id })
+			s.hasClusterID = true
+		}
+	}
 }
 
 func (s *fsmObserver) setCommitted(c raft.Configuration, index uint64) {

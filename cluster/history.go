@@ -74,6 +74,17 @@ type historyReply struct {
 // sender may have to open thousands of tables before its first record.
 func (n *Node) historyTimeout() time.Duration { return 4 * (n.cfg.RPCTimeout + n.cfg.StoreTimeout) }
 
+// prepareForSnapshot runs before a follower is sent a snapshot, and returns a reader of the whole snapshot.
+func (n *Node) prepareForSnapshot(id raft.ServerID, to raft.ServerAddress, snapshot io.Reader) (io.Reader, error) {
+	ctx, cancel := context.WithTimeout(n.mux.ctx, n.cfg.RPCTimeout)
+	defer cancel()
+	// The snapshot may use an old connection, and the follower's commitGuard needs this node's current terms.
+	if _, err := n.askMember(ctx, Peer{string(id), string(to)}); err != nil {
+		return nil, err
+	}
+	return n.sendHistory(id, to, snapshot)
+}
+
 // sendHistory makes sure that a follower has the history that a snapshot refers to. It returns a
 // reader of the whole snapshot.
 func (n *Node) sendHistory(id raft.ServerID, to raft.ServerAddress, snapshot io.Reader) (io.Reader, error) {
@@ -97,16 +108,13 @@ func (n *Node) sendHistory(id raft.ServerID, to raft.ServerAddress, snapshot io.
 func (n *Node) offerHistory(id, to string, snapshot []byte) error {
 	ctx, cancel := context.WithTimeout(n.mux.ctx, n.cfg.RPCTimeout)
 	defer cancel()
-	raw, err := n.mux.dial(ctx, to)
+	raw, _, err := n.connect(ctx, Peer{id, to}, protocolHistory)
 	if err != nil {
 		return err
 	}
 	defer raw.Close() // the follower's reply already says whether everything arrived
 	conn := &progressConn{Conn: raw, timeout: n.cfg.RPCTimeout}
-	if _, err := conn.Write([]byte{kindHistory}); err != nil {
-		return err
-	}
-	if err := writeFrame(conn, historyOffer{To: id, Lineage: n.mux.currentLineage()}); err != nil {
+	if err := writeFrame(conn, historyOffer{To: id, Lineage: n.disk.identity().Lineage}); err != nil {
 		return err
 	}
 	has, err := readHistoryReply(conn)
@@ -154,7 +162,7 @@ func (n *Node) acceptHistory(conn net.Conn) error {
 		return errors.New("this node is not a member yet")
 	case offer.To != n.cfg.ID:
 		return fmt.Errorf("this is node %s, not %q", n.cfg.ID, offer.To)
-	case offer.Lineage != n.mux.currentLineage():
+	case offer.Lineage != n.disk.identity().Lineage:
 		return errOtherLineage
 	case !n.receivingHistory.CompareAndSwap(false, true):
 		// A former leader's transfer may be nearly done, and its data is equally valid.

@@ -49,7 +49,7 @@ func (n *Node) agreeOnFounders(ctx context.Context) error {
 		if len(missing) == 0 {
 			me := n.disk.identity()
 			me.Phase, me.Founders = phaseAgreed, founders
-			return n.disk.setIdentity(me)
+			return n.join(me, newRosterState(me))
 		}
 		if now := time.Now(); now.After(report) {
 			report = now.Add(reportEvery)
@@ -59,6 +59,15 @@ func (n *Node) agreeOnFounders(ctx context.Context) error {
 			return fmt.Errorf("waiting for the other initial members (%s): %w", strings.Join(missing, "; "), ctx.Err())
 		}
 	}
+}
+
+// join stores the identity of a node that joins a cluster. The roster comes first, because the node accepts
+// handshakes as soon as its identity is no longer empty.
+func (n *Node) join(me identity, known rosterState) error {
+	if err := n.roster.reset(known); err != nil {
+		return err
+	}
+	return n.disk.setIdentity(me)
 }
 
 // askFounders queries every peer once. It returns the founders to agree on, and describes the peers that did
@@ -71,7 +80,7 @@ func (n *Node) askFounders(ctx context.Context) (founders []founder, missing []s
 	}
 	others := slices.DeleteFunc(slices.Clone(n.cfg.Peers), func(p Peer) bool { return p.ID == me.ID })
 	founders = []founder{{ID: me.ID, RaftAddress: self.RaftAddress, Incarnation: me.Incarnation}}
-	replies := n.askAll(ctx, others)
+	replies := askEach(others, func(p Peer) (infoResponse, error) { return ask(ctx, n.cfg.Network, p.RaftAddress, n.infoRequest()) })
 	var adopted []founder
 	var problems []error
 	for i, p := range others {
@@ -135,12 +144,16 @@ type reply struct {
 	err  error
 }
 
-// askAll queries the peers concurrently and returns their replies in the same order.
+// askAll queries members concurrently and returns their replies in the same order.
 func (n *Node) askAll(ctx context.Context, peers []Peer) []reply {
+	return askEach(peers, func(p Peer) (infoResponse, error) { return n.askMember(ctx, p) })
+}
+
+func askEach(peers []Peer, ask func(Peer) (infoResponse, error)) []reply {
 	replies := make([]reply, len(peers))
 	var wg sync.WaitGroup
 	for i, p := range peers {
-		wg.Go(func() { replies[i].info, replies[i].err = n.mux.askPeer(ctx, p.RaftAddress, n.infoRequest()) })
+		wg.Go(func() { replies[i].info, replies[i].err = ask(p) })
 	}
 	wg.Wait()
 	return replies
@@ -173,13 +186,21 @@ func (n *Node) acceptAdmission(q infoRequest) error {
 		return fmt.Errorf("this is node %s, but with a different data directory", me.ID)
 	case len(n.cfg.Peers) > 0 && me.Phase == phaseEmpty:
 		return fmt.Errorf("node %s is configured as an initial member", me.ID)
-	case me.Phase == phaseAdmitted:
-		return nil // a retry after a lost response
-	case me.Phase != phaseEmpty:
+	case me.Phase != phaseEmpty && me.Phase != phaseAdmitted:
 		return fmt.Errorf("node %s already has data", me.ID)
+	case me.Phase == phaseAdmitted && me.Lineage != q.Admit.Lineage:
+		return fmt.Errorf("node %s was already admitted to another cluster", me.ID)
 	}
+	repeated := me.Phase == phaseAdmitted
 	me.Phase, me.Lineage = phaseAdmitted, q.Admit.Lineage
-	if err := n.disk.setIdentity(me); err != nil {
+	known := newRosterState(me)
+	if q.Admit.Cluster != nil {
+		known.Cluster, known.Disks[me.ID] = *q.Admit.Cluster, memberDisk{me.Incarnation, q.Admit.Index}
+	}
+	if repeated {
+		return n.roster.reset(known) // another directory may have been admitted under this ID in between
+	}
+	if err := n.join(me, known); err != nil {
 		return err
 	}
 	n.log.Info("joined a cluster", "by", q.ID)

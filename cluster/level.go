@@ -27,12 +27,9 @@ func (n *Node) lowestLevel(ctx context.Context) (uint32, error) {
 	lowest := n.cfg.Level
 	var unreachable []string
 	for i, r := range n.askAll(ctx, others) {
-		switch {
-		case r.err != nil:
+		if r.err != nil {
 			unreachable = append(unreachable, fmt.Sprintf("%s (%s)", others[i].ID, r.err))
-		case r.info.ID != others[i].ID:
-			unreachable = append(unreachable, fmt.Sprintf("%s (node %s responds at its address)", others[i].ID, r.info.ID))
-		default:
+		} else {
 			lowest = min(lowest, r.info.Level)
 		}
 	}

@@ -94,7 +94,16 @@ func (n *Node) APIAddress(ctx context.Context, raftAddress string) (string, erro
 	if raftAddress == string(n.mux.advertise) {
 		return n.cfg.APIAddress, nil
 	}
-	a, err := n.mux.askPeer(ctx, raftAddress, n.infoRequest())
+	s := n.Status()
+	// A node that is catching up can know the leader before it is in its configuration.
+	m, ok := find(append([]Member{{Peer: s.Leader}}, s.Members...), func(m Member) bool { return m.RaftAddress == raftAddress })
+	var a infoResponse
+	var err error
+	if ok {
+		a, err = n.askMember(ctx, m.Peer)
+	} else {
+		a, err = ask(ctx, n.cfg.Network, raftAddress, n.infoRequest())
+	}
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
@@ -135,7 +144,7 @@ func (n *Node) AddNode(ctx context.Context, p Peer) error {
 }
 
 func (n *Node) addNode(ctx context.Context, p Peer) error {
-	a, err := n.mux.askPeer(ctx, p.RaftAddress, n.infoRequest())
+	a, err := ask(ctx, n.cfg.Network, p.RaftAddress, n.infoRequest())
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
@@ -147,12 +156,8 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 		return err
 	}
 	if !known {
-		q := n.infoRequest()
-		q.Admit = &admission{ID: a.ID, Incarnation: a.Incarnation, Lineage: n.disk.identity().Lineage}
-		if _, err := n.mux.askPeer(ctx, p.RaftAddress, q); errors.Is(err, errRefused) {
-			return fmt.Errorf("%w: %w", ErrNotEmpty, err)
-		} else if err != nil {
-			return fmt.Errorf("%w: %w", ErrUnreachable, err)
+		if err := n.admit(ctx, p, a.Incarnation); err != nil {
+			return err
 		}
 		// Start as a non-voter. A voter with an empty log would delay commits until it had caught up.
 		if err := n.configure(ctx, func() raft.IndexFuture {
@@ -164,9 +169,31 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 	if err := n.awaitCatchUp(ctx, p); err != nil {
 		return err
 	}
+	// The handshakes tell the members which directory is about to vote. One that is down learns it when it returns.
+	announcing, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
+	defer cancel()
+	n.askAll(announcing, n.others(n.Status().Members))
 	return n.configure(ctx, func() raft.IndexFuture {
 		return n.raft.AddVoter(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), 0, enqueueTimeout)
 	})
+}
+
+// admit makes an empty node record that it belongs to this cluster.
+func (n *Node) admit(ctx context.Context, p Peer, incarnation string) error {
+	// After a barrier, the commit index is higher than that of any earlier admission.
+	if err := n.Barrier(ctx); err != nil {
+		return err
+	}
+	q, cluster, index := n.infoRequest(), n.roster.get().Cluster, n.raft.CommitIndex()
+	q.Admit = &admission{ID: p.ID, Incarnation: incarnation, Lineage: cluster.Lineage, Cluster: &cluster, Index: index}
+	if _, err := ask(ctx, n.cfg.Network, p.RaftAddress, q); errors.Is(err, errRefused) {
+		return fmt.Errorf("%w: %w", ErrNotEmpty, err)
+	} else if err != nil {
+		return fmt.Errorf("%w: %w", ErrUnreachable, err)
+	}
+	n.roster.update(func(s *rosterState) { s.Disks[p.ID] = memberDisk{incarnation, index} })
+	n.disconnectReplaced()
+	return nil
 }
 
 // mayAdd checks whether the responding node may be added. known means that it is already a non-voting member.
@@ -211,7 +238,7 @@ func (n *Node) awaitCatchUp(ctx context.Context, p Peer) error {
 // awaitIndex returns once the node's log reaches an index.
 func (n *Node) awaitIndex(ctx context.Context, p Peer, index uint64) error {
 	for {
-		a, err := n.mux.askPeer(ctx, p.RaftAddress, n.infoRequest())
+		a, err := n.askMember(ctx, p)
 		if err == nil && a.LastIndex >= index {
 			return nil
 		}
@@ -261,7 +288,7 @@ func (n *Node) checkMajorityWithout(ctx context.Context, id string, members []Me
 	asked := n.others(remaining)
 	var down []string
 	for i, r := range n.askAll(ctx, asked) {
-		if r.err != nil || r.info.ID != asked[i].ID || len(r.info.Members) == 0 {
+		if r.err != nil || len(r.info.Members) == 0 {
 			down = append(down, asked[i].ID)
 		}
 	}

@@ -4,6 +4,7 @@ package cluster_test
 // different disk (R15).
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -241,7 +242,7 @@ type raftBlockerConn struct {
 
 func (c raftBlockerConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if len(p) == 1 && n == 1 && p[0] == 'R' && c.blocked.Load() { // the connection's protocol byte
+	if bytes.Contains(p[:n], []byte(`"next":"raft"`)) && c.blocked.Load() {
 		return 0, net.ErrClosed
 	}
 	return n, err

@@ -4,22 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/decree-tx/decree/fsm/async"
-)
-
-// The first byte of a connection selects its protocol.
-const (
-	kindRaft    byte = 'R' // Raft RPCs, for the life of the connection
-	kindInfo    byte = 'H' // one infoRequest and its infoResponse
-	kindLineage byte = 'L' // like kindRaft, but the lineage of a restored cluster comes first
-	kindHistory byte = 'S' // one transfer of the state machine's history
 )
 
 const (
@@ -37,27 +29,22 @@ type mux struct {
 	network   Network
 	listener  net.Listener
 	advertise address
-	// lookUpPeer is Node.lookUpPeer. It is set once by useOriginalAddress.
-	lookUpPeer    func(known string) (now founder, moved bool, err error)
-	answerInfo    func(net.Conn) // answers one infoRequest; set once by serveInfo
-	answerHistory func(net.Conn) // receives one history; set once before serveInfo
-	log           hclog.Logger
+	raft      chan net.Conn                  // incoming connections for Raft's transport
+	serve     func(conn *muxConn, kind byte) // takes over an incoming connection; set once by start
+	log       hclog.Logger
 
 	ctx    context.Context // canceled by close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the accept loop, the RPC filter, and connections until they are passed to Raft
 
-	mu   sync.Mutex
-	raft chan net.Conn // guarded by mu; nil until Raft runs
-	// lineage is guarded by mu. Raft connections with a different lineage are rejected. Otherwise a node from
-	// before a restore could become the leader and bring back a log that the cluster has abandoned (R15).
-	lineage     string
-	conns       map[*muxConn]struct{}
-	closed      bool // guarded by mu
-	refusedRaft bool // guarded by mu: a Raft peer has connected; only the first early one is logged
+	mu     sync.Mutex
+	conns  map[*muxConn]struct{} // guarded by mu
+	closed bool                  // guarded by mu
+
+	dialedLegacy atomic.Bool // a connection was opened without a handshake
 }
 
-// listen binds the address. Connections are not accepted until serveInfo is called.
+// listen binds the address. Connections are not accepted until start is called.
 func listen(cfg Config) (*mux, error) {
 	l, err := cfg.Network.Listen(cfg.Bind)
 	if err != nil {
@@ -70,14 +57,14 @@ func listen(cfg Config) (*mux, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &mux{
 		network: cfg.Network, listener: l, advertise: address(advertise), log: cfg.Logger,
-		ctx: ctx, cancel: cancel, conns: make(map[*muxConn]struct{}), answerHistory: func(net.Conn) {},
+		ctx: ctx, cancel: cancel, conns: make(map[*muxConn]struct{}), raft: make(chan net.Conn),
 	}
 	return m, nil
 }
 
-// serveInfo starts accepting connections. Raft connections are rejected until raftStreams is called.
-func (m *mux) serveInfo(serve func(net.Conn)) {
-	m.answerInfo = serve
+// start starts accepting connections. It passes each one to serve, with its first byte.
+func (m *mux) start(serve func(conn *muxConn, kind byte)) {
+	m.serve = serve
 	m.wg.Go(m.accept)
 }
 
@@ -128,129 +115,37 @@ func (m *mux) route(raw net.Conn) {
 		conn.Close()
 		return
 	}
-	switch kind[0] {
-	case kindInfo:
-		m.answerInfo(conn)
-		conn.Close()
-	case kindHistory:
-		m.answerHistory(conn)
-		conn.Close()
-	case kindRaft, kindLineage:
-		if err := m.checkLineage(conn, kind[0]); err != nil {
-			m.log.Warn("refused a Raft peer", "from", raw.RemoteAddr(), "error", err)
-			conn.Close()
-			return
-		}
-		conn.SetDeadline(time.Time{})
-		m.handToRaft(conn)
-	default:
-		m.log.Warn("refused a connection that does not use the node protocol", "from", raw.RemoteAddr())
-		conn.Close()
-	}
+	m.serve(conn, kind[0])
 }
 
-// lineageBytes is the length of a lineage.
-const lineageBytes = 2 * incarnationBytes
-
-// setLineage must be called before Raft starts.
-func (m *mux) setLineage(lineage string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.lineage = lineage
-}
-
-func (m *mux) currentLineage() string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.lineage
-}
-
-var errOtherLineage = errors.New("the peer and this node are from different sides of a cluster restore: permanently stop the node from before the restore")
-
-// checkLineage rejects a Raft connection from a different lineage.
-func (m *mux) checkLineage(conn net.Conn, kind byte) error {
-	var theirs string
-	if kind == kindLineage {
-		var raw [lineageBytes]byte
-		if _, err := io.ReadFull(conn, raw[:]); err != nil {
-			return err
-		}
-		theirs = string(raw[:])
-	}
-	if theirs != m.currentLineage() {
-		return errOtherLineage
-	}
-	return nil
-}
-
-// raftPreamble returns the first bytes of a Raft connection.
-func (m *mux) raftPreamble() []byte {
-	if lineage := m.currentLineage(); lineage != "" {
-		return append([]byte{kindLineage}, lineage...)
-	}
-	return []byte{kindRaft}
-}
-
+// handToRaft passes a connection to Raft's transport.
 func (m *mux) handToRaft(conn net.Conn) {
-	m.mu.Lock()
-	accepted, first := m.raft, !m.refusedRaft
-	m.refusedRaft = true
-	m.mu.Unlock()
-	if accepted == nil {
-		// The node has not joined a cluster, so it must not vote or accept entries yet (R15).
-		if first {
-			m.log.Info("a Raft peer connected, but this node has not been added to a cluster yet", "from", conn.RemoteAddr())
-		}
-		conn.Close()
-		return
-	}
 	select {
-	case accepted <- conn:
+	case m.raft <- conn:
 	case <-m.ctx.Done():
 		conn.Close()
 	}
 }
 
-// raftStreams starts accepting Raft connections. timeout applies to each message.
-func (m *mux) raftStreams(timeout time.Duration) streamLayer {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.raft = make(chan net.Conn)
-	return streamLayer{mux: m, accepted: m.raft, timeout: timeout}
-}
-
-// dialAt opens a connection that closes with the mux.
-func (m *mux) dialAt(ctx context.Context, to string) (net.Conn, error) {
+// dial opens a connection that closes with the mux. Nothing is known about who responds.
+func (m *mux) dial(ctx context.Context, to string) (*muxConn, error) {
 	raw, err := m.network.Dial(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := m.track(raw)
-	if err != nil {
-		return nil, err // avoids a non-nil net.Conn that holds a nil pointer
-	}
-	return conn, nil
+	return m.track(raw)
 }
 
-// dialRaft opens a connection that carries Raft's messages.
-func (m *mux) dialRaft(ctx context.Context, to string) (net.Conn, error) {
-	at, err := m.locate(ctx, to)
-	if err != nil {
-		return nil, err
+// closeWhere closes the connections whose peers match.
+func (m *mux) closeWhere(match func(peer *hello) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for c := range m.conns {
+		if peer := c.peer.Load(); peer != nil && match(peer) {
+			delete(m.conns, c)
+			c.Conn.Close()
+		}
 	}
-	conn, err := m.dialAt(ctx, at)
-	if err != nil {
-		return nil, err
-	}
-	if deadline, ok := ctx.Deadline(); ok {
-		conn.SetDeadline(deadline)
-	}
-	if _, err := conn.Write(m.raftPreamble()); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	conn.SetDeadline(time.Time{})
-	return conn, nil
 }
 
 var errTooManyConns = fmt.Errorf("more than %d connections", maxConns)
@@ -292,7 +187,19 @@ func (m *mux) wait() { m.wg.Wait() }
 // muxConn is a connection that closes with its mux.
 type muxConn struct {
 	net.Conn
-	mux *mux
+	mux    *mux
+	peer   atomic.Pointer[hello] // nil until the other end is known
+	unread []byte                // bytes that Read returns first; owned by the reader
+}
+
+func (c *muxConn) Read(p []byte) (int, error) {
+	if len(c.unread) == 0 {
+		c.unread = nil
+		return c.Conn.Read(p)
+	}
+	n := copy(p, c.unread)
+	c.unread = c.unread[n:]
+	return n, nil
 }
 
 func (c *muxConn) Close() error {

@@ -29,6 +29,9 @@ type Node struct {
 	disk       *disk
 	space      *diskSpace // nil if the storage is not Bounded
 	mux        *mux
+	roster     *roster
+	processes  *processes
+	guard      *commitGuard
 	compaction *compaction
 	fsm        *fsmObserver
 	trans      transport
@@ -45,8 +48,9 @@ type Node struct {
 	cancel context.CancelFunc
 	work   sync.WaitGroup // the node's own goroutines; they end with ctx
 
-	reconfiguring    sync.Mutex  // held while Raft's configuration is read and written back
-	receivingHistory atomic.Bool // a history transfer is in progress
+	reconfiguring    sync.Mutex                // held while Raft's configuration is read and written back
+	receivingHistory atomic.Bool               // a history transfer is in progress
+	lastRefusal      atomic.Pointer[time.Time] // see logRefusal
 
 	mu        sync.Mutex
 	raft      *raft.Raft     // written once by start, under mu; nil before
@@ -109,19 +113,19 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	n.watchSpace()
 	n.compaction = newCompaction(n.cfg, n.disk.newestSnapshot().Index)
 	n.disk.snapshots = countedSnapshots{n.disk.snapshots, n.compaction}
-	n.fsm = newFSMObserver(n.cfg.FSM, n.disk, n.setTrailingLogs)
+	n.roster, n.guard = loadRoster(n.disk, n.log), loadCommitGuard(n.disk, n.exit)
+	n.fsm = newFSMObserver(n.cfg.FSM, n.disk, n.roster, n.guard, n.setTrailingLogs)
 	if n.mux, err = listen(n.cfg); err != nil {
 		return err
 	}
 	n.useOriginalAddress()
-	n.mux.answerHistory = n.receiveHistory
-	n.mux.serveInfo(n.answerInfoRequest)
+	n.processes = &processes{self: randomID(), timeout: 2 * n.cfg.ElectionTimeout, mux: n.mux, current: map[string]*process{}}
+	n.mux.start(n.serveConn)
 	if err := n.joinCluster(ctx); err != nil {
 		return err
 	}
-	n.mux.setLineage(n.disk.identity().Lineage)
-	n.trans = newTransport(n.mux, n.cfg.RPCTimeout, n.log.Named("transport"), newFollowers(n.replicatesTo))
-	n.trans.beforeSnapshot = n.sendHistory
+	n.trans = newTransport(n.cfg.ID, streamLayer{n.mux, n.dialRaft, n.cfg.RPCTimeout}, n.log.Named("transport"), newFollowers(n.replicatesTo))
+	n.trans.beforeSnapshot = n.prepareForSnapshot
 	if err := n.startRaft(s); err != nil {
 		return errors.Join(err, n.trans.Close())
 	}
@@ -130,6 +134,7 @@ func (n *Node) start(ctx context.Context, s testHooks) error {
 	}
 	n.work.Go(n.changes.watch(n))
 	n.work.Go(n.watchRemoval)
+	n.work.Go(n.watchProcesses)
 	n.work.Go(n.snapshotWhenDue)
 	n.work.Go(n.runElectionTimer)
 	if n.space != nil {
@@ -169,7 +174,7 @@ func (n *Node) startRaft(s testHooks) error {
 	n.mu.Lock()
 	n.raft = r
 	n.mu.Unlock()
-	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans)
+	filter := newRPCFilter(r, logs, n.disk.snapshots, n.trans, n.guard)
 	n.mux.wg.Go(func() { filter.run(n.mux.ctx) })
 	return nil
 }
@@ -201,7 +206,7 @@ func newRaft(conf *raft.Config, fsm raft.FSM, logs raft.LogStore, s *failStop, d
 // raftConfig returns the library's configuration. PreVote is on by default.
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
-	c.ProtocolVersion = 3
+	c.ProtocolVersion = raftProtocol
 	c.LocalID = raft.ServerID(n.cfg.ID)
 	c.HeartbeatTimeout = n.cfg.HeartbeatTimeout
 	c.ElectionTimeout = n.cfg.ElectionTimeout

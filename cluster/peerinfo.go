@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -11,10 +12,11 @@ import (
 	"time"
 )
 
-// The info protocol has one request and one response per connection. Each is a 32-bit big-endian length
+// A connection starts with the byte kindInfo, one request and one response. Each is a 32-bit big-endian length
 // followed by that many bytes of JSON.
 const (
-	infoVersion = 1
+	kindInfo    byte = 'H'
+	infoVersion      = 1
 	// maxFrame limits a frame's size. A response lists the members, at a few hundred bytes each.
 	maxFrame = 64 << 10
 )
@@ -26,6 +28,9 @@ type infoRequest struct {
 	Incarnation string `json:"incarnation"` // of the sender's disk
 	// Admit asks the node to join the sender's cluster. The node refuses unless it has the named disk.
 	Admit *admission `json:"admit,omitempty"`
+	// Hello makes the request a handshake between members, after which the connection carries Next.
+	Hello *hello   `json:"hello,omitempty"`
+	Next  protocol `json:"next,omitempty"`
 }
 
 // admission names the disk that is admitted.
@@ -33,6 +38,9 @@ type admission struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
 	Lineage     string `json:"lineage,omitempty"` // of the sender's cluster
+	// Releases up to 0.4.0 send neither the cluster nor the index. See memberDisk.Admitted.
+	Cluster *clusterIdentity `json:"cluster,omitempty"`
+	Index   uint64           `json:"index,omitempty"`
 }
 
 // infoResponse is a node's identity and status.
@@ -61,7 +69,8 @@ type infoResponse struct {
 	Clock int64 `json:"clock,omitempty"`
 	// Level is Config.Level, or 0 from releases that predate levels.
 	Level uint32 `json:"level,omitempty"`
-	Error string `json:"error,omitempty"` // why Admit was refused
+	Error string `json:"error,omitempty"` // why the admission or the handshake was refused
+	Hello *hello `json:"hello,omitempty"` // set if the request had one
 	// Report is nil from releases up to 0.4.0.
 	Report *Report `json:"report,omitempty"`
 
@@ -70,25 +79,19 @@ type infoResponse struct {
 	took  time.Duration
 }
 
-// errRefused is wrapped in the error when a peer rejects an admission or a history transfer.
+// errRefused is wrapped in the error when a peer rejects a handshake, an admission or a history transfer.
 var errRefused = errors.New("refused")
 
-// ask sends a request over a new connection. It is limited by ctx and handshakeTimeout.
-func ask(ctx context.Context, to string, dial func(context.Context, string) (net.Conn, error), q infoRequest) (a infoResponse, err error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("query the node at %s: %w", to, err)
-		}
-	}()
-	conn, err := dial(ctx, to)
-	if err != nil {
-		return a, err
+func (a infoResponse) refusal() error {
+	if a.Error == "" {
+		return nil
 	}
-	defer conn.Close()
+	return fmt.Errorf("%w: %s", errRefused, a.Error)
+}
+
+// exchange sends a request on a new connection and reads the response.
+func exchange(ctx context.Context, conn net.Conn, q infoRequest) (a infoResponse, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
-	defer stop()
 	q.Version = infoVersion
 	asked := time.Now()
 	if _, err = conn.Write([]byte{kindInfo}); err == nil {
@@ -96,39 +99,66 @@ func ask(ctx context.Context, to string, dial func(context.Context, string) (net
 	}
 	a.asked, a.took = asked, time.Since(asked)
 	switch {
+	case !stop():
+		return infoResponse{}, ctx.Err()
 	case err != nil:
-		return infoResponse{}, errors.Join(ctx.Err(), err)
+		return infoResponse{}, err
 	case a.Version != infoVersion:
 		return infoResponse{}, fmt.Errorf("the node uses protocol version %d, but this binary uses version %d", a.Version, infoVersion)
-	case a.Error != "":
-		return a, fmt.Errorf("%w: %s", errRefused, a.Error)
 	}
 	return a, nil
 }
 
-// askPeer sends an infoRequest to another node.
-func (m *mux) askPeer(ctx context.Context, to string, q infoRequest) (infoResponse, error) {
-	return ask(ctx, to, m.dial, q)
+// ask sends a request to whichever node is at an address, so the caller must check who responded. It is limited
+// by ctx and handshakeTimeout.
+func ask(ctx context.Context, network Network, to string, q infoRequest) (a infoResponse, err error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	conn, err := network.Dial(ctx, to)
+	if err == nil {
+		defer conn.Close()
+		a, err = exchange(ctx, conn, q)
+	}
+	if err = cmp.Or(err, a.refusal()); err != nil {
+		return a, fmt.Errorf("query the node at %s: %w", to, err)
+	}
+	return a, nil
 }
 
-// answerInfoRequest serves one connection. The mux has set its deadline.
-func (n *Node) answerInfoRequest(conn net.Conn) {
+// askMember returns a member's status. The error wraps [ErrWrongNode] if another node responds in its place. It
+// is limited by ctx and handshakeTimeout.
+func (n *Node) askMember(ctx context.Context, p Peer) (infoResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	conn, a, err := n.connect(ctx, p, protocolNone)
+	if err == nil {
+		conn.Close()
+	}
+	return a, err
+}
+
+// answerInfoRequest responds to a connection's request, and returns the protocol that may follow.
+func (n *Node) answerInfoRequest(conn *muxConn) (next protocol) {
 	var q infoRequest
 	if err := readFrame(conn, &q); err != nil {
 		n.log.Debug("a peer information request was interrupted", "from", conn.RemoteAddr(), "error", err)
-		return
+		return protocolNone
 	}
 	var refusal error
-	if q.Admit != nil {
+	if q.Hello != nil {
+		next, refusal = q.Next, n.checkRequest(conn, q)
+	} else if q.Admit != nil {
 		refusal = n.acceptAdmission(q)
 	}
 	a := n.describe(q)
 	if refusal != nil {
-		a.Error = refusal.Error()
+		next, a.Error = protocolNone, refusal.Error()
 	}
 	if err := writeFrame(conn, a); err != nil {
 		n.log.Debug("a peer information request was interrupted", "from", conn.RemoteAddr(), "error", err)
+		return protocolNone
 	}
+	return next
 }
 
 // describe builds the response to q.
@@ -146,6 +176,9 @@ func (n *Node) describe(q infoRequest) infoResponse {
 	a.Leader, a.Clock = n.isLeader(), n.cfg.Wall().UnixNano()
 	a.Level, a.Report = n.cfg.Level, n.report()
 	a.KnowsYou = memberOf(s.Members, q.ID) || n.fsm.committedHas(q.ID)
+	if q.Hello != nil {
+		a.Hello = n.hello(q.Hello.From)
+	}
 	return a
 }
 
@@ -201,7 +234,7 @@ func AskPeer(ctx context.Context, network Network, to string) (PeerInfo, error) 
 	if network == nil {
 		network = tcp{}
 	}
-	a, err := ask(ctx, to, network.Dial, infoRequest{})
+	a, err := ask(ctx, network, to, infoRequest{})
 	if err != nil {
 		return PeerInfo{}, err
 	}

@@ -40,7 +40,7 @@ func (n *Node) checkReady() error {
 	}
 	committed := n.raft.CommitIndex()
 	if leader.ID != n.cfg.ID {
-		a, err := n.mux.askPeer(ctx, leader.RaftAddress, n.infoRequest())
+		a, err := n.askMember(ctx, leader)
 		if err != nil {
 			return fmt.Errorf("leader %s: %w: %w", leader.ID, ErrUnreachable, err)
 		}

@@ -12,6 +12,7 @@ import (
 // rpcFilter passes incoming RPCs to Raft, one at a time. It keeps slow work off Raft's main loop. Snapshots
 // are written to disk first (see [receivedSnapshot]), and heartbeats are answered while Raft is busy, so that
 // a slow disk on the followers does not make the leader step down (see [rpcFilter.answerHeartbeat]).
+// No RPC reaches Raft before the [commitGuard] has checked it.
 //
 // It also works around four bugs in Raft's handling of the log:
 //
@@ -32,7 +33,8 @@ type rpcFilter struct {
 	raft      *raft.Raft
 	log       raft.LogStore
 	snapshots raft.SnapshotStore
-	trans     raft.Transport
+	trans     transport
+	guard     *commitGuard
 	toRaft    chan<- raft.RPC
 	responses chan raft.RPCResponse // the response to the one RPC that Raft is handling
 
@@ -44,9 +46,9 @@ type rpcFilter struct {
 	cancelReceive func()        // cancels the snapshot transfer in progress, if any
 }
 
-func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport) *rpcFilter {
+func newRPCFilter(r *raft.Raft, log raft.LogStore, snapshots raft.SnapshotStore, t transport, guard *commitGuard) *rpcFilter {
 	return &rpcFilter{
-		raft: r, log: log, snapshots: snapshots, trans: t, toRaft: t.toRaft, messages: t.NetworkTransport.Consumer(),
+		raft: r, log: log, snapshots: snapshots, trans: t, guard: guard, toRaft: t.toRaft, messages: t.NetworkTransport.Consumer(),
 		responses: make(chan raft.RPCResponse, 1), received: make(chan raft.RPC), cancelReceive: func() {},
 	}
 }
@@ -58,6 +60,12 @@ func (r *rpcFilter) run(ctx context.Context) {
 		m, ok := r.next(ctx)
 		if !ok {
 			return
+		}
+		if err := r.guard.checkRPC(r.raft, r.log, m.Command); err != nil {
+			if s, ok := m.Reader.(*receivedSnapshot); ok {
+				s.discard()
+			}
+			return // the node has stopped
 		}
 		if s, ok := m.Command.(*raft.InstallSnapshotRequest); ok && !isReceived(m) {
 			r.receiveSnapshot(ctx, m, s)
@@ -136,7 +144,7 @@ func (r *rpcFilter) answerHeartbeat(m raft.RPC) bool {
 		return false // it changes the leader or the term, so Raft must handle it
 	}
 	m.RespChan <- raft.RPCResponse{Response: &raft.AppendEntriesResponse{
-		RPCHeader: c.RPCHeader, Term: c.Term, LastLog: r.raft.LastIndex(), Success: true,
+		RPCHeader: r.trans.header, Term: c.Term, LastLog: r.raft.LastIndex(), Success: true,
 	}}
 	return true
 }
@@ -182,7 +190,7 @@ func (r *rpcFilter) install(ctx context.Context, m raft.RPC, s *raft.InstallSnap
 	a := m.Reader.(*receivedSnapshot)
 	defer a.discard()
 	if r.hasAppliedBeyond(s.LastLogIndex) {
-		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{RPCHeader: s.RPCHeader, Term: s.Term, Success: true}}
+		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{RPCHeader: r.trans.header, Term: s.Term, Success: true}}
 	}
 	if a.sink == nil && s.Term >= r.raft.CurrentTerm() {
 		return raft.RPCResponse{Error: errors.New("the snapshot could not be used when it arrived; send it again")}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -28,6 +29,7 @@ func (tcp) Dial(ctx context.Context, address string) (net.Conn, error) {
 }
 
 const (
+	raftProtocol raft.ProtocolVersion = 3
 	// maxPool is how many idle connections Raft keeps to a peer: one each for replication, heartbeats and
 	// votes.
 	maxPool = 3
@@ -51,6 +53,7 @@ type transport struct {
 	followers *followers
 	mux       *mux
 	timeout   time.Duration
+	header    raft.RPCHeader // identifies this node in the responses that rpcFilter sends
 	// beforeSnapshot prepares a follower for a snapshot, and returns a reader of the same bytes.
 	beforeSnapshot func(raft.ServerID, raft.ServerAddress, io.Reader) (io.Reader, error)
 }
@@ -63,7 +66,12 @@ func (transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntries sends entries or a heartbeat to a follower. Both are idempotent, so they can be retried.
 func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, m *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	send := func() error { return t.NetworkTransport.AppendEntries(id, to, m, resp) }
+	send := func() error {
+		if err := t.NetworkTransport.AppendEntries(id, target(id, to), m, resp); err != nil {
+			return err
+		}
+		return t.checkResponder(id, resp.RPCHeader, isHeartbeat(m))
+	}
 	if isHeartbeat(m) {
 		err := retryStaleConns(send)
 		t.followers.onHeartbeat(id, err)
@@ -94,7 +102,10 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *r
 	}
 	data, err := t.beforeSnapshot(id, to, data)
 	if err == nil {
-		err = t.NetworkTransport.InstallSnapshot(id, to, m, resp, data)
+		err = t.NetworkTransport.InstallSnapshot(id, target(id, to), m, resp, data)
+	}
+	if err == nil {
+		err = t.checkResponder(id, resp.RPCHeader, true)
 	}
 	t.followers.onReplicated(id, m.Term, 0, 0, t.timeout, err)
 	return err
@@ -102,66 +113,67 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *r
 
 // RequestPreVote asks a peer whether it would vote for this node.
 func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return retryStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, to, m, resp) })
+	if err := retryStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, target(id, to), m, resp) }); err != nil {
+		return err
+	}
+	return t.checkResponder(id, resp.RPCHeader, false)
 }
 
 // RequestVote asks a peer for its vote. The request is idempotent, so it can be retried.
 func (t transport) RequestVote(id raft.ServerID, to raft.ServerAddress, m *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return retryStaleConns(func() error { return t.NetworkTransport.RequestVote(id, to, m, resp) })
+	if err := retryStaleConns(func() error { return t.NetworkTransport.RequestVote(id, target(id, to), m, resp) }); err != nil {
+		return err
+	}
+	return t.checkResponder(id, resp.RPCHeader, false)
 }
 
 // TimeoutNow asks the target of a leadership transfer to start an election.
 func (t transport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, m *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return retryStaleConns(func() error { return t.NetworkTransport.TimeoutNow(id, to, m, resp) })
+	return retryStaleConns(func() error { return t.NetworkTransport.TimeoutNow(id, target(id, to), m, resp) })
 }
 
 // retryStaleConns retries a failed RPC enough times to drain the pool, in which every connection may be dead
 // after a peer's restart. Raft itself never repeats a vote request, so the restart would cost the next
-// election a second round, and it resends entries only after a backoff. Timeouts are not retried.
+// election a second round, and it resends entries only after a backoff. Timeouts and refusals are not retried.
 func retryStaleConns(call func() error) error {
 	var err error
 	for range maxPool + 1 {
 		err = call()
-		if netErr, ok := errors.AsType[net.Error](err); err == nil || ok && netErr.Timeout() {
+		if netErr, ok := errors.AsType[net.Error](err); err == nil || errors.Is(err, ErrWrongNode) || errors.Is(err, errRefused) || ok && netErr.Timeout() {
 			return err
 		}
 	}
 	return err
 }
 
-func newTransport(p *mux, timeout time.Duration, log hclog.Logger, f *followers) transport {
-	return wrapTransport(newNetworkTransport(p, timeout, log), p, timeout, f)
+// target adds a member's ID to its address. The library pools connections by this value and passes only this
+// value to Dial, and a connection is verified for one member.
+func target(id raft.ServerID, at raft.ServerAddress) raft.ServerAddress {
+	return at + " " + raft.ServerAddress(id)
 }
 
-func wrapTransport(bare *raft.NetworkTransport, p *mux, timeout time.Duration, f *followers) transport {
+// newTransport returns the transport of the node with this ID.
+func newTransport(id string, s streamLayer, log hclog.Logger, f *followers) transport {
 	return transport{
-		NetworkTransport: bare,
-		toRaft:           make(chan raft.RPC), followers: f, mux: p, timeout: timeout,
+		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Stream: s, Logger: log, MaxPool: maxPool, MaxRPCsInFlight: maxRPCsInFlight, Timeout: s.timeout,
+		}),
+		header: raft.RPCHeader{ProtocolVersion: raftProtocol, ID: []byte(id), Addr: []byte(s.mux.advertise)},
+		toRaft: make(chan raft.RPC), followers: f, mux: s.mux, timeout: s.timeout,
 		beforeSnapshot: func(_ raft.ServerID, _ raft.ServerAddress, data io.Reader) (io.Reader, error) { return data, nil },
 	}
 }
 
-// newNetworkTransport returns the library's transport on top of the mux.
-func newNetworkTransport(p *mux, timeout time.Duration, log hclog.Logger) *raft.NetworkTransport {
-	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          p.raftStreams(timeout),
-		Logger:          log,
-		MaxPool:         maxPool,
-		MaxRPCsInFlight: maxRPCsInFlight,
-		Timeout:         timeout,
-	})
-}
-
 // streamLayer adapts the mux to [raft.StreamLayer].
 type streamLayer struct {
-	mux      *mux
-	accepted <-chan net.Conn
-	timeout  time.Duration // for each message
+	mux     *mux
+	dial    func(context.Context, Peer) (net.Conn, error)
+	timeout time.Duration // for each message
 }
 
 func (s streamLayer) Accept() (net.Conn, error) {
 	select {
-	case c := <-s.accepted:
+	case c := <-s.mux.raft:
 		return &inboundConn{Conn: c, timeout: s.timeout}, nil
 	case <-s.mux.ctx.Done():
 		return nil, net.ErrClosed
@@ -173,10 +185,11 @@ func (s streamLayer) Close() error { return s.mux.close() }
 
 func (s streamLayer) Addr() net.Addr { return s.mux.advertise }
 
-func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (s streamLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.mux.ctx, timeout)
 	defer cancel()
-	c, err := s.mux.dialRaft(ctx, string(address))
+	at, id, _ := strings.Cut(string(target), " ")
+	c, err := s.dial(ctx, Peer{ID: id, RaftAddress: at})
 	if err != nil {
 		return nil, err
 	}

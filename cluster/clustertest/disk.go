@@ -48,10 +48,11 @@ type contents struct {
 	values    map[string][]byte // term and vote
 	log       []*raft.Log       // sorted by index, and may have gaps
 	snapshots []snapshot        // newest first
+	records   map[string][]byte // see WriteRecord
 }
 
 func (c contents) clone() contents {
-	return contents{c.identity, maps.Clone(c.values), slices.Clone(c.log), slices.Clone(c.snapshots)}
+	return contents{c.identity, maps.Clone(c.values), slices.Clone(c.log), slices.Clone(c.snapshots), maps.Clone(c.records)}
 }
 
 // file is a part of the contents that is synced on its own. Syncing a write also
@@ -74,10 +75,18 @@ const keptSnapshots = 1
 
 // NewDisk returns an empty disk. seed determines its random choices.
 func NewDisk(name string, seed uint64) *Disk {
-	return &Disk{
-		name: name, rng: rand.New(rand.NewPCG(seed, 0)),
-		durable: contents{values: map[string][]byte{}}, cached: contents{values: map[string][]byte{}},
-	}
+	empty := contents{values: map[string][]byte{}, records: map[string][]byte{}}
+	return &Disk{name: name, rng: rand.New(rand.NewPCG(seed, 0)), durable: empty, cached: empty.clone()}
+}
+
+// Copy returns a new disk with this one's durable contents, like an atomic snapshot of a volume.
+func (d *Disk) Copy(name string) *Disk {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c := NewDisk(name, d.rng.Uint64())
+	c.durable, c.cached, c.files, c.snapshotSeq = d.durable.clone(), d.durable.clone(), d.files, d.snapshotSeq
+	c.crashFiles()
+	return c
 }
 
 // String implements cluster.Storage.

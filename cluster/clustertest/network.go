@@ -1,6 +1,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -19,6 +20,7 @@ type Network struct {
 	listeners map[string]*listener // guarded by mu: by address
 	cut       map[[2]string]bool   // guarded by mu: from, to
 	bandwidth map[[2]string]int    // guarded by mu: bytes per second by from, to; 0 is unlimited
+	routes    map[[2]string]string // guarded by mu: the address that is reached, by host and dialed address
 	changed   chan struct{}        // guarded by mu: closed and replaced by each change of cut
 
 	delay func(from, to string) time.Duration // set once by Delay; nil for none
@@ -30,6 +32,7 @@ func NewNetwork() *Network {
 		listeners: make(map[string]*listener),
 		cut:       make(map[[2]string]bool),
 		bandwidth: make(map[[2]string]int),
+		routes:    make(map[[2]string]string),
 		changed:   make(chan struct{}),
 	}
 }
@@ -64,11 +67,26 @@ func (n *Network) Cut(from, to string) { n.set(true, [2]string{from, to}) }
 // CutBoth cuts both directions.
 func (n *Network) CutBoth(a, b string) { n.set(true, [2]string{a, b}, [2]string{b, a}) }
 
-// Heal undoes every Cut and Narrow. Data that was waiting on a cut link is delivered.
+// Misroute makes a host reach another address than the one that it dials, until Heal. Like a stale DNS record, it
+// affects only new connections, and those stay where they are afterwards.
+func (n *Network) Misroute(from, dialed, reached string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.routes[[2]string{from, dialed}] = reached
+}
+
+func (n *Network) resolve(from, dialed string) string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return cmp.Or(n.routes[[2]string{from, dialed}], dialed)
+}
+
+// Heal undoes every Cut, Narrow and Misroute. Data that was waiting on a cut link is delivered.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.cut)
+	clear(n.routes)
 	clear(n.bandwidth)
 	n.broadcast()
 }
@@ -177,6 +195,7 @@ func (h *Host) Listen(address string) (net.Listener, error) {
 // Dial connects to an address. Like a TCP handshake, it waits while the link is cut in either direction, until
 // ctx is done.
 func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
+	address = h.network.resolve(h.name, address)
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/decree-tx/decree/cluster/internal/storage"
 )
 
 // openDisk is one process's handle on a Disk. It implements cluster.Store.
@@ -109,6 +111,31 @@ func (o *openDisk) PutIdentity(raw []byte) error {
 	}
 	d.durable.identity = bytes.Clone(raw)
 	d.cached.identity = d.durable.identity
+	return nil
+}
+
+// ReadRecord returns what WriteRecord has stored, or nil.
+func (o *openDisk) ReadRecord(name string) (data []byte) {
+	_ = o.read(func(c *contents) { data = c.records[name] }) // a dead process reads nothing
+	return data
+}
+
+// WriteRecord stores a record. Like PutIdentity it takes no time. As in a real directory, the record of applied
+// entries is not synced.
+func (o *openDisk) WriteRecord(name string, data []byte) error {
+	d := o.disk
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case d.owner != o:
+		return errProcessDead
+	case d.writeErr != nil:
+		return d.writeErr
+	}
+	d.cached.records[name] = bytes.Clone(data)
+	if name != storage.AppliedRecord {
+		d.durable.records[name] = d.cached.records[name]
+	}
 	return nil
 }
 

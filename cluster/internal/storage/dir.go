@@ -189,6 +189,8 @@ type dirStore struct {
 
 	identityMu sync.Mutex
 	identity   []byte // guarded by identityMu: what IdentityFile should contain, or nil
+
+	applied *os.File // nil until WriteRecord first writes AppliedRecord
 }
 
 // Snapshots implements [Store].
@@ -200,7 +202,7 @@ func (o *dirStore) Close() error {
 	if o.raftStore != nil {
 		err = o.raftStore.Close()
 	}
-	return errors.Join(err, o.mark.close(), o.lock.Close())
+	return errors.Join(err, o.mark.close(), o.closeRecords(), o.lock.Close())
 }
 
 // PutIdentity implements [Store].

@@ -130,7 +130,7 @@ func existingFiles(dir string) (names []string, err error) {
 
 // nodeFiles lists the files and directories in which any release stores a node's data. The identity must come
 // first: see move.
-var nodeFiles = []string{IdentityFile, watermarkFile, boltFile, boltMoved, walDir, walNew, undecidedFile, snapshotDir, HistoryDir}
+var nodeFiles = []string{IdentityFile, watermarkFile, RosterRecord, AppliedRecord, boltFile, boltMoved, walDir, walNew, undecidedFile, snapshotDir, HistoryDir}
 
 // rebuild replaces the content of a directory that this process has locked.
 type rebuild struct {

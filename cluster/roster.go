@@ -1,0 +1,151 @@
+package cluster
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/decree-tx/decree/cluster/internal/storage"
+)
+
+// clusterIdentity distinguishes one cluster from another. No single field is known to every node at all times.
+type clusterIdentity struct {
+	// ID is the state machine's cluster ID. A founder learns it from the first entries that it applies.
+	ID string `json:"id,omitempty"`
+	// Lineage distinguishes a restored cluster from its predecessor, which has the same ID.
+	Lineage string `json:"lineage,omitempty"`
+	// Founders are the incarnations of the initial members. A node that a release up to 0.4.0 added has none.
+	Founders []string `json:"founders,omitempty"`
+}
+
+var errOtherLineage = errors.New("the two nodes are from different sides of a cluster restore: permanently stop the node from before the restore")
+
+// compare returns an error if other is a different cluster. proven is false if there is nothing to compare.
+func (c clusterIdentity) compare(other clusterIdentity) (proven bool, err error) {
+	ids, founders := c.ID != "" && other.ID != "", len(c.Founders) > 0 && len(other.Founders) > 0
+	switch {
+	case ids && c.ID != other.ID:
+		return false, fmt.Errorf("the two nodes belong to different clusters, %s and %s", c.ID, other.ID)
+	case c.Lineage != other.Lineage:
+		return false, errOtherLineage
+	// One founder in common is enough, because the lists can differ if a disk was wiped during the bootstrap.
+	case founders && !slices.ContainsFunc(c.Founders, func(f string) bool { return slices.Contains(other.Founders, f) }):
+		return false, errors.New("the two nodes belong to different clusters")
+	}
+	return ids || founders || c.Lineage != "", nil
+}
+
+// memberDisk identifies the data directory that a node ID stands for. An ID can be removed and added again with
+// another directory, and the one that was admitted last is the valid one.
+type memberDisk struct {
+	Incarnation string `json:"incarnation"`
+	// Admitted is the leader's commit index at the admission, or one of the constants below.
+	Admitted uint64 `json:"admitted,omitempty"`
+}
+
+const (
+	admittedAsFounder = 0
+	// admittedUnknown is for the first node of a restored cluster, and for nodes that a release up to 0.4.0
+	// added. Any real index is higher, because the log starts with a configuration and a leader's first entry.
+	admittedUnknown = 1
+)
+
+// mayFollow reports whether d can be a member's directory, given that known has been that member's directory.
+func (d memberDisk) mayFollow(known memberDisk) bool {
+	return d.Incarnation == known.Incarnation || d.Admitted > known.Admitted ||
+		d.Admitted == admittedUnknown && known.Admitted == admittedUnknown
+}
+
+// rosterState is the stored form of a [roster].
+type rosterState struct {
+	Cluster clusterIdentity       `json:"cluster"`
+	Disks   map[string]memberDisk `json:"disks"` // by node ID, including this node's
+	// Upgraded has the IDs of the nodes that supported the handshake at the last contact.
+	Upgraded map[string]bool `json:"upgraded"`
+}
+
+// newRosterState returns what a node's identity alone says about its cluster.
+func newRosterState(me identity) rosterState {
+	s := rosterState{
+		Cluster:  clusterIdentity{Lineage: me.Lineage},
+		Disks:    map[string]memberDisk{me.ID: {me.Incarnation, admittedUnknown}},
+		Upgraded: map[string]bool{},
+	}
+	for _, f := range me.Founders {
+		s.Cluster.Founders = append(s.Cluster.Founders, f.Incarnation)
+		s.Disks[f.ID] = memberDisk{f.Incarnation, admittedAsFounder}
+	}
+	return s
+}
+
+// roster is what a node has learned about its cluster and the members' directories. It is not part of the
+// replicated state, because a node needs it before it may accept its first entry.
+type roster struct {
+	disk *disk
+	log  hclog.Logger
+
+	mu    sync.Mutex
+	state rosterState // guarded by mu; its maps are replaced, never changed
+}
+
+func loadRoster(d *disk, log hclog.Logger) *roster {
+	r := &roster{disk: d, log: log}
+	if json.Unmarshal(d.readRecord(storage.RosterRecord), &r.state) != nil {
+		r.state = newRosterState(d.identity())
+	}
+	return r
+}
+
+func (r *roster) get() rosterState {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state
+}
+
+// reset durably replaces the roster of a node that is joining a cluster.
+func (r *roster) reset(s rosterState) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.store(s)
+}
+
+// update changes a copy of the state, and stores it if it differs. If that fails, as it does on a full disk, the
+// change still holds until the node stops.
+func (r *roster) update(change func(*rosterState)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	old := r.state
+	s := rosterState{old.Cluster, maps.Clone(old.Disks), maps.Clone(old.Upgraded)}
+	change(&s)
+	if s.Cluster.ID == old.Cluster.ID && maps.Equal(s.Disks, old.Disks) && maps.Equal(s.Upgraded, old.Upgraded) {
+		return
+	}
+	if err := r.store(s); err != nil {
+		r.log.Warn("cannot record the identities of the cluster's members", "error", err)
+	}
+}
+
+// store requires r.mu.
+func (r *roster) store(s rosterState) error {
+	r.state = s
+	raw, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	return r.disk.writeRecord(storage.RosterRecord, raw)
+}
+
+// learn records what a peer of this cluster has said about itself and the other members.
+func (s *rosterState) learn(self string, peer *hello) {
+	for id, d := range peer.Disks {
+		known, ok := s.Disks[id]
+		if id != self && (!ok || d.Admitted > known.Admitted) {
+			s.Disks[id] = d
+		}
+	}
+}
