@@ -30,8 +30,6 @@ const (
 	// addressRetry is the time between two such questions while the peer can't be
 	// reached, whatever the number of calls that wait for it.
 	addressRetry = 250 * time.Millisecond
-	// peerReconnectCap is short, because a call waits for it.
-	peerReconnectCap = 500 * time.Millisecond
 	// peerPingAfter and peerPingTimeout find a dead connection to a node that can still be
 	// reached on other connections. probeLeader finds a broken link sooner.
 	peerPingAfter   = 10 * time.Second
@@ -49,7 +47,6 @@ type peerLink struct {
 	lock chan struct{} // a mutex of what follows: it holds a token while it is locked
 
 	leader    cluster.Peer
-	address   string // its API's
 	conn      *grpc.ClientConn
 	submitter atomic.Pointer[submitClient] // conn's; read without the lock
 	lookedUp  time.Time                    // when the address was last asked for
@@ -86,7 +83,7 @@ func (p *peerLink) connect(ctx context.Context, leader cluster.Peer) (*grpc.Clie
 }
 
 // connection returns the connection to a leader, made anew when the leader is another one
-// or serves at another address than before.
+// or the connection has ended.
 func (p *peerLink) connection(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
 	if err := p.acquire(ctx); err != nil {
 		return nil, err
@@ -159,28 +156,41 @@ func (p *peerLink) drop(ctx context.Context, conn *grpc.ClientConn) {
 
 // stale reports whether the address should be asked for again.
 func (p *peerLink) stale() bool {
-	broken := p.conn == nil || p.conn.GetState() == connectivity.TransientFailure
+	broken := p.conn == nil || p.conn.GetState() == connectivity.TransientFailure || p.conn.GetState() == connectivity.Idle
 	return broken && time.Since(p.lookedUp) > addressRetry
 }
 
-// lookUp asks for the address and connects to it. The lock is held.
+// lookUp replaces the connection. The lock is held.
 func (p *peerLink) lookUp(ctx context.Context, leader cluster.Peer) {
-	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
-	defer cancel()
-	address, err := p.node.APIAddress(ctx, leader.RaftAddress)
-	if err == nil && address == "" {
-		err = fmt.Errorf("node %s did not report its API address", leader.ID)
-	}
-	if p.conn != nil && (err != nil || address != p.address || leader != p.leader) {
+	if p.conn != nil {
 		p.disconnect() // its calls fail, and are sent again
 	}
-	p.leader, p.address, p.lookedUp, p.err = leader, address, time.Now(), err
-	if err == nil && p.conn == nil {
-		p.conn, p.err = p.dial(address)
-		if p.err == nil {
-			p.submitter.Store(newSubmitClient(p.conn))
-		}
+	if p.conn, p.err = p.open(ctx, leader); p.err == nil {
+		p.submitter.Store(newSubmitClient(p.conn))
 	}
+	p.leader, p.lookedUp = leader, time.Now()
+}
+
+// open asks a member for its API address, connects to it, and checks who responds.
+func (p *peerLink) open(ctx context.Context, member cluster.Peer) (*grpc.ClientConn, error) {
+	asking, cancel := context.WithTimeout(ctx, addressTimeout)
+	defer cancel()
+	address, err := p.node.APIAddress(asking, member.RaftAddress)
+	if err != nil {
+		return nil, err
+	}
+	if address == "" {
+		return nil, fmt.Errorf("node %s did not report its API address", member.ID)
+	}
+	conn, err := p.dial(address)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkPeer(ctx, p.node, member.ID, conn); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("connect to its API at %s: %w", address, err)
+	}
+	return conn, nil
 }
 
 // submitClient forwards submissions over conn.
@@ -226,14 +236,12 @@ func (p *peerLink) disconnect() {
 }
 
 func (p *peerLink) dial(address string) (*grpc.ClientConn, error) {
-	reconnect := backoff.DefaultConfig
-	reconnect.BaseDelay = 50 * time.Millisecond
-	reconnect.MaxDelay = peerReconnectCap
 	return grpc.NewClient("passthrough:///"+address, append(window.Dial(),
 		grpc.WithTransportCredentials(p.security),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: addressTimeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: addressTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: peerPingAfter, Timeout: peerPingTimeout}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(p.max), grpc.MaxCallSendMsgSize(p.max)),
+		withoutReconnecting(),
 		grpc.WithNoProxy(),      // nodes reach each other directly
 		grpc.WithDisableRetry(), // the calls are repeated where they were received
 		grpc.WithDisableServiceConfig(),

@@ -143,7 +143,7 @@ func (s *Server) newGRPC() *grpc.Server {
 	decreev1.RegisterKeysServer(g, &keys{Server: s})
 	decreev1.RegisterCommitsServer(g, &commits{Server: s})
 	decreev1.RegisterFailoversServer(g, &failovers{Server: s})
-	healthv1.RegisterHealthServer(g, s.health)
+	healthv1.RegisterHealthServer(g, identifyingHealth{s.health, s.cfg.Node})
 	reflection.Register(g)
 	return g.Server
 }
