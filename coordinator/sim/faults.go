@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/cluster"
@@ -60,6 +61,10 @@ var faults = []fault{
 	{"a link has low bandwidth", 4, shortWait, (*World).throttleLink},
 	{"all nodes crash", 2, leaderTimeout, (*World).crashAll},
 	{"all nodes get new addresses", 2, leaderTimeout, (*World).moveAll},
+	{"connections reach the wrong member", 4, electionWait, (*World).swapAddresses},
+	{"a lagging node restarts and reaches itself", 3, electionWait, (*World).restartAtPeersAddress},
+	{"connections reach another cluster", 2, shortWait, (*World).meetOtherCluster},
+	{"a second process runs on a copy of a disk", 2, shortWait, (*World).runCopy},
 	{"a node is added", 3, shortWait, (*World).addNode},
 	{"a node is removed", 2, shortWait, (*World).removeFollower},
 	{"the leader is removed", 3, leaderTimeout, (*World).removeLeader},
@@ -150,10 +155,14 @@ func (w *World) repairAll() {
 	w.repairs = nil
 	w.network.Heal()
 	for _, m := range w.all() {
-		if w.isDown(m) {
-			m.disk.Repair()
-			w.restart(m)
-		}
+		w.restartIfDown(m)
+	}
+}
+
+func (w *World) restartIfDown(m *member) {
+	if w.isDown(m) && slices.Contains(w.all(), m) { // It may have left the cluster.
+		m.disk.Repair()
+		w.restart(m)
 	}
 }
 
@@ -304,7 +313,9 @@ func (w *World) transfer(leader *process) repair {
 
 // runAdminCall runs an operator's call in the background.
 func (w *World) runAdminCall(call func(context.Context)) {
+	w.adminCalls.Add(1)
 	w.clients.Go(func() {
+		defer w.adminCalls.Add(-1)
 		ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
 		defer cancel()
 		call(ctx)

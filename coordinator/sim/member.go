@@ -133,12 +133,17 @@ func (proc *process) config() node.Config {
 	}
 	if m.initial {
 		c.Cluster.Bind = proc.world.initialAddress(m.id)
-		for id := range proc.world.plan.Nodes {
-			name := fmt.Sprintf("n%d", id+1)
-			c.Cluster.Peers = append(c.Cluster.Peers, cluster.Peer{ID: name, RaftAddress: proc.world.initialAddress(name)})
-		}
+		c.Cluster.Peers = proc.world.initialPeers()
 	}
 	return c
+}
+
+func (w *World) initialPeers() (peers []cluster.Peer) {
+	for id := range w.plan.Nodes {
+		name := fmt.Sprintf("n%d", id+1)
+		peers = append(peers, cluster.Peer{ID: name, RaftAddress: w.initialAddress(name)})
+	}
+	return peers
 }
 
 // initialAddress returns the current address of an initial member.
@@ -164,14 +169,19 @@ func (proc *process) requestExit(err error) {
 	}
 }
 
+func (w *World) newProcess(m *member, host string) *process {
+	return &process{
+		world: w, member: m, host: w.network.Host(host), maxLevel: fsm.Newest,
+		ready: make(chan struct{}), exit: make(chan error, 1), killed: make(chan struct{}),
+	}
+}
+
 // start starts a stopped member with its wall clock offset by off.
 func (w *World) start(ctx context.Context, m *member, off time.Duration) error {
 	w.setStarting(m, true)
 	defer w.setStarting(m, false)
-	proc := &process{
-		world: w, member: m, host: w.network.Host(m.id), maxLevel: w.nextLevel(m),
-		ready: make(chan struct{}), exit: make(chan error, 1), killed: make(chan struct{}),
-	}
+	proc := w.newProcess(m, m.id)
+	proc.maxLevel = w.nextLevel(m)
 	cfg := proc.config()
 	cfg.Wall = func() time.Time { return time.Now().Add(off) }
 	n, err := node.Open(ctx, cfg)

@@ -224,6 +224,9 @@ func (t Tally) check(test *testing.T) {
 			test.Errorf("in %d failovers it never happened that %s", t.Failovers, f.name)
 		}
 	}
+	if t.Failovers >= 2000 && t.Copies == 0 {
+		test.Error("no process ever ran on a copy of a disk")
+	}
 	if t.Failovers >= 2000 && t.Halves == 0 {
 		test.Error("no leader ever stopped in the middle of a snapshot")
 	}
@@ -267,6 +270,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d interrupted snapshot transfers, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
+	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
 	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")
 	for s := range steps {
 		fmt.Fprintf(&b, " %s %d (%d)", s, total.Struck[s], total.At[s])

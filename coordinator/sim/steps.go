@@ -50,6 +50,7 @@ type Tally struct {
 	Failovers   int
 	Spontaneous int // terms that began without a fault
 	Starts      int // node starts
+	Copies      int // processes that ran on a copy of a disk
 	Halves      int // snapshot transfers that were interrupted
 	Unsynced    int // followers that restarted with an unsynced write before a power cut
 	InFlush     int // power cuts inside a flush of the history
@@ -81,6 +82,7 @@ func (t *Tally) Add(o Tally) {
 	t.Failovers += o.Failovers
 	t.Spontaneous += o.Spontaneous
 	t.Starts += o.Starts
+	t.Copies += o.Copies
 	t.Halves += o.Halves
 	t.Unsynced += o.Unsynced
 	t.InFlush += o.InFlush

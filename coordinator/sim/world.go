@@ -72,6 +72,7 @@ type World struct {
 	sequential atomic.Int64 // transactions with sequential prepares
 	cluster    string       // the cluster ID; set once by bootstrap
 
+	adminCalls  atomic.Int64 // calls of runAdminCall that have not returned
 	openReaders atomic.Int64 // read-only transactions at participants
 
 	mu             sync.Mutex
