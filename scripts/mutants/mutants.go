@@ -268,6 +268,19 @@ var mutants = []mutant{
 		in:     "cluster failStop.write", from: "err != nil", to: "err != nil && step() != nil",
 	},
 	{
+		name: "any-node-may-respond", rules: "R1", levels: "13", test: "TestALaggingNodeThatReachesItselfIsNotElected",
+		breaks: "The handshake accepts any peer, so a node that reaches itself counts its own vote twice.",
+		in:     "cluster Node.verify", from: "switch {", to: `
+			switch {
+			case true:
+				return n.processes.bind(ctx, conn, &hello{From: want, Process: "any"})`,
+	},
+	{
+		name: "committed-entry-is-replaced", rules: "R1", levels: "1", test: "TestANodeStopsRatherThanReplaceACommittedEntry",
+		breaks: "A follower obeys a leader whose log contradicts what the follower has applied.",
+		in:     "cluster rpcFilter.run", from: "r.guard.checkRPC(r.raft, r.log, m.Command)", to: "error(nil)",
+	},
+	{
 		name: "unsynced-tail-is-counted", rules: "R1", levels: "13", test: "TestRestartedFollowerSyncsBeforeItAcknowledges",
 		breaks: "A restarted follower acknowledges entries that the killed process wrote but never synced.",
 		in:     "cluster openDisk", from: "cfg.Storage.Sync()", to: "error(nil)",
