@@ -26,13 +26,19 @@ func TestUpgradingPageHasASectionForEveryEarlierRelease(t *testing.T) {
 }
 
 func TestUpgradingPageListsEveryFormatLevel(t *testing.T) {
-	versions := slices.Compact(append(releases.Versions(t, repository), version.Number))
+	released := releases.Versions(t, repository)
+	versions := slices.Clone(released)
+	if !slices.Contains(released, version.Number) {
+		versions = append(versions, version.Number)
+	} else if int(fsm.Newest) > newestLevelOfRelease(t, version.Number) {
+		versions = append(versions, "Unreleased") // The next version gets its number when it is released.
+	}
 	rows := sectionRows(t, upgradingPage, "Format levels")
 	checkListed(t, upgradingPage, rows, versions)
 	previous := 0
 	for _, number := range versions {
 		newest := int(fsm.Newest)
-		if number != version.Number {
+		if slices.Contains(released, number) {
 			newest = newestLevelOfRelease(t, number)
 		}
 		want := fmt.Sprintf("%d to %d", previous+1, newest)
