@@ -21,8 +21,8 @@ step failovers '1,000,000 failovers of the pure protocol'
 step sim '50,000 failovers of simulated clusters'
 step model 'every state of the Spin model'
 step mutants 'the tests catch every mutant' make mutants MUTANTS='-j 2'
-step chaos 'every fault at every protocol step, until 500 leaders have failed' make chaos CHAOS='--log-store wal'
-step chaos-tls 'three parts of the fault matrix on BoltDB, over TLS' scripts/chaos.sh --parts 3 --log-store boltdb --tls
+step chaos 'every fault at every protocol step, with both log stores, until 500 leaders have failed'
+step chaos-tls 'three parts of the fault matrix with raft-wal on every node, over TLS' scripts/chaos.sh --parts 3 --log-store wal --tls
 step dba 'random promotions, restores and clones of PostgreSQL, MariaDB and MySQL, under load'
 step patroni 'switchovers, failovers and stray promotions under Patroni, under load'
 step serializable 'no dependency cycle in 100,000 transactions over three databases, while nodes and databases fail'

@@ -28,6 +28,10 @@ money. At each step it kills, stops, partitions or breaks the disk of the leader
 or a participant. Every cell of this matrix (step x fault x victim) is audited. A failed cell
 keeps its data and logs, and prints the command that reproduces it.
 
+Five faults lead Raft connections to the wrong process: another member (member), the sender
+(self), a lagging sender that has restarted alone (stale), another cluster (foreign), and a
+second process on a copy of a node's data directory (copy).
+
 Further cells crash a leader or a follower while the transaction history is flushed, while
 a snapshot is taken, and while a follower receives the history.
 
@@ -45,13 +49,13 @@ skipped.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&cfg.Only, "only", "", "run only these `cells`, as step/fault/victim; each may be *")
-	flags.IntVar(&cfg.Slice, "slice", 0, "start with this `part` of the matrix, 0 to 8; each part pairs every fault with every victim once")
+	flags.IntVar(&cfg.Slice, "slice", 0, "start with this `part` of the matrix, 0 to 8; each part pairs every fault with each of its victims once")
 	flags.IntVar(&cfg.Parts, "parts", 0, "`number` of parts to run; 0 runs all")
 	flags.IntVar(&cfg.Failovers, "failovers", 0, "repeat the cells that cause a failover until this `number` of failovers has occurred")
 	flags.IntVar(&cfg.Round, "round", 0, "`number` of the first round; each round varies the details that a cell does not fix")
 	flags.DurationVar(&cfg.Budget, "budget", 0, "start no new cell after this `time`; 0 means no limit")
 	flags.BoolVar(&cfg.Require, "require", false, "fail if a cell cannot run on this machine")
-	flags.StringVar(&cfg.LogStore, "log-store", "", "the nodes' log store, `boltdb` or wal (default: the server's default)")
+	flags.StringVar(&cfg.LogStore, "log-store", "", "the nodes' log store, `boltdb` or wal (default: wal on one node and boltdb on two)")
 	flags.BoolVar(&cfg.TLS, "tls", false, "use mutual TLS everywhere, with short-lived certificates that are rotated during the run")
 	flags.Uint64Var(&cfg.Seed, "seed", 0, "random seed, to repeat a run (default: chosen at random and printed)")
 	return cmd

@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"context"
 	"fmt"
 	"path"
 	"slices"
@@ -75,6 +76,12 @@ type fault struct {
 	// needs is what the machine has to support for the fault, nil where that is nothing.
 	needs  func(faults.Support) error
 	inject func(r *cellRun) (faults.Undo, error)
+	// script replaces inject for a fault with several stages. It releases the leader and undoes the fault.
+	script func(*cellRun, context.Context) error
+	// only is the fault's one victim, or empty if it is combined with all of them.
+	only string
+	// twoClusters says that the fault needs cellRun.other.
+	twoClusters bool
 }
 
 // How many clients are answered while a cluster lives with a fault.
@@ -83,9 +90,9 @@ const (
 	manyAnswers  = 60
 )
 
-// allFaults are the columns for each victim.
+// allFaults are the columns of the matrix.
 func allFaults() []fault {
-	return []fault{
+	return append([]fault{
 		{name: "kill", deposes: true, inject: func(r *cellRun) (faults.Undo, error) { return faults.Kill(r.victim) }},
 		{name: "stop", deposes: true, inject: func(r *cellRun) (faults.Undo, error) { return faults.Pause(r.victim) }},
 		{name: "isolate", deposes: true, unnoticed: true, needs: links, inject: func(r *cellRun) (faults.Undo, error) {
@@ -107,7 +114,12 @@ func allFaults() []fault {
 		{name: "power", deposes: true, needs: func(s faults.Support) error { return s.Power }, inject: func(r *cellRun) (faults.Undo, error) {
 			return r.disks[r.victim.Name()].LosePower(r.victim)
 		}},
-	}
+	}, identityFaults()...)
+}
+
+// faultsOf returns the columns for one victim.
+func faultsOf(victim string) []fault {
+	return slices.DeleteFunc(allFaults(), func(f fault) bool { return f.only != "" && f.only != victim })
 }
 
 func links(s faults.Support) error { return s.Links }
@@ -120,7 +132,7 @@ type column struct{ fault, victim string }
 func columns() []column {
 	var all []column
 	for _, v := range victims {
-		for _, f := range allFaults() {
+		for _, f := range faultsOf(v) {
 			all = append(all, column{f.name, v})
 		}
 	}

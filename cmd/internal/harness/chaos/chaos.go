@@ -19,6 +19,8 @@
 // The history cells hold a node in a flush, a snapshot or a transfer of the transaction
 // history instead. They also check that every node answers every idempotency key with its
 // first response.
+//
+// The faults in identity.go lead Raft connections to the wrong process.
 package chaos
 
 import (
@@ -70,8 +72,8 @@ type Config struct {
 	Budget time.Duration
 	// Require takes a cell that this machine can't run for a failed one.
 	Require bool
-	// LogStore is what the nodes keep their log in, boltdb or wal; empty is their
-	// default.
+	// LogStore is what the nodes keep their log in, boltdb or wal; empty gives each
+	// cluster nodes of both kinds.
 	LogStore string
 	// TLS has all processes and clients speak mutual TLS, with certificates that expire
 	// and are replaced all the while.
@@ -235,7 +237,7 @@ func (r *run) over() bool {
 // failed is closed: the next one would only fail on what that left.
 func (r *run) runCell(ctx context.Context, c Cell, round int) (err error) {
 	if r.cluster == nil {
-		if r.cluster, err = startCluster(ctx, r.cfg, r.support); err != nil {
+		if r.cluster, err = startCluster(ctx, r.cfg, r.support, nil); err != nil {
 			return err
 		}
 	}

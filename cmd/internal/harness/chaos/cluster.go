@@ -1,12 +1,12 @@
 package chaos
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/bank"
@@ -56,6 +56,7 @@ const probeAccount = "probe"
 // one after the other.
 type cluster struct {
 	*testcluster.Cluster
+	cfg          Config
 	support      faults.Support
 	links        *faults.Links
 	disks        map[string]*faults.Disk // by process; empty where this machine has none
@@ -67,8 +68,9 @@ type cluster struct {
 	cells        int                                 // that it has run
 }
 
-// startCluster starts a cluster with its participants and opens the accounts.
-func startCluster(ctx context.Context, cfg Config, support faults.Support) (_ *cluster, err error) {
+// startCluster starts a cluster with its participants and opens the accounts. With TLS, it creates
+// certificates unless it is given those of another cluster.
+func startCluster(ctx context.Context, cfg Config, support faults.Support, certs *testcerts.Certificates) (_ *cluster, err error) {
 	s, err := testcluster.New(cfg.Binary, "")
 	if err != nil {
 		return nil, err
@@ -78,22 +80,25 @@ func startCluster(ctx context.Context, cfg Config, support faults.Support) (_ *c
 			err = errors.Join(err, s.Close())
 		}
 	}()
-	c := &cluster{Cluster: &testcluster.Cluster{Supervisor: s}, support: support, links: faults.NewLinks(s), disks: map[string]*faults.Disk{}}
-	if cfg.TLS {
+	c := &cluster{Cluster: &testcluster.Cluster{Supervisor: s}, cfg: cfg, certs: certs, support: support, links: faults.NewLinks(s), disks: map[string]*faults.Disk{}}
+	if cfg.TLS && certs == nil {
 		if c.certs, err = s.NewCertificates(testcerts.ShortLife); err != nil {
 			return nil, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := c.startNodes(cfg.LogStore); err != nil {
+	if err := c.startNodes(); err != nil {
 		return nil, err
 	}
 	c.allIsWell = bank.AskStatus(cfg.Binary, c.Cluster, c.certs.OperatorEnv())
 	return c, c.openBank(ctx)
 }
 
-func (c *cluster) startNodes(logStore string) (err error) {
+// mixedLogStores lets one run cover both log stores.
+var mixedLogStores = map[string]string{"n1": "boltdb", "n2": "wal", "n3": "boltdb"}
+
+func (c *cluster) startNodes() (err error) {
 	for _, id := range []string{"n1", "n2", "n3"} {
 		if err := errors.Join(c.makeDisk(id), os.MkdirAll(c.failpoints(id), 0o755)); err != nil {
 			return err
@@ -103,12 +108,9 @@ func (c *cluster) startNodes(logStore string) (err error) {
 		Args:    nodeArgs,
 		DataDir: func(id string) string { return filepath.Join(c.disk(id), "data") },
 		Env: func(id string) []string {
-			return []string{"DECREE_FAILPOINT_DIR=" + c.failpoints(id), frequentSnapshots}
+			return []string{"DECREE_FAILPOINT_DIR=" + c.failpoints(id), frequentSnapshots, "DECREE_LOG_STORE=" + cmp.Or(c.cfg.LogStore, mixedLogStores[id])}
 		},
 		Certs: c.certs,
-	}
-	if logStore != "" {
-		cfg.Args = append(slices.Clip(cfg.Args), "--log-store", logStore)
 	}
 	if c.support.Links == nil {
 		cfg.Proxy = c.links.Proxy

@@ -104,7 +104,7 @@ func TestPick(t *testing.T) {
 	}{
 		{"after-votes/kill/leader", 1, ""},
 		{"*/kill/leader", len(allSteps()), ""},
-		{"after-votes/*/leader", len(allFaults()), ""},
+		{"after-votes/*/leader", len(faultsOf(Leader)), ""},
 		{"*/*/*", len(Cells()), ""},
 		{"after-votes", 0, "expected step/fault/victim"},
 		{"after-vote/kill/leader", 0, "steps: before-stage, after-stage"},
@@ -229,8 +229,8 @@ func TestVerdicts(t *testing.T) {
 		{"clean, skipped ones are required", someResult(true), false, "4 required cells were skipped"},
 		{"all skipped", nothing, true, "no cell can run on this machine"},
 		{"nothing played", newResult(Config{}), false, "no cell was run"},
-		{"too few failovers", few, false, "only 9 of the 10 requested failovers"},
-		{"a failed one", wrong, false, "3 findings in 1 of 32 runs"},
+		{"too few failovers", few, false, "only 10 of the 11 requested failovers"},
+		{"a failed one", wrong, false, "3 findings in 1 of 37 runs"},
 	} {
 		tt.r.end(time.Second)
 		if tt.r.Passed != tt.passed || tt.r.verdict() != tt.want {

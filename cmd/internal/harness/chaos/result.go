@@ -133,13 +133,13 @@ func (r *Result) print(out *testcluster.Console) {
 	row := func(cells ...string) { fmt.Fprintln(t, strings.Join(cells, "\t")) }
 	for _, v := range victims {
 		row()
-		row(append([]string{strings.ToUpper(v)}, names(allFaults(), func(f fault) string { return f.name })...)...)
+		row(append([]string{strings.ToUpper(v)}, names(faultsOf(v), func(f fault) string { return f.name })...)...)
 		for _, s := range allSteps() {
 			if s.history && v == Participant {
 				continue
 			}
 			cells := []string{s.name}
-			for _, f := range allFaults() {
+			for _, f := range faultsOf(v) {
 				cells = append(cells, r.fields[Cell{s.name, f.name, v}].word())
 			}
 			row(cells...)

@@ -33,8 +33,10 @@ const (
 // cellRun is one run of a cell.
 type cellRun struct {
 	*cluster
-	cell  Cell
-	round int
+	cell    Cell
+	round   int
+	traffic bank.Traffic
+	other   *cluster // a second cluster, if the fault needs one
 
 	leader *testcluster.Node // when the cell began
 	held   *testcluster.Node // at the step; the leader, except in some history cells
@@ -49,12 +51,21 @@ type cellRun struct {
 // error says what did not happen in time; what is wrong is in the findings.
 func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (result CellResult, err error) {
 	r := &cellRun{cluster: c, cell: cell, round: round}
+	r.traffic = bank.Traffic{Seed: seed, AtLeast: transfers, Workers: clients, Pace: pace, InterfereEvery: interfereEvery}
 	first := len(c.bank.Ledger.Entries())
 	c.bank.History = linearizability.NewRecorder()
 	result = CellResult{Cell: cell, Round: round}
 	began := time.Now()
 	defer func() { result.Seconds = time.Since(began).Seconds() }()
 
+	if cell.fault().twoClusters {
+		// It needs no disks that can fail.
+		support := faults.Support{Power: errors.ErrUnsupported, Fill: errors.ErrUnsupported}
+		if r.other, err = startCluster(ctx, c.cfg, support, c.certs); err != nil {
+			return result, err
+		}
+		defer func() { err = errors.Join(err, r.other.Close()) }()
+	}
 	begin, fault := r.hold, r.applyFault
 	if cell.step().history {
 		begin, fault = r.chooseHeld, r.crashAtHistoryStep
@@ -65,13 +76,12 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 	if r.probe != nil && !cell.step().told {
 		result.found.Add(r.auditUndecided(ctx))
 	}
-	traffic := bank.Traffic{Seed: seed, AtLeast: transfers, Workers: clients, Pace: pace, InterfereEvery: interfereEvery}
 	status := &bank.StatusCheck{Ledger: c.bank.Ledger, AllIsWell: c.allIsWell}
 	defer func() { result.found.Add(status.Found) }()
 	watching, stopWatching := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() { status.Watch(watching) })
-	err = c.bank.RunDuring(ctx, traffic, func(bank.Entry) {}, func(ctx context.Context) error {
+	err = c.bank.RunDuring(ctx, r.traffic, func(bank.Entry) {}, func(ctx context.Context) error {
 		return errors.Join(fault(ctx), c.StartEnded())
 	})
 	stopWatching()
@@ -227,6 +237,10 @@ func (r *cellRun) failSync() (faults.Undo, error) {
 func (r *cellRun) applyFault(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	if script := r.cell.fault().script; script != nil {
+		r.links.ResetArrived()
+		return errors.Join(script(r, ctx), r.checkRunning())
+	}
 	undo, err := r.cell.fault().inject(r)
 	if err != nil {
 		return errors.Join(err, r.release())

@@ -29,6 +29,10 @@ type Links struct {
 	owners map[string]bool // of proxies; guarded by mu
 	cuts   map[link]int    // how many cuts hold a link back; guarded by mu
 	healed chan struct{}   // closed when a cut is taken back, and replaced; guarded by mu
+
+	redirects map[Route]Route    // guarded by mu: the wrong route that replaces a usual one
+	routed    map[net.Conn]Route // guarded by mu: the open connections
+	arrived   map[Route]int      // guarded by mu
 }
 
 // link is one direction.
@@ -40,6 +44,7 @@ const outside = ""
 // NewLinks makes the links of a supervisor's processes, which last as long as it does.
 func NewLinks(s *testcluster.Supervisor) *Links {
 	l := &Links{supervisor: s, owners: map[string]bool{}, cuts: map[link]int{}, healed: make(chan struct{})}
+	l.redirects, l.routed, l.arrived = map[Route]Route{}, map[net.Conn]Route{}, map[Route]int{}
 	l.sockets = &socketTable{path: socketTablePath}
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	s.OnClose(l.close)
@@ -90,8 +95,8 @@ func (l *Links) connect(near *net.TCPConn, owner, address string) {
 	if !l.await(link{dialler, owner}) || !l.await(link{owner, dialler}) {
 		return
 	}
-	var d net.Dialer
-	c, err := d.DialContext(l.ctx, "tcp", address)
+	defer l.forget(near)
+	c, err := l.dialFor(near, dialler, address)
 	if err != nil {
 		near.SetLinger(0) // the dialler sees a reset, or at worst an end
 		return
