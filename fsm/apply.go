@@ -288,6 +288,9 @@ func (s *state) applyAdmin(c Command) Result {
 		return Result{Err: s.setLineage(c)}
 	case Collect:
 		return Result{Collected: s.collect(c)}
+	case SetRetention:
+		s.policy = c.Retention
+		return Result{}
 	case RaiseLevel:
 		s.level = max(s.level, c.Level)
 		if s.level >= LevelHistory && s.cluster.Forgotten == 0 {

@@ -119,6 +119,8 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 		return named("set group", kind.SetGroup, setGroupFromProto)
 	case *fsmpb.Command_Resolve:
 		return named("resolve", kind.Resolve, resolveFromProto)
+	case *fsmpb.Command_SetRetention:
+		return named("set retention", kind.SetRetention, setRetentionFromProto)
 	case *fsmpb.Command_AcceptKeys:
 		return named("accept keys", kind.AcceptKeys, func(*fsmpb.AcceptKeys) (AcceptKeys, error) { return AcceptKeys{}, nil })
 	case *fsmpb.Command_Audited:

@@ -70,6 +70,8 @@ func commandToProto(c Command) (*fsmpb.Command, error) {
 		return &fsmpb.Command{Kind: &fsmpb.Command_RaiseLevel{RaiseLevel: &fsmpb.RaiseLevel{Level: uint32(c.Level)}}}, nil
 	case SetGroup:
 		return &fsmpb.Command{Kind: &fsmpb.Command_SetGroup{SetGroup: &fsmpb.SetGroup{Group: groupToProto(c.Group)}}}, nil
+	case SetRetention:
+		return &fsmpb.Command{Kind: &fsmpb.Command_SetRetention{SetRetention: c.Retention.proto()}}, nil
 	case AcceptKeys:
 		return &fsmpb.Command{Kind: &fsmpb.Command_AcceptKeys{AcceptKeys: &fsmpb.AcceptKeys{}}}, nil
 	case Audited:

@@ -53,7 +53,7 @@ type Entry struct {
 
 // Command is one of txn.Stage, txn.Enlist, txn.Prepare, txn.RecordVote, txn.SaveRecord, txn.Decide,
 // txn.Presume, txn.Arbitrate, txn.Resolve, txn.Acknowledge, txn.ReportLoss, [Lead], [PutParticipant], [DeleteParticipant],
-// [SetLineage], [Collect], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
+// [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any
 
 // Lead opens the epoch that its entry's header names; it stands alone in the

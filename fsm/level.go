@@ -82,9 +82,11 @@ const (
 	// LevelSerializable changes no encoding. Nodes at this level read registrations with "serializable", and
 	// validate the branches of those participants before a commit.
 	LevelSerializable Level = 20
+	// LevelRetention adds SetRetention.
+	LevelRetention Level = 21
 
 	// Newest is this binary's.
-	Newest = LevelSerializable
+	Newest = LevelRetention
 )
 
 // ErrLevel is wrapped where a command needs a higher level than the cluster has.
@@ -117,6 +119,8 @@ func NeededLevel(c Command) Level {
 		return LevelFailover
 	case SetGroup:
 		return LevelGroup
+	case SetRetention:
+		return LevelRetention
 	case AcceptKeys:
 		return LevelKey
 	case Collect:

@@ -69,6 +69,7 @@ func (m *Machine) snapshot() *snapshot {
 			HistoryIndex:     s.stored.index,
 			Forgotten:        int64(s.cluster.Forgotten),
 			HistoryChecksums: s.stored.checksums.Encode(),
+			Retention:        s.policy.proto(),
 		},
 		participants: s.participants,
 		audits:       s.audits,

@@ -19,6 +19,7 @@ type state struct {
 	cluster      txn.Cluster
 	clusterID    string
 	level        Level
+	policy       Retention     // zero until the first SetRetention
 	index        uint64        // of the last entry applied, refused ones included
 	revision     uint64        // the last one given to a participant
 	participants []Participant // by name; replaced as a whole, never changed

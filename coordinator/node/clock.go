@@ -44,7 +44,7 @@ func (n *Node) epochTime(ctx context.Context) (txn.Time, error) {
 		n.logger.Warn("ignoring this node's wall clock because a majority of the nodes does not confirm it; compare the clocks with decree doctor", "offset", off)
 	}
 	switch ahead := agreed.Sub(known); {
-	case confirmed && ahead > n.cfg.Retention/2:
+	case confirmed && ahead > n.retention.Load().Period/2:
 		// The cluster was not off, so the clocks may share a wrong time source.
 		n.logger.Warn("ignoring the wall clocks because they are too far ahead of cluster time; if they are correct, restart all nodes", "ahead", ahead)
 		return known, nil

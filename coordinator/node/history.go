@@ -48,7 +48,7 @@ const (
 
 // FillsIn implements cluster.HistorySize.
 func (h historyStore) FillsIn(bytes int64) time.Duration {
-	return fillsIn(bytes, h.HistoryBytes(), h.Cluster().Now, h.cfg.Retention, h.FinishedSince)
+	return fillsIn(bytes, h.HistoryBytes(), h.Cluster().Now, h.cfg.inheritedRetention(h.Machine).Period, h.FinishedSince)
 }
 
 // fillsIn estimates how long a history of the given size takes to grow by bytes, from the rate at which

@@ -43,7 +43,9 @@ func (n *Node) raiseLevelOfNewCluster(ctx context.Context) {
 	defer cancel()
 	if err := n.tryToRaiseLevel(ctx); err != nil {
 		n.logger.Debug("cannot raise the new cluster's level yet", "error", err)
+		return
 	}
+	n.updateRetention(ctx)
 }
 
 func (n *Node) tryToRaiseLevel(ctx context.Context) error {

@@ -28,13 +28,15 @@ import (
 // Config configures a node. Zero values select the defaults.
 type Config struct {
 	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit, Lineage,
-	// Recovering, Confirm and CheckedHorizon. Cluster.Level defaults to fsm.Newest.
+	// Recovering, Confirm and CheckedHorizon. Cluster.Level defaults to fsm.Newest. Open adds Retention and
+	// MaxRetained to Cluster.Settings.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
 	Logger      hclog.Logger
 
 	// Retention is how long a finished transaction and its idempotency key are kept. The default is 24h.
+	// The cluster uses the highest Retention and the highest MaxRetained among its members.
 	Retention time.Duration
 	// MaxRetained limits the finished transactions that the horizon has not passed, and therefore the marker
 	// rows that participants keep. The default is 1,000,000. Until all nodes support the history on disk, it
@@ -96,8 +98,9 @@ type Node struct {
 	stop       context.CancelFunc // ends the background goroutine
 	background *sync.WaitGroup
 
-	lineages *lineages
-	watches  *atomic.Pointer[databaseWatches] // of the latest leadership
+	lineages  *lineages
+	watches   *atomic.Pointer[databaseWatches] // of the latest leadership
+	retention *atomic.Pointer[fsm.Retention]   // of the latest leadership
 	// levelBlocked is the reason why this node's last attempt to raise the cluster level failed.
 	levelBlocked *atomic.Pointer[error]
 }
@@ -111,11 +114,13 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	cfg = cfg.withDefaults()
 	n := &Node{cfg: cfg, logger: cfg.Logger.With("node", cfg.Cluster.ID), clock: newClock(suspendedTime), levelBlocked: new(atomic.Pointer[error])}
 	n.Machine = fsm.New(fsm.Options{Logger: n.logger, Halt: cfg.Cluster.Exit, Heard: n.clock.observe})
+	n.retention = new(atomic.Pointer[fsm.Retention])
+	n.retention.Store(new(cfg.ownRetention()))
 
 	member := cfg.Cluster
 	member.FSM, member.History = n.Machine, historyStore{n.Machine, cfg}
 	member.LevelInUse = func() uint32 { return uint32(n.Machine.Level()) }
-	member.Logger, member.Wall = n.logger, cfg.Wall
+	member.Logger, member.Wall, member.Settings = n.logger, cfg.Wall, cfg.settings()
 	var err error
 	if n.Cluster, err = cluster.Open(ctx, member); err != nil {
 		return nil, err
@@ -150,6 +155,7 @@ func (n *Node) Close(ctx context.Context) error {
 // lead runs for the duration of one leadership. It starts a new epoch, which fences earlier leaders (R3), and
 // then coordinates transactions until ctx ends. The caller has already passed a Raft barrier.
 func (n *Node) lead(ctx context.Context, term uint64) {
+	n.retention.Store(new(n.cfg.inheritedRetention(n.Machine)))
 	if !n.openEpoch(ctx, term) {
 		return
 	}
@@ -157,6 +163,7 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	n.raiseLevelOfNewCluster(ctx)
 	var background sync.WaitGroup
 	background.Go(func() { n.runRetention(ctx, term) })
+	background.Go(func() { n.trackRetention(ctx) })
 	background.Go(func() { n.raiseLevel(ctx) })
 	n.watches.Store(newDatabaseWatches(ctx, n))
 	background.Go(n.watches.Load().run)

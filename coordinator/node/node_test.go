@@ -258,9 +258,8 @@ func TestHorizonRejectsOldIDsAndKeepsRecentOutcomes(t *testing.T) {
 		poll.Until(t, "all receipts", func() bool { return leader.Machine.Stats().Unfinished == 0 })
 		var forgot int
 		err := x.atLeader(func(n *Node) error {
-			shortRetention := *n
-			shortRetention.cfg.Retention = MinRetention
-			forgot = shortRetention.collect(x.ctx(), n.writer.epoch())
+			n.retention.Store(&fsm.Retention{Period: MinRetention, MaxRetained: n.cfg.MaxRetained})
+			forgot = n.collect(x.ctx(), n.writer.epoch())
 			_, err := n.Coordinator.Submit(x.ctx(), transfer(hourOldID()))
 			return err
 		})

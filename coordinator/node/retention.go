@@ -44,7 +44,7 @@ func (n *Node) runRetention(ctx context.Context, epoch uint64) {
 // collectIsUrgent reports whether the next Collect should not wait for retentionInterval.
 func (n *Node) collectIsUrgent() bool {
 	stats := n.Machine.Stats()
-	return stats.Recent > n.cfg.MaxRetained || n.historyOnDisk() && stats.InMemory > collectLimit
+	return stats.Recent > n.retention.Load().MaxRetained || n.historyOnDisk() && stats.InMemory > collectLimit
 }
 
 // historyOnDisk reports whether the cluster keeps finished transactions on disk.
@@ -52,7 +52,7 @@ func (n *Node) historyOnDisk() bool { return n.Machine.Level() >= fsm.LevelHisto
 
 // memoryFull reports whether the limit on outcomes kept in memory has been reached.
 func (n *Node) memoryFull() bool {
-	return !n.historyOnDisk() && n.Machine.InMemory() >= 2*n.cfg.MaxRetained
+	return !n.historyOnDisk() && n.Machine.InMemory() >= 2*n.retention.Load().MaxRetained
 }
 
 // collectAll removes all expired transactions. After an upgrade, the same entries make the state machine move
@@ -70,7 +70,7 @@ func (n *Node) collectAll(ctx context.Context, epoch uint64) {
 func (n *Node) collect(ctx context.Context, epoch uint64) int {
 	command := fsm.Collect{Limit: collectLimit}
 	if n.historyOnDisk() {
-		command.Retention = n.cfg.Retention
+		command.Retention = n.retention.Load().Period
 	}
 	collected := make(chan int, 1)
 	n.writer.propose(proposal{
@@ -93,26 +93,26 @@ func (n *Node) collect(ctx context.Context, epoch uint64) int {
 func (n *Node) horizon(now txn.Time) txn.Time {
 	stats, before := n.Machine.Stats(), n.Machine.Cluster().Horizon
 	if !n.historyOnDisk() && stats.Keys > 0 {
-		return max(now.Add(-n.cfg.Retention), before)
+		return max(now.Add(-n.retention.Load().Period), before)
 	}
-	return n.cfg.horizon(now, before, stats.Recent, stats.Oldest)
+	return horizonFor(*n.retention.Load(), now, before, stats.Recent, stats.Oldest)
 }
 
-// horizon returns now minus Retention, or a later time if more than MaxRetained transactions are kept. It
+// horizonFor returns now minus the period, or a later time if more than MaxRetained transactions are kept. It
 // assumes that they arrived at an even rate since the oldest, and cuts off the excess.
-func (c Config) horizon(now, before txn.Time, kept int, oldest txn.Time) txn.Time {
-	h := max(now.Add(-c.Retention), before)
-	if kept <= c.MaxRetained {
+func horizonFor(r fsm.Retention, now, before txn.Time, kept int, oldest txn.Time) txn.Time {
+	h := max(now.Add(-r.Period), before)
+	if kept <= r.MaxRetained {
 		return h
 	}
-	share := float64(c.MaxRetained) / float64(kept)
+	share := float64(r.MaxRetained) / float64(kept)
 	early := now.Add(-time.Duration(float64(now.Sub(max(h, oldest))) * share))
-	return max(h, min(early, now.Add(-c.retentionFloor(kept))))
+	return max(h, min(early, now.Add(-retentionFloor(r, kept))))
 }
 
 // retentionFloor returns the minimum age of the horizon. It falls linearly from MinRetention at MaxRetained
 // transactions to overfullRetention at 25% more, which bounds the participants' marker rows (R14).
-func (c Config) retentionFloor(kept int) time.Duration {
-	over := float64(kept-c.MaxRetained) / (float64(c.MaxRetained) / 4)
+func retentionFloor(r fsm.Retention, kept int) time.Duration {
+	over := float64(kept-r.MaxRetained) / (float64(r.MaxRetained) / 4)
 	return MinRetention - time.Duration(float64(MinRetention-overfullRetention)*max(0, min(over, 1)))
 }

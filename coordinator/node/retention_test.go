@@ -15,7 +15,7 @@ import (
 // (R14), but it stays at least ten minutes back, falling to one minute at 25% above the limit.
 func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 	const m = 1_000_000
-	c := Config{Retention: 24 * time.Hour, MaxRetained: m}
+	c := fsm.Retention{Period: 24 * time.Hour, MaxRetained: m}
 	now := txn.Time(1_700_000_000 * int64(time.Second))
 	for name, x := range map[string]struct {
 		kept   int
@@ -33,7 +33,7 @@ func TestHorizonAdvancesEarlyAboveMaxRetained(t *testing.T) {
 		"far too many":                {3 * m, time.Minute, time.Hour, time.Minute},
 		"the horizon never goes back": {m, time.Hour, 2 * time.Minute, 2 * time.Minute},
 	} {
-		got := now.Sub(c.horizon(now, now.Add(-x.before), x.kept, now.Add(-x.oldest)))
+		got := now.Sub(horizonFor(c, now, now.Add(-x.before), x.kept, now.Add(-x.oldest)))
 		if (got - x.want).Abs() > 10*time.Millisecond {
 			t.Errorf("%s: the horizon is %s old, want %s", name, got, x.want)
 		}

@@ -128,6 +128,7 @@ type Command struct {
 	//	*Command_SetLineage
 	//	*Command_ReportLoss
 	//	*Command_Resend
+	//	*Command_SetRetention
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -359,6 +360,15 @@ func (x *Command) GetResend() *SaveRecord {
 	return nil
 }
 
+func (x *Command) GetSetRetention() *Retention {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_SetRetention); ok {
+			return x.SetRetention
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -447,6 +457,10 @@ type Command_Resend struct {
 	Resend *SaveRecord `protobuf:"bytes,22,opt,name=resend,proto3,oneof"` // from version 18; also makes the branch pending again
 }
 
+type Command_SetRetention struct {
+	SetRetention *Retention `protobuf:"bytes,23,opt,name=set_retention,json=setRetention,proto3,oneof"` // from version 21
+}
+
 func (*Command_Lead) isCommand_Kind() {}
 
 func (*Command_Stage) isCommand_Kind() {}
@@ -488,6 +502,8 @@ func (*Command_SetLineage) isCommand_Kind() {}
 func (*Command_ReportLoss) isCommand_Kind() {}
 
 func (*Command_Resend) isCommand_Kind() {}
+
+func (*Command_SetRetention) isCommand_Kind() {}
 
 type Lead struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1751,6 +1767,59 @@ func (x *Collect) GetRetention() int64 {
 	return 0
 }
 
+// Retention holds the highest retention settings among the members.
+type Retention struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Period        int64                  `protobuf:"varint,1,opt,name=period,proto3" json:"period,omitempty"` // nanoseconds
+	MaxRetained   int64                  `protobuf:"varint,2,opt,name=max_retained,json=maxRetained,proto3" json:"max_retained,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Retention) Reset() {
+	*x = Retention{}
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Retention) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Retention) ProtoMessage() {}
+
+func (x *Retention) ProtoReflect() protoreflect.Message {
+	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Retention.ProtoReflect.Descriptor instead.
+func (*Retention) Descriptor() ([]byte, []int) {
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Retention) GetPeriod() int64 {
+	if x != nil {
+		return x.Period
+	}
+	return 0
+}
+
+func (x *Retention) GetMaxRetained() int64 {
+	if x != nil {
+		return x.MaxRetained
+	}
+	return 0
+}
+
 // RaiseLevel lets entries and snapshots be of versions up to this one. Its own entry
 // has it already.
 type RaiseLevel struct {
@@ -1762,7 +1831,7 @@ type RaiseLevel struct {
 
 func (x *RaiseLevel) Reset() {
 	*x = RaiseLevel{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1843,7 @@ func (x *RaiseLevel) String() string {
 func (*RaiseLevel) ProtoMessage() {}
 
 func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[22]
+	mi := &file_fsmpb_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1856,7 @@ func (x *RaiseLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaiseLevel.ProtoReflect.Descriptor instead.
 func (*RaiseLevel) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RaiseLevel) GetLevel() uint32 {
@@ -1807,7 +1876,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1888,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[23]
+	mi := &file_fsmpb_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1901,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -1852,7 +1921,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1933,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[24]
+	mi := &file_fsmpb_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1946,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Group) GetNumber() uint32 {
@@ -1904,7 +1973,7 @@ type AcceptKeys struct {
 
 func (x *AcceptKeys) Reset() {
 	*x = AcceptKeys{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1916,7 +1985,7 @@ func (x *AcceptKeys) String() string {
 func (*AcceptKeys) ProtoMessage() {}
 
 func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[25]
+	mi := &file_fsmpb_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1929,7 +1998,7 @@ func (x *AcceptKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptKeys.ProtoReflect.Descriptor instead.
 func (*AcceptKeys) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 // Audited is an operator's action on the record; the command is there where the log
@@ -1948,7 +2017,7 @@ type Audited struct {
 
 func (x *Audited) Reset() {
 	*x = Audited{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2029,7 @@ func (x *Audited) String() string {
 func (*Audited) ProtoMessage() {}
 
 func (x *Audited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[26]
+	mi := &file_fsmpb_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2042,7 @@ func (x *Audited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audited.ProtoReflect.Descriptor instead.
 func (*Audited) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Audited) GetWho() string {
@@ -2041,7 +2110,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2122,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[27]
+	mi := &file_fsmpb_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2135,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Branch) GetParticipant() string {
@@ -2188,7 +2257,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2200,7 +2269,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[28]
+	mi := &file_fsmpb_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2213,7 +2282,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Reason) GetCode() uint32 {
@@ -2269,7 +2338,7 @@ type Stamp struct {
 
 func (x *Stamp) Reset() {
 	*x = Stamp{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2350,7 @@ func (x *Stamp) String() string {
 func (*Stamp) ProtoMessage() {}
 
 func (x *Stamp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[29]
+	mi := &file_fsmpb_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2363,7 @@ func (x *Stamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stamp.ProtoReflect.Descriptor instead.
 func (*Stamp) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Stamp) GetIndex() uint64 {
@@ -2341,7 +2410,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2422,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[30]
+	mi := &file_fsmpb_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2435,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Transaction) GetTxid() []byte {
@@ -2489,7 +2558,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2501,7 +2570,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[31]
+	mi := &file_fsmpb_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2514,7 +2583,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Participant) GetName() string {
@@ -2585,7 +2654,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2666,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[32]
+	mi := &file_fsmpb_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2679,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Audit) GetNumber() uint64 {
@@ -2703,7 +2772,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2715,7 +2784,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[33]
+	mi := &file_fsmpb_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2728,7 +2797,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Record) GetKind() isRecord_Kind {
@@ -2854,14 +2923,15 @@ type Header struct {
 	// In a backup, those records follow the trailer; see fsm/internal/history/stream.go.
 	HistoryFollows bool `protobuf:"varint,16,opt,name=history_follows,json=historyFollows,proto3" json:"history_follows,omitempty"`
 	// From version 16: the count and hash of those records; see fsm/internal/history/format.go.
-	HistoryChecksums []byte `protobuf:"bytes,17,opt,name=history_checksums,json=historyChecksums,proto3" json:"history_checksums,omitempty"`
+	HistoryChecksums []byte     `protobuf:"bytes,17,opt,name=history_checksums,json=historyChecksums,proto3" json:"history_checksums,omitempty"`
+	Retention        *Retention `protobuf:"bytes,18,opt,name=retention,proto3" json:"retention,omitempty"` // from version 21
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +2943,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[34]
+	mi := &file_fsmpb_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +2956,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Header) GetVersion() uint32 {
@@ -2994,6 +3064,13 @@ func (x *Header) GetHistoryChecksums() []byte {
 	return nil
 }
 
+func (x *Header) GetRetention() *Retention {
+	if x != nil {
+		return x.Retention
+	}
+	return nil
+}
+
 // History summarizes the finished transactions on disk.
 type History struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3005,7 +3082,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3017,7 +3094,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[35]
+	mi := &file_fsmpb_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3030,7 +3107,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *History) GetFinished() []*Period {
@@ -3058,7 +3135,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3147,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[36]
+	mi := &file_fsmpb_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3160,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Period) GetFirst() int64 {
@@ -3119,7 +3196,7 @@ type Trailer struct {
 
 func (x *Trailer) Reset() {
 	*x = Trailer{}
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3208,7 @@ func (x *Trailer) String() string {
 func (*Trailer) ProtoMessage() {}
 
 func (x *Trailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fsmpb_fsm_proto_msgTypes[37]
+	mi := &file_fsmpb_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3221,7 @@ func (x *Trailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trailer.ProtoReflect.Descriptor instead.
 func (*Trailer) Descriptor() ([]byte, []int) {
-	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsmpb_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Trailer) GetParticipants() uint64 {
@@ -3186,7 +3263,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x18\n" +
 	"\ahorizon\x18\x04 \x01(\x03R\ahorizon\x12/\n" +
-	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\x89\t\n" +
+	"\bcommands\x18\x05 \x03(\v2\x13.decree.fsm.CommandR\bcommands\"\xc7\t\n" +
 	"\aCommand\x12&\n" +
 	"\x04lead\x18\x01 \x01(\v2\x10.decree.fsm.LeadH\x00R\x04lead\x12)\n" +
 	"\x05stage\x18\x02 \x01(\v2\x11.decree.fsm.StageH\x00R\x05stage\x12,\n" +
@@ -3215,7 +3292,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"setLineage\x129\n" +
 	"\vreport_loss\x18\x15 \x01(\v2\x16.decree.fsm.ReportLossH\x00R\n" +
 	"reportLoss\x120\n" +
-	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resendB\x06\n" +
+	"\x06resend\x18\x16 \x01(\v2\x16.decree.fsm.SaveRecordH\x00R\x06resend\x12<\n" +
+	"\rset_retention\x18\x17 \x01(\v2\x15.decree.fsm.RetentionH\x00R\fsetRetentionB\x06\n" +
 	"\x04kind\"4\n" +
 	"\x04Lead\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
@@ -3308,7 +3386,10 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
 	"\aCollect\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x1c\n" +
-	"\tretention\x18\x02 \x01(\x03R\tretention\"\"\n" +
+	"\tretention\x18\x02 \x01(\x03R\tretention\"F\n" +
+	"\tRetention\x12\x16\n" +
+	"\x06period\x18\x01 \x01(\x03R\x06period\x12!\n" +
+	"\fmax_retained\x18\x02 \x01(\x03R\vmaxRetained\"\"\n" +
 	"\n" +
 	"RaiseLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"3\n" +
@@ -3400,7 +3481,7 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\atrailer\x18\x04 \x01(\v2\x13.decree.fsm.TrailerH\x00R\atrailer\x12)\n" +
 	"\x05audit\x18\x05 \x01(\v2\x11.decree.fsm.AuditH\x00R\x05audit\x12/\n" +
 	"\ahistory\x18\x06 \x01(\v2\x13.decree.fsm.HistoryH\x00R\ahistoryB\x06\n" +
-	"\x04kind\"\xe7\x03\n" +
+	"\x04kind\"\x9c\x04\n" +
 	"\x06Header\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -3417,7 +3498,8 @@ const file_fsmpb_fsm_proto_rawDesc = "" +
 	"\rhistory_index\x18\x0e \x01(\x04R\fhistoryIndex\x12\x1c\n" +
 	"\tforgotten\x18\x0f \x01(\x03R\tforgotten\x12'\n" +
 	"\x0fhistory_follows\x18\x10 \x01(\bR\x0ehistoryFollows\x12+\n" +
-	"\x11history_checksums\x18\x11 \x01(\fR\x10historyChecksums\"a\n" +
+	"\x11history_checksums\x18\x11 \x01(\fR\x10historyChecksums\x123\n" +
+	"\tretention\x18\x12 \x01(\v2\x15.decree.fsm.RetentionR\tretention\"a\n" +
 	"\aHistory\x12.\n" +
 	"\bfinished\x18\x01 \x03(\v2\x12.decree.fsm.PeriodR\bfinished\x12&\n" +
 	"\x04gaps\x18\x02 \x03(\v2\x12.decree.fsm.PeriodR\x04gaps\"H\n" +
@@ -3443,7 +3525,7 @@ func file_fsmpb_fsm_proto_rawDescGZIP() []byte {
 	return file_fsmpb_fsm_proto_rawDescData
 }
 
-var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_fsmpb_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_fsmpb_fsm_proto_goTypes = []any{
 	(*Entry)(nil),             // 0: decree.fsm.Entry
 	(*Command)(nil),           // 1: decree.fsm.Command
@@ -3467,22 +3549,23 @@ var file_fsmpb_fsm_proto_goTypes = []any{
 	(*ReportLoss)(nil),        // 19: decree.fsm.ReportLoss
 	(*DeleteParticipant)(nil), // 20: decree.fsm.DeleteParticipant
 	(*Collect)(nil),           // 21: decree.fsm.Collect
-	(*RaiseLevel)(nil),        // 22: decree.fsm.RaiseLevel
-	(*SetGroup)(nil),          // 23: decree.fsm.SetGroup
-	(*Group)(nil),             // 24: decree.fsm.Group
-	(*AcceptKeys)(nil),        // 25: decree.fsm.AcceptKeys
-	(*Audited)(nil),           // 26: decree.fsm.Audited
-	(*Branch)(nil),            // 27: decree.fsm.Branch
-	(*Reason)(nil),            // 28: decree.fsm.Reason
-	(*Stamp)(nil),             // 29: decree.fsm.Stamp
-	(*Transaction)(nil),       // 30: decree.fsm.Transaction
-	(*Participant)(nil),       // 31: decree.fsm.Participant
-	(*Audit)(nil),             // 32: decree.fsm.Audit
-	(*Record)(nil),            // 33: decree.fsm.Record
-	(*Header)(nil),            // 34: decree.fsm.Header
-	(*History)(nil),           // 35: decree.fsm.History
-	(*Period)(nil),            // 36: decree.fsm.Period
-	(*Trailer)(nil),           // 37: decree.fsm.Trailer
+	(*Retention)(nil),         // 22: decree.fsm.Retention
+	(*RaiseLevel)(nil),        // 23: decree.fsm.RaiseLevel
+	(*SetGroup)(nil),          // 24: decree.fsm.SetGroup
+	(*Group)(nil),             // 25: decree.fsm.Group
+	(*AcceptKeys)(nil),        // 26: decree.fsm.AcceptKeys
+	(*Audited)(nil),           // 27: decree.fsm.Audited
+	(*Branch)(nil),            // 28: decree.fsm.Branch
+	(*Reason)(nil),            // 29: decree.fsm.Reason
+	(*Stamp)(nil),             // 30: decree.fsm.Stamp
+	(*Transaction)(nil),       // 31: decree.fsm.Transaction
+	(*Participant)(nil),       // 32: decree.fsm.Participant
+	(*Audit)(nil),             // 33: decree.fsm.Audit
+	(*Record)(nil),            // 34: decree.fsm.Record
+	(*Header)(nil),            // 35: decree.fsm.Header
+	(*History)(nil),           // 36: decree.fsm.History
+	(*Period)(nil),            // 37: decree.fsm.Period
+	(*Trailer)(nil),           // 38: decree.fsm.Trailer
 }
 var file_fsmpb_fsm_proto_depIdxs = []int32{
 	1,  // 0: decree.fsm.Entry.commands:type_name -> decree.fsm.Command
@@ -3496,52 +3579,54 @@ var file_fsmpb_fsm_proto_depIdxs = []int32{
 	16, // 8: decree.fsm.Command.put_participant:type_name -> decree.fsm.PutParticipant
 	20, // 9: decree.fsm.Command.delete_participant:type_name -> decree.fsm.DeleteParticipant
 	21, // 10: decree.fsm.Command.collect:type_name -> decree.fsm.Collect
-	22, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
+	23, // 11: decree.fsm.Command.raise_level:type_name -> decree.fsm.RaiseLevel
 	12, // 12: decree.fsm.Command.arbitrate:type_name -> decree.fsm.Arbitrate
-	26, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
+	27, // 13: decree.fsm.Command.audited:type_name -> decree.fsm.Audited
 	14, // 14: decree.fsm.Command.resolve:type_name -> decree.fsm.Resolve
-	23, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
-	25, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
+	24, // 15: decree.fsm.Command.set_group:type_name -> decree.fsm.SetGroup
+	26, // 16: decree.fsm.Command.accept_keys:type_name -> decree.fsm.AcceptKeys
 	6,  // 17: decree.fsm.Command.record_vote:type_name -> decree.fsm.RecordVote
 	7,  // 18: decree.fsm.Command.save_record:type_name -> decree.fsm.SaveRecord
 	18, // 19: decree.fsm.Command.set_lineage:type_name -> decree.fsm.SetLineage
 	19, // 20: decree.fsm.Command.report_loss:type_name -> decree.fsm.ReportLoss
 	7,  // 21: decree.fsm.Command.resend:type_name -> decree.fsm.SaveRecord
-	27, // 22: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
-	28, // 23: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
-	27, // 24: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
-	8,  // 25: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
-	27, // 26: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
-	8,  // 27: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
-	28, // 28: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
-	27, // 29: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
-	10, // 30: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
-	15, // 31: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
-	17, // 32: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
-	17, // 33: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
-	24, // 34: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
-	1,  // 35: decree.fsm.Audited.command:type_name -> decree.fsm.Command
-	27, // 36: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
-	28, // 37: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
-	29, // 38: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
-	29, // 39: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
-	29, // 40: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
-	10, // 41: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
-	17, // 42: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
-	34, // 43: decree.fsm.Record.header:type_name -> decree.fsm.Header
-	31, // 44: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
-	30, // 45: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
-	37, // 46: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
-	32, // 47: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
-	35, // 48: decree.fsm.Record.history:type_name -> decree.fsm.History
-	24, // 49: decree.fsm.Header.group:type_name -> decree.fsm.Group
-	36, // 50: decree.fsm.History.finished:type_name -> decree.fsm.Period
-	36, // 51: decree.fsm.History.gaps:type_name -> decree.fsm.Period
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	22, // 22: decree.fsm.Command.set_retention:type_name -> decree.fsm.Retention
+	28, // 23: decree.fsm.Stage.branches:type_name -> decree.fsm.Branch
+	29, // 24: decree.fsm.Stage.abort:type_name -> decree.fsm.Reason
+	28, // 25: decree.fsm.Enlist.branch:type_name -> decree.fsm.Branch
+	8,  // 26: decree.fsm.Prepare.votes:type_name -> decree.fsm.BranchVote
+	28, // 27: decree.fsm.Prepare.branches:type_name -> decree.fsm.Branch
+	8,  // 28: decree.fsm.RecordVote.vote:type_name -> decree.fsm.BranchVote
+	29, // 29: decree.fsm.Decide.reason:type_name -> decree.fsm.Reason
+	28, // 30: decree.fsm.Decide.branches:type_name -> decree.fsm.Branch
+	10, // 31: decree.fsm.Decide.results:type_name -> decree.fsm.BranchResult
+	15, // 32: decree.fsm.Acknowledge.receipts:type_name -> decree.fsm.BranchReceipt
+	17, // 33: decree.fsm.SetLineage.old:type_name -> decree.fsm.Lineage
+	17, // 34: decree.fsm.SetLineage.new:type_name -> decree.fsm.Lineage
+	25, // 35: decree.fsm.SetGroup.group:type_name -> decree.fsm.Group
+	1,  // 36: decree.fsm.Audited.command:type_name -> decree.fsm.Command
+	28, // 37: decree.fsm.Transaction.branches:type_name -> decree.fsm.Branch
+	29, // 38: decree.fsm.Transaction.reason:type_name -> decree.fsm.Reason
+	30, // 39: decree.fsm.Transaction.staged:type_name -> decree.fsm.Stamp
+	30, // 40: decree.fsm.Transaction.decided:type_name -> decree.fsm.Stamp
+	30, // 41: decree.fsm.Transaction.finished:type_name -> decree.fsm.Stamp
+	10, // 42: decree.fsm.Transaction.results:type_name -> decree.fsm.BranchResult
+	17, // 43: decree.fsm.Participant.lineage:type_name -> decree.fsm.Lineage
+	35, // 44: decree.fsm.Record.header:type_name -> decree.fsm.Header
+	32, // 45: decree.fsm.Record.participant:type_name -> decree.fsm.Participant
+	31, // 46: decree.fsm.Record.transaction:type_name -> decree.fsm.Transaction
+	38, // 47: decree.fsm.Record.trailer:type_name -> decree.fsm.Trailer
+	33, // 48: decree.fsm.Record.audit:type_name -> decree.fsm.Audit
+	36, // 49: decree.fsm.Record.history:type_name -> decree.fsm.History
+	25, // 50: decree.fsm.Header.group:type_name -> decree.fsm.Group
+	22, // 51: decree.fsm.Header.retention:type_name -> decree.fsm.Retention
+	37, // 52: decree.fsm.History.finished:type_name -> decree.fsm.Period
+	37, // 53: decree.fsm.History.gaps:type_name -> decree.fsm.Period
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_fsmpb_fsm_proto_init() }
@@ -3571,8 +3656,9 @@ func file_fsmpb_fsm_proto_init() {
 		(*Command_SetLineage)(nil),
 		(*Command_ReportLoss)(nil),
 		(*Command_Resend)(nil),
+		(*Command_SetRetention)(nil),
 	}
-	file_fsmpb_fsm_proto_msgTypes[33].OneofWrappers = []any{
+	file_fsmpb_fsm_proto_msgTypes[34].OneofWrappers = []any{
 		(*Record_Header)(nil),
 		(*Record_Participant)(nil),
 		(*Record_Transaction)(nil),
@@ -3586,7 +3672,7 @@ func file_fsmpb_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsmpb_fsm_proto_rawDesc), len(file_fsmpb_fsm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
