@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -37,7 +38,11 @@ func (s *service) Abort(ctx context.Context, b participants.Branch) error {
 	}
 	err = c.undo(ctx)
 	_, failed := errors.AsType[*participants.Undeliverable](err)
-	switch empty, all := c.emptyResults(); {
+	empty, all := c.emptyResults()
+	if ids := c.emptyIDs(); len(ids) > 0 && !all {
+		empty, all = ids, true
+	}
+	switch {
 	case all && (err == nil || failed), err == nil && len(empty) > 0 && c.known.Prepare.Unsettled:
 		return c.unknownPrepare("the undo may have missed it, because the response had no value for "+strings.Join(empty, ", "), "")
 	case err == nil && c.prepareKeyExpired():
@@ -58,13 +63,39 @@ func (c *call) emptyResults() (names []string, all bool) {
 			continue
 		}
 		required++
-		value, _ := c.values.lookup(p) // a missing field counts as null
-		text, _ := writeValue(value)   // it was read from JSON
-		if slices.Contains([]string{"null", `""`, "[]", "{}"}, string(text)) {
+		if c.isEmpty(p) {
 			names = append(names, strings.Join(p.path, "."))
 		}
 	}
 	return names, required > 0 && len(names) == required
+}
+
+// idField matches field names such as id, charge_id and paymentId.
+var idField = regexp.MustCompile(`(^|[_-])(?i:id)$|[a-z]I[dD]$`)
+
+// emptyIDs returns the IDs that the undo takes from the result, if all of them are null or empty. Other fields, such
+// as an amount, do not make up for them. An optional ID counts only if nothing else can name the prepare.
+func (c *call) emptyIDs() (names []string) {
+	if c.abort.uses("prepare_key") {
+		return nil
+	}
+	onlyOptional := !c.abort.needsResult() && !c.abort.uses("payload") && !c.abort.uses("txid")
+	for p := range c.abort.placeholders {
+		switch {
+		case p.inResult() == nil, !idField.MatchString(p.path[len(p.path)-1]):
+		case !c.isEmpty(p):
+			return nil
+		case !p.optional || onlyOptional:
+			names = append(names, strings.Join(p.path, "."))
+		}
+	}
+	return names
+}
+
+func (c *call) isEmpty(p part) bool {
+	value, _ := c.values.lookup(p) // a missing field counts as null
+	text, _ := writeValue(value)   // it was read from JSON
+	return slices.Contains([]string{"null", `""`, "[]", "{}"}, string(text))
 }
 
 // prepareKeyExpired reports whether the undo names the prepare only by an idempotency key that has expired, and so

@@ -23,6 +23,8 @@ const (
 	credit    = hold + `, "abort": {"post": "/credit", "body": "{{payload}}"}`
 	find      = `, "lookup": {"get": "/find", "no_if": "size(body.data) == 0", "values": {"id": "body.data[0].id"}}`
 	settled   = `, "settles_within": "1ns"`
+	declined  = `200 {"ok": false}`
+	strict    = `"prepare": {"post": "/hold", "expect": {"ok": true}, "no_if": "false"}, "abort": {"post": "/credit"}`
 	held      = `200 {"ok": true, "id": "h1"}`
 )
 
@@ -42,7 +44,19 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		"rejected":                      {voidByID, []string{"402"}, "done", "/hold"},
 		"rejected, code not listed":     {voidByID, []string{"400"}, "done", "/hold"},
 		"never processed":               {voidByID, []string{"401"}, "done", thrice},
-		"refused debit":                 {credit + `, "give_up_after": "1ns"`, []string{`200 {"ok": false}`}, "undeliverable,hazard", thrice},
+		"refused debit":                 {credit, []string{declined}, "done", "/hold"},
+		"refused debit, no keys":        {credit + `, "without_keys": "at-most-once"`, []string{declined}, "done", "/hold"},
+		"refused with a null ID":        {refund, []string{`200 {"id": null, "note": null}`}, "done", "/hold"},
+		"refused with 424":              {credit, []string{"424"}, "done", "/hold"},
+		"refused, undo by key":          {voidByKey + settled, []string{declined}, "done", "/hold /void"},
+		"only repeats are refused":      {credit, []string{"504", declined, "424", declined}, "undeliverable", thrice + " /hold"},
+		"200 that no_if leaves out":     {strict, []string{declined}, "undeliverable", "/hold /hold"},
+		"424 that no_if leaves out":     {strict, []string{"424"}, "undeliverable", thrice + " /hold"},
+		"202 is not a refusal":          {credit + `, "without_keys": "at-most-once"`, []string{`202 {"ok": false}`}, "hazard", "/hold"},
+		"303 is not a refusal":          {credit, []string{"303"}, "undeliverable", thrice + " /hold"},
+		"null ID beside another field":  {refund, []string{`200 {"ok": true, "id": null, "note": "paid"}`}, "hazard", "/hold /refund"},
+		"only an optional null ID":      {hold + `, "abort": {"post": "/void", "body": {"of": "{{result.holdId?}}"}}`, []string{held}, "hazard", "/hold /void"},
+		"optional null ID and a txid":   {hold + `, "abort": {"post": "/void", "body": {"of": "{{result.holdId?}}", "tx": "{{txid}}"}}`, []string{held}, "done", "/hold /void"},
 		"refused debit, by no_if":       {`"prepare": {"post": "/hold", "no_if": "!body.ok"}, "abort": {"post": "/credit"}`, []string{`200 {"ok": false}`}, "done", "/hold"},
 		"throttled with 200, then held": {voidByID, []string{"504", `200 {"errors": []}`, `200 {"errors": []}`, held}, "done", thrice + " /hold /void/h1"},
 		"timeout at a gateway":          {voidByID, []string{"408", "408", "408", held}, "done", thrice + " /hold /void/h1"},
@@ -50,7 +64,7 @@ func TestAbortActsOnWhatIsKnown(t *testing.T) {
 		"accepted, not settled":         {`"prepare": {"post": "/hold"}, "abort": {"post": "/void/{{result.id}}"}`, []string{`202 {"id": "h1"}`}, "postponed", "/hold"},
 		"unexpected, not settled":       {voidByID, []string{`200 {"ok": false, "id": "h1"}`}, "postponed", "/hold"},
 		"unexpected, but has an ID":     {voidByID + settled, []string{`200 {"ok": false, "id": "h1"}`}, "done", "/hold /void/h1"},
-		"null ID, then the real one":    {refund + settled, []string{`200 {"id": null, "note": ""}`, `200 {"ok": true, "id": "h1", "note": null}`}, "done", "/hold /hold /refund"},
+		"null ID, then the real one":    {refund + settled, []string{"504", `200 {"id": null, "note": ""}`, `200 {"ok": true, "id": "h1", "note": null}`}, "done", thrice + " /refund"},
 		"unexpected, with a null ID":    {refund + settled, []string{`200 {"id": null, "note": "busy"}`}, "hazard", "/hold /refund"},
 		"succeeded with an empty ID":    {refund, []string{`200 {"ok": true, "id": "", "note": null}`}, "hazard", "/hold /refund"},
 		"no ID, then a null one":        {refund, []string{`200 {"ok": true}`, `200 {"id": null, "note": null}`}, "undeliverable", "/hold /hold"},

@@ -106,8 +106,8 @@ func (a *answer) firstMatch() verdict {
 }
 
 // notCarriedOut reports a status code whose definition says that the server has not acted on the request. Others
-// prove nothing: 302 and 303 also report finished work, 424 can follow a part of it, and a proxy sends codes such
-// as 499 while the request is still running.
+// do not say so: 302 and 303 also report finished work, 424 can follow a part of it, and a proxy sends codes such
+// as 499 while the request is still running. See also declinesByDefault.
 func notCarriedOut(code int) bool {
 	return code >= 400 && code <= 407 || code >= 410 && code <= 417 ||
 		slices.Contains([]int{301, 307, 308, 421, 422, 423, 425, 426, 428, 429, 431, 451}, code)

@@ -98,7 +98,8 @@ type Request struct {
 
 	// Expect lists fields, with their values as text, that a 2xx response must
 	// contain to count as success. A response to prepare that lacks them is a
-	// no vote, but does not prove that the prepare had no effect.
+	// no vote. Without NoIf, such a response to the first attempt also means that
+	// the prepare had no effect, unless it is a 202 or names something to undo.
 	Expect Fields `json:"expect,omitempty"`
 	// OKIf is a condition that a 2xx response must meet, like Expect.
 	OKIf string `json:"ok_if,omitempty"`

@@ -130,7 +130,7 @@ func TestRegistrationWarningsAndLevels(t *testing.T) {
 		{put + `"abort": {"post": "/void/{{result.id}}"}, "lookup": {"get": "/find?key={{key}}"}`, "lookup: {{key}}", 0},
 		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{prepare_key}}"}}`, "", 0},
 		{put + `"abort": {"post": "/void", "body": {"key": "{{key}}", "of": "{{payload.order}}"}}`, "", 0},
-		{credit, "describe the service's rejections in no_if", 0},
+		{credit, "", 0},
 		{notify + `, "sign": "env:S"`, "at-least-once", 0},
 		{voidByID + `, "prepare_last": true`, "", 18},
 		{`"prepare": {"get": "/hold"}, "abort": {"post": "/void"}`, "", 18},

@@ -142,11 +142,12 @@ func (c *call) sendPrepare(ctx context.Context, at attempt) (*answer, verdict, e
 	v, p := a.classify(), c.known.Prepare
 	// An error in response to a repeat may be about the repeat alone, while the original took effect.
 	first := before.State == neverSent && !a.Repeated
-	switch {
-	case v == succeeded, v == unexpected, v == accepted && at.last:
+	if v == succeeded || v == unexpected || v == accepted && at.last {
 		if next := c.withResult(a, v); v == succeeded || c.canUndo() {
-			err = c.savePrepare(next)
+			return a, v, c.savePrepare(next)
 		}
+	}
+	switch {
 	case before.State == applied:
 	case a.provesNoEffect(v, first, p.Existing):
 		err = c.savePrepare(prepareRecord{
@@ -161,12 +162,25 @@ func (c *call) sendPrepare(ctx context.Context, at attempt) (*answer, verdict, e
 
 // provesNoEffect reports whether a response to a prepare proves that there is nothing to undo. first means that
 // no other attempt can have reached the service. The manual has the whole table, under "When an abort is
-// complete". No 2xx is proof unless no_if says so.
+// complete".
 func (a *answer) provesNoEffect(v verdict, first, existing bool) bool {
 	if existing { // The response must say that the reservation does not exist, or is not this branch's.
 		return v == refused || v == invalid && (a.rejectsContent() || a.Status == http.StatusNotFound || a.Status == http.StatusGone)
 	}
-	return v == refused && (first || !a.mayMeanInProgress()) || first && (v == conflicted || v == invalid)
+	return v == refused && (first || !a.mayMeanInProgress()) || first && (v == conflicted || v == invalid || a.declinesByDefault(v))
+}
+
+// statusClientClosed is what a proxy such as nginx reports while the service may still be running the request.
+const statusClientClosed = 499
+
+// declinesByDefault reports whether the response to a first attempt is a rejection because the registration has no
+// no_if to describe the service's rejections. Servers also use 302 and 303 to report finished work.
+func (a *answer) declinesByDefault(v verdict) bool {
+	if a.to.no != nil || a.undecided {
+		return false
+	}
+	return v == unexpected ||
+		v == unclear && a.Status >= 300 && a.Status < statusClientClosed && a.Status != http.StatusFound && a.Status != http.StatusSeeOther
 }
 
 // canUndo reports whether the abort can be sent after a response that was not a success, with the result that

@@ -28,9 +28,5 @@ func (p *plan) warnings() (all []string) {
 			all = append(all, e.op+": {{key}} is this request's own idempotency key, so it does not name the reservation: use {{prepare_key}}")
 		}
 	}
-	checksBody := len(p.prepare.Expect) > 0 || p.prepare.OKIf != ""
-	if checksBody && p.prepare.NoIf == "" && p.lookup == nil && !p.abort.needsResult() && !p.abort.safeWithoutPrepare() {
-		all = append(all, "prepare: a 2xx response that fails expect or ok_if does not prove that nothing happened, and needs an operator: describe the service's rejections in no_if")
-	}
 	return all
 }

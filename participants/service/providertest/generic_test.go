@@ -99,7 +99,7 @@ func byKey() api {
 		}},
 	}, func(op operation, _ *request, w *wire) meaning {
 		if op == prepare {
-			return w.judge(w.status == 402, true)
+			return w.judgeWithoutNoIf(w.status == 402, true)
 		}
 		return w.judgeDelivery(false, true)
 	})
@@ -148,7 +148,7 @@ func graphQL() api {
 
 func chargeMeans(op operation, _ *request, w *wire) meaning {
 	if op == prepare {
-		return w.judge(w.status == 402, w.text("status") == "succeeded")
+		return w.judgeWithoutNoIf(w.status == 402, w.text("status") == "succeeded")
 	}
 	return w.judgeDelivery(false, true)
 }
