@@ -5,13 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"regexp"
-	"strings"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants/input"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apijson"
@@ -57,34 +54,6 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 // callIDHeader is the default for the field call_id of Enlist. Older nodes reject the field, but
 // ignore the header.
 const callIDHeader = "Decree-Call-Id"
-
-// keyHeader is an alternative to the field key of Submit and Begin. Some HTTP libraries send it with
-// every POST, so it is ignored in other requests, and in a request that has its own txid.
-const keyHeader = "Idempotency-Key"
-
-// quotedKey is the form that the IETF's draft of the header has; most programs send the bare key.
-var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
-
-// takeKey returns a request's key, from its headers or its body.
-func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
-	taken := req.GetKey()
-	if txid := req.GetTxid(); txid != "" && txid != noTxID {
-		return taken // the txid already makes a retry safe
-	}
-	for _, key := range sent {
-		if m := quotedKey.FindStringSubmatch(key); m != nil {
-			key = strings.NewReplacer(`\"`, `"`, `\\`, `\`).Replace(m[1])
-		}
-		switch {
-		case txn.CheckKey(key) != nil:
-			bad.add(reasonInvalidRequest, keyHeader, "%v", txn.ErrInvalidKey)
-		case taken != "" && taken != key:
-			bad.add(reasonInvalidRequest, keyHeader, "%q conflicts with the key %q; send only one", key, taken)
-		}
-		taken = key
-	}
-	return taken
-}
 
 // invalidBody puts the mistakes in a request's JSON into the API's terms.
 func invalidBody(err error) invalidError {

@@ -767,7 +767,9 @@ type SubmitRequest struct {
 	// tracestate HTTP headers or gRPC metadata, as Begin and Enlist do.
 	Traceparent string `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// An idempotency key, used instead of a txid: 1 to 255 printable ASCII characters. Over
-	// HTTP, use the Idempotency-Key header.
+	// HTTP, use the Idempotency-Key header. Over gRPC, the metadata idempotency-key applies to a
+	// Submit or Begin that has neither a key nor a txid. SubmitMany rejects such a submission if
+	// its stream has that metadata.
 	//
 	// A request with a key commits at most once, however often it is sent, and every repeat
 	// returns the original outcome and results. A retryable abort (AbortReason.retry) is the
