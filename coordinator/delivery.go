@@ -294,6 +294,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 // deliveryFailed classifies a driver's error for the scheduler, and logs what the scheduler concludes.
 func (q *participantQueue) deliveryFailed(c *call, err error, now time.Time) {
 	id, result := c.d.id, delivery.Result{Outcome: delivery.Failed, Error: truncateDetail(err.Error())}
+	_, result.InDoubt = errors.AsType[*participants.InDoubt](err)
 	if throttled, ok := errors.AsType[*participants.Throttled](err); ok && throttled.Wait > 0 {
 		result.Outcome, result.Wait = delivery.Throttled, throttled.Wait
 	} else if postponed, ok := errors.AsType[*participants.Postponed](err); ok {

@@ -11,41 +11,30 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-var (
-	errNoKey      = errors.New("only a request to a service can get a new idempotency key")
-	errAttempting = errors.New("an attempt is in progress; check its result with decree delivery show, and resend the delivery if it has failed")
-)
-
-const (
-	// attemptWait is how long a resend waits for an attempt in progress, and for its receipt to be logged.
-	attemptWait         = 2 * partialAfter
-	attemptPollInterval = 20 * time.Millisecond
-)
+var errNoKey = errors.New("only a request to a service can get a new idempotency key")
 
 // ResendDeliveries makes damaged deliveries to services pending again, under new idempotency keys if newKey is
 // set. It also applies to pending deliveries, and releases those that wait for their transaction's databases.
 // The change is replicated, and the call does not wait for the attempts. skipped is as for RetryDeliveries.
-// After an error, some branches may have been resent.
+// After an error, some branches may have been resent. See also [IfUnchanged].
 func (c *Coordinator) ResendDeliveries(ctx context.Context, ids []BranchID, newKey bool) (skipped []error, err error) {
 	return c.eachBranch(ctx, ids, func(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {
-		for began := time.Now(); ; {
-			err := t.resend(ctx, tx, branch, newKey)
-			if !errors.Is(err, errAttempting) || time.Since(began) >= attemptWait || !async.Sleep(ctx, attemptPollInterval) {
+		seen, wasOwed := t.seenVersion(ctx, tx, branch), tx.Branches[branch-1].Owed()
+		return betweenAttempts(ctx, func() error {
+			tx, err := t.decidedBranch(BranchID{tx.ID, branch})
+			if err != nil {
 				return err
 			}
-			if tx, err = t.decidedBranch(BranchID{tx.ID, branch}); err != nil {
-				return err
-			}
-			// If the attempt has ended in damage, it may have taken effect, and the operator has not seen that.
-			if stored := tx.Branches[branch-1]; !stored.Owed() {
+			if stored := tx.Branches[branch-1]; wasOwed && !stored.Owed() {
 				return notOwed(stored)
 			}
-		}
+			return t.resend(ctx, tx, branch, newKey, seen)
+		})
 	})
 }
 
 // resend asks the driver for the branch's new record, and replicates it.
-func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newKey bool) error {
+func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newKey bool, seen DeliveryVersion) error {
 	stored := tx.Branches[branch-1]
 	switch err := stored.CheckResend(); {
 	case errors.Is(err, txn.ErrSettled):
@@ -70,7 +59,7 @@ func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newK
 	if err != nil {
 		return err
 	}
-	answers, err := q.writeResend(command, stored)
+	answers, err := q.writeResend(command, stored, newKey, seen)
 	if err == nil {
 		_, err = t.awaitCommand(ctx, answers)
 	}
@@ -82,7 +71,7 @@ func (t *term) resend(ctx context.Context, tx *txn.Transaction, branch int, newK
 
 // writeResend proposes a Resend that was built from stored, and suspends the delivery until resendEnded. No attempt
 // may overlap the command, because its receipt would end the resent branch before anything is sent. It takes mu.
-func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch) (<-chan commandResult, error) {
+func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch, newKey bool, seen DeliveryVersion) (<-chan commandResult, error) {
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
 	tx, err := q.t.decidedBranch(BranchID{c.ID, c.Branch})
@@ -93,6 +82,9 @@ func (q *participantQueue) writeResend(c txn.Resend, stored txn.Branch) (<-chan 
 	now, reason := tx.Branches[c.Branch-1], q.deliveryStatus(c.ID).Reason
 	if now.Record != stored.Record || now.Owed() != stored.Owed() || now.Owed() && (reason == "" || reason == delivery.Response || reason == delivery.Log) {
 		return nil, errAttempting
+	}
+	if err := seen.check(q.t.currentVersion(tx, c.Branch), newKey); err != nil {
+		return nil, err
 	}
 	if err := q.t.reserveCommand(c); err != nil {
 		return nil, err

@@ -24,6 +24,9 @@ const (
 	keyedMail = `"keeps_keys": "24h", "commit": {"post": "/mail", "unknown_if": "status == 500"}`
 )
 
+// noResponse is the status with which httpAPI closes the connection.
+const noResponse = -1
+
 // httpAPI is an HTTP service on a simulated network, which the real service driver calls.
 type httpAPI struct {
 	mu          sync.Mutex // guards all fields
@@ -38,6 +41,9 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	status, takes := a.status, a.takes
 	a.mu.Unlock()
 	time.Sleep(takes)
+	if status == noResponse {
+		panic(http.ErrAbortHandler)
+	}
 	w.WriteHeader(status)
 }
 

@@ -33,6 +33,8 @@ type StuckDelivery struct {
 	Next   txn.Time // the time of the next attempt; zero while one is in flight or none has failed
 	// OrderingKeys are the sorted keys of the branch's messages. They must not be modified.
 	OrderingKeys []string
+
+	inDoubt attemptsInDoubt
 }
 
 // StuckQuery selects stuck deliveries.
@@ -80,7 +82,7 @@ func (c *Coordinator) StuckDeliveries(q StuckQuery) (page []StuckDelivery, err e
 // mu is held.
 func (q *participantQueue) describeDelivery(id txn.TxID) (s StuckDelivery, stuck bool) {
 	d, status := q.t.decidedDrive(id), q.deliveryStatus(id)
-	if s.Reason = string(status.Reason); d == nil || !status.Stalled {
+	if s.Reason, s.inDoubt = string(status.Reason), q.inDoubt(status); d == nil || !status.Stalled {
 		return s, false
 	}
 	s.Transaction, s.Branch = d.Transaction(), d.Transaction().Branch(q.name)
@@ -280,7 +282,7 @@ func (c *Coordinator) ResolveDeliveries(ctx context.Context, ids []BranchID, as 
 		if as == txn.Undecided {
 			command.As = tx.Decision()
 		}
-		_, err := t.propose(ctx, command)
+		_, err := t.resolve(ctx, command)
 		if err == nil {
 			t.logger.Info("an operator resolved a branch", "txid", tx.ID, "branch", branch, "as", command.As)
 		}

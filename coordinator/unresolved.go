@@ -271,14 +271,14 @@ func (q *participantQueue) findPrepared(ctx context.Context, p participants.Part
 
 // Resolve logs an operator's statement of a branch's outcome, and returns the new state. The command is a
 // txn.Resolve or wraps one. Delivery to that branch then stops (R10), and clients no longer wait for a call
-// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled and those of [Log].
+// in flight. Errors are txn.ErrUndecided, txn.ErrResolved, txn.ErrSettled, [ErrChanged] and those of [Log].
 func (c *Coordinator) Resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	return t.propose(ctx, command)
+	return t.resolve(ctx, command)
 }
 
 // Arbitrate logs an operator's decisions about unresolved transactions, and ends their branches at the

@@ -56,6 +56,9 @@ func (a Audited) Transaction() txn.TxID {
 	return txn.TxID{}
 }
 
+// Wrapped returns Command, for packages that cannot import this one.
+func (a Audited) Wrapped() any { return a.Command }
+
 // Audit is a record of the trail.
 type Audit struct {
 	Number uint64   // from 1, in the order of the log, without a gap

@@ -14,6 +14,14 @@ type Undeliverable struct{ Err error }
 func (e *Undeliverable) Error() string { return e.Err.Error() }
 func (e *Undeliverable) Unwrap() error { return e.Err }
 
+// InDoubt wraps the error of a Commit or Abort whose request may have taken
+// effect. The coordinator then rejects an operator's action that was based on
+// the state before this attempt. Err still decides how the delivery is retried.
+type InDoubt struct{ Err error }
+
+func (e *InDoubt) Error() string { return e.Err.Error() }
+func (e *InDoubt) Unwrap() error { return e.Err }
+
 // Throttled is an error of Commit or Abort with which the participant asks for
 // a pause. The coordinator delivers nothing to it until Wait has passed, unless
 // it keeps throttling only this delivery.

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -151,7 +152,7 @@ func deliveryMessage(d coordinator.StuckDelivery, state decreev1.DeliveryState) 
 		Txid: tx.ID.String(), Branch: number(d.Branch), Participant: tx.Branches[d.Branch-1].Participant, Decision: decision, State: state,
 		Decided: timeMessage(tx.Decided.At), Attempts: number(d.Attempts), LastError: clean(d.LastError), NextAttempt: timeMessage(d.Next),
 		WaitReason: d.Reason, Resendable: tx.Branches[d.Branch-1].CheckResend() == nil,
-		Key: tx.Key(), OrderingKeys: orderingKeys, OrderingKeyCount: number(len(d.OrderingKeys)),
+		Key: tx.Key(), OrderingKeys: orderingKeys, OrderingKeyCount: number(len(d.OrderingKeys)), Version: d.Version().String(),
 	}
 }
 
@@ -234,7 +235,8 @@ func redirectAction(from, to string, bad *invalidError) deliveryAction {
 // UpdateDeliveries implements the RPC. It writes one audit record for the call, because one for
 // each branch could push everything else out of the bounded trail. A second one names the skipped branches.
 func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateDeliveriesRequest) (*decreev1.UpdateDeliveriesResponse, error) {
-	action, ids, err := parseUpdateDeliveries(req)
+	seen := seenVersions{}
+	action, ids, err := parseUpdateDeliveries(req, seen)
 	if err != nil {
 		return nil, refuse(err, "")
 	}
@@ -245,7 +247,7 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 			var skipped []error
 			target, detail := s.auditDeliveries(ids, action)
 			err := s.audited(ctx, action.name, target, detail, req.GetReason(), func() (err error) {
-				skipped, err = action.do(s.cfg.Coordinator, ctx, ids)
+				skipped, err = action.do(s.cfg.Coordinator, coordinator.IfUnchanged(ctx, seen), ids)
 				return err
 			})
 			if err != nil {
@@ -258,7 +260,9 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 					answer.Updated++
 					continue
 				}
-				answer.Skipped = append(answer.Skipped, &decreev1.SkippedDelivery{Txid: ids[i].ID.String(), Branch: number(ids[i].Branch), Error: message(why)})
+				answer.Skipped = append(answer.Skipped, &decreev1.SkippedDelivery{
+					Txid: ids[i].ID.String(), Branch: number(ids[i].Branch), Error: message(why), Changed: errors.Is(why, coordinator.ErrChanged),
+				})
 				skippedIDs = append(skippedIDs, ids[i])
 			}
 			if len(skippedIDs) > 0 { // The others are done, so the call succeeds even if this cannot be recorded.
@@ -278,7 +282,18 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 	})
 }
 
-func parseUpdateDeliveries(req *decreev1.UpdateDeliveriesRequest) (action deliveryAction, ids []coordinator.BranchID, err error) {
+// seenVersions collects the versions of the deliveries that a request names.
+type seenVersions map[coordinator.BranchID]coordinator.DeliveryVersion
+
+func (s seenVersions) add(id coordinator.BranchID, field, text string, bad *invalidError) {
+	if version, ok := coordinator.ParseDeliveryVersion(text); ok {
+		s[id] = version
+	} else if text != "" {
+		bad.add(reasonInvalidRequest, field, "must be the version of a delivery, as decree delivery show prints it")
+	}
+}
+
+func parseUpdateDeliveries(req *decreev1.UpdateDeliveriesRequest, seen seenVersions) (action deliveryAction, ids []coordinator.BranchID, err error) {
 	var bad invalidError
 	action, known := deliveryActions[req.GetAction()]
 	if req.GetAction() == decreev1.DeliveryAction_DELIVERY_ACTION_REDIRECT {
@@ -305,6 +320,9 @@ func parseUpdateDeliveries(req *decreev1.UpdateDeliveriesRequest) (action delive
 			break
 		}
 		ids = append(ids, coordinator.BranchID{ID: id, Branch: int(ref.GetBranch())})
+		if seen.add(ids[i], fmt.Sprintf("deliveries[%d].version", i), ref.GetVersion(), &bad); len(bad) > 0 {
+			break
+		}
 	}
 	return action, ids, bad.err()
 }

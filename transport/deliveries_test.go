@@ -22,7 +22,7 @@ func (x *testCluster) deliveries(req *decreev1.ListDeliveriesRequest) (refs []*d
 			x.t.Fatal(err)
 		}
 		for _, d := range page.GetDeliveries() {
-			refs = append(refs, &decreev1.DeliveryRef{Txid: d.GetTxid(), Branch: d.GetBranch()})
+			refs = append(refs, &decreev1.DeliveryRef{Txid: d.GetTxid(), Branch: d.GetBranch(), Version: d.GetVersion()})
 		}
 		if req.PageToken = page.GetNextPageToken(); req.GetPageToken() == "" {
 			return refs
@@ -105,11 +105,23 @@ func TestResendReleasesAMessageWhoseDatabaseLostTheCommit(t *testing.T) {
 	if err != nil || got.GetUpdated() != 1 || len(got.GetSkipped()) != 1 || got.GetSkipped()[0].GetBranch() != 1 {
 		t.Fatalf("a resend must skip only the database's branch: %v (%v)", got, err)
 	}
+	// The resend has made the listed version of the message out of date.
+	if _, err := x.client.ResolveDelivery(x.ctx(), both[0], client.Aborted, "not sent"); !errors.Is(err, client.ErrChanged) {
+		t.Errorf("resolving an old version: %v", err)
+	}
+	got, err = x.client.UpdateDeliveries(client.Because(x.ctx(), "not sent"), decreev1.DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_ABORTED, both[:1])
+	if err != nil || len(got.GetSkipped()) != 1 || !got.GetSkipped()[0].GetChanged() {
+		t.Errorf("resolving an old version in bulk: %v (%v)", got, err)
+	}
+	both[0].Version = "latest"
+	if _, err := x.client.ResolveDelivery(x.ctx(), both[0], client.Aborted, "not sent"); !errors.Is(err, client.ErrInvalidRequest) {
+		t.Errorf("resolving an invalid version: %v", err)
+	}
 	poll.Until(t, "the message to reach the broker", func() bool {
 		return len(x.deliveries(&decreev1.ListDeliveriesRequest{ErrorContains: "no such destination"})) == 1
 	})
 	poll.Until(t, "the audit record", func() bool {
-		trail, _ := x.client.Audit(x.ctx(), 0, 0, 2)
+		trail, _ := x.client.Audit(x.ctx(), 0, 0, 4)
 		var all string
 		for _, r := range trail.Records {
 			all += r.GetAction() + ", " + r.GetReason() + ", " + r.GetDetail() + "\n"

@@ -105,7 +105,8 @@ func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBra
 
 // ResolveBranch implements the RPC.
 func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBranchRequest) (*decreev1.ResolveBranchResponse, error) {
-	word, err := parseResolve(req)
+	seen := seenVersions{}
+	word, err := parseResolve(req, seen)
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
@@ -113,7 +114,7 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 		txid:   req.GetTxid(),
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.ResolveBranchResponse, error) {
-			tx, err := s.cfg.Registrar.Resolve(ctx, operatorOf(ctx, req.GetReason()), word)
+			tx, err := s.cfg.Registrar.Resolve(coordinator.IfUnchanged(ctx, seen), operatorOf(ctx, req.GetReason()), word)
 			if err != nil {
 				return nil, err
 			}
@@ -123,9 +124,10 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 	})
 }
 
-func parseResolve(req *decreev1.ResolveBranchRequest) (txn.Resolve, error) {
+func parseResolve(req *decreev1.ResolveBranchRequest, seen seenVersions) (txn.Resolve, error) {
 	var bad invalidError
 	word := txn.Resolve{ID: parseTxID(req.GetTxid(), &bad), Branch: int(req.GetBranch())}
+	seen.add(coordinator.BranchID{ID: word.ID, Branch: word.Branch}, "version", req.GetVersion(), &bad)
 	switch req.GetAs() {
 	case decreev1.Outcome_OUTCOME_COMMITTED:
 		word.As = txn.Commit

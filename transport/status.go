@@ -82,6 +82,7 @@ const (
 	reasonUndecided           = "NOT_DECIDED"
 	reasonResolved            = "BRANCH_RESOLVED"
 	reasonSettled             = "BRANCH_SETTLED"
+	reasonChanged             = "BRANCH_CHANGED"
 	reasonNotFound            = "NOT_FOUND"
 	reasonUnknownParticipant  = "UNKNOWN_PARTICIPANT"
 	reasonParticipantInUse    = "PARTICIPANT_IN_USE"
@@ -145,6 +146,7 @@ var refusals = [...]refusal{
 	{txn.ErrUndecided, codes.FailedPrecondition, reasonUndecided},
 	{txn.ErrResolved, codes.FailedPrecondition, reasonResolved},
 	{txn.ErrSettled, codes.FailedPrecondition, reasonSettled},
+	{coordinator.ErrChanged, codes.FailedPrecondition, reasonChanged},
 	{txn.ErrVotedTwice, codes.InvalidArgument, reasonInvalidRequest},
 	{coordinator.ErrTemplateStale, codes.FailedPrecondition, reasonTemplateStale},
 	{txn.ErrSealed, codes.FailedPrecondition, reasonSealed},

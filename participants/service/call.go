@@ -31,6 +31,7 @@ type call struct {
 	branch participants.Branch
 	values *values
 	known  record // as it was last loaded or saved
+	sent   bool   // the latest request may have reached the service
 }
 
 func (s *service) newCall(op string, b participants.Branch) (*call, error) {
@@ -102,6 +103,7 @@ type attempt struct {
 
 // send makes one attempt. If the request certainly did not leave, the record is as it was before.
 func (c *call) send(ctx context.Context, at attempt) (*answer, error) {
+	c.sent = false
 	if _, err := c.build(at.endpoint, at.op); err != nil {
 		return nil, err
 	}
@@ -190,6 +192,7 @@ func (c *call) exchange(ctx context.Context, at attempt, token string, keys [][]
 	ctx, cancel := c.limit(ctx, at)
 	defer cancel()
 	response, err := c.Send(ctx, r)
+	c.sent = !errors.Is(err, httpparticipant.ErrNotSent)
 	c.unreachable.Store(errors.Is(err, httpparticipant.ErrNotSent) && ctx.Err() == nil)
 	if err != nil && at.tokenInURL() && participants.Redact(err.Error()) != err.Error() {
 		err = errors.New(participants.Redact(err.Error())) // A malformed response can repeat any part of the token.

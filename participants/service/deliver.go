@@ -66,6 +66,8 @@ func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, er
 		return unclear, &participants.Undeliverable{Err: err}
 	case err != nil && c.WithoutKeys == AtMostOnce && c.known.Delivery.Op == op:
 		return unclear, c.hazard(e, op, "it may have been sent, and the registration says "+AtMostOnce, err.Error())
+	case err != nil && c.sent:
+		return unclear, &participants.InDoubt{Err: err}
 	case err != nil:
 		return unclear, err
 	}
@@ -82,16 +84,20 @@ func (c *call) deliver(ctx context.Context, e *endpoint, op string) (verdict, er
 	case v == accepted && c.WithoutKeys != "":
 		return v, c.hazard(e, op, "the service has accepted it, and cannot be asked again without an idempotency key", a.Error())
 	case v == invalid, v == turnedAway, a.throttled() && c.WithoutKeys != "":
-		if at.ahead != nil && !a.Repeated { // nothing has taken effect, so the key's lifetime has not begun
+		if a.Repeated {
+			break
+		}
+		if at.ahead != nil { // nothing has taken effect, so the key's lifetime has not begun
 			if a.rejectsContent() && !c.branch.Legacy {
 				before.Delivery.Refused = true
 			}
 			err = c.save(before)
 		}
+		return v, cmp.Or(err, a.failure(v))
 	case c.WithoutKeys == AtMostOnce:
 		return v, c.hazard(e, op, "it may have taken effect, and the registration says "+AtMostOnce, a.Error())
 	}
-	return v, cmp.Or(err, a.failure(v))
+	return v, &participants.InDoubt{Err: a.failure(v)}
 }
 
 // hazard hands a request to the operator. The key comes first, because long details are truncated.

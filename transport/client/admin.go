@@ -127,9 +127,17 @@ func (c *Client) ExamineBranch(ctx context.Context, txid string, branch uint32) 
 // ResolveBranch manually records the outcome, Committed or Aborted, of a branch of a
 // decided transaction. Branch numbers start at 1. The reason should explain how the
 // outcome was determined and is kept in the audit trail. Repeating the call has no effect.
-// It can fail with [ErrNotDecided], [ErrResolved] or [ErrSettled].
+// It can fail with [ErrNotDecided], [ErrResolved], [ErrSettled] or [ErrChanged].
 func (c *Client) ResolveBranch(ctx context.Context, txid string, branch uint32, as Outcome, reason string) (*decreev1.Transaction, error) {
-	req := &decreev1.ResolveBranchRequest{Txid: text(txid), Branch: branch, As: decreev1.Outcome(as), Reason: text(reason)}
+	return c.ResolveDelivery(ctx, &decreev1.DeliveryRef{Txid: txid, Branch: branch}, as, reason)
+}
+
+// ResolveDelivery is like [Client.ResolveBranch], but also fails with [ErrChanged] if the delivery
+// has changed since the version in ref, which [Client.Delivery] returns.
+func (c *Client) ResolveDelivery(ctx context.Context, ref *decreev1.DeliveryRef, as Outcome, reason string) (*decreev1.Transaction, error) {
+	req := &decreev1.ResolveBranchRequest{
+		Txid: text(ref.GetTxid()), Branch: ref.GetBranch(), Version: text(ref.GetVersion()), As: decreev1.Outcome(as), Reason: text(reason),
+	}
 	answer, err := do(ctx, c, &call{}, rpc(decreev1.NewOperationsClient, decreev1.OperationsClient.ResolveBranch, req))
 	return answer.GetTransaction(), err
 }

@@ -55,6 +55,7 @@ const (
 	ErrNotDecided       = Reason("NOT_DECIDED")     // the transaction is not decided yet
 	ErrResolved         = Reason("BRANCH_RESOLVED") // an operator already recorded a different outcome
 	ErrSettled          = Reason("BRANCH_SETTLED")  // the branch does not need resolving
+	ErrChanged          = Reason("BRANCH_CHANGED")  // the delivery has changed since the operator saw it
 	ErrNotFound         = Reason("NOT_FOUND")       // the transaction was not found, but may still run
 
 	ErrUnknownParticipant = Reason("UNKNOWN_PARTICIPANT")

@@ -62,6 +62,7 @@ const (
 type Result struct {
 	Outcome   Outcome
 	Error     string
+	InDoubt   bool // the attempt has failed, but may have taken effect
 	Wait      time.Duration
 	Followers int // how many of the call's followers, from the first, were acknowledged too
 }
@@ -139,6 +140,9 @@ func (s *Scheduler) Finish(c Call, r Result, now time.Time) (blame Blame) {
 	}
 	if e.state == ended {
 		return NoBlame
+	}
+	if r.InDoubt {
+		e.inDoubt++
 	}
 	if r.Outcome != NotSent && !e.suspended {
 		blame = s.failed(e, r, now)

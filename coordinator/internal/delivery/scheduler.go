@@ -86,8 +86,9 @@ type entry struct {
 	position int       // in its queue, while it is queued
 
 	attempts  int
-	failed    bool // an attempt has failed, even if that was before a Suspend
-	retried   bool // an operator has asked for the next attempt
+	failed    bool   // an attempt has failed, even if that was before a Suspend
+	retried   bool   // an operator has asked for the next attempt
+	inDoubt   uint32 // see Status.InDoubt
 	lastError string
 	retry     *retryState // nil until an attempt fails
 }

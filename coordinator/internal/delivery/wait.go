@@ -83,6 +83,8 @@ type Status struct {
 	SetAside  bool
 	LastError string
 	Next      time.Time
+	// InDoubt counts the failed attempts that may have taken effect.
+	InDoubt uint32
 	// Behind is the failing delivery that this one waits for because of its keys, or nil.
 	Behind *Delivery
 	// Stalled is set if the delivery is not expected to succeed soon: it has failed, it is behind one
@@ -96,7 +98,7 @@ func (s *Scheduler) Status(id txn.TxID, now time.Time) Status {
 	if e == nil {
 		return Status{}
 	}
-	status := Status{Reason: s.reason(e, now), Keys: e.Keys, Failing: e.retry != nil, SetAside: e.isAside(), LastError: e.lastError}
+	status := Status{Reason: s.reason(e, now), Keys: e.Keys, Failing: e.retry != nil, SetAside: e.isAside(), LastError: e.lastError, InDoubt: e.inDoubt}
 	if status.Failing && e.state == queued {
 		status.Next = s.dueAt(e)
 	}

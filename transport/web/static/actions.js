@@ -74,6 +74,13 @@ const fates = {
 
 const branchOf = (tx, number) => `/v1/transactions/${tx.txid}/branches/${number}`;
 
+// versionOf reads a delivery's version when a dialog opens, so that the action fails if the delivery changes meanwhile.
+function versionOf(tx, number) {
+  const version = get(`${branchOf(tx, number)}/delivery`).then((found) => found.delivery.version);
+  version.catch(() => {}); // The dialog reports the error when it is submitted.
+  return version;
+}
+
 // examine asks a participant for the state of a branch.
 export async function examine(tx, number, participant) {
   const found = await send("POST", `${branchOf(tx, number)}:examine`, {}).catch((problem) => ({ error: problem.message }));
@@ -85,12 +92,13 @@ export async function examine(tx, number, participant) {
 export function resolve(tx, number, participant) {
   const decision = /COMMIT/.test(tx.state) ? "commit" : "abort";
   const found = h("span", { role: "status" }, `Checking the state of the branch at ${participant}…`);
+  const version = versionOf(tx, number);
   examine(tx, number, participant).then((words) => { found.textContent = words; });
   return confirm(`Resolve branch ${number}`, [
     [`The decision is to ${decision}. `, found],
     `Use this only as a last resort. If you can restart or fix ${participant}, do that instead, and decree delivers the decision automatically.`,
     "Resolving stops delivery to this branch and cannot be undone. It changes neither the decision nor the participant's data. An outcome that differs from the decision marks the transaction as damaged.",
-  ], tx.txid.slice(-6), "Resolve branch", (form) => send("POST", `${branchOf(tx, number)}:resolve`, { as: form.elements.as.value, reason: form.elements.reason.value }),
+  ], tx.txid.slice(-6), "Resolve branch", async (form) => send("POST", `${branchOf(tx, number)}:resolve`, { as: form.elements.as.value, reason: form.elements.reason.value, version: await version }),
   [h("label", {}, "Actual outcome of the branch", h("select", { name: "as", required: true }, h("option", { value: "" }, "Select an outcome"),
     h("option", { value: "OUTCOME_COMMITTED" }, "committed"), h("option", { value: "OUTCOME_ABORTED" }, "aborted"))), reason()]);
 }
@@ -102,7 +110,8 @@ async function updateDeliveries(list, action, why, done, more = {}) {
   let updated = 0;
   const skipped = [];
   for (let i = 0; i < list.length; i += BATCH) {
-    const answer = await send("POST", "/v1/deliveries:update", { deliveries: list.slice(i, i + BATCH).map(({ txid, branch }) => ({ txid, branch })), action, reason: why, ...more });
+    const deliveries = await Promise.all(list.slice(i, i + BATCH).map(async ({ txid, branch, version }) => ({ txid, branch, version: await version })));
+    const answer = await send("POST", "/v1/deliveries:update", { deliveries, action, reason: why, ...more });
     updated += answer.updated ?? 0;
     skipped.push(...answer.skipped ?? []);
   }
@@ -114,6 +123,8 @@ export const deliveryCount = (n) => `${count(n)} ${n === 1 ? "delivery" : "deliv
 export const retryDeliveries = (list) => dialog(`Retry ${deliveryCount(list.length)}`,
   h("p", {}, "decree tries these deliveries again now, even if their participant has asked for a pause. A request gets a new idempotency key only if the service has refused every attempt under the old one."),
   "Retry", () => updateDeliveries(list, "DELIVERY_ACTION_RETRY", "", "Scheduled a retry of"));
+
+export const resendBranch = (d) => resendDeliveries([{ ...d, version: versionOf(d, d.branch) }]);
 
 export function resendDeliveries(list) {
   const choice = (value, title, help) => h("label", { class: "choice" }, h("input", { type: "radio", name: "action", value, checked: value === "DELIVERY_ACTION_RESEND" }),

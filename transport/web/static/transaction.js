@@ -1,7 +1,7 @@
 // One transaction, as it came to where it is.
 
 import { exactNumbers, get, query } from "./api.js";
-import { abort, examine, operator, resendDeliveries, resolve, showRequest } from "./actions.js";
+import { abort, examine, operator, resendBranch, resolve, showRequest } from "./actions.js";
 import { abridged, clock, count, day, h, passage, show, span, time, update, word } from "./dom.js";
 import { against, draw, plot, waitKinds, waitLabels } from "./timeline.js";
 import { damageLabel, verdict } from "./verdict.js";
@@ -134,7 +134,7 @@ function settled(p, b, tx, refresh, asked) {
   };
   return h("div", { class: "row" }, b.resendable || b.waits_for_database ? [
     operator("Deliveries/GetDelivery", "Show request…", () => showRequest(delivery), { "aria-label": `Show request of branch ${b.number}` }),
-    operator("Deliveries/UpdateDeliveries", "Resend…", report(() => resendDeliveries([delivery])), { "aria-label": `Resend branch ${b.number}` }),
+    operator("Deliveries/UpdateDeliveries", "Resend…", report(() => resendBranch(delivery)), { "aria-label": `Resend branch ${b.number}` }),
   ] : operator("Operations/ExamineBranch", "Check status", report(() => examine(tx, b.number, b.participant)), { "aria-label": `Check status of branch ${b.number} at ${b.participant}` }),
     operator("Operations/ResolveBranch", "Resolve…", async () => { if (await resolve(tx, b.number, b.participant)) refresh(); },
     { class: "danger-quiet", "aria-label": `Resolve branch ${b.number}` }),

@@ -1,7 +1,9 @@
 package tx
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -10,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"github.com/decree-tx/decree/cmd/internal/cli"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
@@ -104,11 +107,15 @@ func deliveryName(txid string, branch uint32) string { return fmt.Sprintf("%s/%d
 
 func parseDelivery(name string) (*decreev1.DeliveryRef, error) {
 	txid, number, _ := strings.Cut(name, "/")
+	number, version, versioned := strings.Cut(number, "@")
+	if versioned && version == "" {
+		return nil, cli.Usagef("invalid delivery %q: the version after @ is missing; decree delivery show prints it", name)
+	}
 	branch, err := strconv.ParseUint(number, 10, 32)
 	if err != nil {
 		return nil, cli.Usagef("invalid delivery %q: use TXID/BRANCH, as printed by decree delivery list", name)
 	}
-	return &decreev1.DeliveryRef{Txid: txid, Branch: uint32(branch)}, nil
+	return &decreev1.DeliveryRef{Txid: txid, Branch: uint32(branch), Version: version}, nil
 }
 
 func deliveryKind(d *decreev1.Delivery) string {
@@ -210,7 +217,7 @@ func deliveryShowCommand(env *cli.Env) *cobra.Command {
 			}
 			env.Out.Fields("delivery", deliveryName(d.GetTxid(), d.GetBranch()), "participant", d.GetParticipant(), "decision", deliveryKind(d),
 				"state", deliveryStateText(d.GetState()), "wait reason", d.GetWaitReason(), "attempts", attempts,
-				"next attempt", next, "last error", d.GetLastError())
+				"next attempt", next, "last error", d.GetLastError(), "version", d.GetVersion())
 			showRequest(env, found)
 			if advice := deliveryAdvice(d, cli.Escape(deliveryName(d.GetTxid(), d.GetBranch()))); advice != "" {
 				fmt.Fprintf(env.Stderr, "\n%s\n", advice)
@@ -261,20 +268,20 @@ func (b *bulkAction) selected(ctx context.Context, env *cli.Env, c *client.Clien
 		listed, err = b.list(ctx, env, c)
 	}
 	for _, d := range listed {
-		refs = append(refs, &decreev1.DeliveryRef{Txid: d.GetTxid(), Branch: d.GetBranch()})
+		refs = append(refs, &decreev1.DeliveryRef{Txid: d.GetTxid(), Branch: d.GetBranch(), Version: d.GetVersion()})
 	}
 	return refs, listed, err
 }
 
-// apply runs an action in batches and reports the result. It returns how many deliveries were skipped.
-func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) (skipped int, err error) {
+// apply runs an action in batches and reports the result. It returns the deliveries that were skipped.
+func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, action decreev1.DeliveryAction, refs []*decreev1.DeliveryRef, done string) (skipped []*decreev1.SkippedDelivery, err error) {
 	total := &decreev1.UpdateDeliveriesResponse{}
 	for batch := range slices.Chunk(refs, deliveryBatch) {
 		bounded, cancel := context.WithTimeout(client.Because(ctx, b.reason), env.Conn.Patience)
 		answer, err := b.update(bounded, c, action, batch)
 		cancel()
 		if err != nil {
-			return 0, fmt.Errorf("stopped after %d of %d deliveries: %w", total.GetUpdated(), len(refs), err)
+			return nil, fmt.Errorf("stopped after %d of %d deliveries: %w", total.GetUpdated(), len(refs), err)
 		}
 		total.Updated += answer.GetUpdated()
 		total.Skipped = append(total.Skipped, answer.GetSkipped()...)
@@ -284,7 +291,7 @@ func (b *bulkAction) apply(ctx context.Context, env *cli.Env, c *client.Client, 
 			env.Out.Linef("skipped %s: %s", deliveryName(s.GetTxid(), s.GetBranch()), s.GetError())
 		}
 	}
-	return len(total.GetSkipped()), env.ReportChange(total, "%s %d of %d deliveries", done, total.GetUpdated(), len(refs))
+	return total.GetSkipped(), env.ReportChange(total, "%s %d of %d deliveries", done, total.GetUpdated(), len(refs))
 }
 
 func (b *bulkAction) update(ctx context.Context, c *client.Client, action decreev1.DeliveryAction, batch []*decreev1.DeliveryRef) (*decreev1.UpdateDeliveriesResponse, error) {
@@ -362,7 +369,9 @@ An outcome that differs from the decision marks the transaction as damaged. The 
 and changes only the deliveries that it found before asking.
 
 To discard messages that cannot be delivered, use --as decided. Their transactions finish without
-damage, and later messages with the same keys are published.`
+damage, and later messages with the same keys are published.
+
+` + versionHelp
 
 var resolveActions = map[string]decreev1.DeliveryAction{
 	"decided":   decreev1.DeliveryAction_DELIVERY_ACTION_RESOLVE_AS_DECIDED,
@@ -392,13 +401,18 @@ func deliveryResolveCommand(env *cli.Env) *cobra.Command {
 				return err
 			}
 			if !yes && len(refs) > 0 {
-				summarizeDeliveries(env, listed)
+				if err := showSelected(ctx, env, c, refs, listed); err != nil {
+					return err
+				}
 				fmt.Fprintf(env.Stderr, "Resolving as %s stops delivery, discards the requests and cannot be undone.\n", as)
 				if err := env.Confirm(false, fmt.Sprintf("resolve %d", len(refs))); err != nil {
 					return err
 				}
 			}
-			_, err = b.apply(ctx, env, c, action, refs, "resolved")
+			skipped, err := b.apply(ctx, env, c, action, refs, "resolved")
+			if err == nil && slices.ContainsFunc(skipped, (*decreev1.SkippedDelivery).GetChanged) {
+				return errors.New("some deliveries have changed and were not resolved")
+			}
 			return err
 		}),
 	}
@@ -407,6 +421,44 @@ func deliveryResolveCommand(env *cli.Env) *cobra.Command {
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	_ = cmd.RegisterFlagCompletionFunc("as", cobra.FixedCompletions(slices.Sorted(maps.Keys(resolveActions)), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
+}
+
+const versionHelp = `decree keeps retrying while you check a delivery. Name it as TXID/BRANCH@VERSION, with the version
+that decree delivery show printed before your check. If it has changed since in a way that
+matters, the command skips it and exits with 1. Without a version, the command notices only the
+changes after its own start.`
+
+// showSelected describes deliveries before a confirmation. It gives each named one the version that it shows,
+// unless the operator has given one.
+func showSelected(ctx context.Context, env *cli.Env, c *client.Client, refs []*decreev1.DeliveryRef, listed []*decreev1.Delivery) error {
+	if listed != nil {
+		summarizeDeliveries(env, listed)
+		return nil
+	}
+	for _, ref := range refs {
+		found, err := pinVersion(ctx, env, c, ref)
+		if err != nil {
+			return err
+		}
+		if d := found.GetDelivery(); d != nil {
+			line := fmt.Sprintf("%s: %s to %s (%s) %s", deliveryName(d.GetTxid(), d.GetBranch()), deliveryKind(d), d.GetParticipant(), deliveryStateText(d.GetState()), d.GetLastError())
+			fmt.Fprintln(env.Stderr, cli.Escape(strings.TrimSpace(line)))
+		}
+	}
+	return nil
+}
+
+// pinVersion reads a delivery, and sets the version in ref if it has none. It returns nil if the branch has no
+// delivery or the server is too old, because the action that follows explains that better.
+func pinVersion(ctx context.Context, env *cli.Env, c *client.Client, ref *decreev1.DeliveryRef) (*decreev1.GetDeliveryResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, env.Conn.Patience)
+	defer cancel()
+	found, err := c.Delivery(ctx, ref.GetTxid(), ref.GetBranch())
+	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Code != codes.Unavailable && refusal.Code != codes.DeadlineExceeded && refusal.Code != codes.ResourceExhausted {
+		return nil, nil
+	}
+	ref.Version = cmp.Or(ref.GetVersion(), found.GetDelivery().GetVersion())
+	return found, err
 }
 
 // summarizeDeliveries counts deliveries by participant, decision and state, before a confirmation.

@@ -30,6 +30,8 @@ earlier attempt did take effect. This also works for a delivery that is still be
 A message or notification with the wait reason "database" stops waiting, so its receiver may be
 told about data that is not in the database. Messages cannot get a new key.
 
+` + versionHelp + `
+
 The command asks once and does not wait for the attempts; check the result with decree delivery
 list. It exits with 1 if it skipped a delivery, such as a database's branch or a resolved one.`
 
@@ -41,7 +43,7 @@ func deliveryResendCommand(env *cli.Env) *cobra.Command {
 		Short: "queue damaged or held-back deliveries again",
 		Long:  deliveryResendHelp,
 		Example: `  decree delivery resend --participant mail --state damaged --reason "not in the provider's log, ticket 4711"
-  decree delivery resend 0197c0de-.../1 --new-key --reason "the payment is still uncaptured"`,
+  decree delivery resend 0197c0de-.../1@0-0-2-0 --new-key --reason "the payment is still uncaptured"`,
 		RunE: env.WithClientNoTimeout(func(ctx context.Context, c *client.Client, args []string) error {
 			action, risk := decreev1.DeliveryAction_DELIVERY_ACTION_RESEND, "A service can act twice if it has no idempotency keys or has forgotten this one."
 			if newKey {
@@ -52,7 +54,9 @@ func deliveryResendCommand(env *cli.Env) *cobra.Command {
 				return err
 			}
 			if !yes && len(refs) > 0 {
-				summarizeDeliveries(env, listed)
+				if err := showSelected(ctx, env, c, refs, listed); err != nil {
+					return err
+				}
 				fmt.Fprintln(env.Stderr, risk)
 				if !newKey && (listed == nil || slices.ContainsFunc(listed, waitsForDatabase)) {
 					fmt.Fprintln(env.Stderr, "A message or notification that waits for a database is sent even if its data is not there.")
@@ -67,8 +71,8 @@ func deliveryResendCommand(env *cli.Env) *cobra.Command {
 				return errors.New("nothing was resent, because a node runs a version of decree that cannot resend deliveries; upgrade all nodes first")
 			case errors.Is(err, client.ErrOutcomeUnknown):
 				env.Advice = "some deliveries may have been queued; check with decree delivery list before you resend them again"
-			case err == nil && skipped > 0:
-				return fmt.Errorf("%d of %d deliveries were skipped", skipped, len(refs))
+			case err == nil && len(skipped) > 0:
+				return fmt.Errorf("%d of %d deliveries were skipped", len(skipped), len(refs))
 			}
 			return err
 		}),

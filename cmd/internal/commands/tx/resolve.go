@@ -92,6 +92,11 @@ func (w resolution) outcome() (client.Outcome, error) {
 // resolve shows the evidence, asks, and resolves. The user's patience bounds each call to
 // the cluster, and not the person's answer.
 func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w resolution, as client.Outcome) error {
+	ref := &decreev1.DeliveryRef{Txid: txid, Branch: w.branch}
+	delivery, err := pinVersion(ctx, env, c, ref) // first, so that the evidence is at least as recent
+	if err != nil {
+		return err
+	}
 	bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
 	found, err := c.ExamineBranch(bounded, txid, w.branch)
 	cancel()
@@ -105,11 +110,7 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 	asks := as != client.Undecided && !w.yes
 	if !env.Out.IsJSON() {
 		showBranch(env, found, branch)
-		bounded, cancel := context.WithTimeout(ctx, env.Conn.Patience)
-		if d, err := c.Delivery(bounded, txid, w.branch); err == nil { // an undecided transaction or an older server has none
-			showRequest(env, d)
-		}
-		cancel()
+		showRequest(env, delivery)
 		if as != client.Undecided {
 			showConsequence(env, found, branch, as)
 		} else if found.GetTransaction().GetDecided() != nil && branch.GetReceipt() != decreev1.Receipt_RECEIPT_DONE && branch.GetResolved() == 0 {
@@ -131,7 +132,7 @@ func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w
 	}
 	bounded, cancel = context.WithTimeout(ctx, env.Conn.Patience)
 	defer cancel()
-	tx, err := c.ResolveBranch(bounded, txid, w.branch, as, w.reason)
+	tx, err := c.ResolveDelivery(bounded, ref, as, w.reason)
 	if err != nil {
 		return err
 	}

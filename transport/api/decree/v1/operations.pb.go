@@ -231,8 +231,11 @@ type Delivery struct {
 	// of more than 200 bytes is cut and ends in "...". ordering_key_count counts all keys.
 	OrderingKeys     []string `protobuf:"bytes,13,rep,name=ordering_keys,json=orderingKeys,proto3" json:"ordering_keys,omitempty"`
 	OrderingKeyCount uint32   `protobuf:"varint,14,opt,name=ordering_key_count,json=orderingKeyCount,proto3" json:"ordering_key_count,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// An opaque value that changes when the delivery ends or is resent, and when a request to a
+	// service may have taken effect. Pass it to UpdateDeliveries or ResolveBranch.
+	Version       string `protobuf:"bytes,15,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Delivery) Reset() {
@@ -361,6 +364,13 @@ func (x *Delivery) GetOrderingKeyCount() uint32 {
 		return x.OrderingKeyCount
 	}
 	return 0
+}
+
+func (x *Delivery) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
 }
 
 type ListDeliveriesRequest struct {
@@ -610,9 +620,13 @@ func (x *GetDeliveryResponse) GetPayload() []byte {
 
 // DeliveryRef names the delivery to one branch.
 type DeliveryRef struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Txid          string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
-	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"` // starts at 1
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Txid   string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
+	Branch uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"` // starts at 1
+	// The Delivery.version that the caller saw. A resend or a resolution skips the delivery if it
+	// has changed in a way that matters to the action. The default is the version when the call
+	// arrives. Retries and redirects ignore it.
+	Version       string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -659,6 +673,13 @@ func (x *DeliveryRef) GetBranch() uint32 {
 		return x.Branch
 	}
 	return 0
+}
+
+func (x *DeliveryRef) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
 }
 
 type UpdateDeliveriesRequest struct {
@@ -797,6 +818,7 @@ type SkippedDelivery struct {
 	Txid          string                 `protobuf:"bytes,1,opt,name=txid,proto3" json:"txid,omitempty"`
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
 	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	Changed       bool                   `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"` // its version has changed, or an attempt is in progress
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -850,6 +872,13 @@ func (x *SkippedDelivery) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *SkippedDelivery) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
 }
 
 type ExamineBranchRequest struct {
@@ -971,7 +1000,9 @@ type ResolveBranchRequest struct {
 	As     Outcome                `protobuf:"varint,3,opt,name=as,proto3,enum=decree.v1.Outcome" json:"as,omitempty"` // the actual outcome of the branch
 	// How the operator determined the outcome, for the audit trail. Required; at most 512
 	// bytes.
-	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// As DeliveryRef.version. The call fails with BRANCH_CHANGED if the delivery has changed.
+	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1030,6 +1061,13 @@ func (x *ResolveBranchRequest) GetAs() Outcome {
 func (x *ResolveBranchRequest) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *ResolveBranchRequest) GetVersion() string {
+	if x != nil {
+		return x.Version
 	}
 	return ""
 }
@@ -1314,7 +1352,7 @@ var File_decree_v1_operations_proto protoreflect.FileDescriptor
 
 const file_decree_v1_operations_proto_rawDesc = "" +
 	"\n" +
-	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8e\x04\n" +
+	"\x1adecree/v1/operations.proto\x12\tdecree.v1\x1a\x1cdecree/v1/transactions.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x04\n" +
 	"\bDelivery\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12 \n" +
@@ -1334,7 +1372,8 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"resendable\x12\x10\n" +
 	"\x03key\x18\f \x01(\tR\x03key\x12#\n" +
 	"\rordering_keys\x18\r \x03(\tR\forderingKeys\x12,\n" +
-	"\x12ordering_key_count\x18\x0e \x01(\rR\x10orderingKeyCount\"\xcc\x01\n" +
+	"\x12ordering_key_count\x18\x0e \x01(\rR\x10orderingKeyCount\x12\x18\n" +
+	"\aversion\x18\x0f \x01(\tR\aversion\"\xcc\x01\n" +
 	"\x15ListDeliveriesRequest\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.decree.v1.DeliveryStateR\x05state\x12%\n" +
@@ -1353,10 +1392,11 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"\x13GetDeliveryResponse\x12/\n" +
 	"\bdelivery\x18\x01 \x01(\v2\x13.decree.v1.DeliveryR\bdelivery\x12\x18\n" +
 	"\arequest\x18\x02 \x01(\tR\arequest\x12\x18\n" +
-	"\apayload\x18\x03 \x01(\fR\apayload\"9\n" +
+	"\apayload\x18\x03 \x01(\fR\apayload\"S\n" +
 	"\vDeliveryRef\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
-	"\x06branch\x18\x02 \x01(\rR\x06branch\"\xc0\x01\n" +
+	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\"\xc0\x01\n" +
 	"\x17UpdateDeliveriesRequest\x126\n" +
 	"\n" +
 	"deliveries\x18\x01 \x03(\v2\x16.decree.v1.DeliveryRefR\n" +
@@ -1367,23 +1407,25 @@ const file_decree_v1_operations_proto_rawDesc = "" +
 	"\x02to\x18\x05 \x01(\tR\x02to\"j\n" +
 	"\x18UpdateDeliveriesResponse\x12\x18\n" +
 	"\aupdated\x18\x01 \x01(\rR\aupdated\x124\n" +
-	"\askipped\x18\x02 \x03(\v2\x1a.decree.v1.SkippedDeliveryR\askipped\"S\n" +
+	"\askipped\x18\x02 \x03(\v2\x1a.decree.v1.SkippedDeliveryR\askipped\"m\n" +
 	"\x0fSkippedDelivery\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"B\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x18\n" +
+	"\achanged\x18\x04 \x01(\bR\achanged\"B\n" +
 	"\x14ExamineBranchRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\"\x92\x01\n" +
 	"\x15ExamineBranchResponse\x128\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\x12)\n" +
 	"\x04fate\x18\x02 \x01(\x0e2\x15.decree.v1.BranchFateR\x04fate\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"~\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x98\x01\n" +
 	"\x14ResolveBranchRequest\x12\x12\n" +
 	"\x04txid\x18\x01 \x01(\tR\x04txid\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\"\n" +
 	"\x02as\x18\x03 \x01(\x0e2\x12.decree.v1.OutcomeR\x02as\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"Q\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\"Q\n" +
 	"\x15ResolveBranchResponse\x128\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x16.decree.v1.TransactionR\vtransaction\"]\n" +
 	"\x10ListAuditRequest\x12\x14\n" +

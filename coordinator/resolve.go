@@ -1,0 +1,63 @@
+package coordinator
+
+import (
+	"context"
+
+	"github.com/decree-tx/decree/coordinator/internal/delivery"
+	"github.com/decree-tx/decree/fsm/txn"
+)
+
+// resolve proposes a txn.Resolve, or a command that wraps one, if its precondition holds.
+func (t *term) resolve(ctx context.Context, command txn.Command) (*txn.Transaction, error) {
+	c, _ := command.(txn.Resolve)
+	if outer, ok := command.(interface{ Wrapped() any }); ok {
+		c, _ = outer.Wrapped().(txn.Resolve)
+	}
+	id := BranchID{c.ID, c.Branch}
+	tx, err := t.decidedBranch(id)
+	if err != nil {
+		return t.propose(ctx, command) // The state machine rejects it, and records that in the audit trail.
+	}
+	seen := t.seenVersion(ctx, tx, id.Branch)
+	var answers <-chan commandResult
+	err = betweenAttempts(ctx, func() error {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if err := t.checkResolve(id, seen); err != nil {
+			return err
+		}
+		if err := t.reserveCommand(command); err != nil {
+			return err
+		}
+		answers = t.writeCommand(command)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return t.awaitCommand(ctx, answers)
+}
+
+// checkResolve checks the precondition of a Resolve. mu is held.
+//
+// It must stay possible to give up on a participant that is gone, although decree calls it all the time. So a call
+// in flight delays the command only at a service that is up, and further attempts in doubt do not matter once the
+// operator has seen one.
+func (t *term) checkResolve(id BranchID, seen DeliveryVersion) error {
+	tx, err := t.decidedBranch(id)
+	if err != nil {
+		return err
+	}
+	b := tx.Branches[id.Branch-1]
+	if b.Resolved != txn.Undecided || b.Receipt == txn.Done {
+		return nil // The command is a repeat, or the state machine rejects it.
+	}
+	if b.Owed() && t.decidedDrive(id.ID) != nil {
+		q := t.queue(b.Participant)
+		reason := q.deliveryStatus(id.ID).Reason // empty while the receipt is being logged
+		if reason == "" || reason == delivery.Response && q.callsService() && q.deliveries.Stats().Failures < delivery.DownAfter {
+			return errAttempting
+		}
+	}
+	return seen.check(t.currentVersion(tx, id.Branch), seen.attempts.count == 0)
+}
