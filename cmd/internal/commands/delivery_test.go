@@ -4,7 +4,9 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/decree-tx/decree/participants/participanttest/poll"
@@ -57,5 +59,71 @@ func TestFailingDeliveriesAreReadAndResolvedWithOneConfirmation(t *testing.T) {
 		if got := decree(step.stdin, step.args...); !strings.Contains(got, step.want) {
 			t.Errorf("decree %s does not say %q:\n%s", strings.Join(step.args, " "), step.want, got)
 		}
+	}
+}
+
+// slowOperator calls meanwhile while the command waits for a confirmation, and then types the answer.
+type slowOperator struct {
+	meanwhile func()
+	answer    string
+}
+
+func (o slowOperator) Read(p []byte) (int, error) {
+	o.meanwhile()
+	return copy(p, o.answer+"\n"), io.EOF
+}
+
+func TestActionFailsAfterAnAttemptThatTheOperatorHasNotSeen(t *testing.T) {
+	var timesOutOnce atomic.Bool
+	payouts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if timesOutOnce.Swap(false) {
+			w.WriteHeader(http.StatusGatewayTimeout)
+		} else {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	defer payouts.Close()
+	node := newLone(t)
+	node.startAndLead(t)
+	decree := func(stdin io.Reader, line string) (exit int, output string) {
+		var stdout, stderr strings.Builder
+		exit = Run(t.Context(), append(strings.Fields(line), "--endpoints", node.grpc), stdin, &stdout, &stderr)
+		return exit, stdout.String() + stderr.String()
+	}
+	find := func(line, pattern string) (found string) {
+		poll.Until(t, "decree "+line+" to print "+pattern, func() bool {
+			_, output := decree(strings.NewReader(""), line)
+			if m := regexp.MustCompile(pattern).FindStringSubmatch(output); m != nil {
+				found = m[1]
+			}
+			return found != ""
+		})
+		return found
+	}
+	find(`participant put payouts --driver service --config {"url":"`+payouts.URL+`","keeps_keys":"24h","commit":{"post":"/pay"}}`, `(payouts)`)
+	for _, c := range []struct{ line, answer string }{
+		{"delivery resend TXID/1 --new-key", "resend 1"},
+		{"delivery resend --all --new-key", "resend 1"},
+		{"delivery resend TXID/1@VERSION --new-key --yes", ""},
+		{"delivery resolve TXID/1 --as aborted --reason unpaid", "resolve 1"},
+		{"tx resolve TXID --branch 1 --as aborted --reason unpaid", "SUFFIX"},
+	} {
+		decree(strings.NewReader(""), "tx submit --branch payouts={}")
+		txid := find("delivery list -q", `(\S+)/1`)
+		version := func() string { return find("delivery show "+txid+"/1", `version:? +(\S+)`) }
+		seen := version()
+		timeOut := func() {
+			timesOutOnce.Store(true)
+			find("delivery retry "+txid+"/1", `(1 of 1)`)
+			poll.Until(t, "a new version", func() bool { return version() != seen })
+		}
+		if c.answer == "" {
+			timeOut()
+		}
+		fill := strings.NewReplacer("TXID", txid, "VERSION", seen, "SUFFIX", txid[len(txid)-6:]).Replace
+		if exit, output := decree(slowOperator{timeOut, fill(c.answer)}, fill(c.line)); exit != 1 || !strings.Contains(output, "you have not seen") {
+			t.Fatalf("decree %s exited with %d:\n%s", c.line, exit, output)
+		}
+		find("delivery resolve "+txid+"/1@"+version()+" --as decided --reason paid --yes", `(1 of 1)`)
 	}
 }
