@@ -14,6 +14,7 @@
 //
 // Everything else is an optional operation, which decree uses if it is implemented. On the Driver:
 //   - [Prober] or [WarningProber] checks the resource when it is registered.
+//   - [LocalChecker] reports a secret or file that a node lacks, before that node becomes the leader.
 //   - [PayloadChecker] rejects an invalid payload when it is submitted.
 //   - [SQLDriver] returns the statements with which an application runs a branch on its own connection.
 //

@@ -81,6 +81,19 @@ func (r References) TLS(p PEM) (*tls.Config, error) {
 	return cfg, nil
 }
 
+// CheckLocal returns an error unless this node can resolve every reference in a driver's configuration, and
+// can build TLS settings from r.
+func (r References) CheckLocal(config any) error {
+	if err := participants.CheckReferences(config); err != nil {
+		return err
+	}
+	pem, err := r.Resolve()
+	if err == nil {
+		_, err = r.TLS(pem)
+	}
+	return err
+}
+
 // ExplainTLS adds what to check to the error of a failed TLS handshake. It returns any other error,
 // and nil, unchanged.
 func ExplainTLS(err error) error {
