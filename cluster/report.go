@@ -1,24 +1,41 @@
 package cluster
 
-import "context"
+import (
+	"context"
+	"slices"
+)
 
 // Report is what a node tells the other members about its configuration and health. It is sent as JSON with
 // every response to an info request, so it must be small and cheap to build. Releases up to 0.4.0 send none.
 type Report struct {
 	Settings  map[string]string `json:"settings,omitempty"`   // Config.Settings
 	SelfCheck *SelfCheck        `json:"self_check,omitempty"` // Config.SelfCheck
+	Applied   uint64            `json:"applied,omitempty"`    // the last entry that its state machine has applied
 }
 
-// SelfCheck lists what a node lacks although it is running. Each field is empty if the check passed.
+// SelfCheck lists what a node lacks although it is running. This package only carries it to the other members.
 type SelfCheck struct {
-	CannotLead    string `json:"cannot_lead,omitempty"`    // why transactions would fail if the node became the leader
-	CannotRestart string `json:"cannot_restart,omitempty"` // why the node would not start again
+	CannotLead    *Fault `json:"cannot_lead,omitempty"`    // why transactions would fail if it became the leader
+	CannotRestart *Fault `json:"cannot_restart,omitempty"` // why it would not start again
+	// Revision is that of the newest participant registration that was checked.
+	Revision uint64 `json:"revision,omitempty"`
+	// Unreachable has the error for each member, by ID, that did not respond to this node's last request.
+	Unreachable map[string]string `json:"unreachable,omitempty"`
+}
+
+// Fault is the reason why a check has failed.
+type Fault struct {
+	Cause  int32  `json:"cause"` // a decree.v1.HealthCause
+	Detail string `json:"detail"`
 }
 
 func (n *Node) report() *Report {
 	r := &Report{Settings: n.cfg.Settings}
 	if n.cfg.SelfCheck != nil {
 		r.SelfCheck = n.cfg.SelfCheck()
+	}
+	if started := n.startedRaft(); started != nil {
+		r.Applied = n.fsm.applied(started)
 	}
 	return r
 }
@@ -28,20 +45,29 @@ type MemberReport struct {
 	Member
 	Report *Report // nil if the member did not respond, or is too old to send one
 	Err    error   // why the member did not respond
+
+	// Older releases send these fields too.
+	Follows     string // the ID of the leader that it knows, which may be its own; empty if it knows none
+	CommitIndex uint64
+	LastIndex   uint64
+	DiskLow     bool
 }
 
 // Reports asks every member, including this node, for its report. It takes at most five seconds.
 func (n *Node) Reports(ctx context.Context) []MemberReport {
-	members := n.Status().Members
-	replies := n.askAll(ctx, n.others(members))
+	own := n.describe(infoRequest{}) // first, so that a leader's commit index is not newer than the replies
+	replies := n.askAll(ctx, n.others(own.Members))
 	var reports []MemberReport
-	for _, m := range members {
+	for i, m := range own.Members {
 		if m.ID == n.cfg.ID {
-			reports = append(reports, MemberReport{Member: m, Report: n.report()})
-			continue
+			replies = slices.Insert(replies, i, reply{info: own})
 		}
-		reports = append(reports, MemberReport{Member: m, Report: replies[0].info.Report, Err: replies[0].err})
-		replies = replies[1:]
+		r := MemberReport{Member: m, Err: replies[i].err}
+		if a := replies[i].info; r.Err == nil {
+			leader, _ := find(a.Members, func(m Member) bool { return m.Leader })
+			r.Report, r.Follows, r.CommitIndex, r.LastIndex, r.DiskLow = a.Report, leader.ID, a.CommitIndex, a.LastIndex, a.DiskLow
+		}
+		reports = append(reports, r)
 	}
 	return reports
 }

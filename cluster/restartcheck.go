@@ -1,11 +1,5 @@
 package cluster
 
-import (
-	"fmt"
-
-	"github.com/decree-tx/decree/cluster/internal/storage"
-)
-
 // fileChecker is a [Store] or a [History] that can check its files while it is in use.
 type fileChecker interface{ CheckFiles() error }
 
@@ -22,8 +16,5 @@ func (n *Node) CheckFiles() error {
 	if history, ok := n.cfg.History.(fileChecker); ok && err == nil {
 		err = history.CheckFiles()
 	}
-	if err != nil {
-		return fmt.Errorf(`%w; keep the node running, take a backup with "decree snapshot save", and then %s`, err, storage.ReplaceNodeAdvice)
-	}
-	return nil
+	return err
 }

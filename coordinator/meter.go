@@ -200,6 +200,8 @@ type Load struct {
 	// They are set only while nearly all fail.
 	RecentFailures, RecentTransactions int
 	RecentError                        string
+	// RecentRefused means that those failures are mostly final no votes.
+	RecentRefused bool
 }
 
 // Down reports whether the participant counts as down, in which case it gets one delivery at a time.
@@ -225,7 +227,7 @@ func (c *Coordinator) Loads() []Load {
 			Orphans: scan.orphans, Scanned: t.clock.ClusterTime(scan.at), LeftPrepared: scan.left.count, LeftExample: scan.left.example,
 		}
 		if l.RecentFailures, l.RecentTransactions = q.recent.failing(time.Now()); l.RecentFailures > 0 {
-			l.RecentError = q.recent.lastError
+			l.RecentError, l.RecentRefused = q.recent.lastError, q.recent.mostlyRefused(l.RecentTransactions)
 		}
 		loads = append(loads, l)
 	}

@@ -27,7 +27,8 @@ type recentResult uint8
 
 const (
 	recentSuccess    recentResult = iota
-	recentRefusal                 // it voted no
+	recentRefusal                 // it voted no, and a retry would not help
+	recentConflict                // it voted no because of a lock or a conflict
 	recentUnanswered              // its prepare failed or timed out
 )
 
@@ -81,6 +82,18 @@ func (r *recentResults) failing(now time.Time) (failed, of int) {
 	}
 }
 
+// mostlyRefused reports whether final no votes account for the latest n results. A run of unanswered prepares
+// is a fault regardless of what came before it.
+func (r *recentResults) mostlyRefused(n int) bool {
+	refusals := 0
+	for _, result := range r.results[:n] {
+		if result == recentRefusal {
+			refusals++
+		}
+	}
+	return 2*refusals > n && slices.Min(r.results[:failingAfter]) != recentUnanswered
+}
+
 // noteResults records a decided transaction's result at each participant. It records nothing for a
 // participant whose prepare was not sent, or was canceled because another one failed. mu is held.
 func (d *drive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSummary) {
@@ -94,6 +107,8 @@ func (d *drive) noteResults(tx *txn.Transaction, branches []timeline.PrepareSumm
 		q := d.t.queues[tx.Branches[i].Participant]
 		switch {
 		case q == nil, why.Deadlock():
+		case why.Branch == i+1 && why.Code == txn.ReasonVote && why.Retry:
+			q.recent.addFailure(recentConflict, why.Detail, time.Now())
 		case why.Branch == i+1 && why.Code == txn.ReasonVote:
 			q.recent.addFailure(recentRefusal, why.Detail, time.Now())
 		case why.Branch == i+1 && why.Code == txn.ReasonUnavailable,

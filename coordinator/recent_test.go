@@ -9,18 +9,22 @@ import (
 func TestRecentResultsReportNearlyAllFailing(t *testing.T) {
 	healthy := strings.Repeat(".", 30)
 	for _, c := range []struct {
-		name, results string // oldest first: "." is a success, "n" a no vote and "t" a timeout
+		name, results string // oldest first: "." is a success, "n" a no vote, "c" a conflict and "t" a timeout
 		apart, idle   time.Duration
 		failed, of    int
+		refused       bool
 	}{
 		{name: "no transactions"},
 		{name: "one declined payment", results: "n"},
 		{name: "a healthy mix", results: "n.nn.t.n..nnn.n.nn.nnnnnn"},
 		{name: "the first few are declined", results: "nnnnnnnnn"},
-		{name: "every one is refused", results: "nnnnnnnnnn", failed: 10, of: 10},
+		{name: "every one is refused", results: "nnnnnnnnnn", failed: 10, of: 10, refused: true},
 		{name: "the first few time out", results: "ttttt", failed: 5, of: 5},
 		{name: "timeouts begin", results: healthy + "ttttt", failed: 5, of: 5},
-		{name: "refusals begin", results: healthy + "nnnnnnnnnn", failed: 10, of: 10},
+		{name: "refusals begin", results: healthy + "nnnnnnnnnn", failed: 10, of: 10, refused: true},
+		{name: "one conflict among refusals", results: "nnnnnnnnnnc", failed: 11, of: 11, refused: true},
+		{name: "every one conflicts", results: "cccccccccc", failed: 10, of: 10},
+		{name: "timeouts follow refusals", results: "nnnnnnnnnnttttt", failed: 15, of: 15},
 		{name: "a few get through", results: "tttttttt.tttttttt.tt", failed: 18, of: 20},
 		{name: "recovered", results: strings.Repeat("t", 30) + ".."},
 		{name: "traffic has stopped", results: "ttttt", idle: 2 * time.Minute},
@@ -30,7 +34,7 @@ func TestRecentResultsReportNearlyAllFailing(t *testing.T) {
 		now := time.Unix(1e9, 0)
 		for _, letter := range c.results {
 			now = now.Add(c.apart)
-			if result := recentResult(strings.IndexRune(".nt", letter)); result == recentSuccess {
+			if result := recentResult(strings.IndexRune(".nct", letter)); result == recentSuccess {
 				r.add(result)
 			} else {
 				r.addFailure(result, "", now)
@@ -38,6 +42,9 @@ func TestRecentResultsReportNearlyAllFailing(t *testing.T) {
 		}
 		if failed, of := r.failing(now.Add(c.idle)); failed != c.failed || of != c.of {
 			t.Errorf("%s: %d of %d, want %d of %d", c.name, failed, of, c.failed, c.of)
+		}
+		if got := r.mostlyRefused(c.of); got != c.refused {
+			t.Errorf("%s: mostlyRefused = %t", c.name, got)
 		}
 	}
 }

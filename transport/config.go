@@ -15,6 +15,7 @@ import (
 	"github.com/decree-tx/decree/fsm/group"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
 // Coordinator is what the server needs of *coordinator.Coordinator; that one's
@@ -97,6 +98,9 @@ type Config struct {
 	Version string // of the binary, shown by Cluster.Status
 	// Pulse returns what this node decided in the last seconds; the default knows nothing.
 	Pulse func() Pulse
+	// Health, if set, returns this node's assessment of the members. It must not block, and must return a new
+	// message each time.
+	Health func() *decreev1.Health
 	// Page, where set, serves "GET /" and what is below /ui/: the page for people, which
 	// reads the API as any client does.
 	Page http.Handler

@@ -274,7 +274,7 @@ func TestAccessFileThatCannotBeReloadedIsATrouble(t *testing.T) {
 		if err := c.access.Reload(); (err != nil) != tt.want {
 			t.Fatalf("%s: %v", tt.content, err)
 		}
-		found := (&live{Server: leader.Server}).troubles([]*decreev1.View{{Status: leader.status()}}, time.Now())
+		found := (&live{Server: leader.Server}).summarize([]*decreev1.View{{Status: leader.status()}}, time.Now()).GetTroubles()
 		if got := slices.ContainsFunc(found, func(t *decreev1.Trouble) bool { return t.GetKind() == "access-file" }); got != tt.want {
 			t.Errorf("%s: got %v", tt.content, found)
 		}

@@ -109,6 +109,7 @@ func loadMessages(loads []coordinator.Load) []*decreev1.Load {
 			LastError: clean(l.LastError), FailingSince: timeMessage(l.FailingSince),
 			Stalled: number(l.Stalled), SetAside: number(l.SetAside), SetAsideError: clean(l.SetAsideError),
 			RecentFailures: number(l.RecentFailures), RecentTransactions: number(l.RecentTransactions), RecentError: clean(l.RecentError),
+			RecentRefused: l.RecentRefused,
 		})
 	}
 	return all
@@ -129,8 +130,7 @@ func (s *live) WatchCluster(req *decreev1.WatchClusterRequest, stream grpc.Serve
 	defer pace.Stop()
 	var cursor int
 	for first := true; ; first = false {
-		views := s.clusterViews(stream.Context())
-		update := &decreev1.WatchClusterResponse{Views: views, Troubles: s.troubles(views, time.Now())}
+		update := s.summarize(s.clusterViews(stream.Context()), time.Now())
 		if req.GetHistory() {
 			update.History, cursor = s.history.after(cursor)
 			if first {

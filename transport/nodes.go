@@ -28,10 +28,27 @@ func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decre
 			f.Message = "" // every role may call Status, and the message can be about another client's request
 		}
 	}
+	if s.guard != nil && !watchmen.has(callerOf(ctx).Role) {
+		redactHealth(answer.GetHealth())
+	}
 	if req.GetCaller() && s.guard != nil {
 		answer.Caller = callerMessage(callerOf(ctx))
 	}
 	return answer, nil
+}
+
+// redactHealth removes the text that can name files, networks and other clients' participants.
+func redactHealth(h *decreev1.Health) {
+	for _, m := range h.GetMembers() {
+		for _, check := range []*decreev1.HealthCheck{m.GetReplicating(), m.GetCanLead(), m.GetCanRestart()} {
+			if check != nil {
+				check.Detail = ""
+			}
+		}
+	}
+	for _, d := range h.GetDifferentSettings() {
+		d.Values = nil
+	}
 }
 
 // callerMessage lists the methods of decree's API that an identity's role may call.
@@ -77,6 +94,9 @@ func (s *Server) status() *decreev1.StatusResponse {
 		FailingRequests:  s.FailingRequests(),
 		Restoration:      s.restoration(now),
 		AccessFileStale:  s.cfg.Security.Access.Stale(),
+	}
+	if s.cfg.Health != nil {
+		answer.Health = s.cfg.Health()
 	}
 	for _, n := range st.Members {
 		answer.Nodes = append(answer.Nodes, &decreev1.Node{

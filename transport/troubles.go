@@ -19,9 +19,9 @@ const (
 	troublesTold = 20
 )
 
-// troubles are what a person has to see to, the worst first, as far as the views of the nodes
-// and this node's own state tell. Nobody is asked.
-func (s *live) troubles(views []*decreev1.View, now time.Time) (told []*decreev1.Trouble) {
+// summarize derives the cluster's health and its troubles, the worst first, from the views of the nodes and
+// this node's own state. It sends no requests.
+func (s *live) summarize(views []*decreev1.View, now time.Time) *decreev1.WatchClusterResponse {
 	best := views[0]
 	for _, v := range views {
 		if v.GetLeading() {
@@ -39,10 +39,13 @@ func (s *live) troubles(views []*decreev1.View, now time.Time) (told []*decreev1
 		found = append(clients, found...)
 	}
 	found = append(found, troubles.AccessFiles(statuses)...)
+	health := troubles.BestHealth(best.GetStatus(), statuses)
+	found = append(found, troubles.Health(health, found)...)
+	update := &decreev1.WatchClusterResponse{Views: views, Health: health, Tolerance: troubles.Tolerance(best.GetStatus(), health), Notes: troubles.Notes(health, best.GetLoads())}
 	for _, t := range found[:min(len(found), troublesTold)] {
-		told = append(told, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
+		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
 	}
-	return told
+	return update
 }
 
 func nodeTroubles(best *decreev1.StatusResponse, views []*decreev1.View, now time.Time) (found []troubles.Trouble) {
@@ -135,7 +138,7 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		}
 	}
 	for _, l := range loads {
-		if name := l.GetParticipant(); l.GetRecentFailures() > 0 && !told[name] && !locked[name] {
+		if name := l.GetParticipant(); l.GetRecentFailures() > 0 && !troubles.Declining(l) && !told[name] && !locked[name] {
 			found = append(found, troubles.Failing(l))
 		}
 		found = append(found, troubles.Database(l, told[l.GetParticipant()])...)

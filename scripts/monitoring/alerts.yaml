@@ -21,13 +21,25 @@ groups:
           description: "A node is down, or its operator address is unreachable. The cluster keeps working as long as a majority is running."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreenodedown
       - alert: DecreeQuorumAtRisk
-        expr: 'sum by (job, cluster) (decree_leader_known) <= floor(max by (job, cluster) (decree_voters) / 2) + 1 and max by (job, cluster) (decree_voters) > 2'
+        # The second condition also works for nodes that are too old to report a tolerance.
+        expr: >-
+          max by (job, cluster) (decree_failure_tolerance) == 0 and max by (job, cluster) (decree_voters) > 1
+          or sum by (job, cluster) (decree_leader_known) <= floor(max by (job, cluster) (decree_voters) / 2) + 1 and max by (job, cluster) (decree_voters) > 2
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster will stop if one more node fails"
-          description: "Only a bare majority of the voters is running and follows a leader."
+          summary: "The cluster may stop if one more node fails"
+          description: "The cluster has no node to spare: a node is down or not replicating, could not lead or restart, or there are only two voters. Run `decree status`."
           runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreequorumatrisk
+      - alert: DecreeNodeCheckFailed
+        # A node that is cut off reports all the others, so only those that know a leader count.
+        expr: 'max by (job, cluster, member, check) (decree_member_check_failed and on (job, cluster, instance) decree_leader_known == 1) == 1'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} fails the check {{ $labels.check }}"
+          description: "A node is not replicating, could not work as the leader, or could not restart. Run `decree status` for the reason, and do not restart any node before then."
+          runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreenodecheckfailed
       - alert: DecreeDamage
         expr: 'max by (job, cluster) (decree_damaged_transactions) > 0'
         labels: {severity: critical}

@@ -113,8 +113,8 @@ tests:
         exp_alerts:
           - exp_labels: {"job": "decree", "severity": "critical"}
             exp_annotations:
-              summary: "The cluster will stop if one more node fails"
-              description: "Only a bare majority of the voters is running and follows a leader."
+              summary: "The cluster may stop if one more node fails"
+              description: "The cluster has no node to spare: a node is down or not replicating, could not lead or restart, or there are only two voters. Run `decree status`."
               runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreequorumatrisk
   - name: DecreeQuorumAtRisk is quiet
     interval: 1m
@@ -129,6 +129,57 @@ tests:
       - eval_time: 10m
         alertname: DecreeQuorumAtRisk
         exp_alerts: []
+  - name: DecreeQuorumAtRisk follows the failure tolerance
+    interval: 1m
+    input_series:
+      - {series: 'decree_voters{job="decree", cluster="lacks-secret", instance="n1"}', values: '3x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="lacks-secret", instance="n1"}', values: '0x20'}
+      - {series: 'decree_voters{job="decree", cluster="two-voters", instance="n1"}', values: '2x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="two-voters", instance="n1"}', values: '0x20'}
+      - {series: 'decree_voters{job="decree", cluster="single", instance="n1"}', values: '1x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="single", instance="n1"}', values: '0x20'}
+      - {series: 'decree_voters{job="decree", cluster="restarted", instance="n1"}', values: '3x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="restarted", instance="n1"}', values: '1x7 0x3 1x9'}
+      - {series: 'decree_voters{job="decree", cluster="one-cut-off", instance="n1"}', values: '5x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="one-cut-off", instance="n1"}', values: '1x20'}
+      - {series: 'decree_failure_tolerance{job="decree", cluster="one-cut-off", instance="n2"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DecreeQuorumAtRisk
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: DecreeQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {"job": "decree", "cluster": "lacks-secret", "severity": "critical"}
+            exp_annotations:
+              summary: "The cluster may stop if one more node fails"
+              description: "The cluster has no node to spare: a node is down or not replicating, could not lead or restart, or there are only two voters. Run `decree status`."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreequorumatrisk
+          - exp_labels: {"job": "decree", "cluster": "two-voters", "severity": "critical"}
+            exp_annotations:
+              summary: "The cluster may stop if one more node fails"
+              description: "The cluster has no node to spare: a node is down or not replicating, could not lead or restart, or there are only two voters. Run `decree status`."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreequorumatrisk
+  - name: DecreeNodeCheckFailed names only the node that is cut off
+    interval: 1m
+    input_series:
+      - {series: 'decree_leader_known{job="decree", instance="n1"}', values: '1x20'}
+      - {series: 'decree_leader_known{job="decree", instance="n2"}', values: '0x20'}
+      - {series: 'decree_member_check_failed{job="decree", instance="n1", member="n1", check="replicating"}', values: '0x20'}
+      - {series: 'decree_member_check_failed{job="decree", instance="n1", member="n2", check="replicating"}', values: '1x20'}
+      - {series: 'decree_member_check_failed{job="decree", instance="n2", member="n1", check="replicating"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DecreeNodeCheckFailed
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: DecreeNodeCheckFailed
+        exp_alerts:
+          - exp_labels: {"job": "decree", "member": "n2", "check": "replicating", "severity": "warning"}
+            exp_annotations:
+              summary: "Node n2 fails the check replicating"
+              description: "A node is not replicating, could not work as the leader, or could not restart. Run `decree status` for the reason, and do not restart any node before then."
+              runbook_url: https://github.com/decree-tx/decree/blob/main/docs/operate/runbooks.md#decreenodecheckfailed
   - name: DecreeDamage fires
     interval: 1m
     input_series:

@@ -16,6 +16,18 @@ func Disconnected(failure string) bool {
 	return failure == "" || disconnected.MatchString(Cause(failure))
 }
 
+// setupError matches the no votes of the SQL drivers that no business rule explains: the SQLSTATE classes for a
+// missing table or permission, an unsupported feature, a read-only server and exhausted resources, and a branch
+// that the application prepared in the wrong way.
+var setupError = regexp.MustCompile(`(\(SQLSTATE |Error \d+ \()(0A|25|28|3D|3F|42|5[3-8]|XX)\w{3}\)|` +
+	`is not prepared|points at another database|cannot end (it|the branch)`)
+
+// Declining reports whether a participant's recent aborts are its own decision, such as "sold out". That is
+// not a fault, however often it happens.
+func Declining(l *decreev1.Load) bool {
+	return l.GetRecentRefused() && !setupError.MatchString(l.GetRecentError())
+}
+
 // Failing describes a participant at which nearly all recent transactions have failed.
 func Failing(l *decreev1.Load) Trouble {
 	name := l.GetParticipant()

@@ -24,7 +24,11 @@ type Trouble struct {
 // Serious reports whether the trouble can explain failing requests or concerns data. The reports
 // of [Clients] come after such a trouble, but before mere warnings.
 func (t Trouble) Serious() bool {
-	return t.Kind != "node" && t.Kind != "disk-filling" && t.Kind != "access-file" && t.Kind != "delivery" && t.Kind != "transaction"
+	switch t.Kind {
+	case "node", "disk-filling", "access-file", "delivery", "transaction", "replication", "leadership", "restart", "voters":
+		return false
+	}
+	return true
 }
 
 const noneRuns = "Nothing is lost, but no transactions can run."

@@ -24,7 +24,7 @@ func TestStatusNamesTheParticipantWhereEverythingFails(t *testing.T) {
 			<-r.Context().Done()
 		case call == "prepare" && mode.Load() == "refuse":
 			w.WriteHeader(http.StatusConflict)
-			io.WriteString(w, `{"vote":"abort","reason":"no such table"}`)
+			io.WriteString(w, `{"vote":"abort","reason":"sold out"}`)
 		case call == "prepare":
 			io.WriteString(w, `{"vote":"commit"}`)
 		case call == "abort":
@@ -56,11 +56,12 @@ func TestStatusNamesTheParticipantWhereEverythingFails(t *testing.T) {
 	mode.Store("refuse")
 	decree("tx", "submit", "--branch", "shop={}", "--branch", "dice={}")
 	statusSays(t, node.grpc, cli.ExitOK, "All is well.")
-	if status := submitUntil("1m", "transactions at shop failed: no such table."); strings.Contains(status, "at dice") {
+	if status := submitUntil("1m", "Note: shop has declined most of"); strings.Contains(status, "dice has") {
 		t.Errorf("the healthy participant is blamed:\n%s", status)
 	}
-	mode.Store("")
-	submitUntil("1m", "All is well.")
+	if got := run(t, nil, "", "status", "--endpoints", node.grpc); got.exit != cli.ExitOK || !strings.Contains(got.stdout, "none (a single node)") {
+		t.Errorf("neither refusals nor a single node are a fault, but status exits with %d:\n%s", got.exit, got.stdout)
+	}
 	mode.Store("hang")
 	submitUntil("200ms", "transactions at shop failed: ")
 	mode.Store("")

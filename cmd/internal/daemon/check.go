@@ -20,9 +20,7 @@ import (
 // that this user may not open, and all of them if none exists, as on another machine.
 func Check(cfg config.Server) (problems, unchecked []*config.Problem) {
 	if cfg.Validate() == nil {
-		n := nodeConfig(cfg, Options{Metrics: metrics.New(metrics.Build{})}, cfg.AdvertisedGRPC(), nil)
-		n.Cluster.FSM = new(fsm.Machine) // Validate only requires that there is one.
-		problems = asProblems("", errors.Join(n.Validate(), n.Cluster.Validate()))
+		problems = asProblems("", validateNode(cfg, metrics.New(metrics.Build{})))
 	}
 	noneExists := !slices.ContainsFunc([]string{cfg.TLSCert, cfg.TLSKey, cfg.TLSCA, cfg.AccessFile}, func(path string) bool {
 		_, err := os.Stat(path)
@@ -42,6 +40,13 @@ func Check(cfg config.Server) (problems, unchecked []*config.Problem) {
 	_, err := openAccess(cfg, nil)
 	add(accessSetting, err)
 	return problems, unchecked
+}
+
+// validateNode returns the errors that opening the node would find in its settings.
+func validateNode(cfg config.Server, m *metrics.Metrics) error {
+	n := nodeConfig(cfg, Options{Metrics: m}, cfg.AdvertisedGRPC(), nil)
+	n.Cluster.FSM = new(fsm.Machine) // Validate only requires that there is one.
+	return errors.Join(n.Validate(), n.Cluster.Validate())
 }
 
 // asProblems returns one problem for each line of an error, because errors.Join puts each on a line.

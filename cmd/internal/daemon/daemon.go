@@ -15,6 +15,7 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/cmd/internal/config"
+	"github.com/decree-tx/decree/cmd/internal/health"
 	"github.com/decree-tx/decree/cmd/internal/logs"
 	"github.com/decree-tx/decree/cmd/internal/metrics"
 	"github.com/decree-tx/decree/cmd/internal/operator"
@@ -41,6 +42,8 @@ type Options struct {
 	Tracer coordinator.Tracer
 	// Levels are Logger's, for operators to change; nil where they may not.
 	Levels *logs.Levels
+	// RereadConfig returns the settings that a restart would use. It is nil if they cannot change.
+	RereadConfig func() (config.Server, error)
 	// Serves is called when clients are answered from now on; nil for nobody.
 	Serves func()
 	// Exit ends the process at once and does not return. It is called when going
@@ -64,6 +67,7 @@ type Daemon struct {
 	listeners listeners
 	security  *security // nil where the node speaks plain text
 	node      *node.Node
+	health    *health.Monitor
 	server    *transport.Server
 	operators *operator.Server // nil where they are not served
 
@@ -111,7 +115,10 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 
 	o.Logger.Info("starting node", "node", cfg.NodeID, "data", cfg.DataDir, "raft", cfg.AdvertisedRaft(),
 		"grpc", d.GRPC, "http", orOff(d.HTTP), "operator", orOff(d.Operator))
-	if d.node, err = node.Open(ctx, nodeConfig(cfg, o, d.advertisedAPI(), d.security)); err != nil {
+	d.health = d.newMonitor(o)
+	nodeCfg := nodeConfig(cfg, o, d.advertisedAPI(), d.security)
+	nodeCfg.Cluster.SelfCheck = d.health.SelfCheck
+	if d.node, err = node.Open(ctx, nodeCfg); err != nil {
 		return nameSetting(err, cfg)
 	}
 	d.server, err = transport.New(transport.Config{
@@ -125,6 +132,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		Version:        o.Version,
 		Security:       d.security.ofAPI(cfg),
 		Pulse:          d.metrics.Pulse,
+		Health:         d.health.Health,
 		Page:           web.Handler(),
 		LeaderTimeout:  max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout: cfg.DefaultTimeout,
@@ -138,6 +146,9 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	}
 	if err == nil {
 		err = d.metrics.ObserveRequests(d.server.FailingRequests)
+	}
+	if err == nil {
+		err = d.metrics.ObserveHealth(d.health.Health)
 	}
 	if err == nil {
 		err = d.metrics.ObserveCertificates(d.security.expiry)
@@ -221,6 +232,8 @@ func (d *Daemon) Run(ctx context.Context) error {
 	counting, stopCounting := context.WithCancel(context.Background())
 	var counts sync.WaitGroup
 	counts.Go(func() { d.metrics.Run(counting) })
+	monitoring, stopMonitoring := context.WithCancel(counting)
+	counts.Go(func() { d.health.Run(monitoring) })
 	defer counts.Wait()
 	defer stopCounting()
 
@@ -234,6 +247,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	case failure = <-served:
 		served <- nil
 	}
+	stopMonitoring() // a node that closes its files and connections would report false faults
 	bound, cancel := context.WithTimeout(context.Background(), d.cfg.StopTimeout)
 	defer cancel()
 	d.stop(bound)

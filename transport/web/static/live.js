@@ -13,6 +13,9 @@ export const live = {
   problem: undefined,
   views: [],
   troubles: [], // the worst first
+  notes: [],
+  health: undefined, // the checks of each member
+  tolerance: "", // how many more nodes can fail, in words
   at: undefined,
   history: [], // samples, oldest first; replaced, never modified
   get own() { return this.views[0]; },
@@ -33,7 +36,7 @@ function tell() {
 }
 
 // A busy node can miss a poll, and elections take seconds, so these problems are shown only if they persist.
-const LASTING = { node: 3000, majority: 3000, election: 15000 };
+const LASTING = { node: 3000, replication: 2000, majority: 3000, election: 15000 };
 const since = new Map();
 
 function lasting(troubles) {
@@ -53,8 +56,8 @@ function lastHour(known, added) {
 }
 
 // take applies a message. The first message of a stream has the whole history.
-function take({ views = [], troubles = [], history = [] }, first) {
-  live.views = views;
+function take({ views = [], troubles = [], notes = [], health, tolerance = "", history = [] }, first) {
+  Object.assign(live, { views, notes, health, tolerance });
   live.troubles = lasting(troubles);
   live.at = performance.now();
   live.state = "live";

@@ -2,6 +2,7 @@
 
 import { get } from "./api.js";
 import { charts } from "./charts.js";
+import { tolerance } from "./cluster.js";
 import { count, duration, h, inUse, short, show, span, update } from "./dom.js";
 import { live, oldest } from "./live.js";
 import { firstSteps } from "./participants.js";
@@ -46,7 +47,7 @@ export function overview(main, signal) {
     const old = oldest();
     update(t.oldest.value, old ? span(old.age) : "none");
     update(t.oldest.more, old && h("a", { href: `#/tx/${old.txid}` }, old.key || short(old.txid)));
-    update(attention, others());
+    update(attention, tolerance(), others());
   }, signal);
 
   let rows = [];

@@ -26,14 +26,19 @@ attention, and whether most recent requests of some kind have failed. The first 
 all is well, or names the most serious problem, whether any data is lost, and what to do. Other
 problems follow in order of severity.
 
+The line "tolerance" says how many more nodes can fail. A node counts if it is replicating,
+could work as the leader and could restart. Notes, such as a setting that differs between the
+nodes, do not change the exit code.
+
 To check only the nodes, use "decree cluster status".
 
 The exit code is 0 if all is well, 6 if no transaction can run, 7 if a branch did not follow
 its decision, 2 if your own certificate has expired, and 1 for any other problem.`
 
 const (
-	// electionTime is how long status waits for a leader: an election takes about a second.
-	electionTime = 4 * time.Second
+	// settleTime is how long status waits for a leader and for pending checks. An election takes about a
+	// second, and a node that stops replicating fails its check after about four.
+	settleTime = 5 * time.Second
 	// checkTime is how long a participant may take to answer. A transaction has no use for a
 	// slower one.
 	checkTime = 3 * time.Second
@@ -102,7 +107,7 @@ type participantView struct {
 // is not theirs.
 func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error) {
 	s := sighting{frame: observe(ctx, env, c)}
-	for deadline := time.Now().Add(electionTime); !s.settled() && time.Now().Before(deadline) && ctx.Err() == nil; {
+	for deadline := time.Now().Add(settleTime); (!s.settled() || !s.healthSettled()) && time.Now().Before(deadline) && ctx.Err() == nil; {
 		async.Sleep(ctx, caughtUpPoll)
 		s.frame = observe(ctx, env, c)
 	}
@@ -272,18 +277,24 @@ var errTrouble = errors.New("the cluster needs attention")
 
 // showStatus writes the verdict first, then what else is wrong, then who is there.
 func showStatus(env *cli.Env, s sighting, found []trouble) {
+	health := s.health()
+	notes := troubles.Notes(health, s.leading().GetLoads())
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
 			OK       bool      `json:"ok"`
 			Cluster  string    `json:"cluster,omitempty"`
 			Leader   string    `json:"leader,omitempty"`
 			Problems []trouble `json:"problems"`
-		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]trouble{}, found...)})
+			Notes    []string  `json:"notes,omitempty"`
+			healthJSON
+		}{len(found) == 0, s.best.GetCluster(), s.best.GetLeader(), append([]trouble{}, found...), notes, newHealthJSON(health)})
 		return
 	}
 	if len(found) == 0 {
 		verdict := "All is well."
-		if s.hidden {
+		if troubles.HealthPending(health) {
+			verdict = "No problem was found, but the checks of the nodes have not finished."
+		} else if s.hidden {
 			verdict = "The nodes are healthy."
 		}
 		env.Out.Print([]byte(env.Out.Paint(cli.Green, verdict) + " " + cli.Escape(s.wellText()) + "\n"))
@@ -294,6 +305,9 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 		}
 		env.Out.Trouble(t.Trouble)
 	}
+	for _, note := range notes {
+		env.Out.Print([]byte(env.Out.Paint(cli.Yellow, "Note:") + " " + cli.Escape(note) + "\n"))
+	}
 	if s.best == nil {
 		return
 	}
@@ -302,6 +316,7 @@ func showStatus(env *cli.Env, s sighting, found []trouble) {
 		"context", env.Conn.ContextName,
 		"leader", s.best.GetLeader(),
 		"nodes", s.nodesText(),
+		"tolerance", troubles.Tolerance(s.best, health),
 		"participants", s.participantsText(),
 		"transactions", strconv.FormatUint(s.best.GetUnfinished(), 10)+" unfinished, "+strconv.FormatUint(s.best.GetRetained(), 10)+" known",
 	)

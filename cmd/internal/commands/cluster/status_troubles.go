@@ -33,6 +33,7 @@ func (s sighting) troubles() []trouble {
 	for _, t := range troubles.AccessFiles(s.statuses()) {
 		causes = append(causes, trouble{t, errTrouble})
 	}
+	causes = append(causes, s.healthTroubles(causes)...)
 	if slices.ContainsFunc(causes, trouble.Serious) {
 		return append(causes, s.clientTroubles()...)
 	}
@@ -214,7 +215,7 @@ func (s sighting) loadTroubles() []trouble {
 			slices.ContainsFunc(s.participants, func(r participantView) bool {
 				return r.GetName() == name && (r.failure != "" || r.reconnected)
 			})
-		if l.GetRecentFailures() > 0 && !explained {
+		if l.GetRecentFailures() > 0 && !troubles.Declining(l) && !explained {
 			found = append(found, trouble{troubles.Failing(l), errTrouble})
 		}
 		for _, t := range troubles.Database(l, explained) {

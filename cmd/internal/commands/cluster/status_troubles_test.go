@@ -96,3 +96,25 @@ func TestStaleAccessFileIsATrouble(t *testing.T) {
 		t.Errorf("got %+v", found)
 	}
 }
+
+func TestStatusWaitsForAnAssessmentThatIsOutOfDate(t *testing.T) {
+	for _, c := range []struct {
+		state             decreev1.HealthState
+		responds, settled bool
+	}{
+		{decreev1.HealthState_HEALTH_STATE_OK, true, true},
+		{decreev1.HealthState_HEALTH_STATE_OK, false, false},
+		{decreev1.HealthState_HEALTH_STATE_FAILED, true, false},
+		{decreev1.HealthState_HEALTH_STATE_FAILED, false, true},
+		{decreev1.HealthState_HEALTH_STATE_PENDING, false, false},
+	} {
+		s := sighting{frame: frame{askedPeers: true, best: &decreev1.StatusResponse{Leader: "n1", Nodes: []*decreev1.Node{{Id: "n2"}}}}}
+		s.best.Health = &decreev1.Health{Members: []*decreev1.MemberHealth{{Id: "n2", Replicating: &decreev1.HealthCheck{State: c.state}}}}
+		if c.responds {
+			s.views = []nodeView{{status: &decreev1.StatusResponse{Node: "n2"}}}
+		}
+		if got := s.healthSettled(); got != c.settled {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+}

@@ -57,7 +57,7 @@ func serverCommand(env *cli.Env) *cobra.Command {
 		if err != nil {
 			return cli.UsageError(err)
 		}
-		return serve(cmd.Context(), env, cfg)
+		return serve(cmd.Context(), env, cfg, config.Rereader(cmd.Flags(), os.Environ(), foreignVariables()))
 	}
 	return cmd
 }
@@ -68,7 +68,7 @@ func foreignVariables() []string {
 }
 
 // serve runs a node until ctx ends.
-func serve(ctx context.Context, env *cli.Env, cfg config.Server) error {
+func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (config.Server, error)) error {
 	defer tuneCollector(os.LookupEnv)()
 	counts := metrics.New(metricsBuild())
 	if err := counts.ObserveRaft(); err != nil {
@@ -95,6 +95,8 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server) error {
 		Tracer:  tracer,
 		Serves:  func() { tell(notifyServing) },
 		Exit:    env.Fatal,
+
+		RereadConfig: reread,
 	})
 	switch {
 	case err != nil && ctx.Err() != nil:

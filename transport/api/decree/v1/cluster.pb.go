@@ -22,6 +22,140 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type HealthState int32
+
+const (
+	HealthState_HEALTH_STATE_UNSPECIFIED HealthState = 0
+	HealthState_HEALTH_STATE_OK          HealthState = 1
+	HealthState_HEALTH_STATE_FAILED      HealthState = 2
+	HealthState_HEALTH_STATE_PENDING     HealthState = 3 // there is no result yet, for example just after an election
+	HealthState_HEALTH_STATE_UNKNOWN     HealthState = 4 // the member is unreachable, or its version does not run the check
+)
+
+// Enum value maps for HealthState.
+var (
+	HealthState_name = map[int32]string{
+		0: "HEALTH_STATE_UNSPECIFIED",
+		1: "HEALTH_STATE_OK",
+		2: "HEALTH_STATE_FAILED",
+		3: "HEALTH_STATE_PENDING",
+		4: "HEALTH_STATE_UNKNOWN",
+	}
+	HealthState_value = map[string]int32{
+		"HEALTH_STATE_UNSPECIFIED": 0,
+		"HEALTH_STATE_OK":          1,
+		"HEALTH_STATE_FAILED":      2,
+		"HEALTH_STATE_PENDING":     3,
+		"HEALTH_STATE_UNKNOWN":     4,
+	}
+)
+
+func (x HealthState) Enum() *HealthState {
+	p := new(HealthState)
+	*p = x
+	return p
+}
+
+func (x HealthState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HealthState) Descriptor() protoreflect.EnumDescriptor {
+	return file_decree_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (HealthState) Type() protoreflect.EnumType {
+	return &file_decree_v1_cluster_proto_enumTypes[0]
+}
+
+func (x HealthState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HealthState.Descriptor instead.
+func (HealthState) EnumDescriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
+type HealthCause int32
+
+const (
+	HealthCause_HEALTH_CAUSE_UNSPECIFIED HealthCause = 0
+	HealthCause_HEALTH_CAUSE_UNREACHABLE HealthCause = 1  // its Raft address does not respond
+	HealthCause_HEALTH_CAUSE_WRONG_NODE  HealthCause = 2  // another node responds at its Raft address
+	HealthCause_HEALTH_CAUSE_NO_LEADER   HealthCause = 3  // it does not follow the current leader
+	HealthCause_HEALTH_CAUSE_BEHIND      HealthCause = 4  // it has not applied the committed entries
+	HealthCause_HEALTH_CAUSE_PARTICIPANT HealthCause = 5  // it lacks a participant's secret, file or driver
+	HealthCause_HEALTH_CAUSE_PEER        HealthCause = 6  // it cannot reach a voter that the leader reaches
+	HealthCause_HEALTH_CAUSE_DISK        HealthCause = 7  // its disk is nearly full
+	HealthCause_HEALTH_CAUSE_DATA        HealthCause = 8  // files in its data directory were deleted or replaced
+	HealthCause_HEALTH_CAUSE_CERTIFICATE HealthCause = 9  // its certificate, key or CA file is invalid
+	HealthCause_HEALTH_CAUSE_ACCESS_FILE HealthCause = 10 // its access file is invalid
+	HealthCause_HEALTH_CAUSE_CONFIG_FILE HealthCause = 11 // its configuration file is invalid
+	HealthCause_HEALTH_CAUSE_CHECK_STUCK HealthCause = 12 // reading its files does not finish
+)
+
+// Enum value maps for HealthCause.
+var (
+	HealthCause_name = map[int32]string{
+		0:  "HEALTH_CAUSE_UNSPECIFIED",
+		1:  "HEALTH_CAUSE_UNREACHABLE",
+		2:  "HEALTH_CAUSE_WRONG_NODE",
+		3:  "HEALTH_CAUSE_NO_LEADER",
+		4:  "HEALTH_CAUSE_BEHIND",
+		5:  "HEALTH_CAUSE_PARTICIPANT",
+		6:  "HEALTH_CAUSE_PEER",
+		7:  "HEALTH_CAUSE_DISK",
+		8:  "HEALTH_CAUSE_DATA",
+		9:  "HEALTH_CAUSE_CERTIFICATE",
+		10: "HEALTH_CAUSE_ACCESS_FILE",
+		11: "HEALTH_CAUSE_CONFIG_FILE",
+		12: "HEALTH_CAUSE_CHECK_STUCK",
+	}
+	HealthCause_value = map[string]int32{
+		"HEALTH_CAUSE_UNSPECIFIED": 0,
+		"HEALTH_CAUSE_UNREACHABLE": 1,
+		"HEALTH_CAUSE_WRONG_NODE":  2,
+		"HEALTH_CAUSE_NO_LEADER":   3,
+		"HEALTH_CAUSE_BEHIND":      4,
+		"HEALTH_CAUSE_PARTICIPANT": 5,
+		"HEALTH_CAUSE_PEER":        6,
+		"HEALTH_CAUSE_DISK":        7,
+		"HEALTH_CAUSE_DATA":        8,
+		"HEALTH_CAUSE_CERTIFICATE": 9,
+		"HEALTH_CAUSE_ACCESS_FILE": 10,
+		"HEALTH_CAUSE_CONFIG_FILE": 11,
+		"HEALTH_CAUSE_CHECK_STUCK": 12,
+	}
+)
+
+func (x HealthCause) Enum() *HealthCause {
+	p := new(HealthCause)
+	*p = x
+	return p
+}
+
+func (x HealthCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HealthCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_decree_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (HealthCause) Type() protoreflect.EnumType {
+	return &file_decree_v1_cluster_proto_enumTypes[1]
+}
+
+func (x HealthCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HealthCause.Descriptor instead.
+func (HealthCause) EnumDescriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
 type Node struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -174,7 +308,9 @@ type StatusResponse struct {
 	// True while this node cannot reload its access file, and applies an earlier version.
 	AccessFileStale bool `protobuf:"varint,28,opt,name=access_file_stale,json=accessFileStale,proto3" json:"access_file_stale,omitempty"`
 	// Set only if the request asked for it and the node authenticates its callers.
-	Caller        *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
+	Caller *Caller `protobuf:"bytes,27,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Whether the cluster would survive the next failure. Prefer the leader's assessment.
+	Health        *Health `protobuf:"bytes,29,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,6 +541,324 @@ func (x *StatusResponse) GetCaller() *Caller {
 	return nil
 }
 
+func (x *StatusResponse) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+// Health is one node's assessment of all members. It is at most a few seconds old.
+type Health struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How many more nodes can fail: the voters that are replicating and fail no check, minus a
+	// majority. It is 0 if a voter could not lead, because any voter may be elected.
+	FailureTolerance  uint32               `protobuf:"varint,1,opt,name=failure_tolerance,json=failureTolerance,proto3" json:"failure_tolerance,omitempty"`
+	Members           []*MemberHealth      `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`                                              // sorted by ID
+	DifferentSettings []*SettingDifference `protobuf:"bytes,3,rep,name=different_settings,json=differentSettings,proto3" json:"different_settings,omitempty"` // sorted by name
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Health) Reset() {
+	*x = Health{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Health) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Health) ProtoMessage() {}
+
+func (x *Health) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Health.ProtoReflect.Descriptor instead.
+func (*Health) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Health) GetFailureTolerance() uint32 {
+	if x != nil {
+		return x.FailureTolerance
+	}
+	return 0
+}
+
+func (x *Health) GetMembers() []*MemberHealth {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *Health) GetDifferentSettings() []*SettingDifference {
+	if x != nil {
+		return x.DifferentSettings
+	}
+	return nil
+}
+
+// MemberHealth holds the results of the checks of one member.
+type MemberHealth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Voter bool                   `protobuf:"varint,2,opt,name=voter,proto3" json:"voter,omitempty"`
+	// It follows the leader, and has applied what was committed five seconds ago.
+	Replicating *HealthCheck `protobuf:"bytes,3,opt,name=replicating,proto3" json:"replicating,omitempty"`
+	// It has every participant's secrets and files, has disk space, and reaches the other voters.
+	CanLead *HealthCheck `protobuf:"bytes,4,opt,name=can_lead,json=canLead,proto3" json:"can_lead,omitempty"`
+	// Its data files are in place, and its certificates, access file and configuration file are valid.
+	CanRestart    *HealthCheck `protobuf:"bytes,5,opt,name=can_restart,json=canRestart,proto3" json:"can_restart,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberHealth) Reset() {
+	*x = MemberHealth{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberHealth) ProtoMessage() {}
+
+func (x *MemberHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberHealth.ProtoReflect.Descriptor instead.
+func (*MemberHealth) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MemberHealth) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *MemberHealth) GetVoter() bool {
+	if x != nil {
+		return x.Voter
+	}
+	return false
+}
+
+func (x *MemberHealth) GetReplicating() *HealthCheck {
+	if x != nil {
+		return x.Replicating
+	}
+	return nil
+}
+
+func (x *MemberHealth) GetCanLead() *HealthCheck {
+	if x != nil {
+		return x.CanLead
+	}
+	return nil
+}
+
+func (x *MemberHealth) GetCanRestart() *HealthCheck {
+	if x != nil {
+		return x.CanRestart
+	}
+	return nil
+}
+
+// HealthCheck is the result of one check.
+type HealthCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=decree.v1.HealthState" json:"state,omitempty"`
+	Cause HealthCause            `protobuf:"varint,2,opt,name=cause,proto3,enum=decree.v1.HealthCause" json:"cause,omitempty"` // set if the check has failed
+	// The error. It can name files and participants, so only operators and readers receive it.
+	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthCheck) Reset() {
+	*x = HealthCheck{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthCheck) ProtoMessage() {}
+
+func (x *HealthCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
+func (*HealthCheck) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *HealthCheck) GetState() HealthState {
+	if x != nil {
+		return x.State
+	}
+	return HealthState_HEALTH_STATE_UNSPECIFIED
+}
+
+func (x *HealthCheck) GetCause() HealthCause {
+	if x != nil {
+		return x.Cause
+	}
+	return HealthCause_HEALTH_CAUSE_UNSPECIFIED
+}
+
+func (x *HealthCheck) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+// SettingDifference is a setting that should be the same on every member, but is not.
+type SettingDifference struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`     // the name of the flag, such as "retention"
+	Values        []*SettingValue        `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"` // only operators and readers receive them
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingDifference) Reset() {
+	*x = SettingDifference{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingDifference) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingDifference) ProtoMessage() {}
+
+func (x *SettingDifference) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingDifference.ProtoReflect.Descriptor instead.
+func (*SettingDifference) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *SettingDifference) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SettingDifference) GetValues() []*SettingValue {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+// SettingValue lists the members that have one value of a setting.
+type SettingValue struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         string                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Nodes         []string               `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingValue) Reset() {
+	*x = SettingValue{}
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingValue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingValue) ProtoMessage() {}
+
+func (x *SettingValue) ProtoReflect() protoreflect.Message {
+	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingValue.ProtoReflect.Descriptor instead.
+func (*SettingValue) Descriptor() ([]byte, []int) {
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *SettingValue) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *SettingValue) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 // Caller is the identity that made a request.
 type Caller struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -417,7 +871,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -429,7 +883,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[3]
+	mi := &file_decree_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -442,7 +896,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Caller) GetIdentity() string {
@@ -473,7 +927,7 @@ type FailingRequests struct {
 
 func (x *FailingRequests) Reset() {
 	*x = FailingRequests{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +939,7 @@ func (x *FailingRequests) String() string {
 func (*FailingRequests) ProtoMessage() {}
 
 func (x *FailingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[4]
+	mi := &file_decree_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +952,7 @@ func (x *FailingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingRequests.ProtoReflect.Descriptor instead.
 func (*FailingRequests) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FailingRequests) GetKind() string {
@@ -537,7 +991,7 @@ type RequestFailure struct {
 
 func (x *RequestFailure) Reset() {
 	*x = RequestFailure{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +1003,7 @@ func (x *RequestFailure) String() string {
 func (*RequestFailure) ProtoMessage() {}
 
 func (x *RequestFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[5]
+	mi := &file_decree_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +1016,7 @@ func (x *RequestFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestFailure.ProtoReflect.Descriptor instead.
 func (*RequestFailure) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RequestFailure) GetReason() string {
@@ -601,7 +1055,7 @@ type Restoration struct {
 
 func (x *Restoration) Reset() {
 	*x = Restoration{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +1067,7 @@ func (x *Restoration) String() string {
 func (*Restoration) ProtoMessage() {}
 
 func (x *Restoration) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[6]
+	mi := &file_decree_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +1080,7 @@ func (x *Restoration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restoration.ProtoReflect.Descriptor instead.
 func (*Restoration) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Restoration) GetTxidsLostUntil() *timestamppb.Timestamp {
@@ -661,7 +1115,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +1127,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[7]
+	mi := &file_decree_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +1140,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AddNodeRequest) GetId() string {
@@ -718,7 +1172,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +1184,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[8]
+	mi := &file_decree_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +1197,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 type RemoveNodeRequest struct {
@@ -756,7 +1210,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +1222,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[9]
+	mi := &file_decree_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +1235,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveNodeRequest) GetId() string {
@@ -806,7 +1260,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -818,7 +1272,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[10]
+	mi := &file_decree_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -831,7 +1285,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 type TransferLeadershipRequest struct {
@@ -844,7 +1298,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +1310,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[11]
+	mi := &file_decree_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +1323,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -894,7 +1348,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1360,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_decree_v1_cluster_proto_msgTypes[12]
+	mi := &file_decree_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1373,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_decree_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 var File_decree_v1_cluster_proto protoreflect.FileDescriptor
@@ -933,7 +1387,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\"'\n" +
 	"\rStatusRequest\x12\x16\n" +
-	"\x06caller\x18\x01 \x01(\bR\x06caller\"\x82\b\n" +
+	"\x06caller\x18\x01 \x01(\bR\x06caller\"\xad\b\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -967,7 +1421,29 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x10failing_requests\x18\x19 \x03(\v2\x1a.decree.v1.FailingRequestsR\x0ffailingRequests\x128\n" +
 	"\vrestoration\x18\x1a \x01(\v2\x16.decree.v1.RestorationR\vrestoration\x12*\n" +
 	"\x11access_file_stale\x18\x1c \x01(\bR\x0faccessFileStale\x12)\n" +
-	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\">\n" +
+	"\x06caller\x18\x1b \x01(\v2\x11.decree.v1.CallerR\x06caller\x12)\n" +
+	"\x06health\x18\x1d \x01(\v2\x11.decree.v1.HealthR\x06health\"\xb5\x01\n" +
+	"\x06Health\x12+\n" +
+	"\x11failure_tolerance\x18\x01 \x01(\rR\x10failureTolerance\x121\n" +
+	"\amembers\x18\x02 \x03(\v2\x17.decree.v1.MemberHealthR\amembers\x12K\n" +
+	"\x12different_settings\x18\x03 \x03(\v2\x1c.decree.v1.SettingDifferenceR\x11differentSettings\"\xda\x01\n" +
+	"\fMemberHealth\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05voter\x18\x02 \x01(\bR\x05voter\x128\n" +
+	"\vreplicating\x18\x03 \x01(\v2\x16.decree.v1.HealthCheckR\vreplicating\x121\n" +
+	"\bcan_lead\x18\x04 \x01(\v2\x16.decree.v1.HealthCheckR\acanLead\x127\n" +
+	"\vcan_restart\x18\x05 \x01(\v2\x16.decree.v1.HealthCheckR\n" +
+	"canRestart\"\x81\x01\n" +
+	"\vHealthCheck\x12,\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x16.decree.v1.HealthStateR\x05state\x12,\n" +
+	"\x05cause\x18\x02 \x01(\x0e2\x16.decree.v1.HealthCauseR\x05cause\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\"X\n" +
+	"\x11SettingDifference\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\x06values\x18\x02 \x03(\v2\x17.decree.v1.SettingValueR\x06values\":\n" +
+	"\fSettingValue\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\">\n" +
 	"\x06Caller\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
 	"\amethods\x18\x02 \x03(\tR\amethods\"r\n" +
@@ -995,7 +1471,28 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x19TransferLeadershipRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x1c\n" +
-	"\x1aTransferLeadershipResponse2\xb8\x02\n" +
+	"\x1aTransferLeadershipResponse*\x8d\x01\n" +
+	"\vHealthState\x12\x1c\n" +
+	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fHEALTH_STATE_OK\x10\x01\x12\x17\n" +
+	"\x13HEALTH_STATE_FAILED\x10\x02\x12\x18\n" +
+	"\x14HEALTH_STATE_PENDING\x10\x03\x12\x18\n" +
+	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\xf6\x02\n" +
+	"\vHealthCause\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_UNREACHABLE\x10\x01\x12\x1b\n" +
+	"\x17HEALTH_CAUSE_WRONG_NODE\x10\x02\x12\x1a\n" +
+	"\x16HEALTH_CAUSE_NO_LEADER\x10\x03\x12\x17\n" +
+	"\x13HEALTH_CAUSE_BEHIND\x10\x04\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_PARTICIPANT\x10\x05\x12\x15\n" +
+	"\x11HEALTH_CAUSE_PEER\x10\x06\x12\x15\n" +
+	"\x11HEALTH_CAUSE_DISK\x10\a\x12\x15\n" +
+	"\x11HEALTH_CAUSE_DATA\x10\b\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_CERTIFICATE\x10\t\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_ACCESS_FILE\x10\n" +
+	"\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_CONFIG_FILE\x10\v\x12\x1c\n" +
+	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f2\xb8\x02\n" +
 	"\aCluster\x12=\n" +
 	"\x06Status\x12\x18.decree.v1.StatusRequest\x1a\x19.decree.v1.StatusResponse\x12@\n" +
 	"\aAddNode\x12\x19.decree.v1.AddNodeRequest\x1a\x1a.decree.v1.AddNodeResponse\x12I\n" +
@@ -1015,47 +1512,64 @@ func file_decree_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_decree_v1_cluster_proto_rawDescData
 }
 
-var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_decree_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_decree_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_decree_v1_cluster_proto_goTypes = []any{
-	(*Node)(nil),                       // 0: decree.v1.Node
-	(*StatusRequest)(nil),              // 1: decree.v1.StatusRequest
-	(*StatusResponse)(nil),             // 2: decree.v1.StatusResponse
-	(*Caller)(nil),                     // 3: decree.v1.Caller
-	(*FailingRequests)(nil),            // 4: decree.v1.FailingRequests
-	(*RequestFailure)(nil),             // 5: decree.v1.RequestFailure
-	(*Restoration)(nil),                // 6: decree.v1.Restoration
-	(*AddNodeRequest)(nil),             // 7: decree.v1.AddNodeRequest
-	(*AddNodeResponse)(nil),            // 8: decree.v1.AddNodeResponse
-	(*RemoveNodeRequest)(nil),          // 9: decree.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 10: decree.v1.RemoveNodeResponse
-	(*TransferLeadershipRequest)(nil),  // 11: decree.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 12: decree.v1.TransferLeadershipResponse
-	(*timestamppb.Timestamp)(nil),      // 13: google.protobuf.Timestamp
-	(*Group)(nil),                      // 14: decree.v1.Group
+	(HealthState)(0),                   // 0: decree.v1.HealthState
+	(HealthCause)(0),                   // 1: decree.v1.HealthCause
+	(*Node)(nil),                       // 2: decree.v1.Node
+	(*StatusRequest)(nil),              // 3: decree.v1.StatusRequest
+	(*StatusResponse)(nil),             // 4: decree.v1.StatusResponse
+	(*Health)(nil),                     // 5: decree.v1.Health
+	(*MemberHealth)(nil),               // 6: decree.v1.MemberHealth
+	(*HealthCheck)(nil),                // 7: decree.v1.HealthCheck
+	(*SettingDifference)(nil),          // 8: decree.v1.SettingDifference
+	(*SettingValue)(nil),               // 9: decree.v1.SettingValue
+	(*Caller)(nil),                     // 10: decree.v1.Caller
+	(*FailingRequests)(nil),            // 11: decree.v1.FailingRequests
+	(*RequestFailure)(nil),             // 12: decree.v1.RequestFailure
+	(*Restoration)(nil),                // 13: decree.v1.Restoration
+	(*AddNodeRequest)(nil),             // 14: decree.v1.AddNodeRequest
+	(*AddNodeResponse)(nil),            // 15: decree.v1.AddNodeResponse
+	(*RemoveNodeRequest)(nil),          // 16: decree.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 17: decree.v1.RemoveNodeResponse
+	(*TransferLeadershipRequest)(nil),  // 18: decree.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 19: decree.v1.TransferLeadershipResponse
+	(*timestamppb.Timestamp)(nil),      // 20: google.protobuf.Timestamp
+	(*Group)(nil),                      // 21: decree.v1.Group
 }
 var file_decree_v1_cluster_proto_depIdxs = []int32{
-	0,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
-	13, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
-	13, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
-	14, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
-	4,  // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
-	6,  // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
-	3,  // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
-	5,  // 7: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
-	13, // 8: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
-	1,  // 9: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
-	7,  // 10: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
-	9,  // 11: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
-	11, // 12: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
-	2,  // 13: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
-	8,  // 14: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
-	10, // 15: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
-	12, // 16: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
-	13, // [13:17] is the sub-list for method output_type
-	9,  // [9:13] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	2,  // 0: decree.v1.StatusResponse.nodes:type_name -> decree.v1.Node
+	20, // 1: decree.v1.StatusResponse.cluster_time:type_name -> google.protobuf.Timestamp
+	20, // 2: decree.v1.StatusResponse.horizon:type_name -> google.protobuf.Timestamp
+	21, // 3: decree.v1.StatusResponse.group:type_name -> decree.v1.Group
+	11, // 4: decree.v1.StatusResponse.failing_requests:type_name -> decree.v1.FailingRequests
+	13, // 5: decree.v1.StatusResponse.restoration:type_name -> decree.v1.Restoration
+	10, // 6: decree.v1.StatusResponse.caller:type_name -> decree.v1.Caller
+	5,  // 7: decree.v1.StatusResponse.health:type_name -> decree.v1.Health
+	6,  // 8: decree.v1.Health.members:type_name -> decree.v1.MemberHealth
+	8,  // 9: decree.v1.Health.different_settings:type_name -> decree.v1.SettingDifference
+	7,  // 10: decree.v1.MemberHealth.replicating:type_name -> decree.v1.HealthCheck
+	7,  // 11: decree.v1.MemberHealth.can_lead:type_name -> decree.v1.HealthCheck
+	7,  // 12: decree.v1.MemberHealth.can_restart:type_name -> decree.v1.HealthCheck
+	0,  // 13: decree.v1.HealthCheck.state:type_name -> decree.v1.HealthState
+	1,  // 14: decree.v1.HealthCheck.cause:type_name -> decree.v1.HealthCause
+	9,  // 15: decree.v1.SettingDifference.values:type_name -> decree.v1.SettingValue
+	12, // 16: decree.v1.FailingRequests.failures:type_name -> decree.v1.RequestFailure
+	20, // 17: decree.v1.Restoration.txids_lost_until:type_name -> google.protobuf.Timestamp
+	3,  // 18: decree.v1.Cluster.Status:input_type -> decree.v1.StatusRequest
+	14, // 19: decree.v1.Cluster.AddNode:input_type -> decree.v1.AddNodeRequest
+	16, // 20: decree.v1.Cluster.RemoveNode:input_type -> decree.v1.RemoveNodeRequest
+	18, // 21: decree.v1.Cluster.TransferLeadership:input_type -> decree.v1.TransferLeadershipRequest
+	4,  // 22: decree.v1.Cluster.Status:output_type -> decree.v1.StatusResponse
+	15, // 23: decree.v1.Cluster.AddNode:output_type -> decree.v1.AddNodeResponse
+	17, // 24: decree.v1.Cluster.RemoveNode:output_type -> decree.v1.RemoveNodeResponse
+	19, // 25: decree.v1.Cluster.TransferLeadership:output_type -> decree.v1.TransferLeadershipResponse
+	22, // [22:26] is the sub-list for method output_type
+	18, // [18:22] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_cluster_proto_init() }
@@ -1069,13 +1583,14 @@ func file_decree_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_decree_v1_cluster_proto_rawDesc), len(file_decree_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   13,
+			NumEnums:      2,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_decree_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_decree_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_decree_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_decree_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_decree_v1_cluster_proto = out.File

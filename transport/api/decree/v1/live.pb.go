@@ -172,7 +172,12 @@ type WatchClusterResponse struct {
 	Troubles []*Trouble             `protobuf:"bytes,2,rep,name=troubles,proto3" json:"troubles,omitempty"` // most severe first; empty if the cluster is healthy
 	// Set only if the request asked for history. The first message has the samples of the last
 	// hour, oldest first. Each later message has the samples recorded since the previous one.
-	History       []*Sample `protobuf:"bytes,3,rep,name=history,proto3" json:"history,omitempty"`
+	History []*Sample `protobuf:"bytes,3,rep,name=history,proto3" json:"history,omitempty"`
+	// Facts that an operator should know but that are not faults, such as settings that differ.
+	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	// The leader's assessment of the members, and its failure tolerance in words.
+	Health        *Health `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	Tolerance     string  `protobuf:"bytes,6,opt,name=tolerance,proto3" json:"tolerance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +231,27 @@ func (x *WatchClusterResponse) GetHistory() []*Sample {
 		return x.History
 	}
 	return nil
+}
+
+func (x *WatchClusterResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *WatchClusterResponse) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+func (x *WatchClusterResponse) GetTolerance() string {
+	if x != nil {
+		return x.Tolerance
+	}
+	return ""
 }
 
 // Sample is the cluster's activity at one moment. Each node records one every five seconds and
@@ -314,7 +340,7 @@ func (x *Sample) GetUnfinished() uint64 {
 type Trouble struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For example certificate, majority, election, node, damage, disk, participant,
-	// transaction, lock, restore or requests.
+	// transaction, lock, restore, requests, replication, leadership, restart or voters.
 	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"` // the node, participant, transaction or kind of request
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
@@ -635,7 +661,9 @@ type Load struct {
 	LeftPreparedExample string `protobuf:"bytes,22,opt,name=left_prepared_example,json=leftPreparedExample,proto3" json:"left_prepared_example,omitempty"`
 	// The deliveries that have failed or are held up by a failure. These are the ones that
 	// Deliveries.ListDeliveries reports as retrying or set aside.
-	Stalled       uint32 `protobuf:"varint,23,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	Stalled uint32 `protobuf:"varint,23,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	// True if recent_failures are mostly final votes to abort, rather than timeouts, errors or conflicts.
+	RecentRefused bool `protobuf:"varint,24,opt,name=recent_refused,json=recentRefused,proto3" json:"recent_refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -831,6 +859,13 @@ func (x *Load) GetStalled() uint32 {
 	return 0
 }
 
+func (x *Load) GetRecentRefused() bool {
+	if x != nil {
+		return x.RecentRefused
+	}
+	return false
+}
+
 var File_decree_v1_live_proto protoreflect.FileDescriptor
 
 const file_decree_v1_live_proto_rawDesc = "" +
@@ -842,11 +877,14 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x04view\x18\x01 \x01(\v2\x0f.decree.v1.ViewR\x04view\x12+\n" +
 	"\ahistory\x18\x02 \x03(\v2\x11.decree.v1.SampleR\ahistory\"/\n" +
 	"\x13WatchClusterRequest\x12\x18\n" +
-	"\ahistory\x18\x01 \x01(\bR\ahistory\"\x9a\x01\n" +
+	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xf9\x01\n" +
 	"\x14WatchClusterResponse\x12%\n" +
 	"\x05views\x18\x01 \x03(\v2\x0f.decree.v1.ViewR\x05views\x12.\n" +
 	"\btroubles\x18\x02 \x03(\v2\x12.decree.v1.TroubleR\btroubles\x12+\n" +
-	"\ahistory\x18\x03 \x03(\v2\x11.decree.v1.SampleR\ahistory\"\xae\x01\n" +
+	"\ahistory\x18\x03 \x03(\v2\x11.decree.v1.SampleR\ahistory\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\x12)\n" +
+	"\x06health\x18\x05 \x01(\v2\x11.decree.v1.HealthR\x06health\x12\x1c\n" +
+	"\ttolerance\x18\x06 \x01(\tR\ttolerance\"\xae\x01\n" +
 	"\x06Sample\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x14\n" +
@@ -883,7 +921,7 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x03p50\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12\x1f\n" +
 	"\vabort_share\x18\x06 \x01(\x01R\n" +
-	"abortShare\"\xfd\x06\n" +
+	"abortShare\"\xa4\a\n" +
 	"\x04Load\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1e\n" +
 	"\n" +
@@ -913,7 +951,8 @@ const file_decree_v1_live_proto_rawDesc = "" +
 	"\x12commit_check_error\x18\x14 \x01(\tR\x10commitCheckError\x12#\n" +
 	"\rleft_prepared\x18\x15 \x01(\rR\fleftPrepared\x122\n" +
 	"\x15left_prepared_example\x18\x16 \x01(\tR\x13leftPreparedExample\x12\x18\n" +
-	"\astalled\x18\x17 \x01(\rR\astalled2\x92\x01\n" +
+	"\astalled\x18\x17 \x01(\rR\astalled\x12%\n" +
+	"\x0erecent_refused\x18\x18 \x01(\bR\rrecentRefused2\x92\x01\n" +
 	"\x04Live\x127\n" +
 	"\x04Look\x12\x16.decree.v1.LookRequest\x1a\x17.decree.v1.LookResponse\x12Q\n" +
 	"\fWatchCluster\x12\x1e.decree.v1.WatchClusterRequest\x1a\x1f.decree.v1.WatchClusterResponse0\x01B>Z<github.com/decree-tx/decree/transport/api/decree/v1;decreev1b\x06proto3"
@@ -941,9 +980,10 @@ var file_decree_v1_live_proto_goTypes = []any{
 	(*View)(nil),                  // 6: decree.v1.View
 	(*Pulse)(nil),                 // 7: decree.v1.Pulse
 	(*Load)(nil),                  // 8: decree.v1.Load
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(*StatusResponse)(nil),        // 10: decree.v1.StatusResponse
-	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(*Health)(nil),                // 9: decree.v1.Health
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*StatusResponse)(nil),        // 11: decree.v1.StatusResponse
+	(*durationpb.Duration)(nil),   // 12: google.protobuf.Duration
 }
 var file_decree_v1_live_proto_depIdxs = []int32{
 	6,  // 0: decree.v1.LookResponse.view:type_name -> decree.v1.View
@@ -951,28 +991,29 @@ var file_decree_v1_live_proto_depIdxs = []int32{
 	6,  // 2: decree.v1.WatchClusterResponse.views:type_name -> decree.v1.View
 	5,  // 3: decree.v1.WatchClusterResponse.troubles:type_name -> decree.v1.Trouble
 	4,  // 4: decree.v1.WatchClusterResponse.history:type_name -> decree.v1.Sample
-	9,  // 5: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
-	7,  // 6: decree.v1.Sample.pulse:type_name -> decree.v1.Pulse
-	10, // 7: decree.v1.View.status:type_name -> decree.v1.StatusResponse
-	9,  // 8: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
-	7,  // 9: decree.v1.View.pulse:type_name -> decree.v1.Pulse
-	8,  // 10: decree.v1.View.loads:type_name -> decree.v1.Load
-	9,  // 11: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
-	11, // 12: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
-	11, // 13: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
-	11, // 14: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
-	11, // 15: decree.v1.Load.pace:type_name -> google.protobuf.Duration
-	9,  // 16: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
-	9,  // 17: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
-	0,  // 18: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
-	2,  // 19: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
-	1,  // 20: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
-	3,  // 21: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
-	20, // [20:22] is the sub-list for method output_type
-	18, // [18:20] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	9,  // 5: decree.v1.WatchClusterResponse.health:type_name -> decree.v1.Health
+	10, // 6: decree.v1.Sample.time:type_name -> google.protobuf.Timestamp
+	7,  // 7: decree.v1.Sample.pulse:type_name -> decree.v1.Pulse
+	11, // 8: decree.v1.View.status:type_name -> decree.v1.StatusResponse
+	10, // 9: decree.v1.View.oldest:type_name -> google.protobuf.Timestamp
+	7,  // 10: decree.v1.View.pulse:type_name -> decree.v1.Pulse
+	8,  // 11: decree.v1.View.loads:type_name -> decree.v1.Load
+	10, // 12: decree.v1.View.certificate_until:type_name -> google.protobuf.Timestamp
+	12, // 13: decree.v1.Pulse.window:type_name -> google.protobuf.Duration
+	12, // 14: decree.v1.Pulse.p50:type_name -> google.protobuf.Duration
+	12, // 15: decree.v1.Pulse.p99:type_name -> google.protobuf.Duration
+	12, // 16: decree.v1.Load.pace:type_name -> google.protobuf.Duration
+	10, // 17: decree.v1.Load.scanned:type_name -> google.protobuf.Timestamp
+	10, // 18: decree.v1.Load.failing_since:type_name -> google.protobuf.Timestamp
+	0,  // 19: decree.v1.Live.Look:input_type -> decree.v1.LookRequest
+	2,  // 20: decree.v1.Live.WatchCluster:input_type -> decree.v1.WatchClusterRequest
+	1,  // 21: decree.v1.Live.Look:output_type -> decree.v1.LookResponse
+	3,  // 22: decree.v1.Live.WatchCluster:output_type -> decree.v1.WatchClusterResponse
+	21, // [21:23] is the sub-list for method output_type
+	19, // [19:21] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_decree_v1_live_proto_init() }

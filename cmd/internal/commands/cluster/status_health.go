@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+
+	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/troubles"
+)
+
+// health returns nil if every node that responded is too old to assess the cluster.
+func (s sighting) health() *decreev1.Health { return troubles.BestHealth(s.best, s.statuses()) }
+
+// healthSettled reports whether the assessment is complete and agrees with who has just responded. It lags by
+// about a second when a node starts or stops.
+func (s sighting) healthSettled() bool {
+	if s.best.GetLeader() == "" {
+		return true
+	}
+	for _, m := range s.health().GetMembers() {
+		responded := !slices.ContainsFunc(s.unansweredMembers(), func(n *decreev1.Node) bool { return n.GetId() == m.GetId() })
+		replicating := m.GetReplicating().GetState() == decreev1.HealthState_HEALTH_STATE_OK
+		if responded && !replicating || !responded && replicating && s.askedPeers {
+			return false
+		}
+	}
+	return !troubles.HealthPending(s.health())
+}
+
+func (s sighting) healthTroubles(others []trouble) (found []trouble) {
+	var known []troubles.Trouble
+	for _, t := range others {
+		known = append(known, t.Trouble)
+	}
+	for _, t := range troubles.Health(s.health(), known) {
+		found = append(found, trouble{t, errTrouble})
+	}
+	return found
+}
+
+// healthJSON is the assessment in the JSON output. FailureTolerance is left out if there is no assessment.
+type healthJSON struct {
+	FailureTolerance *uint32      `json:"failure_tolerance,omitempty"`
+	Members          []memberJSON `json:"members,omitempty"`
+}
+
+// memberJSON has the state of each check: ok, failed, pending or unknown.
+type memberJSON struct {
+	ID          string `json:"id"`
+	Voter       bool   `json:"voter"`
+	Replicating string `json:"replicating"`
+	CanLead     string `json:"can_lead"`
+	CanRestart  string `json:"can_restart"`
+}
+
+func newHealthJSON(h *decreev1.Health) (j healthJSON) {
+	if h == nil {
+		return j
+	}
+	state := func(c *decreev1.HealthCheck) string {
+		return strings.ToLower(strings.TrimPrefix(c.GetState().String(), "HEALTH_STATE_"))
+	}
+	j.FailureTolerance = &h.FailureTolerance
+	for _, m := range h.GetMembers() {
+		j.Members = append(j.Members, memberJSON{m.GetId(), m.GetVoter(), state(m.GetReplicating()), state(m.GetCanLead()), state(m.GetCanRestart())})
+	}
+	return j
+}
