@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"fmt"
 	"os"
 
 	"github.com/decree-tx/decree/participants"
@@ -12,6 +13,8 @@ func (*Driver) CheckLocal(r participants.Registration) error {
 	if err != nil {
 		return err
 	}
-	_, err = os.Stat(c.Path) // opening the store would take the leader's lock on it
-	return err
+	if _, err := os.Stat(c.Path); err != nil { // opening the store would take the leader's lock on it
+		return fmt.Errorf("%w (to use a store from several machines, serve it with decree participant kv; do not copy it)", err)
+	}
+	return nil
 }

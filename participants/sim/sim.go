@@ -91,9 +91,9 @@ func (d *Driver) Open(_ context.Context, r participants.Registration, log hclog.
 	if err != nil {
 		return nil, err
 	}
-	if err := d.CheckLocal(r); err != nil {
+	if d.Node != "" && r.Identity != "" && r.Identity != inProcess+d.Node {
 		node := strings.TrimPrefix(r.Identity, inProcess)
-		return nil, fmt.Errorf("%w, not on %s: transactions that use it go on once %s leads", err, d.Node, node)
+		return nil, fmt.Errorf("%w, not on %s: transactions that use it go on once %s leads", errElsewhere, d.Node, node)
 	}
 	if d.Node != "" && r.Identity == "" && r.Revision > 0 {
 		log.Warn("the registration does not record which node simulates the participant, so branches prepared on another node would be reported as lost; register it again")
@@ -109,14 +109,6 @@ func (d *Driver) Open(_ context.Context, r participants.Registration, log hclog.
 		d.services[r.Name] = s
 	}
 	return s.Participant(c, log)
-}
-
-// CheckLocal implements [participants.LocalChecker].
-func (d *Driver) CheckLocal(r participants.Registration) error {
-	if d.Node != "" && r.Identity != "" && r.Identity != inProcess+d.Node {
-		return errElsewhere
-	}
-	return nil
 }
 
 // participant is a service as seen through one configuration.

@@ -49,7 +49,7 @@ var remedies = map[decreev1.HealthCause]string{
 	decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE: "Check the process, the DNS record and the firewall for the Raft address of NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_WRONG_NODE:  "Correct the DNS record or the peers setting for NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_BEHIND:      "Let NODES catch up before you stop another node. If the gap does not shrink, check the disk and the network.",
-	decreev1.HealthCause_HEALTH_CAUSE_PARTICIPANT: "Provide the participant's secrets and files on NODES; a new environment variable needs a restart.",
+	decreev1.HealthCause_HEALTH_CAUSE_PARTICIPANT: "Provide any missing secrets on NODES; a new environment variable needs a restart.",
 	decreev1.HealthCause_HEALTH_CAUSE_PEER:        "Check DNS and the firewall on NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_DISK:        "Free up disk space on NODES.",
 	decreev1.HealthCause_HEALTH_CAUSE_DATA:        "Take a backup now (decree snapshot save FILE), and then replace NODES. Add each new node before you stop an old one.",
@@ -67,7 +67,7 @@ func Health(h *decreev1.Health, known []Trouble) (found []Trouble) {
 		var nodes [][]string // those that have each fault
 		for _, m := range h.GetMembers() {
 			f := c.of(m)
-			if f.GetState() != decreev1.HealthState_HEALTH_STATE_FAILED || explained(m, f.GetCause(), known) {
+			if f.GetState() != decreev1.HealthState_HEALTH_STATE_FAILED || explained(m, f, known) {
 				continue
 			}
 			same := func(other *decreev1.HealthCheck) bool {
@@ -106,15 +106,16 @@ func (c check) trouble(f *decreev1.HealthCheck, nodes []string) Trouble {
 }
 
 // explained reports whether a member's fault needs no trouble of its own.
-func explained(m *decreev1.MemberHealth, cause decreev1.HealthCause, known []Trouble) bool {
+func explained(m *decreev1.MemberHealth, f *decreev1.HealthCheck, known []Trouble) bool {
 	named := func(kinds ...string) bool {
 		return slices.ContainsFunc(known, func(t Trouble) bool {
 			return slices.Contains(kinds, t.Kind) && slices.Contains(strings.Fields(t.Subject), m.GetId())
 		})
 	}
-	switch cause {
+	switch f.GetCause() {
 	case decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE:
-		return named("node", "majority", "certificate")
+		// Any other error, such as a refused handshake, says more than that the node is down.
+		return named("certificate") || named("node", "majority") && Silent(f.GetDetail())
 	case decreev1.HealthCause_HEALTH_CAUSE_DISK:
 		return named("disk")
 	case decreev1.HealthCause_HEALTH_CAUSE_ACCESS_FILE:

@@ -55,3 +55,13 @@ func TestOnlyBusinessRefusalsAreDeclines(t *testing.T) {
 		t.Error("timeouts count as declines")
 	}
 }
+
+func TestHealthShowsAHandshakeErrorOfANodeThatSeemsDown(t *testing.T) {
+	for detail, want := range map[string]int{"connect: connection refused": 0, "the node there has an empty data directory": 1} {
+		check := &decreev1.HealthCheck{State: decreev1.HealthState_HEALTH_STATE_FAILED, Cause: decreev1.HealthCause_HEALTH_CAUSE_UNREACHABLE, Detail: detail}
+		h := &decreev1.Health{Members: []*decreev1.MemberHealth{{Id: "n2", Voter: true, Replicating: check}}}
+		if found := Health(h, []Trouble{Nodes([]string{"n2 (b:1)"})}); len(found) != want {
+			t.Errorf("%s: %v", detail, found)
+		}
+	}
+}

@@ -17,6 +17,19 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
+// secretOnN1 is a driver whose secret only n1 has.
+type secretOnN1 struct {
+	*sim.Driver
+	node string
+}
+
+func (d secretOnN1) CheckLocal(participants.Registration) error {
+	if d.node != "n1" {
+		return errors.New("no secret")
+	}
+	return nil
+}
+
 func TestMembersReportWhatWouldFailNext(t *testing.T) {
 	t.Parallel()
 	f := &secureCluster{t: t, dir: t.TempDir()}
@@ -24,7 +37,7 @@ func TestMembersReportWhatWouldFailNext(t *testing.T) {
 	f.members = startMembers(t, func(cfg *config.Server, o *Options) {
 		files := f.files("node/" + cfg.NodeID)
 		cfg.TLSCA, cfg.TLSCert, cfg.TLSKey = files.CA, files.Certificate, files.Key
-		o.Drivers = participants.Drivers{"sim": &sim.Driver{Node: cfg.NodeID}} // it works only on the node that registers it
+		o.Drivers = participants.Drivers{"sim": secretOnN1{&sim.Driver{}, cfg.NodeID}}
 	})
 	operator, n1, n2, n3 := f.client("operator/ada"), f.members[0], f.members[1], f.members[2]
 	expect := func(c *client.Client, parts ...string) {
@@ -59,7 +72,7 @@ func TestMembersReportWhatWouldFailNext(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.register(t.Context(), "dice")
-	expect(operator, "no node to spare", "could not work as the leader: participant dice",
+	expect(operator, "no node to spare", "n2 and n3 could not work as the leader: participant dice: no secret",
 		"n2 could not restart: the certificate files on disk are rejected", "n3 could not restart: ", "raft.db")
 	expect(f.client("client/shop"), "could not work as the leader.", "n2 could not restart.")
 	poll.NoError(t, "n2 to be ready all the same", n2.daemon.readiness.check)

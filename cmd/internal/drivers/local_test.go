@@ -10,7 +10,8 @@ import (
 func TestEveryDriverReportsWhatANodeLacks(t *testing.T) {
 	all := ForNode("n2", "")
 	for name, driver := range all {
-		if _, ok := driver.(participants.LocalChecker); !ok {
+		// The first steps in the web UI register a simulated participant, which must not raise an alert.
+		if _, ok := driver.(participants.LocalChecker); !ok && name != "sim" {
 			t.Errorf("%s has no local check", name)
 		}
 	}

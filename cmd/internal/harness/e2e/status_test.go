@@ -58,8 +58,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		for range 10 { // Successes end the report of the earlier aborts.
 			c.Client.Submit(t.Context(), client.Transaction{Branches: []client.Branch{client.JSON("bank-a", add("alice", 1))}})
 		}
-		first, _, _ := strings.Cut(run(t, "status", "--endpoints", all).stdout, "\n")
-		return strings.Contains(first, "could not work as the leader: participant slow: ") // the only problem that is left
+		return strings.HasPrefix(run(t, "status", "--endpoints", all).stdout, "All is well.")
 	})
 
 	// What is simulated in the process of a node that does not lead any more.
@@ -73,8 +72,6 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 		}
 		return nil
 	})
-
-	statusSays(t, all, exitOK, "All is well.")
 
 	// One node of three, then a majority, then all.
 	gone := c.Nodes[0]

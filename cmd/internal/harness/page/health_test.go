@@ -12,9 +12,9 @@ func TestFailureTolerance(t *testing.T) {
 	p := open(t, newBrowser(t), x.url(x.Nodes[0]), desk)
 	p.reads(".tolerance", "1 more node can fail")
 
-	x.decree("participant", "put", "dice", "--driver", "sim") // it exists only in the leader's process
+	x.decree("participant", "put", "dice", "--driver", "http", "--config", `{"url": "`+x.service.url+`/dice", "token": "env:DICE_TOKEN"}`)
 	p.goTo("#/cluster")
 	p.reads("#banner", "could not work as the leader: participant dice")
 	p.reads(".tolerance", "no node to spare")
-	p.wants("the reason on both followers", `document.querySelectorAll(".node:not(.leads) .told").length === 2`)
+	p.wants("the reason on each node", `document.querySelectorAll(".node .told").length === 3`)
 }
