@@ -104,7 +104,9 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *r
 	if err == nil {
 		err = t.NetworkTransport.InstallSnapshot(id, target(id, to), m, resp, data)
 	}
-	if err == nil {
+	// Raft leaves this response's header empty. That is safe to accept, because a snapshot holds only entries
+	// that are already committed.
+	if err == nil && len(resp.ID) > 0 {
 		err = t.checkResponder(id, resp.RPCHeader, true)
 	}
 	t.followers.onReplicated(id, m.Term, 0, 0, t.timeout, err)
