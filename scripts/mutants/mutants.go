@@ -517,6 +517,21 @@ var mutants = []mutant{
 		in:     "participants/service answer.provesNoEffect", from: "return v == refused &&", to: "return v == pending || v == refused &&",
 	},
 	{
+		name: "declined-repeat-is-proof", rules: "R10", levels: "1", test: "participants/service.TestAbortActsOnWhatIsKnown",
+		breaks: "A decline in response to a repeated prepare counts as proof that the first attempt had no effect.",
+		in:     "participants/service answer.provesNoEffect", from: " || a.declinesByDefault(v))", to: ") || a.declinesByDefault(v)",
+	},
+	{
+		name: "unseen-attempt-is-ignored", rules: "R11", levels: "1", test: "coordinator.TestActionAppliesOnlyToTheVersionThatTheOperatorSaw",
+		breaks: "A delivery gets a new key after an attempt that the operator has not seen and that may have taken effect.",
+		in:     "coordinator DeliveryVersion.check", from: "v.attempts != now.attempts", to: "false",
+	},
+	{
+		name: "absent-member-shortens-retention", rules: "R11", levels: "1", test: "coordinator/node.TestLongestRetentionAppliesWhileItsMemberIsDown",
+		breaks: "The leader lowers the retention while the member with the longest one is down.",
+		in:     "coordinator/node Node.updateRetention", from: "r = *n.retention.Load()", to: "continue",
+	},
+	{
 		name: "undo-overtakes-the-prepare", rules: "R10", levels: "1", test: "participants/service/providertest.TestRandomProviders",
 		breaks: "A lookup or undo that finds nothing is believed while the prepare can still take effect.",
 		in:     "participants/service call.settled", from: ".Add(time.Duration(c.SettlesWithin))", to: "",
