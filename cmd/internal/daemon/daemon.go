@@ -189,6 +189,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 			DiskHeadroom:     int64(cfg.DiskHeadroom),
 			DiskReserve:      int64(cfg.DiskReserve),
 			StoreTimeout:     cfg.StoreTimeout,
+			Settings:         cfg.Shared(),
 			OnLogWrite:       o.Metrics.LogWritten,
 			Exit:             o.Exit,
 
