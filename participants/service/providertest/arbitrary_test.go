@@ -53,7 +53,7 @@ const (
 	meansPromised meaning = "accepted"        // a successful 202 to a prepare, which takes effect within settles_within
 	meansRefused  meaning = "refused"         // no attempt has taken effect, and none will
 	meansIgnored  meaning = "not carried out" // says nothing about other attempts
-meansDeclined meaning = "declined" // as meansIgnored for a first attempt, and nothing for a repeat
+	meansDeclined meaning = "declined"        // as meansIgnored for a first attempt, and nothing for a repeat
 )
 
 // rulesApply is false for the statuses that a gateway can send without looking at the request.
@@ -142,8 +142,8 @@ func (p *provider) answerArbitrarily(route route, r *request) response {
 		w, kind := c.drawResponse(r.txid, truth)
 		m := p.means(route.op, r, w)
 		if m == meansDeclined && !repeat && p.idIn(route.op, w) == nil { // A response with an ID is still undone.
-m = meansIgnored
-}
+			m = meansIgnored
+		}
 		if !p.isTrue(route.op, r, w, m, when, truth) {
 			continue
 		}
