@@ -121,7 +121,7 @@ func (c *cluster) checkUnharmed(ctx context.Context) error {
 	return err
 }
 
-// checkRunning fails if a node has exited, as one does when it is told to replace a committed entry.
+// checkRunning fails if a node has exited, as one does when a leader tries to replace a committed entry.
 func (c *cluster) checkRunning() error {
 	for _, n := range c.Nodes {
 		if !n.Alive() {

@@ -10,7 +10,7 @@ import (
 
 // StartCopy starts a second process of a running node, with its own ports and a copy of the data directory, as
 // if its machine had been cloned. The node is paused while it is copied. The copy is not one of c.Nodes, and
-// discard kills it for good and deletes its data.
+// discard kills it permanently and deletes its data.
 func (c *Cluster) StartCopy(of *Node) (_ *Node, discard func() error, err error) {
 	at, err := c.nodeAddresses(Config{Nodes: 1}, ports.Check)
 	if err != nil {
