@@ -5,10 +5,12 @@ package orm
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/cmd/internal/version"
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 	"github.com/decree-tx/decree/transport/access"
 	"github.com/decree-tx/decree/transport/certs"
@@ -88,16 +90,44 @@ func testJTARules(t *testing.T, w *world, p *program) {
 	})
 }
 
-// TestJavaLibrary runs the JUnit tests that need databases, on a cluster that requires TLS and a token.
+// TestJavaLibrary runs the JUnit tests that need databases, and those of the releases.
 func TestJavaLibrary(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks(names(javaStacks)...))
+	runJUnit(t, filepath.Join(installed.dir, "java"), "surefire:test")
+	forEachRelease(t, javaLibrary, func(t *testing.T, released string, upgraded bool) {
+		if upgraded {
+			tests := filepath.Join(released, "tests")
+			editPOM(t, tests, `(decree-spring-boot-starter</artifactId>\s*<version>)[^<]+`, "${1}"+version.Number)
+			runJUnit(t, tests, "test")
+			return
+		}
+		// The library and its tests are built together, because installing it could replace the current one.
+		editPOM(t, released, "</modules>", "<module>tests</module></modules>")
+		runJUnit(t, released, "test", "--projects", "tests", "--also-make", "-Dtest=**/tests/*Test", "-Dsurefire.failIfNoSpecifiedTests=false")
+	})
+}
+
+// editPOM replaces a regular expression in a Maven project's pom.xml.
+func editPOM(t *testing.T, dir, pattern, replacement string) {
+	t.Helper()
+	path, re := filepath.Join(dir, "pom.xml"), regexp.MustCompile(pattern)
+	text, err := os.ReadFile(path)
+	if !re.Match(text) {
+		t.Fatalf("%s does not match %s: %v", path, pattern, err)
+	}
+	check(t, os.WriteFile(path, re.ReplaceAll(text, []byte(replacement)), 0o644))
+}
+
+// runJUnit runs Maven with new databases, and a cluster that requires TLS and a token.
+func runJUnit(t *testing.T, dir string, args ...string) {
+	t.Helper()
 	java := must(t, installed.java)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
 	w := startWorld(t, databases.MySQL, testcluster.Config{Nodes: 1, Access: []string{line}})
 	check(t, w.billing.server.Exec(t.Context(), "", "GRANT XA_RECOVER_ADMIN ON *.* TO app"))
 	env := slices.Concat(java.env, w.newProgram(t, stack{}, false).env,
 		[]string{"DECREE_ENDPOINTS=" + w.cluster.Nodes[0].HTTP, "DECREE_TOKEN=" + token, "DECREE_CA=" + w.cluster.Operator().CA})
-	check(t, maven(filepath.Join(installed.dir, "java"), env, "surefire:test"))
+	check(t, maven(dir, env, args...))
 	w.settle(t)
 }

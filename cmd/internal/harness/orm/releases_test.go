@@ -12,7 +12,8 @@ import (
 // forEachRelease runs two subtests for each release in scripts/releases.txt that has the library.
 // Each gets its own copy of the release's library, whose tests stand for the programs that were
 // written for it. They must pass against the current server, both with the released library and,
-// if upgraded is set, with the current one.
+// if upgraded is set, with the current one. A release whose library equals the current one runs only
+// with DECREE_TEST_FULL=1.
 func forEachRelease(t *testing.T, library string, test func(t *testing.T, released string, upgraded bool)) {
 	t.Helper()
 	tested := false
@@ -24,6 +25,10 @@ func forEachRelease(t *testing.T, library string, test func(t *testing.T, releas
 			continue
 		}
 		tested = true
+		if _, err := run(installed.checkout, nil, "git", "diff", "--quiet", commit, "--", library); err == nil && !full() {
+			t.Logf("%s has not changed since %s, so its current tests are those of the release", library, version)
+			continue
+		}
 		for name, upgraded := range map[string]bool{"released library": false, "current library": true} {
 			t.Run(version+"/"+name, func(t *testing.T) {
 				dir := t.TempDir() // Some tests compare their fixture with the release's manual.
