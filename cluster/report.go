@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Report is what a node tells the other members about its configuration and health. It is sent as JSON with
+// Report is what a node sends the other members about its configuration and health. It is sent as JSON with
 // every response to an info request, so it must be small and cheap to build. Releases up to 0.4.0 send none.
 type Report struct {
 	Settings  map[string]string `json:"settings,omitempty"`   // Config.Settings
