@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -75,7 +76,7 @@ func (n *Node) Ask(ctx context.Context, p Peer) error {
 }
 
 // Duplicated reports whether a second process keeps claiming to be a member.
-func (n *Node) Duplicated(id string) bool { return n.processes.duplicated(id) }
+func (n *Node) Duplicated(id string) bool { return slices.Contains(n.report().Duplicated, id) }
 
 // DialRaft opens and closes a Raft connection to a member.
 func (n *Node) DialRaft(ctx context.Context, p Peer) error {

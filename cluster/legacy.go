@@ -64,8 +64,8 @@ func (n *Node) dialLegacy(ctx context.Context, at string, peer *hello, next prot
 }
 
 // checkResponder rejects a response from another node than the one that was asked, and closes the connections
-// that may lead there. Legacy peers return the request's header with some heartbeats and snapshots, for which
-// mayEcho is set. That cannot hide a connection to this node itself, because checkLegacyRaft refuses it.
+// that may lead there. Legacy peers return the request's header with some heartbeats, for which mayEcho is set.
+// That cannot hide a connection to this node itself, because checkLegacyRaft refuses it.
 func (t transport) checkResponder(asked raft.ServerID, h raft.RPCHeader, mayEcho bool) error {
 	if !t.mux.dialedLegacy.Load() || string(h.ID) == string(asked) || mayEcho && bytes.Equal(h.ID, t.header.ID) {
 		return nil

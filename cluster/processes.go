@@ -106,13 +106,17 @@ func (ps *processes) watch(conn *muxConn) {
 	}
 }
 
-// duplicated reports whether a second process keeps claiming to be a member. A single refusal is no evidence,
+// duplicated returns the members that a second process keeps claiming to be. A single refusal is no evidence,
 // because a request can arrive after the process that sent it has been restarted.
-func (ps *processes) duplicated(id string) bool {
+func (ps *processes) duplicated() (ids []string) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	p := ps.current[id]
-	return p != nil && time.Since(p.lastRefusal) < reportEvery && p.lastRefusal.Sub(p.firstRefusal) > ps.timeout
+	for id, p := range ps.current {
+		if time.Since(p.lastRefusal) < reportEvery && p.lastRefusal.Sub(p.firstRefusal) > ps.timeout {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // answerPings echoes every byte until the connection ends.

@@ -11,6 +11,8 @@ type Report struct {
 	Settings  map[string]string `json:"settings,omitempty"`   // Config.Settings
 	SelfCheck *SelfCheck        `json:"self_check,omitempty"` // Config.SelfCheck
 	Applied   uint64            `json:"applied,omitempty"`    // the last entry that its state machine has applied
+	// Duplicated has the IDs of the members for which it keeps refusing a second process.
+	Duplicated []string `json:"duplicated,omitempty"`
 }
 
 // SelfCheck lists what a node lacks although it is running. This package only carries it to the other members.
@@ -30,7 +32,7 @@ type Fault struct {
 }
 
 func (n *Node) report() *Report {
-	r := &Report{Settings: n.cfg.Settings}
+	r := &Report{Settings: n.cfg.Settings, Duplicated: n.processes.duplicated()}
 	if n.cfg.SelfCheck != nil {
 		r.SelfCheck = n.cfg.SelfCheck()
 	}

@@ -91,7 +91,8 @@ func isHeartbeat(c *raft.AppendEntriesRequest) bool {
 	return c.Term != 0 && c.PrevLogEntry == 0 && c.PrevLogTerm == 0 && len(c.Entries) == 0 && c.LeaderCommitIndex == 0
 }
 
-// InstallSnapshot sends a follower a snapshot.
+// InstallSnapshot sends a follower a snapshot. Raft puts no ID in the response, so checkResponder does not apply.
+// That is safe, because a snapshot holds only entries that are already committed.
 func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if wait, _ := t.followers.mustWait(id, m.Term); wait {
 		// Close the file before waiting. If the snapshot is replaced meanwhile, its space can then be freed.
@@ -103,11 +104,6 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, m *r
 	data, err := t.beforeSnapshot(id, to, data)
 	if err == nil {
 		err = t.NetworkTransport.InstallSnapshot(id, target(id, to), m, resp, data)
-	}
-	// Raft leaves this response's header empty. That is safe to accept, because a snapshot holds only entries
-	// that are already committed.
-	if err == nil && len(resp.ID) > 0 {
-		err = t.checkResponder(id, resp.RPCHeader, true)
 	}
 	t.followers.onReplicated(id, m.Term, 0, 0, t.timeout, err)
 	return err

@@ -57,6 +57,7 @@ var remedies = map[decreev1.HealthCause]string{
 	decreev1.HealthCause_HEALTH_CAUSE_ACCESS_FILE: "Run decree config check on NODES, and correct the file.",
 	decreev1.HealthCause_HEALTH_CAUSE_CONFIG_FILE: "Run decree config check on NODES, and correct the file.",
 	decreev1.HealthCause_HEALTH_CAUSE_CHECK_STUCK: "Look for a file system that hangs on NODES.",
+	decreev1.HealthCause_HEALTH_CAUSE_DUPLICATE:   "Stop the copy of NODES before you restart any node. The other nodes log the address that it connects from.",
 }
 
 // Health reports what would turn the next failure into an outage. It leaves out what one of the known troubles

@@ -143,7 +143,7 @@ func (a *assessor) assess(members []cluster.Member, revision uint64) *decreev1.H
 		m := &decreev1.MemberHealth{Id: member.ID, Voter: member.Voter, Replicating: state(pending), CanLead: state(pending), CanRestart: state(pending)}
 		if i := slices.IndexFunc(a.reports, func(r cluster.MemberReport) bool { return r.ID == member.ID }); i >= 0 {
 			r := a.reports[i]
-			m.Replicating, m.CanLead, m.CanRestart = a.replicating(r), a.canLead(r, revision), canRestart(r)
+			m.Replicating, m.CanLead, m.CanRestart = a.replicating(r), a.canLead(r, revision), a.canRestart(r)
 		}
 		h.Members = append(h.Members, m)
 	}
@@ -180,8 +180,13 @@ func (a *assessor) canLead(r cluster.MemberReport, revision uint64) *decreev1.He
 	return state(ok)
 }
 
-func canRestart(r cluster.MemberReport) *decreev1.HealthCheck {
+func (a *assessor) canRestart(r cluster.MemberReport) *decreev1.HealthCheck {
+	seesCopy := func(peer cluster.MemberReport) bool {
+		return peer.Report != nil && slices.Contains(peer.Report.Duplicated, r.ID)
+	}
 	switch own := selfCheck(r); {
+	case slices.ContainsFunc(a.reports, seesCopy):
+		return failure(Fault(decreev1.HealthCause_HEALTH_CAUSE_DUPLICATE, "a second process runs on a copy of its data directory, and would take its place"))
 	case r.Report == nil:
 		return state(unknown)
 	case own == nil:

@@ -83,6 +83,8 @@ func TestAssessment(t *testing.T) {
 		{"a full disk", "n1", 3, 1, func(r round) { r[1].DiskLow = true }, "no node to spare | n2 could not work as the leader: its disk is nearly full."},
 		{"two cannot restart", "n1", 7, 1, func(r round) { r[0].Report.SelfCheck.CannotRestart, r[1].Report.SelfCheck.CannotRestart = fault, fault },
 			"1 more node can fail | n1 and n2 could not restart: missing."},
+		{"a copy runs", "n1", 3, 1, func(r round) { r[1].Report.Duplicated = []string{"n3"} },
+			"no node to spare | n3 could not restart: a second process runs on a copy of its data directory, and would take its place."},
 		{"before the first self-check", "n1", 3, 1, func(r round) { r[1].Report.SelfCheck = nil }, "1 more node can fail (still checking)"},
 		{"the registry has changed", "n1", 3, 1, func(r round) { r[1].Report.SelfCheck = &cluster.SelfCheck{Revision: 1, CannotLead: fault} },
 			"1 more node can fail (still checking)"},

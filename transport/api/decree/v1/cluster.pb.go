@@ -93,6 +93,7 @@ const (
 	HealthCause_HEALTH_CAUSE_ACCESS_FILE HealthCause = 10 // its access file is invalid
 	HealthCause_HEALTH_CAUSE_CONFIG_FILE HealthCause = 11 // its configuration file is invalid
 	HealthCause_HEALTH_CAUSE_CHECK_STUCK HealthCause = 12 // reading its files does not finish
+	HealthCause_HEALTH_CAUSE_DUPLICATE   HealthCause = 13 // a second process runs on a copy of its data directory
 )
 
 // Enum value maps for HealthCause.
@@ -111,6 +112,7 @@ var (
 		10: "HEALTH_CAUSE_ACCESS_FILE",
 		11: "HEALTH_CAUSE_CONFIG_FILE",
 		12: "HEALTH_CAUSE_CHECK_STUCK",
+		13: "HEALTH_CAUSE_DUPLICATE",
 	}
 	HealthCause_value = map[string]int32{
 		"HEALTH_CAUSE_UNSPECIFIED": 0,
@@ -126,6 +128,7 @@ var (
 		"HEALTH_CAUSE_ACCESS_FILE": 10,
 		"HEALTH_CAUSE_CONFIG_FILE": 11,
 		"HEALTH_CAUSE_CHECK_STUCK": 12,
+		"HEALTH_CAUSE_DUPLICATE":   13,
 	}
 )
 
@@ -1477,7 +1480,7 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x0fHEALTH_STATE_OK\x10\x01\x12\x17\n" +
 	"\x13HEALTH_STATE_FAILED\x10\x02\x12\x18\n" +
 	"\x14HEALTH_STATE_PENDING\x10\x03\x12\x18\n" +
-	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\xf6\x02\n" +
+	"\x14HEALTH_STATE_UNKNOWN\x10\x04*\x92\x03\n" +
 	"\vHealthCause\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_UNREACHABLE\x10\x01\x12\x1b\n" +
@@ -1492,7 +1495,8 @@ const file_decree_v1_cluster_proto_rawDesc = "" +
 	"\x18HEALTH_CAUSE_ACCESS_FILE\x10\n" +
 	"\x12\x1c\n" +
 	"\x18HEALTH_CAUSE_CONFIG_FILE\x10\v\x12\x1c\n" +
-	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f2\xb8\x02\n" +
+	"\x18HEALTH_CAUSE_CHECK_STUCK\x10\f\x12\x1a\n" +
+	"\x16HEALTH_CAUSE_DUPLICATE\x10\r2\xb8\x02\n" +
 	"\aCluster\x12=\n" +
 	"\x06Status\x12\x18.decree.v1.StatusRequest\x1a\x19.decree.v1.StatusResponse\x12@\n" +
 	"\aAddNode\x12\x19.decree.v1.AddNodeRequest\x1a\x1a.decree.v1.AddNodeResponse\x12I\n" +
