@@ -215,6 +215,7 @@ func TestANodeThatMissedAReplacementFollowsTheNewNodeButCannotAskForItsVote(t *t
 		c.Crash("n3")
 		replaceN2(t, c, &joining)
 		makeLeader(t, c, "n2")
+		misroute(c, "n1", "n3", "nowhere") // the former leader may still send one append
 		misroute(c, "n2", "n3", "nowhere")
 		if err := c.Start("n3").DialRaft(within(t, time.Minute), peer("n2")); !errors.Is(err, cluster.ErrWrongNode) {
 			t.Errorf("got %v, want ErrWrongNode", err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -173,6 +174,21 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 	announcing, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
 	defer cancel()
 	n.askAll(announcing, n.others(n.Status().Members))
+	return n.promote(ctx, p)
+}
+
+// promote makes a member a voter. Raft sends that entry before it starts to count the new voter, so it can miss the
+// acknowledgement. If the majority needs that one, the entry commits only with the next, which a barrier provides.
+func (n *Node) promote(ctx context.Context, p Peer) error {
+	var barriers sync.WaitGroup
+	defer barriers.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	barriers.Go(func() {
+		for async.Sleep(ctx, n.cfg.ElectionTimeout) {
+			_ = n.Barrier(ctx) // configure reports the outcome
+		}
+	})
 	return n.configure(ctx, func() raft.IndexFuture {
 		return n.raft.AddVoter(raft.ServerID(p.ID), raft.ServerAddress(p.RaftAddress), 0, enqueueTimeout)
 	})
