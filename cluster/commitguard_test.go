@@ -69,6 +69,9 @@ func TestANodeStopsRatherThanReplaceACommittedEntry(t *testing.T) {
 				c.Start("n1")
 				c.Start("n2").Campaign()
 				commit("later", tt.later)
+				if tt.powerCut {
+					makeLeader(t, c, "n1") // n2 may keep retrying only the entries that it had at its election
+				}
 				c.Network.Heal()
 				c.StartAll()
 				if err := c.WaitExit("n3"); !errors.Is(err, cluster.ErrCommitConflict) {
