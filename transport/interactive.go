@@ -26,10 +26,7 @@ const defaultInteractiveTimeout = time.Minute
 
 // Begin implements the RPC.
 func (s *transactions) Begin(ctx context.Context, req *decreev1.BeginRequest) (*decreev1.BeginResponse, error) {
-	var err error
-	if req.Key, err = keyOfCall(ctx, req); err != nil {
-		return nil, refuse(err, "")
-	}
+	req.Key = keyOfCall(ctx, req)
 	o, options, err := s.parseOpening(req)
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())

@@ -2,6 +2,8 @@ package transport
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -43,28 +45,19 @@ func takeKey(req keyedRequest, sent []string, bad *invalidError) string {
 
 func hasTxID(req keyedRequest) bool { return req.GetTxid() != "" && req.GetTxid() != noTxID }
 
-// metadataKeys returns the values of keyHeader in a call's metadata. An empty value means no key, as in the field.
-func metadataKeys(ctx context.Context) []string {
-	return slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, "idempotency-key"), func(key string) bool { return key == "" })
-}
-
-// keyOfCall returns the key of a gRPC request, from its field or else from the metadata. The field takes precedence
-// without an error, because released versions accept clients whose interceptors add another key to every call.
-// The caller stores the result in the request, because metadata is not forwarded to the leader.
-func keyOfCall(ctx context.Context, req keyedRequest) (string, error) {
+// keyOfCall returns the key of a unary gRPC request, from its field or else from the metadata. The caller stores
+// the result in the request, because metadata is not forwarded to the leader.
+//
+// It rejects nothing, because released versions accept any metadata. Values that are not one valid key are hashed,
+// so that they still identify a retry.
+func keyOfCall(ctx context.Context, req keyedRequest) string {
 	if req.GetKey() != "" || hasTxID(req) {
-		return req.GetKey(), nil
+		return req.GetKey()
 	}
+	sent := slices.DeleteFunc(metadata.ValueFromIncomingContext(ctx, "idempotency-key"), func(key string) bool { return key == "" })
 	var bad invalidError
-	key := takeKey(req, metadataKeys(ctx), &bad)
-	return key, bad.err()
-}
-
-// checkStreamKey rejects a submission that would rely on a key in its stream's metadata. Ignoring that key would
-// run a retry twice, and sharing it would turn the second of two equal payments into a replay of the first.
-func checkStreamKey(stream context.Context, req keyedRequest) error {
-	if req.GetKey() != "" || hasTxID(req) || len(metadataKeys(stream)) == 0 {
-		return nil
+	if key := takeKey(req, sent, &bad); len(bad) == 0 {
+		return key
 	}
-	return invalidError{{reasonInvalidRequest, "key", "must be set in each submission, because the metadata idempotency-key cannot name one transaction of a stream"}}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(sent, "\n"))))
 }

@@ -2,11 +2,10 @@ package transport_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -38,8 +37,18 @@ func TestKeyInGRPCMetadata(t *testing.T) {
 			t.Errorf("Submit with %+v returned %v, %v", c, got, err)
 		}
 	}
-	if _, err := api.Submit(withKey("order-2", "order-3"), payment("", "")); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("Submit with two keys returned %v", err)
+	txids := map[string]bool{}
+	for range 2 {
+		for _, keys := range [][]string{{"order-2", "order-3"}, {strings.Repeat("k", 300)}, {strings.Repeat("k", 301)}} {
+			got, err := api.Submit(withKey(keys...), payment("", ""))
+			if err != nil {
+				t.Fatal(err)
+			}
+			txids[got.GetResult().GetTxid()] = true
+		}
+	}
+	if len(txids) != 3 {
+		t.Errorf("three requests with unusual keys and their retries ran as %d transactions", len(txids))
 	}
 	if _, err := api.Begin(withKey("block-1"), &decreev1.BeginRequest{}); err != nil || len(x.runs("block-1")) == 0 {
 		t.Errorf("Begin did not use the key: %v", err)
@@ -50,16 +59,15 @@ func TestKeyInGRPCMetadata(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stream.CloseSend()
-	const unnamed = 3
 	err = stream.Send(&decreev1.SubmitManyRequest{Submissions: []*decreev1.Submission{
-		{Sequence: 1, Request: payment("", "order-4")}, {Sequence: 2, Request: payment(newID(t).String(), "")}, {Sequence: unnamed, Request: payment("", "")},
+		{Sequence: 1, Request: payment("", "order-4")}, {Sequence: 2, Request: payment(newID(t).String(), "")}, {Sequence: 3, Request: payment("", "")},
 	}})
 	for answers := 0; err == nil && answers < 3; {
 		var frame *decreev1.SubmitManyResponse
 		frame, err = stream.Recv()
 		for _, a := range frame.GetAnswers() {
-			if answers++; (a.GetResult() == nil) != (a.GetSequence() == unnamed) {
-				t.Errorf("got %v, want only the submission without a key or txid to be rejected", a)
+			if answers++; a.GetResult() == nil || len(x.runs("stream-1")) > 0 {
+				t.Errorf("got %v, want a result that does not use the stream's key", a)
 			}
 		}
 	}

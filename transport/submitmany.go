@@ -188,9 +188,6 @@ func (c *streamCall) begin() error {
 	if err := c.admit(); err != nil {
 		return refuse(err, req.GetTxid())
 	}
-	if err := checkStreamKey(c.stream.stream.Context(), req); err != nil {
-		return refuse(err, "")
-	}
 	if err := c.submit.begin(req, coordinatorCaller(c.caller)); err != nil {
 		return refuse(err, req.GetTxid())
 	}
