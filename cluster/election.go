@@ -27,15 +27,6 @@ func (n *Node) runElectionTimer() {
 	}
 }
 
-// Campaign starts an election at once, as if the leader had chosen this node as its successor. It does not wait
-// for the result.
-func (n *Node) Campaign() {
-	select {
-	case n.trans.toRaft <- raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: n.trans.header}, RespChan: make(chan raft.RPCResponse, 1)}:
-	case <-n.ctx.Done():
-	}
-}
-
 // electionTimer tracks how long the leader has been silent.
 type electionTimer struct {
 	n           *Node

@@ -86,3 +86,12 @@ func (n *Node) DialRaft(ctx context.Context, p Peer) error {
 	}
 	return conn.Close()
 }
+
+// Campaign starts an election at once, as if the leader had chosen this node as its successor. It does not wait
+// for the result.
+func (n *Node) Campaign() {
+	select {
+	case n.trans.toRaft <- raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: n.trans.header}, RespChan: make(chan raft.RPCResponse, 1)}:
+	case <-n.ctx.Done():
+	}
+}

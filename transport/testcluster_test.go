@@ -75,7 +75,7 @@ func newSteadyCluster(t *testing.T, deliveryTimeout time.Duration) *testCluster 
 	x := startTestCluster(t, deliveryTimeout, func(c *cluster.Config) {
 		c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLease, c.RPCTimeout = stall, stall, stall, stall
 	})
-	x.members["n1"].node.Cluster.Campaign()
+	x.net.Campaign("n1")
 	return x
 }
 

@@ -342,11 +342,6 @@ func (c *Cluster) leader(except string) *cluster.Node {
 	return leader
 }
 
-// Campaign makes a running node start an election at once. A test in real time can then use Raft timeouts that
-// a busy machine never reaches, without waiting that long for its first leader. For a node that the test has
-// opened itself, call [cluster.Node.Campaign].
-func (c *Cluster) Campaign(id string) { c.Node(id).Campaign() }
-
 // WaitLeader waits for a leader and returns it.
 func (c *Cluster) WaitLeader() *cluster.Node {
 	c.t.Helper()

@@ -75,7 +75,7 @@ var importRules = []importRule{
 	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
 	{"coordinator/internal/...", "fsm/txn"},
 	{"coordinator/node", "coordinator cluster fsm fsm/txn fsm/group participants"},
-	{"cluster/clustertest", "cluster"},
+	{"cluster/clustertest", "cluster cluster/internal/storage"},
 	// One format for what the simulation, the chaos and the bank saw.
 	{"coordinator/linearizability", ""},
 	{"coordinator/sim", "coordinator/linearizability coordinator/node coordinator cluster cluster/clustertest fsm fsm/txn participants participants/participanttest"},
