@@ -102,7 +102,7 @@ func (n *Node) checkResponse(ctx context.Context, conn *muxConn, p Peer, next pr
 	}
 	if next == protocolRaft && peer.disk().Admitted > n.Status().LastIndex {
 		// In this node's outdated configuration, the ID still stands for an earlier directory. The new one
-		// lacks the entries that the earlier one acknowledged, so it must not vote in its place.
+		// lacks the entries that the earlier one acknowledged, so its vote must not count.
 		return fmt.Errorf("%w: node %s was replaced, and this node has yet to catch up with that change", ErrWrongNode, p.ID)
 	}
 	return a.refusal()

@@ -170,7 +170,7 @@ func (n *Node) addNode(ctx context.Context, p Peer) error {
 	if err := n.awaitCatchUp(ctx, p); err != nil {
 		return err
 	}
-	// The handshakes tell the members which directory is about to vote. One that is down learns it when it returns.
+	// The handshakes announce the directory that is about to vote. A member that is down learns of it later.
 	announcing, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
 	defer cancel()
 	n.askAll(announcing, n.others(n.Status().Members))

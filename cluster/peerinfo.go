@@ -125,7 +125,7 @@ func ask(ctx context.Context, network Network, to string, q infoRequest) (a info
 	return a, nil
 }
 
-// askMember returns a member's status. The error wraps [ErrWrongNode] if another node responds in its place. It
+// askMember returns a member's status. The error wraps [ErrWrongNode] if another node responds instead. It
 // is limited by ctx and handshakeTimeout.
 func (n *Node) askMember(ctx context.Context, p Peer) (infoResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)

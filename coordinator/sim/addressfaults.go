@@ -124,7 +124,7 @@ func (w *World) meetOtherCluster(leader *process) repair {
 
 // runCopy starts a second process on a copy of a node's disk, sends all new connections for that node to the copy,
 // and forces an election. It first repairs all other faults, because only a node that is in contact with the
-// original can tell the copy from a restart.
+// original can distinguish the copy from a restart.
 func (w *World) runCopy(*process) repair {
 	const host = "copy"
 	w.repairAll()
