@@ -15,8 +15,8 @@ import (
 // A connection starts with the byte kindInfo, one request and one response. Each is a 32-bit big-endian length
 // followed by that many bytes of JSON.
 const (
-	kindInfo    byte = 'H'
-	infoVersion      = 1
+	kindInfo    = 'H'
+	infoVersion = 1
 	// maxFrame limits a frame's size. A response lists the members, at a few hundred bytes each.
 	maxFrame = 64 << 10
 )

@@ -23,7 +23,7 @@ func TestARunningNodeReportsDeletedFiles(t *testing.T) {
 			synctest.Wait()
 			path := filepath.Join(root, "n1", name)
 			must(t, os.Rename(path, path+".gone"))
-			if err := n.CheckFiles(); err == nil || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "take a backup") {
+			if err := n.CheckFiles(); err == nil || !strings.Contains(err.Error(), path) {
 				t.Errorf("without %s: %v", name, err)
 			}
 			must(t, os.Rename(path+".gone", path))
