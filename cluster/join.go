@@ -123,7 +123,7 @@ func (n *Node) mayJoin(me identity, p Peer, a infoResponse) error {
 	case includesDisk(a.Founders, me.ID, me.Incarnation):
 		return fmt.Errorf("%w: node %s was bootstrapped with %s, but this node has %s", ErrPeersDiffer, a.ID, formatFounders(a.Founders), formatFounders(mine))
 	case a.KnowsYou, slices.ContainsFunc(a.Founders, func(f founder) bool { return f.ID == me.ID }):
-		return fmt.Errorf("%w: node %s (reported by %s): restore its data directory, or give it a new id and add it to the cluster", ErrEmptyDisk, me.ID, a.ID)
+		return fmt.Errorf("%w: node %s (reported by %s): attach its original volume, but never an older copy; otherwise give it a new id, start it with join instead of peers, and add it to the cluster", ErrEmptyDisk, me.ID, a.ID)
 	default:
 		return fmt.Errorf("%w: the cluster of node %s does not include %s; start this node without peers, then add it", ErrNotInvited, a.ID, me.ID)
 	}

@@ -81,7 +81,7 @@ func (ps *processes) checkStopped(ctx context.Context, p *process) error {
 		p.firstRefusal = time.Now()
 	}
 	p.lastRefusal = time.Now()
-	return fmt.Errorf("two processes run as node %s on copies of one data directory: stop the one that started later, and delete its copy", p.hello.From)
+	return fmt.Errorf("two processes run as node %s on copies of one data directory, and this connection is with the one that is not in use: find out which one is the copy, and stop it", p.hello.From)
 }
 
 // watch makes conn the ping connection of its peer's process, and returns when it fails.

@@ -62,7 +62,7 @@ func Leaderless() Trouble {
 func Nodes(silent []string) Trouble {
 	return Trouble{
 		Kind: "node", Subject: strings.Join(silent, ", "), Problem: OneOrMore(silent, "is", "are") + " unreachable.",
-		Lost: "Nothing is lost, and the other nodes keep working.", Remedy: "Start " + ids(silent) + " before another one fails.",
+		Lost: "The other nodes keep working. If a node has exited, read the last line of its log first.", Remedy: "Start " + ids(silent) + " before another one fails.",
 	}
 }
 

@@ -107,7 +107,11 @@ type participantView struct {
 // is not theirs.
 func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error) {
 	s := sighting{frame: observe(ctx, env, c)}
-	for deadline := time.Now().Add(settleTime); (!s.settled() || !s.healthSettled()) && time.Now().Before(deadline) && ctx.Err() == nil; {
+	wait := settleTime
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2) // leaves time for the other requests
+	}
+	for deadline := time.Now().Add(wait); (!s.settled() || !s.healthSettled()) && time.Now().Before(deadline) && ctx.Err() == nil; {
 		async.Sleep(ctx, caughtUpPoll)
 		s.frame = observe(ctx, env, c)
 	}

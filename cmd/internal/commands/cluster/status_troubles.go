@@ -81,6 +81,7 @@ func (s sighting) nodeTroubles() []trouble {
 		found = append(found, trouble{troubles.Majority(silent, len(s.best.GetNodes())), client.ErrUnavailable})
 	case stopped && len(expired) == 0:
 		found = append(found, trouble{troubles.Leaderless(), client.ErrUnavailable})
+	case s.singleLocalNode(): // The other default endpoints are not expected to respond.
 	case len(s.failedEndpoints()) > len(expired):
 		// An endpoint can belong to a removed node, or to one from before a restore, which must
 		// never run again. So only members are named as nodes to start.
@@ -92,6 +93,16 @@ func (s sighting) nodeTroubles() []trouble {
 		}
 	}
 	return found
+}
+
+// singleLocalNode reports whether the default endpoints have found a cluster of one node.
+func (s sighting) singleLocalNode() bool {
+	var endpoints []string
+	for _, v := range s.views {
+		endpoints = append(endpoints, v.endpoint)
+	}
+	slices.Sort(endpoints)
+	return len(s.best.GetNodes()) == 1 && strings.Join(endpoints, ",") == cli.DefaultEndpoints
 }
 
 // silentNodes are the members that have not answered, with their addresses. Where the caller

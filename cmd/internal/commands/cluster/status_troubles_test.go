@@ -118,3 +118,16 @@ func TestStatusWaitsForAnAssessmentThatIsOutOfDate(t *testing.T) {
 		}
 	}
 }
+
+func TestASingleNodeAtTheDefaultEndpointsIsNotAFault(t *testing.T) {
+	only := &decreev1.StatusResponse{Node: "n1", Leader: "n1", Nodes: []*decreev1.Node{{Id: "n1", Voter: true}}}
+	down := errors.New("connection refused")
+	for host, want := range map[string]int{"127.0.0.1": 0, "db.example": 1} {
+		s := sighting{frame: frame{best: only, views: []nodeView{
+			{endpoint: host + ":7101", status: only}, {endpoint: host + ":7102", err: down}, {endpoint: host + ":7103", err: down},
+		}}}
+		if found := s.nodeTroubles(); len(found) != want {
+			t.Errorf("at %s: got %v, want %d problems", host, found, want)
+		}
+	}
+}

@@ -78,7 +78,7 @@ func TestStatusOfAClusterInTrouble(t *testing.T) {
 	if err := gone.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	statusSays(t, all, exitFailed, "n1 (", ") is unreachable. Nothing is lost, and the other nodes keep working. Start n1")
+	statusSays(t, all, exitFailed, "n1 (", ") is unreachable. The other nodes keep working. If a node has exited, read the last line of its log first. Start n1")
 	statusSays(t, c.Endpoints()[1], exitFailed, "n1 (", ") is unreachable.") // though nobody has asked it
 	if err := c.Nodes[1].Kill(); err != nil {
 		t.Fatal(err)

@@ -138,7 +138,7 @@ func TestTroubles(t *testing.T) {
 		}
 		must(t, n.Kill())
 		if n == x.Nodes[0] || last == x.Nodes[0] && n == x.Nodes[1] {
-			p.reads("#banner", silent[0]+" is unreachable. Nothing is lost, and the other nodes keep working. Start "+strings.Fields(silent[0])[0]+" before another one fails.")
+			p.reads("#banner", silent[0]+" is unreachable. The other nodes keep working. If a node has exited, read the last line of its log first. Start "+strings.Fields(silent[0])[0]+" before another one fails.")
 			g.at("node-down", "#/cluster")
 		}
 	}
