@@ -315,11 +315,15 @@ func TestNATSCallsEndWithTheirContext(t *testing.T) {
 	}()
 	p := open(t, message.NATS(""), fmt.Sprintf(`{"servers": [%q], "max_message": 67108864}`, frozen.Addr()))
 	large := branch(1, `{"destination": "orders", "body": "`+strings.Repeat("x", 12<<20)+`"}`)
-	var calls sync.WaitGroup
+	var calls, reading sync.WaitGroup
+	reading.Add(4)
 	for range 4 {
 		calls.Go(func() {
-			// The second begins once the payload is read, which takes a busy machine longer.
+			// The second begins once every payload is read, which takes a busy machine longer. A call
+			// that began much later than the first would find the connection closed by its write timeout.
 			ctx := lazyContext(sync.OnceValue(func() context.Context {
+				reading.Done()
+				reading.Wait()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				t.Cleanup(cancel)
 				return ctx
