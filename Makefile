@@ -23,7 +23,9 @@ PROCESS := ./cmd/decree ./cmd/internal/commands/... ./cmd/internal/harness/e2e .
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
-	./coordinator/internal/delivery ./fsm/txn
+	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
+# The same holds for this test of ./coordinator.
+SLOW_TEST := TestLongOutageHasBoundedCost
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # The long run of random DBA operations.
@@ -63,19 +65,21 @@ test-short: ## run the quick tests, skipping those whose databases are not insta
 # sources of a binary that a test builds.
 test-race: databases ## run all tests, including the long ones, most with the race detector
 	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
-	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
+	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -skip $(SLOW_TEST) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
 	others=$$?; \
+	$(TEST) -count=1 -timeout $(TIMEOUT) -run $(SLOW_TEST) ./coordinator || others=$$?; \
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
 
 test-race-slow: ## run the simulations and storage tests with the race detector
-	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW)
+	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW) ./coordinator
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./participants/service/providertest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/harness/e2e
 
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server
 	scripts/test-databases.sh

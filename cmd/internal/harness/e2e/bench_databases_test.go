@@ -33,6 +33,7 @@ func runDatabaseBench(t *testing.T, args ...string) (r benchmark.Report) {
 }
 
 func TestBenchTransfersBetweenDatabases(t *testing.T) {
+	fullOnly(t)
 	var r benchmark.Report
 	extendUntil(t, time.Second, func(window time.Duration) bool {
 		r = runDatabaseBench(t, "--participants", "postgres+mariadb", "--clients", "4", "--keys", "--against-no-log", "--warmup", "200ms", "--duration", window.String())

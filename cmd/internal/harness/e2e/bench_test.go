@@ -67,6 +67,7 @@ func TestBench(t *testing.T) {
 // TestBenchAgainstRaft holds that both are measured in every round, by the same number of
 // callers, and that the mix has what was asked for.
 func TestBenchAgainstRaft(t *testing.T) {
+	fullOnly(t)
 	extendUntil(t, time.Second, func(window time.Duration) bool {
 		r := runBench(t, "--ramp", "1,8", "--against-raft", "--rounds", "2", "--abort", "20%", "--read-only", "20%",
 			"--participants", "kv", "--wait", "delivery", "--warmup", "0s", "--duration", window.String())
@@ -90,6 +91,7 @@ func TestBenchAgainstRaft(t *testing.T) {
 
 // TestBenchOfAnotherBinary holds that the nodes are the named program, and the report says so.
 func TestBenchOfAnotherBinary(t *testing.T) {
+	fullOnly(t)
 	other := filepath.Join(t.TempDir(), "other")
 	script := "#!/bin/sh\necho \"$1\" >>\"$0.ran\"\nexec '" + build(t, "") + "' \"$@\"\n"
 	if err := os.WriteFile(other, []byte(script), 0o700); err != nil {
@@ -105,6 +107,7 @@ func TestBenchOfAnotherBinary(t *testing.T) {
 // TestBenchFailover holds that the leader fell under the load, and that another's
 // decisions were waited for.
 func TestBenchFailover(t *testing.T) {
+	fullOnly(t)
 	extendUntil(t, 6*time.Second, func(window time.Duration) bool {
 		f := runBench(t, "--clients", "8", "--warmup", "0s", "--kill-leader-at", (window / 20).String(), "--duration", window.String()).Failovers[0]
 		t.Logf("%+v", f)
@@ -114,6 +117,7 @@ func TestBenchFailover(t *testing.T) {
 
 // TestBenchStuck holds that transactions do wait while the others are measured.
 func TestBenchStuck(t *testing.T) {
+	fullOnly(t)
 	extendUntil(t, 500*time.Millisecond, func(window time.Duration) bool {
 		s := runBench(t, "--rate", "100", "--warmup", "0s", "--duration", window.String(), "--stuck", "100").Stuck[0]
 		if s.With.Failed != 0 {
@@ -125,6 +129,7 @@ func TestBenchStuck(t *testing.T) {
 }
 
 func TestBenchHistoryRunsEveryPhase(t *testing.T) {
+	fullOnly(t)
 	const transactions = 2000
 	h := runBench(t, "--history", fmt.Sprint(transactions), "--clients", "8", "--abort", "10%").History
 	if len(h.Tenths) != 10 || len(h.Replays) != 2 || len(h.Restarts) != 2 || h.Join == nil {
@@ -149,6 +154,7 @@ func TestBenchHistoryRunsEveryPhase(t *testing.T) {
 
 // TestBenchElsewhere measures a cluster that runs already.
 func TestBenchElsewhere(t *testing.T) {
+	fullOnly(t)
 	c := startCluster(t)
 	leader, _ := c.leader(0, nil)
 	payload := `{"ops": [{"op": "put", "key": "k{n}", "value": "v"}]}`
@@ -165,6 +171,7 @@ func TestBenchElsewhere(t *testing.T) {
 // TestBenchGroups holds that several clusters are measured as one: each has a leader, and
 // what they did is summed.
 func TestBenchGroups(t *testing.T) {
+	fullOnly(t)
 	var r benchmark.Report
 	var m benchmark.Measured
 	extendUntil(t, time.Second, func(window time.Duration) bool {

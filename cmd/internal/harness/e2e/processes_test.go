@@ -31,6 +31,14 @@ func long(t testing.TB) {
 	}
 }
 
+// fullOnly skips a test that only make verify has the time for.
+func fullOnly(t testing.TB) {
+	t.Helper()
+	if os.Getenv("DECREE_TEST_FULL") != "1" {
+		t.Skip("it runs with DECREE_TEST_FULL=1")
+	}
+}
+
 // build compiles cmd/decree with the tags, once for each set of them.
 func build(t testing.TB, tags string) string {
 	t.Helper()

@@ -38,11 +38,19 @@ func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	forEachVersion(t, slices.Concat(splitReleases(t)), test)
 }
 
+// forEachVersion leaves the releases between the oldest and the newest to make verify, so that CI does not
+// grow with each release.
 func forEachVersion(t *testing.T, versions []string, test func(t *testing.T, release string)) {
 	t.Helper()
 	long(t)
+	all := releases.Versions(t, repositoryRoot)
 	for _, version := range versions {
-		t.Run(version, func(t *testing.T) { test(t, buildRelease(t, version)) })
+		t.Run(version, func(t *testing.T) {
+			if version != all[0] && version != all[len(all)-1] {
+				fullOnly(t)
+			}
+			test(t, buildRelease(t, version))
+		})
 	}
 }
 
