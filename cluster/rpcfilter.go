@@ -100,8 +100,23 @@ func (r *rpcFilter) handle(ctx context.Context, m raft.RPC) raft.RPCResponse {
 		return r.install(ctx, m, c)
 	case *raft.AppendEntriesRequest:
 		return r.append(ctx, m, c)
+	case *raft.RequestPreVoteRequest:
+		r.clearCandidatesLeader(ctx)
 	}
 	return r.deliver(ctx, m)
+}
+
+// clearCandidatesLeader works around a bug that can prevent every election. A candidate that receives a snapshot,
+// or an append during a leadership transfer, records the sender as its leader but remains a candidate. Raft refuses
+// to vote while it knows a leader, and only a follower notices that its leader is gone.
+//
+// An append without a sender clears the leader. It changes neither the log, the term nor the vote.
+func (r *rpcFilter) clearCandidatesLeader(ctx context.Context) {
+	term := r.raft.CurrentTerm() // read first, so that Raft ignores the append if another election has started
+	if leader, _ := r.raft.LeaderWithID(); leader != "" && r.raft.State() == raft.Candidate {
+		header := raft.RPCHeader{ProtocolVersion: r.trans.header.ProtocolVersion}
+		r.deliver(ctx, raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: header, Term: term}})
+	}
 }
 
 // deliver passes an RPC to Raft and returns the response, which is meaningless if ctx is done.

@@ -365,3 +365,55 @@ func catchUpAfterFailedAppends(t *testing.T) {
 	load.Wait()
 	poll.Until(t, "the follower to catch up", func() bool { return victim.LastIndex() >= leader.LastIndex() })
 }
+
+// A candidate hears from the leader once more, and then the leader stops. The third node has the longer log, so
+// there is no leader until the candidate votes for it.
+func TestCandidateVotesAfterItsLeaderHasStopped(t *testing.T) {
+	for name, lastContact := range map[string]func(*script){
+		"snapshot": func(s *script) { s.snapshot(10, 8, 10) },
+		"append during a transfer": func(s *script) {
+			if err := s.leader.TimeoutNow("n1", scriptTarget, &raft.TimeoutNowRequest{RPCHeader: scriptHeader}, new(raft.TimeoutNowResponse)); err != nil {
+				s.t.Fatal(err)
+			}
+			s.entries(10, 5, 8, 10, 8)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if !candidateVotes(t, cluster.TransportOptions{}, lastContact) {
+				t.Error("the candidate refused its vote")
+			}
+			t.Run("control", func(t *testing.T) {
+				if candidateVotes(t, cluster.TransportOptions{Direct: true}, lastContact) {
+					t.Error("the candidate voted without the workaround")
+				}
+			})
+		})
+	}
+}
+
+// candidateVotes reports whether the candidate n1 grants n3 its pre-vote and vote, long after its last contact with n2.
+func candidateVotes(t *testing.T, o cluster.TransportOptions, lastContact func(*script)) (granted bool) {
+	synctest.Test(t, func(t *testing.T) {
+		network := clustertest.NewNetwork()
+		// Nothing listens at the addresses of n2 and n3, so n1 never wins an election.
+		peers := fakeVoter(t, network, "sender")
+		s := &script{t, startRawNode(t, network, "n1", []string{"n1", "n2", "n3"}, o), peers}
+		s.entries(10, 2, 4, 1, 4)
+		poll.Until(t, "n1 is a candidate", func() bool { return s.follower.State() == raft.Candidate })
+		synctest.Wait()
+		lastContact(s)
+		time.Sleep(10 * time.Second)
+
+		n3 := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n3"), Addr: []byte(clustertest.Address("n3"))}
+		var preVote raft.RequestPreVoteResponse
+		var vote raft.RequestVoteResponse
+		if err := errors.Join(
+			peers.(raft.WithPreVote).RequestPreVote("n1", scriptTarget, &raft.RequestPreVoteRequest{RPCHeader: n3, Term: 11, LastLogIndex: 9, LastLogTerm: 10}, &preVote),
+			peers.RequestVote("n1", scriptTarget, &raft.RequestVoteRequest{RPCHeader: n3, Term: 11, LastLogIndex: 9, LastLogTerm: 10}, &vote),
+		); err != nil {
+			t.Fatal(err)
+		}
+		granted = preVote.Granted && vote.Granted
+	})
+	return granted
+}
