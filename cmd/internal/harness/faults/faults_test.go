@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 //
 //	part echo ADDRESS        answers every line with itself
 //	part ask ADDRESS LISTEN  serves lines at LISTEN with what ADDRESS answers to them
-//	part write FILE          appends a line to FILE, syncs and says so, again and again
+//	part write FILE...       appends a line to each FILE, syncs and says so, again and again
 //	part own                 owns faults, and tells of them: see TestNothingOutlivesUs
 func part(args []string) error {
 	switch args[0] {
@@ -62,6 +62,9 @@ func part(args []string) error {
 			return answers.ReadString('\n')
 		})
 	case "write":
+		for _, path := range args[2:] {
+			go write(path)
+		}
 		return write(args[1])
 	default:
 		return own()
@@ -374,7 +377,7 @@ func TestHangSync(t *testing.T) {
 	poll.Until(t, "a sync that hangs", func() bool {
 		before := last
 		last = w.synced()
-		return last == before && heldByTracer(w.PID())
+		return last == before && heldSyncs(w.PID()) > 0
 	})
 	if Exited(w.Process) {
 		t.Error("exited, though it only hangs")
@@ -383,14 +386,18 @@ func TestHangSync(t *testing.T) {
 	w.awaitMore()
 }
 
-// TestExitInAHang holds that a process which exits in a hanging sync is seen to have
-// exited, and is gone when the sync goes on.
+// A process that exits while several syncs hang, such as those of the log and a snapshot, is reported
+// as exited. It is gone once the syncs continue.
 func TestExitInAHang(t *testing.T) {
 	needs(t, "fsync", support(t).Sync)
 	s := supervise(t)
-	w := startWriter(t, s, s.Dir())
+	w := &writer{start(t, s, "writer", "write", s.Dir()+"/a", s.Dir()+"/b", s.Dir()+"/c"), t}
+	w.awaitMore()
 	undo := must(t)(HangSync(w.Process))
-	poll.Until(t, "a sync that hangs", func() bool { return heldByTracer(w.PID()) })
+	poll.Until(t, "three syncs that hang", func() bool { return heldSyncs(w.PID()) == 3 })
+	if Exited(w.Process) {
+		t.Error("a process that only hangs was reported as exited")
+	}
 	if err := w.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -399,19 +406,17 @@ func TestExitInAHang(t *testing.T) {
 	poll.Until(t, "its end", func() bool { return !w.Alive() })
 }
 
-// heldByTracer reports whether a thread of the process waits for its tracer.
-func heldByTracer(pid int) bool {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	if err != nil {
-		return false
-	}
-	for _, path := range threads {
-		stat, err := os.ReadFile(path)
-		if err == nil && strings.Contains(string(stat), ") t ") {
-			return true
+// heldSyncs returns how many threads of the process a tracer holds in fsync.
+func heldSyncs(pid int) (held int) {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
+	for _, dir := range threads {
+		stat, _ := os.ReadFile(dir + "/stat")
+		call, _ := os.ReadFile(dir + "/syscall")
+		if strings.Contains(string(stat), ") t ") && strings.HasPrefix(string(call), fmt.Sprint(syscall.SYS_FSYNC, " ")) {
+			held++
 		}
 	}
-	return false
+	return held
 }
 
 // own makes every fault that leaves something on the machine, tells of it, and

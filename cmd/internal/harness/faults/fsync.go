@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -37,9 +38,8 @@ const (
 	attachTimeout = 15 * time.Second
 )
 
-// mostHung bounds the threads that can hang in syncs at one moment, and is below what
-// a Go process has while it lives.
-const mostHung = 2
+// dyingFlags are the kernel's PF_EXITING and PF_SIGNALED. A thread that has either never runs user code again.
+const dyingFlags = 0x4 | 0x400
 
 // Exited reports whether a Go process has exited, though threads that a tracer holds
 // may keep it from being gone.
@@ -48,17 +48,18 @@ func Exited(p *testcluster.Process) bool {
 		return true
 	}
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.PID())) // the pattern is well formed
-	if len(threads) > mostHung {
-		return false
-	}
 	for _, path := range threads {
 		stat, err := os.ReadFile(path)
 		if err != nil {
 			continue // it has just ended
 		}
-		// After the name, which is in brackets: t is held by a tracer, Z and X are dead.
-		_, state, _ := strings.Cut(string(stat), ") ")
-		if !strings.ContainsAny(state[:min(1, len(state))], "tZX") {
+		// The flags are the seventh field after the name, which is in parentheses.
+		_, rest, _ := strings.Cut(string(stat), ") ")
+		fields := strings.Fields(rest)
+		if len(fields) < 7 {
+			return false
+		}
+		if flags, _ := strconv.ParseUint(fields[6], 10, 32); flags&dyingFlags == 0 {
 			return false
 		}
 	}
