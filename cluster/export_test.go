@@ -78,13 +78,14 @@ func (n *Node) Ask(ctx context.Context, p Peer) error {
 // Duplicated reports whether a second process keeps claiming to be a member.
 func (n *Node) Duplicated(id string) bool { return slices.Contains(n.report().Duplicated, id) }
 
-// DialRaft opens and closes a Raft connection to a member.
-func (n *Node) DialRaft(ctx context.Context, p Peer) error {
-	conn, err := n.dialRaft(ctx, p)
-	if err != nil {
-		return err
-	}
-	return conn.Close()
+// DialRaft opens a Raft connection to a member. It is closed at the latest when the node stops.
+func (n *Node) DialRaft(ctx context.Context, p Peer) (net.Conn, error) { return n.dialRaft(ctx, p) }
+
+// ForgetFounders makes the node like one that a release up to 0.4.0 has added.
+func (n *Node) ForgetFounders() error {
+	known := n.roster.get()
+	known.Cluster.Founders = nil
+	return n.roster.reset(known)
 }
 
 // Campaign starts an election at once, as if the leader had chosen this node as its successor. It does not wait

@@ -5,6 +5,7 @@ package cluster_test
 
 import (
 	"errors"
+	"io"
 	"strings"
 	"sync"
 	"testing"
@@ -171,6 +172,25 @@ func TestTheClusterIDIsKnownRightAfterARestart(t *testing.T) {
 	})
 }
 
+func TestANodeThatCannotIdentifyItsClusterComparesAddresses(t *testing.T) {
+	inMemory(t, nil, func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+		other, err := cluster.Open(within(t, time.Minute), cluster.Config{
+			ID: "n2", Bind: clustertest.Address("other"), Peers: []cluster.Peer{{ID: "n2"}}, Network: c.Network.Host("other"),
+			Storage: clustertest.NewDisk("other", 1), FSM: &journal{},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer other.Close(t.Context())
+		n3 := c.Node("n3")
+		if err := errors.Join(n3.ForgetFounders(), n3.Ask(within(t, time.Minute), peer("n2"))); err != nil {
+			t.Fatal(err)
+		}
+		misroute(c, "n3", "n2", "other")
+		wantRefusal(t, n3, "n2", "with the address other:7000")
+	})
+}
+
 // replaceN2 removes n2 and adds it again with an empty disk. joining must make it start without peers.
 func replaceN2(t *testing.T, c *clustertest.Cluster, joining *bool) (former *clustertest.Disk) {
 	c.Crash("n2")
@@ -208,6 +228,24 @@ func TestTheFormerDirectoryOfAReplacedNodeIsRefused(t *testing.T) {
 	})
 }
 
+func TestAReplacedNodeLosesItsOpenConnections(t *testing.T) {
+	var joining bool
+	inMemory(t, withoutPeersIf(&joining), func(t *testing.T, c *clustertest.Cluster, _ *journals) {
+		c.Network.CutBoth("n2", "n3")     // n3 learns of the new directory only from the leader
+		c.Network.CutBoth("former", "n1") // the former n2 does not learn of its removal
+		former := openOutsider(t, c, "n2", "former", c.Disk("n2").Copy("former"))
+		conn, err := former.DialRaft(within(t, time.Minute), peer("n3"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		replaceN2(t, c, &joining)
+		conn.SetDeadline(time.Now().Add(manyElections))
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+			t.Errorf("got %v, want n3 to close the connection", err)
+		}
+	})
+}
+
 func TestANodeThatMissedAReplacementFollowsTheNewNodeButCannotAskForItsVote(t *testing.T) {
 	var joining bool
 	inMemory(t, withoutPeersIf(&joining), func(t *testing.T, c *clustertest.Cluster, js *journals) {
@@ -217,12 +255,12 @@ func TestANodeThatMissedAReplacementFollowsTheNewNodeButCannotAskForItsVote(t *t
 		makeLeader(t, c, "n2")
 		misroute(c, "n1", "n3", "nowhere") // the former leader may still send one append
 		misroute(c, "n2", "n3", "nowhere")
-		if err := c.Start("n3").DialRaft(within(t, time.Minute), peer("n2")); !errors.Is(err, cluster.ErrWrongNode) {
+		if _, err := c.Start("n3").DialRaft(within(t, time.Minute), peer("n2")); !errors.Is(err, cluster.ErrWrongNode) {
 			t.Errorf("got %v, want ErrWrongNode", err)
 		}
 		c.Network.Heal()
 		applyAt(t, c, js, "caught up", "n3")
-		if err := c.Node("n3").DialRaft(within(t, time.Minute), peer("n2")); err != nil {
+		if _, err := c.Node("n3").DialRaft(within(t, time.Minute), peer("n2")); err != nil {
 			t.Error(err)
 		}
 	})
