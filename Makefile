@@ -19,13 +19,16 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	$(addprefix ./transport/,access api/... certs internal/... troubles web) \
 	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics)
 # Packages whose tests mostly wait for decree commands and processes.
-PROCESS := ./cmd/decree ./cmd/internal/commands/... ./cmd/internal/harness/e2e ./cmd/internal/harness/manual
+PROCESS := ./cmd/internal/harness/e2e ./cmd/internal/harness/manual ./cmd/internal/commands/... ./cmd/decree
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
 	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
 # The same holds for this test of ./coordinator.
 SLOW_TEST := TestLongOutageHasBoundedCost
+# make test runs every test of these packages, some with fewer cases, and make whole runs all cases.
+# make test-race AFTER_TEST=1 does not repeat them.
+COVERED := ./cmd/decree ./cluster/internal/storage ./coordinator/internal/delivery ./fsm ./fsm/internal/history ./fsm/txn
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # The long run of random DBA operations.
@@ -64,7 +67,7 @@ test-short: ## run the quick tests, skipping those whose databases are not insta
 # One of them builds its servers with -race. Results are not cached, because go test cannot see the
 # sources of a binary that a test builds.
 test-race: databases ## run all tests, including the long ones, most with the race detector
-	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
+	$(TEST) -count=1 -timeout $(TIMEOUT) $(filter-out $(if $(AFTER_TEST),$(COVERED)),$(PROCESS) $(SLOW)) & processes=$$!; \
 	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -skip $(SLOW_TEST) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
 	others=$$?; \
 	$(TEST) -count=1 -timeout $(TIMEOUT) -run $(SLOW_TEST) ./coordinator || others=$$?; \

@@ -4,6 +4,7 @@ package orm
 
 import (
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/decree-tx/decree/cmd/internal/harness/releases"
@@ -12,12 +13,18 @@ import (
 // forEachRelease runs two subtests for each release in scripts/releases.txt that has the library.
 // Each gets its own copy of the release's library, whose tests stand for the programs that were
 // written for it. They must pass against the current server, both with the released library and,
-// if upgraded is set, with the current one. A release whose library equals the current one runs only
-// with DECREE_TEST_FULL=1.
+// if upgraded is set, with the current one.
+//
+// Two kinds of subtests repeat earlier work, and run only with DECREE_TEST_FULL=1: those of a release
+// whose library equals the current one, and the upgrades to a library that has already been released.
 func forEachRelease(t *testing.T, library string, test func(t *testing.T, released string, upgraded bool)) {
 	t.Helper()
-	tested := false
-	for _, version := range releases.Versions(t, installed.checkout) {
+	unchangedSince := func(version string) bool {
+		_, err := run(installed.checkout, nil, "git", "diff", "--quiet", releases.Commit(t, installed.checkout, version), "--", library)
+		return err == nil
+	}
+	tested, versions := false, releases.Versions(t, installed.checkout)
+	for _, version := range versions {
 		commit := releases.Commit(t, installed.checkout, version)
 		found, err := run(installed.checkout, nil, "git", "ls-tree", commit, library)
 		check(t, err)
@@ -25,11 +32,14 @@ func forEachRelease(t *testing.T, library string, test func(t *testing.T, releas
 			continue
 		}
 		tested = true
-		if _, err := run(installed.checkout, nil, "git", "diff", "--quiet", commit, "--", library); err == nil && !full() {
+		if unchangedSince(version) && !full() {
 			t.Logf("%s has not changed since %s, so its current tests are those of the release", library, version)
 			continue
 		}
 		for name, upgraded := range map[string]bool{"released library": false, "current library": true} {
+			if upgraded && !full() && slices.ContainsFunc(versions, unchangedSince) {
+				continue
+			}
 			t.Run(version+"/"+name, func(t *testing.T) {
 				dir := t.TempDir() // Some tests compare their fixture with the release's manual.
 				_, err := run(installed.checkout, nil, "sh", "-c", `git archive "$1" "$2" docs/build | tar -x -C "$3"`, "sh", commit, library, dir)
