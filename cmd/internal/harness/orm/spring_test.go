@@ -29,6 +29,9 @@ func TestSpringExample(t *testing.T) {
 	t.Parallel()
 	skipIfEmpty(t, stacks("spring-data-jpa"))
 	for _, manager := range []string{"decree", "narayana"} {
+		if *quick && manager == "narayana" {
+			continue
+		}
 		t.Run(manager, func(t *testing.T) {
 			jar := buildSpringShop(t, manager)
 			links := &commitDropper{t: t}

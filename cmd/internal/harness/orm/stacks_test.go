@@ -13,13 +13,14 @@ import (
 type support struct {
 	name            string
 	postgres, mysql bool
-	long            bool // it runs only with DECREE_TEST_FULL, or if the flag -stacks names it
+	long            bool             // it runs only with DECREE_TEST_FULL, or if the flag -stacks names it
+	quick           databases.Engine // if set, the only engine on which the flag -quick runs it
 }
 
 // goStacks are the stacks of goapp.
 var goStacks = []support{
-	{name: "sql", postgres: true, mysql: true},
-	{name: "gorm", postgres: true, mysql: true},
+	{name: "sql", postgres: true, mysql: true, quick: databases.MySQL},
+	{name: "gorm", postgres: true, mysql: true, quick: databases.Postgres},
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
 }
 
@@ -53,6 +54,9 @@ func stacksOn(engine databases.Engine) []stack {
 	}
 	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, javaStacks, goStacks), func(s support) bool {
 		works := s.postgres && engine == databases.Postgres || s.mysql && engine == databases.MySQL
+		if *quick && s.quick != 0 {
+			works = s.quick == engine
+		}
 		return !works || s.long && !full() && *onlyStacks == ""
 	}))...)
 }
