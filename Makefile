@@ -1,18 +1,19 @@
-# Everything here needs Go, make and git. make test-race also needs a C compiler, and make lint and
+# Everything here needs Go, make and git. The race detector also needs a C compiler, and make lint and
 # the orm, dba and patroni targets need micromamba. What a script lacks beyond that, it installs or names.
 
 GO      ?= go
 BIN     := bin/decree
-# These are the settings of goreleaser and the Dockerfile. All targets but test-race use them, and
-# so share Go's build cache.
+# These are the settings of goreleaser and the Dockerfile. Every build without the race detector
+# uses them, and so shares Go's build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     := $(shell $(GO) env GOFLAGS) -trimpath
 # testreport prints the results and counts the skipped tests. Under CI it fails on a skip that is
 # not in .ci/skips.txt. The tests do not run vet, because make lint does.
 REPORT  := $(GO) run ./scripts/testreport
 TEST    := $(REPORT) $(GO) test -json -vet=off
-# A -short run only counts its skips: make test-race runs the same packages without -short.
-SHORT   := $(REPORT) -allow-skips $(GO) test -json -vet=off -short -p 4
+# A -short run only counts its skips. make test lists them in POSTPONED, and make test-long runs them.
+SHORT   := -allow-skips $(GO) test -json -vet=off -short -p 4
+POSTPONED := bin/postponed-tests.txt
 # Packages whose short tests need no server or subprocess.
 UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	./participants $(addprefix ./participants/,input marker participanttest/poll remote sim sqldriver statements) \
@@ -24,11 +25,6 @@ PROCESS := ./cmd/internal/harness/e2e ./cmd/internal/harness/manual ./cmd/intern
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
 	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
-# The same holds for this test of ./coordinator.
-SLOW_TEST := TestLongOutageHasBoundedCost
-# make test runs every test of these packages, some with fewer cases, and make whole runs all cases.
-# make test-race AFTER_TEST=1 does not repeat them.
-COVERED := ./cmd/decree ./cluster/internal/storage ./coordinator/internal/delivery ./fsm ./fsm/internal/history ./fsm/txn
 # This package starts three clusters and three brokers, so it runs alone.
 OUTBOX  := ./cmd/internal/harness/outbox
 # The long run of random DBA operations.
@@ -36,8 +32,8 @@ DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/bankte
 # This application and the tests of the web UI are separate modules, which ./... does not match.
 GOAPP   := cmd/internal/harness/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
-# and the slowest start first. The rest of the harness is tested by make test-race.
-LONGEST := ./participants/postgres ./cluster ./participants/mysql
+# and the slowest start first. The rest of the harness is tested by make test-long.
+LONGEST := ./participants/postgres ./cluster ./participants/mysql ./transport
 QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/harness/|/databases')
 # The race detector makes the tests some five times slower; a test that has not
 # ended by then hangs.
@@ -46,7 +42,7 @@ TIMEOUT ?= 30m
 PORT    :=
 
 .DEFAULT_GOAL := help
-.PHONY: help monitoring build unit verify test test-short test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
+.PHONY: help monitoring build unit verify test test-short test-long test-race test-race-slow whole databases databases-matrix nats-versions dba patroni serializable serializable-bench check-bench failovers sim model fuzz mutants mutants-stand man lint compatible generate check-generated demo tutorial shop bank bank-chaos chaos bench orm-test orm-bench messages messages-test messages-bench reads-bench page-test screenshots packages clean ci
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -55,27 +51,31 @@ build: ## build bin/decree, a static binary
 	$(GO) build -ldflags=-s -o $(BIN) ./cmd/decree
 
 unit: ## run the tests that need no server or subprocess
-	$(SHORT) $(UNIT)
+	$(REPORT) $(SHORT) $(UNIT)
 
 test: databases ## run the quick tests, with real databases
-	$(SHORT) $(QUICK)
+	@mkdir -p bin
+	$(REPORT) -postponed $(POSTPONED) $(SHORT) $(QUICK)
 
 test-short: ## run the quick tests, skipping those whose databases are not installed
-	$(SHORT) $(QUICK)
+	$(REPORT) $(SHORT) $(QUICK)
+
+test-long: databases ## after make test, run what it left out, and the concurrent packages with the race detector
+	@[ -e $(POSTPONED) ] || $(MAKE) test
+	scripts/test-long.sh $(POSTPONED)
 
 # The process tests run beside the others and without the race detector, which would add minutes.
 # One of them builds its servers with -race. Results are not cached, because go test cannot see the
 # sources of a binary that a test builds.
 test-race: databases ## run all tests, including the long ones, most with the race detector
-	$(TEST) -count=1 -timeout $(TIMEOUT) $(filter-out $(if $(AFTER_TEST),$(COVERED)),$(PROCESS) $(SLOW)) & processes=$$!; \
-	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -skip $(SLOW_TEST) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
+	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
+	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
 	others=$$?; \
-	$(TEST) -count=1 -timeout $(TIMEOUT) -run $(SLOW_TEST) ./coordinator || others=$$?; \
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
 
 test-race-slow: ## run the simulations and storage tests with the race detector
-	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW) ./coordinator
+	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW)
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector

@@ -105,13 +105,13 @@ func threeNodes(t *testing.T) (*clustertest.Cluster, *journals) {
 	return clustertest.New(t, clustertest.Options{LogStore: logStore, FSM: js.make}), js
 }
 
-// onBothLogStores runs a test with each log store. Under the race detector, where that takes minutes, the
-// length of the test's name selects one of them, unless DECREE_TEST_FULL=1.
+// onBothLogStores runs a test with each log store. Under the race detector, where that takes minutes, it
+// uses only the default store, unless DECREE_TEST_FULL=1.
 func onBothLogStores(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	stores := []cluster.LogStore{cluster.BoltDB, cluster.WAL}
 	if cluster.RaceDetector && os.Getenv("DECREE_TEST_FULL") != "1" {
-		stores = stores[len(t.Name())%2:][:1]
+		stores = []cluster.LogStore{cluster.BoltDB}
 	}
 	defer func(before cluster.LogStore) { logStore = before }(logStore)
 	for _, logStore = range stores {

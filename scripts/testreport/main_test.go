@@ -136,3 +136,21 @@ no more events`
 		t.Errorf("got %v and\n%s\nwant an error and\n%s", err, out, want)
 	}
 }
+
+func TestPostponedTestsAreThoseWithUnlistedSkips(t *testing.T) {
+	rules, err := parseRules("# Reason.\n* * needs root")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := newReport(new(strings.Builder), false)
+	r.passed = 1
+	r.skips = []skip{{"b", "TestPart/x", "slow"}, {"a", "TestWhole", "slow"}, {"b", "TestPart/y", "slow"}, {"a", "TestMount", "needs root"}}
+	path := filepath.Join(t.TempDir(), "postponed")
+	if err := summarize(r, rules, options{ci: true, allowSkips: true, postponed: path}); err != nil {
+		t.Fatal(err)
+	}
+	const want = "./a TestWhole\n./b TestPart\n"
+	if got, err := os.ReadFile(path); string(got) != want {
+		t.Errorf("the file has %q (%v), want %q", got, err, want)
+	}
+}

@@ -68,7 +68,7 @@ func buildRelease(t *testing.T, version string) string {
 	dir := filepath.Join(builds.dir, version)
 	// With -trimpath the build cache applies, whatever the directory is called.
 	const script = `rm -rf "$3"; "$1"/scripts/release-source.sh "$2" "$3"; cd "$3"
-		CGO_ENABLED=0 go build -trimpath -buildvcs=false -tags failpoints -o decree ./cmd/decree`
+		CGO_ENABLED=0 go build -trimpath -ldflags=-s -buildvcs=false -tags failpoints -o decree ./cmd/decree`
 	if out, err := exec.Command("sh", "-euc", script, "sh", repositoryRoot, version, dir).CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", version, err, out)
 	}

@@ -26,7 +26,7 @@ func Build(dir string, flags ...string) (string, error) {
 		return "", err
 	}
 	path := filepath.Join(dir, "decree")
-	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/decree"})...) // flags are the tests'
+	build := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-s", "-o", path}, flags, []string{"github.com/decree-tx/decree/cmd/decree"})...) // flags are the tests'
 	if !slices.Contains(flags, "-race") {
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	}
