@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// TestFailoverHasNoDataRace kills the leader at every step of the protocol, with nodes and
-// participants that are built with the race detector whether or not this test is.
+// TestFailoverHasNoDataRace kills the leader just before and just after a decision, or at every
+// step with DECREE_TEST_FULL=1. The nodes and participants are always built with the race detector.
 func TestFailoverHasNoDataRace(t *testing.T) {
 	long(t)
 	t.Setenv("CGO_ENABLED", "1") // The race detector requires cgo.
@@ -25,8 +25,12 @@ func TestFailoverHasNoDataRace(t *testing.T) {
 	reports := t.TempDir()
 	t.Setenv("GORACE", "atexit_sleep_ms=0 log_path="+filepath.Join(reports, "race"))
 
+	steps := "after-[vd]*" // after-votes and after-decision
+	if os.Getenv("DECREE_TEST_FULL") == "1" {
+		steps = "*"
+	}
 	var progress bytes.Buffer
-	result, err := chaos.Run(t.Context(), chaos.Config{Binary: binary, Only: "*/kill/leader", Require: true, Seed: rand.Uint64(), Out: &progress})
+	result, err := chaos.Run(t.Context(), chaos.Config{Binary: binary, Only: steps + "/kill/leader", Require: true, Seed: rand.Uint64(), Out: &progress})
 	if err != nil {
 		t.Errorf("%v\n%s", err, &progress)
 	} else if result.Failovers == 0 {
