@@ -19,6 +19,9 @@ func TestEndpointForms(t *testing.T) {
 	languages := stacks("psycopg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	for _, scheme := range []string{"http", "https"} {
+		if *quick && scheme == "http" { // Most other tests use plain connections.
+			continue
+		}
 		t.Run(scheme, func(t *testing.T) {
 			config := testcluster.Config{Nodes: 1}
 			var paths, texts []string

@@ -70,7 +70,7 @@ const sampleRate = 12
 
 // The stacks of a library share its calls to decree. TestPostgreSQL always injects every fault at
 // those calls into one stack for each implementation of them.
-var everyCallFault = []string{"psycopg", "sqlalchemy-async", "knex", "jdbc", "gorm"}
+var everyCallFault = []string{"django", "sqlalchemy-async", "knex", "jdbc", "gorm"}
 
 // testFaults records each shape of block, and then runs it once for each fault at each of its
 // statements and calls.

@@ -18,8 +18,8 @@ import (
 
 // javaStacks are the stacks of the Java library's scenario program.
 var javaStacks = []support{
-	{name: "jdbc", postgres: true, mysql: true, quick: databases.Postgres},
-	{name: "spring-data-jpa", postgres: true, mysql: true, quick: databases.MySQL},
+	{name: "jdbc", postgres: true, mysql: true},
+	{name: "spring-data-jpa", postgres: true, mysql: true},
 }
 
 // quickJVM makes a short-lived JVM use less CPU time.

@@ -7,21 +7,19 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-
-	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
 // nodeStacks are the stacks of the Node library's scenario program.
 var nodeStacks = []support{
 	{name: "pg", postgres: true},
-	{name: "knex", postgres: true, mysql: true, quick: databases.Postgres},
+	{name: "knex", postgres: true, mysql: true},
 	{name: "prisma", postgres: true},
 	{name: "prisma7", postgres: true},
 	{name: "mysql2", mysql: true},
-	{name: "drizzle", postgres: true, mysql: true, quick: databases.Postgres},
-	{name: "typeorm", postgres: true, mysql: true, quick: databases.MySQL},
-	{name: "sequelize", postgres: true, mysql: true, quick: databases.MySQL},
-	{name: "kysely", postgres: true, mysql: true, quick: databases.Postgres},
+	{name: "drizzle", postgres: true, mysql: true},
+	{name: "typeorm", postgres: true, mysql: true},
+	{name: "sequelize", postgres: true, mysql: true},
+	{name: "kysely", postgres: true, mysql: true},
 	{name: "pg-promise", postgres: true, long: true}, // the manual's example of an adapter
 }
 
@@ -49,7 +47,6 @@ func (in *installation) installNode() (launcher, error) {
 		}
 	}
 	env := []string{"PATH=" + bin + string(os.PathListSeparator) + os.Getenv("PATH"),
-		"NODE_COMPILE_CACHE=" + filepath.Join(in.dir, "node-compile-cache"), // The programs restart often.
 		"npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false", "npm_config_prefer_offline=true"}
 	npm := func(dir string, args ...string) (out string) {
 		if err == nil {

@@ -13,15 +13,15 @@ import (
 // pythonStacks are the stacks of the Python library's scenario program.
 var pythonStacks = []support{
 	{name: "psycopg", postgres: true},
-	{name: "sqlalchemy", postgres: true, mysql: true, quick: databases.MySQL},
-	{name: "django", postgres: true, mysql: true, quick: databases.MySQL},
+	{name: "sqlalchemy", postgres: true, mysql: true},
+	{name: "django", postgres: true, mysql: true},
 	{name: "django+pgbouncer", postgres: true},
 	{name: "asyncpg", postgres: true},
 	{name: "psycopg-async", postgres: true},
-	{name: "sqlalchemy-async", postgres: true, mysql: true, quick: databases.Postgres}, // with asyncpg and asyncmy
-	{name: "sqlalchemy-async-psycopg", postgres: true, mysql: true, long: true},        // with psycopg and aiomysql
-	{name: "sqlalchemy-binds", postgres: true, mysql: true, long: true},                // one scoped_session for both databases
-	{name: "peewee", postgres: true, long: true},                                       // the manual's example of an adapter
+	{name: "sqlalchemy-async", postgres: true, mysql: true},                     // with asyncpg and asyncmy
+	{name: "sqlalchemy-async-psycopg", postgres: true, mysql: true, long: true}, // with psycopg and aiomysql
+	{name: "sqlalchemy-binds", postgres: true, mysql: true, long: true},         // one scoped_session for both databases
+	{name: "peewee", postgres: true, long: true},                                // the manual's example of an adapter
 }
 
 // installPython builds a wheel from a pip requirement, and installs it in a new virtual environment

@@ -13,15 +13,21 @@ import (
 type support struct {
 	name            string
 	postgres, mysql bool
-	long            bool             // it runs only with DECREE_TEST_FULL, or if the flag -stacks names it
-	quick           databases.Engine // if set, the only engine on which the flag -quick runs it
+	long            bool // it runs only with DECREE_TEST_FULL, or if the flag -stacks names it
 }
 
 // goStacks are the stacks of goapp.
 var goStacks = []support{
-	{name: "sql", postgres: true, mysql: true, quick: databases.MySQL},
-	{name: "gorm", postgres: true, mysql: true, quick: databases.Postgres},
+	{name: "sql", postgres: true, mysql: true},
+	{name: "gorm", postgres: true, mysql: true},
 	{name: "pq", postgres: true, long: true}, // database/sql with lib/pq instead of pgx
+}
+
+// quickStacks are the stacks that the flag -quick runs. They include each implementation of the calls
+// to decree. The libraries' own tests still run, with their adapters.
+var quickStacks = map[databases.Engine][]string{
+	databases.Postgres: append([]string{"django+pgbouncer"}, everyCallFault...),
+	databases.MySQL:    {"sqlalchemy", "typeorm", "sql"},
 }
 
 func names(list []support) (all []string) {
@@ -52,11 +58,11 @@ func stacksOn(engine databases.Engine) []stack {
 	if *programCommand != "" && *onlyStacks != "" {
 		return stacks(strings.Split(*onlyStacks, ",")...)
 	}
+	if *quick {
+		return stacks(quickStacks[engine]...)
+	}
 	return stacks(names(slices.DeleteFunc(slices.Concat(pythonStacks, nodeStacks, javaStacks, goStacks), func(s support) bool {
 		works := s.postgres && engine == databases.Postgres || s.mysql && engine == databases.MySQL
-		if *quick && s.quick != 0 {
-			works = s.quick == engine
-		}
 		return !works || s.long && !full() && *onlyStacks == ""
 	}))...)
 }

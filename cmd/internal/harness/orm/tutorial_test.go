@@ -22,6 +22,9 @@ import (
 // because the tutorial's nodes have the default Raft timeouts, which the other tests' load would exceed.
 func TestTutorialPrograms(t *testing.T) {
 	selected := stacks("psycopg", "pg", "gorm", "jdbc") // One stack stands for each language.
+	if *quick {
+		selected = stacks("psycopg")
+	}
 	skipIfEmpty(t, selected)
 	tut := startTutorial(t)
 
