@@ -14,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
+// This test is not parallel, because a new JVM's first TLS request can time out under the other tests' load.
 func TestEndpointForms(t *testing.T) {
-	t.Parallel()
 	languages := stacks("psycopg", "pg", "jdbc", "sql")
 	skipIfEmpty(t, languages)
 	for _, scheme := range []string{"http", "https"} {

@@ -15,8 +15,8 @@ import (
 )
 
 // TestAccessByParticipant runs one stack of each library as a client that the access file limits.
+// It is not parallel, because a new JVM's first TLS request can time out under the other tests' load.
 func TestAccessByParticipant(t *testing.T) {
-	t.Parallel()
 	selected := stacks("psycopg", "pg", "gorm", "jdbc")
 	skipIfEmpty(t, selected)
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "shop"})
