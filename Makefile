@@ -74,8 +74,9 @@ test-race: databases ## run all tests, including the long ones, most with the ra
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
 
-test-race-slow: ## run the simulations and storage tests with the race detector
+test-race-slow: ## run the simulations, the storage tests and both log stores with the race detector
 	DECREE_TEST_FULL= CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) $(SLOW)
+	DECREE_TEST_FULL=1 CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) ./cluster
 
 # These packages' enumerations are cut to a fixed part in make test-race. DECREE_TEST_FULL runs all.
 whole: databases ## run the full enumerations, without the race detector
