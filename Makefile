@@ -20,21 +20,21 @@ UNIT    := ./coordinator/... ./fsm/... ./cluster/clustertest \
 	$(addprefix ./transport/,access api/... certs internal/... troubles web) \
 	$(addprefix ./cmd/internal/,backup cli commands/cluster commands/tx config drivers logs metrics)
 # Packages whose tests mostly wait for decree commands and processes.
-PROCESS := ./cmd/internal/harness/e2e ./cmd/internal/harness/manual ./cmd/internal/commands/... ./cmd/decree
+PROCESS := ./cmd/internal/tests/e2e ./cmd/internal/tests/manual ./cmd/internal/commands/... ./cmd/decree
 # The race detector would add several minutes for these simulations and enumerations, so make
 # test-race runs them without it, and make test-race-slow with it.
 SLOW    := ./coordinator/node ./coordinator/sim ./cluster/internal/storage ./fsm ./fsm/internal/history \
 	./coordinator/internal/delivery ./fsm/txn ./participants/service/providertest
 # This package starts three clusters and three brokers, so it runs alone.
-OUTBOX  := ./cmd/internal/harness/outbox
+MESSAGES := ./cmd/internal/tests/messages
 # The long run of random DBA operations.
 DBA_RUN  = $(TEST) -count=1 -v -timeout $(TIMEOUT) ./cmd/internal/harness/banktest -dba.operations=40 $(if $(SEED),-dba.seed=$(SEED)) $(DBA)
 # This application and the tests of the web UI are separate modules, which ./... does not match.
-GOAPP   := cmd/internal/harness/orm/goapp
+GOAPP   := cmd/internal/tests/orm/goapp
 # Tests of databases and clusters mostly wait, so more packages run at once than there are cores,
 # and the slowest start first. The rest of the harness is tested by make test-long.
 LONGEST := ./participants/postgres ./cluster ./participants/mysql ./transport
-QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/harness/|/databases')
+QUICK   := $(LONGEST) $(PROCESS) $$($(GO) list ./... | grep -vE '/cmd/internal/(harness|tests)/|/databases')
 # The race detector makes the tests some five times slower; a test that has not
 # ended by then hangs.
 TIMEOUT ?= 30m
@@ -69,7 +69,7 @@ test-long: databases ## after make test, run what it left out, and the concurren
 # sources of a binary that a test builds.
 test-race: databases ## run all tests, including the long ones, most with the race detector
 	$(TEST) -count=1 -timeout $(TIMEOUT) $(PROCESS) $(SLOW) & processes=$$!; \
-	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(OUTBOX))"); \
+	CGO_ENABLED=1 $(TEST) -count=1 -race -exec "'$(CURDIR)/scripts/race-exec.sh'" -timeout $(TIMEOUT) -p 4 $(LONGEST) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(PROCESS) $(SLOW) $(MESSAGES))"); \
 	others=$$?; \
 	CGO_ENABLED=1 $(REPORT) $(GO) test -C $(GOAPP) -json -vet=off -count=1 -race -timeout $(TIMEOUT) . || others=$$?; \
 	wait $$processes && exit $$others
@@ -83,7 +83,7 @@ whole: databases ## run the full enumerations, without the race detector
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cluster/... ./fsm/... ./cmd/internal/harness/banktest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./participants/service/providertest
 	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) -run DamagedNode ./coordinator/node
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/harness/e2e
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -timeout $(TIMEOUT) ./cmd/internal/tests/e2e
 
 databases: ## install PostgreSQL, MariaDB, Node and Python for the tests, without starting a server
 	scripts/test-databases.sh
@@ -106,7 +106,7 @@ patroni: databases ## move money through switchovers, failovers and stray promot
 	PATH="$$bin:$$PATH" $(TEST) -count=1 -v -timeout $(TIMEOUT) -run Patroni ./cmd/internal/harness/banktest -patroni
 
 serializable: databases ## search 100,000 transactions over three databases for cycles, with and without serializable
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/harness/serial $(if $(SEED),-serial.seed=$(SEED))
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -timeout 90m ./cmd/internal/tests/serializable $(if $(SEED),-serial.seed=$(SEED))
 
 failovers: ## simulate 1,000,000 failovers (FAILOVERS) of the pure protocol
 	$(TEST) -count=1 ./fsm/txn -v -run '^TestFailovers$$' -timeout 60m -failovers=$(or $(FAILOVERS),1000000) $(if $(SEED),-failovers.seed=$(SEED))
@@ -171,19 +171,19 @@ bench: build databases ## run the benchmarks on an idle machine, or some of them
 
 # The build tag keeps these tests out of every other target. They mostly wait, so all stacks run at once.
 orm-test: databases ## test the Python, Node, Java and Go libraries with real ORMs, or some of them (ORM='-run MySQL -stacks knex')
-	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) ./cmd/internal/harness/orm $(ORM)
+	$(TEST) -tags orm -count=1 -parallel 16 -timeout $(TIMEOUT) ./cmd/internal/tests/orm $(ORM)
 
 orm-bench: databases ## measure what decree adds to an order in each ORM, or a part (ORM='-bench Order/Delayed -stacks pg')
-	$(GO) test -vet=off -tags orm -run '^$$' -bench . -benchtime 5x ./cmd/internal/harness/orm $(ORM)
+	$(GO) test -vet=off -tags orm -run '^$$' -bench . -benchtime 5x ./cmd/internal/tests/orm $(ORM)
 
 messages: databases ## publish 20,000 ordered messages to each broker while it and the leader are killed
-	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -parallel 3 -timeout $(TIMEOUT) $(OUTBOX)
+	DECREE_TEST_FULL=1 $(TEST) -count=1 -v -parallel 3 -timeout $(TIMEOUT) $(MESSAGES)
 
 messages-test: databases ## the same with 400 messages, and one Kafka broker instead of three
-	$(TEST) -count=1 -timeout $(TIMEOUT) $(OUTBOX)
+	$(TEST) -count=1 -timeout $(TIMEOUT) $(MESSAGES)
 
 messages-bench: ## compare how fast a backlog of messages drains with each broker's client library
-	$(GO) test -vet=off -run '^$$' -bench . -benchtime 1x -timeout $(TIMEOUT) $(OUTBOX)
+	$(GO) test -vet=off -run '^$$' -bench . -benchtime 1x -timeout $(TIMEOUT) $(MESSAGES)
 
 reads-bench: databases ## measure what ten consistent reads a second cost the writers (one minute)
 	$(GO) test -vet=off -run '^$$' -bench ConsistentReads -benchtime 14x ./cmd/internal/harness/banktest
@@ -192,15 +192,15 @@ check-bench: databases ## measure what the continuous check of commits costs (on
 	$(GO) test -vet=off -run '^$$' -bench CommitCheck -benchtime 20x ./cmd/internal/harness/banktest
 
 serializable-bench: databases ## measure what serializable participants cost in throughput (four minutes)
-	$(GO) test -vet=off -run '^$$' -bench . -benchtime 20x ./cmd/internal/harness/serial
+	$(GO) test -vet=off -run '^$$' -bench . -benchtime 20x ./cmd/internal/tests/serializable
 
 page-test: build ## test the web UI in Chromium against three nodes
 	scripts/chromium.sh
-	$(REPORT) $(GO) test -C cmd/internal/harness/page -json -count 1 -timeout 15m $(PAGE) .
+	$(REPORT) $(GO) test -C cmd/internal/tests/webui -json -count 1 -timeout 15m $(PAGE) .
 
 screenshots: build ## take the README's screenshots of the web UI
 	scripts/chromium.sh
-	$(REPORT) $(GO) test -C cmd/internal/harness/page -json -count 1 -timeout 15m -run '^TestScreenshots$$' . -args -screenshots $(CURDIR)/transport/web/screenshots
+	$(REPORT) $(GO) test -C cmd/internal/tests/webui -json -count 1 -timeout 15m -run '^TestScreenshots$$' . -args -screenshots $(CURDIR)/transport/web/screenshots
 
 packages: ## check go install, the .deb under systemd, and the Kubernetes manifests
 	scripts/packages.sh

@@ -1,6 +1,6 @@
 package cluster_test
 
-// These tests imitate the releases without a handshake. The upgrade tests in cmd/internal/harness/e2e run the
+// These tests imitate the releases without a handshake. The upgrade tests in cmd/internal/tests/e2e run the
 // real ones.
 
 import (

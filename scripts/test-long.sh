@@ -5,7 +5,7 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 postponed=${1:?run make test-long instead of this script}
 
-harness=./cmd/internal/harness
+harness=./cmd/internal/harness tests=./cmd/internal/tests
 # These packages share the most state between goroutines, so they run again with the race detector.
 concurrent=(
   ./cluster ./participants/message ./transport ./coordinator ./cmd/internal/daemon ./fsm/async
@@ -39,7 +39,7 @@ suites() { run -skip "$(pattern "${tools[@]}")" "$@"; }
 skipped_tests() {
   local package name packages=() names=(TestConformance)
   while read -r package name; do
-    [[ $package == "$harness"/* || " ${concurrent[*]} " == *" $package "* ]] && continue
+    [[ $package == "$harness"/* || $package == "$tests"/* || " ${concurrent[*]} " == *" $package "* ]] && continue
     packages+=("$package") names+=("$name")
   done <"$postponed" || return
   race -run "$(pattern "${names[@]}")" "${packages[@]}"
@@ -48,12 +48,11 @@ skipped_tests() {
 # The e2e tests run one at a time, so they start first. The groups beside them take turns, because
 # the suites' many server processes would leave the other tests too little of the processor.
 status=0
-suites "$harness/e2e" &
+suites "$tests/e2e" &
 e2e=$!
 race -p 3 -skip "$(pattern "${large[@]}")" "${concurrent[@]}" || status=1
 skipped_tests || status=1
-race -C "$harness/orm/goapp" . || status=1
-mapfile -t others < <(go list "$harness/..." | grep -vE '/(e2e|outbox)$') # outbox has a step of its own.
-suites -p 3 "$harness"/{manual,banktest,serial} "${others[@]}" || status=1
+race -C "$tests/orm/goapp" . || status=1
+suites -p 3 "$tests"/{manual,serializable} "$harness"/{banktest,...} || status=1
 wait "$e2e" || status=1
 exit "$status"

@@ -115,6 +115,7 @@ var importRules = []importRule{
 	{"scripts/openapi", "transport/api/..."},
 	{"scripts/testreport", ""},
 	{"cmd/internal/harness/...", libraries + " cmd/internal/harness/... cmd/internal/testcerts"},
+	{"cmd/internal/tests/...", libraries + " cmd/internal/harness/..."},
 	{"cmd/decree", "cmd/internal/commands cmd/internal/cli cmd/internal/threads"},
 	{"cmd/internal/commands", "cmd/internal/commands/* cmd/internal/cli cmd/internal/daemon cmd/internal/drivers transport/api/... transport/client"},
 	// Command groups share code through cli and the packages below, never through each other.
@@ -133,7 +134,7 @@ var importerRules = []struct {
 	packages  string
 	importers string // separated by spaces
 }{
-	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/commands/harness"},
+	{"cmd/internal/harness/...", "cmd/internal/harness/... cmd/internal/tests/... cmd/internal/commands/harness"},
 	{"cmd/internal/commands", "cmd/decree"},
 	{"cmd/internal/commands/*", "cmd/internal/commands"},
 	{"cmd/internal/cli", "cmd/decree cmd/internal/commands/... cmd/internal/participantserver"},
@@ -347,7 +348,7 @@ func matchesAny(patterns []string, p string) bool {
 // isTestMachinery reports whether a package exists to test decree, although its files are not
 // _test.go files.
 func isTestMachinery(dir string) bool {
-	return matches("cmd/internal/harness/...", dir) || matches("participants/participanttest/...", dir) || strings.HasSuffix(dir, "test")
+	return matches("cmd/internal/harness/...", dir) || matches("cmd/internal/tests/...", dir) || matches("participants/participanttest/...", dir) || strings.HasSuffix(dir, "test")
 }
 
 // matches reports whether the package path p fits the pattern.

@@ -8,7 +8,7 @@ import (
 )
 
 // Go raises an application's dependencies to the versions in our go.mod, even if the application
-// imports only the client. The behaviour of this package is tested in cmd/internal/harness/orm/goapp.
+// imports only the client. The behaviour of this package is tested in cmd/internal/tests/orm/goapp.
 func TestModuleDoesNotUpgradeAnApplicationsGORM(t *testing.T) {
 	mod, err := os.ReadFile("../../../go.mod")
 	if err != nil {

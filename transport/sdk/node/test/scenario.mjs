@@ -1,4 +1,4 @@
-// The scenario program that cmd/internal/harness/orm drives: node scenario.mjs [MODULE] STACK.
+// The scenario program that cmd/internal/tests/orm drives: node scenario.mjs [MODULE] STACK.
 // It reads one JSON request per line, runs it through the ORM and the installed library, and
 // prints one JSON response per line. MODULE is the path of a file that exports stacks, as stacks.mjs does.
 import { subscribe } from "node:diagnostics_channel";

@@ -1,4 +1,4 @@
-"""The application that the scenario suite in cmd/internal/harness/orm drives.
+"""The application that the scenario suite in cmd/internal/tests/orm drives.
 
 Usage: scenario.py STACK
 

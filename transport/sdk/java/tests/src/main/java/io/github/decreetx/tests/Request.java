@@ -23,7 +23,7 @@ import java.util.Map;
 import java.util.stream.Stream;
 import tools.jackson.databind.JsonNode;
 
-/** One request of the scenario program. cmd/internal/harness/orm/program_test.go describes its fields and steps. */
+/** One request of the scenario program. cmd/internal/tests/orm/program_test.go describes its fields and steps. */
 final class Request {
     private static final Map<Class<?>, String> OUTCOMES = Map.of(UserError.class, "user_error", InterruptedException.class, "interrupted",
             AbortedException.class, "aborted", UnknownOutcomeException.class, "unknown", DamagedException.class, "damaged",

@@ -13,7 +13,7 @@ import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * The scenario program that cmd/internal/harness/orm drives. It reads one JSON request per line, runs it through the stack that its
+ * The scenario program that cmd/internal/tests/orm drives. It reads one JSON request per line, runs it through the stack that its
  * argument names, and prints one JSON response per line.
  */
 final class Scenario {

@@ -1,0 +1,252 @@
+// Package webui tests the web UI in Chromium against real nodes. The tests need a browser and bin/decree,
+// so run them with make page-test.
+package webui
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+	"github.com/decree-tx/decree/transport/access"
+	"github.com/decree-tx/decree/transport/certs"
+)
+
+// root is the top of the repository.
+const root = "../../../.."
+
+// decreeBinary is the decree that is tested: that of the build, or DECREE_BIN.
+func decreeBinary(t testing.TB) string {
+	path := os.Getenv("DECREE_BIN")
+	if path == "" {
+		path = root + "/bin/decree"
+	}
+	path, err := filepath.Abs(path)
+	if err == nil {
+		_, err = os.Stat(path)
+	}
+	if err != nil {
+		t.Fatalf("%v: build it with make build", err)
+	}
+	return path
+}
+
+// testCluster is a cluster of real nodes and an HTTP participant that tests can script.
+type testCluster struct {
+	*testcluster.Cluster
+	t       testing.TB
+	bin     string
+	service *service
+	web     *http.Client // trusts the cluster's CA
+	token   string       // for commands; the operator's if empty
+}
+
+// The clusters use TLS and tokens, as in production. Tabs and commands act as this operator.
+var operatorToken, operatorAccess = access.NewToken(certs.Identity{Role: certs.Operator, Name: "ada"})
+
+func newTestCluster(t testing.TB) *testCluster {
+	x := startNodes(t, testcluster.Config{Nodes: 3})
+	x.register()
+	return x
+}
+
+// startNodes starts a secured cluster without participants and waits for a leader.
+func startNodes(t testing.TB, cfg testcluster.Config) *testCluster {
+	t.Helper()
+	cfg.Access, cfg.PlainParticipants = append(cfg.Access, operatorAccess), true
+	x := startPlainNodes(t, cfg)
+	ca, err := certs.Open(certs.Files{CA: x.Operator().CA}, nil)
+	must(t, err)
+	x.web = &http.Client{Transport: &http.Transport{TLSClientConfig: ca.Client("")}}
+	t.Cleanup(x.web.CloseIdleConnections)
+	return x
+}
+
+// startPlainNodes is startNodes without TLS, unless cfg asks for it.
+func startPlainNodes(t testing.TB, cfg testcluster.Config) *testCluster {
+	t.Helper()
+	if cfg.Nodes > 1 {
+		// Browsers can starve the nodes, and a transaction's timeline is lost with its leader.
+		cfg.Args = append(cfg.Args, "--heartbeat-timeout=2s", "--election-timeout=2s", "--leader-lease=2s")
+	}
+	x := &testCluster{t: t, bin: decreeBinary(t), service: newService(t), web: http.DefaultClient}
+	x.Cluster = startCluster(t, cfg)
+	x.leader()
+	return x
+}
+
+// startCluster runs nodes until the test ends, and prints their logs if it fails.
+func startCluster(t testing.TB, cfg testcluster.Config) *testcluster.Cluster {
+	t.Helper()
+	s, err := testcluster.New(decreeBinary(t), "")
+	must(t, err)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(s.Logs())
+		}
+		must(t, s.Close())
+	})
+	c, err := s.StartCluster(cfg)
+	must(t, err)
+	return c
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (x *testCluster) register() {
+	x.t.Helper()
+	for _, name := range []string{"orders", "payments", "shipping"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+	}
+	simulated := x.serve("sim").Address()
+	for _, name := range []string{"ledger", "archive"} {
+		x.decree("participant", "put", name, "--target", simulated)
+	}
+}
+
+// serve runs one of decree's own participants until the test ends.
+func (x *testCluster) serve(kind string, args ...string) *testcluster.Participant {
+	x.t.Helper()
+	p, err := x.StartParticipant(kind, append([]string{"participant", kind}, args...)...)
+	must(x.t, err)
+	return p
+}
+
+// decree runs the command line and returns what it prints.
+func (x *testCluster) decree(args ...string) string {
+	x.t.Helper()
+	out, err := x.try(args...)
+	if err != nil {
+		x.t.Fatalf("decree %s: %v\n%s", strings.Join(args, " "), err, out)
+	}
+	return out
+}
+
+func (x *testCluster) try(args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), poll.Timeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, x.bin, args...)
+	cmd.Env = append(testcluster.Environment(), "DECREE_ENDPOINTS="+strings.Join(x.Endpoints(), ","))
+	if x.secured() {
+		cmd.Env = append(cmd.Env, "DECREE_CA="+x.Operator().CA, "DECREE_TOKEN="+cmp.Or(x.token, operatorToken))
+	}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func (x *testCluster) secured() bool { return x.Operator().CA != "" }
+
+// url returns the address of a node's web UI and HTTP API, without a final slash.
+func (x *testCluster) url(n *testcluster.Node) string {
+	if x.secured() {
+		return "https://" + n.HTTP
+	}
+	return "http://" + n.HTTP
+}
+
+func (x *testCluster) get(url string) (*http.Response, error) {
+	req, err := http.NewRequest(http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	if x.secured() {
+		req.Header.Set("Authorization", "Bearer "+operatorToken)
+	}
+	return x.web.Do(req)
+}
+
+// api reads the JSON API of any node that answers.
+func (x *testCluster) api(path string, into any) error {
+	err := errors.New("no node answers")
+	for _, n := range x.Nodes {
+		var res *http.Response
+		if res, err = x.get(x.url(n) + path); err != nil {
+			continue
+		}
+		defer res.Body.Close()
+		return json.NewDecoder(res.Body).Decode(into)
+	}
+	return err
+}
+
+// leader waits until a node leads and returns it.
+func (x *testCluster) leader() *testcluster.Node {
+	x.t.Helper()
+	ctx, cancel := context.WithTimeout(x.t.Context(), poll.Timeout)
+	defer cancel()
+	leader, _, err := x.AwaitLeader(ctx, 0, nil)
+	must(x.t, err)
+	return leader
+}
+
+func (x *testCluster) follower() *testcluster.Node { return x.Others(x.leader())[0] }
+
+// submit runs a transaction and returns its txid. A behaviour is JSON; see service.
+func (x *testCluster) submit(wait string, branches ...string) string {
+	x.t.Helper()
+	id := newTxID(x.t)
+	args := []string{"tx", "submit", "--txid", id, "--wait", wait}
+	for _, b := range branches {
+		args = append(args, "--branch", b)
+	}
+	x.try(args...) // An abort is reported as an exit code.
+	x.awaitEverywhere(id)
+	return id
+}
+
+// submitWithKey runs a transaction under an idempotency key and returns its txid.
+func (x *testCluster) submitWithKey(key, wait string, branches ...string) string {
+	x.t.Helper()
+	args := []string{"tx", "submit", "--key", key, "--wait", wait}
+	for _, b := range branches {
+		args = append(args, "--branch", b)
+	}
+	x.try(args...) // An abort is reported as an exit code.
+	var found struct{ Transactions []struct{ Txid string } }
+	poll.Until(x.t, "the transaction with key "+key, func() bool {
+		return x.api("/v1/transactions?key="+url.QueryEscape(key), &found) == nil && len(found.Transactions) > 0
+	})
+	x.awaitEverywhere(found.Transactions[0].Txid)
+	return found.Transactions[0].Txid
+}
+
+// awaitEverywhere waits until each node tells of a transaction: a page may be any node's.
+func (x *testCluster) awaitEverywhere(id string) {
+	x.t.Helper()
+	for _, n := range x.Nodes {
+		poll.Until(x.t, n.Name()+" to know "+id, func() bool {
+			return strings.Contains(x.body(x.url(n)+"/v1/transactions/"+id), `"STATE_`)
+		})
+	}
+}
+
+func (x *testCluster) state(id string) string {
+	var got struct{ Transaction struct{ State string } }
+	x.api("/v1/transactions/"+id, &got) // The state is empty after an error.
+	return strings.ToLower(strings.TrimPrefix(got.Transaction.State, "STATE_"))
+}
+
+func (x *testCluster) body(url string) string {
+	x.t.Helper()
+	res, err := x.get(url)
+	must(x.t, err)
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	must(x.t, err)
+	return string(text)
+}

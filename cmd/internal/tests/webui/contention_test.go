@@ -1,0 +1,54 @@
+package webui
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+)
+
+// deadlockVictim is the timeline of a transaction that was prepared in order and then met a deadlock
+// within one database. Only databases report lock waits, so the test serves it in place of the node.
+const deadlockVictim = `(() => {
+	const start = Date.now() - 1000;
+	const at = (ms) => new Date(start + ms).toISOString();
+	const stamp = (index, ms) => ({ index, epoch: 1, time: at(ms) });
+	const delivered = { attempts: 1, first_attempt: at(62), last_attempt: at(62), acknowledged: at(68), receipt: "RECEIPT_DONE" };
+	return {
+		node: "n1", leading: true,
+		transaction: {
+			txid, state: "STATE_ABORTED", timeout: "15s", staged: stamp(10, 3), decided: stamp(11, 62), finished: stamp(12, 72),
+			reason: { code: "ABORT_CODE_VOTE", branch: 2, participant: "stock", retry: true,
+				detail: "deadlock: transactions were waiting for each other's locks within stock; lock rows in the same order in every branch" },
+			branches: [
+				{ number: 1, participant: "orders", vote: "VOTE_COMMIT", receipt: "RECEIPT_DONE" },
+				{ number: 2, participant: "stock", vote: "VOTE_ABORT", receipt: "RECEIPT_DONE" }],
+		},
+		recordings: [{
+			node: "n1", epoch: 1, begun: at(0), staging: at(0), staged: at(3), deciding: at(59), decided: at(62), delivered: at(68),
+			branches: [
+				{ number: 1, prepare_sent: at(0), prepares: 1, lock_wait: at(10), voted: at(26), vote: "VOTE_COMMIT", ...delivered },
+				{ number: 2, held_back: at(0), prepare_sent: at(26), prepares: 1, lock_wait: at(38), ...delivered }],
+		}],
+	};
+})()`
+
+func TestTimelineShowsLockWaitsAndOrderedPrepares(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	g := newGallery(t, newBrowser(t), x.url(x.leader())+"/")
+	id := newTxID(t)
+	g.eval(fmt.Sprintf(`(() => {
+		const txid = %q, timeline = JSON.stringify(%s), real = fetch;
+		window.fetch = (path, options) => (path.endsWith("/timeline") ? Promise.resolve(new Response(timeline)) : real(path, options));
+	})()`, id, deadlockVictim))
+	g.at("deadlock", "#/tx/"+id)
+	g.reads(".verdict", "The transaction was aborted to end a deadlock: transactions were waiting")
+	g.reads(".timeline .note", "aborted to end a deadlock")
+	g.wants("two lock waits", `document.querySelectorAll(".timeline .wait.lock").length === 2`)
+	g.wants("one ordered prepare", `document.querySelectorAll(".timeline .wait.ordered").length === 1`)
+	for _, part := range []string{".legend", "table"} {
+		g.reads(part, "waited for a lock")
+		g.reads(part, "prepared in order")
+	}
+}

@@ -1,0 +1,129 @@
+package webui
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+func TestDeliveriesAreResolvedInBulk(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	x.decree("participant", "put", "billing", "--url", x.service.url+"/billing")
+	for range 3 {
+		x.submit("decision", branch("billing", behaviour{FailCommits: -1}))
+	}
+	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries/billing", desk)
+	p.wants("three failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 3`)
+	p.run(chromedp.Click("#redirect"))
+	p.reads("dialog h2", "Redirect 3")
+	p.run(chromedp.SendKeys("dialog input[name=from]", "old"), chromedp.SendKeys("dialog input[name=to]", "new"), chromedp.Click("dialog button[type=submit]"))
+	p.reads(".deliveries [role=status]", "only messages can be redirected")
+	resolve := func(n string) {
+		p.run(chromedp.Click("#resolve"))
+		p.reads("dialog h2", "Resolve "+n)
+		p.eval(strings.ReplaceAll(`(() => {
+			const { as, reason, typed } = document.querySelector("dialog form").elements;
+			[as.value, reason.value, typed.value] = ["DELIVERY_ACTION_RESOLVE_AS_DECIDED", "done by hand", "resolve N"];
+			return true;
+		})()`, "resolve N", "resolve "+n))
+		p.run(chromedp.Click("dialog button[type=submit]"))
+		p.reads(".deliveries [role=status]", "Resolved "+n)
+	}
+	p.run(chromedp.Click("tbody tr:first-child input"))
+	p.reads("#resolve", "Resolve 1 delivery")
+	resolve("1")
+	p.reads("#resolve", "Resolve all matching")
+	resolve("2")
+	p.wants("an empty list", `document.querySelector(".deliveries .empty")`)
+}
+
+func TestClearingTheSelectionShowsAtOnceAndKeepsTheRows(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	for _, name := range []string{"billing", "orders"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+		x.submit("decision", branch(name, behaviour{FailCommits: -1}))
+	}
+	p := open(t, newBrowser(t), x.url(x.Nodes[0])+"/#/deliveries", desk)
+	p.wants("two failing deliveries", `[...document.querySelectorAll("td.answer")].filter((e) => e.textContent.includes("503")).length === 2`)
+
+	// One script selects a row, changes a filter and reads the result, so no response arrives in between.
+	got := p.eval(`(() => {
+		window.checkbox = [...document.querySelectorAll("tbody tr")].find((e) => e.textContent.includes("billing")).querySelector("input");
+		checkbox.click();
+		const filter = document.querySelector("[name=participant]");
+		filter.value = "billing";
+		filter.dispatchEvent(new Event("input", { bubbles: true }));
+		return document.querySelectorAll("tbody :checked").length + " checked, " + document.querySelector("#resolve").textContent;
+	})()`)
+	if want := "0 checked, Resolve all matching…"; got != want {
+		t.Errorf("before the list has reloaded, the web UI shows %q, want %q", got, want)
+	}
+	p.wants("the filtered list", `document.querySelectorAll("tbody tr").length === 1`)
+	if p.eval(`checkbox.isConnected`) != true {
+		t.Error("the reload replaced a row that is still listed")
+	}
+}
+
+func TestDamagedAndHeldBackDeliveriesAreResent(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	poll.Until(t, "the level that keeps damaged requests", func() bool {
+		status, err := x.Status(t.Context(), x.Nodes[0])
+		return err == nil && status.GetLevel() == status.GetNewestLevel()
+	})
+	var refusedKeys sync.Map
+	var refuse sync.Once
+	mail := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		key := r.Header.Get("Idempotency-Key")
+		refuse.Do(func() { refusedKeys.Store(key, true) })
+		if _, refused := refusedKeys.Load(key); refused {
+			http.Error(w, "the sender is not verified", http.StatusGone)
+		}
+	}))
+	defer mail.Close()
+	x.decree("participant", "put", "orders", "--url", x.service.url+"/orders")
+	x.decree("participant", "put", "mail", "--driver", "service", "--config",
+		`{"url": "`+mail.URL+`", "keeps_keys": "24h", "commit": {"post": "/send", "body": {"to": "{{payload.to}}"}, "lost": [410]}}`)
+	damaged := x.submit("delivery", `mail={"to": "ann@example.com"}`)
+	held := x.submit("decision", branch("orders", behaviour{FailCommits: -1, Error: "the disk is full"}), `mail={"to": "bob@example.com"}`)
+
+	g := newGallery(t, newBrowser(t), x.url(x.Nodes[0])+"/#/tx/"+held)
+	click := func(selector string) {
+		g.wants(selector, `document.querySelector("`+selector+`")`)
+		g.eval(`document.querySelector("` + selector + `").click()`)
+	}
+	confirm := func() {
+		g.eval(`(() => { const { reason, typed } = document.querySelector("dialog form").elements; [reason.value, typed.value] = ["checked", "resend 1"]; })()`)
+		click("dialog button[type=submit]")
+	}
+	g.reads(".verdict", "The delivery to mail waits until the databases have the commit. Fix orders")
+	g.see("held-back")
+	g.goTo("#/deliveries/mail")
+	g.reads("tbody", "waits for a database")
+	g.see("deliveries")
+	click("[aria-label='Select " + held + "/2']")
+	click("#resend")
+	g.reads("dialog", "data that is not in the database")
+	confirm()
+	g.reads(".deliveries [role=status]", "Queued 1 delivery.")
+
+	g.goTo("#/tx/" + damaged)
+	g.reads(".verdict", "then select Resend")
+	click("[aria-label='Show request of branch 1']")
+	g.reads("dialog", "ann@example.com")
+	g.press(escape)
+	click("[aria-label='Resend branch 1']")
+	click("dialog [value=DELIVERY_ACTION_RESEND_WITH_NEW_KEY]")
+	g.see("resend")
+	confirm()
+	g.wants("a commit without damage", `document.querySelector("h1").textContent === "Committed" && !document.querySelector(".verdict")`)
+}

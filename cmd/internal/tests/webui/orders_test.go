@@ -1,0 +1,78 @@
+package webui
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+)
+
+// An operator finds a stuck order by its key, and sees which participant holds it up.
+func TestOrdersDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	x := startNodes(t, testcluster.Config{Nodes: 1})
+	for _, name := range []string{"orders", "payments", "shipping", "inventory-europe", "notifications"} {
+		x.decree("participant", "put", name, "--url", x.service.url+"/"+name)
+	}
+	const oddKey = `order "it's" $1 <b>`
+	done := x.submitWithKey(oddKey, "delivery",
+		branch("orders", behaviour{Result: json.RawMessage(`{"id":9007199254740993,"name":"Zoë"}`)}),
+		"payments={}", "shipping={}", "inventory-europe={}", "notifications={}")
+	const advice = `create a stream: nats stream add NAME --subjects "orders.paid"`
+	stuckBranches := []string{"orders={}", branch("notifications", behaviour{FailCommits: -1, Error: advice})}
+	stuck := x.submitWithKey("order-4711", "decision", stuckBranches...)
+
+	browser := newBrowser(t)
+	at := func(name, hash string, check func(p *tab)) {
+		t.Run(name, func(t *testing.T) { check(open(t, browser, x.url(x.Nodes[0])+"/"+hash, desk)) })
+	}
+	row := func(id string) string { return fmt.Sprintf(".trow[data-txid='%s'] ", id) }
+
+	at("keys come first", "#/", func(p *tab) {
+		p.reads(".tile a", "order-4711")
+		p.reads(".latest .identity > :first-child", "order-4711")
+		p.goTo("#/tx")
+		p.reads(row(done)+".identity > :first-child", oddKey)
+		p.goTo("#/tx/" + stuck)
+		p.reads("h1", "order-4711: Committed, delivery pending")
+	})
+	at("results and labels", "#/tx/"+done, func(p *tab) {
+		p.reads(".result", `{"id":9007199254740993,"name":"Zoë"}`)
+		p.reads(".facts", "Total time")
+		p.reads("table", "1 attempt, at +")
+	})
+	at("participants are not cut off", "#/tx", func(p *tab) {
+		names := row(done) + ".names"
+		p.reads(names, "inventory-europe, notifications")
+		p.wants("every name to fit", fmt.Sprintf(`(({ scrollWidth, clientWidth }) => scrollWidth <= clientWidth)(document.querySelector(%q))`, names))
+	})
+	at("only the failing participant has a backlog", "#/participants", func(p *tab) {
+		p.reads("#participant-notifications", "Waiting for it 1 transaction")
+		p.reads("#participant-orders", "Waiting for it 0 transactions")
+	})
+	at("a new transaction shows the whole outage", "#/tx", func(p *tab) {
+		// Make the outage an hour old in the leader's view, which the page reads at each update.
+		p.run(chromedp.Evaluate(`import("/ui/live.js").then(({ live }) => live.subscribe(() => {
+			for (const l of live.leader?.loads ?? []) if (l.failures) l.failing_since = new Date(Date.now() - 3630e3).toISOString();
+		}, new AbortController().signal))`, nil, awaited))
+		p.reads(row(x.submitWithKey("order-4712", "decision", stuckBranches...))+".why", "notifications has been failing for 60 minutes")
+	})
+	at("commands keep their quotes", "#/", func(p *tab) {
+		for failure, want := range map[string]string{
+			"commit " + stuck + "/2: " + advice:                                      advice,
+			`publish: run "decree doctor".`:                                          `publish: run "decree doctor"`,
+			`"orders" does not exist`:                                                `"orders" does not exist`,
+			`create it with --subjects "a\"b"`:                                       `create it with --subjects "a\"b"`,
+			`desc = "Error while dialing: dial tcp: connect: refused" (Unavailable)`: "refused",
+		} {
+			var got string
+			p.run(chromedp.Evaluate(fmt.Sprintf(`import("/ui/verdict.js").then((m) => m.cause(%q))`, failure), &got, awaited))
+			if got != want {
+				p.t.Errorf("the cause of %s is %s, want %s", failure, got, want)
+			}
+		}
+	})
+}

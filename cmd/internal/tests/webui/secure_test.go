@@ -1,0 +1,167 @@
+package webui
+
+// What is proven here: where a node asks who calls, the page shows nothing until somebody
+// signs in, a reader can look and not act, an operator can, and what they signed in with
+// stays in the tab.
+
+import (
+	"crypto/tls"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+// securedNode is one node that speaks TLS, and the tokens of its people.
+type securedNode struct {
+	url              string
+	reader, operator string
+	shell            func(commands string) string // as an operator
+	issue            func(lifetime string)        // gives the node another certificate
+}
+
+func newSecuredNode(t *testing.T) securedNode {
+	bin, dir := decreeBinary(t), t.TempDir()
+	decree := func(env []string, args ...string) string {
+		t.Helper()
+		cmd := exec.Command(bin, args...)
+		cmd.Dir, cmd.Env = dir, append(testcluster.Environment(), env...)
+		cmd.Stderr = os.Stderr
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("decree %s: %v\n%s", strings.Join(args, " "), err, out)
+		}
+		return string(out)
+	}
+	decree(nil, "cert", "ca")
+	issue := func(lifetime string) {
+		t.Helper()
+		decree(nil, "cert", "issue", "node", "n1", "--replace", "--lifetime", lifetime)
+	}
+	decree(nil, "cert", "issue", "node", "n1=127.0.0.1,localhost")
+	issue("1h")
+	c := securedNode{issue: issue}
+	var lines []string
+	for role, token := range map[string]*string{"reader": &c.reader, "operator": &c.operator} {
+		var line string
+		for _, word := range strings.FieldsFunc(decree(nil, "token", "create", role, "ada"), func(r rune) bool { return r == '\n' }) {
+			word = strings.TrimSpace(word)
+			switch {
+			case strings.HasPrefix(word, role+"/ada"):
+				line = word
+			case !strings.Contains(word, " ") && len(word) > 20:
+				*token = word
+			}
+		}
+		if line == "" || *token == "" {
+			t.Fatalf("no line, or no token, for %s", role)
+		}
+		lines = append(lines, line)
+	}
+	access := filepath.Join(dir, "access")
+	if err := os.WriteFile(access, []byte(strings.Join(lines, "\n")+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	certs := filepath.Join(dir, "certs")
+	node := startCluster(t, testcluster.Config{Nodes: 1, Args: []string{
+		"--access-file", access, "--tls-ca", filepath.Join(certs, "ca.pem"),
+		"--tls-cert", filepath.Join(certs, "node-n1.pem"), "--tls-key", filepath.Join(certs, "node-n1.key"),
+	}}).Nodes[0]
+	c.url = "https://" + node.HTTP
+	blind := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	poll.Until(t, "a leader", func() bool {
+		res, err := blind.Get(c.url + "/readyz")
+		if err != nil {
+			return false
+		}
+		res.Body.Close()
+		return res.StatusCode == http.StatusOK
+	})
+	operator := []string{"DECREE_TOKEN=" + c.operator, "DECREE_CA=" + filepath.Join(certs, "ca.pem"), "DECREE_ENDPOINTS=" + node.Endpoint}
+	decree(operator, "participant", "put", "ledger", "--driver", "sim", "--config", `{"success_rate": 1}`)
+	c.shell = func(commands string) string {
+		cmd := exec.Command("sh", "-ec", commands)
+		cmd.Env = append(append(testcluster.Environment(), operator...), "PATH="+filepath.Dir(bin)+":"+os.Getenv("PATH"))
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", commands, err, out)
+		}
+		return string(out)
+	}
+	return c
+}
+
+func (p *tab) signIn(token string) {
+	p.t.Helper()
+	p.reads("#tools button", "Sign in")
+	p.run(chromedp.Evaluate(`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign in").click()`, nil),
+		chromedp.WaitVisible("dialog input", chromedp.ByQuery), chromedp.SetValue("dialog input", token, chromedp.ByQuery),
+		chromedp.Click("dialog button.primary", chromedp.ByQuery))
+}
+
+func TestSignIn(t *testing.T) {
+	t.Parallel()
+	c := newSecuredNode(t)
+	browser := signedOut(newBrowser(t))
+	p := open(t, browser, c.url+"/#/participants", look{width: 1280, height: 800, refused: true})
+	p.reads("#banner", "Sign in to see this cluster.")
+	p.reads("main h1", "Sign in")
+	p.wants("nothing of the cluster", `!document.body.textContent.includes("ledger")`)
+	g := newGallery(t, browser, c.url+"/#/participants")
+	g.mayLose(true)
+	g.reads("main h1", "Sign in")
+	g.see("signed-out")
+	g.run(chromedp.Click("main button", chromedp.ByQuery))
+	g.reads("dialog", "Token")
+	g.see("sign-in")
+
+	signIn := p.signIn
+	signIn("decree_not_a_token_of_anybody_here")
+	p.reads("dialog .wrong", "unknown token")
+	p.press(escape)
+	p.wants("no dialog", `!document.querySelector("dialog")`)
+
+	remove := func() {
+		p.reads("article", "ledger")
+		p.run(chromedp.Click("#remove-ledger", chromedp.ByQuery), chromedp.SendKeys("dialog input[name=reason]", "a test", chromedp.ByQuery),
+			chromedp.SendKeys("dialog input[name=typed]", "ledger", chromedp.ByQuery), chromedp.Click("dialog button.danger", chromedp.ByQuery))
+	}
+	signIn(c.reader)
+	p.reads("article", "ledger")
+	p.reads("#tools", "reader/ada")
+	p.wants("no dialog and no button", `!document.querySelector("dialog, main button")`)
+	p.wants("the token in this tab only", `document.cookie === "" && !JSON.stringify(localStorage).includes("token") && sessionStorage.getItem("token").length > 20`)
+
+	p.run(chromedp.Evaluate(`[...document.querySelectorAll("#tools button")].find((b) => b.textContent === "Sign out").click()`, nil))
+	p.reads("#banner", "Sign in to see this cluster.")
+	p.wants("no token", `sessionStorage.getItem("token") === null`)
+	signIn(c.operator)
+	remove()
+	p.reads(".empty", "No participants are registered")
+	p.reads(".empty pre", "--driver postgres")
+	if out := c.shell(p.eval(`document.querySelector(".empty pre").textContent`).(string)); !strings.Contains(out, "commit") {
+		t.Errorf("the first commands print %s", out)
+	}
+	p.reads("article", "hello")
+	p.goTo("#/cluster")
+	p.reads("table", "operator/ada")
+}
+
+// A certificate that expires is told, and what the page says to do ends that.
+func TestExpiredCertificate(t *testing.T) {
+	t.Parallel()
+	c := newSecuredNode(t)
+	p := open(t, signedOut(newBrowser(t)), c.url, look{width: 1280, height: 800, refused: true})
+	p.signIn(c.reader)
+	c.issue("15s") // only now, so that it cannot expire during the setup
+	p.reads("#banner", "The certificate of n1 has expired. Nothing is lost. Issue a new one (decree cert issue node ID --replace) and replace the node's files; the node reloads them automatically.")
+	c.issue("1h")
+	p.wants("calm again", `!document.querySelector("#banner").textContent`)
+}

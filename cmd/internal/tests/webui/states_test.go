@@ -1,0 +1,127 @@
+package webui
+
+// What is proven here: whatever state the page is in, it is no wider than a phone, and axe
+// finds nothing that would keep somebody from using it, by day and by night.
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/cdproto/emulation"
+	cdppage "github.com/chromedp/cdproto/page"
+	"github.com/chromedp/chromedp"
+
+	"github.com/decree-tx/decree/participants/participanttest/poll"
+)
+
+var pictures = flag.String("pictures", "", "write a picture of each state in each look into this directory")
+
+// gallery is a tab that is looked at in every look.
+type gallery struct {
+	*tab
+	axe string
+}
+
+func newGallery(t testing.TB, browser ctx, url string) *gallery {
+	t.Helper()
+	path, err := exec.Command(root + "/scripts/axe.sh").Output()
+	if err != nil {
+		t.Fatalf("axe.sh: %v", err)
+	}
+	axe, err := os.ReadFile(strings.TrimSpace(string(path)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &gallery{open(t, browser, "about:blank", desk), string(axe)}
+	g.run(cdppage.SetBypassCSP(true), chromedp.Navigate(url)) // axe makes styles of its own
+	return g
+}
+
+// at shows a screen, and looks at it.
+func (g *gallery) at(name, hash string) {
+	g.t.Helper()
+	g.goTo(hash)
+	g.wants("something to read", `document.querySelector("main h1")?.textContent.length > 3`)
+	g.see(name)
+}
+
+// see looks at what is shown: as it is on a desk and on a phone, in the light and in the dark.
+// The short form leaves out two of the four.
+func (g *gallery) see(name string) {
+	g.t.Helper()
+	for _, l := range []look{desk, {width: 390, height: 844, phone: true, dark: true}, night, phone} {
+		if testing.Short() && l.dark != l.phone && *pictures == "" {
+			continue
+		}
+		scheme, kind := "light", "wide"
+		if l.dark {
+			scheme = "dark"
+		}
+		if l.phone {
+			kind = "phone"
+		}
+		title := fmt.Sprintf("%s-%s-%s", name, kind, scheme)
+		g.run(emulation.SetDeviceMetricsOverride(int64(l.width), int64(l.height), 1, l.phone),
+			emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}))
+		g.run(chromedp.Evaluate(`new Promise((r) => requestAnimationFrame(() => requestAnimationFrame(r)))`, nil, awaited))
+		// Not innerWidth: that of a phone grows with what is too wide.
+		g.wants(title+": nothing wider than the window", fmt.Sprintf(`document.documentElement.scrollWidth <= %d`, l.width))
+		g.wantNothingCutOff(title, l.width)
+		if *pictures != "" {
+			var png []byte
+			g.run(chromedp.FullScreenshot(&png, 100))
+			if err := os.WriteFile(filepath.Join(*pictures, title+".png"), png, 0o644); err != nil {
+				g.t.Fatal(err)
+			}
+		}
+		g.check(title)
+	}
+}
+
+// wantNothingCutOff checks that no tab, control or table needs sideways scrolling to be seen.
+func (p *tab) wantNothingCutOff(title string, width int) {
+	p.t.Helper()
+	poll.NoError(p.t, title+": nothing to be cut off", func() error {
+		cut := p.eval(fmt.Sprintf(`[
+			...[...document.querySelectorAll("nav a, button, input, select, .card, dialog")].filter((e) => {
+				const { left, right } = e.getBoundingClientRect();
+				return left < 0 || right > %d + 0.5;
+			}),
+			...[...document.querySelectorAll("html, nav, .scroll, .card, dialog")].filter((e) => e.scrollWidth > Math.min(e.clientWidth, %[1]d) + 1),
+		].map((e) => e.outerHTML.slice(0, 120)).join("\n")`, width))
+		if cut != "" {
+			return fmt.Errorf("these do not fit:\n%s", cut)
+		}
+		return nil
+	})
+}
+
+func (g *gallery) check(title string) {
+	g.t.Helper()
+	if g.eval(`typeof axe`) == "undefined" {
+		g.run(chromedp.Evaluate(g.axe+"\n;undefined", nil))
+	}
+	var found []struct {
+		ID, Help string
+		Nodes    []struct {
+			HTML    string
+			Summary string `json:"failureSummary"`
+		}
+	}
+	var text string
+	g.run(chromedp.Evaluate(`axe.run(document, { resultTypes: ["violations"] }).then((r) => JSON.stringify(r.violations))`, &text, awaited))
+	if err := json.Unmarshal([]byte(text), &found); err != nil {
+		g.t.Fatal(err)
+	}
+	for _, v := range found {
+		for _, n := range v.Nodes[:min(len(v.Nodes), 3)] {
+			g.t.Errorf("%s: %s: %s\n%.300s\n%s", title, v.ID, v.Help, n.HTML, n.Summary)
+		}
+	}
+}
