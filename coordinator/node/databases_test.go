@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
+	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 func (x failoverCluster) lose(ids ...txn.TxID) {
@@ -165,7 +166,7 @@ func TestNamesOfOneDatabaseShareAFailover(t *testing.T) {
 		x.db.change(func() { x.db.server = before })
 		x.awaitChecked(before)
 		save := func(name, old, record string, failover bool) {
-			if err := x.leader(nil).lineages.open(participants.Registration{Name: name}).Save(x.ctx(), old, record, failover); err != nil {
+			if err := x.driverLineage(name).Save(x.ctx(), old, record, failover); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -202,4 +203,49 @@ func TestDamageFollowsTheDatabaseThroughSeveralRestores(t *testing.T) {
 			x.wantDamaged()
 		}
 	})
+}
+
+func TestDriverCannotSaveOverANewerRecordOfThePrimary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		x.db.change(func() { x.db.server = "2" })
+		x.awaitChecked("2")
+		lineage := x.driverLineage("db")
+		if err := lineage.Save(x.ctx(), "1", "3", true); !errors.Is(err, fsm.ErrLineageChanged) {
+			t.Errorf("saving over a stale record: %v", err)
+		}
+		if err := lineage.Save(x.ctx(), "1", "2", true); err != nil {
+			t.Errorf("saving the present record again: %v", err)
+		}
+		if got := x.lineage("db"); got.Record != "2" || got.Unchecked != 0 {
+			t.Errorf("the lineage is %+v", got)
+		}
+	})
+}
+
+func TestHorizonWaitsForEveryNameOfAMarkerTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFailoverCluster(t)
+		// The driver of "a" cannot check commits, so the check that its failover requires never finishes.
+		for _, old := range []string{"", "1"} {
+			x.awaitSameOutcome(x.submit(transfer(newID())).Transaction.ID)
+			if err := x.driverLineage("a").Save(x.ctx(), old, old+"1", old != ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+		before := x.lineage("db").Horizon
+		poll.Until(t, "the cluster's horizon to advance", func() bool {
+			x.pay("")
+			time.Sleep(5 * confirmInterval)
+			return x.leader(nil).Machine.Cluster().Horizon.Sub(before) > 2*horizonStep
+		})
+		if after := x.lineage("db").Horizon; after != before {
+			t.Errorf("the horizon advanced by %s, so the database may delete marker rows that the other name needs", after.Sub(before))
+		}
+	})
+}
+
+// driverLineage returns the lineage that the leader gave to a participant's driver.
+func (x failoverCluster) driverLineage(name string) participants.Lineage {
+	return x.leader(nil).lineages.open(participants.Registration{Name: name})
 }

@@ -28,6 +28,9 @@ func (w *World) finish() {
 	if !w.await(finishTimeout, w.levelRaised) {
 		w.violation("the cluster level is lower than the level that all its nodes support")
 	}
+	if w.plan.Databases {
+		w.settleDatabases()
+	}
 	w.readAfterRepair()
 	if !w.await(finishTimeout, w.allFinished) {
 		w.violation("not finished after %s: %s", finishTimeout, w.unfinished())

@@ -10,6 +10,9 @@
 // In two of five worlds, participants lock a few hot rows, so that prepares wait and deadlock. Only a
 // transaction that has waited for a lock may be aborted for a deadlock.
 //
+// In one of five worlds, two participants are databases that lose their latest commits and sometimes get them
+// back. Exactly the missing commits must be reported as damage, before any read of that database succeeds.
+//
 // Clients also run consistent reads at any node that believes that it is the leader. A successful read must
 // have seen exactly the commits up to its position, which must cover every commit that a client had learned of
 // before the read began (R16). A read may fail only with a retryable error, and it must succeed once the faults

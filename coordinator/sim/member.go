@@ -124,9 +124,7 @@ func (proc *process) config() node.Config {
 			BackoffBase: 10 * time.Millisecond, BackoffCap: 250 * time.Millisecond,
 			ScanInterval: 700 * time.Millisecond, OrphanGrace: 200 * time.Millisecond,
 			ReceiptDelay: 10 * time.Millisecond, Meter: sequentialMeter{&proc.world.sequential},
-			OnDamage: func(d coordinator.Damage) {
-				proc.world.violation("%s reports damage of %s at %s: %s, %s", m.id, d.TxID, d.Participant, d.Receipt, d.Evidence)
-			},
+			OnDamage: func(d coordinator.Damage) { proc.world.checkDamage(m.id, d) },
 		},
 		Drivers: participants.Drivers{driverName: proc.driver()},
 		Logger:  hclog.NewNullLogger(),
@@ -151,10 +149,10 @@ func (w *World) initialAddress(id string) string { return fmt.Sprintf("%s:%d", i
 
 // driver chooses by seed whether calls to participants use participants.Starter never, always or sometimes.
 func (proc *process) driver() participants.Driver {
-	switch proc.world.plan.Seed % 3 {
-	case 0:
+	switch plan := proc.world.plan; {
+	case plan.Seed%3 == 0, plan.Databases: // The wrapper would hide CheckCommits.
 		return proc
-	case 1:
+	case plan.Seed%3 == 1:
 		return participanttest.Starting{Driver: proc}
 	default:
 		return participanttest.Starting{Driver: proc, Sometimes: true}

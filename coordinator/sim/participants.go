@@ -33,6 +33,9 @@ func (proc *process) Open(ctx context.Context, r participants.Registration, log 
 		return nil, err
 	}
 	checked := &checkedParticipant{Participant: p, process: proc, name: r.Name}
+	if db := proc.world.databases[r.Name]; db != nil {
+		return databaseConnection{checked, db, r.Lineage}, nil
+	}
 	if reporter, ok := p.(participants.LockReporter); ok {
 		return reportingParticipant{checked, reporter}, nil
 	}

@@ -80,8 +80,10 @@ func (w *World) readAfterRepair() {
 // read makes one attempt, and records a success for the audit. Each payload is the seed of that
 // participant's latencies and failures.
 func (c *client) read(ctx context.Context, at *process, names []string) error {
+	var checkLosses []func()
 	var branches []txn.Branch
 	for _, name := range names {
+		checkLosses = append(checkLosses, c.watchLosses(at, name))
 		branches = append(branches, txn.NewBranch(name, strconv.AppendUint(nil, c.rng.Uint64(), 10)))
 	}
 	r := consistentRead{client: c.n, node: at.member.id, saw: map[string]int{}}
@@ -104,6 +106,7 @@ func (c *client) read(ctx context.Context, at *process, names []string) error {
 	}
 	r.position = result.Position
 	for i, name := range names {
+		checkLosses[i]()
 		if r.saw[name], err = strconv.Atoi(result.Results[i]); err != nil {
 			c.violation("the read of client %d has an invalid result from %s: %v", c.n, name, err)
 		}

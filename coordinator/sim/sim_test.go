@@ -49,7 +49,7 @@ func TestFailovers(t *testing.T) {
 	fmt.Printf("level 3: %d worlds, seeds from %d\n", worlds, first) // printed first, in case of a panic
 	for n := range worlds {
 		p := Plan{Seed: first + uint64(n), Failovers: min(*perWorld, *failovers-n**perWorld)}
-		p.HotRows = p.Seed%5 < 2
+		p.HotRows, p.Databases = p.Seed%5 < 2, p.Seed%5 == 2
 		t.Run(fmt.Sprint(p.Seed), func(world *testing.T) {
 			world.Parallel()
 			if t.Failed() { // One seed is enough to reproduce a failure.
@@ -88,6 +88,15 @@ func TestDeadlocksEndWithoutLockTimeouts(t *testing.T) {
 	}
 	if tally.Deadlocks == 0 || tally.InOrder == 0 || tally.Committed == 0 {
 		t.Error("want some deadlocks, some sequential prepares and some commits")
+	}
+}
+
+// One leader finds every loss, without the full check that each new leader begins with.
+func TestDamageMatchesLostCommitsWithoutFailovers(t *testing.T) {
+	p := Plan{Seed: drawSeed(), Failovers: 60, Calm: true, Databases: true}
+	p.Seed += p.Seed % 2 // With some odd seeds, the nodes begin as a release that cannot check commits.
+	if tally, _ := runWorld(t, p); tally.LostCommits == 0 {
+		t.Errorf("seed %d: no commit was lost", p.Seed)
 	}
 }
 
@@ -227,6 +236,9 @@ func (t Tally) check(test *testing.T) {
 	if t.Failovers >= 2000 && t.Copies == 0 {
 		test.Error("no process ever ran on a copy of a disk")
 	}
+	if t.Failovers >= 2000 && t.Restored == 0 {
+		test.Error("no database ever lost a commit and got it back")
+	}
 	if t.Failovers >= 2000 && t.Halves == 0 {
 		test.Error("no leader ever stopped in the middle of a snapshot")
 	}
@@ -270,6 +282,7 @@ func report(total Tally, virtual, wall time.Duration, first uint64) {
 	fmt.Fprintf(&b, "%d node starts, %d terms without a fault, %d interrupted snapshot transfers, %d restarts with an unsynced write\n",
 		total.Starts, total.Spontaneous, total.Halves, total.Unsynced)
 	fmt.Fprintf(&b, "%d power cuts inside a flush of the history, %d inside a transfer of it\n", total.InFlush, total.InTransfer)
+	fmt.Fprintf(&b, "databases lost %d commits and got %d back\n", total.LostCommits, total.Restored)
 	fmt.Fprintf(&b, "%d processes ran on a copy of a disk\n", total.Copies)
 	fmt.Fprintf(&b, "failovers by the step that they interrupted (transactions at that step):")
 	for s := range steps {

@@ -71,6 +71,8 @@ type Tally struct {
 	InOrder, Deadlocks, LockTimeouts int
 	// Consistent reads that were attempted, that succeeded, and that began at a deposed leader.
 	Reads, ReadsServed, DeposedReads int
+	// Commits that a database lost, and that it got back.
+	LostCommits, Restored int
 }
 
 func (t *Tally) init() {
@@ -116,6 +118,8 @@ func (t *Tally) Add(o Tally) {
 	t.Reads += o.Reads
 	t.ReadsServed += o.ReadsServed
 	t.DeposedReads += o.DeposedReads
+	t.LostCommits += o.LostCommits
+	t.Restored += o.Restored
 }
 
 // countSteps counts a leader's transactions in progress by step.

@@ -30,6 +30,8 @@ type Plan struct {
 	// HotRows makes participants lock rows, and clients compete for a few of them. If the world is also calm,
 	// participants may be slow but never fail, and clients wait for their outcomes.
 	HotRows bool
+	// Databases makes two participants databases that lose commits. It cannot be combined with HotRows.
+	Databases bool
 
 	beforeAudit func(*World) // lets a test corrupt the world to check that the audit notices
 }
@@ -65,6 +67,7 @@ type World struct {
 	rng        *rand.Rand // owned by the goroutine that calls Run; see round
 	network    *clustertest.Network
 	fakes      participanttest.Fakes
+	databases  map[string]*database // set once; nil without Plan.Databases
 	recorder   *linearizability.Recorder
 	clients    sync.WaitGroup
 	exits      sync.WaitGroup // goroutines that wait for processes to exit
@@ -151,6 +154,9 @@ func newWorld(p Plan) *World {
 		commits: map[string][]txn.TxID{},
 	}
 	w.Tally.init()
+	if p.Databases {
+		w.databases = newDatabases()
+	}
 	w.network.Delay(delays(p.Seed))
 	for _, name := range participantNames {
 		f := participanttest.NewFake()
@@ -321,6 +327,9 @@ func (w *World) round() {
 	w.sleep(between(w.rng, 0, window))
 	if w.rng.IntN(2) == 0 {
 		w.awaitStep(Step(w.rng.IntN(int(steps))), window)
+	}
+	if w.plan.Databases && w.rng.IntN(4) == 0 {
+		w.disturbDatabase()
 	}
 	if !w.plan.Calm {
 		w.injectFault()
