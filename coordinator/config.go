@@ -63,6 +63,10 @@ type Config struct {
 	// not block.
 	Admit func() error
 
+	// Databases, if set, makes the leader check databases for lost commits. The next four fields are then
+	// ignored. They let a program without package node run a check of its own.
+	Databases DatabaseState
+
 	// Lineage, if set, gives each newly opened driver the record of its database's servers.
 	Lineage func(participants.Registration) participants.Lineage
 

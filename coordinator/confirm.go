@@ -3,61 +3,66 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file confirms that a database still has its recent commits. A database that goes back in time loses
-// its newest commits first. Each round therefore asks for the commits since the last round, and again for the
-// newest of that round: whenever data was lost, one of these is missing.
-
-const (
-	// keptCommits is how many confirmed commits the next round asks for again. One is not enough, because
-	// concurrent commits are not acknowledged in the database's own order.
-	keptCommits = 16
-	// maxUnconfirmed bounds the commits that wait for a round (R14). Beyond it, a full check is needed.
-	maxUnconfirmed = 1 << 17
-)
+// This file confirms that a database still has its recent commits, periodically and for consistent reads. Package
+// commitcheck explains how.
 
 // recentCommits is what a term knows about one database's commits. It is guarded by term.mu.
 type recentCommits struct {
-	round chan struct{} // set once; held during a round, and to remove from branches
-
-	branches   []BranchID // in the order of their acknowledgements
-	overflowed bool
-	// begun counts the rounds, and passed is the number of the last one that was completed.
-	begun, passed uint64
-	// repairs counts the events after which a branch may commit outside a read's hold. settled is one more
-	// than it was when no resolved branch was found prepared.
-	repairs, settled uint64
-	repairing        int      // such commits in flight
-	horizon          txn.Time // the last result of Config.CheckedHorizon
+	commitcheck.Recent
+	round   chan struct{} // set once; held during a round and for Remember
+	repairs commitcheck.Repairs
+	horizon txn.Time // the last result of databaseHooks.checkedHorizon
 }
 
-func (r *recentCommits) add(id BranchID) {
-	if len(r.branches) < maxUnconfirmed {
-		r.branches = append(r.branches, id)
-	} else {
-		r.overflowed = true
+// databaseHooks are the points at which the rest of a term depends on the check for lost commits. Each may be nil.
+// The fields of Config with the same names describe them.
+type databaseHooks struct {
+	lineage        func(participants.Registration) participants.Lineage
+	recovering     func(participant string) bool
+	confirm        func(ctx context.Context, participant string) error
+	checkedHorizon func(participant string) txn.Time
+}
+
+// hooksFor returns the hooks of a term's own checks or, if it has none, those of the configuration.
+func hooksFor(c *commitChecks, cfg Config) databaseHooks {
+	if c == nil {
+		return databaseHooks{cfg.Lineage, cfg.Recovering, cfg.Confirm, cfg.CheckedHorizon}
+	}
+	return databaseHooks{
+		lineage: func(r participants.Registration) participants.Lineage {
+			return driverLineage{c, r.Name, commitcheck.Driver{Identity: r.Identity, Revision: r.Revision}}
+		},
+		recovering:     func(name string) bool { return c.state.Database(name).Current.Unchecked != 0 },
+		confirm:        c.confirm,
+		checkedHorizon: func(name string) txn.Time { return c.state.Database(name).Horizon(c.t.view.Cluster()) },
 	}
 }
 
-// newest returns the last commits of a list, and the one with the highest txid. After a restore, that may be the
-// database's newest commit although it came from the history.
-func newest(commits []BranchID) []BranchID {
-	highest := 0
-	for i, c := range commits {
-		if !c.ID.Before(commits[highest].ID) {
-			highest = i
-		}
+// confirm returns once a participant's recent commits are confirmed, or a full check is due.
+func (c *commitChecks) confirm(ctx context.Context, name string) error {
+	db := c.state.Database(name)
+	w := c.watch(db)
+	if w == nil || !c.state.Cluster().LogsScope {
+		return nil
 	}
-	cut := max(0, len(commits)-keptCommits)
-	if highest < cut {
-		return append([]BranchID{commits[highest]}, commits[cut:]...)
+	c.t.mu.Lock()
+	err := w.await(ctx, w.core.AwaitPrimed(db))
+	c.t.mu.Unlock()
+	if err == nil {
+		_, err = c.t.ConfirmCommits(ctx, name, w.suspect)
 	}
-	return commits[cut:]
+	if err != nil {
+		return fmt.Errorf("confirm the recent commits of %s: %w", name, err)
+	}
+	return nil
 }
 
 // horizon returns the horizon for a participant's branches. It never passes a transaction that is unfinished
@@ -65,7 +70,7 @@ func newest(commits []BranchID) []BranchID {
 // mu is held.
 func (q *participantQueue) horizon() txn.Time {
 	horizon := q.t.view.Cluster().Horizon
-	if checked := q.t.cfg.CheckedHorizon; checked != nil && q.commits.horizon < horizon {
+	if checked := q.t.hooks.checkedHorizon; checked != nil && q.commits.horizon < horizon {
 		q.commits.horizon = checked(q.name)
 		horizon = q.commits.horizon
 	}
@@ -89,7 +94,7 @@ func (c *Coordinator) withCommits(ctx context.Context, participant string, use f
 	defer done()
 	t.mu.Lock()
 	q := t.queue(participant)
-	before := q.commits.begun
+	before := q.commits.Begun()
 	t.mu.Unlock()
 	select {
 	case q.commits.round <- struct{}{}:
@@ -106,10 +111,7 @@ func (c *Coordinator) WatchCommits(ctx context.Context, participant string, earl
 	return c.withCommits(ctx, participant, func(_ context.Context, q *participantQueue, _ uint64) error {
 		q.t.mu.Lock()
 		defer q.t.mu.Unlock()
-		if replace {
-			q.commits.branches, q.commits.overflowed = nil, false
-		}
-		q.commits.branches = slices.Concat(newest(earlier), q.commits.branches)
+		q.commits.Remember(commitcheck.Remember{Commits: earlier, Replace: replace})
 		return nil
 	})
 }
@@ -124,53 +126,41 @@ func (c *Coordinator) ConfirmCommits(ctx context.Context, participant string, su
 		t.mu.Unlock()
 	}
 	return horizon, c.withCommits(ctx, participant, func(ctx context.Context, q *participantQueue, before uint64) error {
-		recent := &q.commits
 		q.t.mu.Lock()
-		if recent.passed > before {
-			q.t.mu.Unlock()
+		round := q.commits.Begin(before)
+		q.t.mu.Unlock()
+		if round == nil {
 			return nil
 		}
-		recent.begun++
-		asked, missing := recent.branches, recent.overflowed
-		q.t.mu.Unlock()
-
-		var present []BranchID
-		for page := range slices.Chunk(asked, participants.MaxCheckedCommits) {
+		for page := range slices.Chunk(round.Commits, participants.MaxCheckedCommits) {
 			statuses, err := q.commitStatuses(ctx, page)
 			if err != nil {
 				return err
 			}
-			for i, status := range statuses {
-				if status == participants.StatusCommitted {
-					present = append(present, page[i])
-				} else if status != participants.StatusUnknown {
-					missing = true
-				}
-			}
+			round.Answer(page, statuses)
 		}
-		if missing {
+		if round.Suspect {
 			if err := suspect(ctx); err != nil {
 				return err
 			}
 		}
 		q.t.mu.Lock()
 		defer q.t.mu.Unlock()
-		recent.branches = slices.Concat(newest(present), recent.branches[len(asked):])
-		recent.passed, recent.overflowed = recent.begun, recent.overflowed && !missing
+		q.commits.Finish(round)
 		return nil
 	})
 }
 
 // beginRepair fails the consistent reads that overlap a commit which their holds do not control.
 func (q *participantQueue) beginRepair() (end func()) {
-	count := func(change int) {
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
+	q.commits.repairs.Begin()
+	return func() {
 		q.t.mu.Lock()
 		defer q.t.mu.Unlock()
-		q.commits.repairs++
-		q.commits.repairing += change
+		q.commits.repairs.End()
 	}
-	count(1)
-	return func() { count(-1) }
 }
 
 // noteResolved does the same for the branches that an operator has resolved as committed. Reads no longer wait
@@ -178,7 +168,7 @@ func (q *participantQueue) beginRepair() (end func()) {
 func (t *term) noteResolved(tx *txn.Transaction) {
 	for i := range tx.Branches {
 		if b := &tx.Branches[i]; b.Resolved == txn.Commit && t.queues[b.Participant] != nil {
-			t.queues[b.Participant].commits.repairs++
+			t.queues[b.Participant].commits.repairs.Resolved()
 		}
 	}
 }
@@ -195,11 +185,11 @@ func (r *read) checkBefore(ctx context.Context, p *readPart) error {
 		}
 		r.t.mu.Lock()
 		q := r.t.queue(name)
-		p.repairs[q] = q.commits.repairs
-		settled := q.commits.settled > q.commits.repairs
+		mark, settled := q.commits.repairs.Mark()
+		p.repairs[q] = mark
 		r.t.mu.Unlock()
 		if !settled {
-			if err := q.checkResolved(ctx, p.repairs[q]); err != nil {
+			if err := q.checkResolved(ctx, mark); err != nil {
 				return err
 			}
 		}
@@ -208,7 +198,7 @@ func (r *read) checkBefore(ctx context.Context, p *readPart) error {
 }
 
 // checkResolved fails if a branch that an operator has resolved as committed is still prepared.
-func (q *participantQueue) checkResolved(ctx context.Context, repairs uint64) error {
+func (q *participantQueue) checkResolved(ctx context.Context, mark uint64) error {
 	var prepared []participants.Branch
 	err := q.askDatabase(ctx, func(ctx context.Context, p participants.Participant) (err error) {
 		prepared, err = p.Recover(ctx, q.t.view.ClusterID())
@@ -224,15 +214,15 @@ func (q *participantQueue) checkResolved(ctx context.Context, repairs uint64) er
 	}
 	q.t.mu.Lock()
 	defer q.t.mu.Unlock()
-	q.commits.settled = max(q.commits.settled, repairs+1)
+	q.commits.repairs.Settle(mark)
 	return nil
 }
 
 // checkAfter runs after a part's snapshot, and confirms that the database had all of its commits.
 func (r *read) checkAfter(ctx context.Context, p *readPart) error {
 	for q := range p.repairs {
-		if r.t.cfg.Confirm != nil {
-			if err := r.t.cfg.Confirm(ctx, q.name); err != nil {
+		if r.t.hooks.confirm != nil {
+			if err := r.t.hooks.confirm(ctx, q.name); err != nil {
 				return err
 			}
 		}
@@ -244,7 +234,7 @@ func (r *read) checkAfter(ctx context.Context, p *readPart) error {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()
 	for q, before := range p.repairs {
-		if q.commits.repairs != before || q.commits.repairing > 0 {
+		if q.commits.repairs.Since(before) {
 			return errors.New("a branch was resolved or committed again during the read")
 		}
 	}
@@ -252,7 +242,7 @@ func (r *read) checkAfter(ctx context.Context, p *readPart) error {
 }
 
 func (r *read) checkRecovering(p *readPart) error {
-	if r.t.cfg.Recovering != nil && slices.ContainsFunc(p.names, r.t.cfg.Recovering) {
+	if r.t.hooks.recovering != nil && slices.ContainsFunc(p.names, r.t.hooks.recovering) {
 		return errRecovering
 	}
 	return nil

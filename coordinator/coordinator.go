@@ -58,6 +58,9 @@ func (c *Coordinator) Lead(ctx context.Context, epoch uint64) {
 	t := newTerm(ctx, c, epoch)
 	t.takeOver()
 	c.term.Store(t)
+	if t.checks != nil {
+		t.work.Go(t.checks.run)
+	}
 	<-ctx.Done()
 	c.term.Store(nil)
 	t.end()

@@ -285,7 +285,7 @@ func (q *participantQueue) deliveryAcknowledged(c *call, damage *participants.He
 			report(Damage{d.id, q.name, c.work.Branch, receipt, damage.Detail})
 		}
 	} else if c.work.Kind == txn.CommitBranch && q.driver.checksCommits.Load() {
-		q.commits.add(BranchID{d.id, c.work.Branch})
+		q.commits.Add(BranchID{ID: d.id, Branch: c.work.Branch})
 	}
 	q.meter.Called(c.work.Kind, result, took)
 	d.acknowledged(c.work.Branch, receipt)

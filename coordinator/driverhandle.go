@@ -164,8 +164,8 @@ func (h *driverHandle) open(ctx context.Context, r participants.Registration) er
 		return nil
 	}
 	h.closeDriver()
-	if h.t.cfg.Lineage != nil {
-		r.Lineage = h.t.cfg.Lineage(r)
+	if h.t.hooks.lineage != nil {
+		r.Lineage = h.t.hooks.lineage(r)
 	}
 	p, err := h.t.drivers.Open(ctx, r, h.t.logger)
 	if err != nil {

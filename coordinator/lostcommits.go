@@ -5,85 +5,49 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 )
 
+// This file has the calls to databases and to the log with which lost commits are found and repaired.
+
 // lostCommit is the evidence of a commit that a database does not have.
 const lostCommit = "the database acknowledged the commit, but no longer has it"
-
-// ErrUnverified is wrapped by the error for a full check of a participant's commits that has not finished.
-var ErrUnverified = errors.New("cannot verify the commits")
-
-// Verification is the result of such a check. Lost includes unresolved damage that was reported earlier.
-type Verification struct {
-	CommitCheck
-	Intact  int
-	Oldest  txn.Time // of the oldest txid that could be checked, or zero
-	Horizon txn.Time // earlier txids were not checked
-}
-
-// Add includes the result for some other commits.
-func (v *Verification) Add(other Verification) {
-	v.Intact += other.Intact
-	v.Lost += other.Lost
-	v.Completed += other.Completed
-	v.Unknown += other.Unknown
-	v.Horizon = max(v.Horizon, other.Horizon)
-	if v.Oldest == 0 || other.Oldest != 0 && other.Oldest < v.Oldest {
-		v.Oldest = other.Oldest
-	}
-}
-
-// CommitCheck counts what [Coordinator.CheckCommits] found.
-type CommitCheck struct {
-	Lost      int // now reported as damage
-	Completed int // found prepared, and committed again
-	Unknown   int // the participant no longer has proof either way
-}
 
 // CheckCommits asks a participant whether it still has the commits that it acknowledged for up to
 // participants.MaxCheckedCommits transactions. It commits the branches that are only prepared, and
 // records the missing ones as damage. After an error, the call can be repeated.
-func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs []*txn.Transaction) (found CommitCheck, err error) {
+func (c *Coordinator) CheckCommits(ctx context.Context, participant string, txs []*txn.Transaction) (CommitCheck, error) {
+	before, _ := c.view.Participant(participant)
+	statuses, err := c.CommitStatuses(ctx, participant, commitcheck.BranchesAt(participant, txs...))
+	if err != nil {
+		return CommitCheck{}, err
+	}
+	if after, _ := c.view.Participant(participant); after.Revision != before.Revision {
+		return CommitCheck{}, errReopened // The answer may be from another marker table.
+	}
+	return c.repairCommits(ctx, participant, commitcheck.RepairFor(txs, statuses))
+}
+
+func (c *Coordinator) repairCommits(ctx context.Context, participant string, repair commitcheck.Repair) (found CommitCheck, err error) {
 	t, ctx, done, err := c.enterTerm(ctx)
 	if err != nil {
 		return found, err
 	}
 	defer done()
-	q, ids := t.queueFor(participant), make([]BranchID, len(txs))
-	for i, tx := range txs {
-		ids[i] = BranchID{tx.ID, tx.Branch(participant)}
-	}
-	before, _ := t.view.Participant(participant)
-	statuses, err := q.commitStatuses(ctx, ids)
-	if err != nil {
-		return found, err
-	}
-	if after, _ := t.view.Participant(participant); after.Revision != before.Revision {
-		return found, errReopened // The answer may be from another marker table.
-	}
-	var lost []BranchID
-	for i, id := range ids {
-		switch statuses[i] {
-		case participants.StatusCommitted:
-		case participants.StatusAborted:
-			lost = append(lost, id)
-		case participants.StatusPrepared:
-			switch err := q.commitAgain(ctx, txs[i], id.Branch); {
-			case damageIn(err) != nil:
-				lost = append(lost, id)
-			case err != nil:
-				return found, err
-			default:
-				found.Completed++
-			}
+	for _, tx := range repair.Prepared {
+		switch err := t.queueFor(participant).commitAgain(ctx, tx, tx.Branch(participant)); {
+		case damageIn(err) != nil:
+			repair.Lost = append(repair.Lost, tx)
+		case err != nil:
+			return found, err
 		default:
-			found.Unknown++
+			found.Completed++
 		}
 	}
-	found.Lost = len(lost)
-	_, err = c.eachBranch(ctx, lost, reportLoss)
+	found.Lost, found.Unknown = len(repair.Lost), repair.Unknown
+	_, err = c.eachBranch(ctx, commitcheck.BranchesAt(participant, repair.Lost...), reportLoss)
 	return found, err
 }
 
@@ -144,38 +108,6 @@ func (q *participantQueue) askDatabase(ctx context.Context, ask func(context.Con
 		}
 	}
 	return err
-}
-
-// PrimaryState returns the highest state that some participants report for the primary that they share; see
-// participants.PrimaryWitness. It does not wait beyond ctx, because a driver's call may be the caller, and
-// opening another driver can wait for such calls.
-func (c *Coordinator) PrimaryState(ctx context.Context, names []string, key string) (highest participants.PrimaryState) {
-	states := make(chan participants.PrimaryState, len(names))
-	for _, name := range names {
-		t, ctx, done, err := c.enterTerm(ctx)
-		if err != nil {
-			return highest
-		}
-		go func() {
-			defer done()
-			state := participants.PrimaryUnreachable // also if the driver cannot be opened
-			_ = t.queueFor(name).driver.call(ctx, func(p participants.Participant) error {
-				if witness, ok := p.(participants.PrimaryWitness); ok {
-					state = witness.PrimaryState(ctx, key)
-				}
-				return nil
-			})
-			states <- state
-		}()
-	}
-	for range names {
-		select {
-		case state := <-states:
-			highest = max(highest, state)
-		case <-ctx.Done():
-		}
-	}
-	return highest
 }
 
 func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction, branch int) error {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/coordinator/internal/delivery"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
@@ -14,11 +15,8 @@ import (
 
 // This file lets an operator list, read, retry, redirect and resolve deliveries that do not succeed.
 
-// BranchID names a branch.
-type BranchID struct {
-	ID     txn.TxID
-	Branch int // from 1
-}
+// BranchID names a branch by its txid (ID) and its number from 1 (Branch).
+type BranchID = commitcheck.BranchID
 
 // StuckDelivery is a commit or an abort that the scheduler reports as stalled: it has failed, its
 // participant is down or throttled, or it waits for a failed one with the same key.

@@ -31,6 +31,8 @@ type term struct {
 	workers   async.Pool
 	orphans   *orphanScanner
 	templates templateCache
+	checks    *commitChecks // nil without Config.Databases
+	hooks     databaseHooks
 	endedDone chan struct{} // closed when ended is set
 
 	mu     sync.Mutex // guards the fields below
@@ -71,6 +73,8 @@ func newTerm(ctx context.Context, c *Coordinator, epoch uint64) *term {
 	}
 	t.workers.MaxIdle = maxIdleWorkers
 	t.orphans = newOrphanScanner(t)
+	t.checks = newCommitChecks(t)
+	t.hooks = hooksFor(t.checks, c.cfg)
 	t.contention.Drives = t.drivesAt
 	t.policy = txn.Policy{Contention: &t.contention, Serializable: t.serializable}
 	return t

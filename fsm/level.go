@@ -111,7 +111,7 @@ func NeededLevel(c Command) Level {
 	case txn.Resolve:
 		return LevelResolve
 	case SetLineage:
-		return max(c.Old.level(), c.New.level())
+		return max(lineageLevel(c.Old), lineageLevel(c.New))
 	case txn.ReportLoss:
 		if c.Withdraw {
 			return LevelVerify

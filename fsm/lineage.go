@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -10,29 +9,10 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Lineage is what the cluster knows about the servers behind a participant. The record is kept until the
-// participant's driver or identity changes.
-type Lineage struct {
-	Record string // the driver's, at most txn.MaxLineage bytes; see participants.Lineage
-	// Since is a log index. Transactions that had begun by then may have their marker rows in another
-	// table, so they are not checked.
-	Since uint64
-	// Unchecked identifies the last failover or missing commit until the leader has checked all
-	// commits, and is 0 otherwise.
-	Unchecked uint64
-	// Accept is an operator's instruction to use the next server that the driver reaches.
-	Accept bool
-	// Scope identifies the marker table that Since refers to. It is 0 below LevelVerify.
-	Scope uint64
-	// Horizon limits the horizon that the database receives, if Scope is set. It advances only while no
-	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.
-	Horizon txn.Time
-}
+// Lineage is what the cluster knows about the servers behind a participant.
+type Lineage = txn.Lineage
 
-// Database is equal for the participants that share a record. It is empty if the record names no instance.
-func (l Lineage) Database() string { return txn.InstanceOf(l.Record) }
-
-func (l Lineage) level() Level {
+func lineageLevel(l Lineage) Level {
 	if l.Scope != 0 || l.Horizon != 0 {
 		return LevelVerify
 	}
@@ -49,7 +29,7 @@ type SetLineage struct {
 }
 
 // ErrLineageChanged rejects a SetLineage whose proposer has not seen the present state.
-var ErrLineageChanged = errors.New("the participant's current server changed at the same time; try again")
+var ErrLineageChanged = txn.ErrLineageChanged
 
 func (s *state) setLineage(c SetLineage) error {
 	place, ok := s.find(c.Participant)

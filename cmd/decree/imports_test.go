@@ -73,8 +73,9 @@ var importRules = []importRule{
 	{"participants/service", "participants participants/internal/oauth participants/input participants/http participants/remote fsm/txn"},
 	{"participants/*", "participants participants/input fsm/txn"},
 	{"coordinator", "fsm/txn fsm/failpoints participants coordinator/internal/..."},
+	{"coordinator/internal/commitcheck", "fsm/txn participants"},
 	{"coordinator/internal/...", "fsm/txn"},
-	{"coordinator/node", "coordinator cluster fsm fsm/txn fsm/group participants"},
+	{"coordinator/node", "coordinator coordinator/internal/commitcheck cluster fsm fsm/txn fsm/group participants"},
 	{"cluster/clustertest", "cluster cluster/internal/storage"},
 	// One format for what the simulation, the chaos and the bank saw.
 	{"coordinator/linearizability", ""},

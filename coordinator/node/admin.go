@@ -162,8 +162,8 @@ func (n *Node) put(ctx context.Context, by fsm.Operator, r participants.Registra
 	}
 	put := registration(*result.Participant)
 	put.Warnings = append(r.Warnings, n.leftoverWarnings(ctx, put.Name)...)
-	if put.Revision != before.Revision {
-		put.Warnings = append(put.Warnings, n.lossWarnings(ctx, before)...)
+	if put.Revision != before.Revision && before.Lineage.Scope != 0 {
+		put.Warnings = append(put.Warnings, n.Coordinator.LossWarnings(ctx, before.Name)...)
 	}
 	return put, nil
 }

@@ -1,19 +1,26 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/coordinator/internal/commitcheck"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
 	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
+
+const confirmInterval, horizonStep = commitcheck.ConfirmInterval, commitcheck.HorizonStep
 
 func (x failoverCluster) lose(ids ...txn.TxID) {
 	x.db.change(func() {
@@ -247,5 +254,20 @@ func TestHorizonWaitsForEveryNameOfAMarkerTable(t *testing.T) {
 
 // driverLineage returns the lineage that the leader gave to a participant's driver.
 func (x failoverCluster) driverLineage(name string) participants.Lineage {
-	return x.leader(nil).lineages.open(participants.Registration{Name: name})
+	_, _ = x.leader(nil).Coordinator.Check(x.ctx(), name) // This opens the driver, whatever the result.
+	lineage, _ := x.lineages.Load(name)
+	return lineage.(participants.Lineage)
+}
+
+// lineageRecorder is a driver that keeps the latest lineage of each participant.
+type lineageRecorder struct {
+	participants.Driver
+	byName *sync.Map
+}
+
+func (d lineageRecorder) Open(ctx context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
+	if r.Lineage != nil {
+		d.byName.Store(r.Name, r.Lineage)
+	}
+	return d.Driver.Open(ctx, r, log)
 }

@@ -104,19 +104,24 @@ func (p replicatedDB) CheckCommits(ctx context.Context, branches []participants.
 
 type failoverCluster struct {
 	*testCluster
-	db *replicatedDriver
+	db       *replicatedDriver
+	lineages *sync.Map
 }
 
 func newFailoverCluster(t *testing.T, changes ...func(*Config)) failoverCluster {
 	db := &replicatedDriver{Fakes: participanttest.Fakes{"db": participanttest.NewFake()}, server: "1", missing: map[txn.TxID]participants.Status{}}
+	lineages := new(sync.Map)
 	x := failoverCluster{newTestCluster(t, func(x *testCluster) {
 		x.extraDriver = db
 		x.adjust = func(_ string, c *Config) {
+			for name, driver := range c.Drivers {
+				c.Drivers[name] = lineageRecorder{driver, lineages}
+			}
 			for _, change := range changes {
 				change(c)
 			}
 		}
-	}), db}
+	}), db, lineages}
 	poll.Until(t, "the newest level", func() bool { return x.leader(nil).Machine.Level() == fsm.Newest })
 	if err := x.atLeader(func(n *Node) error {
 		_, err := n.PutParticipant(x.ctx(), fsm.Operator{}, participants.Registration{Name: "db", Driver: "probed", Config: []byte("{}")})

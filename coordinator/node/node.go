@@ -27,9 +27,8 @@ import (
 
 // Config configures a node. Zero values select the defaults.
 type Config struct {
-	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit, Lineage,
-	// Recovering, Confirm and CheckedHorizon. Cluster.Level defaults to fsm.Newest. Open adds Retention and
-	// MaxRetained to Cluster.Settings.
+	// Open overwrites Cluster's FSM, History, LevelInUse, Logger and Wall, and Coordinator's Admit and Databases.
+	// Cluster.Level defaults to fsm.Newest. Open adds Retention and MaxRetained to Cluster.Settings.
 	Cluster     cluster.Config
 	Coordinator coordinator.Config
 	Drivers     participants.Drivers
@@ -98,9 +97,8 @@ type Node struct {
 	stop       context.CancelFunc // ends the background goroutine
 	background *sync.WaitGroup
 
-	lineages  *lineages
-	watches   *atomic.Pointer[databaseWatches] // of the latest leadership
-	retention *atomic.Pointer[fsm.Retention]   // of the latest leadership
+	databases *databaseState
+	retention *atomic.Pointer[fsm.Retention] // of the latest leadership
 	// levelBlocked is the reason why this node's last attempt to raise the cluster level failed.
 	levelBlocked *atomic.Pointer[error]
 }
@@ -127,9 +125,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.writer = newWriter(n.Cluster, n.Machine)
 	coordCfg := cfg.Coordinator
-	n.lineages, n.watches = newLineages(n), new(atomic.Pointer[databaseWatches])
-	coordCfg.Confirm, coordCfg.CheckedHorizon = n.confirm, n.checkedHorizon
-	coordCfg.Admit, coordCfg.Lineage, coordCfg.Recovering = n.admit, n.lineages.open, n.lineages.unchecked
+	n.databases = &databaseState{n: n}
+	coordCfg.Admit, coordCfg.Databases = n.admit, n.databases
 	n.Coordinator, err = coordinator.New(coordCfg, n.writer, machineView{n.Machine}, cfg.Drivers, n.logger)
 	if err != nil {
 		n.writer.close()
@@ -165,8 +162,6 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	background.Go(func() { n.runRetention(ctx, term) })
 	background.Go(func() { n.trackRetention(ctx) })
 	background.Go(func() { n.raiseLevel(ctx) })
-	n.watches.Store(newDatabaseWatches(ctx, n))
-	background.Go(n.watches.Load().run)
 	n.Coordinator.Lead(ctx, term)
 	n.writer.endEpoch()
 	background.Wait()

@@ -36,9 +36,9 @@ var mutants = []mutant{
 		in:     "fsm/txn decideAbort", from: "t.State.Decided()", to: "t.Decision() == Abort",
 	},
 	{
-		name: "late-receipt-is-not-checked", rules: "R9", levels: "1", test: "TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked",
+		name: "late-receipt-is-not-checked", rules: "R9", levels: "1", test: "coordinator/node.TestACommitThatTheOldPrimaryAcknowledgesLateIsChecked",
 		breaks: "A commit that the old primary acknowledges during the check for lost commits is never checked.",
-		in:     "coordinator/node fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
+		in:     "coordinator/internal/commitcheck fullCheck.ask", from: "append(c.owed, tx.ID)", to: "c.owed[:0]",
 	},
 	{
 		name: "commit-sent-with-the-proposal", rules: "R2", levels: "123", test: "coordinator.TestRejectedDecisionIsRetriedWithBackoff",
@@ -539,7 +539,7 @@ var mutants = []mutant{
 	{
 		name: "missing-commit-is-ignored", rules: "R9", levels: "1", test: "coordinator/node.TestALossIsReportedWithoutAnyFailover",
 		breaks: "A recent commit that a database no longer has does not start the full check.",
-		in:     "coordinator Coordinator.ConfirmCommits", from: "missing = true", to: "missing = false",
+		in:     "coordinator/internal/commitcheck Round.Answer", from: "r.Suspect = true", to: "r.Suspect = false",
 	},
 	{
 		name: "promotion-takes-production", rules: "R9", levels: "1", test: "TestARivalTakesOverOnlyOnEvidence",

@@ -1,0 +1,28 @@
+package txn
+
+import "errors"
+
+// Lineage is what the cluster knows about the servers behind a participant. The record is kept until the
+// participant's driver or identity changes.
+type Lineage struct {
+	Record string // the driver's, at most MaxLineage bytes; see participants.Lineage
+	// Since is a log index. Transactions that had begun by then may have their marker rows in another
+	// table, so they are not checked.
+	Since uint64
+	// Unchecked identifies the last failover or missing commit until the leader has checked all
+	// commits, and is 0 otherwise.
+	Unchecked uint64
+	// Accept is an operator's instruction to use the next server that the driver reaches.
+	Accept bool
+	// Scope identifies the marker table that Since refers to. It is 0 below fsm.LevelVerify.
+	Scope uint64
+	// Horizon limits the horizon that the database receives, if Scope is set. It advances only while no
+	// commit is waiting to be checked, because a missing marker row before the horizon proves nothing.
+	Horizon Time
+}
+
+// Database is equal for the participants that share a record. It is empty if the record names no instance.
+func (l Lineage) Database() string { return InstanceOf(l.Record) }
+
+// ErrLineageChanged rejects a change of a lineage whose proposer has not seen the present one.
+var ErrLineageChanged = errors.New("the participant's current server changed at the same time; try again")
