@@ -115,7 +115,13 @@ func (q *participantQueue) commitAgain(ctx context.Context, tx *txn.Transaction,
 	_, b := q.storedDelivery(tx, branch)
 	ctx, cancel := context.WithTimeout(ctx, q.t.cfg.DeliveryTimeout)
 	defer cancel()
-	return q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) })
+	if err := q.driver.call(ctx, func(p participants.Participant) error { return p.Commit(ctx, b) }); err != nil {
+		return err
+	}
+	q.t.mu.Lock()
+	defer q.t.mu.Unlock()
+	q.commits.Add(BranchID{ID: tx.ID, Branch: branch}) // It is now the database's newest commit.
+	return nil
 }
 
 func reportLoss(ctx context.Context, t *term, tx *txn.Transaction, branch int) error {

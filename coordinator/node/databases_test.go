@@ -271,3 +271,32 @@ func (d lineageRecorder) Open(ctx context.Context, r participants.Registration, 
 	}
 	return d.Driver.Open(ctx, r, log)
 }
+
+// In each case, the full check leaves the database's newest commit in place without having seen it at first.
+func TestSecondLossOfTheSameCommitIsReported(t *testing.T) {
+	for name, firstLoss := range map[string]func(failoverCluster, txn.TxID){
+		"committed again": func(x failoverCluster, id txn.TxID) {
+			x.db.change(func() { x.db.missing[id] = participants.StatusPrepared })
+		},
+		"back at the second look": func(x failoverCluster, id txn.TxID) {
+			x.lose(id)
+			poll.Until(x.t, "a check to be due", func() bool { return x.lineage("db").Unchecked != 0 })
+			time.Sleep(50 * time.Millisecond)
+			x.db.change(func() { clear(x.db.missing) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				x := newFailoverCluster(t)
+				x.pay("")
+				last := x.pay("")
+				firstLoss(x, last)
+				time.Sleep(3 * confirmInterval)
+				x.wantDamaged()
+				x.lose(last)
+				time.Sleep(3 * confirmInterval)
+				x.wantDamaged(last)
+			})
+		})
+	}
+}

@@ -233,23 +233,30 @@ func (c *fullCheck) prime(intact []*txn.Transaction, next func() Step) Step {
 	if c.primed || len(intact) == 0 || !c.w.CanConfirm(c.db) {
 		return next()
 	}
-	slices.SortFunc(intact, func(a, b *txn.Transaction) int { return cmp.Compare(a.Decided.Index, b.Decided.Index) })
-	return c.w.write(Remember{Commits: BranchesAt(c.db.Name, intact...)}, func() Step {
+	return c.remember(intact, func() Step {
 		c.primed, c.w.primed = true, c.db.Revision
 		return next()
 	})
 }
 
+func (c *fullCheck) remember(intact []*txn.Transaction, next func() Step) Step {
+	slices.SortFunc(intact, func(a, b *txn.Transaction) int { return cmp.Compare(a.Decided.Index, b.Decided.Index) })
+	return c.w.write(Remember{Commits: BranchesAt(c.db.Name, intact...)}, next)
+}
+
 // repair takes the second look at missing commits and acts on it. After a failure it looks again.
 func (c *fullCheck) repair(missing []*txn.Transaction, next func() Step) Step {
 	return c.query(missing, func(statuses []participants.Status) Step {
-		return c.read(RepairFor(missing, statuses), func(r Result) Step {
+		repair := RepairFor(missing, statuses)
+		return c.read(repair, func(r Result) Step {
 			if r.Err != nil {
 				return c.retry(r.Err, func() Step { return c.repair(missing, next) })
 			}
 			c.succeeded()
-			n := r.Repaired
-			c.found.Add(Verification{CommitCheck: n, Intact: len(missing) - n.Lost - n.Completed - n.Unknown})
+			c.found.Add(Verification{CommitCheck: r.Repaired, Intact: len(repair.intact)})
+			if len(repair.intact) > 0 { // The confirmations dropped them, and they may be the newest.
+				return c.remember(repair.intact, next)
+			}
 			return next()
 		})
 	})

@@ -26,7 +26,7 @@ func TestMissingCommitIsRepairedOnlyAfterACheckIsDue(t *testing.T) {
 	w := newWorld(t, unknown, committed, prepared, aborted, aborted, aborted)
 	w.want("identify, list priming, query [6 5 4 3 2 1], suspect, list urgent, query [6 5 4 3 2 1], remember [2], sleep 250ms")
 	w.status[5], w.status[6] = committed, unknown // The second look decides.
-	w.want("query [6 5 4 3], repair prepared=[3] lost=[4], update, finished intact=2 lost=1 completed=1 unknown=2, idle")
+	w.want("query [6 5 4 3], repair prepared=[3] lost=[4], remember [5], update, finished intact=2 lost=1 completed=1 unknown=2, idle")
 	if found, _ := w.Result(); found.Oldest != id(2).Time() {
 		t.Errorf("the oldest checked commit is at %d", found.Oldest)
 	}

@@ -12,6 +12,7 @@ func RepairFor(txs []*txn.Transaction, statuses []participants.Status) (r Repair
 	for i, tx := range txs {
 		switch statuses[i] {
 		case participants.StatusCommitted:
+			r.intact = append(r.intact, tx)
 		case participants.StatusAborted:
 			r.Lost = append(r.Lost, tx)
 		case participants.StatusPrepared:

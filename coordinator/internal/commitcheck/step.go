@@ -51,10 +51,12 @@ type (
 		Replace bool       // drop the present commits, which another marker table could not confirm
 	}
 
-	// Repair commits the prepared branches again, reports the lost ones as damage, and sets Repaired.
+	// Repair commits the prepared branches again and passes them to [Recent.Add], reports the lost ones as
+	// damage, and sets Repaired.
 	Repair struct {
 		Prepared, Lost []*txn.Transaction
 		Unknown        int
+		intact         []*txn.Transaction
 	}
 
 	// Withdraw carries out each withdrawal in turn.
