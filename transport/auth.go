@@ -20,37 +20,38 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// This file finds out who calls, and whether they may. Without Security there are no
-// interceptors, and everybody may do everything.
+// This file authenticates and authorizes callers. Without Security, nothing is checked and every
+// call is allowed.
 //
-// A caller is known by a bearer token, or else by the certificate of the connection. A
-// node that forwards a call names the original caller in metadata, which is believed from
-// nodes alone. The caller of an HTTP request is found in the same way, before its body is read.
+// A caller is identified by its bearer token or, if it sends none, by its client certificate. A
+// node that forwards a call names the original caller in metadata, which is accepted only from
+// nodes. An HTTP request is authenticated in the same way, before its body is read.
 
-// Security is how a node's API is secured. Its zero value is plain text for everybody.
+// Security configures TLS and access control for a node's API. The zero value serves plain text
+// without authentication.
 type Security struct {
-	// Certificates are the node's; nil is plain text.
+	// Certificates supplies the node's certificates. If it is nil, the API does not use TLS.
 	Certificates *certs.Source
-	// Access holds tokens, and limits for single identities; it may be nil.
+	// Access holds bearer tokens and per-identity limits. It may be nil.
 	Access *access.File
-	// Limits are for identities that have none in Access.
+	// Limits apply to identities that have no limits of their own in Access.
 	Limits access.Limits
 }
 
-// metadataCaller carries an identity from node to node.
+// metadataCaller is the metadata key for the original caller of a forwarded call.
 const metadataCaller = "decree-caller"
 
-// Errors of callers who are refused.
+// Authentication and authorization errors.
 var (
 	errUnauthenticated = errors.New("authentication failed")
 	errDenied          = errors.New("permission denied")
 )
 
-// callerKey is where a context has its caller.
+// callerKey is the context key for the caller's identity.
 type callerKey struct{}
 
-// callerOf returns the caller on whose behalf a call is made; nobody where the API is not
-// secured.
+// callerOf returns the identity on whose behalf a call is made. It returns the zero Identity if the
+// API is not secured.
 func callerOf(ctx context.Context) certs.Identity {
 	who, _ := ctx.Value(callerKey{}).(certs.Identity)
 	return who
@@ -61,7 +62,7 @@ func asCaller(ctx context.Context, who certs.Identity) context.Context {
 	return context.WithValue(coordinator.As(ctx, coordinatorCaller(who)), callerKey{}, who)
 }
 
-// forwarded is the outgoing context of a call that is forwarded to the leader.
+// forwarded returns the outgoing context for forwarding a call to another node.
 func forwarded(ctx context.Context) context.Context {
 	if c := incomingTrace(ctx); c != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, tracePairs(c)...)
@@ -72,7 +73,7 @@ func forwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, metadataHop, "1")
 }
 
-// guard authenticates and authorizes calls, in two interceptors, and counts them.
+// guard provides the interceptors that authenticate, authorize and rate-limit calls.
 type guard struct {
 	access          *access.File
 	limiter         *access.Limiter
@@ -87,17 +88,18 @@ func newGuard(s Security, lacksCatalogue func(string) bool) *guard {
 	return &guard{access: s.Access, limiter: access.NewLimiter(s.Access, s.Limits), lacksCatalogue: lacksCatalogue}
 }
 
-// admission is a call that was admitted.
+// admission describes the caller of an admitted call.
 type admission struct {
 	who  certs.Identity
 	node bool // a node sent it, for itself or on behalf of who
 	pass access.Pass
-	// token is checked again while a stream lasts, or the stream would outlive it.
+	// token is rechecked during a stream, so that revoking it ends the stream.
 	token string
 	reads uint64 // atomic: File.Reads when the token was last checked
 }
 
-// admit admits a call, or says why not: a status. The call ends with its pass.
+// admit checks the caller's identity, role and limits. The error is a gRPC status. On success,
+// a.pass.Leave must be called when the call ends.
 func (g *guard) admit(ctx context.Context, method string) (a admission, err error) {
 	row := rights[method]
 	if row.open() {
@@ -110,7 +112,7 @@ func (g *guard) admit(ctx context.Context, method string) (a admission, err erro
 		return a, refuse(deny(a.who, method, row), "")
 	}
 	if a.node {
-		return a, nil // it was counted where it came in
+		return a, nil // The node that the client called has applied the limits.
 	}
 	a.pass, err = g.enter(a.who)
 	return a, refuse(err, "")
@@ -133,7 +135,7 @@ func deny(who certs.Identity, method string, row roles) error {
 	return fmt.Errorf("%w: %s requires the role %s, but the caller is %s", errDenied, name, row, who)
 }
 
-// identify finds the caller.
+// identify authenticates the caller.
 func (g *guard) identify(ctx context.Context) (admission, error) {
 	if a, ok := ctx.Value(httpCallerKey{}).(*admission); ok {
 		err := g.checkToken(a) // It may have been revoked while the body was arriving.
@@ -164,12 +166,12 @@ func (g *guard) identify(ctx context.Context) (admission, error) {
 	return admission{who: who, node: true}, err
 }
 
-// forged refuses a caller that is no node and names another: that is no mistake.
+// forged returns the error for a caller that is not a node but claims to act for another identity.
 func forged(by certs.Identity) error {
 	return fmt.Errorf("%w: only nodes may set %s, but the caller is %s", errDenied, metadataCaller, by)
 }
 
-// callerSent reads the caller that a node names.
+// callerSent returns the original caller from the metadata of a forwarded call.
 func callerSent(ctx context.Context) (certs.Identity, error) {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataCaller)
 	if len(sent) != 1 {
@@ -182,7 +184,7 @@ func callerSent(ctx context.Context) (certs.Identity, error) {
 	return who, nil
 }
 
-// bearer finds the caller by a token. An unknown token is never quoted.
+// bearer authenticates a caller by its token. Its errors never contain the token.
 func (g *guard) bearer(sent []string) (admission, error) {
 	reads := g.access.Reads()
 	scheme, token, ok := strings.Cut(sent[0], " ")
@@ -213,8 +215,8 @@ func (g *guard) checkToken(a *admission) error {
 	return nil
 }
 
-// submitter is the caller of one of a stream's submissions: the one that a node names, or
-// else the one that opened the stream.
+// submitter authorizes one submission on a stream and returns its caller. On a node's stream, that
+// is the identity named in the submission. Otherwise it is the one that opened the stream.
 func (g *guard) submitter(from *admission, named string) (certs.Identity, error) {
 	who := from.who
 	switch {
@@ -232,7 +234,7 @@ func (g *guard) submitter(from *admission, named string) (certs.Identity, error)
 	return who, g.checkToken(from)
 }
 
-// unary is the interceptor of calls.
+// unary is the interceptor for unary calls.
 func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	messageArrived(ctx)
 	a, err := g.admit(ctx, info.FullMethod)
@@ -246,8 +248,8 @@ func (g *guard) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 	return handler(asCaller(ctx, a.who), req)
 }
 
-// stream is the interceptor of streams. The submissions of a SubmitMany are admitted one
-// by one, so that stream itself does not count.
+// stream is the interceptor for streams. A SubmitMany stream does not count against the caller's
+// limits, because each of its submissions does.
 func (g *guard) stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	a, err := g.admit(s.Context(), info.FullMethod)
 	if err != nil {
@@ -276,7 +278,7 @@ func (s tokenStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// admissionKey is where a stream's context has its admission.
+// admissionKey is the context key for a stream's admission.
 type admissionKey struct{}
 
 func admissionOf(ctx context.Context) *admission {
@@ -294,7 +296,7 @@ func withCertificate(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, certificateKey{}, new(readCertificate(conn)))
 }
 
-// httpCaller finds the caller of an HTTP request, as identify does.
+// httpCaller is the equivalent of identify for an HTTP request.
 func (g *guard) httpCaller(r *http.Request) (admission, error) {
 	if sent := r.Header.Values("Authorization"); len(sent) > 0 {
 		return g.bearer(sent)
@@ -309,8 +311,8 @@ func (g *guard) httpCaller(r *http.Request) (admission, error) {
 	return admission{who: info.who}, info.err
 }
 
-// authenticated refuses requests of unknown callers, and puts the caller into the request's
-// context. Without Security it is next.
+// authenticated wraps next to reject unauthenticated requests and to store the caller in the
+// request's context. Without Security it returns next unchanged.
 func (s *Server) authenticated(next http.Handler) http.Handler {
 	if s.guard == nil {
 		return next

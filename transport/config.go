@@ -18,8 +18,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// Coordinator is what the server needs of *coordinator.Coordinator; that one's
-// documentation says what each method promises.
+// Coordinator is the part of *coordinator.Coordinator that the server uses. The methods are
+// documented there.
 type Coordinator interface {
 	Submit(ctx context.Context, s coordinator.Submission) (coordinator.Result, error)
 	SubmitAsync(s coordinator.Submission, f *coordinator.Waiter, to coordinator.Listener) error
@@ -57,7 +57,7 @@ type Coordinator interface {
 	Arbitrate(ctx context.Context, commands []txn.Command) ([]*txn.Transaction, error)
 }
 
-// Node is what the server needs of *cluster.Node.
+// Node is the part of *cluster.Node that the server uses.
 type Node interface {
 	Leader() (cluster.Peer, bool)
 	LeaderChanges() (<-chan struct{}, func())
@@ -70,11 +70,12 @@ type Node interface {
 	Ready(ctx context.Context) error
 }
 
-// Registrar changes the registry of participants, on the leader, and writes the audit trail:
-// its own changes are recorded in it, and Note adds others. The changes are idempotent. The
-// errors wrap coordinator.ErrNotLeader or coordinator.ErrOutcomeUnknown, or are the state
-// machine's refusals, such as fsm.ErrUnknownParticipant, fsm.ErrParticipantInUse and
-// fsm.ErrGroupStays, or are participants.ErrUnfit.
+// Registrar changes the participant registry on the leader. Each change is idempotent and is
+// recorded in the audit trail. Note records other actions there.
+//
+// An error wraps coordinator.ErrNotLeader, coordinator.ErrOutcomeUnknown, participants.ErrUnfit, or
+// a rejection by the state machine, such as fsm.ErrUnknownParticipant, fsm.ErrParticipantInUse or
+// fsm.ErrGroupStays.
 type Registrar interface {
 	PutParticipant(ctx context.Context, by fsm.Operator, r participants.Registration) (participants.Registration, error)
 	ReplaceParticipant(ctx context.Context, by fsm.Operator, r participants.Registration) (participants.Registration, error)
@@ -85,8 +86,8 @@ type Registrar interface {
 	Note(ctx context.Context, by fsm.Operator, action, target, detail string) error
 }
 
-// Config is what a Server is made of. The first group must be set; the zero value
-// of any other field means its default.
+// Config configures a Server. The first group of fields is required. In any other field, the zero
+// value selects the default.
 type Config struct {
 	Coordinator Coordinator
 	Node        Node
@@ -96,23 +97,23 @@ type Config struct {
 
 	Logger  hclog.Logger
 	Version string // of the binary, shown by Cluster.Status
-	// Pulse returns what this node decided in the last seconds; the default knows nothing.
+	// Pulse returns statistics about this node's recent decisions. The default returns zeros.
 	Pulse func() Pulse
 	// Health, if set, returns this node's assessment of the members. It must not block, and must return a new
 	// message each time.
 	Health func() *decreev1.Health
-	// Page, where set, serves "GET /" and what is below /ui/: the page for people, which
-	// reads the API as any client does.
+	// Page, if set, serves the web UI at "GET /" and below /ui/. The UI uses the API like any other
+	// client.
 	Page http.Handler
 
 	// DisableHTTP turns off the HTTP API and Page, so that both listeners serve only gRPC.
 	DisableHTTP bool
 
-	// Security of the API; the zero value is plain text for everybody.
+	// Security secures the API. The zero value serves plain text without authentication.
 	Security Security
 
-	// DefaultTimeout, MaxTimeout and MaxInteractiveTimeout are the coordinator's:
-	// 15s, 1h and 24h.
+	// DefaultTimeout, MaxTimeout and MaxInteractiveTimeout mirror the coordinator's settings. The
+	// defaults are 15s, 1h and 24h.
 	DefaultTimeout        time.Duration
 	MaxTimeout            time.Duration
 	MaxInteractiveTimeout time.Duration
@@ -122,24 +123,23 @@ type Config struct {
 	// to notice a failed leader and to hold one round of an election.
 	LeaderTimeout time.Duration
 
-	// MaxRequestBytes bounds one request, 4 MiB: room for the coordinator's own
-	// bound on payloads, 1 MiB, also where JSON carries them as base64, so that it is
-	// that bound which answers.
+	// MaxRequestBytes limits the size of a request. The default of 4 MiB holds the coordinator's 1
+	// MiB of payloads even as base64 in JSON, so clients reach the payload limit first.
 	MaxRequestBytes int
-	// MaxConnections bounds the open connections to each of the two listeners,
-	// 4096. Further ones wait in the kernel's queue.
+	// MaxConnections limits the open connections on each of the two listeners. Further connections
+	// wait in the kernel's accept queue. The default is 4096.
 	MaxConnections int
-	// MaxStreams bounds the calls under way on one gRPC connection, 1024.
+	// MaxStreams limits the concurrent calls on one gRPC connection. The default is 1024.
 	MaxStreams int
-	// MaxPerStream bounds the submissions under way in one SubmitMany stream, 32768;
-	// more are read once others were answered. While a participant does not answer, the
-	// coordinator lets 16384 transactions wait for it: there is room for as many others.
+	// MaxPerStream limits the submissions in flight on one SubmitMany stream. At the limit, the
+	// server stops reading until it has answered some. The default is 32768: the coordinator lets
+	// 16384 transactions wait for an unresponsive participant, which leaves as many for the others.
 	MaxPerStream int
-	// MaxCalls bounds the mutating calls under way at this node, 32768 for the same
-	// reason, whether they run or wait for a leader. Each costs its request, and a
-	// goroutine unless it is a submission of a stream.
+	// MaxCalls limits the mutating calls in flight on this node, including those that wait for a
+	// leader. Each holds its request in memory, and a goroutine unless it arrived on a stream. The
+	// default is 32768, for the same reason as MaxPerStream.
 	MaxCalls int
-	// MaxWatches bounds the Watch streams of this node, 1024.
+	// MaxWatches limits the Watch streams on this node. The default is 1024.
 	MaxWatches int
 }
 

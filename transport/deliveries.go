@@ -130,7 +130,7 @@ func (s *deliveries) damagedDelivery(tx *txn.Transaction, branch int) *decreev1.
 	return deliveryMessage(d, decreev1.DeliveryState_DELIVERY_STATE_DAMAGED)
 }
 
-// A delivery reports only so many ordering keys, of so many bytes, so that a full page stays small.
+// These limit the number and length of a delivery's ordering keys, so that a full page stays small.
 const (
 	listedOrderingKeys = 3
 	listedKeyBytes     = 200

@@ -1,17 +1,18 @@
-// Package transport serves a node to clients: the gRPC services of decree.v1,
-// health and reflection, and the same API as JSON over HTTP. Every node serves all of it.
-// What only the leader can do is forwarded to it, and repeated under the same txid when
-// the leader changes, so that a client need not know who leads and gets one definite
-// outcome. A node that cannot reach a leader for Config.LeaderTimeout fails the call, so that
-// the client can try another node (leaderprobe.go).
+// Package transport serves a node's API: the gRPC services of decree.v1, health checks and
+// reflection, and the same API as JSON over HTTP.
 //
-// A submission goes from Submit (transactions.go) through callLeader (leadercall.go), on
-// this node or on the leader, to the coordinator's Submit. The SDK, and nodes that
-// forward, send submissions in frames by a stream (SubmitMany, submitmany.go), which costs
-// a tenth of single calls and treats each submission in the same way.
+// Every node serves the whole API. A follower forwards the calls that need the leader, and retries
+// them with the same txid when the leader changes. A client therefore gets one definite outcome
+// without knowing which node is the leader. A node that cannot reach a leader for
+// Config.LeaderTimeout fails the call, so that the client can try another node (leaderprobe.go).
 //
-// The package owns the shape of requests and answers, the mapping of errors to codes
-// (status.go), who may call what (roles.go), and the bounds on requests and calls. It
-// decides no outcome: what it answers as decided, the coordinator or the applied state has
-// decided (rules R1 and R2).
+// A submission passes from Submit (transactions.go) through callLeader (leadercall.go) to the
+// coordinator's Submit on the leader. The SDK and forwarding nodes batch submissions on a
+// SubmitMany stream (submitmany.go), which has the same semantics at a tenth of the cost of unary
+// calls.
+//
+// This package validates requests, builds responses, maps errors to status codes (status.go),
+// authorizes calls (roles.go), and limits request sizes and concurrency. It never decides an
+// outcome. Every decision that it reports comes from the coordinator or from the applied state (R1,
+// R2).
 package transport

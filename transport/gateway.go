@@ -22,14 +22,14 @@ import (
 // This file serves the API as JSON over HTTP. Each route calls a gRPC handler in this process
 // (httpcall.go), so that there is one implementation and one set of checks.
 //
-// Package apijson reads what people write, and writes what they read. Unknown fields and
-// parameters are refused. Errors look the same from every path:
+// Package apijson decodes requests and encodes responses. Unknown fields and parameters are
+// rejected. All routes return errors in the same format:
 //
 //	{"code": "NOT_FOUND", "reason": "UNKNOWN_PARTICIPANT", "message": "...", "txid": "..."}
 
 const (
-	// Times of the HTTP server. Answers may take as long as a transaction and
-	// watches have no end, so each single write is bounded instead of the whole.
+	// HTTP server limits. A response can take as long as its transaction, and a watch never ends,
+	// so the write timeout applies to each write and not to the whole response.
 	httpHeaderTimeout = 5 * time.Second
 	httpBodyTimeout   = 30 * time.Second
 	httpWriteTimeout  = 30 * time.Second
@@ -46,7 +46,6 @@ func (s *Server) publicRoutes() map[string]http.HandlerFunc {
 	return public
 }
 
-// newHTTP makes the HTTP server.
 func (s *Server) newHTTP() *http.Server {
 	root := http.NewServeMux()
 	for pattern, handler := range s.publicRoutes() {
@@ -54,7 +53,7 @@ func (s *Server) newHTTP() *http.Server {
 	}
 	root.Handle("/", s.authenticated(http.HandlerFunc(s.serveAPI)))
 	server := &http.Server{
-		// A page of another origin must not move money through a browser.
+		// Without this, a page from another origin could submit transactions through a browser.
 		Handler:           http.NewCrossOriginProtection().Handler(root),
 		ReadHeaderTimeout: httpHeaderTimeout,
 		ReadTimeout:       httpBodyTimeout,
@@ -62,7 +61,7 @@ func (s *Server) newHTTP() *http.Server {
 		MaxHeaderBytes:    httpMaxHeader,
 		Protocols:         new(http.Protocols),
 		BaseContext:       func(net.Listener) context.Context { return s.drained },
-		// It reports broken connections, which anybody can cause.
+		// net/http logs broken connections, which any client can cause.
 		ErrorLog: s.logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 	server.Protocols.SetHTTP1(true)
@@ -75,7 +74,7 @@ func (s *Server) newHTTP() *http.Server {
 	return server
 }
 
-// healthz says that the process serves, and 503 once it is going away.
+// healthz returns 200 while the node is serving, and 503 once it is shutting down.
 func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	if s.stopping.Err() != nil || s.retired.Load() {
 		writeError(w, status.Convert(refuse(errStopping, "")))
@@ -84,8 +83,8 @@ func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	writeJSON(w, http.StatusOK, map[string]any{"status": "serving"})
 }
 
-// readyz says whether a call sent here can be carried out, and another node may stop: this one
-// knows of a leader, and has caught up with it.
+// readyz returns 200 if this node knows the leader and has caught up with it. It can then serve
+// calls, and another node can safely be stopped.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	leader, known := s.cfg.Node.Leader()
 	if !known {
@@ -145,13 +144,13 @@ func bodyOf(st *status.Status) errorBody {
 	return b
 }
 
-// hints say which other request helps after an error.
+// hints suggest a follow-up request for some error reasons.
 var hints = map[string]string{
 	reasonUnknownParticipant: "; GET /v1/participants lists the registered participants",
 	reasonMalformedTxID:      "; GET /v1/transactions?key=... finds a transaction by its key",
 }
 
-// codeName is a code as the gRPC documentation writes it: NOT_FOUND.
+// codeName formats a code in the style of the gRPC documentation, such as NOT_FOUND.
 func codeName(c codes.Code) string {
 	var out strings.Builder
 	for i, r := range c.String() {
@@ -163,8 +162,8 @@ func codeName(c codes.Code) string {
 	return strings.ToUpper(out.String())
 }
 
-// httpStatus is the gateway's usual mapping with two exceptions: FAILED_PRECONDITION is 409,
-// and what is too large 413.
+// httpStatus follows grpc-gateway's mapping, except that FAILED_PRECONDITION is 409 and an
+// oversized request is 413.
 func httpStatus(c codes.Code, reason string) int {
 	switch {
 	case reason == reasonTooLarge:
@@ -190,7 +189,7 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	limitWrites(w)
 	w.WriteHeader(code)
 	out := json.NewEncoder(w)
-	out.SetEscapeHTML(false) // people read it
+	out.SetEscapeHTML(false) // Keep the output readable.
 	out.Encode(v)            // the client may be gone
 }
 

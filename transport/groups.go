@@ -10,8 +10,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// groups is decree.v1.Groups. Its call is repeated where its outcome is not known: the
-// same group again changes nothing.
+// groups serves decree.v1.Groups. SetGroup is idempotent, so it is retried after an unknown
+// outcome.
 type groups struct {
 	decreev1.UnimplementedGroupsServer
 	*Server
@@ -44,7 +44,7 @@ func parseGroup(m *decreev1.Group) (group.Group, error) {
 	return g, bad.err()
 }
 
-// groupMessage of a cluster that takes every txid is nil.
+// groupMessage returns nil for a cluster that accepts every txid.
 func groupMessage(g group.Group) *decreev1.Group {
 	if g == (group.Group{}) {
 		return nil
@@ -52,8 +52,8 @@ func groupMessage(g group.Group) *decreev1.Group {
 	return &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)} // from 1 to 1024
 }
 
-// noteGroup tells, with a refusal, which group the cluster is, so that a client which made
-// the txid itself can make one that is the cluster's.
+// noteGroup adds the cluster's group to an error, so that a client that generates its own txids can
+// generate one that belongs to this cluster.
 func noteGroup(info *errdetails.ErrorInfo, g group.Group) {
 	info.Metadata["group"], info.Metadata["groups"] = strconv.Itoa(g.Number), strconv.Itoa(g.Of)
 }

@@ -104,7 +104,8 @@ func (s *live) backfill(ctx context.Context, own []*decreev1.Sample) []*decreev1
 	return own
 }
 
-// prependOlder puts those of other that precede own in front of it, up to maxSamples in all.
+// prependOlder prepends the samples in other that are older than own, and keeps the latest
+// maxSamples.
 func prependOlder(own, other []*decreev1.Sample) []*decreev1.Sample {
 	if len(own) > 0 {
 		start := own[0].GetTime().AsTime()

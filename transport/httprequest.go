@@ -146,20 +146,20 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error
 	if r.Method == http.MethodGet && bytes.Contains(body, []byte(`"branches"`)) {
 		return nil, invalidError{{reasonInvalidRequest, "method", "use POST to submit a transaction; GET only reads transactions"}}
 	}
-	// The body is read: from here on only writes are bounded. Left set, the
-	// deadline would end a long call by way of the connection's background read.
+	// The body has been read, so only writes need a deadline. If the read deadline stayed,
+	// net/http's background read would time out and cancel a long call.
 	if err := http.NewResponseController(w).SetReadDeadline(time.Time{}); err != nil {
 		return nil, fmt.Errorf("clear the read deadline: %w", err)
 	}
 	return body, nil
 }
 
-// bodyExample is what most people want to send.
+// bodyExample shows the most common request body in error messages.
 const bodyExample = `such as {"branches": [...]}`
 
 var (
 	fileName = regexp.MustCompile(`^[\w./-]+\.json\s*$`)
-	// otherFormat matches the beginning of forms, YAML and XML, which no object of JSON has.
+	// otherFormat matches the start of form data, YAML and XML, but never a JSON object.
 	otherFormat = regexp.MustCompile(`^\s*[\w<%-]`)
 )
 
@@ -179,8 +179,8 @@ func explainBody(r *http.Request, body []byte, err error) error {
 	return bad
 }
 
-// checkTarget refuses what gRPC could not carry, and parameters that mean nothing. It returns the
-// query parameters.
+// checkTarget rejects a URL that has invalid UTF-8, which gRPC cannot carry, or unknown or invalid
+// parameters. It returns the query parameters.
 func checkTarget(r *http.Request) (url.Values, error) {
 	var bad invalidError
 	if !utf8.ValidString(r.URL.Path) {
@@ -213,7 +213,7 @@ func checkTarget(r *http.Request) (url.Values, error) {
 // parametersOf returns the fields that a request may have as parameters.
 func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 	var request proto.Message
-	names := []protoreflect.Name{"reason", "replace"} // what has no place in the body of a PUT
+	names := []protoreflect.Name{"reason", "replace"} // the fields that are not in the body of a PUT
 	switch target := r.Method + " " + r.URL.Path; {
 	case target == "GET /v1/transactions":
 		request, names = &decreev1.ListRequest{}, nil
@@ -246,7 +246,7 @@ func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 	return fields
 }
 
-// instead says what a request may have in the place of a parameter that there is not.
+// instead returns a hint to append to the error about an unknown parameter.
 func instead(name string, known []protoreflect.FieldDescriptor) string {
 	names := make([]string, len(known))
 	for i, f := range known {
@@ -261,7 +261,8 @@ func instead(name string, known []protoreflect.FieldDescriptor) string {
 	return "; valid parameters are " + strings.Join(names, ", ")
 }
 
-// readParameter returns a parameter's value as the gateway reads it, or what is wrong with it.
+// readParameter converts a parameter's value to the form that grpc-gateway expects, or describes
+// why it is invalid.
 func readParameter(f protoreflect.FieldDescriptor, value string) (read, mistake string) {
 	var err error
 	switch f.Kind() {

@@ -20,8 +20,8 @@ import (
 
 // This file has the RPCs of interactive transactions.
 
-// defaultInteractiveTimeout covers enlisting by a program; people and batch jobs
-// ask for more.
+// defaultInteractiveTimeout is long enough for a program to enlist its branches. Manual sessions
+// and batch jobs must request more.
 const defaultInteractiveTimeout = time.Minute
 
 // Begin implements the RPC.
@@ -161,7 +161,7 @@ func (s *Server) enlistMessage(t *txn.Transaction, number int, o participants.Br
 	return m, err
 }
 
-// joining returns the context of a caller that presents a transaction's secret, if it does.
+// joining adds a transaction's secret, if there is one, to the caller in ctx.
 func joining(ctx context.Context, secret string) context.Context {
 	if secret == "" {
 		return ctx
@@ -291,8 +291,8 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 	}
 	answer, err := callLeader(ctx, s.Server, call)
 	if err != nil && call.mayHaveRun && reasonOf(err) == reasonAborted {
-		// The abort may well be the outcome of an earlier attempt of this very call:
-		// then it is an answer and no error.
+		// An earlier attempt of this call may have caused the abort, so report it as the result and
+		// not as an error.
 		told, err := s.Inquire(ctx, &decreev1.InquireRequest{Txid: req.GetTxid()})
 		if err != nil {
 			return nil, err

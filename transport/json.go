@@ -55,7 +55,7 @@ func decodeBody(text []byte, header http.Header, m proto.Message) (bad invalidEr
 // ignore the header.
 const callIDHeader = "Decree-Call-Id"
 
-// invalidBody puts the mistakes in a request's JSON into the API's terms.
+// invalidBody converts JSON decoding errors to field violations.
 func invalidBody(err error) invalidError {
 	if err == nil {
 		return nil

@@ -19,7 +19,8 @@ import (
 // every POST, so it is ignored in other requests, and in a request that has its own txid.
 const keyHeader = "Idempotency-Key"
 
-// quotedKey is the form that the IETF's draft of the header has; most programs send the bare key.
+// quotedKey matches the quoted form in the IETF draft for the header. Most clients send the key
+// unquoted.
 var quotedKey = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"$`)
 
 // takeKey returns a request's key, from its headers or its body.

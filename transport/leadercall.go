@@ -15,26 +15,26 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// leaderCall is a call that only the leader can carry out, such as a submission. The
-// node that a client asks runs it if it leads, and otherwise forwards it to the leader.
+// leaderCall is a call that only the leader can execute, such as a submission. The node that
+// receives it executes it if it is the leader, and forwards it otherwise.
 type leaderCall[A any] struct {
-	txid   string        // for errors; empty where the call is not about a transaction
-	budget time.Duration // bounds the call when its client did not
-	once   bool          // it must not be repeated where it may have been carried out
+	txid   string        // for errors; empty if the call is not about a transaction
+	budget time.Duration // the timeout if the client set no deadline
+	once   bool          // do not retry after an attempt that may have run
 	// readOnly means that the call changes nothing, so its outcome is never unknown.
 	readOnly bool
 
-	// local carries it out here, remote at the leader. Both are idempotent unless
-	// once is set.
+	// local executes the call on this node, and remote forwards it to the leader. Both must be
+	// idempotent unless once is set.
 	local  func(ctx context.Context) (A, error)
 	remote func(ctx context.Context, conn *grpc.ClientConn) (A, error)
-	// fromState answers from the state that is applied here, when time is up; nil
-	// where there is nothing to look for. What a node shows as decided is final.
+	// fromState, if set, tries to answer from this node's applied state when the call times out.
+	// That is safe on any node, because an applied decision is final.
 	fromState func() (A, bool)
 
-	mayHaveRun bool // an attempt that ended without an answer may have been carried out
-	// failed is the error of an attempt that the coordinator has already made here, for
-	// a submission that came by a stream. It counts as the first attempt.
+	mayHaveRun bool // an attempt ended without a response and may have been executed
+	// failed is set for a streamed submission that has already failed in the local coordinator.
+	// That counts as the first attempt.
 	failed error
 }
 
@@ -45,21 +45,21 @@ func rpc[C, Q, A any](
 	return func(ctx context.Context, conn *grpc.ClientConn) (A, error) { return method(client(conn), ctx, req) }
 }
 
-// callLeader has the leader carry out a call: this node, or the one that leads. While
-// there is no leader, or an attempt ends without a definite answer, it waits for a
-// change and tries again, until the client's time is up or this node has been out of
-// touch with the leader for Config.LeaderTimeout. The error is a status.
+// callLeader executes a call on the leader, which may be this node. If there is no leader or an
+// attempt has no definite result, it waits and retries. It gives up at the client's deadline, or
+// when this node has had no contact with a leader for Config.LeaderTimeout. The error is a gRPC
+// status.
 func callLeader[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
 	ctx, cancel := withBudget(ctx, call.budget)
 	defer cancel()
 	return runLeaderCall(ctx, s, hops(ctx), call)
 }
 
-// runLeaderCall is callLeader in a context that is bounded already, for a call that was
-// forwarded hops times. A forwarded call is tried once and only here: the node that
-// forwarded it repeats it.
+// runLeaderCall implements callLeader for a call that has been forwarded hops times. ctx must
+// already be bounded. A forwarded call gets one local attempt, because the forwarding node does the
+// retrying.
 func runLeaderCall[A any](ctx context.Context, s *Server, hops int, call *leaderCall[A]) (answer A, err error) {
-	if call.failed == nil { // an attempt that was made has its place among the node's calls
+	if call.failed == nil { // Otherwise the first attempt already holds a slot.
 		if err := s.enter(); err != nil {
 			return answer, refuse(err, call.txid)
 		}
@@ -73,12 +73,12 @@ func runLeaderCall[A any](ctx context.Context, s *Server, hops int, call *leader
 	return answer, refuse(err, call.txid)
 }
 
-// retry makes attempts until one has a definite answer or the time is up.
+// retry repeats a call until it has a definite result or times out.
 func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error) {
 	var none A
 	began := time.Now()
-	for n := 0; ; n++ { // attempts under one leader
-		now := s.observer.view() // before the attempt, so that no change is missed after it
+	for n := 0; ; n++ { // n counts the attempts since the leader last changed.
+		now := s.observer.view() // Read this first, so that a change during the attempt is not missed.
 		answer, err := attempt(ctx, s, call, now, began)
 		if err == nil {
 			return answer, nil
@@ -96,13 +96,13 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 				return none, unknownOutcome(err)
 			}
 		case reasonOf(err) == reasonBusy && !call.mayHaveRun:
-			return none, err // the client waits: it knows what else it has to do
+			return none, err // Leave the backoff to the client, which knows its other work.
 		}
 		if !pause(ctx, n, after, now.changed) || !time.Now().Before(s.leaderDeadline(began)) {
 			return giveUp(call, err)
 		}
 		if async.IsClosed(now.changed) {
-			n = -1 // pauses start short again: a new leader is ready within milliseconds
+			n = -1 // Reset the backoff, because a new leader is ready within milliseconds.
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (s *Server) leaderDeadline(began time.Time) time.Time {
 	return began.Add(s.cfg.LeaderTimeout)
 }
 
-// attempt makes one attempt, where the leader is believed to be. began is when the call
+// attempt tries a call once on the node that is believed to be the leader. began is when the call
 // started.
 func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now leadership, began time.Time) (A, error) {
 	var none A
@@ -137,8 +137,8 @@ func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now lea
 	if err != nil {
 		return none, err
 	}
-	// A call that must not be repeated is not cut when another node leads: it would not be
-	// sent there, and it may itself be what replaced the leader.
+	// A leader change does not cancel a call that cannot be retried. The call would not be sent to
+	// the new leader, and it may itself have caused the change.
 	if !call.once {
 		var cut context.CancelCauseFunc
 		ctx, cut = context.WithCancelCause(ctx)
@@ -148,25 +148,25 @@ func attempt[A any](ctx context.Context, s *Server, call *leaderCall[A], now lea
 	return call.remote(forwarded(ctx), conn)
 }
 
-// askLeaderTimeout bounds askLeader: without the leader a node answers from its own state.
+// askLeaderTimeout bounds askLeader. After it, the node answers from its own state.
 const askLeaderTimeout = time.Second
 
-// askLeader makes one attempt to have another node answer, which leads.
+// askLeader forwards a read to the leader once. It fails if this node is the leader.
 func askLeader[A any](ctx context.Context, s *Server, remote func(context.Context, *grpc.ClientConn) (A, error)) (A, error) {
 	ctx, cancel := context.WithTimeout(ctx, askLeaderTimeout)
 	defer cancel()
-	local := func(context.Context) (none A, err error) { return none, coordinator.ErrNotLeader } // the caller has that state
+	local := func(context.Context) (none A, err error) { return none, coordinator.ErrNotLeader } // The caller reads the local state.
 	return attempt(ctx, s, &leaderCall[A]{local: local, remote: remote}, s.observer.view(), time.Now())
 }
 
-// takeFailed returns the error of the attempt that was already made, once.
+// takeFailed returns call.failed and clears it.
 func (call *leaderCall[A]) takeFailed() error {
 	err := call.failed
 	call.failed = nil
 	return err
 }
 
-// runForwarded carries out a call that another node forwarded to this one.
+// runForwarded executes a call that another node has forwarded.
 func runForwarded[A any](ctx context.Context, s *Server, hops int, call *leaderCall[A]) (A, error) {
 	var none A
 	if err := call.takeFailed(); err != nil {
@@ -178,12 +178,11 @@ func runForwarded[A any](ctx context.Context, s *Server, hops int, call *leaderC
 	return call.local(ctx)
 }
 
-// maxHops is how often a call may be forwarded. The node that a client asks finds out
-// who leads; a node that was wrongly taken for the leader says so and forwards nothing,
-// so that a call never travels in circles.
+// maxHops is how many times a call may be forwarded. The node that the client called is responsible
+// for finding the leader. A follower rejects a forwarded call, so calls cannot loop.
 const maxHops = 1
 
-// hops is how often a call was forwarded before it came here.
+// hops returns how many times a call has been forwarded.
 func hops(ctx context.Context) int {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataHop)
 	if len(sent) == 0 {
@@ -191,17 +190,17 @@ func hops(ctx context.Context) int {
 	}
 	n, err := strconv.Atoi(sent[0])
 	if err != nil || n < 0 {
-		return maxHops + 1 // no node of ours sent that
+		return maxHops + 1 // A decree node never sends such a value.
 	}
 	return n
 }
 
-// electPatience bounds how long a node that was elected takes to lead: a barrier
-// and an entry, some milliseconds, and on a busy disk some more.
+// electPatience is how long to wait for a newly elected node to start leading. It first needs a
+// barrier and one log entry, which take milliseconds, or longer on a busy disk.
 const electPatience = 250 * time.Millisecond
 
-// leadsSoon reports whether this node drives transactions. It waits for a node that has
-// just been elected, because whoever forwards a call cannot know when that one is ready.
+// leadsSoon reports whether this node's coordinator is leading. If the node has just been elected,
+// it waits briefly, because the forwarding node cannot know when the coordinator is ready.
 func (s *Server) leadsSoon(ctx context.Context) bool {
 	if s.cfg.Coordinator.Leads() {
 		return true
@@ -230,15 +229,15 @@ const (
 	retryCap  = 250 * time.Millisecond
 )
 
-// pause waits before attempt n+1, or until who leads has changed. It is false when ctx
-// ends first.
+// pause backs off before attempt n+1, and returns early if the leader changes. It returns false if
+// ctx ends first.
 func pause(ctx context.Context, n int, atLeast time.Duration, changed <-chan struct{}) bool {
-	ceiling := min(retryCap, retryBase<<min(n, 10)) // past ten doublings the cap holds
+	ceiling := min(retryCap, retryBase<<min(n, 10)) // Ten doublings already exceed the cap.
 	return async.SleepOrWake(ctx, min(atLeast, retryCap)+rand.N(ceiling), changed)
 }
 
-// giveUp answers when time is up or the leader is out of reach. The error is definite only if
-// no attempt may have run.
+// giveUp returns the response to a call that has timed out or cannot reach the leader. The error is
+// definite only if no attempt may have run.
 func giveUp[A any](call *leaderCall[A], last error) (A, error) {
 	var none A
 	if call.fromState != nil {
@@ -256,29 +255,29 @@ func giveUp[A any](call *leaderCall[A], last error) (A, error) {
 	}
 }
 
-// unknownOutcome keeps the text of an attempt's error but not its class, which speaks of
-// that one attempt and not of the call.
+// unknownOutcome keeps the text of an attempt's error but does not wrap it, because its class
+// describes only that attempt and not the whole call.
 func unknownOutcome(last error) error {
 	return fmt.Errorf("%w: %s", coordinator.ErrOutcomeUnknown, message(last))
 }
 
 const (
-	// callBudget bounds a call whose client set no deadline, beside the time that
-	// its transaction may take: several failovers.
+	// callBudget is the timeout of a call without a client deadline, in addition to its
+	// transaction's timeout. It allows for several failovers.
 	callBudget = 10 * time.Second
-	// joinBudget takes its place for AddNode: the new node first catches up.
+	// joinBudget replaces callBudget for AddNode, which waits for the new node to catch up.
 	joinBudget = 2 * time.Minute
 
-	// answerMargin is how long before the client's deadline this node answers with
-	// what is known by then: "committed, not yet delivered" is worth nothing after
-	// it. A network round trip and some scheduling fit in.
+	// answerMargin is how long before the client's deadline this node responds with what it knows,
+	// such as "committed, not yet delivered". A later response would be lost. The margin allows for
+	// a network round trip and scheduling delays.
 	answerMargin = 50 * time.Millisecond
-	// answerShare bounds the margin to that part of a short deadline.
+	// answerShare limits the margin to 1/answerShare of the remaining time.
 	answerShare = 8
 )
 
-// withBudget ends ctx a little before the client's deadline, or after budget where the
-// client set none.
+// withBudget returns a context that ends shortly before the client's deadline, or after budget if
+// there is no deadline.
 func withBudget(ctx context.Context, budget time.Duration) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
@@ -287,7 +286,7 @@ func withBudget(ctx context.Context, budget time.Duration) (context.Context, con
 	return context.WithDeadline(ctx, deadline.Add(-margin(time.Until(deadline))))
 }
 
-// margin is how long before the end of a client's time this node answers.
+// margin returns how long before the client's deadline this node responds.
 func margin(left time.Duration) time.Duration {
 	return min(answerMargin, max(0, left/answerShare))
 }

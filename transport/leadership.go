@@ -10,32 +10,32 @@ import (
 )
 
 const (
-	// leaderPoll is how often leadership is checked without a notification: Raft's are
-	// coalesced, and the coordinator sends none.
+	// leaderPoll is the interval for polling leadership. Polling is needed because Raft coalesces
+	// its notifications and the coordinator sends none.
 	leaderPoll = 100 * time.Millisecond
-	// settlePoll takes its place after an election, until the coordinator leads as well,
-	// which takes milliseconds.
+	// settlePoll is the interval during the few milliseconds after an election in which Raft and
+	// the coordinator disagree about whether this node leads.
 	settlePoll = 5 * time.Millisecond
 )
 
-// errDeposed cuts a call to a leader that has been replaced.
+// errDeposed is the cause for cancelling a call to a leader that has been replaced.
 var errDeposed = errors.New("another node is now the leader")
 
-// leadership is who leads, as one node sees it at one moment.
+// leadership is a snapshot of this node's view of the leader.
 type leadership struct {
 	leader       cluster.Peer    // zero while none is known
 	leads        bool            // this node drives transactions
 	changed      chan struct{}   // closed once there is a newer view
-	untilDeposed context.Context // ends once another node than leader leads
+	untilDeposed context.Context // ends when a different node becomes the leader
 }
 
-// observer keeps the latest view of who leads.
+// observer tracks the current leader.
 type observer struct {
 	// set once by newObserver
 	node     Node
 	self     string // this node's id
 	leads    func() bool
-	onChange func(leads bool) // called by run alone
+	onChange func(leads bool) // called only by run
 
 	term uint64 // owned by run; Raft's term when it was last read
 
@@ -105,7 +105,7 @@ func (o *observer) run(ctx context.Context) {
 	}
 }
 
-// refresh takes a new view and says when to look again.
+// refresh updates the view and returns the delay until the next poll.
 func (o *observer) refresh() time.Duration {
 	leader, known := o.node.Leader()
 	if !known {
@@ -132,8 +132,8 @@ func (o *observer) refresh() time.Duration {
 	return leaderPoll
 }
 
-// update reports whether the view differs from the last one. Calls to the old
-// leader are cut only once another is known: until then it may answer them.
+// update stores the view and reports whether it changed. Calls to the old leader are cancelled only
+// when a new leader is known, because the old one may still answer them until then.
 func (o *observer) update(leader cluster.Peer, leads bool) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

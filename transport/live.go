@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// viewInterval is the pace of WatchCluster: people can follow it.
+	// viewInterval is the time between WatchCluster updates. It is slow enough to read them.
 	viewInterval = time.Second
-	// viewTimeout bounds the wait for another node, so that one that hangs hardly delays
-	// the view of the others.
+	// viewTimeout bounds the wait for another node, so that a hung node does not hold up the
+	// update.
 	viewTimeout = 700 * time.Millisecond
 )
 
-// live is decree.v1.Live.
+// live serves decree.v1.Live.
 type live struct {
 	decreev1.UnimplementedLiveServer
 	*Server
@@ -43,7 +43,7 @@ func (s *live) Look(_ context.Context, req *decreev1.LookRequest) (*decreev1.Loo
 
 func (s *live) view() *decreev1.View {
 	v := &decreev1.View{Node: s.observer.self, Status: s.status(), Leading: s.cfg.Coordinator.Leads()}
-	for t := range s.cfg.Machine.Open { // oldest id first, and ids are in order of time
+	for t := range s.cfg.Machine.Open { // Txids sort by time, so the oldest comes first.
 		v.OldestTxid, v.OldestKey, v.Oldest = t.ID.String(), t.Key(), timeMessage(since(t))
 		break
 	}
@@ -69,7 +69,8 @@ func (s *live) view() *decreev1.View {
 	return v
 }
 
-// since is when a transaction began. A tombstone that took over branches was never staged.
+// since returns when a transaction began. A tombstone that adopted branches was never staged, so it
+// uses the time in its txid.
 func since(t *txn.Transaction) txn.Time {
 	if t.Staged.At != 0 {
 		return t.Staged.At
@@ -77,11 +78,11 @@ func since(t *txn.Transaction) txn.Time {
 	return t.ID.Time()
 }
 
-// Pulse says what a node decided as leader in the last seconds. It comes from the
-// histograms that monitoring reads.
+// Pulse summarizes the decisions that a node made as leader in the last few seconds. It is computed
+// from the same histograms as the metrics.
 type Pulse struct {
-	Window       time.Duration // what the figures span; 0 where there are none yet
-	Transactions uint64        // decided in it
+	Window       time.Duration // the period covered; 0 if there is no data yet
+	Transactions uint64        // the number decided in Window
 	PerSecond    float64
 	// P50 and P99 estimate the time from admission to the applied decision.
 	P50, P99   time.Duration
@@ -189,8 +190,8 @@ func (s *live) look(ctx context.Context, n cluster.Peer, req *decreev1.LookReque
 	return answer
 }
 
-// peerLinks are connections to the other nodes' APIs, made when they are first needed.
-// There are as many as the cluster has had nodes under different ids.
+// peerLinks holds connections to the other nodes' APIs, opened on first use. It keeps at most one
+// for each node ID that the cluster has ever had.
 type peerLinks struct {
 	open func() *peerLink // set once
 

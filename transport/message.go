@@ -17,9 +17,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// This file turns the state of a transaction into messages. The enums of
-// transactions.proto are declared in the order of package txn's, with the same
-// numbers; a test holds that.
+// This file converts transaction state to API messages. The enums in transactions.proto have the
+// same numbers as those in package txn, which a test verifies.
 
 func resultMessage(r coordinator.Result) *decreev1.Result {
 	m := &decreev1.Result{Txid: r.Transaction.ID.String()}
@@ -27,7 +26,7 @@ func resultMessage(r coordinator.Result) *decreev1.Result {
 	return m
 }
 
-// fillResult writes a result into an empty message, all but its txid.
+// fillResult fills an empty message from r, except for the txid.
 func fillResult(m *decreev1.Result, r coordinator.Result) {
 	t := r.Transaction
 	m.Outcome, m.Delivered, m.Replayed = decreev1.Outcome(t.Decision()), r.Delivered, r.Replayed
@@ -41,7 +40,8 @@ func fillResult(m *decreev1.Result, r coordinator.Result) {
 	}
 }
 
-// resultsMessage gives what branches answered, by participant; nil where none did.
+// resultsMessage returns a committed transaction's branch results by participant, or nil if there
+// are none.
 func resultsMessage(t *txn.Transaction) (results map[string][]byte) {
 	if t.Decision() != txn.Commit {
 		return nil
@@ -72,8 +72,8 @@ func reasonMessage(t *txn.Transaction) *decreev1.AbortReason {
 	return m
 }
 
-// transactionMessage shows a transaction, with what the leader knows of its
-// deliveries, if this node is the leader.
+// transactionMessage converts a transaction. live adds the state of its deliveries, which only the
+// leader has.
 func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decreev1.Transaction {
 	m := &decreev1.Transaction{
 		Txid:        t.ID.String(),
@@ -111,8 +111,8 @@ func transactionMessage(t *txn.Transaction, live []coordinator.Delivery) *decree
 	return m
 }
 
-// voteOf is a branch's vote as far as the replicated state shows it. Most votes are not
-// replicated, but a commit had all of them, and an abort may name the one that caused it.
+// voteOf infers a branch's vote from the replicated state. Most votes are not replicated, but a
+// commit implies that every branch voted yes, and an abort may name the branch that voted no.
 func voteOf(t *txn.Transaction, branch int) txn.Vote {
 	switch vote := t.Branches[branch-1].Vote; {
 	case vote != txn.VoteNone:
@@ -128,7 +128,7 @@ func voteOf(t *txn.Transaction, branch int) txn.Vote {
 
 func addDelivery(b *decreev1.Branch, d coordinator.Delivery) {
 	if b.Vote == decreev1.Vote_VOTE_UNSPECIFIED {
-		b.Vote = decreev1.Vote(d.Vote) // it came, and was not replicated
+		b.Vote = decreev1.Vote(d.Vote) // The leader received the vote but did not replicate it.
 	}
 	b.Attempts = uint32(max(0, d.Attempts))
 	b.LastError, b.WaitsForDatabase = clean(d.LastError), d.WaitsForDatabase
@@ -151,9 +151,9 @@ func timeMessage(t txn.Time) *timestamppb.Timestamp {
 	return timestamppb.New(t.Std())
 }
 
-// canonicalJSON writes a JSON value with sorted keys and without HTML escapes, so that equal
-// values have equal bytes and digests. The value is given as a message and as plain Go: only
-// the message shows that it is not JSON, such as NaN, which is an error.
+// canonicalJSON encodes a value with sorted keys and without HTML escapes, so that equal values
+// have equal bytes and digests. It takes the value both as a message and as plain Go data, because
+// only the message reveals values that are invalid in JSON, such as NaN.
 func canonicalJSON(v proto.Message, plain any) ([]byte, error) {
 	if _, err := protojson.Marshal(v); err != nil {
 		return nil, fmt.Errorf("write JSON: %w", err)
@@ -167,7 +167,7 @@ func canonicalJSON(v proto.Message, plain any) ([]byte, error) {
 	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), nil
 }
 
-// durationOf reads a timeout: 0 where it is not set, which means the default.
+// durationOf validates a timeout. It returns 0, which selects the default, if d is nil.
 func durationOf(field string, d *durationpb.Duration, most time.Duration, bad *invalidError) time.Duration {
 	if d == nil {
 		return 0

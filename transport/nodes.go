@@ -13,14 +13,14 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// nodes is decree.v1.Cluster. Changes of the membership are not repeated where
-// they may have been carried out: the operator looks at the status first.
+// nodes serves decree.v1.Cluster. A membership change with an unknown outcome is not retried, so
+// that the operator can check the status first.
 type nodes struct {
 	decreev1.UnimplementedClusterServer
 	*Server
 }
 
-// Status implements the RPC: this node's view.
+// Status implements the RPC. It returns this node's view of the cluster.
 func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	answer := s.status()
 	for _, kind := range answer.GetFailingRequests() {

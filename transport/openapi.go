@@ -33,7 +33,7 @@ type route struct {
 
 var inPath = regexp.MustCompile(`\{(\w+)\}`)
 
-// routes are those of the document.
+// routes returns the routes in the OpenAPI document.
 var routes = sync.OnceValue(func() (all []route) {
 	var document struct {
 		Paths map[string]map[string]struct {
@@ -41,7 +41,7 @@ var routes = sync.OnceValue(func() (all []route) {
 		} `json:"paths"`
 	}
 	if err := json.Unmarshal(openAPI, &document); err != nil {
-		panic(fmt.Sprintf("the embedded OpenAPI document: %v", err)) // a test reads it
+		panic(fmt.Sprintf("the embedded OpenAPI document: %v", err)) // A test parses the document.
 	}
 	for path, operations := range document.Paths {
 		var parameters []string
@@ -93,7 +93,7 @@ func findRoute(path string) (*route, []string) {
 	return &route{}, nil
 }
 
-// methodsOf returns the methods that a path takes: none where there is no such path.
+// methodsOf returns the HTTP methods that a path supports, or nil if the path is unknown.
 func methodsOf(path string) []string {
 	r, values := findRoute(path)
 	if strings.Contains(strings.Join(values, ""), ":") {
@@ -104,8 +104,8 @@ func methodsOf(path string) []string {
 
 var singular = regexp.MustCompile(`/(transaction|participant|node)\b`)
 
-// meant returns the path that a wrong one was probably meant to be, or "". People forget the version
-// or a plural, and write a slash at the end or in the place of a colon.
+// meant suggests a correction for an unknown path, or returns "". It handles a missing version or
+// plural, a trailing slash, and a slash instead of a colon.
 func meant(path, method string) string {
 	path = "/v1/" + strings.TrimPrefix(strings.Trim(path, "/"), "v1/")
 	path = singular.ReplaceAllString(path, "/${1}s")
@@ -118,7 +118,7 @@ func meant(path, method string) string {
 	return ""
 }
 
-// noRoute says what there is in the place of a path or method that there is not.
+// noRoute returns the error message for an unknown path or an unsupported method.
 func noRoute(method, path string) string {
 	if right := meant(path, method); right != "" {
 		return fmt.Sprintf("no such resource: %s %s; did you mean %s?", method, path, right)

@@ -11,23 +11,23 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// operations is decree.v1.Operations.
+// operations serves decree.v1.Operations.
 type operations struct {
 	decreev1.UnimplementedOperationsServer
 	*Server
 }
 
-// anonymous stands in the audit trail where the API is not secured.
+// anonymous is the caller's name in the audit trail when the API is not secured.
 const anonymous = "anonymous"
 
-// operatorOf is the caller as the audit trail names it.
+// operatorOf returns the caller and reason for an audit record.
 func operatorOf(ctx context.Context, why string) fsm.Operator {
 	return fsm.Operator{Who: cmp.Or(callerOf(ctx).String(), anonymous), Why: why}
 }
 
-// audited records an action that is no entry of the log, carries it out, and records a
-// failure. A failure that cannot be recorded, because this node has ceased to lead, is only
-// returned.
+// audited runs an action that has no log entry of its own. It writes an audit record first, and
+// another if the action fails. If this node is no longer the leader, the failure is returned but
+// not recorded.
 func (s *Server) audited(ctx context.Context, action, target, detail, why string, do func() error) error {
 	by := operatorOf(ctx, why)
 	if err := s.cfg.Registrar.Note(ctx, by, action, target, detail); err != nil {
@@ -40,8 +40,8 @@ func (s *Server) audited(ctx context.Context, action, target, detail, why string
 	return err
 }
 
-// auditOverride records that an operator is about to end what somebody else began. A txid
-// that the log does not know may yet become somebody's, and is recorded as well.
+// auditOverride records that an operator is about to commit or abort another identity's
+// transaction. It also records an unknown txid, because a client may be about to use it.
 func (s *Server) auditOverride(ctx context.Context, action string, id txn.TxID, why string) error {
 	if callerOf(ctx).Role != certs.Operator {
 		return nil

@@ -12,17 +12,17 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// This file says whose transactions a caller may see and end: a client those that it
-// began, a participant those with a branch of its own, an operator and a reader all. The
-// owner is replicated with a transaction (txn.Stage) and kept with its outcome. It is no part
-// of the fingerprint, so that a retry from before an upgrade still matches.
+// This file controls which transactions a caller can access. A client can access those that it
+// began, a participant those in which it has a branch, and operators and readers all of them. The
+// owner is replicated with the transaction (txn.Stage) and retained with its outcome. It is not
+// part of the fingerprint, so that a retry of a request from before an upgrade still matches.
 //
-// Another's transaction is answered as a txid that does not exist: NOT_FOUND, an empty list,
-// or, to a submission under its txid, TXID_REUSED as for other content. Inquire and Abort can
-// tell the two apart, because they abort a txid that really does not exist (rule R6). But
-// txids hold 74 random bits, so that nobody guesses another's.
+// Another owner's transaction appears not to exist: the response is NOT_FOUND or an empty list. A
+// submission with its txid gets TXID_REUSED, as it would for different content. Inquire and Abort
+// do reveal the difference, because they abort a txid that is really unknown (R6). That is
+// acceptable because a txid has 74 random bits and cannot be guessed.
 
-// coordinatorCaller is what a caller is to the coordinator.
+// coordinatorCaller converts an identity to a coordinator.Caller.
 func coordinatorCaller(who certs.Identity) coordinator.Caller {
 	owner := txn.OwnerOf(who.String())
 	switch who.Role {
@@ -37,7 +37,7 @@ func coordinatorCaller(who certs.Identity) coordinator.Caller {
 	}
 }
 
-// visible returns a transaction as it is applied here, if the caller may see it.
+// visible returns a transaction from this node's applied state, if the caller may see it.
 func (s *Server) visible(ctx context.Context, id txn.TxID) (*txn.Transaction, bool) {
 	t, ok := s.cfg.Machine.Transaction(id)
 	if !ok || !coordinator.CallerOf(ctx).Sees(t) {
@@ -63,12 +63,13 @@ func restrictToJoiner(r *decreev1.Result) {
 	}
 }
 
-// ownersDelay is when a client that is too early tries again: the leader of a new
-// cluster needs some moments to hear of all nodes, and one that is being upgraded more.
+// ownersDelay is the retry delay for a request that needs a feature level that the cluster has not
+// reached. The leader of a new cluster needs a moment to hear from every node, and an upgrade takes
+// longer.
 const ownersDelay = time.Second
 
-// checkKeys refuses a key that the log cannot record yet. Each node asks itself, before it
-// passes the submission on: an older leader would run it without the key.
+// checkKeys returns an error if the log cannot record idempotency keys yet. Each node checks before
+// it forwards a submission, because an older leader would run it without the key.
 func (s *Server) checkKeys() error {
 	if s.cfg.Machine.HoldsResults() {
 		return nil

@@ -17,7 +17,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// registry is decree.v1.Participants.
+// registry serves decree.v1.Participants.
 type registry struct {
 	decreev1.UnimplementedParticipantsServer
 	*Server
@@ -60,8 +60,8 @@ func (s *registry) Put(ctx context.Context, req *decreev1.PutRequest) (*decreev1
 	})
 }
 
-// parseRegistration checks a registration, and the driver's configuration in it, before it
-// is proposed: one that cannot be opened would stay in the log.
+// parseRegistration validates a registration and its driver configuration before it is proposed.
+// Otherwise a participant that cannot be opened would stay in the log.
 func (s *registry) parseRegistration(p *decreev1.Participant) (participants.Registration, error) {
 	var bad invalidError
 	if !access.ParticipantName.MatchString(p.GetName()) {
@@ -80,7 +80,7 @@ func (s *registry) parseRegistration(p *decreev1.Participant) (participants.Regi
 	case errors.Is(err, participants.ErrUnknownDriver):
 		bad.add(reasonUnknownDriver, "participant.driver", "%v", err)
 	case err != nil:
-		// The problems are joined by line ends, and a violation is one line.
+		// The error has one problem per line, but a violation must be a single line.
 		bad.add(reasonInvalidRequest, "participant.config", "%s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	return r, bad.err()
@@ -101,8 +101,8 @@ func (s *registry) participantMessage(p fsm.Participant) (*decreev1.Participant,
 	}, nil
 }
 
-// Get implements the RPC. The leader knows of every registration; without it this node tells what
-// it has applied.
+// Get implements the RPC. It asks the leader, which has every registration, and falls back to this
+// node's applied state.
 func (s *registry) Get(ctx context.Context, req *decreev1.ParticipantsGetRequest) (*decreev1.ParticipantsGetResponse, error) {
 	if hops(ctx) == 0 && !s.cfg.Coordinator.Leads() {
 		answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewParticipantsClient, decreev1.ParticipantsClient.Get, req))
@@ -121,7 +121,7 @@ func (s *registry) Get(ctx context.Context, req *decreev1.ParticipantsGetRequest
 	return &decreev1.ParticipantsGetResponse{Participant: m}, nil
 }
 
-// List implements the RPC, as Get does.
+// List implements the RPC. Like Get, it asks the leader first.
 func (s *registry) List(ctx context.Context, req *decreev1.ParticipantsListRequest) (*decreev1.ParticipantsListResponse, error) {
 	if hops(ctx) == 0 && !s.cfg.Coordinator.Leads() {
 		if answer, err := askLeader(ctx, s.Server, rpc(decreev1.NewParticipantsClient, decreev1.ParticipantsClient.List, req)); err == nil {
@@ -155,7 +155,8 @@ func (s *registry) Delete(ctx context.Context, req *decreev1.DeleteRequest) (*de
 	return answer, err
 }
 
-// Check implements the RPC. A participant that cannot be reached is no error of the call.
+// Check implements the RPC. An unreachable participant is reported in the response, not as an
+// error.
 func (s *registry) Check(ctx context.Context, req *decreev1.CheckRequest) (*decreev1.CheckResponse, error) {
 	return callLeader(ctx, s.Server, &leaderCall[*decreev1.CheckResponse]{
 		budget: callBudget,

@@ -25,10 +25,10 @@ import (
 )
 
 const (
-	// addressTimeout bounds asking a peer for its API address: a round trip.
+	// addressTimeout bounds the lookup of a peer's API address, which is one round trip.
 	addressTimeout = time.Second
-	// addressRetry is the time between two such questions while the peer can't be
-	// reached, whatever the number of calls that wait for it.
+	// addressRetry is the minimum time between lookups for an unreachable peer, however many calls
+	// are waiting.
 	addressRetry = 250 * time.Millisecond
 	// peerPingAfter and peerPingTimeout find a dead connection to a node that can still be
 	// reached on other connections. probeLeader finds a broken link sooner.
@@ -36,21 +36,21 @@ const (
 	peerPingTimeout = 3 * time.Second
 )
 
-// peerLink is the one connection to the leader's API. It is kept for as long as
-// that node leads.
+// peerLink is a single connection to another node's API, usually the leader's. It is replaced when
+// a call names a different node.
 type peerLink struct {
 	// set once
 	node     Node
-	max      int // bytes of a message
+	max      int // the message size limit in bytes
 	security credentials.TransportCredentials
 
-	lock chan struct{} // a mutex of what follows: it holds a token while it is locked
+	lock chan struct{} // guards the fields below; holds a token while locked
 
 	leader    cluster.Peer
 	conn      *grpc.ClientConn
-	submitter atomic.Pointer[submitClient] // conn's; read without the lock
-	lookedUp  time.Time                    // when the address was last asked for
-	err       error                        // of that
+	submitter atomic.Pointer[submitClient] // uses conn; read without the lock
+	lookedUp  time.Time                    // the time of the last address lookup
+	err       error                        // the error of that lookup
 
 	closing sync.Once
 	closed  chan struct{}
@@ -64,8 +64,8 @@ func newPeerLink(node Node, maxBytes int, s Security) *peerLink {
 	return &peerLink{node: node, max: maxBytes, security: security, lock: make(chan struct{}, 1), closed: make(chan struct{})}
 }
 
-// connect returns a connection that is up. Its errors wrap errUnreachable: nothing
-// was sent.
+// connect returns a ready connection. Its error is errStopping or wraps errUnreachable, and means
+// that nothing was sent.
 func (p *peerLink) connect(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
 	conn, err := p.connection(ctx, leader)
 	if err == nil {
@@ -75,15 +75,14 @@ func (p *peerLink) connect(ctx context.Context, leader cluster.Peer) (*grpc.Clie
 		return nil, err
 	}
 	if err != nil {
-		// The cause is kept as text and not wrapped: whatever it is, the call waits for
-		// a leader.
+		// The cause is not wrapped, because the call must wait for a leader whatever the cause was.
 		return nil, fmt.Errorf("%w: %s at %s: %s", errUnreachable, leader.ID, leader.RaftAddress, err)
 	}
 	return conn, nil
 }
 
-// connection returns the connection to a leader, made anew when the leader is another one
-// or the connection has ended.
+// connection returns the connection to leader. It reconnects if the leader has changed or the
+// connection has ended.
 func (p *peerLink) connection(ctx context.Context, leader cluster.Peer) (*grpc.ClientConn, error) {
 	if err := p.acquire(ctx); err != nil {
 		return nil, err
@@ -154,7 +153,7 @@ func (p *peerLink) drop(ctx context.Context, conn *grpc.ClientConn) {
 	}
 }
 
-// stale reports whether the address should be asked for again.
+// stale reports whether the address should be looked up again.
 func (p *peerLink) stale() bool {
 	broken := p.conn == nil || p.conn.GetState() == connectivity.TransientFailure || p.conn.GetState() == connectivity.Idle
 	return broken && time.Since(p.lookedUp) > addressRetry
@@ -163,7 +162,7 @@ func (p *peerLink) stale() bool {
 // lookUp replaces the connection. The lock is held.
 func (p *peerLink) lookUp(ctx context.Context, leader cluster.Peer) {
 	if p.conn != nil {
-		p.disconnect() // its calls fail, and are sent again
+		p.disconnect() // Its calls fail and are retried.
 	}
 	if p.conn, p.err = p.open(ctx, leader); p.err == nil {
 		p.submitter.Store(newSubmitClient(p.conn))
@@ -243,7 +242,7 @@ func (p *peerLink) dial(address string) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(p.max), grpc.MaxCallSendMsgSize(p.max)),
 		withoutReconnecting(),
 		grpc.WithNoProxy(),      // nodes reach each other directly
-		grpc.WithDisableRetry(), // the calls are repeated where they were received
+		grpc.WithDisableRetry(), // callLeader does the retrying
 		grpc.WithDisableServiceConfig(),
 		grpc.WithChainUnaryInterceptor(unread.TellTooLarge),
 	)...)
@@ -259,8 +258,8 @@ func (p *peerLink) close() {
 	}
 }
 
-// ready waits until the connection is up, and fails as soon as an attempt to
-// connect has.
+// ready waits until the connection is ready. It returns an error as soon as a connection attempt
+// fails.
 func ready(ctx context.Context, conn *grpc.ClientConn) error {
 	for {
 		state := conn.GetState()

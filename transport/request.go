@@ -13,14 +13,14 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// This file checks what can be checked without state. Any node does so before it forwards a
-// request, and reports all mistakes at once.
+// This file has the request validation that needs no state. Each node validates a request before it
+// forwards it, and reports all violations at once.
 
 func (e *invalidError) add(reason, field, format string, args ...any) {
 	*e = append(*e, violation{reason: reason, field: field, text: fmt.Sprintf(format, args...)})
 }
 
-// err is nil if nothing is wrong.
+// err returns nil if there are no violations.
 func (e invalidError) err() error {
 	if len(e) == 0 {
 		return nil
@@ -28,9 +28,9 @@ func (e invalidError) err() error {
 	return e
 }
 
-// newTxID makes a txid for a request without one. The node that the client asks makes it
-// before it forwards the request, so that its retries are the same transaction. It draws
-// until the txid is the group's: of n groups, n times on average.
+// newTxID generates a txid for a request that has none. The node that the client called does this
+// before forwarding, so that its retries name the same transaction. It generates txids until one
+// belongs to g, which takes n tries on average with n groups.
 func newTxID(g group.Group) (txn.TxID, error) {
 	for {
 		id, err := uuid.NewV7()
@@ -43,8 +43,8 @@ func newTxID(g group.Group) (txn.TxID, error) {
 	}
 }
 
-// noTxID may stand beside a key in the place of a txid. A server that knows no keys would run
-// the submission as one without a name; this it refuses.
+// noTxID is a placeholder txid that a client may send with a key. A server that predates keys
+// rejects it, instead of ignoring the key and running the submission.
 const noTxID = "-"
 
 // keyedRequest is a SubmitRequest or a BeginRequest.
@@ -53,7 +53,7 @@ type keyedRequest interface {
 	GetTxid() string
 }
 
-// parseKey reads the key of a request, which then has no txid.
+// parseKey validates a request's key, which cannot be combined with a txid.
 func parseKey(req keyedRequest, bad *invalidError) string {
 	key := req.GetKey()
 	switch {
@@ -149,10 +149,11 @@ func writtenJSON(list []*decreev1.NewBranch) (written [][]byte) {
 	return written
 }
 
-// fewBranches is up to how many branches a search is faster than a map.
+// fewBranches is the largest number of branches for which a linear search is faster than a map.
 const fewBranches = 16
 
-// firstIndex returns a function that gives, for a branch, the first one at its participant.
+// firstIndex returns a function that maps a branch's index to the index of the first branch with
+// the same participant.
 func firstIndex(list []*decreev1.NewBranch) func(i int) int {
 	if len(list) <= fewBranches {
 		return func(i int) int {
@@ -168,7 +169,7 @@ func firstIndex(list []*decreev1.NewBranch) func(i int) int {
 	return func(i int) int { return first[list[i].GetParticipant()] }
 }
 
-// place is a branch's place in its request: its index, or onlyBranch.
+// place is a branch's index in its request, or onlyBranch.
 type place int
 
 const onlyBranch place = -1
@@ -259,7 +260,7 @@ func parseCursor(token string, bad *invalidError) txn.TxID {
 	return id
 }
 
-// clip bounds a text that is replicated, and cuts no character in two.
+// clip truncates s to the given number of bytes without splitting a UTF-8 character.
 func clip(s string, most int) string {
 	if len(s) <= most {
 		return s

@@ -80,7 +80,7 @@ func (c *methodCounter) count(now time.Time, keyed bool, result *decreev1.Result
 	}
 	switch f.Reason {
 	case reasonUnauthenticated:
-		return // a stranger must not be able to raise an alert, or to hide one
+		return // An unauthenticated caller must not be able to raise or hide an alert.
 	case reasonCommitted, reasonKeyInProgress:
 		f = requeststats.Failure{} // these errors report a transaction's state
 	case reasonNotFound, reasonExpired, reasonFuture:

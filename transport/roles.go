@@ -11,13 +11,12 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// This file is the one that says which role may call which method. A method that has
-// no row is nobody's; a test finds it by the descriptors of the services. The HTTP API
-// is the same calls, by the same rows. Of whose transactions somebody may see and end,
-// beyond that, see ownership.go.
+// This file defines which roles may call each method, over gRPC and HTTP alike. A method without an
+// entry is denied to every caller, and a test uses the service descriptors to find such methods.
+// ownership.go further restricts which transactions a caller can access.
 
-// roles are those that may call a method. Nodes pass on what others may: then it is the
-// other's role that counts.
+// roles lists the roles that may call a method. A forwarded call is checked against the original
+// caller's role, not the node's.
 type roles []certs.Role
 
 // anyone marks a method that needs no identity.
@@ -31,10 +30,10 @@ var (
 	everyone  = roles(certs.Roles)
 )
 
-// rights are the rows.
+// rights maps each full gRPC method name to the roles that may call it.
 var rights = map[string]roles{
 	decreev1.Transactions_Submit_FullMethodName:     users,
-	decreev1.Transactions_SubmitMany_FullMethodName: {certs.Client, certs.Operator, certs.Node}, // each submission is asked for Submit's row
+	decreev1.Transactions_SubmitMany_FullMethodName: {certs.Client, certs.Operator, certs.Node}, // Each submission is also checked as a Submit.
 	decreev1.Transactions_Begin_FullMethodName:      users,
 	decreev1.Transactions_Enlist_FullMethodName:     users,
 	decreev1.Transactions_Commit_FullMethodName:     users,
@@ -53,7 +52,7 @@ var rights = map[string]roles{
 	decreev1.Live_Look_FullMethodName:         watchmen,
 	decreev1.Live_WatchCluster_FullMethodName: watchmen,
 
-	// A registration tells of statements, addresses and files.
+	// A registration reveals statements, addresses and file names.
 	decreev1.Participants_Put_FullMethodName:    operators,
 	decreev1.Participants_Get_FullMethodName:    watchmen,
 	decreev1.Participants_List_FullMethodName:   watchmen,
@@ -79,14 +78,14 @@ var rights = map[string]roles{
 	decreev1.Deliveries_GetDelivery_FullMethodName:      operators,
 	decreev1.Deliveries_UpdateDeliveries_FullMethodName: operators,
 
-	// A snapshot holds payloads, and what is unresolved is everybody's.
+	// A snapshot contains payloads, and unresolved transactions can belong to any client.
 	decreev1.Snapshots_Save_FullMethodName:            operators,
 	decreev1.Unresolved_ListUnresolved_FullMethodName: operators,
 	decreev1.Unresolved_GetEvidence_FullMethodName:    operators,
 	decreev1.Unresolved_Decide_FullMethodName:         operators,
 
-	// Load balancers and probes ask for health and have no identity. It tells whether
-	// the node lives and leads.
+	// Load balancers and probes have no identity. A health check reveals only whether the node is
+	// serving and whether it is the leader.
 	healthv1.Health_Check_FullMethodName: anyone,
 	healthv1.Health_Watch_FullMethodName: anyone,
 	healthv1.Health_List_FullMethodName:  anyone,
@@ -95,7 +94,7 @@ var rights = map[string]roles{
 	reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName: everyone,
 }
 
-// has reports whether a role is among them.
+// has reports whether rs contains r.
 func (rs roles) has(r certs.Role) bool {
 	for _, one := range rs {
 		if one == r {

@@ -32,20 +32,20 @@ const (
 
 	// handshakeTimeout bounds the start of a connection.
 	handshakeTimeout = 10 * time.Second
-	// idleConnection closes connections without calls; clients make new ones.
+	// idleConnection is how long a connection without calls stays open. Clients reconnect as
+	// needed.
 	idleConnection = 15 * time.Minute
-	// pingAfter and pingTimeout find clients that are gone, so that their calls and
-	// watches end.
+	// pingAfter and pingTimeout detect dead clients, so that their calls and watches end.
 	pingAfter   = 30 * time.Second
 	pingTimeout = 10 * time.Second
-	// leastPing is the pace of pings that clients may keep; grpc-go's least is 10s.
+	// leastPing is the shortest ping interval allowed to clients. The minimum in grpc-go is 10s.
 	leastPing = 5 * time.Second
 	// maxHeaderBytes bounds the metadata of a call.
 	maxHeaderBytes = 64 << 10
-	// maxAnswerBytes bounds an answer: a page of a thousand transactions.
+	// maxAnswerBytes limits the size of a response. It allows for a page of 1,000 transactions.
 	maxAnswerBytes = 64 << 20
 
-	// busyDelay is when a client may try again after this node had too many calls.
+	// busyDelay is the retry delay returned when this node has too many calls.
 	busyDelay = 500 * time.Millisecond
 )
 
@@ -62,25 +62,25 @@ type Server struct {
 	peers      peerLinks
 	history    history
 	requests   requestCounters
-	guard      *guard                // nil where the API is not secured
+	guard      *guard                // nil if the API is not secured
 	handlers   map[string]rpcHandler // for calls over HTTP
-	calls      chan struct{}         // a token for each mutating call under way
+	calls      chan struct{}         // a token for each mutating call in flight
 	watches    chan struct{}         // a token for each watch
-	workers    *async.Pool           // runs submissions that come by streams
+	workers    *async.Pool           // runs streamed submissions
 	stopping   context.Context       // ends when Stop begins; streams end with it
 	stop       context.CancelFunc
-	drained    context.Context // ends when no call is left: until then they follow the leader
+	drained    context.Context // ends after the last call; the leader is tracked until then
 	release    context.CancelFunc
 
 	httpCalls sync.RWMutex   // read-locked by each call over HTTP; Stop locks it permanently
 	starting  sync.Mutex     // held while Serve or Stop begins
-	work      sync.WaitGroup // every goroutine of Serve's
-	retired   atomic.Bool    // health is off
+	work      sync.WaitGroup // the goroutines that Serve starts
+	retired   atomic.Bool    // health checks report that the node is not serving
 	stopOnce  sync.Once
-	stopped   chan struct{} // closed when Stop is through
+	stopped   chan struct{} // closed when Stop has finished
 }
 
-// New makes a server. It starts nothing.
+// New creates a server without starting it.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -122,7 +122,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		}),
 		grpc.UnaryInterceptor(s.interceptUnary),
 		grpc.StreamInterceptor(s.interceptStream),
-		grpc.WaitForHandlers(true), // Stop returns after the last of them
+		grpc.WaitForHandlers(true), // Stop must wait for the last handler.
 	)
 	if s.guard != nil {
 		options = append(options, grpc.InTapHandle(s.requests.tap(s.guard.admitHeaders)))
@@ -170,8 +170,8 @@ func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.S
 	})
 }
 
-// endStream ends every stream when Stop begins: a watch has no end of its own, and Stop would
-// wait for it. A stream of submissions ends by itself, once its calls are answered.
+// endStream cancels a stream's context when Stop begins. Otherwise Stop would wait for watches,
+// which never end. SubmitMany is exempt, because it ends once its submissions have been answered.
 func (s *Server) endStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if info.FullMethod == decreev1.Transactions_SubmitMany_FullMethodName {
 		return handler(srv, stream)
@@ -190,7 +190,7 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// showLeadership tells the health service.
+// showLeadership updates the health status of leaderService.
 func (s *Server) showLeadership(leads bool) {
 	state := healthv1.HealthCheckResponse_NOT_SERVING
 	if leads {
@@ -199,8 +199,8 @@ func (s *Server) showLeadership(leads bool) {
 	s.health.SetServingStatus(leaderService, state)
 }
 
-// Serve serves both gRPC and HTTP on each of the two listeners until Stop, which makes it
-// return nil, or until one of them fails. It closes both. It is called once.
+// Serve serves gRPC and HTTP on both listeners, and closes them when it is done. It blocks until a
+// listener fails, or until Stop is called, in which case it returns nil. Call it only once.
 func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 	cfg := portmux.Config{OnlyGRPC: s.cfg.DisableHTTP, HandshakeTimeout: handshakeTimeout, IdleTimeout: httpIdleTimeout, Logger: s.logger}
 	if c := s.cfg.Security.Certificates; c != nil {
@@ -234,7 +234,7 @@ func (s *Server) Serve(grpcListener, httpListener net.Listener) error {
 	return nil
 }
 
-// begin starts the server's goroutines, unless Stop was first.
+// begin starts the server's goroutines. It returns false if Stop has already been called.
 func (s *Server) begin(work ...func()) bool {
 	s.starting.Lock()
 	defer s.starting.Unlock()
@@ -261,17 +261,19 @@ func listenHost(l net.Listener) string {
 	return ""
 }
 
-// Retire turns the node's health off for good, so that clients go to other nodes, while calls
-// are still served. Call it some time before leadership is handed over and Stop is called.
+// Retire permanently fails the node's health checks, so that clients move to other nodes. The node
+// still serves calls. Call it shortly before transferring leadership and calling Stop.
 func (s *Server) Retire() {
 	s.retired.Store(true)
 	s.health.Shutdown()
 }
 
-// Stop ends serving. It turns health off, ends watches, takes no new calls, asks clients to
-// close their streams of submissions, and waits for the calls under way. Those that are left
-// when ctx ends are cut, and the error is ctx's. Stop returns after the last goroutine has
-// ended. It may be called more than once, and before Serve.
+// Stop shuts the server down gracefully. It fails health checks, ends watches, rejects new calls,
+// asks clients to close their SubmitMany streams, and waits for the calls in flight. If ctx ends
+// first, it cancels the remaining calls and returns an error that wraps ctx's.
+//
+// Stop returns after the last goroutine has ended. It may be called more than once, and before
+// Serve.
 func (s *Server) Stop(ctx context.Context) error {
 	var err error
 	s.stopOnce.Do(func() {
@@ -282,7 +284,7 @@ func (s *Server) Stop(ctx context.Context) error {
 		s.starting.Unlock()
 		err = s.drain(ctx)
 		s.release()
-		s.httpCalls.Lock() // waits for the handlers of calls that were cut
+		s.httpCalls.Lock() // Wait for the handlers of cancelled calls.
 		s.leaderLink.close()
 		s.peers.close()
 		s.workers.Close()
@@ -292,19 +294,19 @@ func (s *Server) Stop(ctx context.Context) error {
 	return err
 }
 
-// Abort is Stop that cuts all calls at once.
+// Abort is like Stop, but cancels all calls immediately.
 func (s *Server) Abort() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	s.Stop(ctx)
 }
 
-// drain waits for the calls under way.
+// drain waits for the calls in flight, and cancels them when ctx ends.
 func (s *Server) drain(ctx context.Context) (err error) {
 	var shutdown sync.WaitGroup
 	shutdown.Go(func() {
 		if err = s.http.Shutdown(ctx); err != nil {
-			s.http.Close() // the error above says enough
+			s.http.Close() // Only the error from Shutdown is reported.
 		}
 	})
 	cut := context.AfterFunc(ctx, s.grpc.Stop)

@@ -43,7 +43,7 @@ func (c *serverCredentials) OverrideServerName(string) error { return nil }
 type certificateInfo struct {
 	credentials.TLSInfo
 	who certs.Identity
-	err error // why it names nobody
+	err error // why the certificate gives no identity
 }
 
 // readCertificate reads the certificate that the handshake has verified.

@@ -17,14 +17,14 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// snapshotChunk bounds a message of a snapshot.
+// snapshotChunk is the maximum number of snapshot bytes in one message.
 const snapshotChunk = 256 << 10
 
-// snapshots is decree.v1.Snapshots.
+// snapshots serves decree.v1.Snapshots.
 type snapshots struct {
 	decreev1.UnimplementedSnapshotsServer
 	*Server
-	writing chan struct{} // holds a token while a snapshot is written: one at a time
+	writing chan struct{} // a semaphore that allows one snapshot at a time
 }
 
 func newSnapshots(s *Server) *snapshots {
@@ -56,7 +56,7 @@ func (s *snapshots) save(ctx context.Context, req *decreev1.SaveRequest, send fu
 	}
 }
 
-// relay passes the leader's answer on.
+// relay streams the leader's snapshot to the client.
 func (s *snapshots) relay(ctx context.Context, leader cluster.Peer, req *decreev1.SaveRequest, send func(*decreev1.SaveResponse) error) error {
 	conn, err := s.leaderLink.connect(ctx, leader)
 	if err != nil {

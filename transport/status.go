@@ -23,35 +23,33 @@ import (
 	"github.com/decree-tx/decree/transport/internal/apijson"
 )
 
-// This file is the only one that knows both errors and gRPC codes.
+// This file is the only place that maps errors to gRPC codes.
 //
-// Outwards, refuse turns an error into a status whose ErrorInfo carries a stable
-// reason, in the domain "decree", with the txid in its metadata. Clients branch on
-// the reason; the code is for those who know nothing of decree:
+// refuse converts an error to a status. Its ErrorInfo has the domain "decree", a stable reason, and
+// the txid in the metadata. Clients should branch on the reason. The code is for generic clients:
 //
-//	INVALID_ARGUMENT     the request can never be right
+//	INVALID_ARGUMENT     the request is invalid in any state
 //	NOT_FOUND            it names something that does not exist
-//	ALREADY_EXISTS       it would make again, differently, what exists
-//	OUT_OF_RANGE         its txid lies before the horizon or too far ahead
-//	FAILED_PRECONDITION  the state is in its way; repeating it does not help
-//	RESOURCE_EXHAUSTED   a bound is reached; RetryInfo says when to repeat it
-//	UNAVAILABLE          certainly nothing was done; RetryInfo, as above
-//	DEADLINE_EXCEEDED    the time was over before the outcome was known
-//	ABORTED              a stream was cut, or another attempt holds the key; try again
-//	UNAUTHENTICATED      the node does not know who calls
-//	PERMISSION_DENIED    it does, and they may not
+//	ALREADY_EXISTS       it would recreate something with different content
+//	OUT_OF_RANGE         its txid is older than the horizon or too far in the future
+//	FAILED_PRECONDITION  the current state forbids it; a retry does not help
+//	RESOURCE_EXHAUSTED   a limit was reached; RetryInfo says when to retry
+//	UNAVAILABLE          it definitely had no effect; RetryInfo says when to retry
+//	DEADLINE_EXCEEDED    it timed out before the outcome was known
+//	ABORTED              a stream was interrupted, or another attempt holds the key; retry
+//	UNAUTHENTICATED      the caller could not be identified
+//	PERMISSION_DENIED    the caller may not make this request
 //
-// OUTCOME_UNKNOWN is DEADLINE_EXCEEDED and not UNAVAILABLE: the latter invites a
-// generic client to send the call again, which without a txid of its own would be
-// a second run.
+// OUTCOME_UNKNOWN uses DEADLINE_EXCEEDED because generic clients retry UNAVAILABLE, and a retry
+// without a txid would run the transaction again.
 //
 // KEY_REUSED describes the request that first used the key in the metadata first_txid and
 // first_outcome (committed, aborted or undecided), if the caller may see that request.
 //
 // READ_UNAVAILABLE and READ_REJECTED have the metadata participant, if one is the cause.
 //
-// Inwards, judge reads a status that another node sent, or an error of this one,
-// and says what it tells about the attempt.
+// In the other direction, judge takes a local error or another node's status, and determines
+// whether the attempt may have run.
 const errorDomain = "decree"
 
 // The reasons. transport/client has a sentinel for each.
@@ -107,8 +105,8 @@ const (
 	reasonInternal            = "INTERNAL"
 	reasonUnauthenticated     = "UNAUTHENTICATED"
 	reasonDenied              = "PERMISSION_DENIED"
-	reasonUnreachable         = "UNREACHABLE" // inside only: no connection, hence nothing sent
-	maxMessage                = 2048          // bytes of a message: errors of participants may be long
+	reasonUnreachable         = "UNREACHABLE" // internal: there was no connection, so nothing was sent
+	maxMessage                = 2048          // in bytes; errors from participants can be long
 	retryLeader               = 200 * time.Millisecond
 	metadataTxID, metadataHop = "txid", "decree-hops"
 	metadataParticipant       = "participant"
@@ -117,15 +115,14 @@ const (
 	metadataValues            = "values"
 )
 
-// refusal is one row of the mapping.
+// refusal maps an error to its code and reason.
 type refusal struct {
 	err    error
 	code   codes.Code
 	reason string
 }
 
-// refusals is read from the top, so that an error which wraps two of them gets
-// the one that says more.
+// refusals is searched in order, so an error that wraps two entries gets the more specific one.
 var refusals = [...]refusal{
 	{txn.ErrMalformedTxID, codes.InvalidArgument, reasonMalformedTxID},
 	{txn.ErrOtherGroup, codes.FailedPrecondition, reasonOtherGroup},
@@ -138,7 +135,7 @@ var refusals = [...]refusal{
 	{coordinator.ErrKeyInProgress, codes.Aborted, reasonKeyInProgress},
 	{txn.ErrKeysLost, codes.FailedPrecondition, reasonKeysLost},
 	{txn.ErrKeyOutcomeLost, codes.FailedPrecondition, reasonKeysLost},
-	{txn.ErrKeyHeld, codes.DeadlineExceeded, reasonOutcomeUnknown}, // no run of its own: the other's answer is not known yet
+	{txn.ErrKeyHeld, codes.DeadlineExceeded, reasonOutcomeUnknown}, // Another run holds the key, and its outcome is not known yet.
 	{txn.ErrEmpty, codes.InvalidArgument, reasonEmpty},
 	{txn.ErrTooManyBranches, codes.InvalidArgument, reasonTooManyBranches},
 	{txn.ErrDuplicateBranch, codes.AlreadyExists, reasonDuplicateBranch},
@@ -187,8 +184,8 @@ var refusals = [...]refusal{
 	{errUnreachable, codes.Unavailable, reasonUnreachable},
 	{coordinator.ErrOutcomeUnknown, codes.DeadlineExceeded, reasonOutcomeUnknown},
 	{cluster.ErrUnknown, codes.DeadlineExceeded, reasonOutcomeUnknown},
-	// A proposal that met a newer epoch: the transaction lives on under the new
-	// leader, so that nothing definite can be said of the call.
+	// The proposal was rejected by a newer epoch. The new leader continues the transaction, so the
+	// call's outcome is unknown.
 	{txn.ErrStaleEpoch, codes.DeadlineExceeded, reasonOutcomeUnknown},
 	{coordinator.ErrNotLeader, codes.Unavailable, reasonNotLeader},
 	{cluster.ErrNotLeader, codes.Unavailable, reasonNotLeader},
@@ -196,22 +193,20 @@ var refusals = [...]refusal{
 	{context.Canceled, codes.Canceled, reasonCanceled},
 }
 
-// Errors of this package's own.
 var (
 	errStopping = errors.New("this node is shutting down")
 	// errUnreachable is definite: nothing was sent to the leader.
 	errUnreachable = errors.New("the leader is unreachable")
 )
 
-// violation is one thing wrong with a request.
+// violation describes one invalid field of a request.
 type violation struct {
 	reason string
 	field  string // as in the .proto, such as branches[2].participant
 	text   string
 }
 
-// invalidError tells everything that is wrong with a request; the first violation
-// gives the reason.
+// invalidError lists all violations in a request. The first one determines the reason.
 type invalidError []violation
 
 func (e invalidError) Error() string {
@@ -222,8 +217,8 @@ func (e invalidError) Error() string {
 	return strings.Join(texts, "; ")
 }
 
-// refuse makes the status that a client gets for err. A status that another node
-// made passes unchanged, for that node knew more.
+// refuse converts err to the status that the client receives. A status from another node is
+// returned unchanged, because that node had the original error.
 func refuse(err error, txid string) error {
 	if err == nil {
 		return nil
@@ -237,7 +232,7 @@ func refuse(err error, txid string) error {
 	return detailed(code, reason, err, txid).Err()
 }
 
-// classify finds an error's row.
+// classify returns the code and reason for an error.
 func classify(err error) (codes.Code, string) {
 	var invalid invalidError
 	var busy *coordinator.BusyError
@@ -257,7 +252,7 @@ func classify(err error) (codes.Code, string) {
 			return r.code, r.reason
 		}
 	}
-	if st, ok := status.FromError(err); ok { // gRPC's own, on the way to the leader
+	if st, ok := status.FromError(err); ok { // gRPC failed while forwarding to the leader.
 		return st.Code(), reasonInternal
 	}
 	return codes.Internal, reasonInternal
@@ -308,7 +303,7 @@ func badRequest(invalid invalidError) *errdetails.BadRequest {
 	return out
 }
 
-// retryAfter is when repeating the call may help; 0 where it can't.
+// retryAfter returns how long to wait before a retry, or 0 if retrying does not help.
 func retryAfter(reason string, err error) time.Duration {
 	var busy *coordinator.BusyError
 	switch {
@@ -322,7 +317,7 @@ func retryAfter(reason string, err error) time.Duration {
 	return 0
 }
 
-// message is the text of an error, bounded and in UTF-8.
+// message returns an error's text, truncated and as valid UTF-8.
 func message(err error) string {
 	text := err.Error()
 	if st, ok := status.FromError(err); ok {
@@ -331,7 +326,7 @@ func message(err error) string {
 	return clean(text)
 }
 
-// clean bounds what people are told, and makes it UTF-8.
+// clean truncates text for a response and replaces invalid UTF-8.
 func clean(text string) string {
 	if len(text) > maxMessage {
 		text = text[:maxMessage] + "..."
@@ -349,7 +344,7 @@ func infoOf(st *status.Status) (*errdetails.ErrorInfo, bool) {
 	return nil, false
 }
 
-// reasonOf is the reason of an error of this node or of another one's status.
+// reasonOf returns the reason of a local error or of another node's status.
 func reasonOf(err error) string {
 	if st, ok := status.FromError(err); ok {
 		if info, ok := infoOf(st); ok {
@@ -360,21 +355,22 @@ func reasonOf(err error) string {
 	return reason
 }
 
-// fate is what an error tells about the attempt that it ended.
+// fate classifies a failed attempt by whether it may have taken effect.
 type fate uint8
 
 const (
-	answered   fate = iota // a definite answer, to be passed on
-	notRun                 // certainly nothing was done: another attempt may be
-	mayHaveRun             // neither is certain
+	answered   fate = iota // a definite error, which is returned to the client
+	notRun                 // the attempt had no effect and can be retried
+	mayHaveRun             // the outcome is unknown
 )
 
-// judge reads an attempt's error. A node that is busy also says how long to wait;
-// one that does not lead is asked again as soon as another may.
+// judge classifies an attempt's error and returns the minimum delay before a retry. Only a busy
+// node asks for a delay. After NOT_LEADER, the call is retried as soon as there may be a new
+// leader.
 func judge(err error) (fate, time.Duration) {
 	st, remote := status.FromError(err)
 	if remote {
-		if _, ours := infoOf(st); !ours { // it is gRPC's word, or a proxy's
+		if _, ours := infoOf(st); !ours { // The status comes from gRPC or a proxy.
 			if unread.NoMethod(st) {
 				return answered, 0
 			}
@@ -387,13 +383,13 @@ func judge(err error) (fate, time.Duration) {
 	case reasonNotLeader, reasonUnreachable:
 		return notRun, 0
 	case reasonOutcomeUnknown, reasonShuttingDown, reasonCanceled, reasonInternal:
-		return mayHaveRun, 0 // an error that nobody understands is not a definite one
+		return mayHaveRun, 0 // An unrecognized error proves nothing.
 	default:
 		return answered, 0
 	}
 }
 
-// delayOf is the RetryInfo of a status, or what would become it.
+// delayOf returns the retry delay in a status's RetryInfo or in a local BusyError.
 func delayOf(st *status.Status, err error) time.Duration {
 	for _, d := range st.Details() {
 		if r, ok := d.(*errdetails.RetryInfo); ok {

@@ -20,20 +20,21 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// This file is the server's end of SubmitMany. Three kinds of goroutines serve a
-// stream: its handler receives submissions and starts those that this node can carry out
-// itself, the worker pool runs the others as leaderCalls, and one goroutine sends answers.
-// What is answered while a frame is sent makes up the next frame, so that frames grow with
-// the load, and a single answer leaves at once.
+// This file implements the server side of SubmitMany. Three kinds of goroutine serve a stream:
+//   - The handler receives submissions and starts those that the local coordinator can run.
+//   - The worker pool runs the others as leaderCalls.
+//   - One sender writes the responses.
+//
+// Responses that become ready while a frame is being sent form the next frame. Batches therefore
+// grow with the load, and a lone response is sent immediately.
 
 const (
-	// maxAnswersPerFrame keeps a frame of answers, of some KiB each at the most,
-	// below the 4 MiB that a gRPC client takes by default.
+	// maxAnswersPerFrame keeps a frame below the default limit of 4 MiB in gRPC clients. Each
+	// answer takes at most a few KiB.
 	maxAnswersPerFrame = 512
-	// maxSpare bounds the streamCalls that a stream keeps to use again, of half a KiB
-	// each.
+	// maxSpare limits the streamCalls that a stream keeps for reuse. Each takes about half a KiB.
 	maxSpare = 1024
-	// maxIdleWorkers is as many goroutines as one busy stream needs.
+	// maxIdleWorkers is enough goroutines for one busy stream.
 	maxIdleWorkers = 1024
 )
 
@@ -43,18 +44,18 @@ type submitStream struct {
 	server    *transactions
 	stream    grpc.BidiStreamingServer[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
 	hops      int
-	openedBy  *admission // who opened it; nil where the API is not secured
+	openedBy  *admission // nil if the API is not secured
 	deadlines *async.Deadlines
 	sender    sync.WaitGroup
 
-	ready chan struct{} // holds a token while there are answers to be sent
-	room  chan struct{} // holds a token once some have been
-	done  chan struct{} // closed when there will be no more
+	ready chan struct{} // signalled when there are answers to send
+	room  chan struct{} // signalled after answers have been sent
+	done  chan struct{} // closed after the last answer has been sent
 
 	mu       sync.Mutex
-	open     int           // received, and their answers not yet sent; guarded by mu
-	answered []*streamCall // and not yet sent; guarded by mu
-	spare    []*streamCall // to be used again; guarded by mu
+	open     int           // guarded by mu: submissions whose answers have not been sent
+	answered []*streamCall // guarded by mu: answers waiting to be sent
+	spare    []*streamCall // guarded by mu: kept for reuse
 
 	unanswered map[uint64]*streamCall // by sequence; guarded by mu
 }
@@ -75,7 +76,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 	}
 	m.sender.Go(m.send)
 	err := m.receive()
-	m.awaitRoom(1) // until all are answered: a broken stream has ended their contexts
+	m.awaitRoom(1) // Wait for all answers. A broken stream cancels the submissions' contexts.
 	close(m.done)
 	m.sender.Wait()
 	m.deadlines.Close()
@@ -137,7 +138,7 @@ func (m *submitStream) awaitRoom(limit int) {
 	}
 }
 
-// newCall makes the call of a submission that was received.
+// newCall registers a received submission, reusing a streamCall if possible.
 func (m *submitStream) newCall(one *decreev1.Submission) *streamCall {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -157,12 +158,12 @@ func (m *submitStream) newCall(one *decreev1.Submission) *streamCall {
 type streamCall struct {
 	stream     *submitStream        // set once
 	submit     *submitCall          // set once
-	submission *decreev1.Submission // nil once it is begun
-	victim     *decreev1.Result     // of a first run that start began and a deadlock aborted
-	begun      bool                 // the request was checked, and is valid
+	submission *decreev1.Submission // nil after begin
+	victim     *decreev1.Result     // the result of start's run, if a deadlock aborted it
+	begun      bool                 // begin has validated the request
 	deadline   *async.Deadline
 	answer     decreev1.SubmissionAnswer
-	caller     certs.Identity // nobody where the API is not secured
+	caller     certs.Identity // zero if the API is not secured
 	pass       access.Pass
 
 	// These let the client cancel the submission.
@@ -183,7 +184,7 @@ func (c *streamCall) reset() {
 func (c *streamCall) begin() error {
 	req := c.submission.GetRequest()
 	if req == nil {
-		req = &decreev1.SubmitRequest{} // as gRPC has it of an empty message
+		req = &decreev1.SubmitRequest{} // Treat a missing request as an empty one.
 	}
 	if err := c.admit(); err != nil {
 		return refuse(err, req.GetTxid())
@@ -196,7 +197,7 @@ func (c *streamCall) begin() error {
 	return nil
 }
 
-// admit checks and counts the caller, where the API is secured.
+// admit authorizes and rate-limits the caller, if the API is secured.
 func (c *streamCall) admit() (err error) {
 	from, g := c.stream.openedBy, c.stream.server.guard
 	if from == nil {
@@ -211,9 +212,9 @@ func (c *streamCall) admit() (err error) {
 	return g.checkGrant(c.caller, c.submission.GetRequest())
 }
 
-// start has this node's coordinator carry out the submission, if it leads. No goroutine
-// waits for the result: where a participant does not answer, thousands of clients may.
-// It is false where the worker pool must run the call.
+// start passes the submission to the local coordinator if this node is the leader. No goroutine
+// waits for the result, because thousands of submissions can queue behind an unresponsive
+// participant. start returns false if the worker pool must run the call instead.
 func (c *streamCall) start() bool {
 	server := c.stream.server.Server
 	if c.stream.hops > maxHops || !server.cfg.Coordinator.Leads() {
@@ -224,12 +225,12 @@ func (c *streamCall) start() bool {
 		return true
 	}
 	if server.checkOwners(c.submit.submission.Owner) != nil {
-		return false // Run answers why
+		return false // Run reports the error.
 	}
 	if server.enter() != nil {
-		return false // Run answers why
+		return false // Run reports the error.
 	}
-	c.submit.request = nil // a submission may wait for long
+	c.submit.request = nil // Free the request, because the wait can be long.
 	started := &startedCall{streamCall: c, deadline: c.deadline}
 	c.started = started
 	c.deadline.Add(started)
@@ -238,7 +239,7 @@ func (c *streamCall) start() bool {
 		server.leave()
 		return false
 	}
-	if cause := context.Cause(started.deadline); cause != nil { // it may have passed before the start
+	if cause := context.Cause(started.deadline); cause != nil { // The deadline may have passed before SubmitAsync.
 		started.Expire(cause)
 	}
 	return true
@@ -257,9 +258,8 @@ func (c *startedCall) Expire(cause error) {
 	c.stream.server.cfg.Coordinator.StopWaiting(&c.Waiter, cause)
 }
 
-// Answered implements coordinator.Listener. After an error the worker pool goes on with the
-// call, which keeps its place among the node's calls: it may have run, so that the answer
-// must not be that the node is busy.
+// Answered implements coordinator.Listener. After an error, the worker pool continues the call. The
+// call keeps its slot in Server.calls, because it may have run and so must not be rejected as BUSY.
 func (c *startedCall) Answered(r coordinator.Result, err error) {
 	server := c.stream.server.Server
 	c.deadline.Remove(c)
@@ -278,7 +278,7 @@ func (c *startedCall) Answered(r coordinator.Result, err error) {
 	c.finish(result, nil)
 }
 
-// Run carries out the call, on a goroutine of the worker pool.
+// Run executes the call on a goroutine of the worker pool.
 func (c *streamCall) Run() {
 	if !c.begun {
 		if err := c.begin(); err != nil {
@@ -314,7 +314,7 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 		c.answer.Error = errorMessage(err)
 	} else {
 		switch {
-		case c.submit.submission.Key != "": // the leader has named it
+		case c.submit.submission.Key != "": // The leader chose the txid.
 		case !c.submit.madeTxID():
 			result.Txid = "" // the client knows it
 		default: // this node made the txid, so only its own retry can have repeated the request
@@ -325,7 +325,8 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 	c.stream.queueAnswer(c)
 }
 
-// findDeadline is withBudget for a submission, whose client's time left came with it.
+// findDeadline is the equivalent of withBudget for a streamed submission, which carries its
+// client's remaining time.
 func (c *streamCall) findDeadline(budget time.Duration) *async.Deadline {
 	if us := c.submission.GetPatienceUs(); us > 0 {
 		patience := time.Duration(min(us, uint64(maxPatience/time.Microsecond))) * time.Microsecond
@@ -334,10 +335,10 @@ func (c *streamCall) findDeadline(budget time.Duration) *async.Deadline {
 	return c.stream.deadlines.AtMost(budget)
 }
 
-// maxPatience bounds the time that a client may give a submission: no call is that long.
+// maxPatience caps the remaining time that a client can send. It is longer than any call.
 const maxPatience = 365 * 24 * time.Hour
 
-// errorMessage is the status of a call as a message.
+// errorMessage converts a status error to its form on the stream.
 func errorMessage(err error) *decreev1.Error {
 	st := status.Convert(err).Proto()
 	return &decreev1.Error{Code: st.GetCode(), Message: st.GetMessage(), Details: st.GetDetails()}
@@ -357,7 +358,7 @@ func (m *submitStream) queueAnswer(c *streamCall) {
 	}
 }
 
-// send sends answers until there will be no more.
+// send writes answers to the stream until done is closed.
 func (m *submitStream) send() {
 	stopping := m.server.stopping.Done()
 	var frame decreev1.SubmitManyResponse
@@ -372,7 +373,7 @@ func (m *submitStream) send() {
 		case <-m.done:
 			return
 		}
-		runtime.Gosched() // answers that are about to come may join the frame
+		runtime.Gosched() // Let answers that are almost ready join this frame.
 		m.mu.Lock()
 		answered, m.answered = m.answered, answered[:0]
 		m.mu.Unlock()
@@ -385,8 +386,8 @@ func (m *submitStream) send() {
 	}
 }
 
-// sendFrame sends some answers and makes room for as many submissions, also where the
-// stream is broken and the answers are lost.
+// sendFrame sends a batch of answers and frees their slots in the window, even if the stream is
+// broken and the answers are lost.
 func (m *submitStream) sendFrame(frame *decreev1.SubmitManyResponse, answered []*streamCall) {
 	frame.Answers = frame.GetAnswers()[:0]
 	for _, c := range answered {

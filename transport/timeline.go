@@ -10,14 +10,14 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// timelines is decree.v1.Timelines.
+// timelines serves decree.v1.Timelines.
 type timelines struct {
 	decreev1.UnimplementedTimelinesServer
 	*Server
 }
 
-// GetTimeline implements the RPC. A node that does not lead adds to the leader's answer what
-// it recorded while it led.
+// GetTimeline implements the RPC. A follower extends the leader's response with anything that it
+// recorded as an earlier leader.
 func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRequest) (*decreev1.GetTimelineResponse, error) {
 	id, err := txidOf(req.GetTxid())
 	if err != nil {
@@ -43,7 +43,7 @@ func (s *timelines) GetTimeline(ctx context.Context, req *decreev1.GetTimelineRe
 	}, nil
 }
 
-// recordings returns this node's own.
+// recordings returns the timelines that this node recorded for a transaction.
 func (s *timelines) recordings(id txn.TxID) (all []*decreev1.Recording) {
 	for _, tl := range s.cfg.Coordinator.Timelines(id) {
 		all = append(all, recordingMessage(s.observer.self, tl))

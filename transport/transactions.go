@@ -17,14 +17,14 @@ import (
 	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
-// transactions is decree.v1.Transactions.
+// transactions serves decree.v1.Transactions.
 type transactions struct {
 	decreev1.UnimplementedTransactionsServer
 	*Server
 }
 
-// Submit implements the RPC. The leader's coordinator carries it out: callLeader gets it
-// there, and submitCall.local calls Coordinator.Submit.
+// Submit implements the RPC. runLeaderCall routes the request to the leader, where submitCall.local
+// calls Coordinator.Submit.
 func (s *transactions) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*decreev1.SubmitResponse, error) {
 	if req.GetTraceparent() == "" { // A stream, which may forward the request, has no metadata for each one.
 		req.Traceparent, req.Tracestate = incomingTrace(ctx).Headers()
@@ -50,12 +50,12 @@ func (s *transactions) Submit(ctx context.Context, req *decreev1.SubmitRequest) 
 	return &decreev1.SubmitResponse{Result: r}, nil
 }
 
-// submitCall is one submission, whether it came as a call or by a stream. It may be used
-// again once nobody reads its result any more.
+// submitCall is one submission, from a unary call or a stream. It can be reused once its result is
+// no longer referenced.
 type submitCall struct {
 	server     *transactions // set once
 	call       leaderCall[*decreev1.Result]
-	request    *decreev1.SubmitRequest // nil while it waits for long: submission says the same
+	request    *decreev1.SubmitRequest // dropped during a long wait, and rebuilt from submission
 	submission coordinator.Submission
 	result     *decreev1.Result // nil until there is one
 	madeAt     time.Time        // when this node made the first txid; zero if the client gave a txid or key
@@ -67,8 +67,8 @@ func newSubmitCall(s *transactions) *submitCall {
 	return c
 }
 
-// begin checks a request. One without a txid is given one; where it has a key, the leader
-// gives it.
+// begin validates a request, and generates a txid if it has neither a txid nor a key. For a request
+// with a key, the leader chooses the txid.
 func (c *submitCall) begin(req *decreev1.SubmitRequest, by coordinator.Caller) error {
 	if req.GetKey() != "" && req.GetTxid() == noTxID {
 		req.Txid = ""
@@ -123,7 +123,7 @@ func (c *submitCall) rerun(ctx context.Context, hops int, victim *decreev1.Resul
 	}.Rerun(ctx, victim)
 }
 
-// local has this node's coordinator carry it out.
+// local runs the submission on this node's coordinator.
 func (c *submitCall) local(ctx context.Context) (*decreev1.Result, error) {
 	if err := c.server.checkOwners(c.submission.Owner); err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func (c *submitCall) local(ctx context.Context) (*decreev1.Result, error) {
 	return c.answer(r), nil
 }
 
-// remote sends it to the leader.
+// remote forwards the submission to the leader.
 func (c *submitCall) remote(ctx context.Context, conn *grpc.ClientConn) (*decreev1.Result, error) {
 	if c.request == nil {
 		c.request = c.rebuildRequest()
@@ -164,8 +164,8 @@ func (c *submitCall) rebuildRequest() *decreev1.SubmitRequest {
 	return req
 }
 
-// fromState answers from this node's state, if the transaction there is this one and not
-// another under the same txid.
+// fromState returns the result from this node's applied state, unless the txid belongs to a
+// transaction with a different owner or content.
 func (c *submitCall) fromState() (*decreev1.Result, bool) {
 	if c.submission.Key != "" {
 		return c.lastRun()
@@ -179,8 +179,8 @@ func (c *submitCall) fromState() (*decreev1.Result, bool) {
 	return c.replay(r), true
 }
 
-// lastRun answers from this node's state what was submitted with a key, unless another run may
-// follow.
+// lastRun returns the result of a keyed submission from this node's applied state, unless another
+// run may follow.
 func (c *submitCall) lastRun() (*decreev1.Result, bool) {
 	t, ok := c.server.cfg.Machine.LastRun(c.submission.Owner, c.submission.Key)
 	if !ok || !t.State.Decided() || c.server.cfg.Machine.Cluster().MayHaveLostRun(t) ||
@@ -190,13 +190,14 @@ func (c *submitCall) lastRun() (*decreev1.Result, bool) {
 	return c.replay(coordinator.ResultOf(t)), true
 }
 
-// replay is answer for a result that was read from this node's state.
+// replay is like answer, but marks the result as replayed.
 func (c *submitCall) replay(r coordinator.Result) *decreev1.Result {
 	r.Replayed = true
 	return c.answer(r)
 }
 
-// answer is the result without its txid where the request has it.
+// answer converts r to a message. It sets the txid only for a keyed submission, because other
+// requests already have it.
 func (c *submitCall) answer(r coordinator.Result) *decreev1.Result {
 	if c.result == nil {
 		c.result = &decreev1.Result{}
@@ -222,8 +223,8 @@ func (s *Server) parseSubmission(req *decreev1.SubmitRequest) (coordinator.Submi
 	return sub, bad.err()
 }
 
-// applied is the outcome of a transaction that is decided in this node's state,
-// and hence final, if it is there for the caller.
+// applied returns a transaction's result if it is decided in this node's state and the caller may
+// see it. Such a decision is final.
 func (s *Server) applied(ctx context.Context, id txn.TxID) (coordinator.Result, bool) {
 	t, ok := s.visible(ctx, id)
 	if !ok || !t.State.Decided() {
@@ -269,8 +270,8 @@ func (s *transactions) Inquire(ctx context.Context, req *decreev1.InquireRequest
 	return response, err
 }
 
-// Get implements the RPC. What is decided in this node's state is final; of
-// anything else the leader knows more.
+// Get implements the RPC. A transaction that is decided in this node's state is returned directly,
+// because the decision is final. For any other, a follower asks the leader first.
 func (s *transactions) Get(ctx context.Context, req *decreev1.GetRequest) (*decreev1.GetResponse, error) {
 	id, err := txidOf(req.GetTxid())
 	if err != nil {
@@ -307,7 +308,8 @@ func (s *Server) addOwner(m *decreev1.Transaction) bool {
 	return known
 }
 
-// missing tells a txid that never was from one that may have been forgotten.
+// missing returns the error for an unknown txid. It distinguishes one that never ran from one that
+// may have been forgotten.
 func (s *Server) missing(id txn.TxID) error {
 	if err := s.cfg.Machine.Cluster().CheckID(id); err != nil {
 		return err
@@ -315,15 +317,15 @@ func (s *Server) missing(id txn.TxID) error {
 	return txn.ErrUnknown
 }
 
-// Bounds of a page, as transactions.proto tells them.
+// Page sizes, as documented in transactions.proto.
 const (
 	defaultPage = 100
 	maxPage     = 1000
 )
 
-// List implements the RPC, from this node's state. For a key it asks the leader: who was
-// told of a commit a moment ago must not hear that nothing was submitted. A leader that may
-// know no keys is not asked, as it would list everything.
+// List implements the RPC from this node's state. A lookup by key goes to the leader, so that a
+// client that has just seen a commit does not get an empty list. That is skipped if the leader may
+// predate keys, because it would ignore the filter and list everything.
 func (s *transactions) List(ctx context.Context, req *decreev1.ListRequest) (*decreev1.ListResponse, error) {
 	var bad invalidError
 	q := fsm.Query{

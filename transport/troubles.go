@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// troublesRead bounds the transactions that are read each time for what is wrong.
+	// troublesRead limits the transactions that each search for problems reads.
 	troublesRead = 500
-	// troublesTold are more than somebody reads.
+	// troublesTold limits the problems in one update. An operator would not read more.
 	troublesTold = 20
 )
 
@@ -104,8 +104,8 @@ func (s *live) damages() []troubles.Trouble {
 	return troubles.Damages(damaged, more)
 }
 
-// participantTroubles are those of participants that take no delivery, or have not answered the
-// last transaction, of locks, and of transactions that are stuck for another reason.
+// participantTroubles reports participants that are down or did not answer their last transaction,
+// held locks, and transactions that are stuck for other reasons.
 func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found []troubles.Trouble) {
 	told := map[string]bool{}
 	away := func(name, failure string, since time.Time) {
@@ -148,12 +148,12 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		}
 	}
 	if len(loads) == 0 {
-		return found // without a leader nothing is delivered, through no participant's fault
+		return found // Without a leader nothing is delivered, and no participant is at fault.
 	}
 	return append(found, troubles.Stuck(s.latest(txn.Committing, txn.Aborting), func(name string) bool { return told[name] }, now)...)
 }
 
-// latest are the youngest transactions in some states.
+// latest returns the newest transactions in the given states.
 func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
 	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: troublesRead})
 	return func(yield func(*decreev1.Transaction) bool) {
@@ -165,7 +165,7 @@ func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
 	}
 }
 
-// known is a transaction that this node knows; nil where it does not.
+// known returns a transaction from this node's state, or nil.
 func (s *live) known(txid string) *decreev1.Transaction {
 	id, err := txn.ParseTxID(txid)
 	t, known := s.cfg.Machine.Transaction(id)

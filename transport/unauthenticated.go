@@ -9,17 +9,16 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// This file bounds the memory that callers without rights can make this node hold. gRPC
-// receives a call's message, of up to MaxRequestBytes, before it asks an interceptor. So
-// the caller is checked earlier, once the headers have come, and refused before it sends
-// the message. Of the calls that need no identity, which are those of health, only a few
-// may be sending their message at a time.
+// This file limits the memory that unauthorized callers can consume. gRPC buffers a request of up
+// to MaxRequestBytes before it runs the interceptors, so the caller is checked earlier, as soon as
+// the headers arrive. Health checks need no identity, so only a few of them may be receiving their
+// request at a time.
 
-// maxUnauthenticated bounds the unauthenticated calls whose message is being received. A
-// health probe's message is empty and comes with the headers, so it is never in the way.
+// maxUnauthenticated limits the unauthenticated calls whose request is still arriving. Ordinary
+// health probes are unaffected, because their empty request arrives with the headers.
 const maxUnauthenticated = 64
 
-// admitHeaders checks the caller as soon as a call's headers have come.
+// admitHeaders checks the caller as soon as a call's headers arrive.
 func (g *guard) admitHeaders(ctx context.Context, info *tap.Info) (context.Context, error) {
 	row := rights[info.FullMethodName]
 	if row.open() || len(row) == 0 { // gRPC itself answers a method that does not exist
@@ -32,9 +31,8 @@ func (g *guard) admitHeaders(ctx context.Context, info *tap.Info) (context.Conte
 	return ctx, refuse(err, "")
 }
 
-// unauthenticatedCalls are the latest calls without an identity. A new one cancels the
-// oldest if that is still sending its message, so that a caller who stalls keeps nobody
-// out.
+// unauthenticatedCalls is a ring of the latest calls without an identity. A new call cancels the
+// oldest if its request is still arriving, so stalled callers cannot lock others out.
 type unauthenticatedCalls struct {
 	mu   sync.Mutex
 	all  [maxUnauthenticated]*unauthenticatedCall // guarded by mu
@@ -42,7 +40,7 @@ type unauthenticatedCalls struct {
 }
 
 type unauthenticatedCall struct {
-	arrived atomic.Bool // the whole message
+	arrived atomic.Bool // the whole request has been received
 	cancel  context.CancelFunc
 }
 
@@ -63,14 +61,14 @@ func (u *unauthenticatedCalls) add(ctx context.Context) context.Context {
 	return context.WithValue(ctx, unauthenticatedKey{}, call)
 }
 
-// messageArrived notes that a call's message has come. From then on no other cancels it.
+// messageArrived records that a call's request has arrived, so that newer calls do not cancel it.
 func messageArrived(ctx context.Context) {
 	if call, ok := ctx.Value(unauthenticatedKey{}).(*unauthenticatedCall); ok {
 		call.arrived.Store(true)
 	}
 }
 
-// firstMessageStream notes when the first message of a stream has come.
+// firstMessageStream calls messageArrived when a stream receives a message.
 type firstMessageStream struct{ grpc.ServerStream }
 
 func (s firstMessageStream) RecvMsg(m any) error {

@@ -13,9 +13,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// unresolved is decree.v1.Unresolved: what only an operator may decide. Its calls are
-// repeated where their outcome is not known, for a decision that comes twice is answered
-// with the first.
+// unresolved serves decree.v1.Unresolved, for transactions that only an operator can decide. Its
+// calls are retried after an unknown outcome, because a repeated decision returns the first one.
 type unresolved struct {
 	decreev1.UnimplementedUnresolvedServer
 	*Server
@@ -86,7 +85,7 @@ func (s *unresolved) Decide(ctx context.Context, req *decreev1.DecideRequest) (*
 	})
 }
 
-// auditedDecisions makes an operator's decisions, each with its record.
+// auditedDecisions builds one audited Arbitrate command for each txid.
 func auditedDecisions(by fsm.Operator, ids []txn.TxID, d txn.Decision) []txn.Command {
 	commands := make([]txn.Command, len(ids))
 	for i, id := range ids {

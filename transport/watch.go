@@ -22,8 +22,8 @@ func confirmSubscription(ctx context.Context) {
 	_ = grpc.SendHeader(ctx, metadata.Pairs(metadataSubscribed, "true")) // If the client is gone, ctx ends too.
 }
 
-// Watch implements the RPC, from what this node applies. It waits for the first state of a
-// transaction that is not known yet.
+// Watch implements the RPC from this node's applied state. If the txid is unknown, it waits for the
+// transaction to appear.
 func (s *transactions) Watch(req *decreev1.WatchRequest, stream grpc.ServerStreamingServer[decreev1.WatchResponse]) error {
 	var one *txn.TxID
 	if req.GetTxid() != "" {
@@ -48,9 +48,9 @@ func (s *transactions) Watch(req *decreev1.WatchRequest, stream grpc.ServerStrea
 	return refuse(err, req.GetTxid())
 }
 
-// follow sends the changes of one transaction, from its present state to its end,
-// or those of all without an end. It watches first and reads the present state
-// then, so that nothing is missed, and leaves out what came between the two.
+// follow sends one transaction's current state and its changes until it finishes. If one is nil, it
+// sends the changes of all transactions indefinitely. It subscribes before it reads the current
+// state, so that no change is missed, and skips the events that this state already includes.
 func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn.Transaction) error) error {
 	caller := coordinator.CallerOf(ctx)
 	w := s.cfg.Machine.Watch(one)
@@ -84,9 +84,9 @@ func (s *transactions) follow(ctx context.Context, one *txn.TxID, send func(*txn
 	return nil
 }
 
-// later reports whether t is a state of the transaction after last. Branches are
-// only added, states only advance and receipts only arrive; an abort that takes
-// over branches goes back from Aborted to Aborting, and adds them.
+// later reports whether t is a newer version of the transaction than last. Branches and receipts
+// are never removed, and the state only advances. The exception is an abort that adopts branches:
+// it returns from Aborted to Aborting, so the branches are compared first.
 func later(t, last *txn.Transaction) bool {
 	if len(t.Branches) != len(last.Branches) {
 		return len(t.Branches) > len(last.Branches)

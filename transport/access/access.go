@@ -1,20 +1,20 @@
-// Package access reads a node's access file, which holds the tokens by which callers are known
-// and the limits of what each may ask for. It is read again while it is used.
+// Package access loads a node's access file, which holds callers' tokens and limits. The file is
+// reloaded while the node runs.
 //
-// Each line is for one identity; # begins a comment:
+// Each line configures one identity, and # starts a comment:
 //
 //	operator/ada  token=sha256:9f86d081...
 //	client/web    token=sha256:2c26b46b... rate=500 burst=1000 in-flight=200
-//	client/batch  rate=50                   # known by its certificate
+//	client/batch  rate=50                   # identified by its certificate
 //	client/web    participants=orders,stock:catalogue
 //	client/*      participants=             # other clients may use no participant
 //
-// The file holds a token's SHA-256. That is enough, because a token is 32 random bytes
-// ([NewToken]) and not a password: nobody can try them all, and a slow hash would only make
-// each call slow. While a token is replaced, an identity has two lines, each with a token.
+// The file stores the SHA-256 of each token. A token is 32 random bytes ([NewToken]) and cannot be
+// found by brute force, so a password hash would only slow down every call. To rotate a token, give
+// the identity two lines, each with one token.
 //
-// Limits hold for an identity at each node that it calls. The node's defaults hold for an
-// identity without limits of its own.
+// Each node enforces the limits separately. An identity without its own limits gets the node's
+// defaults.
 package access
 
 import (
@@ -41,9 +41,9 @@ import (
 const (
 	// rereadEvery is how often the file is read again.
 	rereadEvery = 2 * time.Second
-	// maxFile bounds it in bytes: some tens of thousands of lines.
+	// maxFile limits the file's size in bytes. It allows tens of thousands of lines.
 	maxFile = 4 << 20
-	// tokenBytes is how many random bytes a token has: as many as its hash.
+	// tokenBytes is the number of random bytes in a token, which matches the size of its hash.
 	tokenBytes = sha256.Size
 	// tokenPrefix makes tokens recognizable to people and to programs that search for
 	// leaked secrets.
@@ -51,17 +51,17 @@ const (
 	hashPrefix  = "sha256:"
 )
 
-// Limits bound what an identity may ask of one node. Zero means no bound.
+// Limits restricts an identity's calls to one node. Zero means unlimited.
 type Limits struct {
-	Rate     float64 // calls a second, a submission of a stream counting as one
-	Burst    int     // calls at once after a pause; 0 means a second's
-	InFlight int     // calls under way
+	Rate     float64 // calls per second; each submission on a stream counts as one
+	Burst    int     // the size of the token bucket; 0 means one second at Rate
+	InFlight int     // concurrent calls
 }
 
-// hash is that of a token.
+// hash is the SHA-256 of a token.
 type hash [sha256.Size]byte
 
-// table is what the file held at one time. It does not change.
+// table is one parsed version of the file. It is immutable.
 type table struct {
 	tokens map[hash]certs.Identity
 	limits map[certs.Identity]Limits
@@ -75,8 +75,7 @@ type File struct {
 	log  hclog.Logger
 
 	table atomic.Pointer[table]
-	// reads counts the changes of the content, so that a caller knows whether an earlier
-	// answer still holds.
+	// reads counts the versions loaded, so that callers can detect when a cached result is stale.
 	reads atomic.Uint64
 	stale atomic.Bool
 
@@ -94,8 +93,8 @@ func Open(path string, log hclog.Logger) (*File, error) {
 	return f, f.Reload()
 }
 
-// Reload reads the file now. After an error, which names every bad line, what was read
-// before stays in use.
+// Reload reads the file immediately. On failure, the previous version stays in use and the error
+// lists every invalid line.
 func (f *File) Reload() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -126,7 +125,7 @@ func (f *File) Reload() error {
 	return nil
 }
 
-// report logs a failure once, and its end.
+// report logs each new failure once, and logs the recovery.
 func (f *File) report(err error) {
 	text := ""
 	if err != nil {
@@ -169,7 +168,7 @@ func (f *File) Identify(token string) (certs.Identity, bool) {
 	return who, ok
 }
 
-// Limits returns an identity's own limits; false where it has none.
+// Limits returns an identity's own limits, or false if it has none.
 func (f *File) Limits(who certs.Identity) (Limits, bool) {
 	if f == nil {
 		return Limits{}, false
@@ -186,7 +185,7 @@ func (f *File) Reads() uint64 {
 	return f.reads.Load()
 }
 
-// NewToken makes a token, and its line for the access file, without a line end.
+// NewToken generates a token and its line for the access file, without a trailing newline.
 func NewToken(who certs.Identity) (token, line string) {
 	secret := make([]byte, tokenBytes)
 	rand.Read(secret)
@@ -195,8 +194,8 @@ func NewToken(who certs.Identity) (token, line string) {
 	return token, who.String() + " token=" + hashPrefix + hex.EncodeToString(sum[:])
 }
 
-// parse reads all lines, and reports everything that is wrong. It quotes no values, in case
-// somebody wrote a token in place of its hash.
+// parse parses the file and reports every invalid line. The errors quote no values, in case a line
+// has a token instead of its hash.
 func parse(raw []byte) (*table, error) {
 	t := &table{tokens: map[hash]certs.Identity{}, limits: map[certs.Identity]Limits{}, grants: map[certs.Identity]Grant{}}
 	var problems []error

@@ -8,29 +8,29 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// inFlightDelay is when a caller with too many calls under way may try again: by then one of
-// them will have been answered.
+// inFlightDelay is the retry delay for a caller with too many concurrent calls. One of them has
+// normally finished by then.
 const inFlightDelay = 100 * time.Millisecond
 
-// Limiter counts what each identity asks of this node, and holds it to its limits.
+// Limiter enforces each identity's limits on this node.
 type Limiter struct {
 	file     *File  // set once; may be nil
-	defaults Limits // set once; of identities without limits of their own
+	defaults Limits // set once; for identities without their own limits
 
 	mu     sync.RWMutex
-	meters map[certs.Identity]*meter // guarded by mu; as many as identities have called
+	meters map[certs.Identity]*meter // guarded by mu; one for each limited identity that has called
 }
 
-// NewLimiter makes a Limiter.
+// NewLimiter returns a Limiter that applies defaults to identities without limits in file.
 func NewLimiter(file *File, defaults Limits) *Limiter {
 	return &Limiter{file: file, defaults: defaults, meters: make(map[certs.Identity]*meter)}
 }
 
-// Pass stands for one admitted call. Call Leave when the call has ended. The zero Pass is that of
-// a call that is not counted.
+// Pass represents an admitted call. Call Leave when the call ends. A call that is not counted has
+// the zero Pass.
 type Pass struct{ m *meter }
 
-// LimitError refuses a call past a limit.
+// LimitError reports that a call exceeds a limit.
 type LimitError struct {
 	What       string
 	RetryAfter time.Duration
@@ -85,7 +85,7 @@ type meter struct {
 	mu       sync.Mutex
 	inFlight int       // guarded by mu
 	taken    float64   // tokens missing from the bucket; guarded by mu
-	at       time.Time // when that was so; guarded by mu
+	at       time.Time // when taken was updated; guarded by mu
 }
 
 func (m *meter) enter(who certs.Identity, l Limits, now time.Time) error {

@@ -1,20 +1,20 @@
-// Package certs handles the certificates by which a cluster's nodes, clients and participants
-// know each other: the identity in a certificate, the TLS settings of each kind of connection,
-// and the making of certificates for a first cluster.
+// Package certs manages the certificates that identify a cluster's nodes, clients and participants.
+// It reads identities from certificates, builds the TLS configuration for each kind of connection,
+// and issues certificates for a new cluster.
 //
-// TLS is 1.3 and nothing below. Certificates, keys and authorities lie in files, and are
-// read again while they are used ([Source]), so that they are replaced without a restart.
-// The contents are compared every two seconds: notifications miss changes where files are
-// links that move, as on Kubernetes. An open connection keeps what was verified at its start.
+// TLS 1.3 is required. A [Source] reloads certificates, keys and CAs from their files, so they can
+// be rotated without a restart. It compares the contents every two seconds, because file
+// notifications miss changes that are made by swapping symbolic links, as on Kubernetes. An open
+// connection keeps the identity that its handshake verified.
 //
-// A certificate names its holder by one URI:
+// A certificate identifies its holder with one URI:
 //
 //	decree:///<role>/<name>    such as decree:///client/web or decree:///node/n1
 //
-// Roles are not taken from the common name or the organisation, which other uses of a
-// certificate have a meaning for. Nodes verify each other's role and not the address that
-// was dialled ([Source.Peer]), and sessions are never resumed, because a ticket would outlive
-// the proof of an identity.
+// The role is not taken from the common name or the organization, because other users of the
+// certificate give those fields their own meaning. Nodes verify each other's role instead of the
+// host name ([Source.Peer]). Session resumption is disabled, because a ticket could outlive the
+// certificate that proved an identity.
 //
-// What a role may do is decided in package transport.
+// Package transport defines what each role may do.
 package certs

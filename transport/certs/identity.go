@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Role is what a caller is to a cluster. transport/roles.go says what each role may do.
+// Role determines a caller's permissions, which are listed in transport/roles.go.
 type Role string
 
 // The roles.
@@ -22,10 +22,11 @@ const (
 	Node        Role = "node"        // a member of the cluster
 )
 
-// Roles are all of them.
+// Roles lists every role.
 var Roles = []Role{Client, Participant, Operator, Reader, Node}
 
-// Identity is a caller's, by its certificate or token. The zero Identity is nobody's.
+// Identity is the role and name from a caller's certificate or token. The zero value means that the
+// caller is unknown.
 type Identity struct {
 	Role Role
 	Name string // letters, digits, '.', '_' and '-', at most 64, a letter or digit first
@@ -33,7 +34,7 @@ type Identity struct {
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
-// String is role/name, which Parse reads; empty for nobody.
+// String returns role/name, or "" for the zero Identity.
 func (i Identity) String() string {
 	if i == (Identity{}) {
 		return ""
@@ -41,7 +42,7 @@ func (i Identity) String() string {
 	return string(i.Role) + "/" + i.Name
 }
 
-// Parse reads what String writes.
+// Parse parses and validates an identity of the form role/name.
 func Parse(s string) (Identity, error) {
 	role, name, _ := strings.Cut(s, "/")
 	i := Identity{Role: Role(role), Name: name}
@@ -68,15 +69,15 @@ func roleNames() string {
 	return strings.Join(names, ", ")
 }
 
-// scheme marks the URI of a certificate that is decree's.
+// scheme is the scheme of the identity URI in a certificate.
 const scheme = "decree"
 
-// URI is the identity as it stands in a certificate.
+// URI returns the identity in the form that a certificate contains.
 func (i Identity) URI() *url.URL {
 	return &url.URL{Scheme: scheme, Path: "/" + i.String()}
 }
 
-// ErrNoIdentity is wrapped where a certificate does not name its holder.
+// ErrNoIdentity is wrapped by the error for a certificate without a valid identity.
 var ErrNoIdentity = errors.New("the certificate must have exactly one identity URI, such as decree:///client/web, in its subject alternative names")
 
 // Of returns the identity in a certificate, which the caller has verified.
@@ -92,7 +93,7 @@ func Of(c *x509.Certificate) (Identity, error) {
 	}
 	i, err := Parse(strings.TrimPrefix(ours[0].Path, "/"))
 	if err == nil && i.URI().String() != ours[0].String() {
-		err = fmt.Errorf("%.100q", ours[0]) // it says more than a role and a name, or in another way
+		err = fmt.Errorf("%.100q", ours[0]) // The URI has extra parts or is not canonical.
 	}
 	if err != nil {
 		return Identity{}, fmt.Errorf("%w: %w", ErrNoIdentity, err)

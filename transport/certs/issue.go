@@ -26,8 +26,8 @@ const backdate = 5 * time.Minute
 // Pair is a certificate and its key, as PEM.
 type Pair struct{ Certificate, Key []byte }
 
-// NewAuthority makes a self-signed authority, which is all that one cluster needs. Its key is
-// ECDSA on P-256, as are those of the certificates that it issues.
+// NewAuthority creates a self-signed CA, which is enough for one cluster. The CA and the
+// certificates that it issues use ECDSA P-256 keys.
 func NewAuthority(name string, lifetime time.Duration) (Pair, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -49,14 +49,14 @@ func NewAuthority(name string, lifetime time.Duration) (Pair, error) {
 // Request says what certificate to issue.
 type Request struct {
 	Identity Identity
-	// Hosts are the names and addresses at which its holder is dialled; only nodes and
-	// participants are.
+	// Hosts lists the holder's DNS names and IP addresses. Only nodes and participants may have
+	// any.
 	Hosts    []string
 	Lifetime time.Duration
 }
 
-// Issue makes a certificate that an authority signs. One of a node or a participant is
-// good for either end of a connection, any other for a client's only.
+// Issue creates a certificate signed by authority. Node and participant certificates are valid for
+// both server and client authentication, and all others only for client authentication.
 func Issue(authority Pair, r Request) (Pair, error) {
 	serves := r.Identity.Role == Node || r.Identity.Role == Participant
 	if err := r.Identity.Validate(); err != nil {
@@ -98,7 +98,8 @@ func Issue(authority Pair, r Request) (Pair, error) {
 	return sign(template, signer, key, signerKey)
 }
 
-// serial is random, as two authorities with one name may not give one number twice.
+// serial returns a random serial number, so that two CAs with the same name do not issue the same
+// one.
 func serial() *big.Int {
 	b := make([]byte, 16)
 	rand.Read(b) // never fails
@@ -134,7 +135,7 @@ func (p Pair) parse() (*x509.Certificate, crypto.Signer, error) {
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, nil, errors.New("cannot parse the key") // the cause may quote it
+		return nil, nil, errors.New("cannot parse the key") // The original error could quote the key.
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
@@ -143,7 +144,7 @@ func (p Pair) parse() (*x509.Certificate, crypto.Signer, error) {
 	return all[0], signer, nil
 }
 
-// Read reads a pair.
+// Read reads a certificate and its key from two files.
 func Read(certificate, key string) (p Pair, err error) {
 	if p.Certificate, err = input.ReadFile(certificate, maxFile); err != nil {
 		return Pair{}, err
@@ -152,20 +153,20 @@ func Read(certificate, key string) (p Pair, err error) {
 	return p, err
 }
 
-// Write writes a pair to two files that must not exist: what is overwritten may be the
-// only key that somebody has. The key is its owner's alone.
+// Write writes the pair to two new files. It fails if either exists, because it might hold the only
+// copy of a key. Only the owner can read the key file.
 func (p Pair) Write(certificate, key string) error {
 	if err := writeNew(key, p.Key, 0o600); err != nil {
 		return err
 	}
 	if err := writeNew(certificate, p.Certificate, 0o644); err != nil {
-		return errors.Join(err, os.Remove(key)) // just made
+		return errors.Join(err, os.Remove(key)) // This call created it.
 	}
 	return nil
 }
 
 func writeNew(path string, content []byte, mode os.FileMode) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode) // an operator named it
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode) // The path comes from the operator.
 	if err != nil {
 		return err
 	}

@@ -20,26 +20,25 @@ import (
 )
 
 const (
-	// rereadEvery is how often the files are read again, however many handshakes there are:
-	// new certificates are in use within seconds.
+	// rereadEvery is the reload interval, regardless of the number of handshakes. New certificates
+	// take effect within seconds.
 	rereadEvery = 2 * time.Second
-	// openTries and openPause bound the wait for a certificate and a key that fit each other:
-	// while both are being replaced, one is replaced first.
+	// openTries and openPause bound the wait for a matching certificate and key. During a rotation,
+	// one file is replaced before the other.
 	openTries = 10
 	openPause = 50 * time.Millisecond
-	// maxFile bounds a file in bytes: bundles of authorities fit.
+	// maxFile limits a file's size in bytes. It is large enough for a CA bundle.
 	maxFile = 1 << 20
 )
 
-// Files are where a certificate, its key and the authorities lie, as PEM. For [Open], a field
-// may also hold the PEM text itself.
+// Files holds the paths of the PEM files for a certificate, its key and the CAs. For [Open], a
+// field may also hold the PEM text itself.
 type Files struct {
-	// CA holds the certificates of the authorities that others are verified against.
-	// While an authority is replaced it holds the old one and the new. Empty means the
-	// system's, for a client.
+	// CA holds the CA certificates that verify peers. During a CA rotation it holds both the old
+	// and the new one. A client may leave it empty to use the system's roots.
 	CA string
-	// Certificate and Key are what is shown to others. The certificate's file also holds the
-	// intermediate ones. Both are empty for a client that has a token.
+	// Certificate and Key identify this process. The certificate file also holds any intermediate
+	// certificates. Both are empty for a client that uses a token.
 	Certificate string
 	Key         string
 }
@@ -48,28 +47,28 @@ type Files struct {
 // key, so it must not appear in any output.
 func IsPEM(setting string) bool { return strings.Contains(setting, "-----BEGIN") }
 
-// Source holds the last valid content of Files. Files that cannot be read, or do not fit each
-// other, leave the old content in use, because several files are replaced one after the other.
-// Its methods may be called concurrently.
+// Source holds the last valid contents of Files. If the files are unreadable or do not match, it
+// keeps the previous contents, because a rotation replaces them one at a time. It is safe for
+// concurrent use.
 type Source struct {
 	// set once
 	files Files     // with a description in place of any PEM text
 	text  [3][]byte // the PEM text of each field of files, or nil for a path
 	log   hclog.Logger
-	check func(*contents) error // of what was read; further conditions
+	check func(*contents) error // additional validation of new contents
 
 	current atomic.Pointer[contents]
 
 	mu      sync.Mutex
 	readAt  time.Time // guarded by mu
-	raw     [3][]byte // what current was made of; guarded by mu
+	raw     [3][]byte // the bytes from which current was parsed; guarded by mu
 	failure string    // the last failure, "" if there was none; guarded by mu
 }
 
-// contents is what the files held at one time. It does not change.
+// contents is one parsed version of the files. It is immutable.
 type contents struct {
 	authorities []*x509.Certificate
-	pool        *x509.CertPool    // nil means the system's
+	pool        *x509.CertPool    // nil means the system's roots
 	pair        []tls.Certificate // one, or none
 }
 
@@ -78,8 +77,8 @@ func Open(files Files, log hclog.Logger) (*Source, error) {
 	return open(files, log, func(*contents) error { return nil })
 }
 
-// OpenNode reads the files of a node, which needs all three: a node's certificate that
-// one of the authorities has signed.
+// OpenNode reads the files of a node. All three are required, and the certificate must have the
+// node role and be signed by one of the CAs.
 func OpenNode(files Files, log hclog.Logger) (*Source, error) {
 	if files.CA == "" || files.Certificate == "" {
 		return nil, errors.New("a node needs a certificate, its key and a CA certificate")
@@ -139,7 +138,7 @@ func open(files Files, log hclog.Logger, fit func(*contents) error) (*Source, er
 	return s, nil
 }
 
-// Reload reads the files now. After an error what was read before stays in use.
+// Reload reads the files immediately. On failure, the previous contents stay in use.
 func (s *Source) Reload() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,7 +175,7 @@ func (s *Source) reload() error {
 	return nil
 }
 
-// report logs a failure once, and its end.
+// report logs each new failure once, and logs the recovery.
 func (s *Source) report(err error) {
 	text := ""
 	if err != nil {
@@ -192,8 +191,8 @@ func (s *Source) report(err error) {
 	s.failure = text
 }
 
-// Watch reads the files again every few seconds until ctx ends, so that a mistake in new
-// ones is logged before somebody connects. Without it they are read when they are used.
+// Watch reloads the files every few seconds until ctx ends, so that invalid files are logged
+// without waiting for a connection. Without Watch, they are reloaded on use.
 func (s *Source) Watch(ctx context.Context) {
 	tick := time.NewTicker(rereadEvery)
 	defer tick.Stop()
@@ -207,9 +206,9 @@ func (s *Source) Watch(ctx context.Context) {
 	}
 }
 
-// reread returns what is in use, after it has read the files again if that was long ago.
+// reread returns the current contents, after reloading them if rereadEvery has passed.
 func (s *Source) reread() *contents {
-	if s.mu.TryLock() { // one caller reads for all
+	if s.mu.TryLock() { // Other callers do not wait for the reload.
 		if time.Since(s.readAt) > rereadEvery {
 			s.reload()
 		}
@@ -218,14 +217,14 @@ func (s *Source) reread() *contents {
 	return s.current.Load()
 }
 
-// Expiry says until when a certificate is valid.
+// Expiry describes when a certificate expires.
 type Expiry struct {
 	Use     string // "certificate" or "ca"
 	Subject string
 	Until   time.Time
 }
 
-// Expiry returns it for all certificates in use.
+// Expiry returns the expiry of every certificate in use.
 func (s *Source) Expiry() []Expiry {
 	h := s.current.Load()
 	var all []Expiry
@@ -238,12 +237,12 @@ func (s *Source) Expiry() []Expiry {
 	return all
 }
 
-// mismatchError is the error of a certificate and a key that are no pair.
+// mismatchError reports that a certificate and a key do not form a valid pair.
 type mismatchError struct{ error }
 
 func (u mismatchError) Unwrap() error { return u.error }
 
-// expires is when the holder's own certificate ends.
+// expires returns the expiry time of this process's own certificate, or "" if it has none.
 func (h *contents) expires() string {
 	if len(h.pair) == 0 {
 		return ""

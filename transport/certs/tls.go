@@ -11,13 +11,13 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Server is TLS for a listener that accepts connections with and without a client certificate;
-// one that is shown must be valid. protocols are the application protocols, such as "h2".
+// Server returns the TLS configuration for a listener. A client certificate is optional, but must
+// be valid if it is presented. protocols lists the ALPN protocols, such as "h2".
 func (s *Source) Server(protocols ...string) *tls.Config {
 	return s.server(tls.VerifyClientCertIfGiven, nil, protocols)
 }
 
-// ServerForNodes is Server that accepts only nodes' certificates.
+// ServerForNodes is like Server, but requires a node certificate.
 func (s *Source) ServerForNodes(protocols ...string) *tls.Config {
 	return s.server(tls.RequireAndVerifyClientCert, nodesOnly, protocols)
 }
@@ -31,7 +31,7 @@ func (s *Source) server(auth tls.ClientAuthType, verify func(tls.ConnectionState
 			ClientAuth:       auth,
 			VerifyConnection: verify,
 			NextProtos:       protocols,
-			// A resumed session would outlive the proof of its identity.
+			// A resumed session could outlive the certificate that authenticated it.
 			SessionTicketsDisabled: true,
 		}
 	}
@@ -40,8 +40,9 @@ func (s *Source) server(auth tls.ClientAuthType, verify func(tls.ConnectionState
 	return outer
 }
 
-// Client is TLS to a server whose certificate names the dialled host, or serverName where that
-// is set. Call it for each connection, since certificates are replaced.
+// Client returns the TLS configuration for connecting to a server. The server's certificate must
+// match serverName or, if that is empty, the dialled host. Call Client for each connection to pick
+// up rotated certificates.
 func (s *Source) Client(serverName string) *tls.Config {
 	h := s.reread()
 	return &tls.Config{
@@ -53,16 +54,16 @@ func (s *Source) Client(serverName string) *tls.Config {
 	}
 }
 
-// Peer is TLS from one node to another. The other must show a node's certificate, but not one
-// for the dialled address: addresses come from the list of members and may be translated, and
-// whoever has a node's key is a node anywhere. Call it for each connection.
+// Peer returns the TLS configuration for connecting to another node. The peer must present a node
+// certificate, but the host name is not checked: member addresses may be translated, and a node's
+// key grants the same rights at any address. Call Peer for each connection.
 func (s *Source) Peer(protocols ...string) *tls.Config {
 	h := s.reread()
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		Certificates:       h.pair,
 		NextProtos:         protocols,
-		InsecureSkipVerify: true, // all but the host's name is verified below
+		InsecureSkipVerify: true, // VerifyConnection checks everything except the host name.
 		VerifyConnection: func(c tls.ConnectionState) error {
 			if err := verify(h.pool, c.PeerCertificates, x509.ExtKeyUsageServerAuth); err != nil {
 				return err
@@ -82,7 +83,7 @@ func verify(pool *x509.CertPool, chain []*x509.Certificate, use x509.ExtKeyUsage
 	return err
 }
 
-// nodesOnly refuses a connection whose other end has a valid certificate and is no node.
+// nodesOnly rejects a peer whose verified certificate does not have the node role.
 func nodesOnly(c tls.ConnectionState) error {
 	who, err := Of(c.PeerCertificates[0])
 	if err == nil && who.Role != Node {
@@ -94,8 +95,8 @@ func nodesOnly(c tls.ConnectionState) error {
 	return nil
 }
 
-// refuseNonNode refuses a server whose certificate names another role than node. A certificate
-// without a role is judged by its host's name alone.
+// refuseNonNode rejects a server whose certificate has a role other than node. A certificate
+// without a role only has to match the host name.
 func refuseNonNode(c tls.ConnectionState) error {
 	who, err := Of(c.PeerCertificates[0])
 	if err == nil && who.Role != Node {
@@ -117,14 +118,14 @@ func (n Network) Listen(address string) (net.Listener, error) {
 	return tls.NewListener(l, n.Source.ServerForNodes()), nil
 }
 
-// Dial connects, and has made the handshake when it returns.
+// Dial connects and completes the TLS handshake.
 func (n Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	d := tls.Dialer{Config: n.Source.Peer()}
 	conn, err := d.DialContext(ctx, "tcp", address)
 	return conn, Explain(err)
 }
 
-// Explain adds to a TLS error that the peer does not speak TLS, where that is the cause.
+// Explain adds a hint to a handshake error if the peer does not use TLS.
 func Explain(err error) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("the peer does not speak TLS: %w", err)
@@ -132,18 +133,18 @@ func Explain(err error) error {
 	return err
 }
 
-// DialGRPC are gRPC credentials for a client's connections. Each connection uses the files
-// as they are then.
+// DialGRPC returns gRPC credentials for a client. Each new connection uses the current
+// certificates.
 func (s *Source) DialGRPC() credentials.TransportCredentials {
 	return perHandshake{func() *tls.Config { return s.Client("") }}
 }
 
-// DialPeerGRPC are those of a node's connections to another.
+// DialPeerGRPC is like DialGRPC, for connections between nodes.
 func (s *Source) DialPeerGRPC() credentials.TransportCredentials {
 	return perHandshake{func() *tls.Config { return s.Peer() }}
 }
 
-// perHandshake makes its configuration anew for each handshake.
+// perHandshake builds a new TLS configuration for each handshake.
 type perHandshake struct{ config func() *tls.Config }
 
 func (f perHandshake) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {

@@ -52,8 +52,8 @@ func (c Config) Validate() error {
 type Client struct {
 	endpoints *endpoints     // set once by New
 	templates *templateCache // set once by New
-	// group is the cluster's, if it is one of several, once a refusal has named it. From
-	// then on the client makes txids of that group.
+	// group is the cluster's group, once an ErrOtherGroup has revealed it. From then on, the client
+	// generates only txids that belong to it.
 	group atomic.Pointer[Group]
 }
 
@@ -154,8 +154,8 @@ func (c *Client) submitNew(ctx context.Context, t *Transaction) (*decreev1.Resul
 	})
 }
 
-// noTxID stands beside a key in the place of a txid. A node that is too old to know keys would
-// run each repetition: this it refuses.
+// noTxID is the placeholder txid that is sent with a key. A node that predates keys rejects it,
+// instead of ignoring the key and running every retry.
 const noTxID = "-"
 
 func (c *Client) submitAs(ctx context.Context, t Transaction) (*decreev1.Result, error) {

@@ -36,21 +36,20 @@ const (
 	// reconnectCap is short, because a restarted node is worth finding quickly and
 	// there are few of them.
 	reconnectCap = time.Second
-	// connectTimeout bounds one attempt to connect; a node that does not answer in
-	// that time is passed over.
+	// connectTimeout bounds one connection attempt. A node that takes longer is skipped.
 	connectTimeout = 2 * time.Second
 	// pingAfter and pingTimeout find a connection that died silently. Servers
 	// refuse pings more frequent than every five seconds.
 	pingAfter   = 10 * time.Second
 	pingTimeout = 3 * time.Second
-	// rewatchDelay is the pause before a node's health is watched again after the
-	// stream ended, jittered; a stream opens only on a connection that works.
+	// rewatchDelay is the average delay before a health stream is reopened. The stream opens only
+	// on a working connection.
 	rewatchDelay = 200 * time.Millisecond
-	// connectErrorTimeout bounds asking why a connection does not stand.
+	// connectErrorTimeout bounds the call that finds out why a connection failed.
 	connectErrorTimeout = 250 * time.Millisecond
-	// firstLeaderTimeout is how long the reads of a new client wait to hear who leads.
+	// firstLeaderTimeout is how long a new client's reads wait for it to find the leader.
 	firstLeaderTimeout = 250 * time.Millisecond
-	// maxAnswerBytes bounds an answer: a page of a thousand transactions.
+	// maxAnswerBytes limits the size of a response. It allows for a page of 1,000 transactions.
 	maxAnswerBytes = 64 << 20
 )
 
@@ -65,8 +64,7 @@ type endpoint struct {
 	up bool // its health stream is open; guarded by endpoints.mu
 }
 
-// endpoints follows which nodes are up and which one leads, by a health stream
-// to each.
+// endpoints tracks which nodes are up and which is the leader, using a health stream to each node.
 type endpoints struct {
 	// set once by newEndpoints
 	all     []*endpoint
@@ -81,7 +79,7 @@ type endpoints struct {
 	next          int                // round robin; guarded by mu
 	last          *endpoint          // guarded by mu; the last leader that was known
 	leader        *endpoint          // guarded by mu; nil while none is known
-	untilDeposed  context.Context    // guarded by mu; ends once another endpoint than last leads
+	untilDeposed  context.Context    // guarded by mu; ends when a new leader is found
 	depose        context.CancelFunc // guarded by mu; ends untilDeposed
 	leaderChanged chan struct{}      // guarded by mu; closed when another endpoint leads
 }
@@ -145,8 +143,8 @@ func parseEndpoint(endpoint string, s Security) (hostPort string, useTLS bool, e
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort)), scheme == "https", nil
 }
 
-// targetOf has a host's name looked up for each connection. gRPC's own resolver, which any
-// other form of target gets, does so every 30 s at most.
+// targetOf returns a gRPC target that resolves the host name for every connection. Other forms of
+// address use gRPC's resolver, which resolves at most every 30 seconds.
 func targetOf(address string) string {
 	if _, port, err := net.SplitHostPort(address); err == nil {
 		if _, err := strconv.ParseUint(port, 10, 16); err == nil {
@@ -204,8 +202,8 @@ func (p *endpoints) watch(ctx context.Context, e *endpoint) {
 	}
 }
 
-// noteHealth records what an endpoint's health said. The latest endpoint to say that it
-// leads is the leader, for an old one that hangs goes on saying so.
+// noteHealth records an endpoint's health status. The most recent claim to leadership wins, because
+// a hung former leader never withdraws its claim.
 func (p *endpoints) noteHealth(e *endpoint, up, leads bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -222,13 +220,13 @@ func (p *endpoints) noteHealth(e *endpoint, up, leads bool) {
 		close(p.leaderChanged)
 		p.leaderChanged = make(chan struct{})
 	case !leads && p.leader == e:
-		p.leader = nil // its calls go on: it may still answer them
+		p.leader = nil // Do not cancel its calls, because it may still answer them.
 	}
 }
 
-// awaitFirstLeader gives a new client the time to hear who leads. A follower answers reads
-// itself, and may not yet know what the command before this one did. A read in a hurry does
-// not wait, for there may be no leader.
+// awaitFirstLeader gives a new client time to find the leader. A follower serves reads from its own
+// state, which may not yet include the caller's previous write. A read with a short deadline does
+// not wait, because there may be no leader.
 func (p *endpoints) awaitFirstLeader(ctx context.Context) {
 	deadline, bounded := ctx.Deadline()
 	if len(p.all) == 1 || bounded && time.Until(deadline) < 2*firstLeaderTimeout {
@@ -240,8 +238,8 @@ func (p *endpoints) awaitFirstLeader(ctx context.Context) {
 	}
 }
 
-// pick chooses the endpoint for an attempt: the leader, else one that is up, else
-// any; but not avoid, which has just failed, unless there is nothing better.
+// pick chooses the endpoint for an attempt. It prefers the leader, then any endpoint that is up.
+// avoid has just failed, and is chosen only if there is no better one.
 func (p *endpoints) pick(avoid *endpoint) target {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -259,10 +257,10 @@ func (p *endpoints) pick(avoid *endpoint) target {
 // target is where an attempt goes.
 type target struct {
 	*endpoint
-	// untilDeposed ends once another endpoint leads; nil where this one did not, since a
-	// follower forwards to whoever leads.
+	// untilDeposed ends when another endpoint becomes the leader. It is nil for a follower, which
+	// forwards calls to the current leader.
 	untilDeposed context.Context
-	// leaderChanged is closed once the leader is another than when this was chosen.
+	// leaderChanged is closed when the leader changes after this target was chosen.
 	leaderChanged <-chan struct{}
 }
 
@@ -286,7 +284,6 @@ func (p *endpoints) roundRobin(avoid *endpoint) *endpoint {
 	return down
 }
 
-// byAddress is the endpoint with that address.
 func (p *endpoints) byAddress(address string) (*endpoint, bool) {
 	for _, e := range p.all {
 		if e.address == address {
@@ -296,8 +293,8 @@ func (p *endpoints) byAddress(address string) (*endpoint, bool) {
 	return nil, false
 }
 
-// ready waits until the endpoint is connected. It fails as soon as one attempt to
-// connect has, so that what follows may have run and what fails here has not.
+// ready waits until the endpoint is connected, and fails as soon as a connection attempt fails. An
+// error from ready proves that nothing was sent, whereas a call that fails later may have run.
 func (e *endpoint) ready(ctx context.Context) error {
 	for {
 		state := e.conn.GetState()
@@ -315,8 +312,8 @@ func (e *endpoint) ready(ctx context.Context) error {
 	}
 }
 
-// connectError is why the last attempt to connect failed. gRPC tells it only to a call, so
-// this makes one that does no harm if the endpoint can be reached by now.
+// connectError returns why the last connection attempt failed. gRPC reports that only through a
+// call, so it sends a health check, which is harmless if the endpoint has recovered.
 func (e *endpoint) connectError(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, connectErrorTimeout)
 	defer cancel()
@@ -326,7 +323,7 @@ func (e *endpoint) connectError(ctx context.Context) string {
 	}
 	why := status.Convert(err).Message()
 	for _, wrapping := range []string{"connection error: desc = ", `"`, "transport: ", "Error while dialing: ", "dial tcp " + e.hostPort + ": ", "connect: "} {
-		why = strings.TrimPrefix(why, wrapping) // gRPC's and the system's
+		why = strings.TrimPrefix(why, wrapping) // Remove the prefixes that gRPC and package net add.
 	}
 	return e.port.explain(ctx, strings.ReplaceAll(strings.TrimSuffix(why, `"`), `\"`, `"`))
 }
@@ -335,8 +332,8 @@ func (e *endpoint) connectError(ctx context.Context) string {
 type unreachableError struct {
 	address string
 	state   connectivity.State
-	reason  string // in gRPC's words, where they are known
-	err     error  // of the context, if that ended first
+	reason  string // gRPC's description, if available
+	err     error  // the context's error, if it ended first
 }
 
 func (e *unreachableError) Error() string {

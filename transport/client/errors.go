@@ -40,9 +40,9 @@ const (
 	ErrLost    = Reason("TXID_LOST")
 	ErrNotLost = Reason("TXID_NOT_LOST") // the transaction does not need a manual decision
 	ErrReused  = Reason("TXID_REUSED")   // the txid was used with different content
-	// the key was used with different content; see Error.FirstTxID.
+	// ErrKeyReused means that the key was used with different content; see Error.FirstTxID.
 	ErrKeyReused = Reason("KEY_REUSED")
-	// after a restore, it is unknown whether the key committed.
+	// ErrKeysLost means that, after a restore, it is unknown whether the key committed.
 	ErrKeysLost         = Reason("KEYS_LOST")
 	ErrEmptyTransaction = Reason("EMPTY_TRANSACTION")
 	ErrTooManyBranches  = Reason("TOO_MANY_BRANCHES")
@@ -72,7 +72,7 @@ const (
 	ErrNoMajority         = Reason("NO_MAJORITY") // too few of the remaining nodes are reachable
 
 	ErrGroupStays = Reason("GROUP_STAYS") // the cluster already belongs to another group
-	// the cluster has already had participants or transactions.
+	// ErrTooLateForGroup means that the cluster has already had participants or transactions.
 	ErrTooLateForGroup = Reason("GROUP_TOO_LATE")
 
 	ErrUnauthenticated = Reason("UNAUTHENTICATED")   // the node could not authenticate the caller
@@ -101,7 +101,7 @@ const (
 	ErrInternal       = Reason("INTERNAL")        // an internal server error
 	ErrCanceled       = Reason("CANCELED")        // the call was interrupted
 	ErrOutcomeUnknown = Reason("OUTCOME_UNKNOWN") // see [UnknownError]
-	// ErrReadUnavailable means that a consistent read failed for a reason that may pass.
+	// ErrReadUnavailable means that a consistent read failed for a reason that may be transient.
 	ErrReadUnavailable = Reason("READ_UNAVAILABLE")
 )
 
@@ -122,12 +122,12 @@ type Error struct {
 	// Participant names the participant that caused ErrReadRejected or ErrReadUnavailable, if one did.
 	Participant string
 
-	fromNode bool   // and not made by gRPC or a proxy on the way
+	fromNode bool   // false if gRPC or a proxy produced the error
 	values   *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
 }
 
-// keysNotKept is what a newer node answers to a key while the cluster has older ones. The
-// client says it of an older node.
+// keysNotKept replaces the error of a node that predates keys. It is the error that a newer node
+// returns while the cluster still has such nodes.
 var keysNotKept = &Error{
 	Reason: ErrBusy, Code: codes.ResourceExhausted, RetryAfter: time.Second,
 	Message: "idempotency keys are unavailable until all nodes are upgraded", fromNode: true,
@@ -205,8 +205,8 @@ func fromStatus(err error) *Error {
 	return e
 }
 
-// fromBroken is what a call would have come to whose connection broke, or whose
-// context ended.
+// fromBroken converts a stream failure to the error that a unary call returns when its connection
+// breaks or its context ends.
 func fromBroken(err *submitmany.BrokenError) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return fromStatus(status.FromContextError(err.Err).Err())
@@ -214,8 +214,7 @@ func fromBroken(err *submitmany.BrokenError) *Error {
 	return &Error{Reason: ErrUnavailable, Code: codes.Unavailable, Message: err.Error()}
 }
 
-// reasonOfCode names an error that decree did not make: gRPC's own, or a
-// proxy's.
+// reasonOfCode returns the Reason for an error from gRPC or a proxy.
 func reasonOfCode(c codes.Code) Reason {
 	switch c {
 	case codes.Unavailable:
@@ -229,18 +228,18 @@ func reasonOfCode(c codes.Code) Reason {
 	}
 }
 
-// fate is what an error tells about the attempt that it ended.
+// fate classifies a failed attempt by whether it may have taken effect.
 type fate uint8
 
 const (
-	refused    fate = iota // an answer: repeating the call gives it again
-	notRun                 // certainly nothing was done: try again
-	mayHaveRun             // neither is certain: try again, with the same txid
+	refused    fate = iota // a definite error, which a retry would return again
+	notRun                 // the attempt had no effect; retry
+	mayHaveRun             // the outcome is unknown; retry with the same txid
 )
 
-// fate is what the error says about an attempt. For a transaction only a node's own error is
-// definite: package unread has the reasons. Any other call is not repeated where the error
-// looks like a refusal.
+// fate classifies the attempt that returned e. For a transaction, only an error from a node is
+// definite; package grpcerr explains why. Other calls are not retried if the error looks like a
+// rejection.
 func (e *Error) fate(transaction bool) fate {
 	if transaction && !e.fromNode {
 		return mayHaveRun
@@ -255,8 +254,8 @@ func (e *Error) fate(transaction bool) fate {
 	return refused
 }
 
-// aboutCaller reports whether a refusal says nothing about the transaction: it was not
-// looked for, or is no longer known. An attempt before may have committed it.
+// aboutCaller reports whether a rejection says nothing about the outcome, because the node did not
+// look the transaction up or no longer knows it. An earlier attempt may have committed.
 func (e *Error) aboutCaller() bool {
 	switch e.Reason {
 	case ErrUnauthenticated, ErrDenied, ErrExpired, ErrLost, ErrKeysLost, reasonOfCode(codes.Unimplemented):

@@ -74,7 +74,7 @@ type Groups struct {
 type groupCluster struct {
 	group   Group
 	client  *Client
-	checked atomic.Bool // it is the group that it should be
+	checked atomic.Bool // the cluster has confirmed its group
 }
 
 // NewGroups returns a client for all groups. It does not wait for a connection. The caller
@@ -229,8 +229,8 @@ func (g *Groups) Get(ctx context.Context, txid string) (*decreev1.Transaction, e
 	return c.Get(ctx, txid)
 }
 
-// check asks the cluster once which group it is. One that is alone may have been told
-// nothing.
+// check verifies the cluster's group, and caches a success. If there is only one cluster, it need
+// not have a group.
 func (p *groupCluster) check(ctx context.Context) error {
 	if p.checked.Load() {
 		return nil
@@ -250,8 +250,8 @@ func (p *groupCluster) check(ctx context.Context) error {
 	}
 }
 
-// askGroup asks until the leader answers, or a node that knows the group: a follower that does
-// not may be behind.
+// askGroup returns the cluster's group. It retries while a follower reports none, because the
+// follower may be lagging.
 func (p *groupCluster) askGroup(ctx context.Context) (Group, error) {
 	for {
 		status, err := p.client.Status(ctx)
@@ -282,9 +282,9 @@ func (c *Client) SetGroup(ctx context.Context, g Group) error {
 	return err
 }
 
-// underNewID runs a call under a txid that the client makes. At first a client does not know
-// that its cluster is one of several. A refusal says so, once, and since nothing was done under
-// the refused txid, another takes its place.
+// underNewID calls run with a generated txid. A new client does not know its cluster's group, and
+// learns it from the first ErrOtherGroup. The rejected txid did not run, so it is safe to retry
+// with another.
 func underNewID[T any](c *Client, run func(txid string) (T, error)) (answer T, err error) {
 	for {
 		id, err := uuid.NewV7()
@@ -311,7 +311,7 @@ func (c *Client) learnsGroup(id uuid.UUID, err error) bool {
 	return *c.group.Load() == refusal.Group
 }
 
-// groupOf reads a refusal's metadata; it is the zero Group where they tell none.
+// groupOf returns the group in an error's metadata, or the zero Group if there is none.
 func groupOf(metadata map[string]string) Group {
 	number, err1 := strconv.Atoi(metadata["group"])
 	of, err2 := strconv.Atoi(metadata["groups"])

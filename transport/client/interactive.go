@@ -249,7 +249,7 @@ func (t *Tx) commit(ctx context.Context, k *call, value Value, votes []BranchVot
 	case err == nil:
 		return resultOf(answer.GetResult()), nil
 	case k.mayHaveRun && errors.Is(err, ErrAborted):
-		// The abort may be the outcome of an earlier attempt of this very call.
+		// An earlier attempt of this call may have caused the abort.
 		return t.client.Inquire(ctx, t.ID)
 	default:
 		return Result{TxID: t.ID}, err

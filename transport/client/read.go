@@ -70,7 +70,7 @@ func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transac
 				return
 			}
 			for _, t := range page.GetTransactions() {
-				if f.Key != "" && t.GetKey() != f.Key { // of a node that is too old to look for keys
+				if f.Key != "" && t.GetKey() != f.Key { // A node that predates keys ignores the filter.
 					continue
 				}
 				if f.Owner != "" && t.GetOwner() != f.Owner { // An older node ignores the filter and reports no owners.
@@ -110,8 +110,8 @@ func (c *Client) Watch(ctx context.Context, txid string) iter.Seq2[*decreev1.Tra
 	}
 }
 
-// watch yields one stream's events. It returns nil at the stream's end, and when
-// the loop over it was left.
+// watch yields the events of one stream. It returns nil when the stream ends or the caller stops
+// iterating.
 func watch(ctx context.Context, conn *grpc.ClientConn, txid string, yield func(*decreev1.Transaction, error) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

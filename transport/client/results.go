@@ -37,8 +37,8 @@ func (value Value) Decode(v any) error {
 // were prepared, such as a generated ID or a new balance. The zero value is empty. Two
 // Results that are equal under == hold the same values.
 type Results struct {
-	// encoded has each participant and its answer, in the order of the names, as netstrings: a
-	// Result can be compared.
+	// encoded holds each participant's name and result as length-prefixed strings, sorted by name.
+	// Using a string keeps Result comparable.
 	encoded string
 }
 
@@ -53,7 +53,7 @@ func resultsOf(answers map[string][]byte) Results {
 	return Results{string(b)}
 }
 
-// cut takes the first netstring off encoded Results.
+// cut splits off the first length-prefixed string.
 func cut(encoded string) (first, rest string) {
 	size, rest, _ := strings.Cut(encoded, ":")
 	n, _ := strconv.Atoi(size) // resultsOf wrote it

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// retryBase and retryCap bound the pause before the next attempt, full jitter.
-	// A failover takes about a second, which the servers wait out themselves; the
-	// cap matters only while nothing can be reached.
+	// retryBase and retryCap bound the backoff, which uses full jitter. The servers hold calls
+	// during a failover, which takes about a second, so the cap matters only while no node is
+	// reachable.
 	retryBase = 20 * time.Millisecond
 	retryCap  = time.Second
 	// readRounds is how many attempts a read gives each endpoint before it fails. Only
@@ -24,22 +24,22 @@ const (
 	readRounds = 2
 )
 
-// mode says when a call may be sent again.
+// mode is a call's retry policy.
 type mode uint8
 
 const (
-	idempotent mode = iota // on its key, txid or name: again until ctx ends
-	once                   // again only while it has certainly not been carried out
-	read                   // again, but not for long
+	idempotent mode = iota // retry until ctx ends; the key, txid or name makes that safe
+	once                   // retry only if the call definitely did not run
+	read                   // retry a limited number of times
 )
 
-// call is one request and what is known of its attempts.
+// call holds the retry state of one request.
 type call struct {
 	mode      mode
-	txid, key string // of the transaction that it is about: one of them, or none
+	txid, key string // identify the call's transaction; at most one is set
 
-	mayHaveRun bool  // an attempt may have been carried out
-	err        error // of the last attempt
+	mayHaveRun bool  // an attempt may have been executed
+	err        error // the last attempt's error
 }
 
 // rpc makes a send function for do from a generated client's method.
@@ -49,16 +49,16 @@ func rpc[C, Q, A any](
 	return func(ctx context.Context, conn *grpc.ClientConn) (A, error) { return method(client(conn), ctx, req) }
 }
 
-// do sends until there is a definite answer or ctx ends, each time to another
-// endpoint than the one that failed. Afterwards k.mayHaveRun tells whether an attempt
-// that brought no answer may have been carried out.
+// do retries a call until it gets a definite response or ctx ends, moving to another endpoint after
+// each failure. Afterwards, k.mayHaveRun reports whether an attempt without a response may have
+// been executed.
 func do[A any](ctx context.Context, c *Client, k *call, send func(ctx context.Context, conn *grpc.ClientConn) (A, error)) (A, error) {
 	return retry(ctx, c, k, func(ctx context.Context, at target) (A, error) {
 		return attempt(ctx, at.endpoint, at.untilDeposed, send)
 	})
 }
 
-// retry is do, with attempts of any kind.
+// retry is like do, but the caller supplies the function that makes an attempt.
 func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.Context, at target) (A, error)) (A, error) {
 	var none A
 	var avoid *endpoint
@@ -68,7 +68,7 @@ func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.
 	for n := 0; ; n++ {
 		at := c.endpoints.pick(avoid)
 		if k.mode == once {
-			at.untilDeposed = nil // it would not be sent to the next leader, and may itself replace this one
+			at.untilDeposed = nil // The call cannot be retried, and may itself change the leader.
 		}
 		answer, err := try(ctx, at)
 		if err == nil {
@@ -89,8 +89,8 @@ func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.
 	}
 }
 
-// attempt sends once. An attempt at a leader is cut when another node leads, for
-// the old one may hang: the call is then sent again, to the new.
+// attempt sends a call once. A call to the leader is cancelled when the leader changes, because the
+// old one may hang. The caller then retries on the new leader.
 func attempt[A any](ctx context.Context, e *endpoint, untilDeposed context.Context, send func(ctx context.Context, conn *grpc.ClientConn) (A, error)) (A, error) {
 	if untilDeposed != nil {
 		var cut context.CancelCauseFunc
@@ -105,8 +105,7 @@ func attempt[A any](ctx context.Context, e *endpoint, untilDeposed context.Conte
 	return send(ctx, e.conn)
 }
 
-// judge records an attempt's error and tells whether to try again, and after how
-// long at least.
+// judge records an attempt's error, and returns whether to retry and the minimum delay.
 func (k *call) judge(err error) (again bool, after time.Duration) {
 	var unreachable *unreachableError
 	var broken *submitmany.BrokenError
@@ -138,7 +137,7 @@ func (k *call) judge(err error) (again bool, after time.Duration) {
 	}
 }
 
-// giveUp is the error of a call whose time is over.
+// giveUp returns the error for a call that has run out of time or attempts.
 func (k *call) giveUp(ctx context.Context) error {
 	err := k.err
 	if ended := ctx.Err(); ended != nil {
@@ -150,8 +149,7 @@ func (k *call) giveUp(ctx context.Context) error {
 	return k.unknown(err)
 }
 
-// unknown wraps an error that does not tell what became of the transaction, where an
-// attempt may have run it.
+// unknown wraps err in an UnknownError if an attempt may have decided the transaction.
 func (k *call) unknown(err error) error {
 	if k.mayHaveRun && k.maySettle() {
 		return &UnknownError{TxID: k.txid, Key: k.key, Err: err}
@@ -162,8 +160,8 @@ func (k *call) unknown(err error) error {
 // maySettle reports whether the call may decide a transaction.
 func (k *call) maySettle() bool { return (k.txid != "" || k.key != "") && k.mode == idempotent }
 
-// pause waits before attempt n+1, or until there is a new leader; false when ctx
-// ends first.
+// pause backs off before attempt n+1, and returns early if there is a new leader. It returns false
+// if ctx ends first.
 func pause(ctx context.Context, n int, atLeast time.Duration, newLeader <-chan struct{}) bool {
 	return async.SleepOrWake(ctx, atLeast+jitter(n, retryBase, retryCap), newLeader)
 }
@@ -171,7 +169,7 @@ func pause(ctx context.Context, n int, atLeast time.Duration, newLeader <-chan s
 // jitter is full jitter: uniform up to an exponentially growing bound.
 func jitter(n int, base, most time.Duration) time.Duration {
 	bound := most
-	if n < 30 { // beyond, the shift could overflow
+	if n < 30 { // A larger shift could overflow.
 		bound = min(most, base<<n)
 	}
 	return rand.N(bound)

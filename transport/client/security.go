@@ -30,10 +30,10 @@ type Security struct {
 	Token, TokenFile string
 }
 
-// tokenReread is how long a token's file is taken for the same.
+// tokenReread is how long the contents of a token file are cached.
 const tokenReread = 2 * time.Second
 
-// dialOptions are the credentials of connections with TLS.
+// dialOptions returns the credentials for TLS connections.
 func (s Security) dialOptions() ([]grpc.DialOption, error) {
 	if s.Token != "" && s.TokenFile != "" {
 		return nil, errors.New("decree: set either a token or a token file, not both")
@@ -55,7 +55,7 @@ func (s Security) dialOptions() ([]grpc.DialOption, error) {
 
 // bearer sends a token with each call.
 type bearer struct {
-	file string // set once; empty where the token is
+	file string // set once; empty if the token was given directly
 
 	mu    sync.Mutex
 	token string    // guarded by mu

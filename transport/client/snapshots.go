@@ -14,7 +14,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// errCutSnapshot is a stream that ended before the snapshot did.
+// errCutSnapshot means that the stream did not deliver the whole snapshot intact.
 var errCutSnapshot = errors.New("decree: the snapshot was truncated or corrupted in transit; save it again")
 
 // SaveSnapshot copies a snapshot of the cluster's state, taken after the call began. It
@@ -23,7 +23,7 @@ var errCutSnapshot = errors.New("decree: the snapshot was truncated or corrupted
 // anything written so far. If local is true, the first node that responds returns its own
 // state, however stale.
 func (c *Client) SaveSnapshot(ctx context.Context, local bool, begin func(*decreev1.SnapshotHeader) (io.Writer, error)) error {
-	var own error // of this side, which another attempt would not mend
+	var own error // a local error, which a retry would not fix
 	_, err := do(ctx, c, &call{mode: read}, func(ctx context.Context, conn *grpc.ClientConn) (struct{}, error) {
 		err := save(ctx, conn, local, begin)
 		if _, remote := status.FromError(err); err != nil && !remote {

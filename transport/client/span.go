@@ -9,11 +9,11 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// scope names the SDK to OpenTelemetry.
+// scope is the SDK's OpenTelemetry instrumentation scope.
 const scope = "github.com/decree-tx/decree/transport/client"
 
-// startSpan begins a span below the one in ctx, with that one's provider, and returns its
-// traceparent. Where ctx has no span nothing is traced, here or in the cluster.
+// startSpan starts a child of the span in ctx, using the parent's provider, and returns its
+// traceparent. If ctx has no span, neither the client nor the cluster traces the call.
 func startSpan(ctx context.Context, name string, t Transaction) (context.Context, trace.Span, string) {
 	above := trace.SpanFromContext(ctx)
 	if !above.SpanContext().IsValid() {
@@ -26,7 +26,7 @@ func startSpan(ctx context.Context, name string, t Transaction) (context.Context
 	ctx, span := above.TracerProvider().Tracer(scope).Start(ctx, name,
 		trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(named))
 	is := span.SpanContext()
-	if !is.IsValid() { // the span above came from elsewhere, and there is no provider here
+	if !is.IsValid() { // The parent is remote, and this process has no provider.
 		is = above.SpanContext()
 	}
 	return ctx, span, traceparentOf(is)
@@ -48,7 +48,7 @@ func withTraceMetadata(ctx context.Context) context.Context {
 // endSpan ends what startSpan began.
 func endSpan(span trace.Span, traceparent string, outcome Outcome, err error) {
 	if traceparent == "" {
-		return // it is the caller's
+		return // The span belongs to the caller.
 	}
 	if err != nil {
 		span.SetStatus(codes.Error, err.Error())

@@ -99,20 +99,21 @@ func External(participant string) Branch {
 	return Branch{participant: text(participant), external: true}
 }
 
-// errExternal refuses what could never get its vote.
+// errExternal rejects an external branch in a one-shot transaction, which has no way to receive its
+// vote.
 var errExternal = errors.New("decree: an external branch needs an interactive transaction; use Begin and Enlist")
 
-// errTwoNames refuses what an older node would run without its key.
+// errTwoNames rejects a request with both a key and a txid, because an older node would run it
+// without the key.
 var errTwoNames = errors.New("decree: set either Key or TxID, not both; with a key, decree generates a txid for each attempt")
 
-// protos are the branches of a one-shot transaction, or all that is wrong with
-// them.
+// protos converts the branches of a one-shot transaction. The error lists every invalid branch.
 func protos(branches []Branch) ([]*decreev1.NewBranch, error) {
 	var errs []error
 	messages := make([]struct {
 		branch  decreev1.NewBranch
 		content decreev1.NewBranch_Payload
-	}, len(branches)) // all in one piece: a submission is mostly made of these
+	}, len(branches)) // One allocation, because branches make up most of a submission.
 	list := make([]*decreev1.NewBranch, len(branches))
 	for i, b := range branches {
 		if b.external {
@@ -340,8 +341,8 @@ func (e *AbortedError) Error() string {
 // Is reports whether target is [ErrAborted].
 func (e *AbortedError) Is(target error) bool { return target == ErrAborted }
 
-// resultOf reads a result off the wire. The enums above are declared in the
-// order of the wire's.
+// resultOf converts a protobuf result. The enums above are declared in the same order as the
+// protobuf enums.
 func resultOf(p *decreev1.Result) Result {
 	r := Result{
 		TxID: p.GetTxid(), Outcome: Outcome(p.GetOutcome()), Delivered: p.GetDelivered(), Replayed: p.GetReplayed(),
@@ -365,17 +366,17 @@ func resultOf(p *decreev1.Result) Result {
 	return r
 }
 
-// mayPass tells by the code alone whether an abort may be tried again, as older nodes do not
-// say it. A vote needs the participant's word.
+// mayPass infers from its code whether an abort is retryable, because older nodes do not report
+// that. A no vote is retryable only if the participant says so.
 func mayPass(code AbortCode) bool {
 	return code == AbortUnavailable || code == AbortTimeout || code == AbortPresumed || code == AbortRefused
 }
 
-// text makes a string one that a message can hold, for gRPC would call it an
-// internal error otherwise; the server then says what is wrong with it.
+// text replaces invalid UTF-8, which gRPC would report as an internal error. The server can then
+// return a proper validation error.
 func text(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 
-// durationProto leaves out what the server has a default for.
+// durationProto returns nil for zero, which selects the server's default.
 func durationProto(d time.Duration) *durationpb.Duration {
 	if d == 0 {
 		return nil

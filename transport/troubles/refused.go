@@ -10,29 +10,29 @@ import (
 	"github.com/decree-tx/decree/transport/internal/deadlock"
 )
 
-// Refusal is why the last transaction that was decided with a participant aborted there.
+// Refusal describes why a participant aborted its most recently decided transaction.
 type Refusal struct {
 	Participant, Detail string
-	// Locked says that a lock stood in the way, and nothing that the participant has to be
-	// mended for. Holder is who has it, where that is a transaction which is not finished.
+	// Locked means that the cause was a lock conflict and not a fault in the participant. Holder is
+	// set if an unfinished transaction holds the lock.
 	Locked bool
 	Holder *decreev1.Transaction
 }
 
 const (
-	// lately is how old a refusal may be to tell of the present.
+	// lately is the age after which a refusal is no longer reported.
 	lately = time.Minute
-	// lockLong is how long a transaction may hold locks before others should not wait for it.
+	// lockLong is how long a transaction can hold a lock before it is reported.
 	lockLong = 5 * time.Second
 )
 
-// lockWords are those with which databases refuse a branch that waited in vain, and those of
-// a store of decree's own, which names the holder.
+// lockWords matches the lock errors of databases, and those of decree's own store, which name the
+// holder.
 var lockWords = regexp.MustCompile(`(?i)\block|is held by transaction ([0-9a-f-]{36})`)
 
-// Refusals reads decided transactions, youngest first, for the participants where the last one
-// of the past minute failed. Where one has committed since, what stood in the way is gone. A
-// lock's holder is asked for with get, which returns nil of an unknown one.
+// Refusals returns a Refusal for each participant whose last transaction in the past minute failed
+// there. A later commit shows that the problem is gone. decided must yield the newest transaction
+// first. get looks up a lock's holder, and returns nil for an unknown txid.
 func Refusals(decided iter.Seq[*decreev1.Transaction], now time.Time, get func(txid string) *decreev1.Transaction) (found []Refusal) {
 	seen := map[string]bool{}
 	for t := range decided {
@@ -65,15 +65,16 @@ func refusal(reason *decreev1.AbortReason, now time.Time, get func(txid string) 
 	case words[1] != "":
 		r.Holder = get(words[1])
 		if r.Holder == nil || r.Holder.GetFinished() != nil || now.Sub(r.Holder.GetStaged().GetTime().AsTime()) < lockLong {
-			return r, false // it has gone, or will soon
+			return r, false // The lock has been released, or soon will be.
 		}
 	}
 	r.Locked = true
 	return r, true
 }
 
-// Lock has the trouble of transactions that wait for a lock in vain, for each session that the
-// participant says may hold it: with who it is in a sentence, and then what to do.
+// Lock reports a lock that makes transactions abort, with one Trouble for each session that may
+// hold it. Each element of sessions has a sentence that identifies the session, followed by the
+// remedy.
 func Lock(r Refusal, sessions []string) (found []Trouble) {
 	t := Trouble{
 		Kind: "lock", Subject: r.Participant, Problem: "A lock is held at " + r.Participant + ": " + strings.TrimSuffix(r.Detail, ".") + ".",

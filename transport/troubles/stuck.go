@@ -9,12 +9,13 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// StuckAfter is how long a delivery may take before somebody should look at it: many times
-// what a participant's restart takes.
+// StuckAfter is how long a delivery can take before it needs an operator's attention. It is much
+// longer than a participant's restart.
 const StuckAfter = time.Minute
 
-// Down reports whether transactions wait for a participant that takes no delivery. A load alone
-// stays down after an operator has resolved them all, since no delivery is left to succeed.
+// Down reports whether transactions are waiting for a participant that is down. The Down field is
+// not enough: it stays set after an operator has resolved every transaction, because no delivery is
+// left to succeed.
 func Down(l *decreev1.Load) bool { return l.GetDown() && l.GetUnfinished() > 0 }
 
 // SetAside describes the deliveries to a participant that keep failing although it is up.
@@ -63,9 +64,9 @@ func Stranded(t *decreev1.Transaction) (Trouble, bool) {
 	}, true
 }
 
-// Stuck has one trouble for the transactions, of those that are being delivered, which wait for
-// long and for no participant that is told already. A participant that refuses one commit and
-// takes the others never counts as down.
+// Stuck returns one Trouble for all transactions whose delivery has taken StuckAfter or longer,
+// except those with a participant that has already been reported. This catches a participant that
+// rejects one commit and accepts the others, which never counts as down.
 func Stuck(delivering iter.Seq[*decreev1.Transaction], told func(participant string) bool, now time.Time) []Trouble {
 	var (
 		oldest  string

@@ -1,5 +1,5 @@
-// Package troubles says what is wrong with a cluster, in the words that decree status and the
-// page have in common. It judges what it is given, and asks nobody.
+// Package troubles describes a cluster's problems, so that decree status and the web UI use the
+// same wording. It works only on the data passed to it and makes no requests.
 package troubles
 
 import (
@@ -11,8 +11,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// Trouble is something that a person has to see to, in three sentences: what is wrong and
-// where, whether anything is lost, and what to do.
+// Trouble is a problem that needs an operator. Its three sentences say what is wrong and where,
+// whether anything is lost, and what to do.
 type Trouble struct {
 	Kind    string `json:"kind"`
 	Subject string `json:"subject,omitempty"` // the node, participant, transaction or kind of request
@@ -33,7 +33,7 @@ func (t Trouble) Serious() bool {
 
 const noneRuns = "Nothing is lost, but no transactions can run."
 
-// Expired is the trouble of a node whose certificate has expired, and where it is.
+// Expired reports that a node's certificate has expired. where names the node in the message.
 func Expired(subject, where string) Trouble {
 	return Trouble{
 		Kind: "certificate", Subject: subject, Problem: "The certificate of " + where + " has expired.",
@@ -41,7 +41,7 @@ func Expired(subject, where string) Trouble {
 	}
 }
 
-// Majority is that of nodes without which nothing is decided.
+// Majority reports unreachable nodes that leave the cluster without a quorum.
 func Majority(silent []string, voters int) Trouble {
 	return Trouble{
 		Kind: "majority", Subject: strings.Join(silent, ", "),
@@ -50,7 +50,7 @@ func Majority(silent []string, voters int) Trouble {
 	}
 }
 
-// Leaderless is that of nodes which answer, and have elected nobody for longer than that takes.
+// Leaderless reports that the nodes respond but have not elected a leader in the usual time.
 func Leaderless() Trouble {
 	return Trouble{
 		Kind: "election", Problem: "The nodes are running but cannot elect a leader, because they cannot reach each other.",
@@ -58,7 +58,7 @@ func Leaderless() Trouble {
 	}
 }
 
-// Nodes is that of nodes without which the others go on.
+// Nodes reports unreachable nodes in a cluster that still has a quorum.
 func Nodes(silent []string) Trouble {
 	return Trouble{
 		Kind: "node", Subject: strings.Join(silent, ", "), Problem: OneOrMore(silent, "is", "are") + " unreachable.",
@@ -85,15 +85,14 @@ func Endpoints(failed []string, membersUp, restored bool) Trouble {
 	return t
 }
 
-// damages say what a branch that went against the decision did, and what that means.
+// damages holds the description and the consequence of each heuristic outcome.
 var damages = map[decreev1.Receipt][2]string{
 	decreev1.Receipt_RECEIPT_HEURISTIC_ABORT:  {"rolled back or lost a branch that should have committed.", "That participant is missing the change."},
 	decreev1.Receipt_RECEIPT_HEURISTIC_COMMIT: {"committed a branch that should have been rolled back.", "That participant has a change that it should not have."},
 	decreev1.Receipt_RECEIPT_HEURISTIC_HAZARD: {"cannot determine the outcome of a prepared branch: it was ended manually, or the data was restored.", "The change may be lost at that participant."},
 }
 
-// Damage has a trouble for each branch of a transaction that ended against the decision, and
-// that no operator has resolved.
+// Damage returns a Trouble for each damaged branch of t that no operator has resolved.
 func Damage(t *decreev1.Transaction) (found []Trouble) {
 	for _, b := range t.GetBranches() {
 		if trouble, damaged := branchDamage(t, b); damaged {
@@ -118,7 +117,7 @@ func branchDamage(t *decreev1.Transaction, b *decreev1.Branch) (Trouble, bool) {
 	return found, damaged && b.GetResolved() == 0
 }
 
-// Disk is that of a node without room, which its status tells.
+// Disk reports that a node's disk is full.
 func Disk(s *decreev1.StatusResponse) Trouble {
 	t := Trouble{
 		Kind: "disk", Subject: s.GetNode(), Problem: "The disk of " + s.GetNode() + " is full (" + Room(s.GetDiskFree()) + " free).",
@@ -155,7 +154,7 @@ func AccessFiles(statuses []*decreev1.StatusResponse) (found []Trouble) {
 	return found
 }
 
-// Room is an amount of disk in words.
+// Room formats a number of bytes in MiB or GiB.
 func Room(free uint64) string {
 	if free >= 10<<30 {
 		return fmt.Sprintf("%d GiB", free>>30)
@@ -163,8 +162,8 @@ func Room(free uint64) string {
 	return fmt.Sprintf("%d MiB", free>>20)
 }
 
-// Participant is that of one that does not do what it is asked, since when, and how many
-// transactions wait for it.
+// Participant reports a failing or unreachable participant, including how long it has been failing
+// and how many transactions are waiting for it.
 func Participant(p *decreev1.Participant, failure string, since, now time.Time) Trouble {
 	name, cause := p.GetName(), Cause(failure)
 	today, long := "is unreachable", "has been unreachable"
@@ -224,16 +223,18 @@ func MissingTables(failure string) string {
 	return ""
 }
 
-// silent are the causes of who is not there, and does not refuse.
+// silent matches the errors of a participant that does not respond, as opposed to one that rejects
+// requests.
 var silent = regexp.MustCompile(`(?i)refused$|unreachable|no such host|deadline|time(d )?out|reset by peer|EOF|no answer|starting or stopping|deliveries to it fail|go on once`)
 
-// Silent reports whether a participant has to be started. For all other causes it has to be mended.
+// Silent reports whether cause indicates that a participant needs to be started. For any other
+// cause, it is running and needs to be fixed.
 func Silent(cause string) bool {
 	// A call to a broker with an alarm times out, although the broker is running.
 	return cause == "" || silent.MatchString(cause) && !strings.Contains(cause, "resource alarm")
 }
 
-// remedy says what brings a participant back.
+// remedy returns the advice for a failing participant.
 func remedy(p *decreev1.Participant, failure string) string {
 	name, verb := p.GetName(), "Fix "
 	if Silent(Cause(failure)) {
@@ -252,13 +253,14 @@ func remedy(p *decreev1.Participant, failure string) string {
 	}
 }
 
-// expiry is of a certificate that a service has shown.
+// expiry matches the error for a service's expired certificate, and captures the time.
 var expiry = regexp.MustCompile(`certificate has expired .*is after (\S+\d\dZ)`)
 
-// elsewhere names the node that has a participant in its own process.
+// elsewhere captures the ID of the node that hosts an in-process participant.
 var elsewhere = regexp.MustCompile(`go on once (\S+) leads`)
 
-// spoken is a time in a sentence, which does not change each second.
+// spoken formats a duration in whole minutes, hours or days, so that a message does not change
+// every second.
 func spoken(d time.Duration) string {
 	n, unit := int(d/time.Minute), "minute"
 	switch {
@@ -273,10 +275,10 @@ func spoken(d time.Duration) string {
 	return fmt.Sprintf("%d %ss", n, unit)
 }
 
-// wrapping is what gRPC and the system put around the cause of a failed connection.
+// wrapping matches the prefixes that gRPC and the system add to the cause of a connection error.
 var wrapping = regexp.MustCompile(`^.*(desc = |Error while dialing: |: connect: |: write: |: read: |: lookup \S+ on \S+: |open participant "[^"]*": |\w+ [0-9a-f-]{36}/\d+: )`)
 
-// grpcCode is what stands behind the words of a failed call.
+// grpcCode matches the status code at the end of an error.
 var grpcCode = regexp.MustCompile(` \([A-Z][A-Za-z]+\)$`)
 
 // unmarked removes the marks that participants.Quote puts around a participant's own text.
@@ -295,8 +297,8 @@ func Cause(failure string) string {
 	return strings.Trim(cause, ". ")
 }
 
-// serviceAddress is where a service is, in brackets; empty of a database, whose address is a secret,
-// and of what is in the nodes' own processes.
+// serviceAddress returns a service's address in parentheses. It returns "" for an in-process
+// participant, and for a database, whose address is secret.
 func serviceAddress(p *decreev1.Participant) string {
 	for _, field := range []string{"target", "url"} {
 		if address := p.GetConfig().GetFields()[field].GetStringValue(); address != "" {
@@ -306,7 +308,7 @@ func serviceAddress(p *decreev1.Participant) string {
 	return ""
 }
 
-// OneOrMore names subjects with their verb.
+// OneOrMore joins names and appends the singular or plural form of a verb.
 func OneOrMore(names []string, one, more string) string {
 	if len(names) == 1 {
 		return names[0] + " " + one
@@ -314,7 +316,7 @@ func OneOrMore(names []string, one, more string) string {
 	return And(names) + " " + more
 }
 
-// ids are the nodes without their addresses.
+// ids lists nodes by ID, without their addresses.
 func ids(nodes []string) string {
 	var all []string
 	for _, n := range nodes {
@@ -324,7 +326,7 @@ func ids(nodes []string) string {
 	return And(all)
 }
 
-// And lists names in a sentence.
+// And joins names in the form "a, b and c".
 func And(names []string) string {
 	if len(names) < 2 {
 		return strings.Join(names, "")

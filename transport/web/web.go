@@ -1,9 +1,9 @@
-// Package web is the page that a node serves to people. It shows the present load, transactions
-// and their timelines, participants and the cluster, and lets operators act.
+// Package web serves the web UI, which shows the current load, transactions and their timelines,
+// participants and nodes, and offers operator actions.
 //
-// The package consists of files and headers. The page uses the JSON API of the node that served
-// it, with the rights of whoever signs in, like any other client. There is no build step: the
-// browser runs the files in static as they are.
+// The package only serves static files with security headers. The UI calls the HTTP API of the node
+// that served it like any other client, with the permissions of the signed-in user. There is no
+// build step: the browser runs the files in static unchanged.
 package web
 
 import (
@@ -21,13 +21,14 @@ import (
 //go:embed static
 var static embed.FS
 
-// policy lets the page load files from this node and call this node, and lets nobody frame it.
-// It demands trusted types and allows none, so that no text can become markup or code.
+// policy is the content security policy. It restricts the UI's files and requests to this node, and
+// forbids framing. It requires trusted types and allows none, so that text can never become markup
+// or code.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'; trusted-types 'none'"
 
-// headers go with every answer.
+// headers are sent with every response.
 var headers = map[string]string{
 	"Content-Security-Policy":      policy,
 	"X-Content-Type-Options":       "nosniff",
@@ -36,14 +37,14 @@ var headers = map[string]string{
 	"Cross-Origin-Opener-Policy":   "same-origin",
 	"Cross-Origin-Resource-Policy": "same-origin",
 	"Permissions-Policy":           "camera=(), geolocation=(), microphone=(), payment=(), usb=()",
-	"Cache-Control":                "no-cache", // cached, and revalidated: the next version may differ
+	"Cache-Control":                "no-cache", // Revalidate, because an upgrade can change the files.
 }
 
-// file is one of the page's, ready to be served.
+// file is a static file with its media type and ETag.
 type file struct{ body, kind, tag string }
 
-// Handler serves the page at "/" and its files below "/ui/". It is safe for concurrent
-// use and has no state.
+// Handler serves the web UI at "/" and its files below "/ui/". It is stateless and safe for
+// concurrent use.
 func Handler() http.Handler {
 	files := read()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -66,7 +67,7 @@ func Handler() http.Handler {
 		}
 		w.Header().Set("Content-Type", f.kind)
 		w.Header().Set("Content-Length", fmt.Sprint(len(f.body)))
-		w.Write([]byte(f.body)) // the reader may be gone
+		w.Write([]byte(f.body)) // The client may be gone.
 	})
 }
 
@@ -91,7 +92,8 @@ func read() map[string]file {
 	return files
 }
 
-// kind is the media type. It does not depend on the machine's tables.
+// kind returns a file's media type. The types that the UI needs do not depend on the system's MIME
+// tables.
 func kind(name string) string {
 	switch path.Ext(name) {
 	case ".js":

@@ -23,14 +23,13 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// This file reads messages of the API from the JSON that people write. It accepts more than
-// protojson does, to which it leaves only the rare forms: a timeout may be "1m30s", and a wait
-// "decision". A branch's json becomes its payload, so that a number keeps every digit, which a
-// google.protobuf.Value would round.
+// This file decodes API messages from JSON, and uses protojson only for rare forms. It accepts more
+// than protojson does, such as "1m30s" for a timeout and "decision" for a wait. A branch's json is
+// stored as its payload, because a google.protobuf.Value would round large numbers.
 
-// MaxNesting bounds how deep values lie in each other in what stays a
-// google.protobuf.Struct. Protobuf ends at 10,000 messages and takes up to three for a
-// level of JSON; past that the call would fail as if the server were broken.
+// MaxNesting limits the depth of JSON that is stored as a google.protobuf.Struct. Protobuf allows
+// 10,000 nested messages, and one JSON level uses up to three. Exceeding that would look like a
+// server error.
 const MaxNesting = 1000
 
 // Read reads a message from a text that input.JSON has accepted. Each mistake in it is an
@@ -44,14 +43,14 @@ func Read(text []byte, into proto.Message) error {
 	return cmp.Or(errors.Join(r.mistakes...), r.rejected)
 }
 
-// protojsonPlace matches the place of a mistake in the fragment that protojson was given.
+// protojsonPlace matches the prefix of a protojson error, whose position is relative to a fragment.
 var protojsonPlace = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
 
 // reader fills a message from a JSON text.
 type reader struct {
 	text     []byte
 	buffer   bytes.Buffer
-	in       jsontext.Decoder // of text, which is JSON: it does not fail
+	in       jsontext.Decoder // reads text, which is valid JSON, so it cannot fail
 	mistakes []error
 	rejected error // protojson's first error, which is reported only if there is no other
 }
@@ -79,13 +78,13 @@ func (r *reader) next() jsontext.Value {
 	return value
 }
 
-// more reports whether an object or an array goes on, up to its closing bracket.
+// more reports whether the current object or array has another element.
 func (r *reader) more(closing jsontext.Kind) bool {
 	next := r.in.PeekKind()
 	return next != closing && next != jsontext.KindInvalid
 }
 
-// maxMistakes bounds the mistakes that are reported: to place each one, lines are counted.
+// maxMistakes limits the errors reported, because locating each one requires counting lines.
 const maxMistakes = 20
 
 // mistake records what is wrong with the value or name that was read last.
@@ -169,14 +168,14 @@ const (
 	valueName    protoreflect.FullName = "google.protobuf.Value"
 )
 
-// branchJSON is what a branch is asked to do as JSON.
+// branchJSON is the field that holds a branch's payload as JSON.
 const branchJSON protoreflect.FullName = "decree.v1.NewBranch.json"
 
 // branchWritten is derived from branchJSON, so a client of the HTTP API need not set it.
 const branchWritten protoreflect.FullName = "decree.v1.NewBranch.written_json"
 
-// voteResult is what an application's own branch has answered: in base64, or JSON of any other kind
-// than a string.
+// voteResult is the result of an external branch. A string is decoded as base64, and any other
+// value is kept as JSON.
 const voteResult protoreflect.FullName = "decree.v1.BranchVote.result"
 
 // commitValue is the JSON that a client stores with a commit. It is kept as it was written.
@@ -188,8 +187,7 @@ const (
 	beginKey      protoreflect.FullName = "decree.v1.BeginRequest.key"
 )
 
-// fieldOf finds a field by its name in the .proto file or as protojson writes it, in any
-// case.
+// fieldOf finds a field by its .proto name or its JSON name, ignoring case.
 func fieldOf(of protoreflect.MessageDescriptor, name string) protoreflect.FieldDescriptor {
 	fields := of.Fields()
 	if f := cmp.Or(fields.ByTextName(name), fields.ByJSONName(name)); f != nil {
@@ -304,7 +302,8 @@ func (r *reader) scalar(m protoreflect.Message, f protoreflect.FieldDescriptor) 
 	return v
 }
 
-// key reads a key, which is never empty: who sends one relies on it.
+// key reads an idempotency key. An empty key is an error, because a client that sends the field
+// expects retries to be safe.
 func (r *reader) key() string {
 	value := r.next()
 	key := unquote(value)
@@ -339,7 +338,7 @@ func decodeBase64(text string) ([]byte, error) {
 	return base64.RawStdEncoding.DecodeString(text)
 }
 
-// plainDuration is protojson's own form, which reaches further than a time.Duration.
+// plainDuration matches protojson's duration format, which has a larger range than time.Duration.
 var plainDuration = regexp.MustCompile(`^"-?[0-9]+(\.[0-9]{1,9})?s"$`)
 
 func (r *reader) duration(m protoreflect.Message, value jsontext.Value) {
@@ -354,8 +353,8 @@ func (r *reader) duration(m protoreflect.Message, value jsontext.Value) {
 	proto.Merge(m.Interface(), durationpb.New(time.Duration(d)))
 }
 
-// FindValue finds a value of an enum by its full name, such as WAIT_DECISION, or by the word that
-// commands use, decision. Without one, it returns the words that there are.
+// FindValue returns the full name of an enum value, given that name (WAIT_DECISION) or the short
+// form that the CLI uses (decision). If there is no match, it returns the list of short forms.
 func FindValue(of protoreflect.EnumDescriptor, given string) (name, words string) {
 	var all []string
 	for i := range of.Values().Len() {
@@ -368,7 +367,7 @@ func FindValue(of protoreflect.EnumDescriptor, given string) (name, words string
 	return "", strings.Join(all[1:], ", ")
 }
 
-// anyValue reads any JSON, which is a google.protobuf.Value to the API.
+// anyValue reads arbitrary JSON for a google.protobuf.Value.
 func (r *reader) anyValue() jsontext.Value {
 	value := r.next()
 	for d := jsontext.NewDecoder(bytes.NewBuffer(value)); ; {

@@ -19,13 +19,14 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// This file writes messages of the API as JSON, as protojson would with the names of the .proto
-// files, but for three things. An answer about a transaction begins with a summary. What a branch
-// has answered stands as JSON where it is JSON, with every digit. And fields that are zero are
-// written, so that a script finds "delivered": false, except newFields.
+// This file encodes API messages as JSON. The output matches protojson with .proto field names,
+// with three differences:
+//   - A response about a transaction starts with a summary.
+//   - A branch result that is valid JSON is embedded as JSON, without rounding its numbers.
+//   - Zero values are written, so that scripts find "delivered": false, except for newFields.
 
-// newFields came after the first release. They are left out where they are empty, so that an
-// answer without them is the one that released clients know.
+// newFields lists fields added after the first release. They are omitted when empty, so that
+// responses that do not use them look the same to released clients.
 var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.AbortReason.no_rerun":             true,
 	"decree.v1.AbortReason.retry":                true,
@@ -53,7 +54,7 @@ var newFields = map[protoreflect.FullName]bool{
 	"decree.v1.Branch.waits_for_database": true,
 }
 
-// resultFields hold what a branch has answered.
+// resultFields lists the bytes fields that are encoded with resultJSON.
 var resultFields = map[protoreflect.FullName]bool{
 	"decree.v1.AbortReason.values":              true,
 	"decree.v1.Branch.result":                   true,
@@ -67,11 +68,11 @@ var resultFields = map[protoreflect.FullName]bool{
 // below 2^53.
 const readPosition protoreflect.FullName = "decree.v1.ReadResponse.position"
 
-// summary tells of a transaction what people ask first, in words, and without what is empty.
+// summary holds a transaction's most important facts in readable form. Empty fields are omitted.
 type summary struct {
 	Outcome  string                    `json:"outcome"` // committed, aborted or undecided
 	TxID     string                    `json:"txid,omitzero"`
-	State    string                    `json:"state,omitzero"` // not of a Result, which has none
+	State    string                    `json:"state,omitzero"` // empty for a Result, which has no state
 	Key      string                    `json:"key,omitzero"`
 	Results  map[string]jsontext.Value `json:"results,omitempty"` // by participant
 	Value    jsontext.Value            `json:"value,omitzero"`
@@ -130,8 +131,8 @@ func summarizeResult(r *decreev1.Result) *summary {
 	return s
 }
 
-// summarizeListed is the summary of a transaction in a list, where it stands beside the
-// transaction's own fields: only what these don't say.
+// summarizeListed returns the summary of a transaction in a list. It shares an object with the
+// transaction's own fields, so it does not repeat them.
 func summarizeListed(t *decreev1.Transaction) *summary {
 	s := &summary{Outcome: OutcomeWord(decreev1.Outcome_OUTCOME_UNSPECIFIED)}
 	switch t.GetState() {
@@ -166,7 +167,8 @@ func summarizeReason(r *decreev1.AbortReason) *reasonSummary {
 	return s
 }
 
-// resultJSON is a result of a branch: itself where it is JSON, and other bytes in base64.
+// resultJSON returns a branch's result unchanged if it is valid JSON, and as a base64 string
+// otherwise.
 func resultJSON(result []byte) jsontext.Value {
 	if v := jsontext.Value(result); v.IsValid() {
 		return v
@@ -174,7 +176,7 @@ func resultJSON(result []byte) jsontext.Value {
 	return jsontext.Value(`"` + base64.StdEncoding.EncodeToString(result) + `"`)
 }
 
-// OutcomeWord names an outcome that is not decided yet, too.
+// OutcomeWord returns "committed", "aborted" or "undecided".
 func OutcomeWord(o decreev1.Outcome) string {
 	if w := word(o); w != "" {
 		return w
@@ -182,8 +184,8 @@ func OutcomeWord(o decreev1.Outcome) string {
 	return "undecided"
 }
 
-// word is an enum's value as commands and summaries write it: heuristic-commit for
-// RECEIPT_HEURISTIC_COMMIT. It is empty for what is unspecified, or not known here.
+// word returns the short form of an enum value, such as heuristic-commit for
+// RECEIPT_HEURISTIC_COMMIT. It returns "" for an unspecified or unknown value.
 func word(e protoreflect.Enum) string {
 	if v := e.Descriptor().Values().ByNumber(e.Number()); v != nil && v.Number() != 0 {
 		return wordOf(v)
@@ -219,7 +221,7 @@ func Write(m proto.Message) ([]byte, error) {
 // the structure.
 type answerWriter struct {
 	out []byte
-	err error // the first
+	err error // the first error
 }
 
 // keep takes the result of a function that appends to w.out.
@@ -274,7 +276,7 @@ func (w *answerWriter) message(m protoreflect.Message, s *summary) {
 	w.raw("}")
 }
 
-// summary writes its fields into the object that has begun.
+// summary writes the fields of s into the current object.
 func (w *answerWriter) summary(s *summary) {
 	text, err := json.Marshal(s, json.Deterministic(true))
 	if err != nil {

@@ -35,8 +35,8 @@ type Request struct {
 	Submit func(ctx context.Context, timeout time.Duration) (*decreev1.Result, error)
 }
 
-// Rerun takes the result of the first run, and returns the result or error of the last. It blocks
-// while runs are under way.
+// Rerun takes the result of the first run, and blocks until it can return the result or error of
+// the last.
 //
 // A run starts only after every branch has acknowledged the previous abort without damage. Until
 // then a branch may still turn out to have committed. Also, a service may identify what it undoes

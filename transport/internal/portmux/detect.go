@@ -149,11 +149,11 @@ func protocolOf(headers []hpack.HeaderField) Protocol {
 }
 
 const (
-	// plainAnswer is for a client that speaks plain text to a port that speaks TLS. gRPC clients
-	// show that it is HTTP/1.1, and the SDK knows what that means.
+	// plainAnswer is the response to plain text on a TLS port. gRPC clients report that they
+	// received HTTP/1.1, and the SDK recognizes that error.
 	plainAnswer = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n" +
 		"This port speaks TLS. Connect with the cluster's CA certificate (--ca, DECREE_CA).\n"
-	// plainTimeout bounds sending it, and plainBytes what the caller may still send.
+	// plainTimeout and plainBytes limit how long answerPlain takes and how much it reads.
 	plainTimeout = time.Second
 	plainBytes   = 64 << 10
 )

@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// maxBytes bounds the content of a submission that goes by the stream; a larger
-	// one is a call of its own, since it would hold up the others.
+	// maxBytes is the size of the largest submission that uses the stream. A larger one would delay
+	// the others, so it is sent as a unary call.
 	maxBytes = 256 << 10
-	// streamRetry is how long submissions go as calls to a node that could not serve the
-	// stream, before another is tried: the node may have been upgraded.
+	// streamRetry is how long unary calls are used after a node failed to serve the stream. The
+	// client then tries a stream again, because the node may have been upgraded.
 	streamRetry = time.Minute
 	// drainRetry is the same for a node that is about to stop.
 	drainRetry = time.Second
@@ -57,13 +57,13 @@ type Client struct {
 	end     context.CancelFunc
 	streams sync.WaitGroup
 
-	spare sync.Pool // of submissions that were answered
+	spare sync.Pool // finished submissions, for reuse
 
 	mu         sync.Mutex
 	closed     bool                 // guarded by mu
-	stream     *stream              // takes submissions; nil where none does; guarded by mu
-	running    map[*stream]struct{} // all that have not ended; guarded by mu
-	callsUntil time.Time            // no stream is opened before; guarded by mu
+	stream     *stream              // guarded by mu: the stream for new submissions, or nil
+	running    map[*stream]struct{} // guarded by mu: all streams that have not ended
+	callsUntil time.Time            // guarded by mu: use unary calls until this time
 }
 
 // New returns a client that uses conn. Its streams carry the outgoing metadata of ctx and
@@ -135,7 +135,7 @@ func (c *Client) SubmitFor(ctx, untilDeposed context.Context, caller string, req
 	return result, err
 }
 
-// sizeOf is about what a request takes on the wire, as far as it can be large.
+// sizeOf estimates a request's encoded size from the fields that can be large.
 func sizeOf(req *decreev1.SubmitRequest) int {
 	n := 64
 	for _, b := range req.GetBranches() {
@@ -147,7 +147,7 @@ func sizeOf(req *decreev1.SubmitRequest) int {
 	return n
 }
 
-// enqueue gives a submission to the stream, which may have to be opened.
+// enqueue queues a submission on the stream, opening one if necessary.
 func (c *Client) enqueue(ctx, untilDeposed context.Context, one *submission) (*stream, error) {
 	for {
 		s, err := c.open(ctx, untilDeposed)
@@ -182,8 +182,8 @@ func (c *Client) open(ctx, untilDeposed context.Context) (*stream, error) {
 	defer c.mu.Unlock()
 	switch {
 	case c.closed:
-		return nil, ErrByCall // the call fails then, with the connection's own error
-	case c.stream != nil: // another was faster
+		return nil, ErrByCall // The unary call then fails with the connection's error.
+	case c.stream != nil: // Another goroutine has opened one.
 		return c.stream, nil
 	}
 	s := &stream{client: c, ready: make(chan struct{}, 1), opened: make(chan struct{}), window: firstWindow}
@@ -207,7 +207,7 @@ func (c *Client) connect(ctx, untilDeposed context.Context) error {
 	return c.ready(ctx)
 }
 
-// errDeposed is why nothing is sent to a node that does not lead any more.
+// errDeposed means that a submission was not sent because the node is no longer the leader.
 var errDeposed = errors.New("another node is now the leader")
 
 func ended(untilDeposed context.Context) bool {
@@ -231,8 +231,8 @@ func (c *Client) current() (*stream, error) {
 	return c.stream, nil
 }
 
-// dropStream gives the stream no more submissions. Until the time calls is over they all
-// go as calls.
+// dropStream stops using s for new submissions. If calls is positive, they are sent as unary calls
+// for that long.
 func (c *Client) dropStream(s *stream, calls time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -244,19 +244,19 @@ func (c *Client) dropStream(s *stream, calls time.Duration) {
 	}
 }
 
-// submission is one that was not answered yet.
+// submission is a request that is waiting for its response.
 type submission struct {
 	message decreev1.Submission
 	size    int
 	until   time.Time // its context's deadline, or zero
 
 	sent   bool          // guarded by stream.mu
-	done   chan struct{} // gets a token when what follows is set
+	done   chan struct{} // signalled once the fields below are set
 	answer *decreev1.SubmissionAnswer
 	err    error
 }
 
-// outcome is what a call would have returned.
+// outcome converts the response to what a unary Submit would have returned.
 func (one *submission) outcome() (*decreev1.Result, error) {
 	if one.err != nil {
 		return nil, one.err

@@ -20,48 +20,46 @@ import (
 )
 
 const (
-	// maxFrameBytes and maxFrame bound a frame, well below the 4 MiB that a server
-	// takes.
+	// maxFrameBytes and maxFrame keep a frame well below the server's limit of 4 MiB.
 	maxFrameBytes = 1 << 20
 	maxFrame      = 512
-	// firstWindow bounds the submissions without an answer until the server says how
-	// many it takes. Those beyond wait for that: as calls they would cost it a goroutine each.
+	// firstWindow limits the submissions in flight until the server announces its window. Further
+	// submissions wait for that, because each unary call would cost the server a goroutine.
 	firstWindow = 256
 )
 
 var (
-	// errOpening says that a stream takes nothing more before the server has answered.
+	// errOpening means that firstWindow is full and the server has not responded yet.
 	errOpening = errors.New("the stream is opening")
-	// errClosing says that a stream takes nothing more.
+	// errClosing means that the stream accepts no more submissions.
 	errClosing = errors.New("the stream is closing")
 )
 
-// stream is one SubmitMany stream, from its opening to its end. What arrives while a
-// frame is sent is the next frame, so that frames grow with the load, and a single
-// submission leaves at once.
+// stream is one SubmitMany stream. Submissions that arrive while a frame is being sent form the
+// next frame. Batches therefore grow with the load, and a lone submission is sent immediately.
 type stream struct {
 	// set once by open
 	client *Client
-	cut    context.CancelCauseFunc // ends it at once
-	ready  chan struct{}           // holds a token while there is something for the sender
-	opened chan struct{}           // closed by the first frame of the server, or the end
+	cut    context.CancelCauseFunc // cancels the stream
+	ready  chan struct{}           // signalled when the sender has work
+	opened chan struct{}           // closed at the server's first frame, or when the stream ends
 
-	answered bool // set and read by receive and what follows it
+	answered bool // owned by serve: the server has sent a frame
 
-	// encodeMu is held while a frame is written, which reads what callers own.
+	// encodeMu is held while a frame is encoded, because encoding reads the callers' requests.
 	encodeMu sync.Mutex
 
 	mu       sync.Mutex
-	closing  bool          // takes no more; guarded by mu
-	window   int           // bounds slots; guarded by mu
-	waiting  []*submission // not yet sent; guarded by mu
-	slots    []*submission // by sequence, those without an answer; guarded by mu
-	canceled []uint64      // the sequences to cancel in the next frame; guarded by mu
-	free     []uint64      // the sequences without a submission; guarded by mu
+	closing  bool          // guarded by mu: new submissions are rejected
+	window   int           // guarded by mu: the maximum length of slots
+	waiting  []*submission // guarded by mu: not yet sent
+	slots    []*submission // guarded by mu: unanswered submissions, indexed by sequence
+	canceled []uint64      // guarded by mu: the sequences to cancel in the next frame
+	free     []uint64      // guarded by mu: unused sequences
 }
 
-// enqueue queues a submission, unless untilDeposed has ended: whoever ends it cuts the stream
-// next, and with it what was added before.
+// enqueue queues a submission unless untilDeposed is done. The code that cancels untilDeposed calls
+// Cut afterwards, which fails the submissions that were queued earlier.
 func (s *stream) enqueue(one *submission, untilDeposed context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,8 +89,8 @@ func (s *stream) enqueue(one *submission, untilDeposed context.Context) error {
 	return nil
 }
 
-// await returns when the submission is answered, or with an error if ctx ends
-// first. kept says that the stream still holds it.
+// await waits for the submission's response, and returns an error if ctx ends first. If kept is
+// true, the stream still references the submission, so it must not be reused.
 func (s *stream) await(ctx context.Context, one *submission) (kept bool, err error) {
 	select {
 	case <-one.done:
@@ -102,7 +100,7 @@ func (s *stream) await(ctx context.Context, one *submission) (kept bool, err err
 	s.mu.Lock()
 	if !s.isWaiting(one) {
 		s.mu.Unlock()
-		<-one.done // just answered
+		<-one.done // The response has just arrived.
 		return false, nil
 	}
 	if one.sent {
@@ -111,7 +109,7 @@ func (s *stream) await(ctx context.Context, one *submission) (kept bool, err err
 			async.Signal(s.ready)
 		}
 		s.mu.Unlock()
-		s.encodeMu.Lock() // the caller may change its payload after this
+		s.encodeMu.Lock() // Wait for the encoder, because the caller may then modify its payload.
 		defer s.encodeMu.Unlock()
 		return true, &BrokenError{Sent: true, Err: ctx.Err()}
 	}
@@ -151,7 +149,7 @@ func (s *stream) serve(ctx context.Context) {
 
 type wire = grpc.BidiStreamingClient[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
 
-// send sends until ctx ends, or the stream is closing and nothing waits.
+// send writes frames until ctx ends, or until the stream is closing and its queue is empty.
 func (s *stream) send(ctx context.Context, w wire) {
 	for {
 		select {
@@ -159,9 +157,9 @@ func (s *stream) send(ctx context.Context, w wire) {
 		case <-ctx.Done():
 			return
 		}
-		runtime.Gosched() // whoever is about to submit may join the frame
+		runtime.Gosched() // Let other submitters join this frame.
 		switch last, err := s.sendWaiting(w); {
-		case errors.Is(err, io.EOF): // the server has ended it, and receive learns why
+		case errors.Is(err, io.EOF): // The server ended the stream, and receive gets the cause.
 			return
 		case err != nil:
 			s.cut(err)
@@ -173,7 +171,7 @@ func (s *stream) send(ctx context.Context, w wire) {
 	}
 }
 
-// sendWaiting sends what waits, and tells whether nothing can follow. Where it
+// sendWaiting sends the queued submissions. last is true if no more can be queued. If sending
 // fails, receive gets the cause.
 func (s *stream) sendWaiting(w wire) (last bool, err error) {
 	for {
@@ -182,12 +180,12 @@ func (s *stream) sendWaiting(w wire) (last bool, err error) {
 			return last, err
 		}
 		if err := w.SendMsg(message); err != nil {
-			return false, err // its cause comes from receive
+			return false, err
 		}
 	}
 }
 
-// encode writes the next frame; nil where nothing waits.
+// encode encodes the next frame. The message is nil if nothing is queued.
 func (s *stream) encode(w wire) (message *grpc.PreparedMsg, last bool, err error) {
 	s.encodeMu.Lock()
 	defer s.encodeMu.Unlock()
@@ -199,8 +197,8 @@ func (s *stream) encode(w wire) (message *grpc.PreparedMsg, last bool, err error
 	return message, false, message.Encode(w, frame)
 }
 
-// nextFrame takes the next frame from what waits; nil where nothing does, and last
-// where nothing will.
+// nextFrame takes a frame from the queue. If the queue is empty, frame is nil and last reports
+// whether the stream is closing.
 func (s *stream) nextFrame() (frame *decreev1.SubmitManyRequest, last bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,7 +222,7 @@ func (s *stream) nextFrame() (frame *decreev1.SubmitManyRequest, last bool) {
 	return frame, false
 }
 
-// patience is the time left, in microseconds; 0 is for ever.
+// patience returns the remaining time in microseconds, or 0 if there is no deadline.
 func patience(now, until time.Time) uint64 {
 	if until.IsZero() {
 		return 0
@@ -232,7 +230,7 @@ func patience(now, until time.Time) uint64 {
 	return uint64(max(1, until.Sub(now).Microseconds()))
 }
 
-// receive hands out answers until the stream ends.
+// receive passes responses to their submissions until the stream ends.
 func (s *stream) receive(w wire) error {
 	var done []*submission
 	for {
@@ -258,15 +256,15 @@ func (s *stream) receive(w wire) error {
 	}
 }
 
-// setWindow sets how many submissions the server reads before it answers one.
+// setWindow sets the number of unanswered submissions that the server allows.
 func (s *stream) setWindow(window int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.window = window
 }
 
-// match appends the submissions that are answered. An answer to none is that of a
-// server that is wrong, and is ignored.
+// match stores each answer in its submission and appends that to done. It ignores answers with an
+// unknown sequence, which only a faulty server sends.
 func (s *stream) match(done []*submission, answers []*decreev1.SubmissionAnswer) []*submission {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -282,7 +280,7 @@ func (s *stream) match(done []*submission, answers []*decreev1.SubmissionAnswer)
 	return done
 }
 
-// close has the stream take nothing more, and ends it once all is answered.
+// close stops accepting submissions. The stream ends once all have been answered.
 func (s *stream) close() {
 	s.client.dropStream(s, drainRetry)
 	s.mu.Lock()
@@ -291,12 +289,12 @@ func (s *stream) close() {
 	async.Signal(s.ready)
 }
 
-// end fails all submissions without an answer: the stream has ended. What became of those
-// that were sent is not known.
+// end fails the unanswered submissions after the stream has ended. The outcome of those that were
+// sent is unknown.
 func (s *stream) end(err, cause error) {
 	calls, unsent, sent := classifyEnd(err, cause, s.answered)
 	s.client.dropStream(s, calls)
-	s.encodeMu.Lock() // callers may change their requests again once this frame is written
+	s.encodeMu.Lock() // Callers may modify their requests only after the current frame is encoded.
 	defer s.encodeMu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,15 +314,14 @@ func (s *stream) end(err, cause error) {
 	s.slots, s.waiting = nil, nil
 }
 
-// classifyEnd returns the errors of the submissions that were not sent and of those that
-// were, and for how long the node gets calls instead. Where a call may get a definite
-// answer, it is left to a call. A node that has ever answered has the method, whatever it
-// says later.
+// classifyEnd returns how long to use unary calls, and the errors for unsent and sent submissions.
+// It returns ErrByCall where a unary call could get a definite response. If the node has responded
+// on this stream, it has the method, so a later UNIMPLEMENTED proves nothing.
 func classifyEnd(err, cause error, answered bool) (calls time.Duration, unsent, sent error) {
 	if cause != nil {
 		err = fmt.Errorf("%w (%w)", cause, err)
 	}
-	broken := fmt.Errorf("the stream broke: %s", err) // not wrapped: it is no answer
+	broken := fmt.Errorf("the stream broke: %s", err) // Not wrapped, because it is not a submission's status.
 	unsent, sent = &BrokenError{Err: broken}, &BrokenError{Sent: true, Err: broken}
 	switch code := status.Code(err); {
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.Unknown:

@@ -66,8 +66,8 @@ func NoMethod(st *status.Status) bool {
 		strings.HasPrefix(text, "unknown method ") || strings.HasPrefix(text, "method ") && strings.HasSuffix(text, " not implemented"))
 }
 
-// refusedForSize reports whether a limit was told of the very size that the request has,
-// and the limit: an answer that was too large is of another.
+// refusedForSize reports whether st says that req exceeds the size limit, and returns that limit.
+// An oversized response gives the same error, so the size in the text must match the request's.
 func refusedForSize(st *status.Status, req any) (most int, refused bool) {
 	m, ok := req.(proto.Message)
 	if !ok || st.Code() != codes.ResourceExhausted {
