@@ -45,9 +45,9 @@
 //
 // A Client sends its submissions to a node over one shared stream, at about a tenth of the
 // cost of separate calls, so a process should use a single Client. The stream carries a
-// context's deadline but not its cancellation: a canceled submission keeps running on the
-// node. Large submissions, and those to a node that does not support the stream, are sent
-// as separate calls.
+// context's deadline and its cancellation. After a cancellation, a transaction that has
+// started continues on the node but is not retried. Large submissions, and those to a node
+// that does not support the stream, are sent as separate calls.
 //
 // [AbortReason.Retry] reports whether an aborted transaction may commit if it is submitted
 // again. If the transaction has a [Transaction.Key], the cluster retries it until its
