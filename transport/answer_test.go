@@ -1,7 +1,7 @@
 package transport
 
-// What is proven: answers about a transaction tell people what they ask first, in one form
-// whichever way they come, and behind it programs find what they have always found.
+// These tests check that responses about a transaction start with the same summary on every route,
+// and still contain the fields that existing clients read.
 
 import (
 	"bufio"
@@ -18,9 +18,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestAnswersToPeople reads whole answers as they are sent. What stands in result and in
-// transaction is what the first release wrote, but for fields that it did not have and that are
-// not empty.
+// This test compares complete responses. The result and transaction objects must match the output
+// of the first release, apart from newer fields that are not empty.
 func TestAnswersToPeople(t *testing.T) {
 	for _, tt := range []struct {
 		what   string
@@ -59,8 +58,7 @@ func TestAnswersToPeople(t *testing.T) {
 	}
 }
 
-// TestReadingATransaction: alone, in a list and from a stream, it has the words and results of the
-// answer that its client got.
+// Get, List and Watch report the same summary and results as the response to the submission.
 func TestReadingATransaction(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
@@ -132,8 +130,7 @@ func (n *testNode) submitJSON(t *testing.T, key, transaction string) (*http.Resp
 	return res, string(body)
 }
 
-// TestIdempotencyKey: the header is the key of Submit and Begin, bare or quoted, and means nothing
-// elsewhere.
+// The header sets the key of Submit and Begin, with or without quotes. Other requests ignore it.
 func TestIdempotencyKey(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})

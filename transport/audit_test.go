@@ -1,5 +1,5 @@
-// These tests prove that an operator can't end what is another's, nor fail at something,
-// without it being on the record.
+// These tests check that the audit trail records failed operator actions, and an operator's commit
+// or abort of another identity's transaction.
 package transport
 
 import (
@@ -14,7 +14,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestWhoEndsAnothersTransactionIsOnTheRecord, by way of a follower, and before it is done.
+// The calls go through a follower. The record must be written before the action runs.
 func TestWhoEndsAnothersTransactionIsOnTheRecord(t *testing.T) {
 	c := newSecuredCluster(t)
 	leader := c.leaderNode("n1")
@@ -38,7 +38,7 @@ func TestWhoEndsAnothersTransactionIsOnTheRecord(t *testing.T) {
 	aborted, committed, unknown := begun("client/web"), begun("client/web"), txid(t).String()
 	for _, err := range []error{
 		abort(ada, aborted), commit(ada, committed), abort(ada, unknown),
-		abort(ada, begun("operator/ada")), commit(ada, begun("operator/ada")), // its own
+		abort(ada, begun("operator/ada")), commit(ada, begun("operator/ada")), // Ending one's own transaction is not audited.
 		abort(web, begun("client/web")),
 	} {
 		if err != nil {
@@ -63,8 +63,7 @@ func TestWhoEndsAnothersTransactionIsOnTheRecord(t *testing.T) {
 	}
 }
 
-// TestAFailureInManyWordsIsOnTheRecord: what is cut is cut at a rune's edge, or the trail
-// would not take it.
+// The error must be truncated at a rune boundary, or the audit trail would reject it.
 func TestAFailureInManyWordsIsOnTheRecord(t *testing.T) {
 	n := newSecuredCluster(t).leaderNode("n1")
 	failed := errors.New("x" + strings.Repeat("é", 300))

@@ -29,7 +29,6 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// TestAMethodWithoutARowIsNobodys: deny by default.
 func TestAMethodWithoutARowIsNobodys(t *testing.T) {
 	c := newSecuredCluster(t)
 	g := newGuard(Security{Certificates: c.source("node/n1")}, nil)
@@ -40,8 +39,7 @@ func TestAMethodWithoutARowIsNobodys(t *testing.T) {
 	}
 }
 
-// TestOnlyNodesNameCallers: the caller that is forwarded is the one who called, and
-// nobody else can pretend to forward.
+// A forwarded call carries its original caller, and only a node can set that metadata.
 func TestOnlyNodesNameCallers(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "batch"})
 	c := newSecuredCluster(t, line)
@@ -61,7 +59,7 @@ func TestOnlyNodesNameCallers(t *testing.T) {
 	if got := <-seen; got != "client/web" {
 		t.Errorf("the leader saw %q", got)
 	}
-	// Forged, at every node and by every role.
+	// Every node rejects a forged caller from every other role.
 	for _, n := range []*testNode{leader, follower} {
 		for _, who := range []string{"client/web", "operator/ada", "reader/eve", "participant/bank"} {
 			forged := metadata.AppendToOutgoingContext(t.Context(), metadataCaller, "operator/ada")
@@ -75,7 +73,7 @@ func TestOnlyNodesNameCallers(t *testing.T) {
 	if _, err := decreev1.NewTransactionsClient(c.dial(leader, "")).Begin(forged, &decreev1.BeginRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a token's holder says that it is another: %v", err)
 	}
-	// A node's own word must be one.
+	// Even a node must name exactly one valid caller.
 	for _, caller := range [][]string{{}, {""}, {"node/n1"}, {"root/x"}, {"client/web", "operator/ada"}} {
 		ctx := t.Context()
 		for _, one := range caller {
@@ -91,8 +89,7 @@ func TestOnlyNodesNameCallers(t *testing.T) {
 	}
 }
 
-// TestSubmissionsOfAStreamAreAskedOneByOne, over a follower, whose stream to the leader
-// carries those of many callers.
+// A follower's stream to the leader carries the submissions of many callers.
 func TestSubmissionsOfAStreamAreAskedOneByOne(t *testing.T) {
 	c := newSecuredCluster(t)
 	leader := c.leaderNode("n1")
@@ -170,7 +167,7 @@ func TestHTTPIsNoWayAround(t *testing.T) {
 		{"", "Basic " + token, "GET", "/v1/cluster", "", 401},
 		{"client/web", "", "POST", "/v1/transactions", submit, 200},
 		{"client/web", "", "GET", "/v1/participants", "", 403},
-		{"client/web", "Bearer " + token, "POST", "/v1/transactions", submit, 403}, // the token counts
+		{"client/web", "Bearer " + token, "POST", "/v1/transactions", submit, 403}, // The token overrides the certificate.
 		{"client/web", "Bearer nonsense", "POST", "/v1/transactions", submit, 401},
 		{"operator/ada", "", "GET", "/v1/participants", "", 200},
 		{"participant/a", "", "GET", "/v1/transactions", "", 403},
@@ -184,7 +181,7 @@ func TestHTTPIsNoWayAround(t *testing.T) {
 			t.Error("a token is told")
 		}
 	}
-	// What a client says of itself in headers reaches nobody.
+	// Headers that claim an identity are ignored.
 	for _, name := range []string{"Decree-Caller", "Grpc-Metadata-Decree-Caller"} {
 		if got, text := ask("client/web", "", "GET", "/v1/participants", "", name, "operator/ada"); got != 403 {
 			t.Errorf("%s is believed: %d %s", name, got, text)
@@ -197,7 +194,7 @@ func TestHTTPIsNoWayAround(t *testing.T) {
 	}
 }
 
-// TestTokensOverGRPC, by the SDK, until they are taken away: from streams too.
+// The SDK can authenticate with a token until it is revoked, which also affects open streams.
 func TestTokensOverGRPC(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "web"})
 	c := newSecuredCluster(t, line)
@@ -237,7 +234,7 @@ func TestTokensOverGRPC(t *testing.T) {
 	}
 }
 
-// TestPlainTextIsToldWhatIsWrong, both ways.
+// This covers a plaintext client of a TLS node, and the reverse.
 func TestPlainTextIsToldWhatIsWrong(t *testing.T) {
 	c := newSecuredCluster(t)
 	secure, plain := c.leaderNode("n1"), (&testNetwork{}).leader(t, "n2")
@@ -288,7 +285,7 @@ func TestLimitsOfIdentities(t *testing.T) {
 	line := submitmany.New(t.Context(), c.dial(n, "client/web"), func(context.Context) error { return nil })
 	defer line.Close()
 	answers := make(chan error, 10)
-	for range 2 { // by the stream: each counts
+	for range 2 { // Each submission on the stream counts.
 		go func() {
 			_, err := line.Submit(t.Context(), nil, &decreev1.SubmitRequest{Branches: []*decreev1.NewBranch{{Participant: "a"}}})
 			answers <- err
@@ -318,8 +315,8 @@ func TestLimitsOfIdentities(t *testing.T) {
 	}
 }
 
-// FuzzCaller: whatever a node or the gateway sends as a caller is an identity to the
-// letter, or nobody.
+// FuzzCaller checks that the caller in forwarded metadata either parses to exactly that identity or
+// is rejected.
 func FuzzCaller(f *testing.F) {
 	for _, seed := range []string{"client/web", "operator/ada", "node/n1", "", "/", "client/web\x00", "client/web,operator/ada", "CLIENT/web"} {
 		f.Add(seed)
@@ -339,7 +336,7 @@ func FuzzCaller(f *testing.F) {
 	})
 }
 
-// TestNothingIsAskedWithoutSecurity: no interceptor, no caller, no cost.
+// Without Security there is no guard, and calls have no caller.
 func TestNothingIsAskedWithoutSecurity(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	if n.guard != nil {

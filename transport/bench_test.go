@@ -1,7 +1,6 @@
-// This benchmark measures what a submission costs the SDK and the server together,
-// over loopback: the coordinator is a fake that answers at once, or all who wait
-// each half millisecond, as one that groups its commits does. cpu-us/op is the
-// processor time of both ends.
+// This benchmark measures the combined cost of a submission in the SDK and the server, over
+// loopback. The fake coordinator responds either immediately or, to imitate group commit, in a
+// batch every half millisecond. cpu-us/op is the CPU time of both ends.
 //
 //	go test ./transport -run - -bench Submit -benchmem
 package transport
@@ -29,7 +28,7 @@ import (
 // benchCoordinator commits everything.
 type benchCoordinator struct {
 	*fakeCoordinator
-	round atomic.Pointer[chan struct{}] // closed when those who wait are answered; nil where nobody waits
+	round atomic.Pointer[chan struct{}] // closed to release the current batch; nil without batching
 }
 
 func (c *benchCoordinator) Submit(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {
@@ -49,7 +48,7 @@ func (c *benchCoordinator) SubmitAsync(s coordinator.Submission, f *coordinator.
 
 func (c *benchCoordinator) Leads() bool { return true }
 
-// rounds answers who waits until stop is closed.
+// rounds releases the waiting submissions periodically until stop is closed.
 func (c *benchCoordinator) rounds(stop <-chan struct{}) {
 	for {
 		next := make(chan struct{})
@@ -137,11 +136,11 @@ func benchmarkSubmit(b *testing.B, rounds, follower, calls bool, callers int) {
 	b.ReportMetric(float64((processorTime(b)-before).Nanoseconds())/1e3/float64(b.N), "cpu-us/op")
 }
 
-// maxAllocations is what a submission by the stream may take of both ends together;
-// it took 25 when this was written, 193 as a call.
+// maxAllocations limits the allocations per streamed submission, in the client and server together.
+// The limit is based on measurements of 25 on a stream and 193 for a unary call.
 const maxAllocations = 40
 
-// What a submission costs is held, in what does not depend on the machine.
+// This test counts allocations because, unlike time, they do not depend on the machine.
 func TestSubmissionAllocations(t *testing.T) {
 	w := &testNetwork{}
 	n := w.serve(t, "n1", func(c *Config) { c.Coordinator = &benchCoordinator{fakeCoordinator: &fakeCoordinator{}} })
@@ -167,7 +166,7 @@ func TestSubmissionAllocations(t *testing.T) {
 		}
 		work.Wait()
 	}
-	submit() // what is made once
+	submit() // Warm up, so that one-time allocations are not counted.
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	submit()
@@ -177,7 +176,7 @@ func TestSubmissionAllocations(t *testing.T) {
 	}
 }
 
-// withoutSubmitMany makes every node one that has no SubmitMany.
+// withoutSubmitMany is an interceptor that makes every node appear to lack SubmitMany.
 func withoutSubmitMany(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	if method == decreev1.Transactions_SubmitMany_FullMethodName {
 		return nil, status.Error(codes.Unimplemented, "")
@@ -185,7 +184,7 @@ func withoutSubmitMany(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.Clie
 	return streamer(ctx, desc, cc, method, opts...)
 }
 
-// processorTime is what this process has used so far.
+// processorTime returns the CPU time that this process has used.
 func processorTime(tb testing.TB) time.Duration {
 	tb.Helper()
 	var used syscall.Rusage

@@ -1,9 +1,7 @@
-// These tests prove the whole of it on three real nodes in one process, with the
-// real Raft over links that can be cut, and real clients over loopback: from any
-// node, a client learns one definite outcome of each txid through failures of
-// leaders, links and servers (rules R1, R5, R11), and a transaction takes effect
-// once or not at all. The participants are fakes that hold every call to the
-// contract.
+// These tests run three real nodes in one process, with Raft over links that can be cut, and real
+// clients over loopback. They check that a client of any node gets one definite outcome for each
+// txid when leaders, links and servers fail (R1, R5, R11), and that a transaction takes effect at
+// most once. The participants are fakes that check every call against the participant contract.
 package transport_test
 
 import (
@@ -49,7 +47,7 @@ func TestEveryNodeServesEveryone(t *testing.T) {
 	}
 }
 
-// curl says how long it waits with a header, and gets its answer before that.
+// An HTTP client sets its deadline with a header, and gets the decision before that deadline.
 func TestCurlMayHaveADeadline(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
@@ -87,17 +85,17 @@ func TestCurlMayHaveADeadline(t *testing.T) {
 	x.audit(id, client.Committed)
 }
 
-// soonerThanDelivery makes a call with a deadline of two seconds, before which the node
-// is to tell the decision. Where a busy machine needed longer it is made again, with
-// twice the time, up to a minute.
+// soonerThanDelivery makes a call with a deadline of two seconds, within which the node should
+// report the decision. If the machine was too slow, it doubles the deadline and retries, up to
+// about a minute.
 func soonerThanDelivery(call func(d time.Duration) (late bool)) {
 	for d := 2 * time.Second; call(d) && d < time.Minute; d *= 2 {
 	}
 }
 
-// One txid is sent to all nodes at once, as bytes and through the SDK, while
-// participants fail their commits: it is one run, nobody is told "delivered"
-// before every branch has acknowledged, and all are told the same.
+// The same txid is sent to all nodes concurrently while a participant fails its commits. It must
+// run once, every client must get the same outcome, and no response may say "delivered" before
+// every branch has acknowledged.
 func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
@@ -142,8 +140,8 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 	x.audit(id, client.Committed)
 }
 
-// The leader is cut off, again and again, while clients go on at all nodes, by
-// gRPC, by JSON and through the SDK: each call ends with one definite outcome.
+// The leader is isolated repeatedly while gRPC, HTTP and SDK clients submit to all nodes. Every
+// call must end with one definite outcome.
 func TestClientsNeverNoticeAFailover(t *testing.T) {
 	x := newFailoverCluster(t)
 	type run struct {
@@ -219,9 +217,8 @@ func TestClientsNeverNoticeAFailover(t *testing.T) {
 	}
 }
 
-// A node goes away in good order, the leader even, and its clients notice nothing:
-// no error, and no abort that Run does not make good. A submission whose staging
-// met the change of leader may be presumed aborted (R6).
+// Even when the leader shuts down gracefully, clients see no error and no abort that Run does not
+// retry. A submission that is being staged during the leader change may be presumed aborted (R6).
 func TestGracefulStopUnderLoad(t *testing.T) {
 	x := newTestCluster(t)
 	var stop atomic.Bool
@@ -253,8 +250,8 @@ func TestGracefulStopUnderLoad(t *testing.T) {
 	clients.Wait()
 }
 
-// Bad input that only the leader's state shows: asked at a follower, each has its
-// reason, and leaves nothing behind.
+// These requests are invalid only because of the leader's state. Each must fail with its own reason
+// and have no effect.
 func TestRefusalsByState(t *testing.T) {
 	x := newTestCluster(t)
 	submit := func(tx client.Transaction) error {
@@ -336,7 +333,7 @@ func TestRefusalsByState(t *testing.T) {
 	}
 }
 
-// What is known as aborted can never run: R6 through the API.
+// A txid that an inquiry reported as aborted can never run (R6).
 func TestInquiryMakesAnAbortThatStands(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
@@ -402,7 +399,7 @@ func TestWatchAtAFollower(t *testing.T) {
 	}
 }
 
-// Who has registered a participant finds it at every node.
+// A follower reports a participant as soon as its registration has returned.
 func TestParticipantsAtAFollower(t *testing.T) {
 	x := newTestCluster(t)
 	follower, err := client.New(client.Config{Endpoints: []string{x.follower().api}})

@@ -46,10 +46,10 @@ type fakeCoordinator struct {
 	loads      []coordinator.Load
 
 	started started
-	calls   bool // it cannot be started, only called
+	calls   bool // SubmitAsync fails, so that Submit is used
 }
 
-// started makes a Start of a Submit, for coordinators that are fakes.
+// started implements SubmitAsync on top of Submit for fake coordinators.
 type started struct {
 	mu      sync.Mutex
 	cancels map[*coordinator.Waiter]context.CancelCauseFunc // guarded by mu
@@ -243,7 +243,7 @@ func (c *fakeCoordinator) lead(leads bool) {
 	c.leading = leads
 }
 
-// ids are the txids that were submitted here.
+// ids returns the txids that were submitted to this coordinator.
 func (c *fakeCoordinator) ids() []txn.TxID {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -262,7 +262,7 @@ func aborted(id txn.TxID, why txn.Reason) coordinator.Result {
 	return coordinator.Result{Transaction: &txn.Transaction{ID: id, State: txn.Aborted, Reason: why}, Delivered: true}
 }
 
-// fakeNode believes what a test tells it about who leads.
+// fakeNode is a Node whose view of the leader is set by the test.
 type fakeNode struct {
 	id      string
 	network *testNetwork
@@ -283,7 +283,7 @@ func (n *fakeNode) Leader() (cluster.Peer, bool) {
 	return n.leader, n.leader != cluster.Peer{}
 }
 
-// believe tells this node who leads; "" is nobody.
+// believe sets this node's view of the leader. An empty id means that there is none.
 func (n *fakeNode) believe(id string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -350,7 +350,7 @@ func call(f func(context.Context, string) error) func(context.Context, string) e
 	return f
 }
 
-// fakeRegistrar applies to the machine, as the leader's log would.
+// fakeRegistrar is a Registrar with scripted results that records audit notes.
 type fakeRegistrar struct {
 	put    func(participants.Registration) (participants.Registration, error)
 	delete func(name string) error
@@ -393,7 +393,7 @@ func (r *fakeRegistrar) DeleteParticipant(_ context.Context, _ fsm.Operator, nam
 	return r.delete(name)
 }
 
-// testNetwork is where nodes find each other.
+// testNetwork resolves the API addresses of test nodes.
 type testNetwork struct {
 	mu   sync.Mutex
 	apis map[string]string // by raft address
@@ -420,7 +420,7 @@ func (w *testNetwork) set(raft, api string) {
 	w.apis[raft] = api
 }
 
-// testNode is one served node.
+// testNode is a running Server with its fakes.
 type testNode struct {
 	*Server
 	coordinator *fakeCoordinator
@@ -477,7 +477,7 @@ func (w *testNetwork) leader(t *testing.T, id string) *testNode {
 	return n
 }
 
-// follow has the node believe that id leads, and returns once its server knows.
+// follow sets the node's view of the leader, and waits until its server has observed it.
 func (n *testNode) follow(id string) {
 	n.node.believe(id)
 	for {

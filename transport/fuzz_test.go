@@ -33,12 +33,12 @@ func allocated(f func()) int {
 	return int(after.TotalAlloc - before.TotalAlloc)
 }
 
-// FuzzGateway holds that whatever a client sends, the gateway and the gRPC server
-// behind it answer, and do not panic (net/http would hide that, so the handler runs
-// without it); that where all is well with the node no request is answered with a
-// failure of the server's; that every answer is JSON, and bounded, however much is
-// wrong with the request; that one past the bound is refused as too large; and that
-// memory stays in proportion to the request (rule R14).
+// FuzzGateway sends arbitrary requests to a healthy node and checks that:
+//   - The handlers respond and do not panic. They run without net/http, which would hide a panic.
+//   - No request causes a server error.
+//   - Every response is JSON of a bounded size, however many mistakes the request has.
+//   - A request over the size limit is rejected as too large.
+//   - Memory use is proportional to the request (R14).
 func FuzzGateway(f *testing.F) {
 	const most = 16 << 10
 	n := (&testNetwork{}).serve(f, "n1", func(c *Config) { c.MaxRequestBytes = most })
@@ -99,7 +99,7 @@ func FuzzGateway(f *testing.F) {
 			req.Body = http.MaxBytesReader(nil, readCloser{bytes.NewReader(body)}, 1<<62)
 		}
 		if strings.Contains(target, "watch") || strings.Contains(req.URL.Path, "watch") {
-			time.AfterFunc(time.Millisecond, cancel) // a stream goes on until its client leaves
+			time.AfterFunc(time.Millisecond, cancel) // A stream lasts until its client disconnects.
 		}
 		w := recorder{httptest.NewRecorder()}
 		size := len(head) + len(body)

@@ -1,6 +1,5 @@
-// These tests prove that curl is a full client: plain JSON over real HTTP, on any
-// node, with every bad input of the API refused by a clear error of the 400 class
-// that carries code, reason and txid, before anything is run.
+// These tests check that plain JSON over HTTP is enough to use the API on any node. Invalid input
+// must be rejected before anything runs, with a clear 4xx error that has the code, reason and txid.
 package transport
 
 import (
@@ -30,7 +29,7 @@ func (n *testNode) curl(t *testing.T, method, path, body string) (int, map[strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	req.Header.Set("Content-Type", "application/x-www-form-urlencoded") // as curl -d says, whatever it sends
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded") // the default of curl -d
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +72,7 @@ func TestSubmitOverHTTP(t *testing.T) {
 	}
 }
 
-// A script must find what is false or zero.
+// Scripts rely on false and zero fields being present.
 func TestZeroFieldsAreWritten(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
@@ -132,7 +131,7 @@ func TestParticipantsAndClusterOverHTTP(t *testing.T) {
 	}
 }
 
-// Every bad input of the API: its HTTP status, code and reason, and nothing runs.
+// Each invalid request gets the expected HTTP status, code and reason, and nothing runs.
 func TestBadInput(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxRequestBytes = 64 << 10 })
 	n.coordinator.lead(true)
@@ -175,7 +174,7 @@ func TestBadInput(t *testing.T) {
 		{"commit: vote of branch 0", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"vote":"VOTE_COMMIT"}]}`, 400, reasonNoSuchBranch},
 		{"commit: no vote", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1}]}`, 400, reasonInvalidRequest},
 		{"commit: two votes", "POST", tx + "/" + someTxID + ":commit", `{"votes":[{"branch":1,"vote":1},{"branch":1,"vote":3}]}`, 400, reasonInvalidRequest},
-		{"txid twice, differently", "POST", tx + "/" + someTxID + ":abort", `{"txid":"42"}`, 200, ""}, // the path's wins
+		{"txid twice, differently", "POST", tx + "/" + someTxID + ":abort", `{"txid":"42"}`, 200, ""}, // The path overrides the body.
 		{"unknown parameter", "GET", tx + "?state=STATE_ACTIVE", ``, 400, reasonInvalidRequest},
 		{"unknown state", "GET", tx + "?states=HAPPY", ``, 400, reasonInvalidRequest},
 		{"unspecified state", "GET", tx + "?states=0", ``, 400, reasonInvalidRequest},
@@ -214,11 +213,10 @@ func TestBadInput(t *testing.T) {
 
 func deep(levels int) string { return strings.Repeat("[", levels) + strings.Repeat("]", levels) }
 
-// JSON may be nested as deep as the bound says, and what looks like nesting inside a
-// string counts for nothing.
+// JSON may be nested up to the limit. Brackets inside a string do not count.
 func TestNestingUpToItsBound(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	for _, content := range []string{deep(input.MaxDepth - 3), `"` + strings.Repeat(`[\"{`, 2000) + `"`} { // the request itself nests three
+	for _, content := range []string{deep(input.MaxDepth - 3), `"` + strings.Repeat(`[\"{`, 2000) + `"`} { // The request adds three levels.
 		body := `{"branches":[{"participant":"bank-a","json":` + content + `}]}`
 		if code, answer := n.curl(t, "POST", "/v1/transactions", body); code != 200 {
 			t.Errorf("got %d %v", code, answer)
@@ -229,7 +227,7 @@ func TestNestingUpToItsBound(t *testing.T) {
 	}
 }
 
-// What only the leader's state can refuse keeps its class in HTTP, with the txid.
+// An error from the leader keeps its class and txid in a follower's HTTP response.
 func TestRefusalsOfTheLeader(t *testing.T) {
 	w := &testNetwork{}
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
@@ -334,7 +332,7 @@ func TestWatchOverHTTP(t *testing.T) {
 	}
 }
 
-// An error in the middle of a stream looks as it does elsewhere.
+// An error in the middle of a stream has the usual format.
 func TestWatchEndsWithAnError(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.log.register("bank-a")
@@ -356,7 +354,7 @@ func TestWatchEndsWithAnError(t *testing.T) {
 	}
 }
 
-// A watch that fails before its first event is answered as any other call.
+// A watch that fails before its first event gets an ordinary error response.
 func TestWatchOfNoTxid(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	status, answer := n.curl(t, "GET", "/v1/transactions:watch?txid=mine", "")
@@ -365,11 +363,11 @@ func TestWatchOfNoTxid(t *testing.T) {
 	}
 }
 
-// timedWriter keeps the deadline that is set.
+// timedWriter records its write deadline.
 type timedWriter struct {
 	http.ResponseWriter
 	deadline time.Time
-	bounded  []bool // whether there was one, at each write and flush
+	bounded  []bool // whether a deadline was set at each write and flush
 }
 
 func (w *timedWriter) SetWriteDeadline(d time.Time) error { w.deadline = d; return nil }
@@ -384,7 +382,7 @@ func (w *timedWriter) FlushError() error {
 	return err
 }
 
-// In HTTP/2 a write's deadline that is left set ends a stream without events.
+// In HTTP/2, a write deadline that stays set would end an idle stream.
 func TestOnlyWritesHaveADeadline(t *testing.T) {
 	under := &timedWriter{ResponseWriter: httptest.NewRecorder()}
 	stream := &httpStream{w: under, request: &httpRequest{}}
@@ -416,7 +414,7 @@ func TestHealthOverHTTP(t *testing.T) {
 	check("/readyz", 503)
 }
 
-// A page of another origin must not move money through its visitor's browser.
+// A page from another origin must not be able to submit transactions through a browser.
 func TestCrossOriginRequestsAreRefused(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	req, _ := http.NewRequestWithContext(t.Context(), "POST", n.web+"/v1/transactions", strings.NewReader(twoBranches))
@@ -449,8 +447,8 @@ func TestHeadersDoNotReachTheNode(t *testing.T) {
 	}
 }
 
-// TestAPageThatLeadsItsNameHereIsRefused, whatever it asks for: only a node that asks who
-// calls has no need to.
+// A page whose host name resolves to this node is rejected on every path. Only a node that
+// authenticates its callers can do without this check.
 func TestAPageThatLeadsItsNameHereIsRefused(t *testing.T) {
 	var w testNetwork
 	n := w.serve(t, "n1", nil)

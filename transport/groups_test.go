@@ -1,8 +1,8 @@
 package transport_test
 
-// What is proven here: a cluster of real nodes is told its group by an operator's call, once
-// and on the record, and then refuses another group's txid in the same words whatever way
-// it comes: the stream, a call, HTTP, an interactive transaction, an inquiry (R1, R6).
+// These tests use real nodes. They check that an operator can assign a cluster's group once, that
+// this is audited, and that the cluster then rejects another group's txid with the same error on a
+// stream, in a unary call, over HTTP, in an interactive transaction and in an inquiry (R1, R6).
 
 import (
 	"encoding/json"
@@ -35,7 +35,7 @@ func idOf(t *testing.T, txid string) txn.TxID {
 	return id
 }
 
-// foreignID makes a txid that is not of a group.
+// foreignID generates a txid that does not belong to g.
 func foreignID(t *testing.T, g client.Group) string {
 	t.Helper()
 	for {
@@ -57,7 +57,7 @@ func TestAClusterIsToldItsGroup(t *testing.T) {
 			t.Errorf("%+v: %v", wrong, err)
 		}
 	}
-	for range 2 { // the same again changes nothing
+	for range 2 { // The call is idempotent.
 		if err := x.client.SetGroup(client.Because(x.ctx(), "three of them"), second); err != nil {
 			t.Fatal(err)
 		}
@@ -156,8 +156,8 @@ func (x *testCluster) refusedOverHTTP(path, txid string) {
 	}
 }
 
-// Whoever makes a txid for somebody makes one that is the cluster's: the SDK for Submit and
-// Begin, once it was told the group, and a node for requests without one.
+// Generated txids belong to the cluster's group. The SDK generates them for Submit and Begin once
+// it knows the group, and a node does so for requests without a txid.
 func TestTxidsAreMadeForTheGroup(t *testing.T) {
 	x := newEmptyTestCluster(t)
 	fourth := client.Group{Number: 4, Of: 64}
@@ -190,7 +190,7 @@ func TestTxidsAreMadeForTheGroup(t *testing.T) {
 	}
 }
 
-// A cluster that had a participant is not told a group any more.
+// A cluster that has had a participant can no longer be assigned a group.
 func TestTooLateForAGroup(t *testing.T) {
 	x := newTestCluster(t)
 	if err := x.client.SetGroup(x.ctx(), client.Group{Number: 1, Of: 3}); !errors.Is(err, client.ErrTooLateForGroup) {

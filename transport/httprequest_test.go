@@ -1,7 +1,7 @@
 package transport
 
-// What is proven: whoever makes a mistake with the HTTP API is told in one sentence, in the API's
-// terms, what to do.
+// These tests check that each mistake in an HTTP request gets a one-sentence explanation, in the
+// API's terms, of how to fix it.
 
 import (
 	"io"
@@ -87,7 +87,7 @@ func TestCompressedBody(t *testing.T) {
 	}
 }
 
-// TestParametersInWords: a parameter is written as the same value in a body.
+// A query parameter accepts the same forms as the field in a body.
 func TestParametersInWords(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	for _, query := range []string{"states=committed&states=STATE_ABORTED&states=4", "damaged=1&page_size=7&participant=bank-a", "key=a%20b"} {

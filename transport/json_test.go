@@ -1,7 +1,7 @@
 package transport
 
-// What is proven: the JSON that people write means what they meant, to the last digit, and
-// each mistake in it is placed; and a branch is the same bytes whichever way it came.
+// These tests check that JSON is decoded without losing precision, that each error has a position,
+// and that a branch has the same payload over HTTP and gRPC.
 
 import (
 	"errors"
@@ -85,7 +85,6 @@ func TestReadJSONPlacesMistakes(t *testing.T) {
 	}
 }
 
-// TestMistakesOfABody: a client learns of each by the field that it is in.
 func TestMistakesOfABody(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	_, answer := n.curl(t, "POST", "/v1/transactions", `{"timeout":5,"wait":"never"}`)
@@ -98,8 +97,8 @@ func TestMistakesOfABody(t *testing.T) {
 	}
 }
 
-// TestOneFormOfJSON: over gRPC a branch's JSON is a google.protobuf.Value, elsewhere a text,
-// and a retry by the other way is the same transaction.
+// A branch's JSON is a google.protobuf.Value over gRPC and text elsewhere. Both must give the same
+// payload, so that a retry over the other protocol is the same transaction.
 func TestOneFormOfJSON(t *testing.T) {
 	for _, text := range []string{
 		`{"b": [1.0, 1e21, 1e-7, 0.1, -0, 123456789012], "a": "<&>\u2028\u00e9\ud83d\ude00\u0000\n", "A": {"":null}}`, `"x"`, `[]`, `true`,

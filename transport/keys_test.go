@@ -1,8 +1,8 @@
 package transport_test
 
-// What is proven here: however often and by whomever a transaction is submitted with a key, it
-// commits once at the most, and everybody is told the same. A lock that goes away in time is
-// nobody's abort, and a definite no stays one.
+// These tests check that a key commits at most once, however many clients submit it, and that they
+// all get the same result. A lock that is released in time causes no visible abort, and a permanent
+// rejection is final.
 
 import (
 	"context"
@@ -28,14 +28,14 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// keyed is a transfer that says in its payload which key it is for.
+// keyed returns a transfer whose payloads contain its key.
 func keyed(key string) client.Transaction {
 	return client.Transaction{Key: key, Timeout: patience, Branches: []client.Branch{
 		client.Bytes("a", []byte("take "+key)), client.Bytes("b", []byte("give "+key)),
 	}}
 }
 
-// runs are the transactions under a key, the last first.
+// runs returns the txids that ran with a key, newest first.
 func (x *testCluster) runs(key string) (txids []string) {
 	x.t.Helper()
 	for t, err := range x.client.List(x.ctx(), client.Filter{Key: key}) {
@@ -47,7 +47,7 @@ func (x *testCluster) runs(key string) (txids []string) {
 	return txids
 }
 
-// A follower hears of a decision later than the client does.
+// A follower applies a decision later than the client receives it.
 func TestAKeyIsFoundAtAFollowerAtOnce(t *testing.T) {
 	x := newTestCluster(t)
 	x.upgraded()
@@ -142,7 +142,8 @@ func TestALockThatGoesAwayIsNoAnswer(t *testing.T) {
 		t.Errorf("it ran as %v, and the client was told of %s", runs, r.TxID)
 	}
 
-	// One that stays is told once the time is over, and the next request tries again.
+	// If the lock is never released, the abort is returned at the timeout, and the next request
+	// tries again.
 	locked.Stay = true
 	x.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, locked)
 	hurried := keyed("order-2")
@@ -264,7 +265,7 @@ func (m *member) submitByHTTP(t *testing.T, req *decreev1.SubmitRequest) reply {
 	return reply{body.TxID, body.Replayed, body.Reason, body.FirstTxID, body.FirstOutcome}
 }
 
-// Whoever gives up is told the key to ask again with.
+// A caller that stops waiting gets the key to retry with.
 func TestAnUnknownOutcomeNamesTheKey(t *testing.T) {
 	x := newTestCluster(t)
 	hold := make(chan struct{})

@@ -1,7 +1,6 @@
-// These tests prove that a client gets one definite outcome from any node: calls
-// reach the leader, are repeated under one txid through a change of leader (rules
-// R5 and R11), never travel in circles, and end in time, with an error that says
-// exactly as much as is known.
+// These tests check that a client gets one definite outcome from any node. Calls must reach the
+// leader, be retried with the same txid after a leader change (R5, R11), never loop, and end in
+// time with an error that claims no more than the node knows.
 package transport
 
 import (
@@ -55,7 +54,7 @@ func (c *callsOnly) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*d
 	return &decreev1.SubmitResponse{Result: &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_COMMITTED}}, nil
 }
 
-// Followers forward submissions by a stream; to a leader that has none, as calls.
+// A follower uses unary calls if the leader does not support the stream.
 func TestOlderLeaderGetsCalls(t *testing.T) {
 	w := &testNetwork{}
 	l, g, leader := listen(t), grpc.NewServer(), &callsOnly{got: make(chan string, 2)}
@@ -136,8 +135,7 @@ func TestEveryMutatingCallIsForwarded(t *testing.T) {
 	}
 }
 
-// A transfer of the leadership ends the leadership under which it was sent, and its
-// answer comes after that.
+// A leadership transfer deposes the leader that received it, before that node responds.
 func TestTransferIsNotCutByItsOwnSuccess(t *testing.T) {
 	w := &testNetwork{}
 	old := w.leader(t, "n1")
@@ -147,7 +145,7 @@ func TestTransferIsNotCutByItsOwnSuccess(t *testing.T) {
 	old.node.transfer = func(ctx context.Context, _ string) error {
 		follower.node.believe("n3")
 		<-deposed.Done()
-		select { // a call that was cut by it learns of that from its connection
+		select { // Give a cancellation time to arrive over the connection.
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(100 * time.Millisecond):
@@ -160,8 +158,8 @@ func TestTransferIsNotCutByItsOwnSuccess(t *testing.T) {
 	}
 }
 
-// The leader hangs, as a paused process does, and another one is elected: the
-// call is cut, and sent to the new leader under the same txid.
+// The leader hangs like a paused process, and another is elected. The call is cancelled and sent to
+// the new leader with the same txid.
 func TestCallMovesFromALeaderThatHangs(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.serve(t, "n3", nil)
@@ -191,8 +189,8 @@ func TestCallMovesFromALeaderThatHangs(t *testing.T) {
 	}
 }
 
-// The leader loses its leadership in the middle of a call that it received
-// itself: it becomes a follower, and passes the same txid on.
+// The leader is deposed during a call that it received directly, and forwards it with the same
+// txid.
 func TestDeposedLeaderPassesItsCallsOn(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.serve(t, "n2", nil)
@@ -258,7 +256,7 @@ func TestForwardingFindsARestartedLeader(t *testing.T) {
 	}
 }
 
-// Two nodes that take each other for the leader don't play ping-pong.
+// Two nodes each believe that the other is the leader.
 func TestNoCallTravelsInCircles(t *testing.T) {
 	w := &testNetwork{}
 	a, b := w.serve(t, "n1", nil), w.serve(t, "n2", nil)
@@ -267,7 +265,7 @@ func TestNoCallTravelsInCircles(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := (&transactions{Server: a.Server}).Submit(ctx, submission())
-	// An attempt that the deadline cut off leaves nothing definite to say.
+	// The outcome is unknown if the deadline interrupted an attempt.
 	if r := reasonOf(err); r != reasonNotLeader && r != reasonOutcomeUnknown {
 		t.Fatal(err)
 	}
@@ -282,7 +280,7 @@ func TestNoCallTravelsInCircles(t *testing.T) {
 	}
 }
 
-// Passed on once too often, a call is refused even by the leader.
+// Even the leader rejects a call that was forwarded twice.
 func TestLeaderRefusesASecondHop(t *testing.T) {
 	w := &testNetwork{}
 	leader := w.leader(t, "n1")
@@ -303,8 +301,7 @@ func wantReason(t *testing.T, err error, code codes.Code, reason string) *status
 	return st
 }
 
-// A commit is sent twice, and the second attempt meets the abort that the first
-// one led to: that is the outcome and no error.
+// A retried commit finds the abort that its first attempt caused. That is a result, not an error.
 func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
 	w := &testNetwork{}
 	n := w.leader(t, "n1")
@@ -362,8 +359,7 @@ func TestRepeatedDeleteIsTold(t *testing.T) {
 	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
 }
 
-// A leader that does not tell its address yet is waited out, as one that is being
-// elected is.
+// A call waits for a leader whose API address is not known yet, as it does for an election.
 func TestSilentLeaderIsWaitedOut(t *testing.T) {
 	w := &testNetwork{}
 	leader := w.leader(t, "n1")
@@ -394,7 +390,7 @@ func TestUnreachableLeaderIsDefinite(t *testing.T) {
 	wantReason(t, err, codes.Unavailable, reasonNotLeader)
 }
 
-// What a node knows is worth nothing after the client's deadline.
+// A response after the client's deadline would be lost.
 func TestAnswerComesBeforeTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := New(Config{

@@ -1,6 +1,6 @@
-// These tests prove, in virtual time and without a network, how long a call waits
-// and what it says at the end: exactly as much as is known (rule R5), in time for
-// its client to hear it, and within bounds (rule R14).
+// These tests run in virtual time without a network. They check how long a call waits, that its
+// response arrives before the client's deadline and claims no more than is known (R5), and that the
+// number of calls is limited (R14).
 package transport
 
 import (
@@ -113,8 +113,8 @@ func TestCallWaitsForTheElectionAndNoLonger(t *testing.T) {
 	})
 }
 
-// A leader that was just elected refuses for the milliseconds that it needs to open
-// its epoch. It is asked again soon, however long the election took.
+// A new leader rejects calls for the few milliseconds that it needs to open its epoch. The retry
+// must follow quickly, however long the election took.
 func TestNewLeaderIsAskedAgainSoon(t *testing.T) {
 	for range 20 {
 		synctest.Test(t, func(t *testing.T) {
@@ -139,8 +139,8 @@ func TestNewLeaderIsAskedAgainSoon(t *testing.T) {
 	}
 }
 
-// A call that is passed on to a node which was elected and does not lead yet waits
-// for that; one that comes to a node which was not is refused at once.
+// A forwarded call waits on a node that has been elected but is not leading yet. Any other follower
+// rejects it immediately.
 func TestPassedOnCallWaitsForTheEpoch(t *testing.T) {
 	passedOn := func(t *testing.T, n *testNode) (time.Duration, error) {
 		start := time.Now()
@@ -176,7 +176,7 @@ func TestPassedOnCallWaitsForTheEpoch(t *testing.T) {
 	})
 }
 
-// R5: what may have run and can't be repeated is of unknown outcome.
+// A call that may have run and cannot be retried has an unknown outcome (R5).
 func TestOnceIsNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
@@ -184,7 +184,7 @@ func TestOnceIsNotRepeated(t *testing.T) {
 		attempts := 0
 		call := local(func(context.Context) (int, error) {
 			if attempts++; attempts == 1 {
-				return 0, cluster.ErrNotLeader // certainly nothing was done
+				return 0, cluster.ErrNotLeader // This attempt definitely did not run.
 			}
 			return 0, cluster.ErrUnknown
 		})
@@ -197,7 +197,7 @@ func TestOnceIsNotRepeated(t *testing.T) {
 	})
 }
 
-// What is decided in this node's state is final, whoever may be asked or not.
+// A decision in this node's state is final, even if no leader is reachable.
 func TestAppliedDecisionAnswersWhenTimeIsUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
@@ -209,7 +209,7 @@ func TestAppliedDecisionAnswersWhenTimeIsUp(t *testing.T) {
 	})
 }
 
-// The client's deadline comes before delivery ends: the answer leaves in time.
+// If delivery outlasts the client's deadline, the node responds before the deadline.
 func TestAnswerLeavesBeforeTheDeadline(t *testing.T) {
 	for _, patience := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond, 5 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -228,7 +228,7 @@ func TestAnswerLeavesBeforeTheDeadline(t *testing.T) {
 	}
 }
 
-// R14: a node's calls are bounded, and each that ends makes room.
+// A node limits its concurrent calls, and a call frees its slot when it ends (R14).
 func TestCallsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)

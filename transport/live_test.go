@@ -51,7 +51,7 @@ func (m *member) watchCluster(x *testCluster) *watched {
 	return &watched{x.t, lines}
 }
 
-// next is the next event's views. Each event is one line of data and an empty one.
+// next returns the views in the next event, which is one data line followed by an empty line.
 func (w *watched) next() []view {
 	w.t.Helper()
 	if !w.lines.Scan() {
@@ -68,8 +68,7 @@ func (w *watched) next() []view {
 	return message.Result.Views
 }
 
-// A follower shows its own view first, and those of the others; only the leader's has
-// figures of what goes on.
+// A follower lists its own view before the others. Only the leader's view has load figures.
 func TestLiveFromAFollower(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)

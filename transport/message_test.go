@@ -1,6 +1,5 @@
-// These tests prove that requests and state cross the wire unchanged: the enums
-// mean the same on both sides, equal JSON gives equal bytes, and what comes from
-// outside is cut without breaking it.
+// These tests check that conversions to and from messages lose nothing: the enums agree, equal JSON
+// gives equal bytes, and truncation leaves valid UTF-8.
 package transport
 
 import (
@@ -20,7 +19,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// The conversions are by number, so the names must agree at each.
+// Enums are converted by number, so each number must have the same name on both sides.
 func TestEnumsAgree(t *testing.T) {
 	plain := func(prefix string, s fmt.Stringer) string {
 		return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(s.String(), prefix)), "_", "-")
@@ -120,7 +119,7 @@ func TestClipCutsAtARune(t *testing.T) {
 	}
 }
 
-// Begin has a default of its own: people enlist.
+// Interactive transactions have a longer default timeout, to leave time for enlisting.
 func TestBeginTakesAMinute(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.coordinator.begin = func(_ context.Context, id txn.TxID, timeout time.Duration) (*txn.Transaction, error) {

@@ -1,7 +1,7 @@
 package transport
 
-// What is proven: the OpenAPI document is one, and says of each route, parameter, field and value
-// what a node takes and answers.
+// These tests check that the OpenAPI document is valid, and that its routes, parameters, fields and
+// values match what a node accepts and returns.
 
 import (
 	"bytes"
@@ -26,7 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// document is the part of it that the tests look at.
+// document holds the parts of the OpenAPI document that the tests use.
 type document struct {
 	Paths map[string]map[string]struct {
 		OperationID string
@@ -49,7 +49,7 @@ func readDocument(t *testing.T) (d document) {
 	return d
 }
 
-// schemasOf returns the document's schemas, which then allow no field that they do not name.
+// schemasOf returns the document's schemas, modified to reject undocumented fields.
 func schemasOf(t *testing.T) func(pointer string) *jsonschema.Schema {
 	t.Helper()
 	whole := parse(t, openAPI)
@@ -94,8 +94,8 @@ func seal(v any) {
 	}
 }
 
-// TestDocumentIsOpenAPI validates it by the OpenAPI Initiative's own schema, and its schemas by that
-// of JSON Schema.
+// This test validates the document against the OpenAPI Initiative's schema, and its schemas against
+// the JSON Schema metaschema.
 func TestDocumentIsOpenAPI(t *testing.T) {
 	text, err := os.ReadFile("testdata/openapi-3.1.schema.json")
 	if err != nil {
@@ -118,15 +118,14 @@ func TestDocumentIsOpenAPI(t *testing.T) {
 	}
 }
 
-// TestRoutesAreTheDocuments: a node has each path and method of the document, and of those paths no
-// other method.
+// A node serves every documented path and method, and no other method on those paths.
 func TestRoutesAreTheDocuments(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	for path, operations := range readDocument(t).Paths {
 		for _, method := range []string{"GET", "PUT", "POST", "DELETE", "PATCH"} {
 			_, documented := operations[strings.ToLower(method)]
 			if documented && strings.HasSuffix(path, ":watch") {
-				continue // it answers when something happens, as other tests see
+				continue // A watch waits for events, and other tests cover it.
 			}
 			at := strings.NewReplacer("{branch}", "1", "{", "", "}", "").Replace(path)
 			req, err := http.NewRequestWithContext(t.Context(), method, n.web+at, http.NoBody)
@@ -175,8 +174,7 @@ func TestParametersAreTheDocuments(t *testing.T) {
 	}
 }
 
-// TestAnswersFitTheDocument: the schema of each answer names all that it may hold, and asks for no
-// more than it always holds.
+// Each response schema lists every possible field, and requires only those that are always present.
 func TestAnswersFitTheDocument(t *testing.T) {
 	compile := schemasOf(t)
 	seen := 0
@@ -185,7 +183,7 @@ func TestAnswersFitTheDocument(t *testing.T) {
 			service, name, _ := strings.Cut(operation.OperationID, "_")
 			found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("decree.v1." + service + "." + name))
 			if err != nil {
-				continue // a node's own, such as healthz
+				continue // not an RPC, such as healthz
 			}
 			seen++
 			method, _ := found.(protoreflect.MethodDescriptor)
@@ -205,7 +203,7 @@ func TestAnswersFitTheDocument(t *testing.T) {
 	}
 }
 
-// answerOf writes a message as the gateway does, as its own Go type.
+// answerOf converts a message to its generated Go type and encodes it as the gateway does.
 func answerOf(t *testing.T, m proto.Message, stream bool) []byte {
 	t.Helper()
 	binary, err := proto.Marshal(m)
@@ -232,7 +230,7 @@ func answerOf(t *testing.T, m proto.Message, stream bool) []byte {
 	return text
 }
 
-// fill sets each field of a message to what is not its zero value.
+// fill sets every field of a message to a non-zero value.
 func fill(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
@@ -286,7 +284,7 @@ var wellKnown = map[protoreflect.FullName]proto.Message{
 	"google.protobuf.Struct":    &structpb.Struct{Fields: map[string]*structpb.Value{"path": structpb.NewStringValue("x")}},
 }
 
-// TestErrorsFitTheDocument: those of a call, of a route and of a stream.
+// This covers errors from a call, an unknown route and a stream.
 func TestErrorsFitTheDocument(t *testing.T) {
 	n, schema := (&testNetwork{}).leader(t, "n1"), schemasOf(t)("/components/schemas/Error")
 	for _, at := range []string{"/v1/orders", "/v1/transactions/x", "/v1/transactions:watch?txid=x", "/v1/transactions/" + txid(t).String()} {
@@ -297,15 +295,14 @@ func TestErrorsFitTheDocument(t *testing.T) {
 	}
 }
 
-// TestRequestsFitTheDocument: what the document says of a request's field can be sent, and its
-// examples can be submitted as they are.
+// Every documented request field is accepted, and the examples can be submitted unchanged.
 func TestRequestsFitTheDocument(t *testing.T) {
 	d, compile := readDocument(t), schemasOf(t)
 	n := (&testNetwork{}).leader(t, "n1")
 	fields := 0
 	for name, schema := range d.Components.Schemas {
 		if schema.AdditionalProperties != false {
-			continue // an answer
+			continue // a response schema
 		}
 		kind, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("decree.v1." + strings.TrimPrefix(name, "New")))
 		if name == "NewBranch" {
@@ -338,7 +335,7 @@ func TestRequestsFitTheDocument(t *testing.T) {
 	}
 }
 
-// sample makes a value of a schema: the last of its words, or its last example.
+// sample returns a value that matches a schema, preferring its last enum value or example.
 func sample(schema any) any {
 	s, _ := schema.(map[string]any)
 	for _, of := range []string{"enum", "examples"} {

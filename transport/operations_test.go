@@ -28,8 +28,8 @@ func (x *testCluster) upgraded() {
 	})
 }
 
-// What operators do through any node is on every node's record, with the reason, in the
-// order in which it was done, also where it was refused or failed.
+// Operator actions through any node appear in every node's audit trail, in order and with their
+// reasons, even if they were rejected or failed.
 func TestOperatorsAreOnRecord(t *testing.T) {
 	x := newTestCluster(t)
 	x.upgraded()

@@ -248,7 +248,7 @@ func parseStates(list []decreev1.State, bad *invalidError) []txn.State {
 	return states
 }
 
-// parseCursor reads a page token, which is the last txid of the page before.
+// parseCursor reads a page token, which is the last txid of the previous page.
 func parseCursor(token string, bad *invalidError) txn.TxID {
 	if token == "" {
 		return txn.TxID{}

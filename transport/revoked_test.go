@@ -1,5 +1,5 @@
-// These tests prove that a token which was taken out of the access file ends what was
-// opened with it, by whatever way that came, and however quiet it is.
+// These tests check that removing a token from the access file ends the streams that were opened
+// with it, over either protocol and even if they are idle.
 package transport
 
 import (
@@ -19,7 +19,6 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// TestTheClusterIsNotWatchedWithADeadToken, over gRPC.
 func TestTheClusterIsNotWatchedWithADeadToken(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
@@ -33,7 +32,7 @@ func TestTheClusterIsNotWatchedWithADeadToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.admit()
-	for range 2 { // one may have been on its way
+	for range 2 { // One update may already be in flight.
 		if _, err = watch.Recv(); err != nil {
 			break
 		}
@@ -43,8 +42,7 @@ func TestTheClusterIsNotWatchedWithADeadToken(t *testing.T) {
 	}
 }
 
-// TestAPagesWatchesEndWithItsToken: the gateway passes a token on, and not only whom it
-// was found to be for.
+// The gateway must keep the token, and not only its identity, so that it can be rechecked.
 func TestAPagesWatchesEndWithItsToken(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
@@ -75,7 +73,7 @@ func TestAPagesWatchesEndWithItsToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.admit()
-	for range 2 { // one may have been on its way
+	for range 2 { // One update may already be in flight.
 		said, err := cluster.ReadString('\n')
 		if errors.Is(err, io.EOF) || strings.Contains(said, `"UNAUTHENTICATED"`) {
 			return

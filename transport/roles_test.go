@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// permissions repeats roles.go on purpose, so that a change of permissions has to be made twice.
+// permissions deliberately repeats roles.go, so that a change of permissions has to be made twice.
 // The letters are c for client, p for participant, o for operator, r for reader, n for node, and -
 // for a caller without an identity.
 var permissions = []struct {
@@ -160,7 +160,7 @@ func servedRPCsAndRoutes(n *testNode) []string {
 	return served
 }
 
-// accessCode maps every code to OK that means that the caller was let in.
+// accessCode returns OK for every code that means that the caller was authorized.
 func accessCode(code codes.Code) codes.Code {
 	if code == codes.PermissionDenied || code == codes.Unauthenticated {
 		return code

@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// securedCluster is nodes whose API is secured, and the authority that they trust.
+// securedCluster holds nodes with a secured API and the CA that they trust.
 type securedCluster struct {
 	testNetwork
 	t         testing.TB
@@ -49,7 +49,7 @@ func (c *securedCluster) put(name string, content []byte) {
 	}
 }
 
-// admit writes the access file anew.
+// admit replaces the access file and loads it.
 func (c *securedCluster) admit(lines ...string) {
 	c.t.Helper()
 	c.put("access", []byte(strings.Join(lines, "\n")))
@@ -65,7 +65,7 @@ func (c *securedCluster) admit(lines ...string) {
 	}
 }
 
-// files has a certificate issued, once for each identity.
+// files returns an identity's certificate files, and issues them on first use.
 func (c *securedCluster) files(who string) certs.Files {
 	c.t.Helper()
 	name := strings.ReplaceAll(who, "/", "-")
@@ -125,7 +125,7 @@ func (c *securedCluster) leaderNode(id string) *testNode {
 	return n
 }
 
-// dial connects as somebody, or, where who is empty, without a certificate.
+// dial connects with the certificate of who, or without a certificate if who is empty.
 func (c *securedCluster) dial(n *testNode, who string, options ...grpc.DialOption) *grpc.ClientConn {
 	c.t.Helper()
 	var source *certs.Source

@@ -1,6 +1,5 @@
-// These tests prove that a server comes and goes cleanly: its health follows
-// leadership, it answers what it has begun, cuts what does not end in time, and
-// leaves no goroutine behind.
+// These tests check a server's lifecycle. Its health follows leadership, and Stop finishes the
+// calls in flight, cancels those that take too long, and leaks no goroutines.
 package transport
 
 import (
@@ -41,8 +40,8 @@ func TestConfigTellsEveryProblem(t *testing.T) {
 	}
 }
 
-// R14: those who wait for a participant that does not answer, as many as the coordinator
-// takes, leave room for all others, at the node and in a stream.
+// When the coordinator's whole quota is waiting for an unresponsive participant, the node and the
+// stream must still have capacity for other transactions (R14).
 func TestDefaultsLeaveRoomBesideAParticipantThatIsDown(t *testing.T) {
 	const quota = 16384 // of coordinator.Config.MaxUnfinishedPerParticipant
 	c := Config{}.withDefaults()
@@ -131,7 +130,7 @@ func TestStopAnswersWhatHasBegun(t *testing.T) {
 		t.Fatal(err)
 	}
 	poll.Until(t, "the watch to reach the node", func() bool { return len(n.watches) == 1 })
-	// A client's health streams have no end either.
+	// Stop must also end health streams.
 	healths, err := healthv1.NewHealthClient(n.dial(t)).Watch(t.Context(), &healthv1.HealthCheckRequest{Service: leaderService})
 	if err != nil {
 		t.Fatal(err)
@@ -141,7 +140,7 @@ func TestStopAnswersWhatHasBegun(t *testing.T) {
 	}
 	stopped := make(chan error, 1)
 	go func() { stopped <- n.Stop(t.Context()) }()
-	_, err = watch.Recv() // a watch has no end: it is cut, with the reason
+	_, err = watch.Recv() // Stop cancels the watch and gives the reason.
 	wantReason(t, err, codes.Unavailable, reasonShuttingDown)
 	close(release)
 	if err := <-answered; err != nil {
@@ -152,7 +151,7 @@ func TestStopAnswersWhatHasBegun(t *testing.T) {
 	}
 }
 
-// A leader hands over and stops: the calls that are left at it follow the new one.
+// When a leader hands over and stops, it forwards its remaining calls to the new leader.
 func TestDrainingCallsFollowTheLeader(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.leader(t, "n2")
@@ -248,7 +247,7 @@ func TestWatchesAreBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := first.Recv(); err != nil { // it is in
+	if _, err := first.Recv(); err != nil { // The watch has been accepted.
 		t.Fatal(err)
 	}
 	second, err := n.client(t).Watch(t.Context(), &decreev1.WatchRequest{})
@@ -259,8 +258,8 @@ func TestWatchesAreBounded(t *testing.T) {
 	wantReason(t, err, codes.ResourceExhausted, reasonBusy)
 }
 
-// A watch that begins in the middle neither misses nor repeats a state, and one
-// of a transaction that is over ends at once.
+// A watch that starts during a transaction neither misses nor repeats a state. A watch of a
+// finished transaction ends immediately.
 func TestWatchOfOneTransaction(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", nil)
 	n.log.register("bank-a", "bank-b")
@@ -316,8 +315,8 @@ func TestLaterStates(t *testing.T) {
 	}
 }
 
-// A follower that has not applied a transaction, or not its decision, asks the
-// leader; without one it says what it knows.
+// A follower that has not applied a transaction or its decision asks the leader. Without a leader,
+// it answers from its own state.
 func TestGetAsksTheLeader(t *testing.T) {
 	w := &testNetwork{}
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
@@ -354,8 +353,7 @@ func TestGetAsksTheLeader(t *testing.T) {
 	}
 }
 
-// The bubble of synctest ends only when every goroutine has: nothing of a server
-// that ran calls, streams and forwarding is left behind.
+// synctest.Test fails if a goroutine is left behind.
 func TestNothingIsLeftBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &testNode{
@@ -409,8 +407,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	})
 }
 
-// A participant that can't be reached is an answer of Check; one that is not
-// registered is an error.
+// Check reports an unreachable participant in its response, and an unregistered one as an error.
 func TestCheckTellsWhatIsWrong(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	var fail error
@@ -426,7 +423,7 @@ func TestCheckTellsWhatIsWrong(t *testing.T) {
 	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
 }
 
-// A txid before the horizon may have been forgotten: that is not "never was".
+// A txid older than the horizon may have been forgotten, so it must not be reported as not found.
 func TestGetOfAForgottenTransaction(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	old := txid(t)

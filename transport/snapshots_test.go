@@ -12,9 +12,9 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: every node hands out the state with all that was committed before
-// the call, and with what only it has applied where that is asked for; and a transaction
-// that the cluster decides itself is nobody else's to decide.
+// These tests check that a snapshot from any node includes everything committed before the call, or
+// only that node's applied state if it is requested as local. They also check that an operator
+// cannot override a transaction that the cluster decides.
 
 func TestSnapshotFromEveryNode(t *testing.T) {
 	x := newTestCluster(t)
@@ -81,7 +81,7 @@ func saved(t *testing.T, x *testCluster, c *client.Client, local bool) (header *
 	return header, state
 }
 
-// An error of the side that writes ends a save at once, and is told as it is.
+// A local write error ends the save immediately and is returned to the caller.
 func TestSnapshotThatCannotBeWritten(t *testing.T) {
 	x := newTestCluster(t)
 	x.leader(nil)

@@ -1,6 +1,5 @@
-// These tests prove that every error keeps its meaning on the wire: wrapped
-// anywhere, it becomes one code and one reason, and the SDK turns that reason back
-// into the sentinel that a caller branches on.
+// These tests check that every error, however it is wrapped, maps to one code and one reason, and
+// that the SDK converts the reason to the matching sentinel error.
 package transport
 
 import (
@@ -32,7 +31,7 @@ import (
 
 const someTxID = "01890a5d-ac96-774b-bcce-b302099a8057"
 
-// rows are all errors that have a meaning on the wire.
+// rows returns every error that has its own mapping to a status.
 func rows() []refusal {
 	all := append([]refusal(nil), refusals[:]...)
 	return append(all,
@@ -64,16 +63,16 @@ func TestEveryErrorHasOneCodeAndReason(t *testing.T) {
 	}
 }
 
-// An error that wraps two rows tells the one that says more.
+// An error that wraps two mapped errors gets the more specific reason.
 func TestForgottenIsExpired(t *testing.T) {
-	both := fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired) // as the coordinator says it
+	both := fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired) // as the coordinator returns it
 	if reasonOf(both) != reasonExpired {
 		t.Errorf("got %s", reasonOf(both))
 	}
 }
 
-// R5: what is ambiguous must never read as definite. The direction of each error
-// is written down here by hand.
+// An ambiguous error must never be classified as definite (R5). The expected classes are listed
+// independently of the implementation.
 func TestFateOfEveryReason(t *testing.T) {
 	want := map[string]fate{
 		reasonNotLeader: notRun, reasonUnreachable: notRun, reasonBusy: notRun,
@@ -97,7 +96,7 @@ func TestFateOfEveryReason(t *testing.T) {
 	}
 }
 
-// R14: past a bound the client hears RESOURCE_EXHAUSTED and a delay.
+// A client that exceeds a limit gets RESOURCE_EXHAUSTED and a retry delay (R14).
 func TestBusyTellsWhenToComeBack(t *testing.T) {
 	err := refuse(fmt.Errorf("admit: %w", &coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}), "")
 	if _, wait := judge(err); wait != 3*time.Second {
@@ -140,7 +139,7 @@ func sdkKnowsEveryReason(t *testing.T) {
 
 	for _, row := range rows() {
 		backend.err.Store(struct{ error }{refuse(row.err, someTxID)})
-		// What the SDK retries ends with the context.
+		// The deadline ends the SDK's retries.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		_, err := c.Submit(ctx, client.Transaction{TxID: someTxID, Branches: []client.Branch{client.Bytes("bank-a", nil)}})
 		cancel()
@@ -174,7 +173,7 @@ func TestSDKHasASentinelForEveryReason(t *testing.T) {
 		return true
 	})
 	for _, row := range rows() {
-		if !sentinels[row.reason] && row.reason != reasonUnreachable { // which stays inside
+		if !sentinels[row.reason] && row.reason != reasonUnreachable { // Clients never see this reason.
 			t.Errorf("transport/client has no sentinel for %s", row.reason)
 		}
 	}

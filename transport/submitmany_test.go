@@ -1,6 +1,6 @@
-// These tests prove that a submission that comes in a stream is one that came as a
-// call: the same checks, the same errors, the same ways to the leader (rules R5 and
-// R11), and bounds of its own (rule R14). What one of them waits for, no other does.
+// These tests check that a streamed submission has the same validation, errors and forwarding as a
+// unary call (R5, R11). They also check the stream's limits (R14), and that one submission never
+// blocks another.
 package transport
 
 import (
@@ -26,12 +26,12 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// script is a client's end of a stream, step by step.
+// script drives the client side of a stream one step at a time.
 type script struct {
 	t      *testing.T
 	stream grpc.BidiStreamingClient[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
 	window uint32
-	told   map[uint64]*decreev1.SubmissionAnswer // heard, and not yet asked for
+	told   map[uint64]*decreev1.SubmissionAnswer // answers that were received but not yet consumed
 }
 
 func (n *testNode) submitMany(ctx context.Context, t *testing.T) *script {
@@ -49,7 +49,7 @@ func (n *testNode) submitMany(ctx context.Context, t *testing.T) *script {
 	return s
 }
 
-// send sends requests in one frame, as sequence and those after it.
+// send sends requests in one frame, numbered consecutively from sequence.
 func (s *script) send(sequence uint64, requests ...*decreev1.SubmitRequest) {
 	s.t.Helper()
 	frame := &decreev1.SubmitManyRequest{}
@@ -61,7 +61,7 @@ func (s *script) send(sequence uint64, requests ...*decreev1.SubmitRequest) {
 	}
 }
 
-// answer waits for the answer to one of them.
+// answer waits for the answer with the given sequence.
 func (s *script) answer(sequence uint64) (*decreev1.Result, error) {
 	s.t.Helper()
 	for s.told[sequence] == nil {
@@ -125,8 +125,8 @@ func TestStreamedSubmissionsAreCalls(t *testing.T) {
 	}
 }
 
-// slow scripts a coordinator that holds the submissions of a client whose first
-// branch says so, until they are released.
+// slow makes the coordinator block submissions whose first payload is "slow" until they are
+// released.
 func (n *testNode) slow() (begun chan txn.TxID, release chan struct{}) {
 	begun, release = make(chan txn.TxID, 100), make(chan struct{})
 	n.coordinator.submit = func(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {
@@ -168,7 +168,7 @@ func TestSlowSubmissionHoldsUpNoOther(t *testing.T) {
 	}
 }
 
-// R14: past the window nothing is read, and each answer makes room.
+// The server starts nothing beyond the window, and each answer frees a slot (R14).
 func TestWindowBoundsAStream(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxPerStream = 2 })
 	n.coordinator.lead(true)
@@ -192,7 +192,7 @@ func TestWindowBoundsAStream(t *testing.T) {
 	}
 }
 
-// R14: the bound on a node's calls holds for those in streams.
+// MaxCalls also applies to streamed submissions (R14).
 func TestStreamedSubmissionsAreCallsOfTheNode(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxCalls = 1 })
 	n.coordinator.lead(true)
@@ -210,12 +210,12 @@ func TestStreamedSubmissionsAreCallsOfTheNode(t *testing.T) {
 	}
 }
 
-// R5: a submission that was started here and may have run is never answered that the node
-// is busy, which would say that it has not: it keeps its place among the calls.
+// A submission that may have run keeps its slot for the retry. Otherwise it could be rejected as
+// BUSY, which would claim that it did not run (R5).
 func TestWhatMayHaveRunKeepsItsPlace(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxCalls = 1 })
 	n.coordinator.lead(true)
-	if err := n.enter(); err != nil { // as its start did
+	if err := n.enter(); err != nil { // as streamCall.start does
 		t.Fatal(err)
 	}
 	call := &leaderCall[string]{
@@ -244,7 +244,7 @@ func TestStreamedSubmissionsAreForwarded(t *testing.T) {
 	if ran := leader.coordinator.ids(); len(ran) != 1 || ran[0] != id || len(follower.coordinator.ids()) != 0 {
 		t.Errorf("the leader ran %v", ran)
 	}
-	// What was passed on is not passed on again.
+	// A forwarded submission is not forwarded again.
 	s = follower.submitMany(metadata.AppendToOutgoingContext(t.Context(), metadataHop, "1"), t)
 	s.send(1, submission())
 	_, err := s.answer(1)
@@ -255,8 +255,7 @@ func TestStreamedSubmissionsAreForwarded(t *testing.T) {
 	wantReason(t, err, codes.Unavailable, reasonNotLeader)
 }
 
-// R5 and R11: a leader that is deposed passes its streamed submissions on, under
-// their txids.
+// A deposed leader forwards its streamed submissions with the same txids (R5, R11).
 func TestDeposedLeaderPassesItsStreamOn(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.leader(t, "n2")
@@ -276,7 +275,7 @@ func TestDeposedLeaderPassesItsStreamOn(t *testing.T) {
 	}
 }
 
-// A server that stops answers what it has read, and all that was on its way.
+// A stopping server answers the submissions that it has read and those still in transit.
 func TestStopAnswersStreams(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun, release := n.slow()
@@ -294,7 +293,7 @@ func TestStopAnswersStreams(t *testing.T) {
 			break
 		}
 	}
-	s.send(2, submission()) // before the client had heard
+	s.send(2, submission()) // as if the client had not seen the draining frame yet
 	if err := s.stream.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +325,7 @@ func TestStopCutsStreamsThatDoNotEnd(t *testing.T) {
 	}
 }
 
-// A client that goes away ends what waits for it, as the end of a call does.
+// A disconnect cancels the stream's submissions, as it cancels a unary call.
 func TestBrokenStreamEndsItsSubmissions(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun, ended := make(chan struct{}), make(chan struct{})
@@ -344,10 +343,10 @@ func TestBrokenStreamEndsItsSubmissions(t *testing.T) {
 	<-ended
 }
 
-// The answer leaves before the client's patience ends, with what is known.
+// The node responds with what it knows before the client's timeout.
 func TestPatienceIsADeadline(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
-	n.coordinator.calls = true // where it is started, it is told to leave by then
+	n.coordinator.calls = true // Only Submit gets the deadline in its context.
 	deadlines := make(chan time.Time, 1)
 	n.coordinator.submit = func(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {
 		deadline, _ := ctx.Deadline()
@@ -385,7 +384,7 @@ func TestPatienceIsADeadline(t *testing.T) {
 	send(20*time.Millisecond, slowSubmission())
 }
 
-// One that nobody waits for is told to leave at its deadline, or before.
+// The node stops waiting for an asynchronous submission no later than its deadline.
 func TestStartedSubmissionLeavesInTime(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	causes := make(chan error, 1)
@@ -411,7 +410,7 @@ func TestStartedSubmissionLeavesInTime(t *testing.T) {
 	}
 }
 
-// An error's details are those of a call.
+// An error on a stream has the same details as in a unary call.
 func TestErrorMessage(t *testing.T) {
 	e := errorMessage(refuse(fmt.Errorf("x: %w", txn.ErrFuture), someTxID))
 	if codes.Code(e.GetCode()) != codes.OutOfRange || len(e.GetDetails()) != 1 {
@@ -423,8 +422,8 @@ func TestErrorMessage(t *testing.T) {
 	}
 }
 
-// What is passed on to the next leader, of a submission that has waited here, is the
-// same submission, JSON or not.
+// The request that is rebuilt for the next leader must describe the same submission, whether or not
+// its payloads are JSON.
 func TestRequestIsMadeAgainFromWhatItSays(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	content, err := structpb.NewValue(map[string]any{"b": 1, "a": "x"})

@@ -30,7 +30,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// patience bounds waits for what must happen; nothing is measured by it.
+// patience bounds waits for events that must happen. No test measures time with it.
 const patience = poll.Timeout
 
 // member is one node with its server.
@@ -48,8 +48,8 @@ type testCluster struct {
 	net     *clustertest.Cluster
 	fakes   participanttest.Fakes
 	broker  broker             // the driver "broker"
-	members map[string]*member // set once by newTrio
-	client  *client.Client     // of all three
+	members map[string]*member // set once by startTestCluster
+	client  *client.Client     // connected to all three members
 }
 
 // newTestCluster starts a cluster whose leader changes only when the test transfers the leadership.
@@ -60,7 +60,7 @@ func newTestCluster(t *testing.T) *testCluster {
 	return x
 }
 
-// newEmptyTestCluster is one without participants.
+// newEmptyTestCluster is like newTestCluster, but registers no participants.
 func newEmptyTestCluster(t *testing.T) *testCluster {
 	t.Helper()
 	return newSteadyCluster(t, patience)
@@ -288,8 +288,8 @@ func transferRequest(id txn.TxID) *decreev1.SubmitRequest {
 	return req
 }
 
-// audit waits until every member has finished the transaction, and checks that
-// all tell the outcome that its client was told, and that it took effect so.
+// audit waits until every member has finished the transaction. It checks that the members' outcomes
+// and the participants' effects match the outcome that the client received.
 func (x *testCluster) audit(id txn.TxID, told client.Outcome) {
 	x.t.Helper()
 	for _, m := range x.members {

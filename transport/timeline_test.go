@@ -27,8 +27,7 @@ func (m *member) timeline(x *testCluster, id string) *decreev1.GetTimelineRespon
 	return tl
 }
 
-// Whichever node is asked, the timeline is the leader's; a node that led before adds what
-// it has seen itself.
+// Every node returns the leader's timeline, and a former leader adds its own recording.
 func TestTimelineFromEveryNode(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)

@@ -10,7 +10,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What the views tell of the nodes: who is to be started, and whether a majority is left.
+// The views determine which nodes must be started and whether a quorum remains.
 func TestNodeTroubles(t *testing.T) {
 	now := time.Now()
 	best := &decreev1.StatusResponse{Node: "n1", Leader: "n1"}

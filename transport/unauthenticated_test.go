@@ -1,5 +1,5 @@
-// These tests prove that somebody whom a node does not know can't have it hold much: it is
-// refused before it has said what it wants, and health is answered whoever stalls.
+// These tests check that unauthenticated callers cannot consume much memory. They are rejected
+// before their request is read, and stalled calls do not block health checks.
 package transport
 
 import (
@@ -15,7 +15,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// stall calls a method and does not say what for.
+// stall starts a call and never sends its request.
 func stall(t *testing.T, ctx context.Context, conn *grpc.ClientConn, method string) grpc.ClientStream {
 	t.Helper()
 	s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
@@ -53,7 +53,7 @@ func TestHealthIsAnsweredWhoeverStalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := stall(t, ctx, conn, healthv1.Health_Check_FullMethodName)
-	for range maxUnauthenticated + 1 { // the last may come before the first
+	for range maxUnauthenticated + 1 { // The calls may arrive out of order.
 		stall(t, ctx, conn, healthv1.Health_Check_FullMethodName)
 	}
 	if err := first.RecvMsg(&healthv1.HealthCheckResponse{}); status.Code(err) == codes.DeadlineExceeded {

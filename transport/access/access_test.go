@@ -1,8 +1,8 @@
 package access_test
 
-// What is proven here: a token is known by its hash and by nothing else, a bad file
-// leaves the last good one in use and tells every mistake without quoting a secret, and
-// nobody gets past its limits.
+// These tests check that tokens are matched only by their hash, and that limits are enforced. An
+// invalid file must leave the previous one in use, and its error must list every mistake without
+// quoting a secret.
 
 import (
 	"errors"
@@ -49,7 +49,7 @@ func TestTokens(t *testing.T) {
 		want  certs.Identity
 	}{
 		{token, web}, {other, certs.Identity{}}, {"", certs.Identity{}},
-		{strings.Split(line, "sha256:")[1], certs.Identity{}}, // its hash is no token
+		{strings.Split(line, "sha256:")[1], certs.Identity{}}, // The hash does not work as a token.
 	} {
 		if got, ok := f.Identify(tt.token); got != tt.want || ok != (tt.want != certs.Identity{}) {
 			t.Errorf("%q is %s, %v; want %s", tt.token, got, ok, tt.want)
@@ -57,7 +57,7 @@ func TestTokens(t *testing.T) {
 	}
 	reads := f.Reads()
 	again, second := access.NewToken(web)
-	write(t, path, line+"\n"+second+"\n") // a token is replaced: both hold for a while
+	write(t, path, line+"\n"+second+"\n") // During a rotation, both tokens are valid.
 	if err := f.Reload(); err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func TestLimits(t *testing.T) {
 		enter(web, 50*time.Millisecond)
 		time.Sleep(50 * time.Millisecond)
 		enter(web, 0)
-		time.Sleep(time.Hour) // saves up a burst and no more
+		time.Sleep(time.Hour) // The bucket fills only up to the burst size.
 		for range 3 {
 			enter(web, 0)
 		}
@@ -148,13 +148,13 @@ func TestLimits(t *testing.T) {
 		first, second := enter(batch, 0), enter(batch, 0)
 		enter(batch, 100*time.Millisecond)
 		first.Leave()
-		first.Leave() // once is enough
+		first.Leave() // A second Leave has no effect.
 		third := enter(batch, 0)
 		enter(batch, 100*time.Millisecond)
 		second.Leave()
 		third.Leave()
 
-		enter(guest, 0) // by the defaults
+		enter(guest, 0) // The default limits apply.
 		enter(guest, time.Second)
 	})
 }

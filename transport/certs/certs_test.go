@@ -1,8 +1,7 @@
 package certs_test
 
-// What is proven here: a certificate says who its holder is in one way only; what a
-// Source has read stays in use until something better lies there; and a connection is
-// made where it should be, and nowhere else.
+// These tests check that an identity has exactly one encoding in a certificate, that a Source keeps
+// its contents until valid files replace them, and that only the intended peers can connect.
 
 import (
 	"bytes"
@@ -27,7 +26,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// authority issues into a directory.
+// authority is a CA that writes certificates to a directory.
 type authority struct {
 	certs.Pair
 	dir string
@@ -48,7 +47,7 @@ func newAuthority(t *testing.T) *authority {
 
 func (a *authority) path(name string) string { return filepath.Join(a.dir, name) }
 
-// issue writes a certificate over what lies there.
+// issue writes a certificate and key for who, replacing any earlier ones.
 func (a *authority) issue(t *testing.T, who string) certs.Files {
 	t.Helper()
 	id, err := certs.Parse(who)
@@ -96,18 +95,18 @@ func TestIdentityOfACertificate(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		uris []string
-		want string // empty: none
+		want string // empty if there is no valid identity
 	}{
 		{[]string{"decree:///client/web"}, "client/web"},
 		{[]string{"spiffe://corp/web", "decree:///node/n1"}, "node/n1"},
 		{nil, ""},
 		{[]string{"https://example.com/client/web"}, ""},
-		{[]string{"decree:///client/web", "decree:///operator/web"}, ""}, // which of them?
+		{[]string{"decree:///client/web", "decree:///operator/web"}, ""}, // ambiguous
 		{[]string{"decree:///client/web", "DECREE:///operator/web"}, ""},
 		{[]string{"decree://host/client/web"}, ""},
 		{[]string{"decree:///client/web?x=1"}, ""},
 		{[]string{"decree:///client/web#x"}, ""},
-		{[]string{"decree:///client/we%62"}, ""}, // another way to write it
+		{[]string{"decree:///client/we%62"}, ""}, // not canonical
 		{[]string{"decree:///client/"}, ""},
 		{[]string{"decree:///root/web"}, ""},
 		{[]string{"decree:///client/../node/n1"}, ""},
@@ -147,7 +146,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// TestWhatWasReadStays is a rotation file by file, and by a broken hand.
+// This test rotates the files one at a time, and also replaces them with invalid ones.
 func TestWhatWasReadStays(t *testing.T) {
 	a := newAuthority(t)
 	files := a.issue(t, "node/n1")
@@ -168,7 +167,7 @@ func TestWhatWasReadStays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, files.Key, old.Key) // the certificate is there, its key not yet
+	put(t, files.Key, old.Key) // The certificate has been replaced, but the key has not.
 	for range 3 {
 		if err := s.Reload(); err == nil || !strings.Contains(err.Error(), files.Key) {
 			t.Errorf("a certificate without its key: %v", err)
@@ -217,8 +216,7 @@ func TestWhatWasReadStays(t *testing.T) {
 	}
 }
 
-// TestOpenedBetweenTwoFiles starts in the middle of a rotation, and with a pair that never
-// fits.
+// This test opens a Source during a rotation, and with a certificate and key that never match.
 func TestOpenedBetweenTwoFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
@@ -261,7 +259,7 @@ func TestNodesNeedNodesCertificates(t *testing.T) {
 	}
 }
 
-// TestRaftIsForNodes: nobody but a node gets through, at either end.
+// Both ends of a Raft connection must be nodes.
 func TestRaftIsForNodes(t *testing.T) {
 	a := newAuthority(t)
 	server := node(t, a, "n1")
@@ -349,7 +347,7 @@ func TestRaftIsForNodes(t *testing.T) {
 	}
 }
 
-// TestPeersVerifyEachOther: a node that dials is not taken in by a client that listens.
+// A node rejects a listener that has a valid certificate with another role.
 func TestPeersVerifyEachOther(t *testing.T) {
 	a := newAuthority(t)
 	participant, err := certs.Open(a.issue(t, "participant/bank"), nil)

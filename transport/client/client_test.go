@@ -1,7 +1,6 @@
-// These tests prove that the SDK turns a cluster that fails into one definite
-// outcome: it sends the same txid again, elsewhere, for as long as its context
-// allows (rules R5 and R11), and otherwise says that the outcome is not known. The
-// cluster is scripted; its nodes die for real.
+// These tests check that the SDK returns one definite outcome when nodes fail. It retries with the
+// same txid on other nodes until its context ends (R5, R11), and then reports an unknown outcome.
+// The nodes' responses are scripted, but their gRPC servers really stop.
 package client_test
 
 import (
@@ -26,8 +25,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Submissions travel in a stream, and as calls to a node that has none; what they
-// come to is the same.
+// Submissions must behave the same on a stream and as unary calls.
 func TestSubmissions(t *testing.T) {
 	for way, calls := range map[string]bool{"by stream": false, "by call": true} {
 		cluster := func(t *testing.T, n int) ([]*node, *client.Client) { return startInMemory(t, n, calls) }
@@ -65,7 +63,7 @@ func submitSendsExactContent(t *testing.T, cluster starter) {
 	}
 }
 
-// R5 and R11: what is not known is asked again, under the same txid.
+// An attempt without a definite outcome is retried with the same txid (R5, R11).
 func submitRepeatsUnderOneTxID(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	nodes[0].script(answer(notLeader), answer(busy), answer(outcomeUnknown), answer(status.Error(codes.Unavailable, "cut")))
@@ -84,11 +82,11 @@ func submitRepeatsUnderOneTxID(t *testing.T, cluster starter) {
 	}
 }
 
-// The node dies with the call in its hands; the next one has the outcome.
+// The node dies during the call, and the next node returns the outcome.
 func submitSurvivesTheDeathOfItsNode(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 3)
 	die := func(_ context.Context, n *node) (*decreev1.Result, error) {
-		n.grpc.Stop() // cuts this very call
+		n.grpc.Stop() // This interrupts the current call.
 		return nil, errors.New("dead")
 	}
 	var killed sync.Once
@@ -118,7 +116,7 @@ func submitSurvivesTheDeathOfItsNode(t *testing.T, cluster starter) {
 func submissionsGoToTheLeader(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 3)
 	nodes[1].lead(true)
-	synctest.Wait() // the client has heard
+	synctest.Wait() // Let the client find the leader.
 	for range 20 {
 		if _, err := c.Submit(within(t, 10*time.Second), transfer()); err != nil {
 			t.Fatal(err)
@@ -129,14 +127,13 @@ func submissionsGoToTheLeader(t *testing.T, cluster starter) {
 	}
 }
 
-// The leader hangs with the call, as a stopped process does, and another node
-// begins to lead: the call moves on.
+// The leader hangs during the call like a paused process. The call must move to the new leader.
 func submissionLeavesALeaderThatHangs(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 2)
 	nodes[0].lead(true)
-	synctest.Wait() // the client has heard
+	synctest.Wait() // Let the client find the leader.
 	nodes[0].script(func(ctx context.Context, _ *node) (*decreev1.Result, error) {
-		nodes[1].lead(true) // while nodes[0] goes on saying that it leads
+		nodes[1].lead(true) // nodes[0] still claims to be the leader.
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
@@ -149,14 +146,14 @@ func submissionLeavesALeaderThatHangs(t *testing.T, cluster starter) {
 	}
 }
 
-// R5: an outcome that could not be learnt is told as that.
+// An outcome that cannot be determined is reported as unknown (R5).
 func unknownIsSaidPlainly(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	forever := make([]step, 1000)
 	for i := range forever {
 		forever[i] = answer(notLeader)
 	}
-	forever[0] = answer(outcomeUnknown) // it may have run: no later refusal takes that back
+	forever[0] = answer(outcomeUnknown) // Later rejections do not prove that this attempt did not run.
 	nodes[0].script(forever...)
 	r, err := c.Submit(within(t, 200*time.Millisecond), transfer())
 	var unknown *client.UnknownError
@@ -165,8 +162,8 @@ func unknownIsSaidPlainly(t *testing.T, cluster starter) {
 		t.Fatalf("got %v", err)
 	}
 
-	// Refused, and told to come back after the deadline: certainly nothing ran.
-	nodes, c = cluster(t, 1) // the last attempt above may still be on its way
+	// A rejection whose retry delay exceeds the deadline is definite: nothing ran.
+	nodes, c = cluster(t, 1) // The last attempt above may still be in flight.
 	nodes[0].script(answer(refusal(codes.ResourceExhausted, "BUSY", time.Hour)))
 	if _, err = c.Submit(within(t, 200*time.Millisecond), transfer()); errors.As(err, &unknown) || !errors.Is(err, client.ErrBusy) {
 		t.Errorf("nothing ran, and yet: %v", err)
@@ -204,8 +201,8 @@ func refusalsAreNotRepeated(t *testing.T, cluster starter) {
 	}
 }
 
-// gRPC calls text that is not UTF-8 an internal error, which is ambiguous; the
-// server must be the one to refuse it.
+// gRPC reports invalid UTF-8 as an internal error, which is ambiguous. The request must reach the
+// server and be rejected there.
 func brokenTextReachesTheServer(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	malformed := answer(refusal(codes.InvalidArgument, "MALFORMED_TXID", 0))
@@ -252,7 +249,7 @@ func TestInteractive(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodes[0].script(answer(notLeader)) // every step repeats itself
+	nodes[0].script(answer(notLeader)) // Every step is retried.
 	if _, err := tx.Enlist(ctx, client.JSON("bank-a", 1)); err != nil {
 		t.Fatal(err)
 	}
@@ -289,7 +286,7 @@ func TestInteractive(t *testing.T) {
 	}
 }
 
-// A commit that is repeated meets the abort that its first attempt led to.
+// A retried commit finds the abort that its first attempt caused.
 func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	aborted := refusal(codes.FailedPrecondition, "TRANSACTION_ABORTED", 0)
@@ -370,7 +367,7 @@ func runRepeatsByPolicy(t *testing.T, cluster starter) {
 	}
 }
 
-// R5: the first attempt may yet commit, so there is no second.
+// The first attempt may still commit, so Run must not start another (R5).
 func runNeverFollowsAnUnknownOutcome(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	forever := make([]step, 1000)
@@ -400,7 +397,7 @@ func TestConfigTellsEveryProblem(t *testing.T) {
 	}
 }
 
-// The bubble of synctest ends only when every goroutine has.
+// synctest.Test fails if a goroutine is left behind.
 func TestCloseLeavesNothingBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := bufconn.Listen(1 << 16)

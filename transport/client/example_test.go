@@ -116,7 +116,7 @@ func ExampleGroups() {
 	// Output: committed
 }
 
-// demoGroup is a scripted cluster that is a group of three.
+// demoGroup starts a scripted cluster that is one of three groups.
 func demoGroup(number int) []string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

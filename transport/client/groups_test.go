@@ -1,8 +1,7 @@
 package client_test
 
-// What is proven here: a transaction goes to the cluster that its txid belongs to and to no
-// other, retries and inquiries included, and no cluster is used that is not the group it is
-// taken for.
+// These tests check that a transaction, its retries and its inquiries go only to the cluster that
+// owns its txid, and that a cluster with an unexpected group is never used.
 
 import (
 	"context"
@@ -70,7 +69,7 @@ func TestATransactionGoesToItsGroup(t *testing.T) {
 	}
 }
 
-// R11: through a failure, and asked for later, it is the same cluster and the same txid.
+// Retries and later inquiries use the same cluster and the same txid (R11).
 func TestARetryMeetsTheSameGroup(t *testing.T) {
 	nodes, g := trioOfGroups(t)
 	txid, err := g.NewTxID()
@@ -108,7 +107,7 @@ func TestNearGroups(t *testing.T) {
 	if len(nodes[0].seen()) == 0 || len(nodes[1].seen()) != 0 || len(nodes[2].seen()) == 0 {
 		t.Errorf("%d, %d and %d transactions", len(nodes[0].seen()), len(nodes[1].seen()), len(nodes[2].seen()))
 	}
-	for { // one of the far group is found as well
+	for { // A transaction in a group outside Near can still be found.
 		txid, err := client.NewTxID()
 		if err != nil {
 			t.Fatal(err)
@@ -122,8 +121,8 @@ func TestNearGroups(t *testing.T) {
 	}
 }
 
-// TestAMisplacedClusterIsNotUsed holds that clusters which are in another order, of other
-// groups, or of none, get nothing; and that a node which is behind is asked again.
+// A cluster gets no transactions if it is listed in the wrong position, has another number of
+// groups, or has no group. A lagging node is asked again.
 func TestAMisplacedClusterIsNotUsed(t *testing.T) {
 	for want, wrong := range map[string]client.Group{
 		"is group 1 of 3":       {Number: 1, Of: 3},
@@ -144,7 +143,7 @@ func TestAMisplacedClusterIsNotUsed(t *testing.T) {
 			t.Errorf("it was sent %v", seen)
 		}
 		nodes[1].mu.Lock()
-		nodes[1].group, nodes[1].behind = client.Group{Number: 2, Of: 3}, 2 // as of a follower that catches up
+		nodes[1].group, nodes[1].behind = client.Group{Number: 2, Of: 3}, 2 // like a follower that is catching up
 		nodes[1].mu.Unlock()
 		if _, err := g.Submit(soon(t), tx); err != nil {
 			t.Error(err)
@@ -152,9 +151,8 @@ func TestAMisplacedClusterIsNotUsed(t *testing.T) {
 	}
 }
 
-// A client of one cluster learns from a refusal, under which nothing was done, that it is
-// one of several, and makes its txids accordingly from then on. A txid of the caller's own
-// is never replaced.
+// A client learns its cluster's group from a rejection, and generates matching txids from then on.
+// It never replaces a txid that the caller supplied.
 func TestAClientLearnsItsGroup(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	g := client.Group{Number: 7, Of: 8}
@@ -181,7 +179,7 @@ func TestAClientLearnsItsGroup(t *testing.T) {
 		t.Fatalf("%v after %v", err, nodes[0].seen())
 	}
 	tx.TxID = ""
-	for range 50 { // until one is refused: seven in eight are
+	for range 50 { // Seven in eight txids are rejected.
 		nodes[0].script(func(ctx context.Context, n *node) (*decreev1.Result, error) {
 			if seen := n.seen(); !g.Takes(uuid.MustParse(seen[len(seen)-1])) {
 				return refuse(ctx, n)

@@ -1,7 +1,7 @@
 package client_test
 
-// What is proven here: what a client sends with a key, to whom, and what it tells of the answer.
-// That a key commits once is proven on real nodes, in package transport.
+// These tests check what the client sends with a key, to which cluster, and what it returns. The
+// tests in package transport use real nodes to check that a key commits once.
 
 import (
 	"context"
@@ -27,8 +27,7 @@ func order() client.Transaction {
 	return t
 }
 
-// R11: it is asked again with the same key, through whatever brought no answer, and the last
-// word names the key.
+// Every retry uses the same key, and the final error names it (R11).
 func TestAKeyIsAskedAgain(t *testing.T) { synctest.Test(t, aKeyIsAskedAgain) }
 
 func aKeyIsAskedAgain(t *testing.T) {
@@ -54,7 +53,7 @@ func aKeyIsAskedAgain(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 
-	// A cluster that was restored in between does not know what the attempt before has done.
+	// A cluster that was restored between two attempts does not know the outcome of the first.
 	nodes[0].script(answer(outcomeUnknown), answer(refusal(codes.FailedPrecondition, "KEYS_LOST", 0)))
 	_, err = c.Submit(within(t, 10*time.Second), order())
 	if !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, client.ErrKeysLost) {
@@ -62,8 +61,8 @@ func aKeyIsAskedAgain(t *testing.T) {
 	}
 }
 
-// A node that knows no keys reads a submission with a malformed txid, which it refuses. The client
-// says what is wrong.
+// A node that predates keys rejects the placeholder txid as malformed. The client reports the real
+// cause.
 func TestAnOldNodeRunsNothingWithoutItsKey(t *testing.T) {
 	nodes, _ := start(t, 1, true)
 	nodes[0].script(answer(refusal(codes.InvalidArgument, "MALFORMED_TXID", 0)))
@@ -85,7 +84,7 @@ func TestAnOldNodeRunsNothingWithoutItsKey(t *testing.T) {
 		t.Errorf("the txids %q were sent", sent)
 	}
 	both := order()
-	both.TxID = "01890a5d-ac96-774b-bcce-b302099a8057" // this an old node would run
+	both.TxID = "01890a5d-ac96-774b-bcce-b302099a8057" // An old node would run this without its key.
 	if _, err := c.Submit(t.Context(), both); err == nil || len(nodes[0].seen()) != 1 {
 		t.Errorf("a key and a txid: %v", err)
 	}
@@ -134,7 +133,7 @@ func TestResults(t *testing.T) {
 	}
 }
 
-// Whoever begins a run, its txid is of the group to which the key went.
+// A key is routed to the group that owns its txids, regardless of the key's owner.
 func TestAKeyGoesToItsGroup(t *testing.T) {
 	nodes, g := trioOfGroups(t, 1)
 	for _, key := range []string{"order-1", "order-2", "order-3", "order-4", "order-5", "order-6"} {

@@ -1,6 +1,6 @@
-// These tests prove that a call which a proxy cuts is never taken for refused, wherever it
-// is cut and whatever the proxy says: it is asked again with the same txid, and of unknown
-// outcome where there is no time for that (rules R5 and R11).
+// These tests check that a call that a proxy interrupts is never treated as rejected, at whatever
+// point and with whatever error. The client retries it with the same txid, or reports an unknown
+// outcome if it runs out of time (R5, R11).
 package client_test
 
 import (
@@ -24,18 +24,18 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// cutPlace is where in a call the proxy cuts it.
+// cutPlace is the point at which the proxy interrupts a call.
 type cutPlace int
 
 const (
-	atHeaders    cutPlace = iota // the node gets nothing of the call but its headers
-	atRequest                    // nor of its request
-	atAnswer                     // the node has answered, and the client gets nothing of it
-	insideAnswer                 // or only its headers
+	atHeaders    cutPlace = iota // after the request headers
+	atRequest                    // at the request message, which the node does not receive
+	atAnswer                     // before the response headers
+	insideAnswer                 // between the response headers and the message
 	places
 )
 
-// end is what the client gets instead: one frame, or an HTTP answer, or nothing more.
+// end is how the proxy ends a call: with a frame, an HTTP response or a closed connection.
 type end struct {
 	name string
 	with func(p *wire, stream uint32)
@@ -59,7 +59,7 @@ func ends() []end {
 			var head bytes.Buffer
 			e := hpack.NewEncoder(&head)
 			for _, f := range []hpack.HeaderField{{Name: ":status", Value: strconv.Itoa(status)}, {Name: "content-type", Value: "text/html"}} {
-				f.Sensitive = true // which leaves the client's table to the node
+				f.Sensitive = true // Keep the client's HPACK table in step with the node's.
 				e.WriteField(f)
 			}
 			p.write(http2.FrameHeaders, http2.FlagHeadersEndHeaders, stream, head.Bytes())
@@ -69,7 +69,7 @@ func ends() []end {
 	return all
 }
 
-// proxy passes frames on between clients and a node, and cuts calls of one method.
+// proxy relays HTTP/2 frames between clients and a node, and interrupts the calls of one method.
 type proxy struct {
 	net.Listener
 	node, method string
@@ -77,8 +77,8 @@ type proxy struct {
 	with         end
 
 	mu   sync.Mutex
-	left int // cuts
-	cut  int // calls that were
+	left int // the number of calls still to interrupt
+	cut  int // the number of calls interrupted
 }
 
 // wire is one direction of a connection.
@@ -117,12 +117,12 @@ func (p *proxy) serve() {
 	}
 }
 
-// relay is one connection of a client's, and that to the node for it.
+// relay pairs a client's connection with a connection to the node.
 type relay struct {
 	*proxy
 	client, node *wire
 	path         *hpack.Decoder
-	last         string // path, of the headers that were decoded
+	last         string // the path in the last decoded headers
 
 	calls map[uint32]bool // streams of the method; true once a request was passed on; guarded by proxy.mu
 	cut   map[uint32]bool // guarded by proxy.mu
@@ -130,7 +130,7 @@ type relay struct {
 
 func (r *relay) close() { r.client.conn.Close(); r.node.conn.Close() }
 
-// cuts reports whether a call is to be cut here, and does it.
+// cuts interrupts the call if this is the configured point, and reports whether it did.
 func (r *relay) cuts(stream uint32, at cutPlace) bool {
 	if at != r.at || r.left == 0 {
 		return false
@@ -176,7 +176,7 @@ func (r *relay) answers() {
 		defer r.mu.Unlock()
 		asked := r.calls[h.StreamID]
 		switch {
-		case h.Type == http2.FrameHeaders: // which its table has to learn, whatever becomes of the call
+		case h.Type == http2.FrameHeaders: // Always forward headers, because they update the HPACK table.
 			if asked && !r.cut[h.StreamID] {
 				r.cuts(h.StreamID, atAnswer)
 			}
@@ -205,7 +205,7 @@ func (r *relay) each(from io.Reader, frame func(http2.FrameHeader, []byte)) {
 	}
 }
 
-// cutCalls are the calls that the proxy cuts, each by its method.
+// cutCalls lists the calls to interrupt.
 var cutCalls = []struct {
 	name, method string
 	calls        bool // the node has no streams
@@ -265,7 +265,7 @@ func TestProxyCutsCalls(t *testing.T) {
 	}
 }
 
-// A request that is too large for the node is refused at once: asking again would be in vain.
+// An oversized request fails immediately, because a retry cannot succeed.
 func TestTooLargeIsRefused(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	tx := client.Transaction{Branches: []client.Branch{client.Bytes("a", make([]byte, 5<<20))}}
@@ -277,7 +277,7 @@ func TestTooLargeIsRefused(t *testing.T) {
 	}
 }
 
-// behind is a client that knows a node by its proxy only.
+// behind returns a proxy for a node, and a client that connects only to that proxy.
 func behind(t *testing.T, node string) (*proxy, *client.Client) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

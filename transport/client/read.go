@@ -61,7 +61,7 @@ const listPage = 200
 func (c *Client) List(ctx context.Context, f Filter) iter.Seq2[*decreev1.Transaction, error] {
 	return func(yield func(*decreev1.Transaction, error) bool) {
 		req := &decreev1.ListRequest{States: f.States, Participant: text(f.Participant), Damaged: f.Damaged, Key: text(f.Key), Owner: text(f.Owner), PageSize: listPage}
-		req.PageToken = firstTxIDAt(f.Before) // a page token is the txid below which the page begins
+		req.PageToken = firstTxIDAt(f.Before) // A page token is an exclusive upper bound on txids.
 		least := firstTxIDAt(f.Since)
 		for {
 			page, err := do(ctx, c, &call{mode: read}, rpc(decreev1.NewTransactionsClient, decreev1.TransactionsClient.List, req))

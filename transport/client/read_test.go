@@ -30,11 +30,11 @@ func TestListPages(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	for range c.List(t.Context(), client.Filter{}) {
-		break // an iterator may be left
+		break // The caller may stop iterating early.
 	}
 }
 
-// In virtual time, with a leader that is further away than its followers.
+// This test runs in virtual time, and the leader has a higher latency than its followers.
 func TestFirstReadGoesToTheLeader(t *testing.T) {
 	for timeout, elected := range map[time.Duration]bool{time.Minute: true, time.Second: false, 200 * time.Millisecond: false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestWatchOfOneGoesOnElsewhere(t *testing.T) {
 	if n != 1 {
 		t.Errorf("%d events", n)
 	}
-	// Events of all that were missed between two streams could not be told.
+	// A watch of all transactions is not resumed, because it would silently miss events.
 	nodes[0].script(answer(cut))
 	for _, err := range c.Watch(soon(t), "") {
 		if !errors.Is(err, client.ErrUnavailable) {

@@ -31,22 +31,22 @@ type node struct {
 	grpc   *grpc.Server
 	health *health.Server
 	addr   string
-	calls  bool // it has no SubmitMany, as nodes once had none
+	calls  bool // it lacks SubmitMany, like an older node
 
-	window uint32        // that its streams tell; 0 for none
-	say    chan struct{} // has a stream say draining
-	cut    chan struct{} // has a stream break
+	window uint32        // announced on its streams, unless it is 0
+	say    chan struct{} // makes a stream announce that it is draining
+	cut    chan struct{} // breaks a stream
 
 	mu       sync.Mutex
 	steps    []step
 	txids    []string
 	got      []*decreev1.SubmitRequest
-	streams  int // that were opened
+	streams  int // the number of streams opened
 	streamed int // submissions that came by stream
 
 	group  client.Group
-	asked  int // for its status
-	behind int // so many answers more tell neither group nor leader
+	asked  int // the number of Status calls
+	behind int // how many more Status responses omit the group and the leader
 }
 
 func (n *node) count() (streams, streamed int) {
@@ -95,7 +95,7 @@ func (n *node) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*decree
 	return &decreev1.SubmitResponse{Result: r}, err
 }
 
-// SubmitMany is Submit of each, all at once.
+// SubmitMany runs Submit for each submission concurrently.
 func (n *node) SubmitMany(stream grpc.BidiStreamingServer[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]) error {
 	n.mu.Lock()
 	n.streams++
@@ -223,7 +223,7 @@ func (n *node) AddNode(ctx context.Context, req *decreev1.AddNodeRequest) (*decr
 	return &decreev1.AddNodeResponse{}, err
 }
 
-// Status is as of a leader, unless the node is behind.
+// Status responds as the leader, unless the node is behind.
 func (n *node) Status(context.Context, *decreev1.StatusRequest) (*decreev1.StatusResponse, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -260,7 +260,7 @@ func (n *node) serve(l net.Listener) {
 	go n.grpc.Serve(l)
 }
 
-// The services share names of methods, so each needs a view of its own.
+// The services have methods with the same names, so each needs its own wrapper type.
 type participantsOf struct{ *node }
 
 func (p participantsOf) Get(context.Context, *decreev1.ParticipantsGetRequest) (*decreev1.ParticipantsGetResponse, error) {
@@ -273,10 +273,10 @@ func (p participantsOf) List(context.Context, *decreev1.ParticipantsListRequest)
 
 type clusterOf struct{ *node }
 
-// starter starts n nodes and a client of them all.
+// starter starts n nodes and a client that is connected to all of them.
 type starter func(t *testing.T, n int) ([]*node, *client.Client)
 
-// cluster is the starter of today's nodes.
+// cluster starts nodes that support SubmitMany.
 func cluster(t *testing.T, n int) ([]*node, *client.Client) { return start(t, n, false) }
 
 func start(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
@@ -292,15 +292,16 @@ func start(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
 	return startOn(t, listeners, calls)
 }
 
-// startInMemory is start for virtual time, where no deadline cuts an answer that is on its way.
+// startInMemory is like start, but for virtual time, in which a deadline cannot interrupt a
+// response in transit.
 func startInMemory(t *testing.T, n int, calls bool) ([]*node, *client.Client) {
 	t.Helper()
 	listeners, dial := listenInMemory(t, n)
 	return startOn(t, listeners, calls, grpc.WithContextDialer(dial))
 }
 
-// listenInMemory does without bufconn, whose connections begin with timers that are due: in
-// virtual time, two of those at once can crash Go 1.26's race detector.
+// listenInMemory avoids bufconn, whose connections start with timers that are already due. In
+// virtual time, two such timers firing together can crash Go 1.26's race detector.
 func listenInMemory(t *testing.T, n int) (listeners []net.Listener, dial func(context.Context, string) (net.Conn, error)) {
 	t.Helper()
 	network := clustertest.NewNetwork()

@@ -1,7 +1,6 @@
-// These tests prove that the stream under Submit changes nothing but the cost: when
-// it breaks, what was on it is of unknown outcome and is asked again under the same
-// txid (rules R5 and R11), one submission does not wait for another, and what does
-// not fit goes as a call (rule R14).
+// These tests check that streaming changes only the cost of Submit. When a stream breaks, its
+// submissions are retried with the same txids (R5, R11). One submission never blocks another, and
+// those that exceed the stream's limits are sent as unary calls (R14).
 package client_test
 
 import (
@@ -24,7 +23,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// hang is a step that ends with its context, after it has said that it began.
+// hang returns a step that signals begun and then blocks until its context ends.
 func hang(begun chan<- string) step {
 	return func(ctx context.Context, _ *node) (*decreev1.Result, error) {
 		begun <- ""
@@ -33,10 +32,10 @@ func hang(begun chan<- string) step {
 	}
 }
 
-// repeat is as many of a step.
+// repeat returns n copies of a step.
 func repeat(n int, s step) []step { return slices.Repeat([]step{s}, n) }
 
-// submitAll submits at once and returns a channel of what came of it.
+// submitAll starts n concurrent submissions and returns a channel of their errors.
 func submitAll(ctx context.Context, c *client.Client, n int) <-chan error {
 	told := make(chan error, n)
 	for range n {
@@ -48,8 +47,8 @@ func submitAll(ctx context.Context, c *client.Client, n int) <-chan error {
 	return told
 }
 
-// R5 and R11: a stream that breaks leaves each of its submissions unknown, and each
-// is asked again under its txid.
+// The submissions on a broken stream have unknown outcomes, so each is retried with its txid (R5,
+// R11).
 func TestBrokenStreamIsAskedAgain(t *testing.T) {
 	const many = 50
 	nodes, c := cluster(t, 1)
@@ -79,7 +78,7 @@ func TestBrokenStreamIsAskedAgain(t *testing.T) {
 	}
 }
 
-// R5: where there is no time to ask again, the outcome is said to be unknown.
+// If there is no time left to retry, the outcome is reported as unknown (R5).
 func TestBrokenStreamAtTheEndIsUnknown(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	begun := make(chan string, 1)
@@ -117,7 +116,7 @@ func TestSlowSubmissionHoldsUpNoOther(t *testing.T) {
 	}
 }
 
-// A node without the stream is not asked for it each time.
+// The client does not try to open a stream for every submission to a node that lacks SubmitMany.
 func TestNodeWithoutStreamIsRemembered(t *testing.T) {
 	nodes, c := start(t, 1, true)
 	for range 10 {
@@ -143,11 +142,11 @@ func TestLargeSubmissionIsACall(t *testing.T) {
 	}
 }
 
-// R14: what the window has no room for is a call, and an answer makes room.
+// Submissions beyond the window are sent as unary calls, and each answer frees a slot (R14).
 func TestWindowIsKept(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	nodes[0].window = 2
-	if _, err := c.Submit(soon(t), transfer()); err != nil { // now it is known
+	if _, err := c.Submit(soon(t), transfer()); err != nil { // The client learns the window.
 		t.Fatal(err)
 	}
 	begun, release := make(chan string, 5), make(chan struct{})
@@ -177,7 +176,7 @@ func TestWindowIsKept(t *testing.T) {
 	}
 }
 
-// A node that stops gets nothing more by its stream, and answers what it has.
+// A draining stream gets no new submissions, and those in flight are answered.
 func TestDrainingStreamIsClosed(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	begun, release := make(chan string, 1), make(chan struct{})
@@ -189,7 +188,7 @@ func TestDrainingStreamIsClosed(t *testing.T) {
 	told := submitAll(soon(t), c, 1)
 	<-begun
 	nodes[0].say <- struct{}{}
-	// Until the client has heard, submissions go on by the stream, and are answered.
+	// Until the client sees the draining frame, submissions still use the stream and are answered.
 	for by := 0; by == 0; {
 		_, before := nodes[0].count()
 		if _, err := c.Submit(soon(t), transfer()); err != nil {
@@ -208,7 +207,7 @@ func TestDrainingStreamIsClosed(t *testing.T) {
 	}
 }
 
-// A node that comes back is found again.
+// The client opens a new stream after each restart.
 func TestStreamToARestartedNode(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	for range 3 {
@@ -227,8 +226,8 @@ func TestStreamToARestartedNode(t *testing.T) {
 	}
 }
 
-// A stream that may not be opened, or is refused for what it carries, leaves the
-// submissions to calls, which have answers of their own.
+// If the stream is denied or exceeds a limit, the client uses unary calls, which each get their own
+// response.
 func TestRefusedStreamIsLeftToCalls(t *testing.T) {
 	for _, code := range []codes.Code{codes.PermissionDenied, codes.ResourceExhausted} {
 		nodes, _ := cluster(t, 1)
@@ -254,8 +253,7 @@ func TestRefusedStreamIsLeftToCalls(t *testing.T) {
 	}
 }
 
-// The client is closed with submissions under way: they end at once, and every
-// goroutine ends.
+// Close immediately ends the submissions in flight and every goroutine.
 func TestCloseEndsTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := bufconn.Listen(1 << 16)

@@ -33,8 +33,8 @@ func TestCause(t *testing.T) {
 	}
 }
 
-// A refusal tells of the present until its participant commits again, or a minute has passed,
-// or the transaction that held the lock is over.
+// A refusal is reported until its participant commits again, a minute passes, or the transaction
+// that held the lock finishes.
 func TestRefusals(t *testing.T) {
 	now := time.Now()
 	const holder = "01890a5d-ac96-774b-bcce-b302099a8057"

@@ -1,8 +1,8 @@
 package web
 
-// What is proven here: every file of the page is served with its type and with headers
-// that keep other pages and other people's text out; it is kept by a browser, and asked
-// about again; and the page loads nothing from elsewhere and has nothing inline.
+// These tests check that every file of the web UI is served with its media type, with headers that
+// prevent framing and injection, and with cache revalidation. They also check that the UI has no
+// external resources and nothing inline.
 
 import (
 	"io/fs"
@@ -62,8 +62,8 @@ func TestEveryFileIsServed(t *testing.T) {
 	}
 }
 
-// Text from outside must have no way to become markup. The policy would stop it in the
-// browser; here it is not even written.
+// Untrusted text must never become markup. The content security policy enforces that in the
+// browser, and this test keeps the unsafe constructs out of the source.
 func TestPageWritesTextOnly(t *testing.T) {
 	bad := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|javascript:|https?://[^w]|style=|\son[a-z]+="`)
 	for _, path := range paths(t) {

@@ -34,7 +34,7 @@ func result(letter byte) (*decreev1.Result, error) {
 }
 
 func TestRerun(t *testing.T) {
-	const each = time.Second // that a run takes
+	const each = time.Second // the duration of a run
 	for _, c := range []struct {
 		name              string
 		responses         string

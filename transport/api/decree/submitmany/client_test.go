@@ -1,6 +1,5 @@
-// These tests prove what a Client says of a submission whose answer does not come:
-// whether it may have been carried out (rule R5). What it does with answers that do
-// come is proven where it is used, in transport/client and transport.
+// These tests check that a Client correctly reports whether an unanswered submission may have run
+// (R5). The tests in transport and transport/client cover submissions that get a response.
 package submitmany
 
 import (
@@ -59,8 +58,8 @@ func request(bytes int) *decreev1.SubmitRequest {
 	}}
 }
 
-// R5: a server that does not read leaves the first submissions unknown; those that
-// were never sent are told apart.
+// If the server stops reading, the submissions already sent have an unknown outcome, and the rest
+// are reported as not sent (R5).
 func TestWhatWasNotSentIsTold(t *testing.T) {
 	opened := make(chan struct{}, 1)
 	client := clientTo(t, func(stream wireEnd) error {
@@ -68,7 +67,7 @@ func TestWhatWasNotSentIsTold(t *testing.T) {
 		<-stream.Context().Done()
 		return nil
 	})
-	const many = 100 // of 200 KiB: more than is sent without being read
+	const many = 100 // At 200 KiB each, these exceed the flow control window.
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, many)
 	submit := func() {
@@ -124,7 +123,8 @@ func (s lateStream) RecvMsg(m any) error {
 	return s.ClientStream.RecvMsg(m)
 }
 
-// A node without the method has run nothing, also where the sender notices the end first.
+// A node without the method has run nothing, even if the sender notices the stream's end before the
+// receiver.
 func TestRefusalThatTheSenderMeetsFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		late := func(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -138,7 +138,7 @@ func TestRefusalThatTheSenderMeetsFirst(t *testing.T) {
 	})
 }
 
-// R5: a server that answers nonsense has told nothing.
+// A malformed answer says nothing about the outcome (R5).
 func TestNonsenseIsNoAnswer(t *testing.T) {
 	client := clientTo(t, func(stream wireEnd) error {
 		for {
@@ -163,13 +163,13 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 	}
 }
 
-// R5: of a node that has no such method nothing was sent, and of one that had it and
-// then says otherwise nothing is known.
+// UNIMPLEMENTED proves that nothing ran only if the node has not responded on the stream before
+// (R5).
 func TestUnimplementedIsDefiniteAtFirst(t *testing.T) {
 	for _, story := range []struct {
 		err    error
 		heard  bool
-		calls  bool // to be sent as calls from now on
+		calls  bool // whether later submissions use unary calls
 		unsent error
 		sent   error
 	}{
@@ -204,8 +204,8 @@ func TestClosedClientLeavesItToCalls(t *testing.T) {
 	}
 }
 
-// R5: who cuts the client waits for nothing more from the node, and that holds for a
-// stream that takes nothing more because the node said that it stops, and then hangs.
+// Cut must also fail the submissions on a draining stream, because the node may hang after it
+// announces its shutdown (R5).
 func TestCutReachesDrainingStreams(t *testing.T) {
 	got, drain := make(chan struct{}, 1), make(chan struct{})
 	client := clientTo(t, func(stream wireEnd) error {
@@ -238,8 +238,7 @@ func TestCutReachesDrainingStreams(t *testing.T) {
 	}
 }
 
-// R5: a submission that comes too late for the cut is not queued, neither on the
-// stream that was cut nor on one that would be opened for it.
+// A submission that arrives after Cut is queued neither on the old stream nor on a new one (R5).
 func TestNothingIsQueuedOnceCut(t *testing.T) {
 	opened := make(chan struct{}, 2)
 	client := clientTo(t, func(stream wireEnd) error {
@@ -269,8 +268,7 @@ func TestNothingIsQueuedOnceCut(t *testing.T) {
 	}
 }
 
-// The way to a node that does not answer, not even to a connection, is left as soon as
-// another node leads.
+// A submission stops waiting for a connection as soon as another node becomes the leader.
 func TestCutEndsTheWaitForAConnection(t *testing.T) {
 	client := clientTo(t, func(wireEnd) error { return nil })
 	waits := make(chan struct{})
@@ -289,8 +287,8 @@ func TestCutEndsTheWaitForAConnection(t *testing.T) {
 	}
 }
 
-// A crowd that comes before the server has said how many it takes waits for that, and only
-// those beyond become calls. Where the stream ends first, nobody is left waiting.
+// A burst of submissions waits for the server to announce its window, and only the excess becomes
+// unary calls. If the stream ends first, none is left waiting.
 func TestCrowdWaitsForTheWindow(t *testing.T) {
 	const crowd, window = 3 * firstWindow, 2 * firstWindow
 	for _, refuses := range []bool{false, true} {
