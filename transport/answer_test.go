@@ -20,7 +20,7 @@ import (
 
 // This test compares complete responses. The result and transaction objects must match the output
 // of the first release, apart from newer fields that are not empty.
-func TestAnswersToPeople(t *testing.T) {
+func TestResponsesStartWithASummary(t *testing.T) {
 	for _, tt := range []struct {
 		what   string
 		answer interface{ GetResult() *decreev1.Result }
@@ -59,7 +59,7 @@ func TestAnswersToPeople(t *testing.T) {
 }
 
 // Get, List and Watch report the same summary and results as the response to the submission.
-func TestReadingATransaction(t *testing.T) {
+func TestGetListAndWatchIncludeTheSummary(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.log.apply(fsm.RaiseLevel{Level: fsm.LevelKey})
 	n.log.register("bank-a", "bank-b")

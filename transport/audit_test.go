@@ -15,7 +15,7 @@ import (
 )
 
 // The calls go through a follower. The record must be written before the action runs.
-func TestWhoEndsAnothersTransactionIsOnTheRecord(t *testing.T) {
+func TestOperatorOverrideIsAudited(t *testing.T) {
 	c := newSecuredCluster(t)
 	leader := c.leaderNode("n1")
 	follower := c.node("n2", nil)
@@ -64,7 +64,7 @@ func TestWhoEndsAnothersTransactionIsOnTheRecord(t *testing.T) {
 }
 
 // The error must be truncated at a rune boundary, or the audit trail would reject it.
-func TestAFailureInManyWordsIsOnTheRecord(t *testing.T) {
+func TestLongErrorIsTruncatedForTheAuditTrail(t *testing.T) {
 	n := newSecuredCluster(t).leaderNode("n1")
 	failed := errors.New("x" + strings.Repeat("é", 300))
 	err := n.audited(t.Context(), "remove node", "n9", "", "", func() error { return failed })

@@ -29,7 +29,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestAMethodWithoutARowIsNobodys(t *testing.T) {
+func TestMethodWithoutRolesIsDenied(t *testing.T) {
 	c := newSecuredCluster(t)
 	g := newGuard(Security{Certificates: c.source("node/n1")}, nil)
 	handler := func(context.Context, any) (any, error) { return nil, errors.New("it was called") }
@@ -40,7 +40,7 @@ func TestAMethodWithoutARowIsNobodys(t *testing.T) {
 }
 
 // A forwarded call carries its original caller, and only a node can set that metadata.
-func TestOnlyNodesNameCallers(t *testing.T) {
+func TestOnlyNodesCanForwardACallerIdentity(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Client, Name: "batch"})
 	c := newSecuredCluster(t, line)
 	leader := c.leaderNode("n1")
@@ -90,7 +90,7 @@ func TestOnlyNodesNameCallers(t *testing.T) {
 }
 
 // A follower's stream to the leader carries the submissions of many callers.
-func TestSubmissionsOfAStreamAreAskedOneByOne(t *testing.T) {
+func TestEachStreamedSubmissionIsAuthorized(t *testing.T) {
 	c := newSecuredCluster(t)
 	leader := c.leaderNode("n1")
 	follower := c.node("n2", nil)
@@ -126,7 +126,7 @@ func TestSubmissionsOfAStreamAreAskedOneByOne(t *testing.T) {
 	}
 }
 
-func TestHTTPIsNoWayAround(t *testing.T) {
+func TestHTTPEnforcesAccessControl(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
 	n := c.leaderNode("n1")
@@ -235,7 +235,7 @@ func TestTokensOverGRPC(t *testing.T) {
 }
 
 // This covers a plaintext client of a TLS node, and the reverse.
-func TestPlainTextIsToldWhatIsWrong(t *testing.T) {
+func TestTLSMismatchIsExplained(t *testing.T) {
 	c := newSecuredCluster(t)
 	secure, plain := c.leaderNode("n1"), (&testNetwork{}).leader(t, "n2")
 	ask := func(api string, s client.Security) error {
@@ -268,7 +268,7 @@ func TestPlainTextIsToldWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestLimitsOfIdentities(t *testing.T) {
+func TestPerIdentityLimits(t *testing.T) {
 	c := newSecuredCluster(t, "client/web rate=1000000 in-flight=2")
 	c.limits = access.Limits{InFlight: 1}
 	n := c.leaderNode("n1")
@@ -337,7 +337,7 @@ func FuzzCaller(f *testing.F) {
 }
 
 // Without Security there is no guard, and calls have no caller.
-func TestNothingIsAskedWithoutSecurity(t *testing.T) {
+func TestUnsecuredNodeIgnoresCallerIdentity(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	if n.guard != nil {
 		t.Error("there is a guard")

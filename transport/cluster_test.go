@@ -27,7 +27,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestEveryNodeServesEveryone(t *testing.T) {
+func TestEveryNodeServesGRPCAndHTTP(t *testing.T) {
 	x := newTestCluster(t)
 	for _, m := range x.members {
 		id := newID(t)
@@ -48,7 +48,7 @@ func TestEveryNodeServesEveryone(t *testing.T) {
 }
 
 // An HTTP client sets its deadline with a header, and gets the decision before that deadline.
-func TestCurlMayHaveADeadline(t *testing.T) {
+func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("disk full"), Stay: true})
@@ -252,7 +252,7 @@ func TestGracefulStopUnderLoad(t *testing.T) {
 
 // These requests are invalid only because of the leader's state. Each must fail with its own reason
 // and have no effect.
-func TestRefusalsByState(t *testing.T) {
+func TestRequestsThatConflictWithStateAreRejected(t *testing.T) {
 	x := newTestCluster(t)
 	submit := func(tx client.Transaction) error {
 		_, err := x.client.Submit(x.ctx(), tx)
@@ -334,7 +334,7 @@ func TestRefusalsByState(t *testing.T) {
 }
 
 // A txid that an inquiry reported as aborted can never run (R6).
-func TestInquiryMakesAnAbortThatStands(t *testing.T) {
+func TestInquiryPermanentlyAbortsAnUnknownTxID(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
 	r, err := x.client.Inquire(x.ctx(), id.String())

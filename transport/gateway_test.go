@@ -214,7 +214,7 @@ func TestBadInput(t *testing.T) {
 func deep(levels int) string { return strings.Repeat("[", levels) + strings.Repeat("]", levels) }
 
 // JSON may be nested up to the limit. Brackets inside a string do not count.
-func TestNestingUpToItsBound(t *testing.T) {
+func TestJSONNestingLimit(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	for _, content := range []string{deep(input.MaxDepth - 3), `"` + strings.Repeat(`[\"{`, 2000) + `"`} { // The request adds three levels.
 		body := `{"branches":[{"participant":"bank-a","json":` + content + `}]}`
@@ -228,7 +228,7 @@ func TestNestingUpToItsBound(t *testing.T) {
 }
 
 // An error from the leader keeps its class and txid in a follower's HTTP response.
-func TestRefusalsOfTheLeader(t *testing.T) {
+func TestLeaderErrorsKeepTheirReasonOverHTTP(t *testing.T) {
 	w := &testNetwork{}
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
 	follower.node.believe("n1")
@@ -251,7 +251,7 @@ func TestRefusalsOfTheLeader(t *testing.T) {
 	}
 }
 
-func TestAllViolationsAreToldAtOnce(t *testing.T) {
+func TestAllViolationsAreReportedTogether(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	_, answer := n.curl(t, "POST", "/v1/transactions", `{"txid":"x","timeout":"-1s","wait":7}`)
 	if list, _ := answer["violations"].([]any); len(list) != 4 {
@@ -355,7 +355,7 @@ func TestWatchEndsWithAnError(t *testing.T) {
 }
 
 // A watch that fails before its first event gets an ordinary error response.
-func TestWatchOfNoTxid(t *testing.T) {
+func TestWatchRejectsAMalformedTxID(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	status, answer := n.curl(t, "GET", "/v1/transactions:watch?txid=mine", "")
 	if status != http.StatusBadRequest || answer["code"] != "INVALID_ARGUMENT" || answer["error"] != nil {
@@ -430,7 +430,7 @@ func TestCrossOriginRequestsAreRefused(t *testing.T) {
 }
 
 // Headers don't become metadata: a browser or proxy can't pose as a node.
-func TestHeadersDoNotReachTheNode(t *testing.T) {
+func TestHTTPHeadersDoNotBecomeMetadata(t *testing.T) {
 	w := &testNetwork{}
 	w.leader(t, "n1")
 	follower := w.serve(t, "n2", nil)
@@ -449,7 +449,7 @@ func TestHeadersDoNotReachTheNode(t *testing.T) {
 
 // A page whose host name resolves to this node is rejected on every path. Only a node that
 // authenticates its callers can do without this check.
-func TestAPageThatLeadsItsNameHereIsRefused(t *testing.T) {
+func TestDNSRebindingIsRejected(t *testing.T) {
 	var w testNetwork
 	n := w.serve(t, "n1", nil)
 	n.coordinator.lead(true)

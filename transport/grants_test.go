@@ -264,7 +264,7 @@ func TestDenialOfAKeySaysThatItMayHaveCommittedBefore(t *testing.T) {
 	}
 }
 
-func TestAccessFileThatCannotBeReloadedIsATrouble(t *testing.T) {
+func TestAccessFileReloadFailureIsReported(t *testing.T) {
 	c, leader, _ := grantCluster(t, shopGrant, "")
 	for _, tt := range []struct {
 		content string

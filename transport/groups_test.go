@@ -49,7 +49,7 @@ func foreignID(t *testing.T, g client.Group) string {
 	}
 }
 
-func TestAClusterIsToldItsGroup(t *testing.T) {
+func TestClusterWithAGroupRejectsOtherTxIDs(t *testing.T) {
 	x := newEmptyTestCluster(t)
 	second := client.Group{Number: 2, Of: 3}
 	for _, wrong := range []client.Group{{}, {Number: 4, Of: 3}, {Number: -1, Of: 3}, {Number: 1, Of: group.Slots + 1}} {
@@ -158,7 +158,7 @@ func (x *testCluster) refusedOverHTTP(path, txid string) {
 
 // Generated txids belong to the cluster's group. The SDK generates them for Submit and Begin once
 // it knows the group, and a node does so for requests without a txid.
-func TestTxidsAreMadeForTheGroup(t *testing.T) {
+func TestGeneratedTxIDsBelongToTheGroup(t *testing.T) {
 	x := newEmptyTestCluster(t)
 	fourth := client.Group{Number: 4, Of: 64}
 	if err := x.client.SetGroup(x.ctx(), fourth); err != nil {
@@ -191,7 +191,7 @@ func TestTxidsAreMadeForTheGroup(t *testing.T) {
 }
 
 // A cluster that has had a participant can no longer be assigned a group.
-func TestTooLateForAGroup(t *testing.T) {
+func TestSetGroupFailsAfterAParticipantIsRegistered(t *testing.T) {
 	x := newTestCluster(t)
 	if err := x.client.SetGroup(x.ctx(), client.Group{Number: 1, Of: 3}); !errors.Is(err, client.ErrTooLateForGroup) {
 		t.Error(err)

@@ -88,7 +88,7 @@ func TestCompressedBody(t *testing.T) {
 }
 
 // A query parameter accepts the same forms as the field in a body.
-func TestParametersInWords(t *testing.T) {
+func TestQueryParametersAcceptShortForms(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	for _, query := range []string{"states=committed&states=STATE_ABORTED&states=4", "damaged=1&page_size=7&participant=bank-a", "key=a%20b"} {
 		if status, answer := n.curl(t, "GET", "/v1/transactions?"+query, ""); status != 200 {

@@ -68,7 +68,7 @@ func TestBeginWithTemplateOnlyOpensNothing(t *testing.T) {
 	}
 }
 
-func TestCallIDTellsARetryFromASecondBranch(t *testing.T) {
+func TestCallIDDistinguishesARetryFromASecondBranch(t *testing.T) {
 	post := followerPoster(t, newTestCluster(t))
 	path := "/" + post(":begin", `{}`, http.StatusOK)["txid"].(string)
 	const branch = `{"participant": "a", "json": 5}`

@@ -41,7 +41,7 @@ func TestReadJSON(t *testing.T) {
 	}
 }
 
-func TestAnswerOfAnExternalBranch(t *testing.T) {
+func TestReadJSONDecodesExternalBranchResults(t *testing.T) {
 	for text, want := range map[string]string{`{"id": 12345678901234567890}`: `{"id": 12345678901234567890}`, `"AP8="`: "\x00\xff", `null`: ""} {
 		var got decreev1.CommitRequest
 		if err := ReadJSON([]byte(`{"votes":[{"branch":1,"vote":"commit","result":`+text+`}]}`), &got); err != nil {
@@ -53,7 +53,7 @@ func TestAnswerOfAnExternalBranch(t *testing.T) {
 	}
 }
 
-func TestReadJSONPlacesMistakes(t *testing.T) {
+func TestReadJSONReportsErrorPositions(t *testing.T) {
 	for _, tt := range []struct {
 		text, field string
 		column      int
@@ -85,7 +85,7 @@ func TestReadJSONPlacesMistakes(t *testing.T) {
 	}
 }
 
-func TestMistakesOfABody(t *testing.T) {
+func TestBodyErrorsNameTheirFields(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	_, answer := n.curl(t, "POST", "/v1/transactions", `{"timeout":5,"wait":"never"}`)
 	list, _ := answer["violations"].([]any)
@@ -99,7 +99,7 @@ func TestMistakesOfABody(t *testing.T) {
 
 // A branch's JSON is a google.protobuf.Value over gRPC and text elsewhere. Both must give the same
 // payload, so that a retry over the other protocol is the same transaction.
-func TestOneFormOfJSON(t *testing.T) {
+func TestCanonicalJSONIsTheSameOverGRPCAndHTTP(t *testing.T) {
 	for _, text := range []string{
 		`{"b": [1.0, 1e21, 1e-7, 0.1, -0, 123456789012], "a": "<&>\u2028\u00e9\ud83d\ude00\u0000\n", "A": {"":null}}`, `"x"`, `[]`, `true`,
 	} {

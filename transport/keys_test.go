@@ -48,7 +48,7 @@ func (x *testCluster) runs(key string) (txids []string) {
 }
 
 // A follower applies a decision later than the client receives it.
-func TestAKeyIsFoundAtAFollowerAtOnce(t *testing.T) {
+func TestFollowerListsAKeyImmediatelyAfterCommit(t *testing.T) {
 	x := newTestCluster(t)
 	x.upgraded()
 	follower := x.follower().dial(t)
@@ -130,7 +130,7 @@ func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {
 	t.Logf("%d orders through 3 failovers", orders.Load())
 }
 
-func TestALockThatGoesAwayIsNoAnswer(t *testing.T) {
+func TestKeyedSubmissionRetriesLockConflicts(t *testing.T) {
 	x := newTestCluster(t)
 	locked := participanttest.Answer{Vote: participants.Conflict("alice is locked")}
 	x.fakes["a"].Script(participanttest.Prepare, participanttest.AnyTx, locked, locked)
@@ -158,7 +158,7 @@ func TestALockThatGoesAwayIsNoAnswer(t *testing.T) {
 	}
 }
 
-func TestADefiniteNoStays(t *testing.T) {
+func TestPermanentRejectionOfAKeyIsFinal(t *testing.T) {
 	x := newTestCluster(t)
 	x.fakes["b"].Script(participanttest.Prepare, participanttest.AnyTx, participanttest.Answer{Vote: participants.No("bob has left")})
 	first, err := x.client.Submit(x.ctx(), keyed("order-1"))

@@ -108,7 +108,7 @@ func TestOnlyAnOperatorNamesTheOwnerOfAKey(t *testing.T) {
 	}
 }
 
-func TestParticipantLearnsNoDataOfOthers(t *testing.T) {
+func TestParticipantSeesOnlyItsOwnData(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
 	branches := []txn.Branch{txn.NewBranch("courier", nil), txn.NewBranch("bank", nil)}

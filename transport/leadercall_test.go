@@ -55,7 +55,7 @@ func (c *callsOnly) Submit(ctx context.Context, req *decreev1.SubmitRequest) (*d
 }
 
 // A follower uses unary calls if the leader does not support the stream.
-func TestOlderLeaderGetsCalls(t *testing.T) {
+func TestForwardingToAnOlderLeaderUsesUnaryCalls(t *testing.T) {
 	w := &testNetwork{}
 	l, g, leader := listen(t), grpc.NewServer(), &callsOnly{got: make(chan string, 2)}
 	decreev1.RegisterTransactionsServer(g, leader)
@@ -136,7 +136,7 @@ func TestEveryMutatingCallIsForwarded(t *testing.T) {
 }
 
 // A leadership transfer deposes the leader that received it, before that node responds.
-func TestTransferIsNotCutByItsOwnSuccess(t *testing.T) {
+func TestLeaderChangeDoesNotCancelItsTransferCall(t *testing.T) {
 	w := &testNetwork{}
 	old := w.leader(t, "n1")
 	follower := w.serve(t, "n2", nil)
@@ -191,7 +191,7 @@ func TestCallMovesFromALeaderThatHangs(t *testing.T) {
 
 // The leader is deposed during a call that it received directly, and forwards it with the same
 // txid.
-func TestDeposedLeaderPassesItsCallsOn(t *testing.T) {
+func TestDeposedLeaderForwardsItsCalls(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.serve(t, "n2", nil)
 	next.coordinator.lead(true)
@@ -257,7 +257,7 @@ func TestForwardingFindsARestartedLeader(t *testing.T) {
 }
 
 // Two nodes each believe that the other is the leader.
-func TestNoCallTravelsInCircles(t *testing.T) {
+func TestForwardingDoesNotLoop(t *testing.T) {
 	w := &testNetwork{}
 	a, b := w.serve(t, "n1", nil), w.serve(t, "n2", nil)
 	a.node.believe("n2")
@@ -302,7 +302,7 @@ func wantReason(t *testing.T, err error, code codes.Code, reason string) *status
 }
 
 // A retried commit finds the abort that its first attempt caused. That is a result, not an error.
-func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
+func TestRetriedCommitReturnsItsAbortAsAResult(t *testing.T) {
 	w := &testNetwork{}
 	n := w.leader(t, "n1")
 	attempts := 0
@@ -341,7 +341,7 @@ func TestRejectedBranchAfterAnAttemptThatMayHaveRunIsUnknown(t *testing.T) {
 	wantReason(t, err, codes.NotFound, reasonUnknownParticipant)
 }
 
-func TestRepeatedDeleteIsTold(t *testing.T) {
+func TestRetriedDeleteSucceeds(t *testing.T) {
 	w := &testNetwork{}
 	n := w.leader(t, "n1")
 	attempts := 0
@@ -360,7 +360,7 @@ func TestRepeatedDeleteIsTold(t *testing.T) {
 }
 
 // A call waits for a leader whose API address is not known yet, as it does for an election.
-func TestSilentLeaderIsWaitedOut(t *testing.T) {
+func TestCallWaitsForTheLeadersAddress(t *testing.T) {
 	w := &testNetwork{}
 	leader := w.leader(t, "n1")
 	w.set("raft-n1", "")

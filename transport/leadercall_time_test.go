@@ -43,7 +43,7 @@ func local(f func(ctx context.Context) (int, error)) *leaderCall[int] {
 	return &leaderCall[int]{txid: someTxID, budget: callBudget, local: f}
 }
 
-func TestWithoutALeaderNothingRanAndTheClientIsTold(t *testing.T) {
+func TestCallWithoutALeaderFailsWithNotLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		start := time.Now()
@@ -59,7 +59,7 @@ func TestWithoutALeaderNothingRanAndTheClientIsTold(t *testing.T) {
 }
 
 // R5: once an attempt may have run, no later refusal makes the call definite.
-func TestWhatMayHaveRunStaysUnknown(t *testing.T) {
+func TestOutcomeStaysUnknownAfterLaterRejections(t *testing.T) {
 	for _, last := range []error{coordinator.ErrNotLeader, &coordinator.BusyError{RetryAfter: time.Second}} {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
@@ -115,7 +115,7 @@ func TestCallWaitsForTheElectionAndNoLonger(t *testing.T) {
 
 // A new leader rejects calls for the few milliseconds that it needs to open its epoch. The retry
 // must follow quickly, however long the election took.
-func TestNewLeaderIsAskedAgainSoon(t *testing.T) {
+func TestBackoffResetsAfterAnElection(t *testing.T) {
 	for range 20 {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
@@ -141,7 +141,7 @@ func TestNewLeaderIsAskedAgainSoon(t *testing.T) {
 
 // A forwarded call waits on a node that has been elected but is not leading yet. Any other follower
 // rejects it immediately.
-func TestPassedOnCallWaitsForTheEpoch(t *testing.T) {
+func TestForwardedCallWaitsForTheEpoch(t *testing.T) {
 	passedOn := func(t *testing.T, n *testNode) (time.Duration, error) {
 		start := time.Now()
 		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(metadataHop, "1"))
@@ -177,7 +177,7 @@ func TestPassedOnCallWaitsForTheEpoch(t *testing.T) {
 }
 
 // A call that may have run and cannot be retried has an unknown outcome (R5).
-func TestOnceIsNotRepeated(t *testing.T) {
+func TestNonIdempotentCallIsNotRetriedIfItMayHaveRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := offline(t)
 		n.coordinator.lead(true)

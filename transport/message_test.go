@@ -120,7 +120,7 @@ func TestClipCutsAtARune(t *testing.T) {
 }
 
 // Interactive transactions have a longer default timeout, to leave time for enlisting.
-func TestBeginTakesAMinute(t *testing.T) {
+func TestBeginTimeoutDefaultsToOneMinute(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.coordinator.begin = func(_ context.Context, id txn.TxID, timeout time.Duration) (*txn.Transaction, error) {
 		if timeout != time.Minute {

@@ -96,7 +96,7 @@ func seal(v any) {
 
 // This test validates the document against the OpenAPI Initiative's schema, and its schemas against
 // the JSON Schema metaschema.
-func TestDocumentIsOpenAPI(t *testing.T) {
+func TestOpenAPIDocumentIsValid(t *testing.T) {
 	text, err := os.ReadFile("testdata/openapi-3.1.schema.json")
 	if err != nil {
 		t.Fatal(err)
@@ -119,7 +119,7 @@ func TestDocumentIsOpenAPI(t *testing.T) {
 }
 
 // A node serves every documented path and method, and no other method on those paths.
-func TestRoutesAreTheDocuments(t *testing.T) {
+func TestRoutesMatchOpenAPI(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	for path, operations := range readDocument(t).Paths {
 		for _, method := range []string{"GET", "PUT", "POST", "DELETE", "PATCH"} {
@@ -151,7 +151,7 @@ func TestRoutesAreTheDocuments(t *testing.T) {
 	}
 }
 
-func TestParametersAreTheDocuments(t *testing.T) {
+func TestParametersMatchOpenAPI(t *testing.T) {
 	for path, operations := range readDocument(t).Paths {
 		for method, operation := range operations {
 			var documented, taken []string
@@ -175,7 +175,7 @@ func TestParametersAreTheDocuments(t *testing.T) {
 }
 
 // Each response schema lists every possible field, and requires only those that are always present.
-func TestAnswersFitTheDocument(t *testing.T) {
+func TestResponsesMatchOpenAPI(t *testing.T) {
 	compile := schemasOf(t)
 	seen := 0
 	for path, operations := range readDocument(t).Paths {
@@ -285,7 +285,7 @@ var wellKnown = map[protoreflect.FullName]proto.Message{
 }
 
 // This covers errors from a call, an unknown route and a stream.
-func TestErrorsFitTheDocument(t *testing.T) {
+func TestErrorsMatchOpenAPI(t *testing.T) {
 	n, schema := (&testNetwork{}).leader(t, "n1"), schemasOf(t)("/components/schemas/Error")
 	for _, at := range []string{"/v1/orders", "/v1/transactions/x", "/v1/transactions:watch?txid=x", "/v1/transactions/" + txid(t).String()} {
 		_, answer := n.curl(t, http.MethodGet, at, "")
@@ -296,7 +296,7 @@ func TestErrorsFitTheDocument(t *testing.T) {
 }
 
 // Every documented request field is accepted, and the examples can be submitted unchanged.
-func TestRequestsFitTheDocument(t *testing.T) {
+func TestRequestsMatchOpenAPI(t *testing.T) {
 	d, compile := readDocument(t), schemasOf(t)
 	n := (&testNetwork{}).leader(t, "n1")
 	fields := 0

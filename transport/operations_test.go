@@ -30,7 +30,7 @@ func (x *testCluster) upgraded() {
 
 // Operator actions through any node appear in every node's audit trail, in order and with their
 // reasons, even if they were rejected or failed.
-func TestOperatorsAreOnRecord(t *testing.T) {
+func TestOperatorActionsAreAudited(t *testing.T) {
 	x := newTestCluster(t)
 	x.upgraded()
 	before, err := x.client.Audit(x.ctx(), 0, 0, 0)

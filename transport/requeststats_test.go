@@ -81,7 +81,7 @@ func TestOrdinaryResponsesAreNotFailures(t *testing.T) {
 	expectFailing(t, n, "submit: 2 ABORT_CODE_TIMEOUT of 3")
 }
 
-func TestDeniedCallersAreCountedButStrangersAreNot(t *testing.T) {
+func TestDeniedCallsAreCountedButUnauthenticatedOnesAreNot(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
 	decreev1.NewTransactionsClient(c.dial(n, "")).Submit(t.Context(), submission())

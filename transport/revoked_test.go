@@ -19,7 +19,7 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-func TestTheClusterIsNotWatchedWithADeadToken(t *testing.T) {
+func TestRevokingATokenEndsGRPCWatches(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
 	n := c.leaderNode("n1")
@@ -43,7 +43,7 @@ func TestTheClusterIsNotWatchedWithADeadToken(t *testing.T) {
 }
 
 // The gateway must keep the token, and not only its identity, so that it can be rechecked.
-func TestAPagesWatchesEndWithItsToken(t *testing.T) {
+func TestRevokingATokenEndsHTTPWatches(t *testing.T) {
 	token, line := access.NewToken(certs.Identity{Role: certs.Reader, Name: "page"})
 	c := newSecuredCluster(t, line)
 	n := c.leaderNode("n1")

@@ -28,7 +28,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-func TestConfigTellsEveryProblem(t *testing.T) {
+func TestConfigReportsEveryProblem(t *testing.T) {
 	_, err := New(Config{MaxCalls: -1, MaxTimeout: -time.Second})
 	if err == nil {
 		t.Fatal("accepted")
@@ -42,7 +42,7 @@ func TestConfigTellsEveryProblem(t *testing.T) {
 
 // When the coordinator's whole quota is waiting for an unresponsive participant, the node and the
 // stream must still have capacity for other transactions (R14).
-func TestDefaultsLeaveRoomBesideAParticipantThatIsDown(t *testing.T) {
+func TestDefaultLimitsExceedOneParticipantsQuota(t *testing.T) {
 	const quota = 16384 // of coordinator.Config.MaxUnfinishedPerParticipant
 	c := Config{}.withDefaults()
 	if c.MaxCalls < 2*quota || c.MaxPerStream < 2*quota {
@@ -110,7 +110,7 @@ func TestReflection(t *testing.T) {
 	}
 }
 
-func TestStopAnswersWhatHasBegun(t *testing.T) {
+func TestStopFinishesCallsInFlight(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun, release := make(chan struct{}), make(chan struct{})
 	n.coordinator.submit = func(_ context.Context, s coordinator.Submission) (coordinator.Result, error) {
@@ -178,7 +178,7 @@ func TestDrainingCallsFollowTheLeader(t *testing.T) {
 	}
 }
 
-func TestStopCutsWhatDoesNotEnd(t *testing.T) {
+func TestStopCancelsCallsWhenItsContextEnds(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun := make(chan struct{})
 	n.coordinator.submit = func(ctx context.Context, _ coordinator.Submission) (coordinator.Result, error) {
@@ -354,7 +354,7 @@ func TestGetAsksTheLeader(t *testing.T) {
 }
 
 // synctest.Test fails if a goroutine is left behind.
-func TestNothingIsLeftBehind(t *testing.T) {
+func TestServerLeaksNoGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &testNode{
 			coordinator: &fakeCoordinator{leading: true},
@@ -408,7 +408,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 }
 
 // Check reports an unreachable participant in its response, and an unregistered one as an error.
-func TestCheckTellsWhatIsWrong(t *testing.T) {
+func TestCheckReportsAnUnreachableParticipant(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	var fail error
 	n.coordinator.check = func(context.Context, string) (coordinator.Inspection, error) { return coordinator.Inspection{}, fail }

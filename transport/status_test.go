@@ -64,7 +64,7 @@ func TestEveryErrorHasOneCodeAndReason(t *testing.T) {
 }
 
 // An error that wraps two mapped errors gets the more specific reason.
-func TestForgottenIsExpired(t *testing.T) {
+func TestExpiredTakesPrecedenceOverNotFound(t *testing.T) {
 	both := fmt.Errorf("%w: %w", txn.ErrUnknown, txn.ErrExpired) // as the coordinator returns it
 	if reasonOf(both) != reasonExpired {
 		t.Errorf("got %s", reasonOf(both))
@@ -73,7 +73,7 @@ func TestForgottenIsExpired(t *testing.T) {
 
 // An ambiguous error must never be classified as definite (R5). The expected classes are listed
 // independently of the implementation.
-func TestFateOfEveryReason(t *testing.T) {
+func TestAmbiguousErrorsAreNeverDefinite(t *testing.T) {
 	want := map[string]fate{
 		reasonNotLeader: notRun, reasonUnreachable: notRun, reasonBusy: notRun,
 		reasonOutcomeUnknown: mayHaveRun, reasonShuttingDown: mayHaveRun, reasonCanceled: mayHaveRun,
@@ -97,7 +97,7 @@ func TestFateOfEveryReason(t *testing.T) {
 }
 
 // A client that exceeds a limit gets RESOURCE_EXHAUSTED and a retry delay (R14).
-func TestBusyTellsWhenToComeBack(t *testing.T) {
+func TestBusyErrorHasARetryDelay(t *testing.T) {
 	err := refuse(fmt.Errorf("admit: %w", &coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}), "")
 	if _, wait := judge(err); wait != 3*time.Second {
 		t.Errorf("got %s", wait)

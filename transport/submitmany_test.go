@@ -89,7 +89,7 @@ func submissionOf(id txn.TxID) *decreev1.SubmitRequest {
 	return req
 }
 
-func TestStreamedSubmissionsAreCalls(t *testing.T) {
+func TestStreamedSubmissionsBehaveLikeUnaryCalls(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	s := n.submitMany(t.Context(), t)
 	id := txid(t)
@@ -150,7 +150,7 @@ func slowSubmission() *decreev1.SubmitRequest {
 	return req
 }
 
-func TestSlowSubmissionHoldsUpNoOther(t *testing.T) {
+func TestSlowSubmissionDoesNotBlockOthers(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun, release := n.slow()
 	s := n.submitMany(t.Context(), t)
@@ -193,7 +193,7 @@ func TestWindowBoundsAStream(t *testing.T) {
 }
 
 // MaxCalls also applies to streamed submissions (R14).
-func TestStreamedSubmissionsAreCallsOfTheNode(t *testing.T) {
+func TestStreamedSubmissionsCountAgainstMaxCalls(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxCalls = 1 })
 	n.coordinator.lead(true)
 	n.node.believe("n1")
@@ -212,7 +212,7 @@ func TestStreamedSubmissionsAreCallsOfTheNode(t *testing.T) {
 
 // A submission that may have run keeps its slot for the retry. Otherwise it could be rejected as
 // BUSY, which would claim that it did not run (R5).
-func TestWhatMayHaveRunKeepsItsPlace(t *testing.T) {
+func TestRetriedSubmissionKeepsItsCallSlot(t *testing.T) {
 	n := (&testNetwork{}).serve(t, "n1", func(c *Config) { c.MaxCalls = 1 })
 	n.coordinator.lead(true)
 	if err := n.enter(); err != nil { // as streamCall.start does
@@ -256,7 +256,7 @@ func TestStreamedSubmissionsAreForwarded(t *testing.T) {
 }
 
 // A deposed leader forwards its streamed submissions with the same txids (R5, R11).
-func TestDeposedLeaderPassesItsStreamOn(t *testing.T) {
+func TestDeposedLeaderForwardsStreamedSubmissions(t *testing.T) {
 	w := &testNetwork{}
 	old, next := w.leader(t, "n1"), w.leader(t, "n2")
 	old.coordinator.submit = func(context.Context, coordinator.Submission) (coordinator.Result, error) {
@@ -311,7 +311,7 @@ func TestStopAnswersStreams(t *testing.T) {
 	}
 }
 
-func TestStopCutsStreamsThatDoNotEnd(t *testing.T) {
+func TestStopCancelsStreamsWhenItsContextEnds(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	begun, _ := n.slow()
 	s := n.submitMany(t.Context(), t)
@@ -344,7 +344,7 @@ func TestBrokenStreamEndsItsSubmissions(t *testing.T) {
 }
 
 // The node responds with what it knows before the client's timeout.
-func TestPatienceIsADeadline(t *testing.T) {
+func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	n.coordinator.calls = true // Only Submit gets the deadline in its context.
 	deadlines := make(chan time.Time, 1)
@@ -385,7 +385,7 @@ func TestPatienceIsADeadline(t *testing.T) {
 }
 
 // The node stops waiting for an asynchronous submission no later than its deadline.
-func TestStartedSubmissionLeavesInTime(t *testing.T) {
+func TestAsyncSubmissionStopsWaitingAtItsDeadline(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	causes := make(chan error, 1)
 	n.coordinator.submit = func(ctx context.Context, s coordinator.Submission) (coordinator.Result, error) {
@@ -424,7 +424,7 @@ func TestErrorMessage(t *testing.T) {
 
 // The request that is rebuilt for the next leader must describe the same submission, whether or not
 // its payloads are JSON.
-func TestRequestIsMadeAgainFromWhatItSays(t *testing.T) {
+func TestRebuiltRequestMatchesTheSubmission(t *testing.T) {
 	n := (&testNetwork{}).leader(t, "n1")
 	content, err := structpb.NewValue(map[string]any{"b": 1, "a": "x"})
 	if err != nil {

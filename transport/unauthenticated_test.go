@@ -25,7 +25,7 @@ func stall(t *testing.T, ctx context.Context, conn *grpc.ClientConn, method stri
 	return s
 }
 
-func TestStrangersAreRefusedBeforeTheySpeak(t *testing.T) {
+func TestCallersAreRejectedBeforeTheirRequestIsRead(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
@@ -38,7 +38,7 @@ func TestStrangersAreRefusedBeforeTheySpeak(t *testing.T) {
 	}
 }
 
-func TestHealthIsAnsweredWhoeverStalls(t *testing.T) {
+func TestStalledCallsDoNotBlockHealthChecks(t *testing.T) {
 	c := newSecuredCluster(t)
 	n := c.leaderNode("n1")
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)

@@ -82,7 +82,7 @@ func TestTokens(t *testing.T) {
 	}
 }
 
-func TestEveryMistakeIsToldAndNoSecret(t *testing.T) {
+func TestErrorsListEveryInvalidLineWithoutSecrets(t *testing.T) {
 	token, line := access.NewToken(web)
 	f, path := open(t, line)
 	write(t, path, strings.Join([]string{

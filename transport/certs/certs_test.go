@@ -147,7 +147,7 @@ func FuzzParse(f *testing.F) {
 }
 
 // This test rotates the files one at a time, and also replaces them with invalid ones.
-func TestWhatWasReadStays(t *testing.T) {
+func TestFailedReloadKeepsThePreviousCertificates(t *testing.T) {
 	a := newAuthority(t)
 	files := a.issue(t, "node/n1")
 	var log bytes.Buffer
@@ -217,7 +217,7 @@ func TestWhatWasReadStays(t *testing.T) {
 }
 
 // This test opens a Source during a rotation, and with a certificate and key that never match.
-func TestOpenedBetweenTwoFiles(t *testing.T) {
+func TestOpenWaitsForAMatchingKeyDuringRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		files := a.issue(t, "node/n1")
@@ -244,7 +244,7 @@ func TestOpenedBetweenTwoFiles(t *testing.T) {
 	})
 }
 
-func TestNodesNeedNodesCertificates(t *testing.T) {
+func TestOpenNodeRequiresANodeCertificate(t *testing.T) {
 	a := newAuthority(t)
 	for who, want := range map[string]string{"client/web": "not to a node", "node/n1": ""} {
 		_, err := certs.OpenNode(a.issue(t, who), nil)
@@ -260,7 +260,7 @@ func TestNodesNeedNodesCertificates(t *testing.T) {
 }
 
 // Both ends of a Raft connection must be nodes.
-func TestRaftIsForNodes(t *testing.T) {
+func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
 	a := newAuthority(t)
 	server := node(t, a, "n1")
 	l, err := certs.Network{Source: server}.Listen("127.0.0.1:0")

@@ -35,11 +35,11 @@ func TestSubmissions(t *testing.T) {
 			"submit survives the death of its node": submitSurvivesTheDeathOfItsNode,
 			"submissions go to the leader":          submissionsGoToTheLeader,
 			"submission leaves a leader that hangs": submissionLeavesALeaderThatHangs,
-			"unknown is said plainly":               unknownIsSaidPlainly,
+			"unknown outcome is reported":           unknownOutcomeIsReported,
 			"refusals are not repeated":             refusalsAreNotRepeated,
-			"broken text reaches the server":        brokenTextReachesTheServer,
-			"abort is an answer":                    abortIsAnAnswer,
-			"damage is told of a commit":            damageIsToldOfACommit,
+			"invalid UTF-8 reaches the server":      invalidUTF8ReachesTheServer,
+			"abort is a result":                     abortIsAResult,
+			"commit reports damage":                 commitReportsDamage,
 			"run never follows an unknown outcome":  runNeverFollowsAnUnknownOutcome,
 		} {
 			t.Run(name+" "+way, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, cluster) }) })
@@ -147,7 +147,7 @@ func submissionLeavesALeaderThatHangs(t *testing.T, cluster starter) {
 }
 
 // An outcome that cannot be determined is reported as unknown (R5).
-func unknownIsSaidPlainly(t *testing.T, cluster starter) {
+func unknownOutcomeIsReported(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	forever := make([]step, 1000)
 	for i := range forever {
@@ -170,9 +170,11 @@ func unknownIsSaidPlainly(t *testing.T, cluster starter) {
 	}
 }
 
-func TestNobodyAtHomeIsDefinite(t *testing.T) { synctest.Test(t, nobodyAtHomeIsDefinite) }
+func TestUnreachableClusterIsADefiniteError(t *testing.T) {
+	synctest.Test(t, unreachableClusterIsADefiniteError)
+}
 
-func nobodyAtHomeIsDefinite(t *testing.T) {
+func unreachableClusterIsADefiniteError(t *testing.T) {
 	refuse := grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED })
 	c, err := client.New(client.Config{Endpoints: []string{"127.0.0.1:1"}, DialOptions: []grpc.DialOption{refuse}})
 	if err != nil {
@@ -203,7 +205,7 @@ func refusalsAreNotRepeated(t *testing.T, cluster starter) {
 
 // gRPC reports invalid UTF-8 as an internal error, which is ambiguous. The request must reach the
 // server and be rejected there.
-func brokenTextReachesTheServer(t *testing.T, cluster starter) {
+func invalidUTF8ReachesTheServer(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	malformed := answer(refusal(codes.InvalidArgument, "MALFORMED_TXID", 0))
 	nodes[0].script(malformed, malformed)
@@ -217,7 +219,7 @@ func brokenTextReachesTheServer(t *testing.T, cluster starter) {
 	}
 }
 
-func abortIsAnAnswer(t *testing.T, cluster starter) {
+func abortIsAResult(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	nodes[0].script(abort(decreev1.AbortCode_ABORT_CODE_VOTE))
 	r, err := c.Submit(within(t, 10*time.Second), transfer())
@@ -231,7 +233,7 @@ func abortIsAnAnswer(t *testing.T, cluster starter) {
 	}
 }
 
-func damageIsToldOfACommit(t *testing.T, cluster starter) {
+func commitReportsDamage(t *testing.T, cluster starter) {
 	nodes, c := cluster(t, 1)
 	nodes[0].script(func(context.Context, *node) (*decreev1.Result, error) {
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_COMMITTED, Damage: decreev1.Receipt_RECEIPT_HEURISTIC_ABORT}, nil
@@ -287,7 +289,7 @@ func TestInteractive(t *testing.T) {
 }
 
 // A retried commit finds the abort that its first attempt caused.
-func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
+func TestRetriedCommitReturnsItsAbortAsAResult(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	aborted := refusal(codes.FailedPrecondition, "TRANSACTION_ABORTED", 0)
 	nodes[0].script(answer(outcomeUnknown), answer(aborted), abort(decreev1.AbortCode_ABORT_CODE_TIMEOUT))
@@ -301,7 +303,7 @@ func TestRepeatedCommitIsToldItsOwnAbort(t *testing.T) {
 	}
 }
 
-func TestAdministrationIsNotRepeatedBlindly(t *testing.T) {
+func TestAdminCallsAreRetriedOnlyWhenSafe(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	nodes[0].script(answer(notLeader), answer(outcomeUnknown))
 	if err := c.AddNode(soon(t), "n4", "x:1"); !errors.Is(err, client.ErrOutcomeUnknown) {
@@ -387,7 +389,7 @@ func runNeverFollowsAnUnknownOutcome(t *testing.T, cluster starter) {
 	}
 }
 
-func TestConfigTellsEveryProblem(t *testing.T) {
+func TestConfigReportsEveryProblem(t *testing.T) {
 	if _, err := client.New(client.Config{}); err == nil {
 		t.Error("no endpoints")
 	}
@@ -398,7 +400,7 @@ func TestConfigTellsEveryProblem(t *testing.T) {
 }
 
 // synctest.Test fails if a goroutine is left behind.
-func TestCloseLeavesNothingBehind(t *testing.T) {
+func TestCloseLeaksNoGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := bufconn.Listen(1 << 16)
 		n := &node{}

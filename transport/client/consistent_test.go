@@ -72,7 +72,7 @@ func TestReadAtItsDeadlineReportsWhyItWasRetried(t *testing.T) {
 }
 
 func TestSeveralGroupsRejectConsistentReads(t *testing.T) {
-	_, g := trioOfGroups(t)
+	_, g := startThreeGroups(t)
 	_, readErr := g.Read(soon(t), client.Read{Branches: []client.Branch{client.Bytes("orders", nil)}})
 	_, exportErr := g.ExportSnapshots(soon(t), []string{"orders"}, 0)
 	for _, err := range []error{readErr, exportErr} {

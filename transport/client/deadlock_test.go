@@ -69,7 +69,7 @@ func TestUnknownOutcomeOfARerunNamesTheLatestTxID(t *testing.T) {
 }
 
 func TestGroupsRerunADeadlockVictimInItsGroup(t *testing.T) {
-	nodes, g := trioOfGroups(t, 2)
+	nodes, g := startThreeGroups(t, 2)
 	nodes[1].script(deadlocked(true))
 	r, err := g.Submit(soon(t), transfer())
 	if ids := nodes[1].seen(); err != nil || r.Err() != nil || len(ids) != 2 || r.TxID != ids[1] {

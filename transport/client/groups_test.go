@@ -22,8 +22,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// trioOfGroups starts three clusters of one scripted node each.
-func trioOfGroups(t *testing.T, near ...int) ([]*node, *client.Groups) {
+// startThreeGroups starts three clusters of one scripted node each.
+func startThreeGroups(t *testing.T, near ...int) ([]*node, *client.Groups) {
 	t.Helper()
 	var nodes []*node
 	cfg := client.GroupsConfig{Near: near}
@@ -49,7 +49,7 @@ func soon(t *testing.T) context.Context {
 }
 
 func TestATransactionGoesToItsGroup(t *testing.T) {
-	nodes, g := trioOfGroups(t)
+	nodes, g := startThreeGroups(t)
 	sent := make([][]string, 3)
 	for range 100 {
 		r, err := g.Submit(soon(t), client.Transaction{Branches: []client.Branch{client.Bytes("a", nil)}})
@@ -70,8 +70,8 @@ func TestATransactionGoesToItsGroup(t *testing.T) {
 }
 
 // Retries and later inquiries use the same cluster and the same txid (R11).
-func TestARetryMeetsTheSameGroup(t *testing.T) {
-	nodes, g := trioOfGroups(t)
+func TestRetryGoesToTheSameGroup(t *testing.T) {
+	nodes, g := startThreeGroups(t)
 	txid, err := g.NewTxID()
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func TestARetryMeetsTheSameGroup(t *testing.T) {
 }
 
 func TestNearGroups(t *testing.T) {
-	nodes, g := trioOfGroups(t, 1, 3)
+	nodes, g := startThreeGroups(t, 1, 3)
 	for range 60 {
 		if _, err := g.Submit(soon(t), client.Transaction{Branches: []client.Branch{client.Bytes("a", nil)}}); err != nil {
 			t.Fatal(err)
@@ -129,7 +129,7 @@ func TestAMisplacedClusterIsNotUsed(t *testing.T) {
 		"is group 2 of 4":       {Number: 2, Of: 4},
 		"has no group assigned": {},
 	} {
-		nodes, g := trioOfGroups(t, 2)
+		nodes, g := startThreeGroups(t, 2)
 		nodes[1].group = wrong
 		tx := client.Transaction{Branches: []client.Branch{client.Bytes("a", nil)}}
 		_, err := g.Submit(soon(t), tx)
@@ -197,7 +197,7 @@ func TestAClientLearnsItsGroup(t *testing.T) {
 	}
 }
 
-func TestGroupsConfigSaysEverythingThatIsWrong(t *testing.T) {
+func TestGroupsConfigReportsEveryProblem(t *testing.T) {
 	err := client.GroupsConfig{Clusters: []client.Config{{}, {Endpoints: []string{"x"}}}, Near: []int{0, 3}}.Validate()
 	for _, want := range []string{"group 1: decree: no endpoints", `group 2: decree: endpoint "x"`, "Near group 0 is not between 1 and 2", "Near group 3 is not between 1 and 2"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -207,7 +207,7 @@ func TestGroupsConfigSaysEverythingThatIsWrong(t *testing.T) {
 	if _, err := client.NewGroups(client.GroupsConfig{}); err == nil || !strings.Contains(err.Error(), "0 clusters") {
 		t.Error(err)
 	}
-	_, g := trioOfGroups(t)
+	_, g := startThreeGroups(t)
 	if _, err := g.Inquire(soon(t), "nonsense"); !errors.Is(err, client.ErrMalformedTxID) {
 		t.Error(err)
 	}

@@ -28,9 +28,9 @@ func order() client.Transaction {
 }
 
 // Every retry uses the same key, and the final error names it (R11).
-func TestAKeyIsAskedAgain(t *testing.T) { synctest.Test(t, aKeyIsAskedAgain) }
+func TestRetryUsesTheSameKey(t *testing.T) { synctest.Test(t, retryUsesTheSameKey) }
 
-func aKeyIsAskedAgain(t *testing.T) {
+func retryUsesTheSameKey(t *testing.T) {
 	nodes, c := startInMemory(t, 1, false)
 	nodes[0].script(answer(outcomeUnknown), answer(busy))
 	if r, err := c.Submit(within(t, 10*time.Second), order()); err != nil || r.Outcome != client.Committed {
@@ -135,7 +135,7 @@ func TestResults(t *testing.T) {
 
 // A key is routed to the group that owns its txids, regardless of the key's owner.
 func TestAKeyGoesToItsGroup(t *testing.T) {
-	nodes, g := trioOfGroups(t, 1)
+	nodes, g := startThreeGroups(t, 1)
 	for _, key := range []string{"order-1", "order-2", "order-3", "order-4", "order-5", "order-6"} {
 		of := group.Number(txn.KeyedID(txn.OwnerOf("client/shop"), key, txn.Time(time.Now().UnixNano())), 3) - 1
 		before := len(nodes[of].seen())

@@ -233,7 +233,7 @@ func newTxID() string {
 	return id
 }
 
-func TestProxyCutsCalls(t *testing.T) {
+func TestCallInterruptedByAProxyIsRetried(t *testing.T) {
 	for _, of := range cutCalls {
 		nodes, _ := start(t, 1, of.calls)
 		var all sync.WaitGroup

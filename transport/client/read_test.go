@@ -73,7 +73,7 @@ func TestFirstReadGoesToTheLeader(t *testing.T) {
 	}
 }
 
-func TestWatchOfOneGoesOnElsewhere(t *testing.T) {
+func TestWatchOfOneTransactionResumes(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	cut := status.Error(codes.Unavailable, "cut")
 	nodes[0].script(answer(cut), answer(cut))

@@ -49,7 +49,7 @@ func submitAll(ctx context.Context, c *client.Client, n int) <-chan error {
 
 // The submissions on a broken stream have unknown outcomes, so each is retried with its txid (R5,
 // R11).
-func TestBrokenStreamIsAskedAgain(t *testing.T) {
+func TestSubmissionsOnABrokenStreamAreRetried(t *testing.T) {
 	const many = 50
 	nodes, c := cluster(t, 1)
 	begun := make(chan string, many)
@@ -79,7 +79,7 @@ func TestBrokenStreamIsAskedAgain(t *testing.T) {
 }
 
 // If there is no time left to retry, the outcome is reported as unknown (R5).
-func TestBrokenStreamAtTheEndIsUnknown(t *testing.T) {
+func TestCanceledStreamedSubmissionHasAnUnknownOutcome(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	begun := make(chan string, 1)
 	nodes[0].script(hang(begun))
@@ -92,7 +92,7 @@ func TestBrokenStreamAtTheEndIsUnknown(t *testing.T) {
 	}
 }
 
-func TestSlowSubmissionHoldsUpNoOther(t *testing.T) {
+func TestSlowSubmissionDoesNotBlockOthers(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	begun, release := make(chan string, 1), make(chan struct{})
 	nodes[0].script(func(context.Context, *node) (*decreev1.Result, error) {
@@ -129,7 +129,7 @@ func TestNodeWithoutStreamIsRemembered(t *testing.T) {
 	}
 }
 
-func TestLargeSubmissionIsACall(t *testing.T) {
+func TestLargeSubmissionUsesAUnaryCall(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	for _, bytes := range []int{1 << 10, 300 << 10} {
 		tx := client.Transaction{Branches: []client.Branch{client.Bytes("a", make([]byte, bytes))}}
@@ -143,7 +143,7 @@ func TestLargeSubmissionIsACall(t *testing.T) {
 }
 
 // Submissions beyond the window are sent as unary calls, and each answer frees a slot (R14).
-func TestWindowIsKept(t *testing.T) {
+func TestSubmissionsBeyondTheWindowUseUnaryCalls(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	nodes[0].window = 2
 	if _, err := c.Submit(soon(t), transfer()); err != nil { // The client learns the window.
@@ -228,7 +228,7 @@ func TestStreamToARestartedNode(t *testing.T) {
 
 // If the stream is denied or exceeds a limit, the client uses unary calls, which each get their own
 // response.
-func TestRefusedStreamIsLeftToCalls(t *testing.T) {
+func TestRejectedStreamFallsBackToUnaryCalls(t *testing.T) {
 	for _, code := range []codes.Code{codes.PermissionDenied, codes.ResourceExhausted} {
 		nodes, _ := cluster(t, 1)
 		c, err := client.New(client.Config{Endpoints: []string{nodes[0].addr}, DialOptions: []grpc.DialOption{

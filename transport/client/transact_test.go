@@ -169,7 +169,7 @@ func TestJoinRejectsAMalformedHeaderWithoutQuotingIt(t *testing.T) {
 }
 
 func TestKeysAndJoinsGoToTheirGroup(t *testing.T) {
-	nodes, g := trioOfGroups(t)
+	nodes, g := startThreeGroups(t)
 	var want [3]int
 	for i := range 20 {
 		key, txid := fmt.Sprint("order-", i), uuid.Must(uuid.NewV7())

@@ -64,7 +64,7 @@ func TestEveryFileIsServed(t *testing.T) {
 
 // Untrusted text must never become markup. The content security policy enforces that in the
 // browser, and this test keeps the unsafe constructs out of the source.
-func TestPageWritesTextOnly(t *testing.T) {
+func TestWebUIWritesOnlyText(t *testing.T) {
 	bad := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|javascript:|https?://[^w]|style=|\son[a-z]+="`)
 	for _, path := range paths(t) {
 		if strings.HasPrefix(path, "/ui/uplot") {

@@ -60,7 +60,7 @@ func request(bytes int) *decreev1.SubmitRequest {
 
 // If the server stops reading, the submissions already sent have an unknown outcome, and the rest
 // are reported as not sent (R5).
-func TestWhatWasNotSentIsTold(t *testing.T) {
+func TestUnsentSubmissionsAreReportedAsUnsent(t *testing.T) {
 	opened := make(chan struct{}, 1)
 	client := clientTo(t, func(stream wireEnd) error {
 		opened <- struct{}{}
@@ -125,7 +125,7 @@ func (s lateStream) RecvMsg(m any) error {
 
 // A node without the method has run nothing, even if the sender notices the stream's end before the
 // receiver.
-func TestRefusalThatTheSenderMeetsFirst(t *testing.T) {
+func TestMissingMethodIsDetectedIfSendFailsFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		late := func(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
 			s, err := open(ctx, d, conn, method, o...)
@@ -139,7 +139,7 @@ func TestRefusalThatTheSenderMeetsFirst(t *testing.T) {
 }
 
 // A malformed answer says nothing about the outcome (R5).
-func TestNonsenseIsNoAnswer(t *testing.T) {
+func TestMalformedAnswerLeavesTheOutcomeUnknown(t *testing.T) {
 	client := clientTo(t, func(stream wireEnd) error {
 		for {
 			frame, err := stream.Recv()
@@ -165,7 +165,7 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 
 // UNIMPLEMENTED proves that nothing ran only if the node has not responded on the stream before
 // (R5).
-func TestUnimplementedIsDefiniteAtFirst(t *testing.T) {
+func TestUnimplementedIsDefiniteOnlyBeforeAnyResponse(t *testing.T) {
 	for _, story := range []struct {
 		err    error
 		heard  bool
@@ -196,7 +196,7 @@ func alike(got, want error) bool {
 	return errors.Is(got, want)
 }
 
-func TestClosedClientLeavesItToCalls(t *testing.T) {
+func TestClosedClientFallsBackToUnaryCalls(t *testing.T) {
 	client := clientTo(t, func(wireEnd) error { return nil })
 	client.Close()
 	if _, err := client.Submit(t.Context(), nil, request(1)); !errors.Is(err, ErrByCall) {
@@ -289,7 +289,7 @@ func TestCutEndsTheWaitForAConnection(t *testing.T) {
 
 // A burst of submissions waits for the server to announce its window, and only the excess becomes
 // unary calls. If the stream ends first, none is left waiting.
-func TestCrowdWaitsForTheWindow(t *testing.T) {
+func TestBurstWaitsForTheWindow(t *testing.T) {
 	const crowd, window = 3 * firstWindow, 2 * firstWindow
 	for _, refuses := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
