@@ -51,7 +51,7 @@ func TestCancellationReachesTheLeader(t *testing.T) {
 	for way, submit := range ways {
 		for role, m := range map[string]*member{"leader": x.leader(nil), "follower": x.follower()} {
 			req := transferRequest(newID(t))
-			req.Txid, req.Key, req.Timeout = "", way+" to the "+role, durationpb.New(10*patience)
+			req.Txid, req.Key, req.Timeout = "", way+" to the "+role, durationpb.New(10*waitTimeout)
 			ctx, cancel := context.WithCancel(t.Context())
 			failed := make(chan error, 1)
 			go func() { failed <- submit(ctx, m, req) }()

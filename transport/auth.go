@@ -101,7 +101,7 @@ type admission struct {
 // admit checks the caller's identity, role and limits. The error is a gRPC status. On success,
 // a.pass.Leave must be called when the call ends.
 func (g *guard) admit(ctx context.Context, method string) (a admission, err error) {
-	row := rights[method]
+	row := methodRoles[method]
 	if row.open() {
 		return a, nil
 	}
@@ -162,7 +162,7 @@ func (g *guard) identify(ctx context.Context) (admission, error) {
 	case !named:
 		return admission{who: info.who, node: info.who.Role == certs.Node}, nil
 	}
-	who, err := callerSent(ctx)
+	who, err := forwardedCaller(ctx)
 	return admission{who: who, node: true}, err
 }
 
@@ -171,8 +171,8 @@ func forged(by certs.Identity) error {
 	return fmt.Errorf("%w: only nodes may set %s, but the caller is %s", errDenied, metadataCaller, by)
 }
 
-// callerSent returns the original caller from the metadata of a forwarded call.
-func callerSent(ctx context.Context) (certs.Identity, error) {
+// forwardedCaller returns the original caller from the metadata of a forwarded call.
+func forwardedCaller(ctx context.Context) (certs.Identity, error) {
 	sent := metadata.ValueFromIncomingContext(ctx, metadataCaller)
 	if len(sent) != 1 {
 		return certs.Identity{}, errUnauthenticated
@@ -228,7 +228,7 @@ func (g *guard) submitter(from *admission, named string) (certs.Identity, error)
 	case named != "":
 		return certs.Identity{}, fmt.Errorf("%w: only nodes may set a submission's caller field, but the caller is %s", errDenied, who)
 	}
-	if row := rights[decreev1.Transactions_Submit_FullMethodName]; !row.has(who.Role) {
+	if row := methodRoles[decreev1.Transactions_Submit_FullMethodName]; !row.has(who.Role) {
 		return certs.Identity{}, deny(who, decreev1.Transactions_Submit_FullMethodName, row)
 	}
 	return who, g.checkToken(from)

@@ -323,7 +323,7 @@ func FuzzCaller(f *testing.F) {
 	}
 	roles := slices.DeleteFunc(slices.Clone(certs.Roles), func(r certs.Role) bool { return r == certs.Node })
 	f.Fuzz(func(t *testing.T, sent string) {
-		who, err := callerSent(metadata.NewIncomingContext(t.Context(), metadata.Pairs(metadataCaller, sent)))
+		who, err := forwardedCaller(metadata.NewIncomingContext(t.Context(), metadata.Pairs(metadataCaller, sent)))
 		if err != nil {
 			if who != (certs.Identity{}) {
 				t.Fatalf("%q is refused, and is %s", sent, who)

@@ -26,7 +26,7 @@ func (s *Server) checkBlockLevel(used bool) error {
 	}
 	return &coordinator.BusyError{
 		What:       "isolation, lock_timeout, started and the branches of a commit are unavailable until all nodes are upgraded",
-		RetryAfter: ownersDelay,
+		RetryAfter: upgradeRetryDelay,
 	}
 }
 

@@ -52,7 +52,7 @@ func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Err: errors.New("disk full"), Stay: true})
-	soonerThanDelivery(func(d time.Duration) (late bool) {
+	withGrowingDeadline(func(d time.Duration) (late bool) {
 		req, err := http.NewRequestWithContext(x.ctx(), http.MethodPost, x.follower().web+"/v1/transactions", strings.NewReader(fmt.Sprintf(
 			`{"txid":%q,"branches":[{"participant":"a"},{"participant":"b"}]}`, id)))
 		if err != nil {
@@ -85,10 +85,10 @@ func TestHTTPResponseArrivesBeforeTheDeadline(t *testing.T) {
 	x.audit(id, client.Committed)
 }
 
-// soonerThanDelivery makes a call with a deadline of two seconds, within which the node should
+// withGrowingDeadline makes a call with a deadline of two seconds, within which the node should
 // report the decision. If the machine was too slow, it doubles the deadline and retries, up to
 // about a minute.
-func soonerThanDelivery(call func(d time.Duration) (late bool)) {
+func withGrowingDeadline(call func(d time.Duration) (late bool)) {
 	for d := 2 * time.Second; call(d) && d < time.Minute; d *= 2 {
 	}
 }
@@ -109,7 +109,7 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 				req := transferRequest(id)
 				req.Wait = wait
 				var answer *decreev1.SubmitResponse
-				soonerThanDelivery(func(d time.Duration) (late bool) {
+				withGrowingDeadline(func(d time.Duration) (late bool) {
 					ctx, cancel := context.WithTimeout(x.ctx(), d)
 					defer cancel()
 					var err error
@@ -145,15 +145,15 @@ func TestOneTxIDAtEveryNodeWhileCommitsFail(t *testing.T) {
 func TestClientsNeverNoticeAFailover(t *testing.T) {
 	x := newFailoverCluster(t)
 	type run struct {
-		id   txn.TxID
-		told client.Outcome
+		id       txn.TxID
+		reported client.Outcome
 	}
 	var mu sync.Mutex
 	var runs []run
-	done := func(id txn.TxID, told client.Outcome) {
+	done := func(id txn.TxID, reported client.Outcome) {
 		mu.Lock()
 		defer mu.Unlock()
-		runs = append(runs, run{id, told})
+		runs = append(runs, run{id, reported})
 	}
 	count := func() int {
 		mu.Lock()
@@ -193,11 +193,11 @@ func TestClientsNeverNoticeAFailover(t *testing.T) {
 					t.Errorf("JSON at %s: %d %v %v", m.id, code, answer, err)
 					continue
 				}
-				told := client.Aborted
+				reported := client.Aborted
 				if answer["result"].(map[string]any)["outcome"] == "OUTCOME_COMMITTED" {
-					told = client.Committed
+					reported = client.Committed
 				}
-				done(id, told)
+				done(id, reported)
 			}
 		})
 	}
@@ -213,7 +213,7 @@ func TestClientsNeverNoticeAFailover(t *testing.T) {
 	clients.Wait()
 	t.Logf("%d transactions through 5 failovers", len(runs))
 	for _, r := range runs {
-		x.audit(r.id, r.told)
+		x.audit(r.id, r.reported)
 	}
 }
 

@@ -233,7 +233,7 @@ func TestLeaderErrorsKeepTheirReasonOverHTTP(t *testing.T) {
 	leader, follower := w.leader(t, "n1"), w.serve(t, "n2", nil)
 	follower.node.believe("n1")
 	for _, row := range rows() {
-		if f, _ := judge(row.err); f != answered && row.reason != reasonBusy {
+		if f, _ := classifyAttempt(row.err); f != answered && row.reason != reasonBusy {
 			continue
 		}
 		leader.coordinator.mu.Lock()

@@ -168,7 +168,7 @@ func TestGrantKnowsEveryFieldThatNamesAParticipant(t *testing.T) {
 		}
 		return found
 	}
-	for method, allowed := range rights {
+	for method, allowed := range methodRoles {
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(method[1:], "/", ".")))
 		if err != nil {
 			t.Fatalf("%s: %v", method, err)

@@ -52,8 +52,8 @@ func groupMessage(g group.Group) *decreev1.Group {
 	return &decreev1.Group{Number: uint32(g.Number), Of: uint32(g.Of)} // from 1 to 1024
 }
 
-// noteGroup adds the cluster's group to an error, so that a client that generates its own txids can
+// addGroupMetadata adds the cluster's group to an error, so that a client that generates its own txids can
 // generate one that belongs to this cluster.
-func noteGroup(info *errdetails.ErrorInfo, g group.Group) {
+func addGroupMetadata(info *errdetails.ErrorInfo, g group.Group) {
 	info.Metadata["group"], info.Metadata["groups"] = strconv.Itoa(g.Number), strconv.Itoa(g.Of)
 }

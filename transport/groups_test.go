@@ -147,11 +147,11 @@ func (x *testCluster) refusedOverHTTP(path, txid string) {
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	var told struct {
+	var reported struct {
 		Message string `json:"message"`
 	}
-	if err := json.Unmarshal(text, &told); err != nil || answer.StatusCode != http.StatusConflict ||
-		!strings.Contains(told.Message, "belongs to another group") || !strings.Contains(string(text), "TXID_OTHER_GROUP") {
+	if err := json.Unmarshal(text, &reported); err != nil || answer.StatusCode != http.StatusConflict ||
+		!strings.Contains(reported.Message, "belongs to another group") || !strings.Contains(string(text), "TXID_OTHER_GROUP") {
 		x.t.Errorf("POST %q: %s, %s", path, answer.Status, text)
 	}
 }

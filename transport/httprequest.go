@@ -194,7 +194,7 @@ func checkTarget(r *http.Request) (url.Values, error) {
 	for name, values := range query {
 		i := slices.IndexFunc(known, func(f protoreflect.FieldDescriptor) bool { return f.TextName() == name || f.JSONName() == name })
 		if i < 0 {
-			bad.add(reasonInvalidRequest, strings.ToValidUTF8(name, "\uFFFD"), "unknown parameter%s", instead(name, known))
+			bad.add(reasonInvalidRequest, strings.ToValidUTF8(name, "\uFFFD"), "unknown parameter%s", parameterHint(name, known))
 			continue
 		}
 		for at, value := range values {
@@ -246,8 +246,8 @@ func parametersOf(r *http.Request) []protoreflect.FieldDescriptor {
 	return fields
 }
 
-// instead returns a hint to append to the error about an unknown parameter.
-func instead(name string, known []protoreflect.FieldDescriptor) string {
+// parameterHint returns a hint to append to the error about an unknown parameter.
+func parameterHint(name string, known []protoreflect.FieldDescriptor) string {
 	names := make([]string, len(known))
 	for i, f := range known {
 		names[i] = f.TextName()

@@ -95,7 +95,7 @@ func (s *Server) checkJoinLevel(used bool, bad invalidError) error {
 	}
 	return &coordinator.BusyError{
 		What:       "keys, secrets, values and early prepares in interactive transactions are unavailable until all nodes are upgraded",
-		RetryAfter: ownersDelay,
+		RetryAfter: upgradeRetryDelay,
 	}
 }
 
@@ -293,11 +293,11 @@ func (s *transactions) Commit(ctx context.Context, req *decreev1.CommitRequest) 
 	if err != nil && call.mayHaveRun && reasonOf(err) == reasonAborted {
 		// An earlier attempt of this call may have caused the abort, so report it as the result and
 		// not as an error.
-		told, err := s.Inquire(ctx, &decreev1.InquireRequest{Txid: req.GetTxid()})
+		inquiry, err := s.Inquire(ctx, &decreev1.InquireRequest{Txid: req.GetTxid()})
 		if err != nil {
 			return nil, err
 		}
-		return &decreev1.CommitResponse{Result: told.GetResult()}, nil
+		return &decreev1.CommitResponse{Result: inquiry.GetResult()}, nil
 	}
 	if err != nil && call.mayHaveRun && (len(added) > 0 || req.GetBegin() != nil) && reasonOf(err) != reasonOutcomeUnknown {
 		// These fields can be rejected after a change of registration, although an earlier attempt has committed.

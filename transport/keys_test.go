@@ -30,7 +30,7 @@ import (
 
 // keyed returns a transfer whose payloads contain its key.
 func keyed(key string) client.Transaction {
-	return client.Transaction{Key: key, Timeout: patience, Branches: []client.Branch{
+	return client.Transaction{Key: key, Timeout: waitTimeout, Branches: []client.Branch{
 		client.Bytes("a", []byte("take "+key)), client.Bytes("b", []byte("give "+key)),
 	}}
 }
@@ -89,19 +89,19 @@ func TestAKeyCommitsOnceThroughFailovers(t *testing.T) {
 		customers.Go(func() {
 			for !stop.Load() {
 				key := fmt.Sprintf("order-%d", orders.Add(1))
-				var told [2]client.Result
+				var reported [2]client.Result
 				var both sync.WaitGroup
 				for i, c := range []*client.Client{x.client, second} {
 					both.Go(func() {
 						var err error
-						if told[i], err = c.Submit(x.ctx(), keyed(key)); err != nil {
+						if reported[i], err = c.Submit(x.ctx(), keyed(key)); err != nil {
 							t.Errorf("%s: %v", key, err)
 						}
 					})
 				}
 				both.Wait()
-				if told[0].Outcome != client.Committed || told[0].TxID != told[1].TxID || told[1].Outcome != client.Committed {
-					t.Errorf("%s: one client was told %+v, the other %+v", key, told[0], told[1])
+				if reported[0].Outcome != client.Committed || reported[0].TxID != reported[1].TxID || reported[1].Outcome != client.Committed {
+					t.Errorf("%s: one client was told %+v, the other %+v", key, reported[0], reported[1])
 				}
 			}
 		})

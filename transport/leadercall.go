@@ -83,7 +83,7 @@ func retry[A any](ctx context.Context, s *Server, call *leaderCall[A]) (A, error
 		if err == nil {
 			return answer, nil
 		}
-		f, after := judge(err)
+		f, after := classifyAttempt(err)
 		switch {
 		case call.mayHaveRun && reasonOf(err) == reasonDenied:
 			// This leader's access file says nothing about what an earlier attempt did.
@@ -195,9 +195,9 @@ func hops(ctx context.Context) int {
 	return n
 }
 
-// electPatience is how long to wait for a newly elected node to start leading. It first needs a
+// newLeaderTimeout is how long to wait for a newly elected node to start leading. It first needs a
 // barrier and one log entry, which take milliseconds, or longer on a busy disk.
-const electPatience = 250 * time.Millisecond
+const newLeaderTimeout = 250 * time.Millisecond
 
 // leadsSoon reports whether this node's coordinator is leading. If the node has just been elected,
 // it waits briefly, because the forwarding node cannot know when the coordinator is ready.
@@ -205,7 +205,7 @@ func (s *Server) leadsSoon(ctx context.Context) bool {
 	if s.cfg.Coordinator.Leads() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, electPatience)
+	ctx, cancel := context.WithTimeout(ctx, newLeaderTimeout)
 	defer cancel()
 	for {
 		now := s.observer.view()

@@ -163,7 +163,7 @@ func TestForwardedCallWaitsForTheEpoch(t *testing.T) {
 		synctest.Wait()
 		took, err := passedOn(t, n)
 		wantReason(t, err, codes.Unavailable, reasonNotLeader)
-		if took != electPatience {
+		if took != newLeaderTimeout {
 			t.Errorf("a node that never leads was waited for %s", took)
 		}
 		time.AfterFunc(10*time.Millisecond, func() { n.node.believe("n2") })
@@ -211,18 +211,18 @@ func TestAppliedDecisionAnswersWhenTimeIsUp(t *testing.T) {
 
 // If delivery outlasts the client's deadline, the node responds before the deadline.
 func TestAnswerLeavesBeforeTheDeadline(t *testing.T) {
-	for _, patience := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond, 5 * time.Second} {
+	for _, timeout := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond, 5 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			n := offline(t)
 			n.coordinator.lead(true)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 			_, err := callLeader(ctx, n.Server, local(func(ctx context.Context) (int, error) {
 				<-ctx.Done()
 				return 1, nil // committed, delivery pending
 			}))
 			if err != nil || ctx.Err() != nil {
-				t.Errorf("patience %s: %v, %v", patience, err, ctx.Err())
+				t.Errorf("timeout %s: %v, %v", timeout, err, ctx.Err())
 			}
 		})
 	}

@@ -119,7 +119,7 @@ func (x *testCluster) submitTraced() map[string]string {
 	span.TraceFlags = trace.FlagsSampled
 	traced := trace.ContextWithSpanContext(x.ctx(), trace.NewSpanContext(span))
 	r, sdkErr := x.client.Submit(traced, client.Transaction{Branches: []client.Branch{client.JSON("events", 1)}, Wait: client.WaitDecision})
-	tx, err := x.client.Begin(x.ctx(), patience)
+	tx, err := x.client.Begin(x.ctx(), waitTimeout)
 	if err := errors.Join(enlistErr, commitErr, submitErr, sdkErr, err); err != nil {
 		t.Fatal(err)
 	}

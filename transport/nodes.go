@@ -28,7 +28,7 @@ func (s *nodes) Status(ctx context.Context, req *decreev1.StatusRequest) (*decre
 			f.Message = "" // every role may call Status, and the message can be about another client's request
 		}
 	}
-	if s.guard != nil && !watchmen.has(callerOf(ctx).Role) {
+	if s.guard != nil && !monitors.has(callerOf(ctx).Role) {
 		redactHealth(answer.GetHealth())
 	}
 	if req.GetCaller() && s.guard != nil {
@@ -54,7 +54,7 @@ func redactHealth(h *decreev1.Health) {
 // callerMessage lists the methods of decree's API that an identity's role may call.
 func callerMessage(who certs.Identity) *decreev1.Caller {
 	caller := &decreev1.Caller{Identity: who.String()}
-	for method, row := range rights {
+	for method, row := range methodRoles {
 		if name, ours := strings.CutPrefix(method, "/decree.v1."); ours && row.has(who.Role) {
 			caller.Methods = append(caller.Methods, name)
 		}

@@ -104,9 +104,9 @@ func methodsOf(path string) []string {
 
 var singular = regexp.MustCompile(`/(transaction|participant|node)\b`)
 
-// meant suggests a correction for an unknown path, or returns "". It handles a missing version or
+// suggestPath suggests a correction for an unknown path, or returns "". It handles a missing version or
 // plural, a trailing slash, and a slash instead of a colon.
-func meant(path, method string) string {
+func suggestPath(path, method string) string {
 	path = "/v1/" + strings.TrimPrefix(strings.Trim(path, "/"), "v1/")
 	path = singular.ReplaceAllString(path, "/${1}s")
 	last := strings.LastIndexByte(path, '/')
@@ -120,7 +120,7 @@ func meant(path, method string) string {
 
 // noRoute returns the error message for an unknown path or an unsupported method.
 func noRoute(method, path string) string {
-	if right := meant(path, method); right != "" {
+	if right := suggestPath(path, method); right != "" {
 		return fmt.Sprintf("no such resource: %s %s; did you mean %s?", method, path, right)
 	}
 	if methods := methodsOf(path); methods != nil {

@@ -106,7 +106,7 @@ func (s *operations) ExamineBranch(ctx context.Context, req *decreev1.ExamineBra
 // ResolveBranch implements the RPC.
 func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBranchRequest) (*decreev1.ResolveBranchResponse, error) {
 	seen := seenVersions{}
-	word, err := parseResolve(req, seen)
+	resolve, err := parseResolve(req, seen)
 	if err != nil {
 		return nil, refuse(err, req.GetTxid())
 	}
@@ -114,11 +114,11 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 		txid:   req.GetTxid(),
 		budget: callBudget,
 		local: func(ctx context.Context) (*decreev1.ResolveBranchResponse, error) {
-			tx, err := s.cfg.Registrar.Resolve(coordinator.IfUnchanged(ctx, seen), operatorOf(ctx, req.GetReason()), word)
+			tx, err := s.cfg.Registrar.Resolve(coordinator.IfUnchanged(ctx, seen), operatorOf(ctx, req.GetReason()), resolve)
 			if err != nil {
 				return nil, err
 			}
-			return &decreev1.ResolveBranchResponse{Transaction: transactionMessage(tx, s.cfg.Coordinator.Deliveries(word.ID))}, nil
+			return &decreev1.ResolveBranchResponse{Transaction: transactionMessage(tx, s.cfg.Coordinator.Deliveries(resolve.ID))}, nil
 		},
 		remote: rpc(decreev1.NewOperationsClient, decreev1.OperationsClient.ResolveBranch, req),
 	})
@@ -126,18 +126,18 @@ func (s *operations) ResolveBranch(ctx context.Context, req *decreev1.ResolveBra
 
 func parseResolve(req *decreev1.ResolveBranchRequest, seen seenVersions) (txn.Resolve, error) {
 	var bad invalidError
-	word := txn.Resolve{ID: parseTxID(req.GetTxid(), &bad), Branch: int(req.GetBranch())}
-	seen.add(coordinator.BranchID{ID: word.ID, Branch: word.Branch}, "version", req.GetVersion(), &bad)
+	resolve := txn.Resolve{ID: parseTxID(req.GetTxid(), &bad), Branch: int(req.GetBranch())}
+	seen.add(coordinator.BranchID{ID: resolve.ID, Branch: resolve.Branch}, "version", req.GetVersion(), &bad)
 	switch req.GetAs() {
 	case decreev1.Outcome_OUTCOME_COMMITTED:
-		word.As = txn.Commit
+		resolve.As = txn.Commit
 	case decreev1.Outcome_OUTCOME_ABORTED:
-		word.As = txn.Abort
+		resolve.As = txn.Abort
 	default:
 		bad.add(reasonInvalidRequest, "as", "want OUTCOME_COMMITTED or OUTCOME_ABORTED")
 	}
 	if req.GetReason() == "" {
 		bad.add(reasonInvalidRequest, "reason", "is required for the audit trail; describe how you determined the outcome")
 	}
-	return word, bad.err()
+	return resolve, bad.err()
 }

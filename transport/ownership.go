@@ -63,10 +63,10 @@ func restrictToJoiner(r *decreev1.Result) {
 	}
 }
 
-// ownersDelay is the retry delay for a request that needs a feature level that the cluster has not
+// upgradeRetryDelay is the retry delay for a request that needs a feature level that the cluster has not
 // reached. The leader of a new cluster needs a moment to hear from every node, and an upgrade takes
 // longer.
-const ownersDelay = time.Second
+const upgradeRetryDelay = time.Second
 
 // checkKeys returns an error if the log cannot record idempotency keys yet. Each node checks before
 // it forwards a submission, because an older leader would run it without the key.
@@ -74,7 +74,7 @@ func (s *Server) checkKeys() error {
 	if s.cfg.Machine.HoldsResults() {
 		return nil
 	}
-	return &coordinator.BusyError{What: "idempotency keys are unavailable until all nodes are upgraded", RetryAfter: ownersDelay}
+	return &coordinator.BusyError{What: "idempotency keys are unavailable until all nodes are upgraded", RetryAfter: upgradeRetryDelay}
 }
 
 // checkOwners refuses a transaction whose owner the log cannot record yet.
@@ -82,5 +82,5 @@ func (s *Server) checkOwners(owner txn.Owner) error {
 	if !owner.Known() || s.cfg.Machine.Level() >= fsm.LevelOwner {
 		return nil
 	}
-	return &coordinator.BusyError{What: "cannot record the transaction's owner until all nodes are upgraded", RetryAfter: ownersDelay}
+	return &coordinator.BusyError{What: "cannot record the transaction's owner until all nodes are upgraded", RetryAfter: upgradeRetryDelay}
 }

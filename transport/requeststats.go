@@ -38,7 +38,7 @@ type methodCounter struct {
 
 func newRequestCounters() requestCounters {
 	all := requestCounters{}
-	for method, roles := range rights {
+	for method, roles := range methodRoles {
 		if roles.has(certs.Client) && !slices.Equal(roles, everyone) {
 			all[method] = &methodCounter{name: strings.ToLower(path.Base(method)), lookup: roles.has(certs.Reader)}
 		}

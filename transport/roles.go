@@ -25,13 +25,13 @@ var anyone = roles{"anyone"}
 var (
 	users     = roles{certs.Client, certs.Operator}
 	observers = roles{certs.Client, certs.Operator, certs.Reader}
-	watchmen  = roles{certs.Operator, certs.Reader}
+	monitors  = roles{certs.Operator, certs.Reader}
 	operators = roles{certs.Operator}
 	everyone  = roles(certs.Roles)
 )
 
-// rights maps each full gRPC method name to the roles that may call it.
-var rights = map[string]roles{
+// methodRoles maps each full gRPC method name to the roles that may call it.
+var methodRoles = map[string]roles{
 	decreev1.Transactions_Submit_FullMethodName:     users,
 	decreev1.Transactions_SubmitMany_FullMethodName: {certs.Client, certs.Operator, certs.Node}, // Each submission is also checked as a Submit.
 	decreev1.Transactions_Begin_FullMethodName:      users,
@@ -49,13 +49,13 @@ var rights = map[string]roles{
 	decreev1.Reads_Export_FullMethodName:   operators,
 	decreev1.Dumps_EndPause_FullMethodName: operators,
 
-	decreev1.Live_Look_FullMethodName:         watchmen,
-	decreev1.Live_WatchCluster_FullMethodName: watchmen,
+	decreev1.Live_Look_FullMethodName:         monitors,
+	decreev1.Live_WatchCluster_FullMethodName: monitors,
 
 	// A registration reveals statements, addresses and file names.
 	decreev1.Participants_Put_FullMethodName:    operators,
-	decreev1.Participants_Get_FullMethodName:    watchmen,
-	decreev1.Participants_List_FullMethodName:   watchmen,
+	decreev1.Participants_Get_FullMethodName:    monitors,
+	decreev1.Participants_List_FullMethodName:   monitors,
 	decreev1.Participants_Delete_FullMethodName: operators,
 	decreev1.Participants_Check_FullMethodName:  operators,
 
@@ -68,13 +68,13 @@ var rights = map[string]roles{
 	decreev1.Cluster_TransferLeadership_FullMethodName: operators,
 	decreev1.Groups_SetGroup_FullMethodName:            operators,
 
-	decreev1.Operations_ListAudit_FullMethodName:     watchmen,
+	decreev1.Operations_ListAudit_FullMethodName:     monitors,
 	decreev1.Operations_ExamineBranch_FullMethodName: operators,
 	decreev1.Operations_ResolveBranch_FullMethodName: operators,
 	decreev1.Keys_AcceptKeys_FullMethodName:          operators,
 
 	// Readers see errors, as they do in a transaction, but not payloads.
-	decreev1.Deliveries_ListDeliveries_FullMethodName:   watchmen,
+	decreev1.Deliveries_ListDeliveries_FullMethodName:   monitors,
 	decreev1.Deliveries_GetDelivery_FullMethodName:      operators,
 	decreev1.Deliveries_UpdateDeliveries_FullMethodName: operators,
 

@@ -101,7 +101,7 @@ func TestEveryRPCAndRouteAsEveryRole(t *testing.T) {
 			t.Errorf("%s has no row in this test", name)
 		}
 	}
-	for method := range rights {
+	for method := range methodRoles {
 		if !slices.Contains(rows, method[1:]) {
 			t.Errorf("%s is in roles.go, but has no row in this test", method)
 		}

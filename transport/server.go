@@ -38,8 +38,8 @@ const (
 	// pingAfter and pingTimeout detect dead clients, so that their calls and watches end.
 	pingAfter   = 30 * time.Second
 	pingTimeout = 10 * time.Second
-	// leastPing is the shortest ping interval allowed to clients. The minimum in grpc-go is 10s.
-	leastPing = 5 * time.Second
+	// minPingInterval is the shortest ping interval allowed to clients. The minimum in grpc-go is 10s.
+	minPingInterval = 5 * time.Second
 	// maxHeaderBytes bounds the metadata of a call.
 	maxHeaderBytes = 64 << 10
 	// maxAnswerBytes limits the size of a response. It allows for a page of 1,000 transactions.
@@ -102,8 +102,8 @@ func New(cfg Config) (*Server, error) {
 	s.peers.open = func() *peerLink { return newPeerLink(cfg.Node, maxAnswerBytes, cfg.Security) }
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.drained, s.release = context.WithCancel(context.Background())
-	s.observer = newObserver(cfg.Node, cfg.Coordinator.Leads, s.showLeadership)
-	s.showLeadership(false)
+	s.observer = newObserver(cfg.Node, cfg.Coordinator.Leads, s.setLeaderHealth)
+	s.setLeaderHealth(false)
 	s.grpc, s.http = s.newGRPC(), s.newHTTP()
 	return s, nil
 }
@@ -116,7 +116,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.MaxSendMsgSize(maxAnswerBytes),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.MaxConcurrentStreams(uint32(min(s.cfg.MaxStreams, math.MaxUint32))),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: leastPing, PermitWithoutStream: true}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: idleConnection, Time: pingAfter, Timeout: pingTimeout,
 		}),
@@ -190,8 +190,8 @@ type endingStream struct {
 
 func (s endingStream) Context() context.Context { return s.ctx }
 
-// showLeadership updates the health status of leaderService.
-func (s *Server) showLeadership(leads bool) {
+// setLeaderHealth updates the health status of leaderService.
+func (s *Server) setLeaderHealth(leads bool) {
 	state := healthv1.HealthCheckResponse_NOT_SERVING
 	if leads {
 		state = healthv1.HealthCheckResponse_SERVING

@@ -48,7 +48,7 @@ import (
 //
 // READ_UNAVAILABLE and READ_REJECTED have the metadata participant, if one is the cause.
 //
-// In the other direction, judge takes a local error or another node's status, and determines
+// Conversely, classifyAttempt takes a local error or another node's status, and determines
 // whether the attempt may have run.
 const errorDomain = "decree"
 
@@ -275,7 +275,7 @@ func detailed(code codes.Code, reason string, err error, txid string) *status.St
 	}
 	var elsewhere *txn.GroupError
 	if errors.As(err, &elsewhere) {
-		noteGroup(info, elsewhere.Asked)
+		addGroupMetadata(info, elsewhere.Asked)
 	}
 	details := []protoadapt.MessageV1{protoadapt.MessageV1Of(info)}
 	if wait := retryAfter(reason, err); wait > 0 {
@@ -355,19 +355,19 @@ func reasonOf(err error) string {
 	return reason
 }
 
-// fate classifies a failed attempt by whether it may have taken effect.
-type fate uint8
+// attemptResult classifies a failed attempt by whether it may have taken effect.
+type attemptResult uint8
 
 const (
-	answered   fate = iota // a definite error, which is returned to the client
-	notRun                 // the attempt had no effect and can be retried
-	mayHaveRun             // the outcome is unknown
+	answered   attemptResult = iota // a definite error, which is returned to the client
+	notRun                          // the attempt had no effect and can be retried
+	mayHaveRun                      // the outcome is unknown
 )
 
-// judge classifies an attempt's error and returns the minimum delay before a retry. Only a busy
+// classifyAttempt classifies an attempt's error and returns the minimum delay before a retry. Only a busy
 // node asks for a delay. After NOT_LEADER, the call is retried as soon as there may be a new
 // leader.
-func judge(err error) (fate, time.Duration) {
+func classifyAttempt(err error) (attemptResult, time.Duration) {
 	st, remote := status.FromError(err)
 	if remote {
 		if _, ours := infoOf(st); !ours { // The status comes from gRPC or a proxy.

@@ -74,24 +74,24 @@ func TestExpiredTakesPrecedenceOverNotFound(t *testing.T) {
 // An ambiguous error must never be classified as definite (R5). The expected classes are listed
 // independently of the implementation.
 func TestAmbiguousErrorsAreNeverDefinite(t *testing.T) {
-	want := map[string]fate{
+	want := map[string]attemptResult{
 		reasonNotLeader: notRun, reasonUnreachable: notRun, reasonBusy: notRun,
 		reasonOutcomeUnknown: mayHaveRun, reasonShuttingDown: mayHaveRun, reasonCanceled: mayHaveRun,
 		reasonInternal: mayHaveRun,
 	}
 	for _, row := range rows() {
 		for _, err := range []error{row.err, refuse(row.err, "")} { // local, and from another node
-			if got, _ := judge(err); got != want[row.reason] {
+			if got, _ := classifyAttempt(err); got != want[row.reason] {
 				t.Errorf("%v (%s): judged %d, want %d", err, row.reason, got, want[row.reason])
 			}
 		}
 	}
 	for c := codes.Canceled; c <= codes.Unauthenticated; c++ {
-		if got, _ := judge(status.Error(c, "gRPC's own, or a proxy's")); got != mayHaveRun {
+		if got, _ := classifyAttempt(status.Error(c, "gRPC's own, or a proxy's")); got != mayHaveRun {
 			t.Errorf("foreign %s: judged %d", c, got)
 		}
 	}
-	if got, _ := judge(status.Error(codes.Unimplemented, "unknown method New for service decree.v1.Cluster")); got != answered {
+	if got, _ := classifyAttempt(status.Error(codes.Unimplemented, "unknown method New for service decree.v1.Cluster")); got != answered {
 		t.Errorf("a node without the method: judged %d", got)
 	}
 }
@@ -99,7 +99,7 @@ func TestAmbiguousErrorsAreNeverDefinite(t *testing.T) {
 // A client that exceeds a limit gets RESOURCE_EXHAUSTED and a retry delay (R14).
 func TestBusyErrorHasARetryDelay(t *testing.T) {
 	err := refuse(fmt.Errorf("admit: %w", &coordinator.BusyError{What: "too much", RetryAfter: 3 * time.Second}), "")
-	if _, wait := judge(err); wait != 3*time.Second {
+	if _, wait := classifyAttempt(err); wait != 3*time.Second {
 		t.Errorf("got %s", wait)
 	}
 }
@@ -144,7 +144,7 @@ func sdkKnowsEveryReason(t *testing.T) {
 		_, err := c.Submit(ctx, client.Transaction{TxID: someTxID, Branches: []client.Branch{client.Bytes("bank-a", nil)}})
 		cancel()
 		want := client.Reason(row.reason)
-		if f, _ := judge(row.err); f == mayHaveRun {
+		if f, _ := classifyAttempt(row.err); f == mayHaveRun {
 			want = client.ErrOutcomeUnknown
 		}
 		if !errors.Is(err, want) {

@@ -76,7 +76,7 @@ func (s *transactions) SubmitMany(stream grpc.BidiStreamingServer[decreev1.Submi
 	}
 	m.sender.Go(m.send)
 	err := m.receive()
-	m.awaitRoom(1) // Wait for all answers. A broken stream cancels the submissions' contexts.
+	m.awaitFewerThan(1) // Wait for all answers. A broken stream cancels the submissions' contexts.
 	close(m.done)
 	m.sender.Wait()
 	m.deadlines.Close()
@@ -98,7 +98,7 @@ func (m *submitStream) receive() error {
 			m.cancel(sequence)
 		}
 		for _, one := range frame.GetSubmissions() {
-			m.awaitRoom(m.server.cfg.MaxPerStream)
+			m.awaitFewerThan(m.server.cfg.MaxPerStream)
 			if c := m.newCall(one); !c.start() {
 				m.server.workers.Start(c)
 			}
@@ -125,8 +125,8 @@ func (m *submitStream) cancel(sequence uint64) {
 	}
 }
 
-// awaitRoom returns when fewer than limit submissions are open.
-func (m *submitStream) awaitRoom(limit int) {
+// awaitFewerThan returns when fewer than limit submissions are open.
+func (m *submitStream) awaitFewerThan(limit int) {
 	for {
 		m.mu.Lock()
 		open := m.open
@@ -329,14 +329,14 @@ func (c *streamCall) finish(result *decreev1.Result, err error) {
 // client's remaining time.
 func (c *streamCall) findDeadline(budget time.Duration) *async.Deadline {
 	if us := c.submission.GetPatienceUs(); us > 0 {
-		patience := time.Duration(min(us, uint64(maxPatience/time.Microsecond))) * time.Microsecond
-		budget = patience - margin(patience)
+		timeout := time.Duration(min(us, uint64(maxSubmissionTimeout/time.Microsecond))) * time.Microsecond
+		budget = timeout - margin(timeout)
 	}
 	return c.stream.deadlines.AtMost(budget)
 }
 
-// maxPatience caps the remaining time that a client can send. It is longer than any call.
-const maxPatience = 365 * 24 * time.Hour
+// maxSubmissionTimeout caps the remaining time that a client can send. It is longer than any call.
+const maxSubmissionTimeout = 365 * 24 * time.Hour
 
 // errorMessage converts a status error to its form on the stream.
 func errorMessage(err error) *decreev1.Error {

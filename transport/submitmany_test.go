@@ -28,10 +28,10 @@ import (
 
 // script drives the client side of a stream one step at a time.
 type script struct {
-	t      *testing.T
-	stream grpc.BidiStreamingClient[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
-	window uint32
-	told   map[uint64]*decreev1.SubmissionAnswer // answers that were received but not yet consumed
+	t        *testing.T
+	stream   grpc.BidiStreamingClient[decreev1.SubmitManyRequest, decreev1.SubmitManyResponse]
+	window   uint32
+	received map[uint64]*decreev1.SubmissionAnswer // answers that were received but not yet consumed
 }
 
 func (n *testNode) submitMany(ctx context.Context, t *testing.T) *script {
@@ -40,7 +40,7 @@ func (n *testNode) submitMany(ctx context.Context, t *testing.T) *script {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &script{t: t, stream: stream, told: make(map[uint64]*decreev1.SubmissionAnswer)}
+	s := &script{t: t, stream: stream, received: make(map[uint64]*decreev1.SubmissionAnswer)}
 	first, err := stream.Recv()
 	if err != nil || first.GetWindow() == 0 {
 		t.Fatal(first, err)
@@ -64,17 +64,17 @@ func (s *script) send(sequence uint64, requests ...*decreev1.SubmitRequest) {
 // answer waits for the answer with the given sequence.
 func (s *script) answer(sequence uint64) (*decreev1.Result, error) {
 	s.t.Helper()
-	for s.told[sequence] == nil {
+	for s.received[sequence] == nil {
 		frame, err := s.stream.Recv()
 		if err != nil {
 			s.t.Fatal(err)
 		}
 		for _, a := range frame.GetAnswers() {
-			s.told[a.GetSequence()] = a
+			s.received[a.GetSequence()] = a
 		}
 	}
-	a := s.told[sequence]
-	delete(s.told, sequence)
+	a := s.received[sequence]
+	delete(s.received, sequence)
 	e := a.GetError()
 	if (e == nil) == (a.GetResult() == nil) {
 		s.t.Fatalf("a result, or else an error: %v", a)
@@ -359,10 +359,10 @@ func TestStreamedTimeoutSetsTheDeadline(t *testing.T) {
 	s := n.submitMany(t.Context(), t)
 	// The node sets the deadline between the request and its answer. send returns the least and the
 	// most time that the node can have allowed, so that a slow machine only widens the range.
-	send := func(patience time.Duration, req *decreev1.SubmitRequest) (least, most time.Duration) {
+	send := func(timeout time.Duration, req *decreev1.SubmitRequest) (least, most time.Duration) {
 		sent := time.Now()
 		if err := s.stream.Send(&decreev1.SubmitManyRequest{Submissions: []*decreev1.Submission{
-			{Sequence: 1, PatienceUs: uint64(patience.Microseconds()), Request: req},
+			{Sequence: 1, PatienceUs: uint64(timeout.Microseconds()), Request: req},
 		}}); err != nil {
 			t.Fatal(err)
 		}

@@ -30,8 +30,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// patience bounds waits for events that must happen. No test measures time with it.
-const patience = poll.Timeout
+// waitTimeout bounds waits for events that must happen. No test measures time with it.
+const waitTimeout = poll.Timeout
 
 // member is one node with its server.
 type member struct {
@@ -63,7 +63,7 @@ func newTestCluster(t *testing.T) *testCluster {
 // newEmptyTestCluster is like newTestCluster, but registers no participants.
 func newEmptyTestCluster(t *testing.T) *testCluster {
 	t.Helper()
-	return newSteadyCluster(t, patience)
+	return newSteadyCluster(t, waitTimeout)
 }
 
 // newSteadyCluster starts a cluster without participants. The delivery timeout is also how long the
@@ -161,7 +161,7 @@ func (x *testCluster) start(id string, deliveryTimeout time.Duration) *member {
 	}
 	m.server, err = transport.New(transport.Config{
 		Coordinator: m.node.Coordinator, Node: m.node.Cluster, Machine: m.node.Machine, Registrar: m.node, Drivers: drivers,
-		LeaderTimeout: patience, // An election on a busy machine must not fail a call.
+		LeaderTimeout: waitTimeout, // An election on a busy machine must not fail a call.
 	})
 	if err != nil {
 		x.t.Error(err)
@@ -206,7 +206,7 @@ func (x *testCluster) close() {
 }
 
 func (x *testCluster) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	x.t.Cleanup(cancel)
 	return ctx
 }
@@ -272,13 +272,13 @@ func newID(t *testing.T) txn.TxID {
 }
 
 func transfer(id txn.TxID) client.Transaction {
-	return client.Transaction{TxID: id.String(), Timeout: patience, Branches: []client.Branch{
+	return client.Transaction{TxID: id.String(), Timeout: waitTimeout, Branches: []client.Branch{
 		client.Bytes("a", []byte("take")), client.Bytes("b", []byte("give")),
 	}}
 }
 
 func transferRequest(id txn.TxID) *decreev1.SubmitRequest {
-	req := &decreev1.SubmitRequest{Txid: id.String(), Timeout: durationpb.New(patience)}
+	req := &decreev1.SubmitRequest{Txid: id.String(), Timeout: durationpb.New(waitTimeout)}
 	for name, payload := range map[string]string{"a": "take", "b": "give"} {
 		req.Branches = append(req.Branches, &decreev1.NewBranch{Participant: name, Content: &decreev1.NewBranch_Payload{Payload: []byte(payload)}})
 	}
@@ -290,7 +290,7 @@ func transferRequest(id txn.TxID) *decreev1.SubmitRequest {
 
 // audit waits until every member has finished the transaction. It checks that the members' outcomes
 // and the participants' effects match the outcome that the client received.
-func (x *testCluster) audit(id txn.TxID, told client.Outcome) {
+func (x *testCluster) audit(id txn.TxID, reported client.Outcome) {
 	x.t.Helper()
 	for _, m := range x.members {
 		poll.Until(x.t, "the end everywhere", func() bool {
@@ -298,12 +298,12 @@ func (x *testCluster) audit(id txn.TxID, told client.Outcome) {
 			return ok && tx.State.Finished()
 		})
 		tx, _ := m.node.Machine.Transaction(id)
-		if client.Outcome(tx.Decision()) != told {
-			x.t.Errorf("%s: the client was told %s, %s says %s", id, told, m.id, tx.State)
+		if client.Outcome(tx.Decision()) != reported {
+			x.t.Errorf("%s: the client was told %s, %s says %s", id, reported, m.id, tx.State)
 		}
 	}
 	want := 0
-	if told == client.Committed {
+	if reported == client.Committed {
 		want = 1
 	}
 	name := x.leader(nil).node.Machine.ClusterID()

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// troublesRead limits the transactions that each search for problems reads.
-	troublesRead = 500
-	// troublesTold limits the problems in one update. An operator would not read more.
-	troublesTold = 20
+	// maxTransactionsScanned limits the transactions that each search for problems reads.
+	maxTransactionsScanned = 500
+	// maxTroubles limits the problems in one update. An operator would not read more.
+	maxTroubles = 20
 )
 
 // summarize derives the cluster's health and its troubles, the worst first, from the views of the nodes and
@@ -42,7 +42,7 @@ func (s *live) summarize(views []*decreev1.View, now time.Time) *decreev1.WatchC
 	health := troubles.BestHealth(best.GetStatus(), statuses)
 	found = append(found, troubles.Health(health, found)...)
 	update := &decreev1.WatchClusterResponse{Views: views, Health: health, Tolerance: troubles.Tolerance(best.GetStatus(), health), Notes: troubles.Notes(health, best.GetLoads())}
-	for _, t := range found[:min(len(found), troublesTold)] {
+	for _, t := range found[:min(len(found), maxTroubles)] {
 		update.Troubles = append(update.Troubles, &decreev1.Trouble{Kind: t.Kind, Subject: t.Subject, Problem: clean(t.Problem), Lost: t.Lost, Remedy: clean(t.Remedy)})
 	}
 	return update
@@ -96,7 +96,7 @@ func diskTroubles(views []*decreev1.View) (found []troubles.Trouble) {
 }
 
 func (s *live) damages() []troubles.Trouble {
-	page, _, more := s.cfg.Machine.List(fsm.Query{Damaged: true, Limit: troublesRead})
+	page, _, more := s.cfg.Machine.List(fsm.Query{Damaged: true, Limit: maxTransactionsScanned})
 	damaged := make([]*decreev1.Transaction, len(page))
 	for i, t := range page {
 		damaged[i] = transactionMessage(t, nil)
@@ -107,14 +107,14 @@ func (s *live) damages() []troubles.Trouble {
 // participantTroubles reports participants that are down or did not answer their last transaction,
 // held locks, and transactions that are stuck for other reasons.
 func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found []troubles.Trouble) {
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	away := func(name, failure string, since time.Time) {
 		registered, ok := s.cfg.Machine.Participant(name)
-		if !ok || told[name] {
+		if !ok || reported[name] {
 			return
 		}
 		if p, err := (&registry{Server: s.Server}).participantMessage(registered); err == nil {
-			told[name] = true
+			reported[name] = true
 			found = append(found, troubles.Participant(p, failure, since, now))
 		}
 	}
@@ -138,24 +138,24 @@ func (s *live) participantTroubles(loads []*decreev1.Load, now time.Time) (found
 		}
 	}
 	for _, l := range loads {
-		if name := l.GetParticipant(); l.GetRecentFailures() > 0 && !troubles.Declining(l) && !told[name] && !locked[name] {
+		if name := l.GetParticipant(); l.GetRecentFailures() > 0 && !troubles.Declining(l) && !reported[name] && !locked[name] {
 			found = append(found, troubles.Failing(l))
 		}
-		found = append(found, troubles.Database(l, told[l.GetParticipant()])...)
+		found = append(found, troubles.Database(l, reported[l.GetParticipant()])...)
 		if l.GetSetAside() > 0 {
-			told[l.GetParticipant()] = true
+			reported[l.GetParticipant()] = true
 			found = append(found, troubles.SetAside(l))
 		}
 	}
 	if len(loads) == 0 {
 		return found // Without a leader nothing is delivered, and no participant is at fault.
 	}
-	return append(found, troubles.Stuck(s.latest(txn.Committing, txn.Aborting), func(name string) bool { return told[name] }, now)...)
+	return append(found, troubles.Stuck(s.latest(txn.Committing, txn.Aborting), func(name string) bool { return reported[name] }, now)...)
 }
 
 // latest returns the newest transactions in the given states.
 func (s *live) latest(states ...txn.State) iter.Seq[*decreev1.Transaction] {
-	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: troublesRead})
+	recent, _, _ := s.cfg.Machine.List(fsm.Query{States: states, Limit: maxTransactionsScanned})
 	return func(yield func(*decreev1.Transaction) bool) {
 		for _, t := range recent {
 			if !yield(transactionMessage(t, nil)) {

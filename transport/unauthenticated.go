@@ -20,7 +20,7 @@ const maxUnauthenticated = 64
 
 // admitHeaders checks the caller as soon as a call's headers arrive.
 func (g *guard) admitHeaders(ctx context.Context, info *tap.Info) (context.Context, error) {
-	row := rights[info.FullMethodName]
+	row := methodRoles[info.FullMethodName]
 	if row.open() || len(row) == 0 { // gRPC itself answers a method that does not exist
 		return g.unauthenticated.add(ctx), nil
 	}

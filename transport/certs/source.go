@@ -114,14 +114,14 @@ func intermediates(pair tls.Certificate) (chain []*x509.Certificate) {
 	return chain
 }
 
-func open(files Files, log hclog.Logger, fit func(*contents) error) (*Source, error) {
+func open(files Files, log hclog.Logger, check func(*contents) error) (*Source, error) {
 	if log == nil {
 		log = hclog.NewNullLogger()
 	}
 	if (files.Certificate == "") != (files.Key == "") {
 		return nil, errors.New("the certificate and key must be set together")
 	}
-	s := &Source{files: files, log: log, check: fit}
+	s := &Source{files: files, log: log, check: check}
 	for i, setting := range []*string{&s.files.CA, &s.files.Certificate, &s.files.Key} {
 		if IsPEM(*setting) {
 			s.text[i], *setting = bytes.TrimSpace(input.Unmark([]byte(*setting))), "(PEM text)"

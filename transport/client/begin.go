@@ -103,7 +103,7 @@ func (c *Client) BeginAs(ctx context.Context, txid string, timeout time.Duration
 func (c *Client) BeginWith(ctx context.Context, o BeginOptions) (*Tx, error) {
 	switch {
 	case o.Key != "" && o.TxID != "":
-		return nil, errTwoNames
+		return nil, errKeyAndTxID
 	case o.Key != "":
 		return c.beginKeyed(ctx, o)
 	case o.TxID != "":
@@ -112,7 +112,7 @@ func (c *Client) BeginWith(ctx context.Context, o BeginOptions) (*Tx, error) {
 	if t := c.earlyTemplate(o); t != nil {
 		return c.beginEarly(o, t)
 	}
-	return underNewID(c, func(txid string) (*Tx, error) {
+	return withNewTxID(c, func(txid string) (*Tx, error) {
 		o.TxID = txid
 		return c.begin(ctx, o, "")
 	})

@@ -129,7 +129,7 @@ func (c *Client) submitOnce(ctx context.Context, t Transaction) (Result, error) 
 	var err error
 	switch {
 	case t.Key != "" && t.TxID != "":
-		err = errTwoNames
+		err = errKeyAndTxID
 	case t.Key != "" || t.TxID != "":
 		r, err = c.submitAs(ctx, t)
 	default:
@@ -148,7 +148,7 @@ func submitted(t Transaction, r *decreev1.Result, err error) (Result, error) {
 
 // submitNew submits t under a new txid, which it leaves in t.TxID.
 func (c *Client) submitNew(ctx context.Context, t *Transaction) (*decreev1.Result, error) {
-	return underNewID(c, func(txid string) (*decreev1.Result, error) {
+	return withNewTxID(c, func(txid string) (*decreev1.Result, error) {
 		t.TxID = txid
 		return c.submitAs(ctx, *t)
 	})

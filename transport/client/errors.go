@@ -126,9 +126,9 @@ type Error struct {
 	values   *Value // of an early prepare's no vote; a pointer, so that %#v does not print them
 }
 
-// keysNotKept replaces the error of a node that predates keys. It is the error that a newer node
+// errKeysUnavailable replaces the error of a node that predates keys. It is the error that a newer node
 // returns while the cluster still has such nodes.
-var keysNotKept = &Error{
+var errKeysUnavailable = &Error{
 	Reason: ErrBusy, Code: codes.ResourceExhausted, RetryAfter: time.Second,
 	Message: "idempotency keys are unavailable until all nodes are upgraded", fromNode: true,
 }
@@ -228,19 +228,19 @@ func reasonOfCode(c codes.Code) Reason {
 	}
 }
 
-// fate classifies a failed attempt by whether it may have taken effect.
-type fate uint8
+// attemptResult classifies a failed attempt by whether it may have taken effect.
+type attemptResult uint8
 
 const (
-	refused    fate = iota // a definite error, which a retry would return again
-	notRun                 // the attempt had no effect; retry
-	mayHaveRun             // the outcome is unknown; retry with the same txid
+	refused    attemptResult = iota // a definite error, which a retry would return again
+	notRun                          // the attempt had no effect; retry
+	mayHaveRun                      // the outcome is unknown; retry with the same txid
 )
 
-// fate classifies the attempt that returned e. For a transaction, only an error from a node is
+// classify examines the attempt that returned e. For a transaction, only an error from a node is
 // definite; package grpcerr explains why. Other calls are not retried if the error looks like a
 // rejection.
-func (e *Error) fate(transaction bool) fate {
+func (e *Error) classify(transaction bool) attemptResult {
 	if transaction && !e.fromNode {
 		return mayHaveRun
 	}
@@ -254,9 +254,9 @@ func (e *Error) fate(transaction bool) fate {
 	return refused
 }
 
-// aboutCaller reports whether a rejection says nothing about the outcome, because the node did not
+// leavesOutcomeUnknown reports whether a rejection says nothing about the outcome, because the node did not
 // look the transaction up or no longer knows it. An earlier attempt may have committed.
-func (e *Error) aboutCaller() bool {
+func (e *Error) leavesOutcomeUnknown() bool {
 	switch e.Reason {
 	case ErrUnauthenticated, ErrDenied, ErrExpired, ErrLost, ErrKeysLost, reasonOfCode(codes.Unimplemented):
 		return true

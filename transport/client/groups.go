@@ -127,15 +127,15 @@ func (g *Groups) Of(ctx context.Context, txid string) (*Client, error) {
 	if err != nil || len(txid) != len(uuid.UUID{}.String()) {
 		return nil, fmt.Errorf("decree: %w: %q", ErrMalformedTxID, txid)
 	}
-	return g.placeOf(ctx, id)
+	return g.clientFor(ctx, id)
 }
 
 // OfKey is like [Groups.Of], but for an idempotency key. It ignores Near.
 func (g *Groups) OfKey(ctx context.Context, key string) (*Client, error) {
-	return g.placeOf(ctx, txn.KeyedID(txn.Owner{}, key, 0))
+	return g.clientFor(ctx, txn.KeyedID(txn.Owner{}, key, 0))
 }
 
-func (g *Groups) placeOf(ctx context.Context, id [16]byte) (*Client, error) {
+func (g *Groups) clientFor(ctx context.Context, id [16]byte) (*Client, error) {
 	p := g.clusters[group.Number(id, len(g.clusters))-1]
 	return p.client, p.check(ctx)
 }
@@ -282,10 +282,10 @@ func (c *Client) SetGroup(ctx context.Context, g Group) error {
 	return err
 }
 
-// underNewID calls run with a generated txid. A new client does not know its cluster's group, and
+// withNewTxID calls run with a generated txid. A new client does not know its cluster's group, and
 // learns it from the first ErrOtherGroup. The rejected txid did not run, so it is safe to retry
 // with another.
-func underNewID[T any](c *Client, run func(txid string) (T, error)) (answer T, err error) {
+func withNewTxID[T any](c *Client, run func(txid string) (T, error)) (answer T, err error) {
 	for {
 		id, err := uuid.NewV7()
 		if err != nil {

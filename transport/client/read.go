@@ -190,7 +190,7 @@ func askNode[A any](ctx context.Context, c *Client, endpoint string, send func(c
 	answer, err := attempt(ctx, e, nil, send)
 	if err != nil {
 		k := &call{mode: read}
-		k.judge(err)
+		k.recordFailure(err)
 		return none, k.err
 	}
 	return answer, nil

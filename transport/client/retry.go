@@ -74,7 +74,7 @@ func retry[A any](ctx context.Context, c *Client, k *call, try func(ctx context.
 		if err == nil {
 			return answer, nil
 		}
-		again, after := k.judge(err)
+		again, after := k.recordFailure(err)
 		switch {
 		case !again:
 			return none, k.err
@@ -105,8 +105,8 @@ func attempt[A any](ctx context.Context, e *endpoint, untilDeposed context.Conte
 	return send(ctx, e.conn)
 }
 
-// judge records an attempt's error, and returns whether to retry and the minimum delay.
-func (k *call) judge(err error) (again bool, after time.Duration) {
+// recordFailure records an attempt's error, and returns whether to retry and the minimum delay.
+func (k *call) recordFailure(err error) (again bool, after time.Duration) {
 	var unreachable *unreachableError
 	var broken *submitmany.BrokenError
 	switch {
@@ -120,12 +120,12 @@ func (k *call) judge(err error) (again bool, after time.Duration) {
 	}
 	answer := fromStatus(err)
 	if k.key != "" && answer.Reason == ErrMalformedTxID { // see noTxID
-		answer = keysNotKept
+		answer = errKeysUnavailable
 	}
 	k.err = answer
-	switch answer.fate(k.maySettle()) {
+	switch answer.classify(k.mayDecide()) {
 	case refused:
-		if k.mayHaveRun && answer.aboutCaller() {
+		if k.mayHaveRun && answer.leavesOutcomeUnknown() {
 			k.err = k.unknown(answer)
 		}
 		return false, 0
@@ -151,14 +151,14 @@ func (k *call) giveUp(ctx context.Context) error {
 
 // unknown wraps err in an UnknownError if an attempt may have decided the transaction.
 func (k *call) unknown(err error) error {
-	if k.mayHaveRun && k.maySettle() {
+	if k.mayHaveRun && k.mayDecide() {
 		return &UnknownError{TxID: k.txid, Key: k.key, Err: err}
 	}
 	return err
 }
 
-// maySettle reports whether the call may decide a transaction.
-func (k *call) maySettle() bool { return (k.txid != "" || k.key != "") && k.mode == idempotent }
+// mayDecide reports whether the call may decide a transaction.
+func (k *call) mayDecide() bool { return (k.txid != "" || k.key != "") && k.mode == idempotent }
 
 // pause backs off before attempt n+1, and returns early if there is a new leader. It returns false
 // if ctx ends first.

@@ -14,8 +14,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// errCutSnapshot means that the stream did not deliver the whole snapshot intact.
-var errCutSnapshot = errors.New("decree: the snapshot was truncated or corrupted in transit; save it again")
+// errTruncatedSnapshot means that the stream did not deliver the whole snapshot intact.
+var errTruncatedSnapshot = errors.New("decree: the snapshot was truncated or corrupted in transit; save it again")
 
 // SaveSnapshot copies a snapshot of the cluster's state, taken after the call began. It
 // calls begin with the snapshot's header and writes the content to the writer that begin
@@ -53,14 +53,14 @@ func save(ctx context.Context, conn *grpc.ClientConn, local bool, begin func(*de
 	for {
 		part, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return errCutSnapshot
+			return errTruncatedSnapshot
 		}
 		if err != nil {
 			return err
 		}
 		if end := part.GetEnd(); end != nil {
 			if end.GetBytes() != n || !bytes.Equal(end.GetSha256(), sum.Sum(nil)) {
-				return errCutSnapshot
+				return errTruncatedSnapshot
 			}
 			return nil
 		}

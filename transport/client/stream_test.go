@@ -37,14 +37,14 @@ func repeat(n int, s step) []step { return slices.Repeat([]step{s}, n) }
 
 // submitAll starts n concurrent submissions and returns a channel of their errors.
 func submitAll(ctx context.Context, c *client.Client, n int) <-chan error {
-	told := make(chan error, n)
+	errs := make(chan error, n)
 	for range n {
 		go func() {
 			_, err := c.Submit(ctx, transfer())
-			told <- err
+			errs <- err
 		}()
 	}
-	return told
+	return errs
 }
 
 // The submissions on a broken stream have unknown outcomes, so each is retried with its txid (R5,
@@ -54,13 +54,13 @@ func TestSubmissionsOnABrokenStreamAreRetried(t *testing.T) {
 	nodes, c := cluster(t, 1)
 	begun := make(chan string, many)
 	nodes[0].script(repeat(many, hang(begun))...)
-	told := submitAll(soon(t), c, many)
+	errs := submitAll(soon(t), c, many)
 	for range many {
 		<-begun
 	}
 	nodes[0].cut <- struct{}{}
 	for range many {
-		if err := <-told; err != nil {
+		if err := <-errs; err != nil {
 			t.Error(err)
 		}
 	}
@@ -84,10 +84,10 @@ func TestCanceledStreamedSubmissionHasAnUnknownOutcome(t *testing.T) {
 	begun := make(chan string, 1)
 	nodes[0].script(hang(begun))
 	ctx, cancel := context.WithCancel(soon(t))
-	told := submitAll(ctx, c, 1)
+	errs := submitAll(ctx, c, 1)
 	<-begun
 	cancel()
-	if err := <-told; !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
+	if err := <-errs; !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -100,7 +100,7 @@ func TestSlowSubmissionDoesNotBlockOthers(t *testing.T) {
 		<-release
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_COMMITTED}, nil
 	})
-	told := submitAll(soon(t), c, 1)
+	errs := submitAll(soon(t), c, 1)
 	<-begun
 	for range 20 {
 		if _, err := c.Submit(soon(t), transfer()); err != nil {
@@ -108,7 +108,7 @@ func TestSlowSubmissionDoesNotBlockOthers(t *testing.T) {
 		}
 	}
 	close(release)
-	if err := <-told; err != nil {
+	if err := <-errs; err != nil {
 		t.Error(err)
 	}
 	if streams, streamed := nodes[0].count(); streams != 1 || streamed != 21 {
@@ -155,7 +155,7 @@ func TestSubmissionsBeyondTheWindowUseUnaryCalls(t *testing.T) {
 		<-release
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_COMMITTED}, nil
 	})...)
-	told := submitAll(soon(t), c, 5)
+	errs := submitAll(soon(t), c, 5)
 	for range 5 {
 		<-begun
 	}
@@ -164,7 +164,7 @@ func TestSubmissionsBeyondTheWindowUseUnaryCalls(t *testing.T) {
 	}
 	close(release)
 	for range 5 {
-		if err := <-told; err != nil {
+		if err := <-errs; err != nil {
 			t.Error(err)
 		}
 	}
@@ -185,7 +185,7 @@ func TestDrainingStreamIsClosed(t *testing.T) {
 		<-release
 		return &decreev1.Result{Outcome: decreev1.Outcome_OUTCOME_COMMITTED}, nil
 	})
-	told := submitAll(soon(t), c, 1)
+	errs := submitAll(soon(t), c, 1)
 	<-begun
 	nodes[0].say <- struct{}{}
 	// Until the client sees the draining frame, submissions still use the stream and are answered.
@@ -199,7 +199,7 @@ func TestDrainingStreamIsClosed(t *testing.T) {
 		}
 	}
 	close(release)
-	if err := <-told; err != nil {
+	if err := <-errs; err != nil {
 		t.Error(err)
 	}
 	if seen := nodes[0].seen(); len(slices.Compact(slices.Sorted(slices.Values(seen)))) != len(seen) {

@@ -103,9 +103,9 @@ func External(participant string) Branch {
 // vote.
 var errExternal = errors.New("decree: an external branch needs an interactive transaction; use Begin and Enlist")
 
-// errTwoNames rejects a request with both a key and a txid, because an older node would run it
+// errKeyAndTxID rejects a request with both a key and a txid, because an older node would run it
 // without the key.
-var errTwoNames = errors.New("decree: set either Key or TxID, not both; with a key, decree generates a txid for each attempt")
+var errKeyAndTxID = errors.New("decree: set either Key or TxID, not both; with a key, decree generates a txid for each attempt")
 
 // protos converts the branches of a one-shot transaction. The error lists every invalid branch.
 func protos(branches []Branch) ([]*decreev1.NewBranch, error) {
@@ -354,7 +354,7 @@ func resultOf(p *decreev1.Result) Result {
 			Branch:      int(why.GetBranch()),
 			Participant: why.GetParticipant(),
 			Detail:      why.GetDetail(),
-			Retry:       why.GetRetry() || mayPass(AbortCode(why.GetCode())) && !why.GetNoRerun(),
+			Retry:       why.GetRetry() || retryableCode(AbortCode(why.GetCode())) && !why.GetNoRerun(),
 			Values:      Value(why.GetValues()),
 			NoRerun:     why.GetNoRerun(),
 		}
@@ -366,9 +366,9 @@ func resultOf(p *decreev1.Result) Result {
 	return r
 }
 
-// mayPass infers from its code whether an abort is retryable, because older nodes do not report
+// retryableCode infers from its code whether an abort is retryable, because older nodes do not report
 // that. A no vote is retryable only if the participant says so.
-func mayPass(code AbortCode) bool {
+func retryableCode(code AbortCode) bool {
 	return code == AbortUnavailable || code == AbortTimeout || code == AbortPresumed || code == AbortRefused
 }
 

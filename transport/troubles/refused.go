@@ -20,15 +20,15 @@ type Refusal struct {
 }
 
 const (
-	// lately is the age after which a refusal is no longer reported.
-	lately = time.Minute
-	// lockLong is how long a transaction can hold a lock before it is reported.
-	lockLong = 5 * time.Second
+	// maxRefusalAge is the age after which a refusal is no longer reported.
+	maxRefusalAge = time.Minute
+	// longLockAge is how long a transaction can hold a lock before it is reported.
+	longLockAge = 5 * time.Second
 )
 
-// lockWords matches the lock errors of databases, and those of decree's own store, which name the
+// lockError matches the lock errors of databases, and those of decree's own store, which name the
 // holder.
-var lockWords = regexp.MustCompile(`(?i)\block|is held by transaction ([0-9a-f-]{36})`)
+var lockError = regexp.MustCompile(`(?i)\block|is held by transaction ([0-9a-f-]{36})`)
 
 // Refusals returns a Refusal for each participant whose last transaction in the past minute failed
 // there. A later commit shows that the problem is gone. decided must yield the newest transaction
@@ -36,7 +36,7 @@ var lockWords = regexp.MustCompile(`(?i)\block|is held by transaction ([0-9a-f-]
 func Refusals(decided iter.Seq[*decreev1.Transaction], now time.Time, get func(txid string) *decreev1.Transaction) (found []Refusal) {
 	seen := map[string]bool{}
 	for t := range decided {
-		if now.Sub(t.GetDecided().GetTime().AsTime()) > lately {
+		if now.Sub(t.GetDecided().GetTime().AsTime()) > maxRefusalAge {
 			continue
 		}
 		reason := t.GetReason()
@@ -54,7 +54,7 @@ func Refusals(decided iter.Seq[*decreev1.Transaction], now time.Time, get func(t
 
 func refusal(reason *decreev1.AbortReason, now time.Time, get func(txid string) *decreev1.Transaction) (r Refusal, stands bool) {
 	r = Refusal{Participant: reason.GetParticipant(), Detail: reason.GetDetail()}
-	words := lockWords.FindStringSubmatch(r.Detail)
+	words := lockError.FindStringSubmatch(r.Detail)
 	switch {
 	case deadlock.Caused(reason):
 		return r, false // the participant works, and the abort has ended the wait
@@ -64,7 +64,7 @@ func refusal(reason *decreev1.AbortReason, now time.Time, get func(txid string) 
 		return r, false
 	case words[1] != "":
 		r.Holder = get(words[1])
-		if r.Holder == nil || r.Holder.GetFinished() != nil || now.Sub(r.Holder.GetStaged().GetTime().AsTime()) < lockLong {
+		if r.Holder == nil || r.Holder.GetFinished() != nil || now.Sub(r.Holder.GetStaged().GetTime().AsTime()) < longLockAge {
 			return r, false // The lock has been released, or soon will be.
 		}
 	}

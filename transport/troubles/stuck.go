@@ -67,7 +67,7 @@ func Stranded(t *decreev1.Transaction) (Trouble, bool) {
 // Stuck returns one Trouble for all transactions whose delivery has taken StuckAfter or longer,
 // except those with a participant that has already been reported. This catches a participant that
 // rejects one commit and accepts the others, which never counts as down.
-func Stuck(delivering iter.Seq[*decreev1.Transaction], told func(participant string) bool, now time.Time) []Trouble {
+func Stuck(delivering iter.Seq[*decreev1.Transaction], reported func(participant string) bool, now time.Time) []Trouble {
 	var (
 		oldest  string
 		longest time.Duration
@@ -75,7 +75,7 @@ func Stuck(delivering iter.Seq[*decreev1.Transaction], told func(participant str
 	)
 	for t := range delivering {
 		waited := now.Sub(t.GetDecided().GetTime().AsTime())
-		if waited < StuckAfter || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool { return told(b.GetParticipant()) }) {
+		if waited < StuckAfter || slices.ContainsFunc(t.GetBranches(), func(b *decreev1.Branch) bool { return reported(b.GetParticipant()) }) {
 			continue
 		}
 		if n++; waited > longest {
@@ -85,9 +85,9 @@ func Stuck(delivering iter.Seq[*decreev1.Transaction], told func(participant str
 	if n == 0 {
 		return nil
 	}
-	problem := "A transaction has been waiting for a participant for " + spoken(longest) + "."
+	problem := "A transaction has been waiting for a participant for " + roughDuration(longest) + "."
 	if n > 1 {
-		problem = fmt.Sprintf("%d transactions are waiting for a participant, the oldest for %s.", n, spoken(longest))
+		problem = fmt.Sprintf("%d transactions are waiting for a participant, the oldest for %s.", n, roughDuration(longest))
 	}
 	return []Trouble{{
 		Kind: "transaction", Subject: oldest, Problem: problem,

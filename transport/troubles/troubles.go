@@ -134,7 +134,7 @@ func DiskFilling(s *decreev1.StatusResponse) Trouble {
 	return Trouble{
 		Kind: "disk-filling", Subject: s.GetNode(),
 		Problem: fmt.Sprintf("At the current rate, the disk of %s will be full in about %s (%s free, %s of transaction history).",
-			s.GetNode(), spoken(time.Duration(s.GetDiskLowInSeconds())*time.Second), Room(s.GetDiskFree()), Room(s.GetHistoryBytes())),
+			s.GetNode(), roughDuration(time.Duration(s.GetDiskLowInSeconds())*time.Second), Room(s.GetDiskFree()), Room(s.GetHistoryBytes())),
 		Lost:   "Nothing is lost, but new transactions will be rejected then.",
 		Remedy: "Add disk space, or lower the retention setting on every node.",
 	}
@@ -175,7 +175,7 @@ func Participant(p *decreev1.Participant, failure string, since, now time.Time) 
 		Lost: outageEffect(p), Remedy: remedy(p, failure),
 	}
 	if waited := now.Sub(since); !since.IsZero() && waited >= time.Minute {
-		t.Problem = fmt.Sprintf("%s %s for %s: %s.", name, long, spoken(waited), cause)
+		t.Problem = fmt.Sprintf("%s %s for %s: %s.", name, long, roughDuration(waited), cause)
 	}
 	if end := expiry.FindStringSubmatch(failure); end != nil {
 		t.Kind, t.Problem = "certificate", "The certificate of "+name+" expired at "+end[1]+", so decree cannot connect to it."
@@ -240,7 +240,7 @@ func remedy(p *decreev1.Participant, failure string) string {
 	if Silent(Cause(failure)) {
 		verb = "Start "
 	}
-	at := elsewhere.FindStringSubmatch(failure)
+	at := hostingNode.FindStringSubmatch(failure)
 	switch driver := p.GetDriver(); {
 	case expiry.MatchString(failure):
 		return "Issue a new one (decree cert issue participant " + name + " --replace) and replace its files; decree retries automatically."
@@ -256,12 +256,12 @@ func remedy(p *decreev1.Participant, failure string) string {
 // expiry matches the error for a service's expired certificate, and captures the time.
 var expiry = regexp.MustCompile(`certificate has expired .*is after (\S+\d\dZ)`)
 
-// elsewhere captures the ID of the node that hosts an in-process participant.
-var elsewhere = regexp.MustCompile(`go on once (\S+) leads`)
+// hostingNode captures the ID of the node that hosts an in-process participant.
+var hostingNode = regexp.MustCompile(`go on once (\S+) leads`)
 
-// spoken formats a duration in whole minutes, hours or days, so that a message does not change
+// roughDuration formats a duration in whole minutes, hours or days, so that a message does not change
 // every second.
-func spoken(d time.Duration) string {
+func roughDuration(d time.Duration) string {
 	n, unit := int(d/time.Minute), "minute"
 	switch {
 	case n >= 48*60:

@@ -215,15 +215,15 @@ func (s *stream) nextFrame() (frame *decreev1.SubmitManyRequest, last bool) {
 	now := time.Now()
 	for i, one := range s.waiting[:n] {
 		one.sent = true
-		one.message.PatienceUs = patience(now, one.until)
+		one.message.PatienceUs = remainingMicros(now, one.until)
 		frame.Submissions[i] = &one.message
 	}
 	s.waiting = slices.Delete(s.waiting, 0, n)
 	return frame, false
 }
 
-// patience returns the remaining time in microseconds, or 0 if there is no deadline.
-func patience(now, until time.Time) uint64 {
+// remainingMicros returns the remaining time in microseconds, or 0 if there is no deadline.
+func remainingMicros(now, until time.Time) uint64 {
 	if until.IsZero() {
 		return 0
 	}
