@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 // This file has the methods of decree.v1.Operations for deliveries that do not succeed.
@@ -274,7 +274,7 @@ func (s *deliveries) UpdateDeliveries(ctx context.Context, req *decreev1.UpdateD
 		remote: func(ctx context.Context, conn *grpc.ClientConn) (*decreev1.UpdateDeliveriesResponse, error) {
 			answer, err := decreev1.NewDeliveriesClient(conn).UpdateDeliveries(ctx, req)
 			// This node has validated the request, so a leader that rejects it does not know the action.
-			if err != nil && (reasonOf(err) == reasonInvalidRequest || unread.NoMethod(status.Convert(err))) {
+			if err != nil && (reasonOf(err) == reasonInvalidRequest || grpcerr.IsUnknownMethod(status.Convert(err))) {
 				return nil, fmt.Errorf("%w: the leader's version cannot %s; upgrade it or transfer the leadership", fsm.ErrLevel, action.name)
 			}
 			return answer, err

@@ -19,9 +19,9 @@ import (
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 const (
@@ -244,7 +244,7 @@ func (p *peerLink) dial(address string) (*grpc.ClientConn, error) {
 		grpc.WithNoProxy(),      // nodes reach each other directly
 		grpc.WithDisableRetry(), // callLeader does the retrying
 		grpc.WithDisableServiceConfig(),
-		grpc.WithChainUnaryInterceptor(unread.TellTooLarge),
+		grpc.WithChainUnaryInterceptor(grpcerr.ConvertTooLarge),
 	)...)
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 // reads serves decree.v1.Reads.
@@ -112,7 +112,7 @@ func sameResources(all []fsm.Participant, names []string) map[string]bool {
 
 // explainOldLeader replaces the error of a leader that lacks the Reads service.
 func explainOldLeader(err error) error {
-	if unread.NoMethod(status.Convert(err)) {
+	if grpcerr.IsUnknownMethod(status.Convert(err)) {
 		return fmt.Errorf("%w: the leader's version does not support consistent reads; upgrade it or transfer the leadership", fsm.ErrLevel)
 	}
 	return err

@@ -18,9 +18,9 @@ import (
 	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 	"github.com/decree-tx/decree/transport/internal/apijson"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 // This file is the only place that maps errors to gRPC codes.
@@ -371,7 +371,7 @@ func classifyAttempt(err error) (attemptResult, time.Duration) {
 	st, remote := status.FromError(err)
 	if remote {
 		if _, ours := infoOf(st); !ours { // The status comes from gRPC or a proxy.
-			if unread.NoMethod(st) {
+			if grpcerr.IsUnknownMethod(st) {
 				return answered, 0
 			}
 			return mayHaveRun, 0

@@ -25,8 +25,8 @@ import (
 
 	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	"github.com/decree-tx/decree/transport/api/decree/window"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 const (
@@ -163,7 +163,7 @@ func dialOptions() []grpc.DialOption {
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingAfter, Timeout: pingTimeout}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerBytes)),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithChainUnaryInterceptor(unread.TellTooLarge),
+		grpc.WithChainUnaryInterceptor(grpcerr.ConvertTooLarge),
 	)
 }
 

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/transport/api/decree/submitmany"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 // A Reason is a stable code that identifies why a call failed. It implements error so that
@@ -181,7 +181,7 @@ func fromStatus(err error) *Error {
 		return known
 	}
 	st := status.Convert(err)
-	e := &Error{Code: st.Code(), Message: st.Message(), Reason: reasonOfCode(st.Code()), fromNode: unread.NoMethod(st)}
+	e := &Error{Code: st.Code(), Message: st.Message(), Reason: reasonOfCode(st.Code()), fromNode: grpcerr.IsUnknownMethod(st)}
 	for _, d := range st.Details() {
 		switch d := d.(type) {
 		case *errdetails.ErrorInfo:

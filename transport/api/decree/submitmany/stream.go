@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/fsm/async"
-	"github.com/decree-tx/decree/transport/api/decree/unread"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/internal/grpcerr"
 )
 
 const (
@@ -326,7 +326,7 @@ func classifyEnd(err, cause error, answered bool) (calls time.Duration, unsent, 
 	switch code := status.Code(err); {
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.Unknown:
 		return 0, unsent, sent
-	case unread.NoMethod(status.Convert(err)) && !answered:
+	case grpcerr.IsUnknownMethod(status.Convert(err)) && !answered:
 		return streamRetry, ErrByCall, ErrByCall
 	default:
 		return streamRetry, ErrByCall, sent
