@@ -9,7 +9,10 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/fsm"
 	"github.com/decree-tx/decree/fsm/txn"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
@@ -53,14 +56,13 @@ func TestOperatorOverrideIsAudited(t *testing.T) {
 	if !slices.Equal(leader.registrar.noted, want) {
 		t.Errorf("on the record are\n%s", strings.Join(leader.registrar.noted, "\n"))
 	}
-	leader.registrar.note = errors.New("the disk is full")
+	// The follower retries the first error. The second is definite, and ends the call.
+	leader.registrar.noteErrs = []error{errors.New("the disk is full"), fsm.ErrNoCluster}
 	leader.coordinator.abort = func(context.Context, txn.TxID, string, coordinator.Wait) (coordinator.Result, error) {
 		t.Error("aborted, and not on the record")
 		return coordinator.Result{}, coordinator.ErrNotLeader
 	}
-	if err := abort(ada, begun("client/web")); err == nil {
-		t.Error("no error")
-	}
+	wantReason(t, abort(ada, begun("client/web")), codes.FailedPrecondition, reasonInvalidRequest)
 }
 
 // The error must be truncated at a rune boundary, or the audit trail would reject it.

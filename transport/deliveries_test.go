@@ -31,6 +31,7 @@ func (x *testCluster) deliveries(req *decreev1.ListDeliveriesRequest) (refs []*d
 }
 
 func TestStuckAndDamagedDeliveriesAreResolvedInBulk(t *testing.T) {
+	t.Parallel()
 	x := newTestCluster(t)
 	x.upgraded()
 	for name, err := range map[string]error{

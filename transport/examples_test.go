@@ -41,6 +41,7 @@ func TestExamplesReportDamage(t *testing.T) {
 		{"shop/checkout.mjs", "node", []string{"node"}, checkout, "payments"},
 	} {
 		t.Run(tt.example, func(t *testing.T) {
+			t.Parallel() // Each example mostly waits, on a cluster of its own.
 			if _, err := exec.LookPath(tt.needs); err != nil && os.Getenv("CI") == "" {
 				t.Skipf("NOT TESTED: %v", err)
 			}

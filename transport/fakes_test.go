@@ -352,15 +352,20 @@ func call(f func(context.Context, string) error) func(context.Context, string) e
 
 // fakeRegistrar is a Registrar with scripted results that records audit notes.
 type fakeRegistrar struct {
-	put    func(participants.Registration) (participants.Registration, error)
-	delete func(name string) error
-	noted  []string // "who action target detail why"
-	note   error
+	put      func(participants.Registration) (participants.Registration, error)
+	delete   func(name string) error
+	noted    []string // "who action target detail why"
+	noteErrs []error  // returned by the next calls of Note
 }
 
 func (r *fakeRegistrar) Note(_ context.Context, by fsm.Operator, action, target, detail string) error {
 	r.noted = append(r.noted, strings.Join([]string{by.Who, action, target, detail, by.Why}, ", "))
-	return r.note
+	if len(r.noteErrs) == 0 {
+		return nil
+	}
+	err := r.noteErrs[0]
+	r.noteErrs = r.noteErrs[1:]
+	return err
 }
 
 func (r *fakeRegistrar) SetGroup(context.Context, fsm.Operator, group.Group) error {

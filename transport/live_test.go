@@ -70,6 +70,7 @@ func (w *watched) next() []view {
 
 // A follower lists its own view before the others. Only the leader's view has load figures.
 func TestLiveFromAFollower(t *testing.T) {
+	t.Parallel()
 	x := newTestCluster(t)
 	id := newID(t)
 	x.fakes["b"].Script(participanttest.Commit, id, participanttest.Answer{Fate: participanttest.Dropped, Stay: true})
