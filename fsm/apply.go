@@ -9,24 +9,24 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// MaxParticipants bounds the registry: each registration is copied when one
-// changes, and each node opens all of them.
+// MaxParticipants limits the size of the registry. The whole registry is copied whenever one
+// registration changes, and every node opens every participant.
 const MaxParticipants = 4096
 
-// Errors that a command can be answered with, beside those of package txn. None
-// of them changed any state.
+// A command can fail with these errors, as well as with those of package txn. A command that fails
+// changes no state.
 var (
 	// ErrUnknownParticipant is wrapped with the names that are not registered.
 	ErrUnknownParticipant = errors.New("unknown participant")
-	// ErrParticipantInUse is wrapped where unfinished transactions have a branch
-	// at the participant (rule R10).
+	// ErrParticipantInUse means that a participant cannot be deleted or changed in this way,
+	// because unfinished transactions have a branch on it (R10). It is returned wrapped.
 	ErrParticipantInUse = errors.New("the participant has unfinished transactions")
-	// ErrRegisteredAnew refuses a branch for what its participant was when it was submitted.
+	// ErrRegisteredAnew means that a participant's mode changed after the branch was submitted.
 	ErrRegisteredAnew = errors.New("the participant's registration changed while the transaction was running: submit the transaction again")
-	// ErrTooManyParticipants answers a registration past MaxParticipants.
+	// ErrTooManyParticipants means that a registration would exceed MaxParticipants.
 	ErrTooManyParticipants = fmt.Errorf("the limit of %d participants is reached", MaxParticipants)
-	// ErrTransactionTooLarge answers a branch whose payload brings its transaction
-	// over MaxTransactionBytes.
+	// ErrTransactionTooLarge means that a branch's payload would make its transaction larger than
+	// MaxTransactionBytes.
 	ErrTransactionTooLarge = fmt.Errorf("the payloads of the transaction exceed %d bytes", MaxTransactionBytes)
 )
 
@@ -38,33 +38,33 @@ func inUse(name string, n int) error {
 	return fmt.Errorf("%w: %s has %d", ErrParticipantInUse, name, n)
 }
 
-// readError is a failed read of the history store. It is no answer to a command: other nodes may
-// succeed where this one has failed.
+// readError is a failed read of the history store. It must not become a command's result, because
+// the same read may succeed on other nodes.
 type readError struct{ error }
 
-// Applied is the response of an applied Raft log entry, as a value.
+// Applied is the result of applying a Raft log entry. Apply returns it by value.
 type Applied struct {
 	Index uint64
-	// Err refuses the entry as a whole, which then changed nothing. It wraps
-	// txn.ErrStaleEpoch where another leader drives, and is what went to
-	// Options.Halt after the state machine stopped.
+	// Err is set if the whole entry was rejected and changed nothing. It wraps txn.ErrStaleEpoch if
+	// the entry came from a deposed leader. After the state machine has stopped, it is the error
+	// that was passed to Options.Halt.
 	Err     error
-	Results []Result // one a command, in their order
+	Results []Result // one for each command, in order
 }
 
-// Result answers one command.
+// Result is the result of one command.
 type Result struct {
-	// Transaction is the state after a transaction's command, or before it where
-	// Err is set; nil where the log does not know the transaction.
+	// Transaction is the transaction after the command, which is unchanged if Err is set. It is nil
+	// if the transaction is unknown.
 	Transaction *txn.Transaction
-	Due         []txn.Work   // what the command made due
-	Participant *Participant // of a PutParticipant, with its revision
-	Collected   int          // how many transactions a Collect forgot
-	Err         error        // the command was refused and changed nothing
+	Due         []txn.Work   // the work that the leader must do as a result
+	Participant *Participant // the registration that a PutParticipant stored, with its revision
+	Collected   int          // the number of transactions that a Collect removed from memory
+	Err         error        // set if the command was rejected and changed nothing
 }
 
-// ApplyBatch implements raft.BatchingFSM. Raft hands it configuration entries as well, and
-// wants an answer to each entry.
+// ApplyBatch implements raft.BatchingFSM. A batch can include configuration entries, and Raft
+// expects a result for every entry.
 func (m *Machine) ApplyBatch(logs []*raft.Log) []any {
 	out := make([]any, len(logs))
 	for i, l := range logs {
@@ -113,14 +113,14 @@ func (m *Machine) Apply(l *raft.Log) any {
 	return out
 }
 
-// stopAt halts the node on an entry.
+// stopAt halts the node because it cannot apply l.
 func (m *Machine) stopAt(l *raft.Log, err error) Applied {
 	err = fmt.Errorf("log entry %d of term %d: %w", l.Index, l.Term, err)
 	m.stop(err)
 	return Applied{Index: l.Index, Err: err}
 }
 
-// unreadable says what an operator can do about an entry.
+// unreadable adds advice for the operator to a decoding error.
 func unreadable(err error) error {
 	if errors.Is(err, errNewer) {
 		return fmt.Errorf("%w: upgrade decree on this node and restart it; no data is lost", err)
@@ -129,9 +129,9 @@ func unreadable(err error) error {
 		"add a node with a new id and an empty data directory, then remove this one", err)
 }
 
-// applyEntry carries out one entry of the log and returns the transactions that
-// it changed, in order. The error is that of a failed read, after which the entry is
-// only partly applied and the node must stop. m.mu is held.
+// applyEntry applies one log entry and returns the transactions that it changed, in order. An error
+// means that a history read failed. The entry is then only partly applied, and the node must stop.
+// The caller must hold m.mu.
 func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn.Transaction, _ error) {
 	cluster, err := m.admit(l, e)
 	if err != nil {
@@ -151,9 +151,9 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 	for i, c := range e.Commands {
 		r := &out.Results[i]
 		if r.Err = allows(m.state.level, NeededLevel(c), c); r.Err != nil {
-			continue // a leader proposes none; one that did must not split the nodes
+			continue // Leaders never propose such a command, but nodes must not diverge if one does.
 		}
-		at := txn.At{Cluster: m.state.cluster, Index: l.Index} // a command before this one may have set the group
+		at := txn.At{Cluster: m.state.cluster, Index: l.Index} // An earlier command may have set the group.
 		var moved bool
 		if *r, moved = m.state.applyCommand(at, c); moved {
 			changed = append(changed, r.Transaction)
@@ -166,7 +166,7 @@ func (m *Machine) applyEntry(l *raft.Log, e Entry, out *Applied) (changed []*txn
 	return changed, nil
 }
 
-// applyCommand applies a command, and tells whether it changed a transaction.
+// applyCommand applies a command and reports whether it changed a transaction.
 func (s *state) applyCommand(at txn.At, c Command) (r Result, moved bool) {
 	switch c := c.(type) {
 	case Audited:
@@ -190,10 +190,9 @@ func (s *state) applyAudited(at txn.At, c Audited) (r Result, moved bool) {
 	return r, moved
 }
 
-// admit checks an entry's header. The epoch must be the entry's own Raft term as
-// well: a deposed leader can append under its successor's term (DESIGN.md, "Two guards
-// against a deposed leader"), and such an entry comes before the successor has opened its
-// epoch.
+// admit checks an entry's header and returns the new cluster state. The epoch must also equal the
+// entry's Raft term, because a deposed leader can append an entry under its successor's term before
+// the successor has opened its epoch. See "Two guards against a deposed leader" in DESIGN.md.
 func (m *Machine) admit(l *raft.Log, e Entry) (txn.Cluster, error) {
 	if e.Header.Epoch != l.Term {
 		return txn.Cluster{}, fmt.Errorf("%w: epoch %d in an entry of term %d", txn.ErrStaleEpoch, e.Header.Epoch, l.Term)
@@ -206,7 +205,7 @@ func (m *Machine) admit(l *raft.Log, e Entry) (txn.Cluster, error) {
 	return m.state.cluster.Admit(e.Header)
 }
 
-// step applies a transaction's command, and tells whether it changed anything.
+// step applies a command to its transaction and reports whether the transaction changed.
 func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 	prev, err := s.reader().transaction(c.Transaction())
 	if err != nil {
@@ -226,9 +225,10 @@ func (s *state) step(at txn.At, c txn.Command) (r Result, moved bool) {
 	return Result{Transaction: next, Due: due}, true
 }
 
-// checkStep checks what a transaction alone can't know: its participants are registered,
-// and it is not too large. Decisions are not checked: where one takes over branches,
-// prepares have left to them, registered or not.
+// checkStep makes the checks that txn.Step leaves out: the participants must be registered, the
+// key's last run must allow a new one, and the transaction must not be too large. Decisions are
+// exempt. If a decision adds branches, their prepares have already been sent, whether or not the
+// participants are registered.
 func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 	switch c := c.(type) {
 	case txn.Stage:
@@ -268,7 +268,7 @@ func (s *state) checkStep(c txn.Command, next *txn.Transaction) error {
 	return nil
 }
 
-// applyAdmin applies what is not about one transaction.
+// applyAdmin applies a command that does not belong to a single transaction.
 func (s *state) applyAdmin(c Command) Result {
 	switch c := c.(type) {
 	case Lead:
@@ -304,6 +304,6 @@ func (s *state) applyAdmin(c Command) Result {
 		s.cluster.Restored.KeysAccepted = s.cluster.Restored != txn.Restored{}
 		return Result{}
 	default:
-		panic(fmt.Sprintf("fsm: unhandled command type %T", c)) // the decoder knows no others
+		panic(fmt.Sprintf("fsm: unhandled command type %T", c)) // The decoder produces no other types.
 	}
 }

@@ -13,42 +13,43 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Bounds of the audit trail. Whoever must keep what an operator did a year ago has exported
-// it, and ten thousand records are some megabytes at most.
+// These limits keep the audit trail to a few megabytes. Operators who need records for longer
+// should export them.
 const (
-	// MaxAudits is how many records are kept.
+	// MaxAudits is the maximum number of records that are kept.
 	MaxAudits = 10_000
-	// AuditAge is how long one is kept, in cluster time. The last one stays.
+	// AuditAge is how long a record is kept, in cluster time. The newest record is always kept.
 	AuditAge = 400 * 24 * time.Hour
-	// MaxAuditText bounds each text of a record in bytes.
+	// MaxAuditText is the maximum length in bytes of each text field of a record.
 	MaxAuditText = 512
 )
 
-// Operator is who does something to the cluster, and why. The zero Operator is nobody: the
-// cluster itself, and tests.
+// Operator identifies who performs an administrative action, and why. The zero value is used by
+// tests and for the cluster's own actions.
 type Operator struct {
-	Who string // as authenticated
-	Why string // in their words; may be empty
+	Who string // the authenticated identity
+	Why string // the reason that the operator gave; may be empty
 }
 
-// Audited is an operator's action with its record: who, what and why. Command is what the
-// log itself carries out, in the same entry: a PutParticipant, a DeleteParticipant, a
-// SetGroup, a txn.Arbitrate or a txn.Resolve. For any other action, such as a change of the
-// membership, the record stands alone and is written first.
+// Audited is an operator's action together with its audit record. If the state machine performs the
+// action, Command holds it, so that both are in the same log entry. Examples are PutParticipant,
+// DeleteParticipant, SetGroup, txn.Arbitrate and txn.Resolve. For any other action, such as a
+// membership change, Command is nil and the record is logged first.
 //
-// The texts are the proposer's: two releases of the state machine could word them
+// The proposer supplies the text, because two releases of the state machine could word it
 // differently.
 type Audited struct {
-	Who    string // as authenticated; not empty
-	Action string // such as "remove node"; not empty
-	Target string // what it is done to: a name, an id; may be empty
-	Detail string // how, such as an address; may be empty
-	Why    string // in the operator's words; may be empty
+	Who    string // the authenticated identity; required
+	Action string // such as "remove node"; required
+	Target string // the name or id that the action applies to; optional
+	Detail string // further parameters, such as an address; optional
+	Why    string // the reason that the operator gave; optional
 
 	Command Command
 }
 
-// Transaction implements txn.Command: an action may be one on a transaction.
+// Transaction implements txn.Command. It returns the zero txid unless the action applies to a
+// transaction.
 func (a Audited) Transaction() txn.TxID {
 	if c, ok := a.Command.(txn.Command); ok {
 		return c.Transaction()
@@ -59,23 +60,23 @@ func (a Audited) Transaction() txn.TxID {
 // Wrapped returns Command, for packages that cannot import this one.
 func (a Audited) Wrapped() any { return a.Command }
 
-// Audit is a record of the trail.
+// Audit is a record in the audit trail.
 type Audit struct {
-	Number uint64   // from 1, in the order of the log, without a gap
-	Index  uint64   // of the log entry
-	Epoch  uint64   // of the leader
+	Number uint64   // consecutive from 1, in log order
+	Index  uint64   // the index of the log entry
+	Epoch  uint64   // the leader's epoch
 	At     txn.Time // cluster time
 	Who    string
 	Action string
 	Target string
 	Detail string
 	Why    string
-	// Refused says that the state machine refused the action: a participant in use was
-	// not deleted.
+	// Refused is true if the state machine rejected the action, such as the deletion of a
+	// participant that is in use.
 	Refused bool
 }
 
-// auditable are the commands that an Audited may hold.
+// auditable reports whether an Audited may wrap c.
 func auditable(c Command) bool {
 	switch c.(type) {
 	case nil, PutParticipant, DeleteParticipant, SetLineage, SetGroup, AcceptKeys, txn.Arbitrate, txn.Resolve:
@@ -100,7 +101,7 @@ func auditedFromProto(pb *fsmpb.Audited) (Audited, error) {
 		return a, err
 	}
 	if pb.Command.GetAudited() != nil {
-		return a, errors.New("audited commands cannot be nested") // before the recursion
+		return a, errors.New("audited commands cannot be nested") // Checked first to bound the recursion.
 	}
 	var err error
 	if a.Command, err = commandFromProto(pb.Command); err != nil {
@@ -124,21 +125,20 @@ func checkAudit(who, action string, more ...string) error {
 	return nil
 }
 
-// audits is the trail, each record as protobuf. Records are appended, and dropped from the
-// beginning. Readers and snapshots share the slice, and never look past their own end of
-// it.
+// audits holds the audit trail as encoded protobuf records. Records are only appended at the end
+// and dropped from the front, so readers and snapshots can safely share the slice.
 type audits struct {
 	last    uint64 // the number of the last record
 	records []string
 }
 
-// add appends a record, and drops those that are too old or too many.
+// add appends a record and drops those that exceed AuditAge or MaxAudits.
 func (t *audits) add(r Audit) {
 	t.last++
 	r.Number = t.last
 	b, err := marshal.Marshal(auditToProto(r))
 	if err != nil {
-		panic(fmt.Sprintf("fsm: cannot encode an audit record: %v", err)) // its texts are UTF-8
+		panic(fmt.Sprintf("fsm: cannot encode an audit record: %v", err)) // Its strings are known to be valid UTF-8.
 	}
 	t.records = append(t.records, string(b))
 	for len(t.records) > MaxAudits || len(t.records) > 1 && t.at(0).At.Add(AuditAge) < r.At {
@@ -146,7 +146,7 @@ func (t *audits) add(r Audit) {
 	}
 }
 
-// at reads a record.
+// at decodes the record at index i.
 func (t audits) at(i int) Audit {
 	pb := new(fsmpb.Audit)
 	if err := proto.Unmarshal([]byte(t.records[i]), pb); err != nil {
@@ -155,10 +155,10 @@ func (t audits) at(i int) Audit {
 	return auditFromProto(pb)
 }
 
-// first is the number of the first record that is kept.
+// first returns the number of the oldest retained record.
 func (t audits) first() uint64 { return t.last - uint64(len(t.records)) + 1 }
 
-// restore appends a record of a snapshot.
+// restore validates and appends a record from a snapshot.
 func (t *audits) restore(pb *fsmpb.Audit) error {
 	if err := cmp.Or(known(pb), checkAudit(pb.Who, pb.Action, pb.Target, pb.Detail, pb.Why)); err != nil {
 		return fmt.Errorf("audit record %d: %w", pb.Number, err)
@@ -191,9 +191,9 @@ func auditFromProto(pb *fsmpb.Audit) Audit {
 	}
 }
 
-// Trail returns records of the audit trail, the youngest first: those above after and,
-// unless before is 0, below before. limit is at most 1000, and 100 where it is not
-// positive. more reports that there are older ones.
+// Trail returns a page of audit records, newest first. Their numbers are greater than after and,
+// unless before is 0, less than before. limit is capped at 1000, and defaults to 100 if it is not
+// positive. more reports whether older records remain.
 func (m *Machine) Trail(after, before uint64, limit int) (page []Audit, more bool) {
 	m.mu.RLock()
 	t := m.state.audits

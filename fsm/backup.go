@@ -10,11 +10,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Copy is the state at one entry, with its history. It never changes, and may be written while
-// entries are applied. What is deleted meanwhile takes memory until the copy is dropped.
+// Copy is an immutable copy of the state and its history as of one log entry. It can be written out
+// while later entries are applied. Data that those entries delete stays in memory until the copy is
+// dropped.
 type Copy struct {
 	Cluster string // the cluster's id; empty before the first epoch
-	Index   uint64 // of the last entry applied
+	Index   uint64 // the index of the last applied entry
 	Epoch   uint64
 	Time    txn.Time
 	Level   Level
@@ -22,7 +23,7 @@ type Copy struct {
 	state *snapshot
 }
 
-// Copy takes a copy. Entries wait for that for some microseconds.
+// Copy returns a copy of the current state. It blocks Apply for a few microseconds.
 func (m *Machine) Copy() (Copy, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -52,10 +53,10 @@ func (c Copy) WriteSnapshot(to io.Writer) error {
 	return s.store.Export(to, s.contents, 0)
 }
 
-// Inspection is what a backup holds.
+// Inspection describes the contents of a backup.
 type Inspection struct {
-	Machine *Machine          // has the state without its history
-	States  map[txn.State]int // the number of transactions in each state, with those of the history
+	Machine *Machine          // holds the state, without the history
+	States  map[txn.State]int // the number of transactions in each state, including the history
 	History HistoryCheck
 }
 
@@ -78,7 +79,7 @@ func InspectBackup(from io.Reader) (Inspection, error) {
 					return fmt.Errorf("cannot decode the record of transaction %s", record.ID)
 				}
 				if record.Expires < s.cluster.Forgotten {
-					continue // it is kept only for the checksum of its period
+					continue // The record is kept only for its period's checksum.
 				}
 				// An abort that has adopted branches has a second record, or is in memory again.
 				if newer := s.transactions.get(t.ID); t.ID != last && newer.live == nil && newer.record == nil {

@@ -11,9 +11,9 @@ import (
 
 // This file connects the replicated state with the checksums of the history.
 
-// beginChecksums starts the checksums when the level first allows them. The records that are already
-// stored stay without one until they expire: computing it would take as long as reading the history,
-// and a leader with a damaged history would impose its result on the healthy nodes.
+// beginChecksums starts keeping checksums once the level allows them. Records that are already
+// stored never get one. Computing it would require reading the whole history, and a leader with a
+// damaged history would impose its result on the healthy nodes.
 func (s *state) beginChecksums() {
 	if s.level >= LevelChecksums && s.stored.checksums == nil {
 		s.stored.checksums = history.NewChecksums(s.reader().view)
@@ -33,7 +33,8 @@ func (s *state) restoreChecksums(h *fsmpb.Header) (err error) {
 	return nil
 }
 
-// contents returns a copy of what the store must have for this state.
+// contents returns a description of the records that the store must have for this state. Later
+// changes to the state do not affect it.
 func (s *state) contents() history.Contents {
 	return history.ContentsOf(s.reader().view, s.stored.checksums.Clone())
 }
@@ -44,7 +45,8 @@ func (m *Machine) contents() history.Contents {
 	return m.state.contents()
 }
 
-// checkStream fails unless the history in a backup was written for the state before it.
+// checkStream returns an error unless the history in a backup belongs to the snapshot that precedes
+// it.
 func (s *state) checkStream(stream history.Stream) error {
 	if stream.Through != s.stored.index || !bytes.Equal(stream.Checksums.Encode(), s.stored.checksums.Encode()) {
 		return fmt.Errorf("the history as of entry %d does not belong to this state, whose history ends at entry %d", stream.Through, s.stored.index)
@@ -57,8 +59,8 @@ type HistoryCheck struct {
 	Verified uint64 `json:"verified"`
 	// Unverified transactions were stored below LevelChecksums.
 	Unverified uint64 `json:"unverified"`
-	// Missing estimates how many of those are lost. It is 0 unless that is at least a tenth of the
-	// history, because only the state's approximate count is known for them.
+	// Missing estimates how many unverified transactions are lost. The state has only an
+	// approximate count of them, so Missing is 0 unless at least a tenth of the history is lost.
 	Missing uint64 `json:"missing"`
 }
 
@@ -82,7 +84,7 @@ func (m *Machine) scrubPass() (history.Contents, func(history.Counts)) {
 	defer m.mu.RUnlock()
 	before := state{cluster: m.state.cluster, stored: m.state.stored.clone()}
 	return m.state.contents(), func(read history.Counts) {
-		before.cluster.Forgotten = m.Cluster().Forgotten // the pass may have missed what has expired meanwhile
+		before.cluster.Forgotten = m.Cluster().Forgotten // Records may have expired during the pass.
 		switch check := before.historyCheck(read); {
 		case check.Missing > 0:
 			m.log.Error("the history lacks transactions that were stored before it had checksums; if other nodes do not log this, "+replaceAdvice,

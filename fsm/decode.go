@@ -13,8 +13,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// errNewer is wrapped where an entry or snapshot has a version above this
-// binary's.
+// errNewer means that an entry or snapshot has a newer version than this binary can read.
 var errNewer = errors.New("this node's binary is too old")
 
 // decode reads an entry strictly. An unknown field is an error, because a node that skipped it could
@@ -130,7 +129,7 @@ func commandFromProto(pb *fsmpb.Command) (Command, error) {
 	}
 }
 
-// named decodes one kind of command and puts its name before an error.
+// named decodes one kind of command and prefixes any error with the command's name.
 func named[M proto.Message, C any](name string, pb M, decode func(M) (C, error)) (Command, error) {
 	err := known(pb)
 	if err == nil {
@@ -142,7 +141,7 @@ func named[M proto.Message, C any](name string, pb M, decode func(M) (C, error))
 	return nil, fmt.Errorf("%s: %w", name, err)
 }
 
-// known refuses fields that this binary does not know.
+// known returns an error if m has unknown fields.
 func known(m proto.Message) error {
 	if n := len(m.ProtoReflect().GetUnknown()); n != 0 {
 		return fmt.Errorf("%d bytes of unknown fields in %s", n, m.ProtoReflect().Descriptor().Name())
@@ -364,7 +363,7 @@ func decisionFromProto(d uint32) (txn.Decision, error) {
 	return txn.Decision(d), nil
 }
 
-// checkDecision refuses what the other decision alone may carry.
+// checkDecision rejects fields that are not valid for the decision, such as a reason on a commit.
 func checkDecision(c txn.Decide) error {
 	switch {
 	case c.Decision == txn.Commit && c.Reason != (txn.Reason{}):

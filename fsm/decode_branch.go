@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// newBranchesFromProto reads branches as a proposer names them: without a vote or
-// a receipt, which only the state machine may set.
+// newBranchesFromProto decodes the branches of a proposal. They must not have a vote or a receipt,
+// which only the state machine may set.
 func newBranchesFromProto(pb []*fsmpb.Branch) ([]txn.Branch, error) {
 	return branchesFromProto(pb, newBranchFromProto)
 }

@@ -1,27 +1,25 @@
-// Package fsm is the replicated state machine of decree: the raft.FSM around the
-// protocol of package txn.
+// Package fsm is decree's replicated state machine. It wraps the protocol of package txn in a
+// raft.FSM. DESIGN.md explains the design.
 //
-// It owns the form of log entries and snapshots, the transactions and the
-// registered participants, retention, the epoch, and what readers may see. It
-// decides nothing about a transaction itself: every command goes through
-// [txn.Step], every header through [txn.Cluster].
+// The package defines the format of log entries and snapshots. It stores the transactions, the
+// registered participants and the epoch, enforces retention, and serves reads. It makes no protocol
+// decisions: it passes each transaction command to [txn.Step] and each entry header to
+// [txn.Cluster].
 //
-// It refuses whatever could make two nodes differ (rule R12): there is no clock,
-// no randomness and no map iteration in [Machine.Apply], and no I/O but the history store. A committed entry
-// that cannot be read stops the node through [Options.Halt], and so that no such
-// entry is ever committed, [Encode] reads back what it has written before a leader
-// may propose it.
+// Every node must compute the same state from the same log (R12). [Machine.Apply] therefore uses no
+// clock, randomness or map iteration, and does no I/O except on the history store. A committed
+// entry that cannot be decoded stops the node through [Options.Halt]. To keep such entries out of
+// the log, [Encode] decodes its own output before the leader proposes it.
 //
-// # What a transaction costs
+// # Finished transactions
 //
-// Finished transactions are kept for those who ask again, as encoded records in a store on
-// disk (history.go).
+// Finished transactions are retained so that a client that retries gets the same result. They are
+// stored on disk as encoded records (history.go).
 //
-// # Who may call what
+// # Concurrency
 //
-// Raft calls Apply, ApplyBatch, Snapshot and Restore from one goroutine. All other
-// methods are safe from any goroutine. A reader of one transaction or participant
-// holds a read lock for a lookup; a reader of many takes a clone, which is a copy
-// of a few pointers, and then reads without any lock. Values that reads return
-// are shared and must not be changed.
+// Raft calls Apply, ApplyBatch, Snapshot and Restore from one goroutine. All other methods are safe
+// for concurrent use. A lookup of one transaction or participant briefly holds a read lock. A scan
+// clones the trees, which copies a few pointers, and then reads without a lock. Returned values are
+// shared and must not be modified.
 package fsm

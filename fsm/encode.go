@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// commandToProto translates and checks nothing but the type: commandFromProto
-// has the only list of what is valid.
+// commandToProto converts a command and checks only its type. All validation is in
+// commandFromProto.
 func commandToProto(c Command) (*fsmpb.Command, error) {
 	switch c := c.(type) {
 	case Lead:
@@ -121,8 +121,8 @@ func receiptsToProto(receipts []txn.BranchReceipt) []*fsmpb.BranchReceipt {
 	return pb
 }
 
-// number translates what should be a small count. A negative one becomes one that
-// is out of every range, instead of wrapping into a valid one.
+// number converts a small count to uint32. A value that does not fit becomes one that the decoder
+// rejects, so that it cannot wrap around to a valid one.
 func number(n int) uint32 {
 	const outOfRange = 1<<32 - 1
 	if n < 0 || n > outOfRange {
@@ -172,8 +172,8 @@ func reasonToProto(r txn.Reason) *fsmpb.Reason {
 	}
 }
 
-// clipDetail cuts at a character, because a detail with half of one would be no
-// valid string, and a decision must not fail for that.
+// clipDetail truncates s at a character boundary. Protobuf rejects invalid UTF-8, and that must not
+// make a decision fail.
 func clipDetail(s string) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
 	if len(s) <= txn.MaxReasonDetail {

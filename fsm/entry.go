@@ -13,39 +13,38 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Bounds of what a log entry may hold. Nodes must agree on them, so each is a
-// part of the entry's version and no configuration.
+// These constants limit the contents of a log entry. All nodes must agree on them, so they are part
+// of the entry format and cannot be configured.
 const (
-	// MaxEntryBytes bounds an encoded entry: Raft replicates and stores it as one
-	// message. It leaves room for a transaction of [MaxTransactionBytes] and the
-	// names of its branches.
+	// MaxEntryBytes is the maximum size of an encoded entry, which Raft replicates and stores as
+	// one message. It is enough for a transaction of [MaxTransactionBytes] and the names of its
+	// branches.
 	MaxEntryBytes = 16 << 20
-	// MaxTransactionBytes bounds the payloads of one transaction, so that it always
-	// fits one snapshot record. The coordinator's own bound lies well below.
+	// MaxTransactionBytes limits the total payload size of a transaction, so that it always fits in
+	// one snapshot record. The coordinator's own limit is much lower.
 	MaxTransactionBytes = 8 << 20
-	// MaxTimeout bounds a transaction's time: past a month it is no transaction,
-	// and a deadline must not overflow.
+	// MaxTimeout is the longest transaction timeout. No real transaction needs more than a month,
+	// and the limit keeps deadlines from overflowing.
 	MaxTimeout = 31 * 24 * time.Hour
 	// MaxNameBytes bounds names of participants, drivers, nodes and clusters.
 	MaxNameBytes = 255
 	// MaxConfigBytes bounds a participant's configuration, which every node keeps
 	// in memory and every snapshot holds.
 	MaxConfigBytes = 64 << 10
-	// MaxCollect bounds the transactions that one [Collect] forgets, so that it
-	// holds up the commands behind it for some milliseconds at most.
+	// MaxCollect limits how many transactions one [Collect] removes, so that it delays later
+	// commands by at most a few milliseconds.
 	MaxCollect = 10_000
 )
 
-// maxTime is the last cluster time that leaves room for a deadline and for clock
-// skew, in the year 2262.
+// maxTime is the latest cluster time to which a timeout and clock skew can be added without
+// overflow. It is in the year 2262.
 const maxTime = math.MaxInt64 - txn.Time(MaxTimeout) - txn.Time(txn.MaxSkew)
 
-// ErrInvalidEntry is wrapped by all that [Encode] refuses.
+// ErrInvalidEntry is wrapped by every error that [Encode] returns.
 var ErrInvalidEntry = errors.New("invalid log entry")
 
-// Entry is the content of one Raft log entry: commands of many transactions that
-// were waiting at the same time. An entry without commands only moves cluster
-// time and the horizon.
+// Entry is the content of one Raft log entry. It batches the commands of transactions that were
+// waiting at the same time. An entry without commands only advances cluster time and the horizon.
 type Entry struct {
 	Header   txn.Header
 	Commands []Command
@@ -56,64 +55,64 @@ type Entry struct {
 // [SetLineage], [Collect], [SetRetention], [RaiseLevel], [SetGroup], [AcceptKeys] and [Audited], each as a value and not as a pointer.
 type Command any
 
-// Lead opens the epoch that its entry's header names; it stands alone in the
-// entry, and the epoch must be the entry's Raft term (rule R3).
+// Lead opens the epoch in its entry's header. It must be the only command in the entry, and the
+// epoch must equal the entry's Raft term (R3).
 type Lead struct {
 	Node    string // the leader
-	Cluster string // the cluster's id; that of the first Lead is kept for ever
+	Cluster string // the cluster's id; only the first Lead sets it
 }
 
-// PutParticipant registers a participant or changes its registration. The
-// revision is the state machine's to give.
+// PutParticipant registers a participant or changes its registration. The state machine assigns the
+// revision.
 type PutParticipant struct {
 	Participant Participant
-	// Replaces says, by an operator's word, that the resource which was registered is gone
-	// for good, and that this one is to be told what that is owed.
+	// Replaces is an operator's confirmation that the registered resource is permanently lost. Its
+	// undelivered decisions are sent to the new resource.
 	Replaces bool
 }
 
-// DeleteParticipant ends a registration.
+// DeleteParticipant removes a registration.
 type DeleteParticipant struct {
 	Name string
 }
 
-// Collect forgets finished transactions whose id and whose end are both old enough. Damaged
-// transactions stay.
+// Collect forgets finished transactions whose txid timestamp and finish time are both before a
+// cutoff. Damaged transactions are kept.
 //
-// Below LevelHistory, old enough means before the horizon. From that level on it means before
-// txn.Cluster.Forgotten, which Retention advances, and all of them are forgotten at once.
+// Below LevelHistory, the cutoff is the horizon. From that level on it is txn.Cluster.Forgotten,
+// which Retention advances, and all transactions before it are forgotten at once.
 type Collect struct {
-	Limit     int           // of those removed from memory, oldest first; from 1 to MaxCollect
+	Limit     int           // the most to remove from memory, oldest first; 1 to MaxCollect
 	Retention time.Duration // 0 leaves Forgotten unchanged
 }
 
-// AcceptKeys says, by an operator's word, that after a restore no request from before is
-// repeated any more: a submission with a key that is not known is a new one.
+// AcceptKeys is an operator's confirmation that clients have stopped retrying requests from before
+// a restore. A submission with an unknown idempotency key is then treated as new.
 type AcceptKeys struct{}
 
-// Participant is what an operator registered under a name.
+// Participant is the registration of a participant.
 type Participant struct {
 	Name   string
 	Driver string
-	Config []byte // the driver's own, opaque here
-	// Identity names the resource that the configuration led to when it was
-	// registered; empty where the driver cannot tell.
+	Config []byte // the driver's configuration; opaque to this package
+	// Identity identifies the resource that the configuration pointed to when it was registered. It
+	// is empty if the driver cannot identify the resource.
 	Identity string
-	// Mode is that of its branches.
+	// Mode is the mode of the participant's branches.
 	Mode txn.Mode
-	// Revision is new after each change of any registration's content, and was
-	// never given before.
+	// Revision changes whenever the registration does. All participants share one counter, so a
+	// revision is never reused.
 	Revision uint64
 	// Lineage is set only by [SetLineage].
 	Lineage Lineage
 }
 
-// Encode makes the bytes of a log entry. It reads them back as every node will,
-// and refuses with [ErrInvalidEntry] what a node could not apply: a bad entry must
-// never be committed, because it would stop all nodes (rule R12).
+// Encode serializes a log entry. It then decodes the result as every node will, and returns
+// [ErrInvalidEntry] if that fails. An invalid entry must never be committed, because it would stop
+// all nodes (R12).
 //
-// The detail of an abort's reason is for people and comes from outside; it is cut
-// to txn.MaxReasonDetail bytes of UTF-8 rather than refused.
+// The detail of an abort reason is free text from outside the cluster, so Encode truncates it to
+// txn.MaxReasonDetail bytes of UTF-8 instead of rejecting it.
 func Encode(e Entry) ([]byte, error) {
 	pb := &fsmpb.Entry{
 		Version: uint32(entryLevel(e.Commands)), Epoch: e.Header.Epoch, Time: int64(e.Header.Time), Horizon: int64(e.Header.Horizon),
@@ -138,12 +137,11 @@ func Encode(e Entry) ([]byte, error) {
 	return b, nil
 }
 
-// HeaderBytes is more than an entry's header can take; the rest of MaxEntryBytes
-// is for commands, of which each takes [Size] bytes.
+// HeaderBytes is an upper bound on the size of an entry's header. The rest of MaxEntryBytes is
+// available for commands; see [Size].
 const HeaderBytes = 64
 
-// Size is how many bytes a command takes in an encoded entry; 0 for what is no
-// command.
+// Size returns the number of bytes that c takes in an encoded entry, or 0 if c is not a command.
 func Size(c Command) int {
 	pb, err := commandToProto(c)
 	if err != nil {
@@ -152,5 +150,5 @@ func Size(c Command) int {
 	return 1 + protowire.SizeBytes(proto.Size(pb)) // The tag of Entry.commands takes one byte.
 }
 
-// marshal gives the same bytes for the same message, always.
+// marshal always encodes the same message to the same bytes.
 var marshal = proto.MarshalOptions{Deterministic: true}

@@ -9,21 +9,22 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Errors of SetGroup. Neither changed any state.
+// SetGroup fails with these errors, and then changes no state.
 var (
-	// ErrGroupStays refuses another group than the one that the cluster is.
+	// ErrGroupStays means that the cluster already has a different group.
 	ErrGroupStays = errors.New("a cluster's group cannot be changed once it is set")
-	// ErrTooLateForGroup refuses a group to a cluster that may have heard of transactions.
+	// ErrTooLateForGroup means that the cluster may already have run transactions.
 	ErrTooLateForGroup = errors.New("the group must be set before the cluster has its first participant or transaction: " +
 		"create a new cluster")
 )
 
-// SetGroup makes the cluster one of several among which an application shares out its
-// transactions. It then refuses the txids of other groups with txn.ErrOtherGroup. A cluster
-// is told once, before its first participant; the same again changes nothing.
+// SetGroup makes the cluster one of several across which an application shards its transactions.
+// The cluster then rejects the txids of other groups with txn.ErrOtherGroup. The group can be set
+// only once, before the first participant is registered. Setting the same group again has no
+// effect.
 //
-// Before there is a participant, no branch can have been prepared under the cluster's id.
-// So every leader that could send a prepare knows the group.
+// No branch can be prepared under the cluster's id until there is a participant, so every leader
+// that can send a prepare knows the group.
 type SetGroup struct {
 	Group group.Group
 }
@@ -41,7 +42,7 @@ func (s *state) setGroup(g group.Group) error {
 	return nil
 }
 
-// restoreGroup takes over a snapshot's group. Levels before LevelGroup have none.
+// restoreGroup loads the group from a snapshot. Snapshots below LevelGroup have none.
 func (s *state) restoreGroup(pb *fsmpb.Group) (err error) {
 	switch {
 	case pb == nil:

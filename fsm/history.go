@@ -19,12 +19,12 @@ import (
 
 var errNoStore = errors.New("the state has a history, but no history store is open")
 
-// HistoryOptions say where a machine keeps its history.
+// HistoryOptions configures a machine's history store.
 type HistoryOptions struct {
 	Dir string
-	FS  vfs.FS // nil is the operating system's
-	// Frozen only reads the history, and keeps what finishes from now on in memory. It is for
-	// replaying entries that may not have been committed.
+	FS  vfs.FS // nil means the operating system's file system
+	// Frozen makes the history read-only, so that newly finished transactions stay in memory. It is
+	// used to replay entries that may not have been committed.
 	Frozen bool
 	// Scrub verifies the history in the background, and stops the machine if it is damaged.
 	Scrub bool
@@ -87,7 +87,7 @@ func (m *Machine) store() *history.Store {
 const replaceAdvice = `replace this node: start one with a new id and an empty data directory, add it with "decree cluster add", ` +
 	`and remove this one with "decree cluster remove"`
 
-// storeFailed says what an operator can do about a history store that fails.
+// storeFailed adds advice for the operator to an error from the history store.
 func storeFailed(err error) error {
 	if errors.Is(err, history.ErrDamaged) || errors.Is(err, history.ErrMismatch) {
 		return fmt.Errorf("%w; %s", err, replaceAdvice)
@@ -128,8 +128,9 @@ func checkStoreHas(store *history.Store, v history.View) error {
 // The number is part of the format, because nodes must store each record at the same entry.
 const backlogPerEntry = 1000
 
-// moveToDisk stores the finished transactions that are in memory, after an entry with so many
-// commands. Readers find them in memory while the store is written without the lock.
+// moveToDisk moves finished transactions from memory to the store. commands is the number of
+// commands in the entry that was just applied. The store is written without the lock, and readers
+// find the transactions in memory until the write is complete.
 func (m *Machine) moveToDisk(commands int) error {
 	s := m.state
 	if commands == 0 || s.level < LevelHistory || s.store == nil || m.frozen || s.retention.Len() == 0 {
@@ -157,8 +158,8 @@ func (m *Machine) moveToDisk(commands int) error {
 	return nil
 }
 
-// snapshotIsDurable lets the store delete what the snapshot has forgotten. No replay can begin
-// before that snapshot any more.
+// snapshotIsDurable lets the store delete the records that had expired when the snapshot was taken.
+// That is safe because a replay can no longer start before this snapshot.
 func (m *Machine) snapshotIsDurable(store *history.Store, forgotten txn.Time, kept history.Contents) {
 	m.snapshotted.Store(int64(forgotten))
 	if store != nil && !m.frozen {
@@ -189,9 +190,10 @@ func (m *Machine) HistoryBytes() int64 {
 	return 0
 }
 
-// HistoryIndex is the log index up to which this node needs no history from a leader. It is the
-// state's and not the store's, which may be greater after a transfer: that transfer left out what
-// its own snapshot had forgotten, and the next leader's snapshot may be older.
+// HistoryIndex returns the log index up to which this node needs no history from a leader. It comes
+// from the state. The store's own index may be higher after a transfer, but cannot be used: that
+// transfer omitted the records that had expired in its snapshot, and the next leader's snapshot may
+// be older.
 func (m *Machine) HistoryIndex() uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -204,8 +206,8 @@ func (m *Machine) NeedsHistory(snapshot []byte) bool {
 	return err != nil || c.Index > 0 // SendHistory returns the error
 }
 
-// SendHistory writes what another node needs before it can restore a snapshot that begins with
-// these bytes, given that node's HistoryIndex.
+// SendHistory writes the records that another node needs in order to restore a snapshot. snapshot
+// holds the first bytes of that snapshot, and has is the other node's HistoryIndex.
 func (m *Machine) SendHistory(to io.Writer, snapshot []byte, has uint64) error {
 	c, err := contentsOf(snapshot)
 	if err != nil {
@@ -214,8 +216,8 @@ func (m *Machine) SendHistory(to io.Writer, snapshot []byte, has uint64) error {
 	return m.store().Export(to, c, has)
 }
 
-// ReceiveHistory verifies and durably stores what SendHistory wrote. It may run beside Apply, and
-// changes nothing that the state shows.
+// ReceiveHistory verifies and durably stores the output of SendHistory. It may run concurrently
+// with Apply, and does not change the visible state.
 func (m *Machine) ReceiveHistory(from io.Reader) error {
 	_, err := m.store().Import(from, m.contents())
 	if errors.Is(err, history.ErrMismatch) {

@@ -8,50 +8,47 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Level says what a cluster's log entries and snapshots may hold. It is the version
-// that they carry, and what the nodes of two releases agree on while both run
-// (a rolling upgrade):
+// Level is the format version of a cluster's log entries and snapshots. It lets nodes of two
+// releases work together during a rolling upgrade:
 //
-//   - each binary reads everything up to its own [Newest], and tells the others so;
-//   - the cluster has a level, which is replicated and only rises: the leader raises it,
-//     by [RaiseLevel], once every configured node has told that it reads as much;
-//   - what needs more than the cluster's level is refused, with [ErrLevel], by the
-//     leader's writer and once more by the state machine.
+//   - Each binary can read all levels up to its own [Newest], and reports that to the other nodes.
+//   - The cluster's level is replicated and never decreases. The leader proposes [RaiseLevel] once
+//     every configured node has reported that it can read the higher level.
+//   - A command that needs a higher level than the cluster's is rejected with [ErrLevel], by the
+//     leader's writer and again by the state machine.
 //
-// So no node ever gets what it can't read. If a binary that is too old is put back in place
-// of a newer one, it stops at the first entry or snapshot that it can't read, and says so.
-// A new node that is too old is not admitted.
+// A node therefore never receives data that it cannot read. If a node is downgraded too far, it
+// stops with an error at the first entry or snapshot that it cannot read. A new node that is too
+// old cannot join.
 //
-// To add a command or a field, add it to fsm.proto, run make generate, and convert it in encode.go and
-// decode.go (records.go for a field of a transaction). Then append a level to the list below, set Newest to
-// it, and return it from [NeededLevel] for the commands that need it. A change of meaning needs a level too.
-// Existing values must keep their encoding. A proposer that can do without the feature checks
-// [Machine.Level] first.
+// To add a command or a field, add it to fsm.proto, run make generate, and convert it in encode.go
+// and decode.go (records.go for a field of a transaction). Then append a level to the list below,
+// set Newest to it, and return it from [NeededLevel] for the commands that need it. A change of
+// meaning needs a level too. Existing values must keep their encoding. A proposer that can do
+// without the feature checks [Machine.Level] first.
 type Level uint32
 
 const (
-	// LevelFirst is what there was before levels. Nodes of that time do not tell theirs.
+	// LevelFirst is the original format. Nodes that support only this level do not report a level.
 	LevelFirst Level = 1
-	// LevelRaise brings levels themselves: RaiseLevel.
+	// LevelRaise adds RaiseLevel.
 	LevelRaise Level = 2
-	// LevelRestore brings the header of a state that was restored, and an operator's
-	// decision of what that has lost: txn.Arbitrate.
+	// LevelRestore adds the snapshot header of a restored state, and txn.Arbitrate, with which an
+	// operator decides a transaction whose outcome the restore lost.
 	LevelRestore Level = 3
-	// LevelAudit brings the audit trail: Audited, and its records in snapshots.
+	// LevelAudit adds the audit trail: Audited, and its records in snapshots.
 	LevelAudit Level = 4
-	// LevelOwner brings who began a transaction: Stage's owner.
+	// LevelOwner adds Stage's Owner, which records who began a transaction.
 	LevelOwner Level = 5
-	// LevelResolve brings branches that an operator resolved: txn.Resolve.
+	// LevelResolve adds txn.Resolve, with which an operator resolves a branch.
 	LevelResolve Level = 6
-	// LevelGroup brings clusters that are one of several groups: SetGroup.
+	// LevelGroup adds SetGroup.
 	LevelGroup Level = 7
-	// LevelReplace brings resources that take the place of lost ones: PutParticipant's
-	// Replaces.
+	// LevelReplace adds PutParticipant's Replaces.
 	LevelReplace Level = 8
-	// LevelKey brings the names that clients give their requests, what branches answer,
-	// whether a no may become a yes, and participants that need more than a name in phase two:
-	// Stage's key, the results of Decide and Prepare, the retry of a reason, AcceptKeys, and
-	// the mode of participants and branches.
+	// LevelKey adds idempotency keys (Stage's Key and AcceptKeys), branch results in Decide and
+	// Prepare, and the retry flag of a reason. It also adds the mode of participants and branches,
+	// for drivers that need more than a branch's id in phase two.
 	LevelKey Level = 9
 	// LevelHistory moves finished transactions from memory and snapshots to the node's history
 	// store, where they outlive the horizon: Collect's Retention.
@@ -59,17 +56,17 @@ const (
 	// LevelJoin extends interactive transactions: Stage's key, secret and external branches,
 	// joined branches, txn.RecordVote, and Prepare's value.
 	LevelJoin Level = 11
-	// LevelJournal brings the records that drivers keep about branches: journaled branches and
+	// LevelJournal adds the records that drivers keep about branches: journaled branches and
 	// txn.SaveRecord.
 	LevelJournal Level = 12
-	// LevelTrace brings the trace context of branches.
+	// LevelTrace adds the trace context of branches.
 	LevelTrace Level = 13
-	// LevelFailover brings database failovers: SetLineage and txn.ReportLoss. Nodes at this level
+	// LevelFailover adds SetLineage and txn.ReportLoss, for database failovers. Nodes at this level
 	// also read catalogues with argument types.
 	LevelFailover Level = 14
-	// LevelAbortKey brings runs that abort their key: Stage's Abort.
+	// LevelAbortKey adds Stage's Abort, for runs that abort their key.
 	LevelAbortKey Level = 15
-	// LevelChecksums brings the checksums of the history, in snapshots and in transfers.
+	// LevelChecksums adds the checksums of the history to snapshots and transfers.
 	LevelChecksums Level = 16
 	// LevelBlock lets one command end a transaction block: Prepare's Branches and CommitBranches.
 	// Nodes at this level also understand templates and call IDs in the API.
@@ -85,20 +82,20 @@ const (
 	// LevelRetention adds SetRetention.
 	LevelRetention Level = 21
 
-	// Newest is this binary's.
+	// Newest is the highest level that this binary supports.
 	Newest = LevelRetention
 )
 
-// ErrLevel is wrapped where a command needs a higher level than the cluster has.
+// ErrLevel means that a command needs a higher level than the cluster has. It is returned wrapped.
 var ErrLevel = errors.New("some nodes run a version of decree that is too old for this feature")
 
-// RaiseLevel raises the cluster's level. Only a level that every node of the cluster
-// reads may be proposed; a lower one than the cluster has changes nothing.
+// RaiseLevel raises the cluster's level. The proposer must know that every node can read the new
+// level. A level below the current one has no effect.
 type RaiseLevel struct {
 	Level Level
 }
 
-// NeededLevel is the least level at which a log may hold a command.
+// NeededLevel returns the lowest level at which c may be logged.
 func NeededLevel(c Command) Level {
 	if needsLevelResend(c) {
 		return LevelResend
@@ -245,8 +242,8 @@ func anyMode(branches []txn.Branch) bool {
 	return false
 }
 
-// entryLevel is an entry's version: the least that its commands need. A node that can't
-// read one of them can then say what it lacks.
+// entryLevel returns an entry's version, which is the lowest level that allows all its commands. A
+// node that cannot read the entry can then report which level it needs.
 func entryLevel(commands []Command) Level {
 	level := LevelFirst
 	for _, c := range commands {
@@ -255,11 +252,11 @@ func entryLevel(commands []Command) Level {
 	return level
 }
 
-// Level is the cluster's. It waits for nothing.
+// Level returns the cluster's level. It does not block.
 func (m *Machine) Level() Level { return Level(m.level.Load()) }
 
-// Allows returns nil where the cluster's level has a command, and wraps ErrLevel where
-// it does not. It waits for nothing.
+// Allows returns an error that wraps ErrLevel if c needs a higher level than the cluster has. It
+// does not block.
 func (m *Machine) Allows(c Command) error {
 	needed := NeededLevel(c)
 	if needed == LevelFirst {

@@ -11,27 +11,26 @@ const (
 	// defaultPage and maxPage bound one answer of List.
 	defaultPage = 100
 	maxPage     = 1000
-	// scanLimit bounds the transactions that one List looks at, some milliseconds
-	// of work, whatever it finds.
+	// scanLimit is the maximum number of transactions that one List call examines. It limits the
+	// call to a few milliseconds of work, however few of them match.
 	scanLimit = 20_000
 )
 
 // Query selects transactions; the zero Query selects all.
 type Query struct {
-	States      []txn.State // none means every state
-	Participant string      // only with a branch there
+	States      []txn.State // empty means every state
+	Participant string      // only with a branch on this participant
 	Damaged     bool        // only with a heuristic branch that no operator has resolved
-	Owner       txn.Owner   // only what this one began; nobody selects all
-	Key         string      // only what was begun under this key
-	// Before is an exclusive cursor: only ids below it. Zero means from the
-	// youngest.
+	Owner       txn.Owner   // only with this owner; the zero Owner selects all
+	Key         string      // only with this idempotency key
+	// Before is an exclusive cursor: only lower ids are returned. Zero starts at the newest.
 	Before txn.TxID
-	Limit  int // of the page; 100 when it is not positive, at most 1000
+	Limit  int // the page size; at most 1000, and 100 if it is not positive
 }
 
-// List returns a page of transactions, youngest id first. While more is true, a
-// query with Before set to next goes on. Each call looks at a bounded number of
-// transactions, so a page may be short, or empty, although there is more.
+// List returns a page of transactions, newest id first. If more is true, set Before to next to get
+// the following page. Each call examines a limited number of transactions, so a page may be short
+// or empty even if more is true.
 func (m *Machine) List(q Query) (page []*txn.Transaction, next txn.TxID, more bool) {
 	v := m.view()
 	limit := min(q.Limit, maxPage)
@@ -74,12 +73,12 @@ func (q Query) selects(t *txn.Transaction) bool {
 	return true
 }
 
-// unfinishedOnly reports whether the query asks for nothing that is finished.
+// unfinishedOnly reports whether the query selects only unfinished states.
 func (q Query) unfinishedOnly() bool {
 	return len(q.States) > 0 && !slices.ContainsFunc(q.States, txn.State.Finished)
 }
 
-// greatestID comes after all others.
+// greatestID returns the txid that sorts after all others.
 func greatestID() (id txn.TxID) {
 	for i := range id {
 		id[i] = 0xff
@@ -87,8 +86,8 @@ func greatestID() (id txn.TxID) {
 	return id
 }
 
-// descend walks the smallest index that holds all that q selects, from the
-// youngest id below the cursor. A transaction that is forgotten is visited as nil.
+// descend walks the smallest index that covers q, starting at the newest id below the cursor. It
+// passes nil to visit for a transaction that has expired.
 func (r reader) descend(q Query, visit func(txn.TxID, *txn.Transaction) bool) (err error) {
 	start := q.Before
 	if start == (txn.TxID{}) {

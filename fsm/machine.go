@@ -10,18 +10,18 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Options of a Machine. The zero value is useful.
+// Options configures a Machine. The zero value is valid.
 type Options struct {
-	// Logger gets what an operator should know; the default discards it.
+	// Logger receives messages for operators. The default discards them.
 	Logger hclog.Logger
-	// Halt is called, from any goroutine, with what makes it impossible to continue: a
-	// committed entry that this binary cannot read, a history store that fails, or a
-	// broken invariant. It must end the process, because a node that skipped an entry would
-	// differ from the others for ever. The default panics. Should it return, every
-	// later entry is refused with the same error and no snapshot is made.
+	// Halt is called, from any goroutine, when the machine cannot continue: a committed entry is
+	// unreadable, the history store has failed, or an invariant is broken. It must end the process,
+	// because a node that skipped an entry would permanently diverge from the others. The default
+	// panics. If Halt does return, the machine rejects every later entry with the same error and
+	// takes no more snapshots.
 	Halt func(error)
-	// Heard, where set, is told cluster time after each entry that moved it, from
-	// Raft's goroutine. It must not block, and has no part in the state (rule R12).
+	// Heard, if set, is called on Raft's goroutine with the new cluster time after each entry that
+	// advances it. It must not block or affect the replicated state (R12).
 	Heard func(txn.Time)
 }
 
@@ -33,16 +33,16 @@ type Machine struct {
 	heard func(txn.Time)
 	feed  feed
 
-	level   atomic.Uint32         // the state's, for those who ask about each command
-	stopped atomic.Pointer[error] // the first error that went to halt
+	level   atomic.Uint32         // a copy of state.level that can be read without mu
+	stopped atomic.Pointer[error] // the first error passed to halt
 	// snapshotted is Cluster.Forgotten of the newest durable snapshot.
 	snapshotted atomic.Int64
 
 	// frozen keeps finished transactions in memory; set once by OpenHistory.
 	frozen bool
 
-	// Written by Raft's goroutine alone, with mu held; read by it without, and by
-	// all others with mu held for reading, or for a clone (see view) for writing.
+	// mu guards the fields below. Only Raft's goroutine writes them, so it may read them without
+	// the lock. Cloning the trees needs the write lock; see view.
 	mu    sync.RWMutex
 	state *state
 	stats Stats

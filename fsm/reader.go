@@ -30,7 +30,7 @@ func (s *state) reader() reader {
 	}
 }
 
-// transaction finds a transaction; nil where the log does not know it.
+// transaction returns the transaction with this id, or nil if it is unknown.
 func (r reader) transaction(id txn.TxID) (*txn.Transaction, error) {
 	return r.resolve(r.transactions.get(id))
 }
@@ -52,8 +52,8 @@ func (r reader) resolve(i item) (_ *txn.Transaction, err error) {
 	return decodeTransaction(i.id, i.record)
 }
 
-// descendStored yields the transactions on disk up to an id, from the greatest, and sets *err when
-// it ends. If there are terms, it skips most transactions that have none of them.
+// descendStored yields the transactions on disk in descending id order, starting at from, and sets
+// *err when it ends. If terms are given, it skips most transactions that match none of them.
 func (r reader) descendStored(from txn.TxID, terms []history.Term, err *error) iter.Seq[item] {
 	return func(yield func(item) bool) {
 		if r.view.Index > 0 {
@@ -64,13 +64,13 @@ func (r reader) descendStored(from txn.TxID, terms []history.Term, err *error) i
 	}
 }
 
-// lastRun finds the youngest transaction that an owner began under a key; nil for none. like is
-// any txid that txn.KeyedID makes for them.
+// lastRun returns the newest transaction with this owner and key, or nil if there is none. like is
+// any txid that txn.KeyedID returns for the owner and key.
 func (r reader) lastRun(owner txn.Owner, key string, like txn.TxID) (*txn.Transaction, error) {
 	return r.lastOf(r.runsInMemory(like), owner, key, like)
 }
 
-// lastOf is lastRun after the trees have been read.
+// lastOf is the part of lastRun that does not read the trees, and so needs no lock.
 func (r reader) lastOf(inMemory []item, owner txn.Owner, key string, like txn.TxID) (*txn.Transaction, error) {
 	runs, err := r.withStoredRuns(inMemory, like)
 	for _, run := range runs {
@@ -102,7 +102,7 @@ func (r reader) runsInMemory(like txn.TxID) (runs []item) {
 	return runs
 }
 
-// withStoredRuns adds the runs on disk to those in memory, and sorts all from the youngest.
+// withStoredRuns adds the runs on disk to those in memory, and sorts the result newest first.
 func (r reader) withStoredRuns(runs []item, like txn.TxID) ([]item, error) {
 	if r.view.Index > 0 {
 		ids, err := r.store.Runs(like)
@@ -113,7 +113,8 @@ func (r reader) withStoredRuns(runs []item, like txn.TxID) ([]item, error) {
 			runs = append(runs, item{id: id})
 		}
 	}
-	// During a replay the store has runs that are still in memory. Those in memory come first.
+	// During a replay, a run can be both in memory and in the store. The stable sort ensures that
+	// the one in memory is kept.
 	slices.SortStableFunc(runs, func(a, b item) int { return bytes.Compare(b.id[:], a.id[:]) })
 	return slices.CompactFunc(runs, func(a, b item) bool { return a.id == b.id }), nil
 }

@@ -16,12 +16,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// recordReader reads length-prefixed records and sums them up.
+// recordReader reads length-prefixed records and computes their checksum.
 type recordReader struct {
 	r    *bufio.Reader
 	crc  uint32
-	last []byte       // the record that was read last; a part of r's buffer or of buf
-	buf  bytes.Buffer // for one that is larger than r's buffer
+	last []byte       // the last record read; points into r's buffer or buf
+	buf  bytes.Buffer // holds a record that is larger than r's buffer
 }
 
 // bytes reads a record, which is valid until the next one is read.
@@ -38,8 +38,8 @@ func (r *recordReader) bytes() ([]byte, error) {
 	return r.last, err
 }
 
-// take reads n bytes and adds them to the checksum. Its buffer grows with what arrives, not
-// with what a damaged length claims.
+// take reads n bytes and adds them to the checksum. The buffer grows only as data arrives, so a
+// corrupt length cannot cause a large allocation.
 func (r *recordReader) take(n int) ([]byte, error) {
 	if n <= r.r.Size() {
 		b, err := r.r.Peek(n)

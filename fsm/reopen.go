@@ -6,13 +6,13 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// ErrNoCluster is a state in which there was never a leader.
+// ErrNoCluster means that the state comes from a cluster that never had a leader.
 var ErrNoCluster = errors.New("the state comes from a cluster that never elected a leader")
 
-// Reopen lets a state go on that may be older than what was decided (rule R15; see
-// [txn.Restored]). The machine must not belong to a running node: the change is in no log,
-// and travels in the next snapshot. The errors are ErrNoCluster and those of
-// txn.Cluster.Reopen.
+// Reopen prepares a restored state for use. Such a state may lack decisions, which the cluster must
+// not guess (R15; see [txn.Restored]). The machine must not belong to a running node, because the
+// change is not logged and is saved only by the next snapshot. Reopen returns ErrNoCluster or an
+// error from txn.Cluster.Reopen.
 func (m *Machine) Reopen(r txn.Restored) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -31,11 +31,13 @@ func (m *Machine) Reopen(r txn.Restored) error {
 	return nil
 }
 
-// Doubt takes back the decisions that were applied after an index, and returns how many:
-// the cluster may never have committed a log's last entries, and another leader may have
-// decided otherwise (rule R15). All else that is known of these transactions stays, and
-// after Reopen an operator decides them. The machine must not belong to a running node,
-// and those entries must have left its history store unchanged; see HistoryOptions.Frozen.
+// Doubt reverts the decisions that were applied after a log index, and returns their number. The
+// last entries of a log may never have been committed, and another leader may have decided
+// differently (R15). The transactions keep their other data, and an operator decides them after
+// Reopen.
+//
+// The machine must not belong to a running node, and those entries must not have changed its
+// history store; see HistoryOptions.Frozen.
 func (m *Machine) Doubt(after uint64) (decisions int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -13,11 +13,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Restore implements raft.FSM. It reads and verifies the whole snapshot before it
-// gives up the state that is there; an error leaves that as it was.
+// Restore implements raft.FSM. It reads and verifies the whole snapshot before it replaces the
+// current state, so an error leaves the state unchanged.
 //
 // The history store must already have the records that the snapshot refers to, unless they follow
-// it, as in a backup.
+// the snapshot in the stream, as they do in a backup.
 func (m *Machine) Restore(from io.ReadCloser) error {
 	defer from.Close()
 	store := m.state.store
@@ -29,7 +29,7 @@ func (m *Machine) Restore(from io.ReadCloser) error {
 		return cmp.Or(err, s.checkStream(stream))
 	})
 	if errors.Is(err, errNewer) {
-		// Raft would try an older snapshot, or be sent this one again and again.
+		// Halt, because otherwise Raft would try an older snapshot or keep receiving this one.
 		err = unreadable(err)
 		m.halt(err)
 	}
@@ -59,8 +59,8 @@ func (m *Machine) replaceState(s *state) {
 	m.feed.endAll()
 }
 
-// readSnapshot builds the state that a snapshot holds. It keeps nothing of the
-// input but that state and one record. If a history follows, readHistory must consume it.
+// readSnapshot builds a state from a snapshot, buffering one record at a time. If a history follows
+// the snapshot, readHistory must consume it.
 func readSnapshot(from io.Reader, readHistory func(*state, io.Reader) error) (*state, error) {
 	r := &recordReader{r: bufio.NewReaderSize(from, 64<<10)}
 	s, follows, err := readRecords(r)
@@ -87,7 +87,7 @@ func readRecords(r *recordReader) (_ *state, historyFollows bool, _ error) {
 		return nil, false, err
 	}
 	for n := 2; ; n++ {
-		sum := r.crc // of all before this record, as the trailer has it
+		sum := r.crc // The trailer's checksum covers everything before the trailer.
 		record, err := r.record()
 		if err != nil {
 			return nil, false, fmt.Errorf("record %d: %w", n, err)
@@ -132,7 +132,7 @@ func (s *state) restoreHeader(h *fsmpb.Header) error {
 		if s.cluster != (txn.Cluster{}) || s.clusterID != "" || h.Group != nil || h.Retention != nil || h.HistoryIndex != 0 || h.HistoryFollows || len(h.HistoryChecksums) > 0 {
 			return fmt.Errorf("header: cluster time or group is set without an epoch")
 		}
-		return nil // taken before there was a leader
+		return nil // The snapshot predates the first leader.
 	}
 	if err := s.restoreRestored(h); err != nil {
 		return fmt.Errorf("header: %w", err)
@@ -227,7 +227,8 @@ func (s *state) checkTrailer(pb *fsmpb.Trailer, sum uint32, r *recordReader) err
 	if err := known(pb); err != nil {
 		return err
 	}
-	// No sum covers the trailer itself, and protobuf reads some damage as nothing.
+	// No checksum covers the trailer itself, and protobuf ignores some kinds of corruption, so
+	// encode it again and compare.
 	if again, err := marshal.Marshal(&fsmpb.Record{Kind: &fsmpb.Record_Trailer{Trailer: pb}}); err != nil || !bytes.Equal(again, r.last) {
 		return errors.New("corrupt encoding")
 	}

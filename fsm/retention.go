@@ -11,12 +11,12 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// expiry is when the horizon will have passed both a finished transaction's id and its
-// end. An id may be ahead of cluster time by txn.MaxSkew, so the end alone would not do:
-// one such id would hold up all that finished later.
+// expiry orders finished transactions by the later of their txid timestamp and their finish time.
+// The finish time alone is not enough. A txid may be up to txn.MaxSkew ahead of cluster time, and
+// would then delay the collection of every transaction that finished after it.
 type expiry struct {
 	at    txn.Time
-	index uint64 // of the entry that finished it
+	index uint64 // the index of the entry that finished the transaction
 	id    txn.TxID
 	keyed bool
 	ended txn.Time
@@ -33,7 +33,7 @@ func (a expiry) before(b expiry) bool {
 	return a.id.Before(b.id)
 }
 
-// expires reports whether retention may end t one day.
+// expires reports whether t is subject to retention, and so will eventually be forgotten.
 func expires(t *txn.Transaction) bool {
 	return t.State.Finished() && !t.Troubled()
 }
@@ -72,23 +72,23 @@ func (s *state) evict(id txn.TxID) {
 	}
 }
 
-// storedSummary is what the replicated state says about the transactions on disk. Its size is
-// bounded, whatever their number.
+// storedSummary is the replicated summary of the transactions on disk. Its size is bounded, however
+// many there are.
 type storedSummary struct {
-	index uint64 // of the last entry that stored any
-	// checksums say exactly which records there are. They are nil below LevelChecksums.
+	index uint64 // the index of the last entry that stored a transaction
+	// checksums identify the exact set of stored records. They are nil below LevelChecksums.
 	checksums *history.Checksums
-	// finished counts them by the time of their end, oldest first. Recent periods are a second
-	// long, and older ones are merged. Only statistics and the leader's choice of the horizon
-	// depend on it.
+	// finished counts the stored transactions by finish time, oldest first. Recent periods are a
+	// second long, and older ones are merged. Only statistics and the leader's choice of the
+	// horizon depend on it.
 	finished []period
-	total    uint64 // the sum of their counts
+	total    uint64 // the sum of the counts in finished
 	// gaps are the steps that cluster time took when a leader opened its epoch, oldest first. They
 	// come from that leader's wall clock, which may be hours ahead, so they do not count towards
 	// the retention. Within an epoch, cluster time follows a monotonic clock.
 	gaps []period
-	// lastExpired is the greatest Forgotten that has made any of them expire. It is not in
-	// snapshots, because it only says when the node should take one.
+	// lastExpired is the latest value of Forgotten that expired a stored transaction. It is not
+	// saved in snapshots, because it only determines when the node should take one.
 	lastExpired txn.Time
 }
 
@@ -170,7 +170,8 @@ func (s *storedSummary) addGap(from, to txn.Time) {
 	s.gaps = append(s.gaps, period{first: from, last: to})
 }
 
-// retentionBegins is the time since which the cluster has run for the retention, without the gaps.
+// retentionBegins returns the start of the retention window that ends at now. Gaps do not count
+// towards the window's length.
 func (s *storedSummary) retentionBegins(now txn.Time, retention time.Duration) txn.Time {
 	begins := now.Add(-retention)
 	for _, gap := range slices.Backward(s.gaps) {
@@ -182,7 +183,7 @@ func (s *storedSummary) retentionBegins(now txn.Time, retention time.Duration) t
 	return begins
 }
 
-// forget drops what concerns only the time before t.
+// forget drops the checksums, periods and gaps that lie entirely before t.
 func (s *storedSummary) forget(t txn.Time) {
 	if s.checksums.Forget(t) || len(s.finished) > 0 && s.finished[0].first < t {
 		s.lastExpired = t

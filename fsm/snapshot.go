@@ -15,15 +15,15 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// maxRecordBytes bounds one record, so that a damaged length can't take all
-// memory. A transaction of MaxTransactionBytes with the longest names fits.
+// maxRecordBytes limits the size of a record, so that a corrupt length cannot exhaust memory. It is
+// enough for a transaction of MaxTransactionBytes with the longest names.
 const maxRecordBytes = MaxEntryBytes
 
-// castagnoli is the polynomial for which processors have an instruction.
+// castagnoli is the CRC-32C table. Processors compute this polynomial in hardware.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// snapshot is the replicated part of the state at one entry. It does not change. Of the history
-// on disk it holds only a summary and a position, so that its size does not depend on the history.
+// snapshot is an immutable copy of the replicated state as of one entry. It holds only a summary of
+// the history and a position in it, so its size does not depend on the history.
 type snapshot struct {
 	header       *fsmpb.Header
 	participants []Participant
@@ -36,8 +36,8 @@ type snapshot struct {
 	store   *history.Store // nil if the machine has none
 }
 
-// Snapshot implements raft.FSM: it copies some pointers, and Persist does the
-// rest beside the entries that are applied meanwhile.
+// Snapshot implements raft.FSM. It only copies a few pointers. Persist does the rest, concurrently
+// with Apply.
 func (m *Machine) Snapshot() (raft.FSMSnapshot, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 		err = s.store.Sync()
 	}
 	if err != nil {
-		sink.Cancel() // The first error is the one that counts.
+		sink.Cancel() // The write error is the one to report.
 		return fmt.Errorf("write snapshot: %w", err)
 	}
 	failpoints.Hold("after-flush")
@@ -103,7 +103,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	return nil
 }
 
-// Release implements raft.FSMSnapshot. The trees go with the last reference.
+// Release implements raft.FSMSnapshot. The garbage collector frees the trees.
 func (s *snapshot) Release() {}
 
 // write streams the snapshot as fsm.proto describes it: the same state gives the
@@ -137,8 +137,8 @@ func (s *snapshot) write(to io.Writer) error {
 	return w.w.Flush()
 }
 
-// recordWriter writes length-prefixed records and sums them up. Its first error
-// stands.
+// recordWriter writes length-prefixed records and computes their checksum. After the first error it
+// writes nothing.
 type recordWriter struct {
 	w   *bufio.Writer
 	crc uint32
@@ -163,10 +163,10 @@ func (w *recordWriter) transaction(i item) {
 	w.end()
 }
 
-// recordPrefix is the length in front of a record.
+// recordPrefix is the size in bytes of a record's length prefix.
 const recordPrefix = 4
 
-// begin makes room for the length of the next record.
+// begin reserves space for the next record's length prefix.
 func (w *recordWriter) begin() []byte { return append(w.buf[:0], make([]byte, recordPrefix)...) }
 
 // end writes the record that the buffer holds.

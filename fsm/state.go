@@ -12,36 +12,36 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// state is all that is replicated, with the indices that are derived from it. It
-// is not safe for concurrent use; Machine says who may touch it.
+// state holds the replicated data and the indices derived from it. It is not safe for concurrent
+// use; see Machine for the locking rules.
 type state struct {
-	// Replicated: what snapshots hold.
+	// These fields are replicated and saved in snapshots.
 	cluster      txn.Cluster
 	clusterID    string
 	level        Level
 	policy       Retention     // zero until the first SetRetention
-	index        uint64        // of the last entry applied, refused ones included
-	revision     uint64        // the last one given to a participant
-	participants []Participant // by name; replaced as a whole, never changed
+	index        uint64        // the last applied entry, even if it was rejected
+	revision     uint64        // the last revision assigned to a participant
+	participants []Participant // sorted by name; copied on write
 	audits       audits
-	transactions transactionTable // those in memory
-	stored       storedSummary    // of those on disk
+	transactions transactionTable // the transactions in memory
+	stored       storedSummary    // a summary of the transactions on disk
 
-	// Derived, and rebuilt by restore.
-	unfinished int                     // how many transactions are owed something
+	// These fields are derived, and are rebuilt on restore.
+	unfinished int                     // the number of unfinished transactions
 	damaged    *btree.BTreeG[txn.TxID] // with a heuristic branch that is not resolved; never collected
 	retention  *btree.BTreeG[expiry]   // finished and undamaged, in the order in which they expire
-	openAt     map[string]int          // unfinished transactions by participant; only ever looked up
-	keyed      *btree.BTreeG[txn.TxID] // with a key; see lastRun
+	openAt     map[string]int          // unfinished transactions by participant; never iterated
+	keyed      *btree.BTreeG[txn.TxID] // with an idempotency key; see lastRun
 
-	damagedBytes map[string]int // see Machine.DamagedBytes; derived too, and only ever looked up
+	damagedBytes map[string]int // see Machine.DamagedBytes; also derived, and never iterated
 
 	// store is this node's history store. Without one, finished transactions stay in memory.
 	store *history.Store
 }
 
-// degree of the trees: nodes of up to 63 items. After a snapshot the next write copies one
-// node a level, so wide nodes cost too.
+// degree gives the B-trees nodes of up to 63 items. Wider nodes have a cost, because the first
+// write after a snapshot copies one node on each level.
 const degree = 32
 
 func newState() *state {
@@ -56,7 +56,7 @@ func newState() *state {
 	}
 }
 
-// put replaces prev, which is nil for a new transaction, by next.
+// put replaces prev with next and updates the indices. prev is nil for a new transaction.
 func (s *state) put(prev, next *txn.Transaction) {
 	if prev == nil || expires(prev) {
 		s.evict(next.ID) // it was forgotten, is an abort that adopts branches, or has lost a commit
@@ -102,7 +102,7 @@ func (s *state) countDamagedBytes(t *txn.Transaction, sign int) {
 func (s *state) countOpen(t *txn.Transaction, by int) {
 	for i := range t.Branches {
 		if t.Branches[i].Resolved != txn.Undecided {
-			continue // an operator has given its participant up
+			continue // An operator has resolved the branch, so its participant is not needed.
 		}
 		name := t.Branches[i].Participant
 		if n := s.openAt[name] + by; n != 0 {
@@ -113,17 +113,17 @@ func (s *state) countOpen(t *txn.Transaction, by int) {
 	}
 }
 
-// find returns where a participant is, or where it would be inserted.
+// find returns a participant's index in s.participants, or the index at which to insert it.
 func (s *state) find(name string) (place int, ok bool) {
 	return slices.BinarySearchFunc(s.participants, name, func(p Participant, name string) int {
 		return cmp.Compare(p.Name, name)
 	})
 }
 
-// putParticipant registers p. The same content again keeps its revision, so that no node
-// opens the participant anew. While transactions touch it, another resource is refused,
-// since their prepared branches are in the old one, unless an operator says that p replaces
-// it.
+// putParticipant registers p. An identical registration keeps its revision, so that nodes do not
+// reopen the participant. While unfinished transactions use the participant, it cannot be pointed
+// at a different resource, because their prepared branches are in the old one. An operator can
+// override that check with replaces.
 func (s *state) putParticipant(p Participant, replaces bool) (Participant, error) {
 	place, ok := s.find(p.Name)
 	if ok {
@@ -147,7 +147,7 @@ func (s *state) putParticipant(p Participant, replaces bool) (Participant, error
 	}
 	s.revision++
 	p.Revision = s.revision
-	participants := slices.Clone(s.participants) // readers and snapshots hold the old ones
+	participants := slices.Clone(s.participants) // Readers and snapshots share the old slice.
 	if ok {
 		participants[place] = p
 	} else {
@@ -169,7 +169,7 @@ func (s *state) deleteParticipant(name string) error {
 	return nil
 }
 
-// registered checks the participants of new branches.
+// registered checks that each branch's participant is registered and has the branch's mode.
 func (s *state) registered(branches []txn.Branch) error {
 	var missing []string
 	for i := range branches {

@@ -22,8 +22,8 @@ func termOf(state txn.State, owner, participant []byte) history.Term {
 	return history.Term(xxhash.Sum64(append(append(b, 0), participant...)))
 }
 
-// terms returns the terms of which a transaction on disk must have one to be selected. It returns
-// none if the query selects all of them.
+// terms returns the index terms for the query. A stored transaction can match only if it has one of
+// them. The result is empty if the query matches every stored transaction.
 func (q Query) terms() (terms []history.Term) {
 	for _, state := range []txn.State{txn.Committed, txn.Aborted} {
 		if len(q.States) == 0 || slices.Contains(q.States, state) {

@@ -14,11 +14,11 @@ import (
 type item struct {
 	id     txn.TxID
 	live   *txn.Transaction // unfinished or damaged
-	record []byte           // of any other; never changed
-	expiry txn.Time         // of a record
+	record []byte           // any other transaction; immutable
+	expiry txn.Time         // set with record
 }
 
-// transaction returns the transaction of an item in memory, nil for no item.
+// transaction returns the item's transaction, or nil if it is not in memory.
 func (i item) transaction() *txn.Transaction {
 	if i.live != nil || i.record == nil {
 		return i.live
@@ -75,7 +75,7 @@ func (c transactionTable) put(t *txn.Transaction) {
 	c.finished.ReplaceOrInsert(item{id: t.ID, record: record, expiry: expiryOf(t).at})
 }
 
-// max is the greatest id; zero where there is none.
+// max returns the greatest id, or zero if the table is empty.
 func (c transactionTable) max() txn.TxID {
 	live, _ := c.live.Max()
 	finished, _ := c.finished.Max()
@@ -85,12 +85,12 @@ func (c transactionTable) max() txn.TxID {
 	return finished.id
 }
 
-// unfinished visits those that are owed something, by id, until visit returns false.
+// unfinished visits the unfinished transactions in id order until visit returns false.
 func (c transactionTable) unfinished(visit func(*txn.Transaction) bool) {
 	c.live.Ascend(func(i item) bool { return i.live.State.Finished() || visit(i.live) })
 }
 
-// ascend yields all, by id.
+// ascend yields all items in id order.
 func (c transactionTable) ascend() iter.Seq[item] {
 	return merge(
 		func(yield func(item) bool) { c.live.Ascend(yield) },
@@ -98,7 +98,7 @@ func (c transactionTable) ascend() iter.Seq[item] {
 		olderFirst)
 }
 
-// descend yields those up to an id, from the greatest.
+// descend yields the items in descending id order, starting at from.
 func (c transactionTable) descend(from txn.TxID) iter.Seq[item] {
 	return merge(
 		func(yield func(item) bool) { c.live.DescendLessOrEqual(item{id: from}, yield) },
@@ -106,7 +106,7 @@ func (c transactionTable) descend(from txn.TxID) iter.Seq[item] {
 		youngerFirst)
 }
 
-// merge joins two sorted sequences. Where both have an id, the first one's item counts.
+// merge merges two sorted sequences. If an id is in both, it yields only the item from first.
 func merge(first, second iter.Seq[item], before func(a, b item) bool) iter.Seq[item] {
 	return func(yield func(item) bool) {
 		next, stop := iter.Pull(first)

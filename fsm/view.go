@@ -7,8 +7,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Transaction finds a transaction. What it shows as decided is final. It may read the disk; if
-// that fails, the node stops.
+// Transaction looks up a transaction. Any decision that it returns is final. It may read the disk,
+// and stops the node if that read fails.
 func (m *Machine) Transaction(id txn.TxID) (*txn.Transaction, bool) {
 	m.mu.RLock()
 	r := m.state.reader()
@@ -46,8 +46,8 @@ func (m *Machine) HoldsTraces() bool { return m.Level() >= LevelTrace }
 // HoldsResults reports whether the cluster's level has keys and results.
 func (m *Machine) HoldsResults() bool { return m.Level() >= LevelKey }
 
-// LastRun finds the youngest transaction that an owner began under a key. It reads the disk; if
-// that fails, the node stops.
+// LastRun returns the newest transaction with this owner and idempotency key. It reads the disk,
+// and stops the node if that read fails.
 func (m *Machine) LastRun(owner txn.Owner, key string) (*txn.Transaction, bool) {
 	like := txn.KeyedID(owner, key, 0)
 	r, inMemory := m.runsInMemory(like)
@@ -79,7 +79,7 @@ func (m *Machine) LastRuns(key string) (last []*txn.Transaction) {
 	return last
 }
 
-// Runs returns every retained transaction with a key, of all owners, from the youngest.
+// Runs returns every retained transaction with this key, for all owners, newest first.
 func (m *Machine) Runs(key string) (all []*txn.Transaction) {
 	like := txn.KeyedID(txn.Owner{}, key, 0)
 	r, inMemory := m.runsInMemory(like)
@@ -103,8 +103,8 @@ func (m *Machine) runsInMemory(like txn.TxID) (reader, []item) {
 	return r, r.runsInMemory(like)
 }
 
-// Open yields every unfinished transaction, oldest id first, as they stand at the
-// call, until yield returns false.
+// Open yields the transactions that are unfinished at the time of the call, oldest id first, until
+// yield returns false.
 func (m *Machine) Open(yield func(*txn.Transaction) bool) {
 	m.view().transactions.unfinished(yield)
 }
@@ -119,7 +119,7 @@ func (m *Machine) Participant(name string) (Participant, bool) {
 	return Participant{}, false
 }
 
-// Participants lists all registrations by name, in a slice of the caller's own.
+// Participants returns all registrations, sorted by name. The caller owns the slice.
 func (m *Machine) Participants() []Participant {
 	m.mu.RLock()
 	participants := m.state.participants
@@ -134,7 +134,7 @@ func (m *Machine) OpenAt(participant string) int {
 	return m.state.openAt[participant]
 }
 
-// Cluster is the epoch, cluster time and horizon of the last entry.
+// Cluster returns the epoch, cluster time and horizon as of the last entry.
 func (m *Machine) Cluster() txn.Cluster {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -149,38 +149,38 @@ func (m *Machine) ClusterID() string {
 	return m.state.clusterID
 }
 
-// AppliedIndex is the last entry that this state machine has applied; Raft's own index says
-// what it has handed over. Entries that no state machine sees, such as barriers, do not
-// count.
+// AppliedIndex returns the index of the last entry that this state machine has applied. Raft's
+// applied index differs: it also counts entries that are only queued for the state machine, and
+// entries that never reach it, such as barriers.
 func (m *Machine) AppliedIndex() uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.state.index
 }
 
-// Stats counts what there is, and what was done since the process started.
+// Stats holds the current size of the state, and counters since the process started.
 type Stats struct {
-	Unfinished int // transactions that are owed something
-	// OldestUnfinished is when the first of them began, by its txid; zero where there
-	// is none.
+	Unfinished int // the number of unfinished transactions
+	// OldestUnfinished is the txid timestamp of the oldest unfinished transaction, or zero.
 	OldestUnfinished txn.Time
-	// Retained counts all that are known, and Finished those of them that retention will end:
-	// finished, and not damaged. While the oldest on disk expire, both are estimates within 3 %.
+	// Retained counts all known transactions. Finished counts those that will expire, because they
+	// are finished and not damaged. While the oldest records on disk are expiring, both are
+	// estimates within 3%.
 	Retained, Finished int
-	Damaged            int // those with a heuristic branch
-	InMemory           int // those of Finished that are not on disk
+	Damaged            int // transactions with a heuristic branch
+	InMemory           int // finished transactions that are not on disk
 	Keys               int // transactions in memory that have an idempotency key
 	Participants       int
 	Watches            int // subscribers to changes
-	// Recent estimates how many of Finished the horizon has not passed, and Oldest when the first
-	// of those ended; zero where there is none.
+	// Recent estimates how many finished transactions are newer than the horizon. Oldest is the
+	// finish time of the first of them, or zero if there are none.
 	Recent int
 	Oldest txn.Time
 
-	Entries  uint64 // entries applied, without those that were refused
-	Bytes    uint64 // of them
-	Commands uint64 // commands in them
-	Refused  uint64 // entries of a leader that had been replaced
+	Entries  uint64 // applied entries, excluding rejected ones
+	Bytes    uint64 // the total size of those entries
+	Commands uint64 // the commands in those entries
+	Refused  uint64 // rejected entries from deposed leaders
 }
 
 // Stats reads the counters.

@@ -10,25 +10,26 @@ import (
 )
 
 const (
-	// maxBacklog bounds what a subscriber may lag behind: about a quarter of a
-	// second of a busy cluster, and 64 KB of pointers.
+	// maxBacklog is the number of changes by which a subscriber may fall behind. That is about a
+	// quarter of a second on a busy cluster, and 64 KB of pointers.
 	maxBacklog = 8192
 	// maxWatches bounds the subscribers of one node.
 	maxWatches = 10_000
 )
 
-// Errors of Watch.Next.
+// Watch.Next returns these errors.
 var (
-	// ErrLagged ends a watch that has missed a change: its reader was too slow, or
-	// the node took over a snapshot. Watch anew and read the present state.
+	// ErrLagged means that the watch missed a change, because its reader was too slow or the node
+	// restored a snapshot. Start a new watch and then read the current state.
 	ErrLagged = errors.New("the watch fell behind")
-	// ErrTooManyWatches ends a watch past the node's bound before it began.
+	// ErrTooManyWatches means that the watch never started, because the node has reached its limit.
 	ErrTooManyWatches = errors.New("too many watches")
-	// ErrWatchClosed ends a watch after Close.
+	// ErrWatchClosed means that Close was called.
 	ErrWatchClosed = errors.New("the watch is closed")
 )
 
-// feed hands changes to subscribers. Apply never waits for them: one that lags is cut off.
+// feed distributes changes to subscribers. Apply never waits for a subscriber; one that falls
+// behind is dropped.
 type feed struct {
 	mu   sync.Mutex
 	all  map[*Watch]struct{}
@@ -40,16 +41,16 @@ type feed struct {
 type Watch struct {
 	feed *feed
 	id   *txn.TxID
-	wake chan struct{} // holds a token while there is something to see
+	wake chan struct{} // signalled when a change is queued or the watch ends
 
 	mu      sync.Mutex
 	backlog []*txn.Transaction
 	ended   error
 }
 
-// Watch subscribes to the changes that this node applies from now on: of one
-// transaction, or of all where id is nil. To miss nothing, watch first and read
-// the present state then. Close it when done.
+// Watch subscribes to the changes that this node applies after the call. It watches one
+// transaction, or all of them if id is nil. To avoid missing a change, start the watch before
+// reading the current state. The caller must close the watch.
 func (m *Machine) Watch(id *txn.TxID) *Watch {
 	if id != nil {
 		own := *id
@@ -62,9 +63,8 @@ func (m *Machine) Watch(id *txn.TxID) *Watch {
 	return w
 }
 
-// Next waits for the next change. After the watch has ended it still returns what
-// came before its end, then the reason: [ErrLagged], [ErrTooManyWatches] or
-// [ErrWatchClosed]. It is for one goroutine.
+// Next blocks until the next change. After the watch has ended, Next returns the queued changes and
+// then [ErrLagged], [ErrTooManyWatches] or [ErrWatchClosed]. It is not safe for concurrent use.
 func (w *Watch) Next(ctx context.Context) (*txn.Transaction, error) {
 	for {
 		if t, err := w.take(); t != nil || err != nil {
@@ -98,12 +98,12 @@ func (w *Watch) take() (*txn.Transaction, error) {
 		return nil, w.ended
 	}
 	t := w.backlog[0]
-	w.backlog[0] = nil // let go of it: the slice lives on
+	w.backlog[0] = nil // Do not let the backing array keep the transaction alive.
 	w.backlog = w.backlog[1:]
 	return t, nil
 }
 
-// offer appends a change, and reports false when the watch has no room for it.
+// offer queues a change. It returns false if the backlog is full.
 func (w *Watch) offer(t *txn.Transaction) bool {
 	w.mu.Lock()
 	ok := len(w.backlog) < maxBacklog
@@ -117,7 +117,7 @@ func (w *Watch) offer(t *txn.Transaction) bool {
 	return ok
 }
 
-// end lets the watch finish with err, unless it has a reason already.
+// end ends the watch with err, unless it has already ended.
 func (w *Watch) end(err error) {
 	w.mu.Lock()
 	if w.ended == nil {
@@ -159,7 +159,7 @@ func (f *feed) remove(w *Watch) {
 	f.drop(w)
 }
 
-// drop forgets a subscriber. f.mu is held.
+// drop removes a subscriber. The caller must hold f.mu.
 func (f *feed) drop(w *Watch) {
 	set := f.all
 	if w.id != nil {
@@ -175,8 +175,8 @@ func (f *feed) drop(w *Watch) {
 	}
 }
 
-// publish hands out changes in their order. The order of subscribers is no part
-// of the replicated state.
+// publish sends the changes to their subscribers in order. Iterating over maps is safe here,
+// because the order of subscribers does not affect the replicated state.
 func (f *feed) publish(changed []*txn.Transaction) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -198,7 +198,7 @@ func (f *feed) send(to map[*Watch]struct{}, t *txn.Transaction) {
 	}
 }
 
-// endAll ends every watch, where changes were skipped.
+// endAll ends every watch with ErrLagged. It is called when the state has skipped changes.
 func (f *feed) endAll() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -5,7 +5,7 @@ import "errors"
 // Lineage is what the cluster knows about the servers behind a participant. The record is kept until the
 // participant's driver or identity changes.
 type Lineage struct {
-	Record string // the driver's, at most MaxLineage bytes; see participants.Lineage
+	Record string // opaque driver data of at most MaxLineage bytes; see participants.Lineage
 	// Since is a log index. Transactions that had begun by then may have their marker rows in another
 	// table, so they are not checked.
 	Since uint64
