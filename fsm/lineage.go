@@ -24,7 +24,7 @@ func lineageLevel(l Lineage) Level {
 // raised Unchecked also apply to the other participants of the old and the new database.
 type SetLineage struct {
 	Participant string
-	Identity    string // of the registration that the proposer has seen
+	Identity    string // the identity of the registration that the proposer saw
 	Old, New    Lineage
 }
 
@@ -44,7 +44,7 @@ func (s *state) setLineage(c SetLineage) error {
 		s.revision++
 		p.Revision = s.revision
 	}
-	s.participants = slices.Clone(s.participants) // readers and snapshots hold the old ones
+	s.participants = slices.Clone(s.participants) // Readers and snapshots share the old slice.
 	s.participants[place] = p
 	for i := range s.participants {
 		other := &s.participants[i].Lineage

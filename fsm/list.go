@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// defaultPage and maxPage bound one answer of List.
+	// defaultPage and maxPage are the default and maximum page sizes of List.
 	defaultPage = 100
 	maxPage     = 1000
 	// scanLimit is the maximum number of transactions that one List call examines. It limits the

@@ -1,9 +1,9 @@
-// Package group maps transaction ids to groups: the clusters among which an
-// application shares out its transactions, where one leader is not enough for them.
+// Package group maps transaction ids to groups. A group is one of several clusters across which an
+// application shards its transactions when one leader is not enough.
 //
-// It owns the map and nothing else. Servers refuse by it what belongs elsewhere, and
-// clients choose by it where to send, each without asking anybody; so it never changes.
-// coordinator/DESIGN.md says why it is this one.
+// Clients use the mapping to choose a cluster, and servers use it to reject the transactions of
+// other groups. Each computes it independently, so it must never change. coordinator/DESIGN.md
+// explains why this mapping was chosen.
 package group
 
 import (
@@ -12,22 +12,22 @@ import (
 	"fmt"
 )
 
-// Slots is how many parts the ids fall into, and the most groups that there can be. A
-// group has Slots/n of them, rounded up or down: of 3 groups none is larger than another
-// by more than 0.3 %, of 100 groups by a tenth.
+// Slots is the number of hash slots, and so the maximum number of groups. Each of n groups has
+// Slots/n slots, rounded up or down. Their sizes differ by at most 0.3% with 3 groups, and by 10%
+// with 100.
 const Slots = 1024
 
-// ErrInvalid is wrapped by what is no group.
+// ErrInvalid is wrapped by the errors of [Group.Validate].
 var ErrInvalid = errors.New("invalid group")
 
-// Group is one of several. The zero Group is that of a cluster which was never told one:
-// it takes every id.
+// Group identifies one group among several. The zero value means that no group is set, and accepts
+// every id.
 type Group struct {
 	Number int // from 1
-	Of     int // how many there are, from 1 to Slots
+	Of     int // the number of groups, from 1 to Slots
 }
 
-// Validate wraps ErrInvalid where there is no such group; the zero Group is none.
+// Validate returns an error that wraps ErrInvalid if g is out of range or is the zero Group.
 func (g Group) Validate() error {
 	switch {
 	case g.Of < 1 || g.Of > Slots:
@@ -38,12 +38,12 @@ func (g Group) Validate() error {
 	return nil
 }
 
-// Takes reports whether an id is the group's.
+// Takes reports whether txid belongs to the group.
 func (g Group) Takes(txid [16]byte) bool {
 	return g.Of <= 1 || Number(txid, g.Of) == g.Number
 }
 
-// String is such as "group 2 of 3"; empty for the zero Group.
+// String returns text such as "group 2 of 3", or "" for the zero Group.
 func (g Group) String() string {
 	if g == (Group{}) {
 		return ""
@@ -51,17 +51,16 @@ func (g Group) String() string {
 	return fmt.Sprintf("group %d of %d", g.Number, g.Of)
 }
 
-// Number is the group that an id belongs to, from 1, where there are so many, from 1 to
-// Slots: slot * groups / Slots + 1, whole numbers only.
+// Number returns the group that txid belongs to, counting from 1. groups must be between 1 and
+// Slots. The result is slot * groups / Slots + 1, with integer division.
 func Number(txid [16]byte, groups int) int {
 	return Slot(txid)*groups/Slots + 1
 }
 
-// Slot is the part that an id falls into, from 0. It is the upper ten bits of the last
-// eight bytes, read as a big-endian number and mixed by the finalizer of MurmurHash3 (64
-// bits, public domain). The first eight bytes hold the time: by those, all ids of a
-// millisecond would fall into one slot. The last eight may count rather than be random,
-// which is why they are mixed.
+// Slot returns the hash slot of txid, counting from 0. It reads the last eight bytes as a
+// big-endian number, mixes them with the 64-bit finalizer of MurmurHash3 (public domain), and takes
+// the top ten bits. The first eight bytes hold the time, and would put all ids of one millisecond
+// in the same slot. The last eight are mixed because they may be a counter instead of random.
 func Slot(txid [16]byte) int {
 	x := binary.BigEndian.Uint64(txid[8:])
 	x ^= x >> 33
