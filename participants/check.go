@@ -10,7 +10,7 @@ type ResourceChecker interface {
 	CheckResource(ctx context.Context) error
 }
 
-// ReplicationWarning begins each warning of a [ReplicationChecker]. It tells them apart from the
+// ReplicationWarning begins each warning of a [ReplicationChecker]. It distinguishes them from the
 // warnings about locks, with which they are reported.
 const ReplicationWarning = "replication "
 

@@ -8,9 +8,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What a participant has to remember, and what it answers then, is the same for every resource
-// that keeps its own records. It stands here once, as pure functions. A driver adds where the
-// records are kept and what the work is.
+// Every resource that keeps its own branch records follows the same rules for what to store and how
+// to respond. This file implements those rules as pure functions. A driver supplies the storage and
+// does the actual work.
 
 // MaxClusterID is the maximum length of [Branch.Cluster] in bytes. The limit
 // ensures that the ID fits in the keys under which participants store branches.
@@ -77,7 +77,7 @@ func Refused(v Vote) Record {
 	if len(reason) > txn.MaxReasonDetail {
 		reason = reason[:txn.MaxReasonDetail]
 	}
-	// The cut may have split a character, and the wire takes UTF-8 only.
+	// Truncation may have split a character, and the protocols require valid UTF-8.
 	return Record{Status: StatusAborted, Reason: strings.ToValidUTF8(reason, ""), Retry: v.Retry}
 }
 

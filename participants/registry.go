@@ -27,9 +27,9 @@ type Registration struct {
 	// Mode says what the participant needs in the second phase. The driver
 	// reports it at registration; see [Traits.Mode].
 	Mode txn.Mode
-	// Revision changes each time the name is registered, which tells a node to
-	// reopen the participant. It is 0 until this configuration has been
-	// registered, and a driver may create the resource only while it is 0.
+	// Revision changes each time the name is registered, which makes nodes reopen the participant.
+	// It is 0 until this configuration has been registered, and a driver may create the resource
+	// only while it is 0.
 	Revision uint64
 	// Warnings holds the driver's warnings about the resource at registration;
 	// see [WarningProber]. They are not stored.
@@ -98,8 +98,8 @@ type PayloadChecker interface {
 // do not make the resource unusable.
 type WarningProber interface {
 	Prober
-	// ProbeWarnings is like Probe and is called instead of it. Each warning is
-	// a single line that tells the operator what to do.
+	// ProbeWarnings is like Probe and is called instead of it. Each warning is a single line that
+	// says what the operator should do.
 	ProbeWarnings(ctx context.Context, r Registration, log hclog.Logger) (identity string, warnings []string, err error)
 }
 

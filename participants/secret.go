@@ -17,8 +17,8 @@ import (
 // locally.
 type Reference string
 
-// maxSecret bounds a secret's file in bytes: a certificate chain fits, a file
-// that was named by mistake does not fill the memory.
+// maxSecret is the maximum size of a secret file in bytes. It is enough for a certificate chain,
+// and keeps a file that was named by mistake from exhausting memory.
 const maxSecret = 64 << 10
 
 var envName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
@@ -39,7 +39,7 @@ var foreignDSNs = []struct {
 	{"an R2DBC URL", regexp.MustCompile(`(?i)^\s*r2dbc:`)},
 	{"a SQLAlchemy URL", regexp.MustCompile(`(?i)^\s*[a-z0-9]+\+[a-z0-9_]+://`)},
 	{"a PDO connection string", regexp.MustCompile(`^\s*(pgsql|mysql):[a-z_]+=`)},
-	// Hosts and names hold no semicolon. A password may, so that it does not count.
+	// Match only host and name fields, which never contain a semicolon. A password may.
 	{"a .NET or ODBC connection string", regexp.MustCompile(
 		`(?i)^\s*(host|server|data source|driver|dsn|port|database|initial catalog|user id|username|user|uid)\s*=[^;=]*;\s*[a-z][a-z ]*=`)},
 }
