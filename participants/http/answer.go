@@ -13,20 +13,19 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// This file alone decides what a service's response means. It is pure, so that it can be
-// fuzzed: a response is either exactly one of the few answers that there are, or an error
-// that means "not known".
+// This file interprets a service's responses. It does no I/O, so that it can be fuzzed. A response
+// either matches exactly one that the protocol defines, or becomes an error, which means that the
+// outcome is unknown.
 
-// reply is an HTTP response that was read to its end.
+// reply is a complete HTTP response.
 type reply struct {
 	code        int
 	contentType string
 	body        []byte
 }
 
-// answerKey identifies an answer: the status code, the field that says what it is about,
-// and that field's word. It is compared as a whole, so that no part counts without the
-// others.
+// answerKey identifies a protocol response by its status code and the name and value of its main
+// field. Keys are compared as a whole, so all three must match.
 type answerKey struct {
 	code  int
 	field string
@@ -37,15 +36,15 @@ func (s answerKey) String() string {
 	return fmt.Sprintf("%d %s %q", s.code, s.field, clean(s.word, maxName))
 }
 
-// answer is a key with its text for people, and the body that it was in.
+// answer is a parsed response: its key, its human-readable text and its body.
 type answer struct {
 	answerKey
 	text string
 	body object
 }
 
-// answerFields are the fields that say what an answer is about, each with the field of
-// its text.
+// answerFields lists the possible main fields of a response, each with the field that holds its
+// human-readable text.
 var answerFields = [...]struct{ field, text string }{
 	{fieldVote, "reason"},
 	{fieldStatus, "detail"},
@@ -53,7 +52,7 @@ var answerFields = [...]struct{ field, text string }{
 	{fieldError, "detail"},
 }
 
-// vote reads the answer to a prepare.
+// vote parses the response to a prepare.
 func (r reply) vote() (participants.Vote, error) {
 	a, err := r.answer()
 	if err != nil {
@@ -77,8 +76,8 @@ func (r reply) vote() (participants.Vote, error) {
 	}
 }
 
-// withResult gives a vote the result that came with it: a JSON value, without the spaces between
-// its parts, or bytes. null is none, because many services write it for what they leave out.
+// withResult adds the response's result to v, as compact JSON or as raw bytes. null counts as no
+// result, because many services write it for an omitted field.
 func (a answer) withResult(v participants.Vote) (participants.Vote, error) {
 	var value bytes.Buffer
 	if raw := a.body["result"]; len(raw) > 0 && string(raw) != "null" {
@@ -101,8 +100,9 @@ func (a answer) withResult(v participants.Vote) (participants.Vote, error) {
 	return v, nil
 }
 
-// receipt reads the answer to a commit or abort. done is the status that says so, and against the
-// heuristic that is possible for the call: "heuristically committed" is no answer to a commit.
+// receipt parses the response to a commit or abort. done is the status that means success, and
+// against is the heuristic outcome that contradicts the call. For example, a heuristic commit is
+// not a valid response to a commit.
 func (r reply) receipt(call operation, done, against string) error {
 	a, err := r.answer()
 	if err != nil {
@@ -118,7 +118,7 @@ func (r reply) receipt(call operation, done, against string) error {
 	}
 }
 
-// status reads the answer to status.
+// status parses the response to a status request.
 func (r reply) status() (participants.Status, error) {
 	a, err := r.answer()
 	if err != nil {
@@ -138,8 +138,8 @@ func (r reply) status() (participants.Status, error) {
 	}
 }
 
-// page reads one page of a list of prepared branches, and the cursor of the next
-// one; that of the last page is empty.
+// page parses one page of prepared branches and the cursor of the next page. The cursor is empty on
+// the last page.
 func (r reply) page(cluster string) ([]participants.Branch, string, error) {
 	if r.code != http.StatusOK {
 		return nil, "", r.orUnsupported(r.refusal())
@@ -148,7 +148,7 @@ func (r reply) page(cluster string) ([]participants.Branch, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	// A page without a list is an error: to take it for an empty one would hide branches.
+	// A missing list is an error, because treating it as empty could hide prepared branches.
 	var listed []preparedBranch
 	if err := json.Unmarshal(o["branches"], &listed); err != nil || listed == nil {
 		return nil, "", errors.New(`the response has no "branches" list`)
@@ -169,7 +169,7 @@ func (r reply) page(cluster string) ([]participants.Branch, string, error) {
 	return branches, next, nil
 }
 
-// answer reads a body that holds exactly one answer.
+// answer parses a response, which must have exactly one of the answerFields.
 func (r reply) answer() (answer, error) {
 	if r.code != http.StatusOK && r.code != http.StatusConflict {
 		return answer{}, r.refusal()
@@ -210,8 +210,8 @@ func (r reply) parseAnswer() (answer, error) {
 	return found[0], nil
 }
 
-// object reads a body whose content type is JSON. An error page of a proxy is not taken for the
-// service's answer.
+// object parses the body if its content type is JSON. The check keeps a proxy's error page from
+// being mistaken for the service's response.
 func (r reply) object() (object, error) {
 	if kind, _, err := mime.ParseMediaType(r.contentType); err != nil || kind != contentType {
 		return nil, fmt.Errorf("content type %q; expected %s", clean(r.contentType, maxName), contentType)
@@ -223,8 +223,8 @@ func (r reply) object() (object, error) {
 	return o, nil
 }
 
-// refusal is the error for a status code without a meaning: its usual cause, and the service's
-// text if there is any.
+// refusal returns the error for a status code that the protocol does not define. It includes the
+// usual cause and any text from the service.
 func (r reply) refusal() error {
 	text := fmt.Sprintf("HTTP %d", r.code)
 	if hint := hintFor(r.code); hint != "" {
@@ -257,8 +257,8 @@ func hintFor(code int) string {
 	}
 }
 
-// orUnsupported marks the error of a service that does not have an operation. It is for the
-// optional operations: a service without them has no route, and its web server answers.
+// orUnsupported adds errors.ErrUnsupported to err if the status code means that the service has no
+// such route. It is used only for the optional operations.
 func (r reply) orUnsupported(err error) error {
 	switch r.code {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented:

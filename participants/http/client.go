@@ -13,14 +13,13 @@ import (
 )
 
 const (
-	// maxAnswer bounds the body of an answer: a few words, and a text for people of
-	// which the first txn.MaxReasonDetail bytes are kept.
+	// maxAnswer limits the size of a response body. Only the first txn.MaxReasonDetail bytes of its
+	// human-readable text are kept.
 	maxAnswer = 64 << 10
 	userAgent = "decree"
 )
 
-// client is one open participant. All its methods may be called from many
-// goroutines at once.
+// client is an open participant. It is safe for concurrent use.
 type client struct {
 	*Conn
 	*remote.Lister // Recover and Recovers
@@ -84,13 +83,13 @@ func (c *client) ask(ctx context.Context, op operation, b participants.Branch) (
 	return c.post(ctx, op, request, maxAnswer, b.Traceparent)
 }
 
-// post sends a request and reads the response to its end, at most limit bytes of it.
+// post sends a request and reads the whole response, which may have at most limit bytes.
 //
-// Retries are the coordinator's, with one exception. Services close idle connections after some
-// seconds, and a request that is sent at that moment fails. net/http then sends it again on
-// another connection, if the header Idempotency-Key marks a POST as repeatable. All operations
-// are: they are idempotent on the branch's name, and the epoch is the same both times. The empty
-// key is not sent, because a gateway that replays answers by key would repeat a yes after an
+// The coordinator handles retries, with one exception. Services close idle connections after a few
+// seconds, and a request that is sent at that moment fails. net/http resends such a POST on another
+// connection if it has an Idempotency-Key header. That is safe, because every operation is
+// idempotent for its branch and the epoch does not change. The header has no value, so it is not
+// actually sent. A gateway that replays responses by key could otherwise repeat a yes vote after an
 // abort.
 func (c *client) post(ctx context.Context, op operation, body any, limit int64, traceparent string) (reply, error) {
 	text, err := encode(body)
@@ -109,8 +108,8 @@ func (c *client) post(ctx context.Context, op operation, body any, limit int64, 
 	return reply{answer.Status, answer.Type, answer.Body}, err
 }
 
-// failure names the call that failed. An ended context can be found in it with
-// errors.Is; a heuristic is no failure and stays as it is.
+// failure adds the operation and the branch to err. If ctx is done, the result also wraps its
+// error. A heuristic outcome is returned unchanged.
 func failure(ctx context.Context, op operation, b participants.Branch, err error) error {
 	var h *participants.Heuristic
 	switch {
@@ -156,9 +155,9 @@ func (Driver) Check(config []byte) error {
 	return err
 }
 
-// Open implements [participants.Driver]. It does not wait for the service or
-// for the node's credentials. If either is unavailable, the call that needs it
-// fails and the next call tries again.
+// Open implements [participants.Driver]. It does not wait for the service or for the node's
+// credentials. If either is unavailable, the call that needs it fails and the next call tries
+// again.
 func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.Logger) (participants.Participant, error) {
 	cfg, err := parseConfig(r.Config)
 	if err != nil {
@@ -170,15 +169,14 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 }
 
 const (
-	// pageLimit is how many branches are asked for at once: some 70 KiB.
+	// pageLimit is the number of branches to request in one page, which is about 70 KiB.
 	pageLimit = 1000
-	// maxPage bounds the body of a page. A service that does not look at the limit
-	// may list some ten thousand branches in it.
+	// maxPage limits the size of a page in bytes. It allows about ten thousand branches, for a
+	// service that ignores pageLimit.
 	maxPage = 1 << 20
-	// maxCursor bounds the cursor, which is sent back as it came.
+	// maxCursor limits the length of the cursor, which is sent back unchanged.
 	maxCursor = 1024
-	// maxPages bounds how often a service may say that there is more, with room for
-	// pages that are not full, so that no list goes on for ever.
+	// maxPages ensures that a listing ends. It allows for pages that are not full.
 	maxPages = 10 * remote.MaxRecovered / pageLimit
 )
 

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// defaultConnections is the coordinator's default for prepares under way at one
-	// participant, so that none waits for a connection.
+	// defaultConnections equals the coordinator's default limit on concurrent prepares for one
+	// participant, so that no prepare waits for a connection.
 	defaultConnections = 256
 	// maxConnections keeps one participant from taking all of a node's sockets.
 	maxConnections = 1024
-	// maxURL bounds what is replicated and shown to people; no service needs more.
+	// maxURL limits the length of the URL, which is replicated and displayed.
 	maxURL = 2048
 )
 
@@ -59,8 +59,8 @@ type Config struct {
 	ProxyFromEnvironment bool `json:"proxy_from_environment,omitempty"`
 }
 
-// parseConfig reads a configuration strictly: unknown fields and anything after
-// the object are mistakes. Its error names every problem.
+// parseConfig parses and validates a configuration, and reports every problem. It rejects unknown
+// fields and trailing data.
 func parseConfig(raw []byte) (Config, error) {
 	var c Config
 	if err := input.Decode(raw, &c); err != nil {
@@ -142,7 +142,7 @@ func (c Config) checkSecurity(u *url.URL) []error {
 	return problems
 }
 
-// insecure is what Insecure says, or its default.
+// insecure returns Insecure, or its default if it is not set.
 func (c Config) insecure(u *url.URL) bool {
 	if c.Insecure != nil {
 		return *c.Insecure
@@ -156,7 +156,7 @@ func (c Config) exposesToken() bool {
 	return err == nil && c.Token != "" && u.Scheme == "http" && !loopback.Only(u.Hostname())
 }
 
-// connections is what MaxConnections says, or its default.
+// connections returns MaxConnections, or its default if it is not set.
 func (c Config) connections() int {
 	if c.MaxConnections == 0 {
 		return defaultConnections

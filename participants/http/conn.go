@@ -37,7 +37,7 @@ func (e notSentError) Unwrap() []error { return []error{ErrNotSent, e.error} }
 // reads complete responses. It returns a redirect instead of following it, and
 // does not store cookies. The service driver also uses it.
 type Conn struct {
-	url  string // without a slash at its end
+	url  string // without a trailing slash
 	pool *pool
 }
 
@@ -137,7 +137,7 @@ func (c *Conn) send(ctx context.Context, r Request) (Answer, error) {
 	if err != nil {
 		return Answer{}, printable(remote.ExplainTLS(err))
 	}
-	defer response.Body.Close() // what matters was read
+	defer response.Body.Close() // An error from Close does not affect the data that was read.
 	content, err := io.ReadAll(io.LimitReader(response.Body, r.Limit+1))
 	if err != nil {
 		return Answer{}, fmt.Errorf("the response was truncated: %w", printable(err))

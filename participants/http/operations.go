@@ -62,7 +62,8 @@ func (s *server) abort(ctx context.Context, body []byte) (response, error) {
 	return receiptToWire(statusAborted, s.participant.Abort(ctx, b))
 }
 
-// receiptToWire makes the answer to commit or abort. Only nil and a heuristic are receipts.
+// receiptToWire builds the response to a commit or abort. Any error other than a heuristic outcome
+// is returned to the caller.
 func receiptToWire(done string, err error) (response, error) {
 	var h *participants.Heuristic
 	switch {
@@ -106,9 +107,10 @@ func (s *server) status(ctx context.Context, body []byte) (response, error) {
 	}
 }
 
-// recover answers "unsupported" where the participant's list may have gaps, because the caller
-// would rely on it (rule R4). Pages are sorted and a cursor is the name of the last branch on its
-// page, so that a branch that stays prepared is on one of them whatever else comes and goes.
+// recover responds with "unsupported" if the participant's list may be incomplete, because the
+// coordinator would rely on it (R4). Pages are sorted, and the cursor is the name of a page's last
+// branch. A branch that stays prepared is therefore always listed, even if others are added or
+// removed between pages.
 func (s *server) recover(ctx context.Context, body []byte) (response, error) {
 	request, err := readRecover(body)
 	if err != nil {
@@ -129,7 +131,7 @@ func (s *server) recover(ctx context.Context, body []byte) (response, error) {
 	return ok(pageOf(branches, after, request.Limit)), nil
 }
 
-// pageOf makes the page of the branches that come after a cursor's.
+// pageOf returns a page of the branches that sort after the given one.
 func pageOf(branches []participants.Branch, after participants.Branch, limit int) recoverAnswer {
 	branches = slices.SortedFunc(slices.Values(branches), byName)
 	start, found := slices.BinarySearchFunc(branches, after, byName)
@@ -149,8 +151,8 @@ func pageOf(branches []participants.Branch, after participants.Branch, limit int
 	return page
 }
 
-// readCursor reads the name in a cursor. The first page has none, and the zero name comes before
-// all others.
+// readCursor parses the branch name in a cursor. An empty cursor gives the zero name, which sorts
+// before all others.
 func readCursor(cursor string) (participants.Branch, error) {
 	if cursor == "" {
 		return participants.Branch{}, nil

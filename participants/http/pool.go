@@ -22,28 +22,28 @@ const (
 	// call that began it and may serve the next one.
 	connectTimeout   = 5 * time.Second
 	handshakeTimeout = 5 * time.Second
-	// idleTimeout gives connections back after a burst. Services close theirs
-	// sooner as a rule, which costs nothing (see client.post).
+	// idleTimeout releases connections after a burst. Most services close idle connections sooner,
+	// which is harmless (see client.post).
 	idleTimeout = time.Minute
-	// The peer of a silent connection is asked whether it lives, so that a link that
-	// was cut is found in half a minute and not by the next calls.
+	// TCP keepalive detects a broken idle connection within half a minute, so that later calls do
+	// not fail on it.
 	keepaliveIdle     = 15 * time.Second
 	keepaliveInterval = 5 * time.Second
 	keepaliveCount    = 3
 	// maxHeader bounds the headers of a response.
 	maxHeader = 64 << 10
-	// rereadPause is how often the references are resolved again: a new token is in use
-	// within a second, and calls do not each read files.
+	// rereadPause is the interval between reloads of the credentials. A new token takes effect
+	// within a second, without a file read for each call.
 	rereadPause = time.Second
 )
 
-// pool holds the connections to the service, and the credentials that they and
-// the requests are made with. It reads these again while it is used.
+// pool holds the connections to the service and their credentials. It reloads the credentials
+// periodically while it is in use.
 type pool struct {
 	// Set once by newPool.
 	cfg   Config
 	log   hclog.Logger
-	allow func(netip.Addr) error // nil for every address
+	allow func(netip.Addr) error // nil allows every address
 	// dial replaces the TCP dialer if it is not nil. It is set before the first request.
 	dial func(ctx context.Context, network, address string) (net.Conn, error)
 
@@ -52,7 +52,7 @@ type pool struct {
 	held     credentials
 	security *tls.Config
 	lanes    map[lane]*http.Transport // nil until the credentials have been read once
-	reread   time.Time                // when to look at the references again
+	reread   time.Time                // when to reload the credentials
 	rereads  remote.RereadLog
 }
 
@@ -63,8 +63,8 @@ type lane struct {
 	otherHost bool // not for the service's host, so Config.ServerName does not apply
 }
 
-// credentials are what the references of a Config refer to. Connections are made with the
-// PEM files; the token goes with each request.
+// credentials holds the resolved secrets of a Config. The PEM data is used to open connections, and
+// the token is sent with each request.
 type credentials struct {
 	pem   remote.PEM
 	token string
@@ -74,12 +74,12 @@ func newPool(cfg Config, log hclog.Logger, allow func(netip.Addr) error) *pool {
 	return &pool{cfg: cfg, log: log, allow: allow}
 }
 
-// route gives connections and the present token. Prepares
-// have connections of their own: a service may let a prepare wait for a lock that
-// only a commit frees, and that commit must not wait for a connection.
+// route returns the transport for a lane and the current token. Prepares have separate connections,
+// because a prepare may wait for a lock that only a commit releases, and that commit must not wait
+// for a connection.
 //
-// References that cannot be resolved leave the old credentials in use, because several files are
-// replaced one after the other.
+// If a reload fails, the old credentials stay in use, because a rotation replaces several files one
+// at a time.
 func (p *pool) route(l lane) (t *http.Transport, token string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -97,8 +97,8 @@ func (p *pool) route(l lane) (t *http.Transport, token string, err error) {
 	return p.lanes[l], p.held.token, nil
 }
 
-// read resolves the references. Connections that were made with other
-// certificates are left: they end with the call that uses them.
+// read reloads the credentials. If the certificates have changed, existing connections finish their
+// current call and are not used again.
 func (p *pool) read() error {
 	found, err := resolve(p.cfg)
 	if err != nil {
@@ -128,7 +128,7 @@ func (p *pool) closeIdle() {
 	}
 }
 
-// resolve reads what the references refer to. The errors name references only.
+// resolve reads the secrets that cfg refers to. Its errors never contain a secret.
 func resolve(cfg Config) (c credentials, err error) {
 	var errToken error
 	if cfg.Token != "" {
@@ -143,17 +143,16 @@ func resolve(cfg Config) (c credentials, err error) {
 	return c, errors.Join(errToken, err)
 }
 
-// notInToken reports a character that no bearer token has (RFC 6750). Without this check a line
-// feed would fail later, with an unclear error.
+// notInToken reports whether r cannot occur in a bearer token (RFC 6750). Without this check, a
+// line feed would cause an unclear error later.
 func notInToken(r rune) bool { return r <= ' ' || r > '~' }
 
 func (c Config) references() remote.References {
 	return remote.References{CA: c.CA, Certificate: c.Certificate, Key: c.Key}
 }
 
-// newTransport makes a pool of HTTP/1.1 connections. HTTP/2 would put all calls
-// on one connection, where a lost packet holds up each of them, and lets a service
-// set bounds of its own for how many there may be.
+// newTransport returns a pool of HTTP/1.1 connections. HTTP/2 would put all calls on one
+// connection, where a lost packet delays all of them and the service can limit their concurrency.
 func (p *pool) newTransport(l lane) *http.Transport {
 	cfg := p.cfg
 	dialer := &net.Dialer{
@@ -173,10 +172,10 @@ func (p *pool) newTransport(l lane) *http.Transport {
 		TLSClientConfig:        p.security.Clone(),
 		TLSHandshakeTimeout:    handshakeTimeout,
 		MaxConnsPerHost:        cfg.connections(),
-		MaxIdleConnsPerHost:    cfg.connections(), // the default of 2 would dial anew under load
+		MaxIdleConnsPerHost:    cfg.connections(), // The default of 2 would keep reconnecting under load.
 		IdleConnTimeout:        idleTimeout,
 		MaxResponseHeaderBytes: maxHeader,
-		DisableCompression:     true,   // a bound on the body is a bound on the answer
+		DisableCompression:     true,   // The size limit then applies to the bytes as sent.
 		DisableKeepAlives:      l.once, // net/http repeats a request only on a reused connection
 		Protocols:              new(http.Protocols),
 	}

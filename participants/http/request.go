@@ -13,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// The requests of openapi.yaml.
+// These types are the request bodies in openapi.yaml.
 
 // branchRequest is the body of commit, abort and status.
 type branchRequest struct {
@@ -24,7 +24,7 @@ type branchRequest struct {
 	HorizonMS int64  `json:"horizon_ms"`
 }
 
-// prepareRequest is the body of prepare. Exactly one of its payloads is there.
+// prepareRequest is the body of prepare. Exactly one of the payload fields is set.
 type prepareRequest struct {
 	branchRequest
 	Digest        string          `json:"digest"`
@@ -87,8 +87,8 @@ func prepareToWire(b participants.Branch) (prepareRequest, error) {
 // maxHorizonMS is the last millisecond that txn.Time holds.
 const maxHorizonMS = int64(1<<63-1) / int64(time.Millisecond)
 
-// branch checks everything about a branch that can be checked without state, and
-// reports all that is wrong with it.
+// branch converts the request to a Branch. It makes every check that needs no state, and reports
+// all problems at once.
 func (r branchRequest) branch() (participants.Branch, error) {
 	var problems []error
 	if err := checkCluster(r.Cluster); err != nil {
@@ -119,7 +119,7 @@ func (r branchRequest) branch() (participants.Branch, error) {
 	}, nil
 }
 
-// branch checks the content too.
+// branch is like branchRequest.branch, but also checks the digest and the payload.
 func (r prepareRequest) branch() (participants.Branch, error) {
 	b, err := r.branchRequest.branch()
 	problems := []error{err}
@@ -148,8 +148,8 @@ func checkCluster(cluster string) error {
 	return nil
 }
 
-// readBranch reads the body of commit, abort and status, and reports all that is
-// wrong with it.
+// readBranch parses the body of a commit, abort or status request, and reports all problems at
+// once.
 func readBranch(body []byte) (participants.Branch, error) {
 	var request branchRequest
 	if err := read(body, &request, branchFields...); err != nil {
@@ -183,8 +183,8 @@ func readRecover(body []byte) (recoverRequest, error) {
 	return request, errors.Join(problems...)
 }
 
-// branchFields are required in each request about a branch. A missing epoch, above all, is not
-// epoch 0.
+// branchFields are required in every request about a branch. In particular, a missing epoch must
+// not be read as 0.
 var branchFields = []string{"cluster", "txid", "branch", "epoch", "horizon_ms"}
 
 // read decodes a request that has at least the required fields.

@@ -16,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// maxRequest bounds the body of a request: the largest payload that a cluster
-// takes by default, a mebibyte, fits in base64 with room to spare.
+// maxRequest limits the size of a request body. It is well above the base64 size of a 1 MiB
+// payload, the largest that a cluster accepts by default.
 const maxRequest = 4 << 20
 
 // Options configures a [Handler]. The zero value accepts every caller, which is
@@ -56,13 +56,13 @@ func Handler(p participants.Participant, o Options) http.Handler {
 	return mux
 }
 
-// server holds what Handler was given.
+// server holds the arguments of Handler.
 type server struct {
 	participant participants.Participant
 	options     Options
 }
 
-// operationFunc does one operation with the body of its request.
+// operationFunc performs one operation, given the request body.
 type operationFunc func(ctx context.Context, body []byte) (response, error)
 
 // response is a status code and the body that goes with it.
@@ -74,7 +74,7 @@ type response struct {
 func ok(body any) response       { return response{http.StatusOK, body} }
 func conflict(body any) response { return response{http.StatusConflict, body} }
 
-// refusal is an error with its status code and its word in the answer.
+// refusal is an error with the HTTP status and the error code to respond with.
 type refusal struct {
 	code  int
 	word  string
@@ -104,7 +104,7 @@ func (s *server) serve(w http.ResponseWriter, r *http.Request, do operationFunc)
 
 func write(w http.ResponseWriter, answer response) {
 	text, err := encode(answer.body)
-	if err != nil { // the types of the answers always encode
+	if err != nil { // The response types always encode.
 		panic(fmt.Sprintf("encode %T: %v", answer.body, err))
 	}
 	w.Header().Set("Content-Type", contentType)
@@ -116,11 +116,11 @@ func write(w http.ResponseWriter, answer response) {
 		w.Header().Set("Allow", http.MethodPost)
 	}
 	w.WriteHeader(answer.code)
-	w.Write(text) // a caller who has gone asks again
+	w.Write(text) // If this fails, the caller retries.
 }
 
-// errorToWire makes an error's answer. Only a stale epoch has a meaning to the caller; the others'
-// texts are for people.
+// errorToWire builds the response for an error. The coordinator interprets only a stale epoch. The
+// text of other errors is for operators.
 func errorToWire(err error) response {
 	var r *refusal
 	code, word := http.StatusInternalServerError, errorInternal
@@ -165,7 +165,7 @@ func (s *server) authenticate(r *http.Request) error {
 		return nil
 	}
 	kind, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	presented := sha256.Sum256([]byte(token)) // of equal length, so that the comparison takes constant time
+	presented := sha256.Sum256([]byte(token)) // Hashes have equal length, so comparing them takes constant time.
 	for _, reference := range s.options.Tokens {
 		taken, err := reference.Resolve()
 		if err != nil {

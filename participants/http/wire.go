@@ -13,10 +13,11 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// The types of this package that have JSON tags are the bodies of openapi.yaml,
-// field by field; a test holds the two together.
+// The types with JSON tags in this package match the bodies in openapi.yaml field by field. A test
+// checks this.
 
-// voteAnswer has at most one of the results, and a reason and retry only where the vote is abort.
+// voteAnswer is the response to a prepare. At most one result field is set. Reason and Retry are
+// set only if the vote is abort.
 type voteAnswer struct {
 	Vote         string          `json:"vote"`
 	Result       json.RawMessage `json:"result,omitempty"`
@@ -50,7 +51,8 @@ type preparedBranch struct {
 	Branch int    `json:"branch"`
 }
 
-// The words of the wire. None is ever taken away, and none changes its meaning.
+// These are the protocol's field names and values. They must never be removed or change their
+// meaning.
 const (
 	fieldVote      = "vote"
 	fieldStatus    = "status"
@@ -70,7 +72,7 @@ const (
 	heuristicAbort  = "abort"
 	heuristicHazard = "hazard"
 
-	// The one error that has a meaning, and those for people.
+	// The coordinator interprets only errorStaleEpoch. The others are informational.
 	errorStaleEpoch      = "stale_epoch"
 	errorInvalid         = "invalid_request"
 	errorUnauthenticated = "unauthenticated"
@@ -79,7 +81,7 @@ const (
 	errorInternal        = "internal"
 )
 
-// operation is one of the five, and its path below the service's url.
+// operation is the name of a protocol operation, and also its path below the service's URL.
 type operation string
 
 const (
@@ -92,8 +94,7 @@ const (
 
 const contentType = "application/json"
 
-// encode makes a body. Strings stay as they are: no browser will read them, so
-// no "<" need be escaped.
+// encode encodes a body as JSON. It does not escape HTML, because no browser reads the result.
 func encode(body any) ([]byte, error) {
 	var text bytes.Buffer
 	enc := json.NewEncoder(&text)
@@ -102,11 +103,11 @@ func encode(body any) ([]byte, error) {
 	return text.Bytes(), err
 }
 
-// object is a JSON object's fields as they were written.
+// object holds the raw fields of a JSON object.
 type object map[string]json.RawMessage
 
-// readObject reads a body that is one JSON object. A repeated field is an error, because readers
-// differ in which one they take.
+// readObject parses a body that is one JSON object. A duplicate field is an error, because JSON
+// parsers disagree on which value wins.
 func readObject(body []byte) (object, error) {
 	o := object{}
 	return o, input.EachField(body, func(name string, value []byte) error {
@@ -115,7 +116,7 @@ func readObject(body []byte) (object, error) {
 	})
 }
 
-// text is the field's string, and whether the field is there.
+// text returns the value of a string field, and whether the field is present.
 func (o object) text(name string) (text string, there bool, err error) {
 	raw, there := o[name]
 	if !there {
@@ -130,12 +131,11 @@ func (o object) text(name string) (text string, there bool, err error) {
 // maxName bounds a quoted name from the other side.
 const maxName = 64
 
-// clean makes a text from the other side safe for terminals and logs: valid UTF-8, at most limit
-// bytes, and with escapes for characters that do not print, such as line feeds and those that
-// change the direction of writing.
+// clean makes text from the peer safe for terminals and logs. The result is valid UTF-8 of at most
+// limit bytes. Unprintable characters, such as line feeds and bidirectional controls, are escaped.
 func clean(s string, limit int) string {
 	var b strings.Builder
-	for _, r := range s { // what is no UTF-8 reads as U+FFFD
+	for _, r := range s { // Invalid UTF-8 becomes U+FFFD.
 		piece := string(r)
 		if !unicode.IsPrint(r) && !unicode.Is(unicode.Zs, r) {
 			piece = strings.Trim(strconv.QuoteRuneToASCII(r), "'")
@@ -148,7 +148,7 @@ func clean(s string, limit int) string {
 	return b.String()
 }
 
-// forPeople is clean with the bound of a reason.
+// forPeople cleans s and truncates it to the maximum length of a reason.
 func forPeople(s string) string { return clean(s, txn.MaxReasonDetail) }
 
 // afterColon appends a service's text to an error, if there is one.
