@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// maxBatch bounds the calls of one commit: enough that the two fsyncs are
-	// shared by all callers there are in practice, few enough that none waits for
-	// more than some milliseconds of B+tree work.
+	// maxBatch limits the calls in one group commit. It is large enough that in practice all
+	// callers share the two fsyncs, and small enough that none waits for more than a few
+	// milliseconds of B+tree work.
 	maxBatch = 512
-	// maxWaiting bounds the queue of calls; further callers wait for room in it, and
-	// return when their context ends.
+	// maxWaiting is the capacity of the call queue. When it is full, callers block until there is
+	// space or their context ends.
 	maxWaiting = 1024
 )
 
@@ -34,13 +34,12 @@ var (
 type call struct {
 	ctx  context.Context
 	work func(*session) error
-	err  error      // of the work
-	done chan error // buffered: the caller may have gone
+	err  error      // the result of work
+	done chan error // buffered, because the caller may have stopped waiting
 }
 
-// do has work carried out by the store's own goroutine, together with all other
-// work that is waiting, and returns once the result is durable. An error is the
-// work's own, or ambiguous.
+// do runs work on the store's goroutine, batched with the other queued calls, and returns once the
+// result is durable. After an error that work itself did not return, the outcome is unknown.
 func (s *Store) do(ctx context.Context, work func(*session) error) error {
 	c := &call{ctx: ctx, work: work, done: make(chan error, 1)}
 	select {
@@ -74,9 +73,9 @@ func (s *Store) run() {
 	}
 }
 
-// gather takes all calls that are waiting. The callers of the last batch have
-// just been answered, and yielding once lets them line up again: that halves the
-// number of commits under load and costs a single caller nothing measurable.
+// gather builds a batch from the queued calls. It first yields once, so that the callers of the
+// previous batch can queue their next calls. That halves the number of commits under load, and has
+// no measurable cost for a single caller.
 func (s *Store) gather(first *call) []*call {
 	batch := []*call{first}
 	runtime.Gosched()
@@ -91,7 +90,7 @@ func (s *Store) gather(first *call) []*call {
 	return batch
 }
 
-// runBatch carries out a batch and answers its calls.
+// runBatch executes a batch and sends each call its result.
 func (s *Store) runBatch(batch []*call) {
 	err := s.failure
 	if err == nil {
@@ -109,8 +108,7 @@ func (s *Store) runBatch(batch []*call) {
 	}
 }
 
-// commit carries out a batch in one bbolt transaction. An error means that no
-// call of the batch has an answer.
+// commit executes a batch in one bbolt transaction. An error applies to every call in the batch.
 func (s *Store) commit(batch []*call) error {
 	syncing := false
 	err := catchPanic(s.log, func() error {
@@ -121,7 +119,7 @@ func (s *Store) commit(batch []*call) error {
 		defer tx.Rollback() // does nothing after Commit
 		dirty, err := s.execute(tx, batch)
 		if err != nil || !dirty {
-			return err // nobody waits for the disk where nothing was written
+			return err // Skip the fsyncs if nothing was written.
 		}
 		syncing = true
 		return s.commitDurably(tx)
@@ -130,7 +128,7 @@ func (s *Store) commit(batch []*call) error {
 		return nil
 	}
 	if !syncing || undone(err) {
-		// The file is as it was; only the locks have run ahead of it.
+		// The file is unchanged, but the locks in memory include the failed batch.
 		if reload := catchPanic(s.log, s.rebuild); reload == nil {
 			return err
 		}
@@ -144,7 +142,7 @@ func (s *Store) execute(tx *bbolt.Tx, batch []*call) (dirty bool, err error) {
 	at := newSession(s, tx)
 	for _, c := range batch {
 		if c.err = c.ctx.Err(); c.err != nil {
-			continue // the caller has gone already
+			continue // The caller has stopped waiting.
 		}
 		c.err = c.work(at)
 		if at.failure != nil {
@@ -156,9 +154,9 @@ func (s *Store) execute(tx *bbolt.Tx, batch []*call) (dirty bool, err error) {
 
 // commitDurably makes a batch durable and then visible.
 //
-// The end of it is the moment at which votes become promises and decisions
-// become facts. A crash just before it leaves nothing of the batch, and its
-// callers without an answer; a crash just after it leaves all of it.
+// This is the commit point for the batch's votes and decisions. A crash just before it completes
+// loses the whole batch, and no caller has had a response. A crash just after it keeps the whole
+// batch.
 func (s *Store) commitDurably(tx *bbolt.Tx) error {
 	// bbolt shows a transaction to readers before its last fsync has returned. A
 	// reader must not see what a power loss could still undo.
@@ -167,8 +165,8 @@ func (s *Store) commitDurably(tx *bbolt.Tx) error {
 	return s.commitTx(tx)
 }
 
-// fail keeps the store from answering. Whether the last batch is in the file is not known, and
-// after a failed fsync the next read may not show what the disk holds.
+// fail makes the store reject all further calls. The last batch may or may not be in the file, and
+// after a failed fsync, reads may not match the disk.
 func (s *Store) fail(err error) error {
 	s.visible.Lock()
 	defer s.visible.Unlock()
@@ -176,9 +174,9 @@ func (s *Store) fail(err error) error {
 	return s.failure
 }
 
-// undone reports whether a failed commit certainly left the file as it was: its
-// size limit was reached, or the disk had no room for a write that nothing
-// refers to yet.
+// undone reports whether a failed commit certainly left the file's contents unchanged. That is so
+// if the size limit was reached, or if the disk filled up while writing pages that nothing refers
+// to yet.
 func undone(err error) bool {
 	var path *fs.PathError
 	return errors.Is(err, bolterrors.ErrMaxSizeReached) ||

@@ -29,7 +29,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// maxPath is Linux's.
+// maxPath is PATH_MAX on Linux.
 const maxPath = 4096
 
 func parseConfig(config []byte) (Config, error) {
@@ -40,7 +40,7 @@ func parseConfig(config []byte) (Config, error) {
 			problems = append(problems, fmt.Errorf("unknown field %.64q", name))
 		} else if c.Path, err = parseString(value, maxPath); err != nil {
 			problems = append(problems, fmt.Errorf(`"path": %w`, err))
-			c.Path = "?" // so that Validate does not call it missing
+			c.Path = "?" // Keep Validate from also reporting it as missing.
 		}
 		return nil
 	})
@@ -95,7 +95,7 @@ func (d *Driver) Probe(ctx context.Context, r participants.Registration, log hcl
 // identity if it has none yet.
 func (d *Driver) ProbeWarnings(ctx context.Context, r participants.Registration, log hclog.Logger) (string, []string, error) {
 	if r.Revision == 0 {
-		r.Identity = "" // of the file that another path has led to
+		r.Identity = "" // It may belong to the file at the previous path.
 	}
 	p, err := d.Open(ctx, r, log)
 	switch {
@@ -131,7 +131,7 @@ func (d *Driver) Open(ctx context.Context, r participants.Registration, log hclo
 	defer d.mu.Unlock()
 	s := d.open[path]
 	if s != nil && r.Revision == 0 && r.Identity == "" && s.moved() {
-		s = nil // another file is there by now, and is being registered
+		s = nil // A different file is at the path and is being registered.
 	}
 	if s != nil && r.Identity != "" && r.Identity != s.identity {
 		return nil, d.explainElsewhere(r, fmt.Errorf("%s: %w", path, errAnother(s.identity)))
@@ -157,7 +157,7 @@ func (d *Driver) Open(ctx context.Context, r participants.Registration, log hclo
 	return &user{Store: s.Store, close: sync.OnceValue(func() error { return d.release(path, s) })}, nil
 }
 
-// explainElsewhere says where a registered file is, as far as that is known.
+// explainElsewhere adds to err where the registered file is, if that is known, and what to do.
 func (d *Driver) explainElsewhere(r participants.Registration, err error) error {
 	if d.Node != "" {
 		err = fmt.Errorf("node %s: %w", d.Node, err)
@@ -184,11 +184,11 @@ func (d *Driver) release(path string, s *shared) error {
 	return s.Store.Close()
 }
 
-// user is one participant's use of a store.
+// user is one participant's handle on a shared store.
 type user struct {
 	*Store
 	close func() error
 }
 
-// Close ends this use of the store; the last one closes it.
+// Close releases the handle. Releasing the last handle closes the store.
 func (u *user) Close() error { return u.close() }

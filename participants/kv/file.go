@@ -48,16 +48,16 @@ var (
 )
 
 const (
-	// lockTimeout is how long Open waits for the file's lock when its context
-	// allows more: a predecessor that is shutting down needs some milliseconds,
-	// and a leader that opens its participants must not wait for one of them.
+	// lockTimeout is the longest that Open waits for the file lock. A previous owner that is
+	// shutting down needs a few milliseconds, and one locked file must not stall a leader that is
+	// opening its participants.
 	lockTimeout = 250 * time.Millisecond
-	// mapSize is the address space that is set aside for the file at first. A
-	// reader in the middle of an audit holds up a writer that has to map more, so
-	// that should be rare; it costs no memory.
+	// mapSize is the initial size of the memory map. Growing the map blocks the writer until long
+	// reads, such as audits, have finished, so it should be rare. A large map uses only address
+	// space.
 	mapSize = 256 << 20
-	// inspections is how often a file must look damaged before it counts as that. Its lock
-	// is not held yet, and a file in use may change between two reads.
+	// inspections is how many times a file must fail inspect before it is reported as corrupt. The
+	// file is not locked yet, so another process may change it between two reads.
 	inspections = 3
 )
 
@@ -73,26 +73,26 @@ func errAnother(identity string) error {
 // file is an open bbolt file of this package.
 type file struct {
 	db       *bbolt.DB
-	info     fs.FileInfo // of the file that is open, whatever its path leads to by then
+	info     fs.FileInfo // describes the open file, even if its path later refers to another
 	identity string
 }
 
-// openOptions is how a file is opened.
+// openOptions configures openFile.
 type openOptions struct {
-	// identity is that of the file that must be there; any will do where it is empty.
+	// identity, if not empty, is the identity that the file must have.
 	identity string
-	// existing refuses to make a file: an empty one would hide that the data are elsewhere.
+	// existing prevents the creation of a file. An empty store would hide the fact that the data is
+	// elsewhere.
 	existing bool
 	// current is the file that the caller has open and locked, if there is one.
 	current fs.FileInfo
-	// node is where the file is. It becomes part of a new identity.
+	// node is the name of the node that has the file. It becomes part of a new identity.
 	node string
 	// sync replaces bbolt's Sync in tests.
 	sync func(*bbolt.DB) error
 }
 
-// openFile opens or creates the bbolt file and makes sure that it is the one that is
-// asked for.
+// openFile opens or creates the bbolt file and checks its identity.
 func openFile(ctx context.Context, path string, how openOptions, log hclog.Logger) (f file, err error) {
 	if err := ctx.Err(); err != nil {
 		return file{}, err
@@ -112,7 +112,7 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	}
 	patience := lockTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		patience = max(min(patience, time.Until(deadline)), 1) // 0 would wait for ever
+		patience = max(min(patience, time.Until(deadline)), 1) // 0 would wait forever.
 	}
 	err = catchPanic(log, func() error {
 		f.db, err = bbolt.Open(path, 0o600, &bbolt.Options{
@@ -121,9 +121,9 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 			InitialMmapSize: mapSize,
 			OpenFile: func(path string, flags int, mode os.FileMode) (*os.File, error) {
 				if how.existing {
-					flags &^= os.O_CREATE // it may have gone since it was inspected
+					flags &^= os.O_CREATE // The file may have been deleted since it was inspected.
 				}
-				opened, err := os.OpenFile(path, flags, mode) // an operator named it
+				opened, err := os.OpenFile(path, flags, mode) // The path comes from an operator.
 				if err != nil {
 					return nil, err
 				}
@@ -159,7 +159,7 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	case how.identity != "" && how.identity != f.identity:
 		err = errAnother(f.identity)
 	case fresh:
-		// The file's data is synced by bbolt; its name is the directory's to keep.
+		// bbolt syncs the file's data, but not its directory entry.
 		err = syncDirectory(filepath.Dir(path))
 		log.Info("created a new, empty store", "path", path, "identity", f.identity)
 	}
@@ -178,8 +178,8 @@ func syncOpened(db *bbolt.DB, how openOptions) error {
 	return db.Sync()
 }
 
-// initialise lays out an empty file, and checks the format of any other. A file gets an
-// identity where it has none, and keeps it.
+// initialise creates the buckets in an empty file, or checks the format of an existing one. It
+// assigns a permanent identity to a file that has none.
 func initialise(db *bbolt.DB, node string) (identity string, err error) {
 	var found []byte
 	empty := true
@@ -214,7 +214,7 @@ func initialise(db *bbolt.DB, node string) (identity string, err error) {
 	})
 }
 
-// newIdentity names a file, and the node where that happens.
+// newIdentity returns a unique file identity that includes the node's name.
 func newIdentity(node string) string {
 	identity := "kv:" + uuid.NewString()
 	if node != "" {
@@ -223,14 +223,14 @@ func newIdentity(node string) string {
 	return identity
 }
 
-// nodeOf is the node that an identity was given on, or empty.
+// nodeOf returns the node on which an identity was created, or "".
 func nodeOf(identity string) string {
 	_, node, _ := strings.Cut(identity, "/")
 	return node
 }
 
-// The head of a bbolt file: two meta pages, each a page header and a meta
-// record. See go.etcd.io/bbolt/internal/common.
+// A bbolt file begins with two meta pages, each a page header followed by a meta record. See
+// go.etcd.io/bbolt/internal/common.
 const (
 	pageHeaderSize = 16
 	metaSize       = 64
@@ -240,9 +240,9 @@ const (
 	noFreelist     = math.MaxUint64
 )
 
-// inspect checks a file before bbolt maps it; an absent or empty one is fresh. With a file
-// that was cut short or overwritten bbolt would panic while it holds the lock, or the
-// process would die reading beyond the end of the file, without an error that says why.
+// inspect checks a file before bbolt maps it. fresh is true if the file is missing or empty.
+// Without this check, a truncated or overwritten file would make bbolt panic while it holds the
+// lock, or crash the process by reading past the end of the file, with no useful error.
 func inspect(path string) (fresh bool, err error) {
 	file, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -282,8 +282,8 @@ type meta struct {
 	txid     uint64
 }
 
-// latestMeta is the younger of the meta records that are whole, by which bbolt
-// goes; false means that none is.
+// latestMeta returns the newest valid meta record, which is the one that bbolt uses. ok is false if
+// neither is valid.
 func latestMeta(file *os.File) (latest meta, ok bool) {
 	first, ok := readMeta(file, 0)
 	at := int64(os.Getpagesize())
@@ -326,8 +326,8 @@ func isFreelist(file *os.File, m meta) bool {
 	return order.Uint64(header[:]) == m.freelist && order.Uint16(header[8:])&freelistFlag != 0
 }
 
-// catchPanic turns a panic over the file's contents into an error, because the process may
-// serve other participants. The stack is logged.
+// catchPanic turns a panic caused by a corrupt file into an error, because the process may be
+// serving other participants. It logs the stack.
 func catchPanic(log hclog.Logger, fn func() error) (err error) {
 	before := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(before)
@@ -348,11 +348,11 @@ func syncDirectory(path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// A file that somebody removes, moves or replaces while it is open can still be read and
-// written, and whatever is written is gone with the process. So the path is checked before
-// each commit and each snapshot, which costs a microsecond.
+// A file that is removed, moved or replaced while it is open can still be read and written, but
+// those writes are lost when the process exits. The store therefore checks the path before each
+// commit and each snapshot, which takes a microsecond.
 
-// inPlace reports whether the file that is open is the one at its path.
+// inPlace reports whether the path still refers to the open file.
 func (f file) inPlace() bool {
 	found, err := os.Stat(f.db.Path())
 	return err == nil && os.SameFile(found, f.info)
@@ -365,8 +365,8 @@ func (s *Store) moved() bool {
 	return !s.file.inPlace()
 }
 
-// checkPlace makes sure that the file is at its path. If a copy of it is there, from a backup or
-// under another mount, the store goes on with the copy.
+// checkPlace checks that the file is still at its path. If a copy is there instead, such as from a
+// backup or on another mount, the store switches to the copy.
 func (s *Store) checkPlace() error {
 	var err error
 	if !s.file.inPlace() {
@@ -386,7 +386,7 @@ func (s *Store) checkPlace() error {
 func (s *Store) reopenCopy() error {
 	copied, err := openFile(context.Background(), s.path, openOptions{identity: s.identity, existing: true, current: s.file.info}, s.log)
 	if errors.Is(err, errAlreadyOpen) {
-		return nil // the file itself returned after the caller's check
+		return nil // The original file was put back after the caller's check.
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.path, err)

@@ -36,7 +36,7 @@ const (
 	opGet
 )
 
-// reads reports whether the operation leaves its key as it is.
+// reads reports whether the operation is read-only.
 func (k opKind) reads() bool { return k == opCheck || k == opGet }
 
 func kindOf(name string) (opKind, error) {
@@ -56,8 +56,7 @@ func kindOf(name string) (opKind, error) {
 	}
 }
 
-// fields are those that an operation of this kind must have and may have, beside
-// op and key.
+// fields returns the required and optional fields of this kind of operation, other than op and key.
 func (k opKind) fields() (must, may []string) {
 	switch k {
 	case opCheck:
@@ -81,12 +80,12 @@ type op struct {
 	min, max *int64
 }
 
-// errPayload is wrapped by everything that is wrong with a payload.
+// errPayload is wrapped by every payload validation error.
 var errPayload = errors.New("bad payload")
 
-// parsePayload reads a payload strictly: beside what package input refuses, a field that
-// is unknown or spelt in other case, and a number that is not an exact 64-bit integer, are
-// errors, since a misread amount is money.
+// parsePayload parses a payload strictly, because its amounts may be money. In addition to the
+// checks of package input, it rejects unknown fields, field names in the wrong case, and numbers
+// that are not exact 64-bit integers.
 func parsePayload(payload []byte) ([]op, error) {
 	if len(payload) > MaxPayload {
 		return nil, fmt.Errorf("%w: it is %d bytes; the limit is %d", errPayload, len(payload), MaxPayload)
@@ -223,8 +222,8 @@ func parseBound(value []byte) (*int64, error) {
 	return &n, err
 }
 
-// parseStored reads an integer in the one form in which this package writes it,
-// so that a number has one spelling: no plus sign, no leading zero.
+// parseStored parses an integer in the canonical form that this package writes, with no plus sign
+// or leading zeros.
 func parseStored(text string) (int64, error) {
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || strconv.FormatInt(n, 10) != text {

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// A branch's key is the length of its cluster id, the cluster id, the txid and
-// the number: the branches of a cluster lie together, sorted by age.
+// A branch's key consists of the length of its cluster id, the cluster id, the txid and the branch
+// number. A cluster's branches are therefore adjacent and sorted by age.
 
 const suffixSize = len(txn.TxID{}) + 4
 
@@ -55,7 +55,7 @@ func (o outcome) record() participants.Record {
 	return r
 }
 
-// fenceRow is a participants.Fence as it is kept.
+// fenceRow is the stored form of a participants.Fence.
 type fenceRow struct {
 	Epoch   uint64   `json:"epoch"`
 	Horizon txn.Time `json:"horizon"`

@@ -10,13 +10,12 @@ import (
 )
 
 const (
-	// maxPrepared bounds the prepared branches of a file, and with them the locks
-	// in memory and the answer of Recover. It is far above what a coordinator has
-	// in flight; past it a prepare is voted no.
+	// maxPrepared limits the prepared branches in a file, and therefore the locks in memory and the
+	// result of Recover. It is far more than a coordinator has in flight. At the limit, Prepare
+	// votes no.
 	maxPrepared = 16384
-	// forgetAtOnce bounds how many outcomes behind the horizon one call removes on
-	// its way: more than it adds, so that the file shrinks towards the horizon, and
-	// few enough not to be felt.
+	// forgetAtOnce is the maximum number of expired outcomes that one call deletes. It is more than
+	// a call adds, so the backlog shrinks, and small enough not to delay the call noticeably.
 	forgetAtOnce = 16
 )
 
@@ -28,7 +27,7 @@ type session struct {
 	ended   *bbolt.Bucket
 	meta    *bbolt.Bucket
 	dirty   bool  // something was written
-	failure error // the transaction can't be trusted any more
+	failure error // set if the transaction must not be committed
 }
 
 func newSession(s *Store, tx *bbolt.Tx) *session {
@@ -41,8 +40,8 @@ func newSession(s *Store, tx *bbolt.Tx) *session {
 	}
 }
 
-// fail marks the transaction as broken: a call that fails after it began to write
-// must not be committed together with its neighbours.
+// fail marks the transaction as broken, so that the partial writes of a failed call are not
+// committed with the rest of the batch.
 func (s *session) fail(err error) error {
 	s.failure = err
 	return err
@@ -64,7 +63,7 @@ func (s *session) remove(b *bbolt.Bucket, key []byte) error {
 	return nil
 }
 
-// admit lets a message pass its cluster's fence, and raises it.
+// admit checks b against its cluster's fence, and raises the fence.
 func (s *session) admit(b participants.Branch) (participants.Fence, error) {
 	key := fenceKey(b.Cluster)
 	row, known, err := get[fenceRow](s.meta, key)
@@ -84,8 +83,8 @@ func (s *session) admit(b participants.Branch) (participants.Fence, error) {
 	return fence, s.dropExpired(b.Cluster, fence)
 }
 
-// dropExpired removes some of the outcomes that the horizon has passed. Prepared
-// branches are not among them: they wait (rules R7 and R10).
+// dropExpired deletes some of the outcomes that are older than the horizon. Prepared branches are
+// never deleted, and keep waiting for their decision (R7, R10).
 func (s *session) dropExpired(cluster string, fence participants.Fence) error {
 	prefix := clusterPrefix(cluster)
 	var past [][]byte
@@ -98,7 +97,7 @@ func (s *session) dropExpired(cluster string, fence participants.Fence) error {
 		if !fence.Expired(b.TxID) {
 			break
 		}
-		past = append(past, bytes.Clone(key)) // removing moves what the cursor shows
+		past = append(past, bytes.Clone(key)) // Deleting here would move the cursor.
 	}
 	for _, key := range past {
 		if err := s.remove(s.ended, key); err != nil {
@@ -108,7 +107,7 @@ func (s *session) dropExpired(cluster string, fence participants.Fence) error {
 	return nil
 }
 
-// load is what is remembered of a branch, and what it has staged.
+// load returns a branch's record and its staged changes.
 func (s *session) load(b participants.Branch) (participants.Record, stage, error) {
 	key := branchKey(b)
 	staged, ok, err := get[stage](s.staged, key)
@@ -139,8 +138,7 @@ func (s *session) saveOutcome(b participants.Branch, r participants.Record) erro
 	return s.put(s.ended, branchKey(b), row)
 }
 
-// prepare votes on a branch whose payload was read before; malformed is what was
-// wrong with it.
+// prepare votes on a branch. ops and malformed are the results of parsing its payload.
 func (s *session) prepare(b participants.Branch, ops []op, malformed error) (participants.Vote, error) {
 	fence, err := s.admit(b)
 	if err != nil {
@@ -170,8 +168,8 @@ func (s *session) prepare(b participants.Branch, ops []op, malformed error) (par
 	return vote, nil
 }
 
-// assess works out what a new branch would do, and its vote. A branch with a result keeps what
-// it has read until the decision: what it tells stays true, and is told again after a crash.
+// assess computes the changes and the vote of a new branch. A branch with a result holds its read
+// locks until the decision, so that the result stays true and can be returned again after a crash.
 func (s *session) assess(id txn.TxID, ops []op, malformed error) (stage, participants.Vote) {
 	if malformed != nil {
 		return stage{}, participants.No("%v", malformed)
@@ -198,7 +196,7 @@ func (s *session) assess(id txn.TxID, ops []op, malformed error) (stage, partici
 // decision is participants.Record.Commit or participants.Record.Abort.
 type decision func(participants.Record, participants.Fence, participants.Branch) (participants.Record, error)
 
-// end moves a branch to its outcome.
+// end commits or aborts a branch.
 func (s *session) end(b participants.Branch, decide decision) error {
 	fence, err := s.admit(b)
 	if err != nil {
@@ -223,8 +221,8 @@ func (s *session) end(b participants.Branch, decide decision) error {
 	return verdict
 }
 
-// release ends the staging of a branch, and makes its changes where it is
-// committed.
+// release removes a branch's staged row and its locks. It first applies the changes if the branch
+// is committed.
 func (s *session) release(b participants.Branch, staged stage, committed bool) error {
 	for _, c := range staged.Changes {
 		if !committed {

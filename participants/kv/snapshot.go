@@ -27,7 +27,8 @@ func (s *Store) Read(ctx context.Context, fn func(Snapshot) error) error {
 	}
 	tx, err := s.snapshot()
 	if errors.Is(err, ErrElsewhere) {
-		// The file may have come back, and who reads cannot take it up.
+		// The file may have been restored. Only the store's goroutine can reopen it, so queue an
+		// empty call.
 		if err = s.do(ctx, func(*session) error { return nil }); err == nil {
 			tx, err = s.snapshot()
 		}

@@ -13,25 +13,24 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// change is what a prepared branch will do to one key: set it to Value, or
-// delete it where Value is nil. Since its lock holds the key still, the outcome
-// of every operation is known at prepare, and commit only writes it down.
+// change is a prepared branch's write to one key. A nil Value deletes the key. The key is locked,
+// so the final value can be computed during the prepare, and the commit only stores it.
 type change struct {
 	Key   string  `json:"key"`
 	Value *string `json:"value,omitempty"`
 }
 
-// stage is the row of a prepared branch: all that its commit needs, and all that
-// its locks are rebuilt from.
+// stage is the row of a prepared branch. It has everything that is needed to commit the branch and
+// to rebuild its locks.
 type stage struct {
 	Digest  []byte   `json:"digest"`
 	Changes []change `json:"changes"`           // sorted by key
-	Checked []string `json:"checked,omitempty"` // keys relied upon and not changed, sorted
-	Result  string   `json:"result,omitempty"`  // what was got: a JSON object, as it was voted with
+	Checked []string `json:"checked,omitempty"` // keys that were read but not changed, sorted
+	Result  string   `json:"result,omitempty"`  // the JSON object that was returned with the vote
 }
 
-// evaluate carries out operations on top of the committed data, which get reads.
-// An error is the reason of a no.
+// evaluate runs operations against the committed data, which it reads with get. An error is the
+// reason for a no vote.
 func evaluate(ops []op, get func(key string) (string, bool)) (stage, error) {
 	changed := map[string]*string{}
 	checked := map[string]bool{}
@@ -90,7 +89,7 @@ func evaluate(ops []op, get func(key string) (string, bool)) (stage, error) {
 	return s, nil
 }
 
-// check holds a value against the operation's condition.
+// check tests a value against the operation's condition.
 func (o op) check(value string, ok bool) error {
 	switch {
 	case o.absent && ok:
@@ -111,7 +110,7 @@ func (o op) check(value string, ok bool) error {
 	return o.within(n)
 }
 
-// add is the sum that the operation leads to.
+// add returns the value plus the operation's amount.
 func (o op) add(value string, ok bool) (int64, error) {
 	var n int64
 	if ok {
@@ -136,7 +135,7 @@ func (o op) within(n int64) error {
 	return nil
 }
 
-// show quotes the beginning of a key for people.
+// show truncates and quotes a key for an error message.
 func show(key string) string { return fmt.Sprintf("%.64q", key) }
 
 // holder is the branch that holds a lock.
@@ -146,19 +145,17 @@ type holder struct {
 	number  int
 }
 
-// lock is held by one branch that will change the key, or by any number that
-// rely on its value.
+// lock is held either by one writer or by any number of readers.
 type lock struct {
-	writer  holder // zero where there is none
+	writer  holder // zero if there is no writer
 	readers map[holder]bool
 }
 
-// locks are those of all prepared branches, by key. They are not safe for
-// concurrent use.
+// locks holds the locks of all prepared branches, by key. It is not safe for concurrent use.
 type locks map[string]*lock
 
-// refuse names the transaction that keeps the operations of another one from their keys. Its
-// vote is a no, or VoteNone where nothing does.
+// refuse returns a no vote that names the holder if ops conflict with an existing lock. Otherwise
+// the vote's kind is VoteNone.
 func (l locks) refuse(ops []op, id txn.TxID) participants.Vote {
 	for _, o := range ops {
 		held, ok := l[o.key]
@@ -170,13 +167,13 @@ func (l locks) refuse(ops []op, id txn.TxID) participants.Vote {
 			by, what = held.reader(id), ", which read or checked it"
 		}
 		no := participants.Conflict("%s is held by transaction %s%s", show(o.key), by, what)
-		no.Retry = by != id // two branches of one transaction would meet again
+		no.Retry = by != id // Two branches of one transaction would conflict again.
 		return no
 	}
 	return participants.Vote{}
 }
 
-// reader is a transaction that relies on the value: this one, if it does.
+// reader returns a transaction that holds a read lock, preferring id.
 func (l *lock) reader(id txn.TxID) (by txn.TxID) {
 	for h := range l.readers {
 		if by = h.txid; by == id {
@@ -190,7 +187,7 @@ func (l *lock) reader(id txn.TxID) (by txn.TxID) {
 // by this code.
 var errHeld = errors.New("two prepared branches hold the same key")
 
-// take gives a branch its locks.
+// take acquires a branch's locks.
 func (l locks) take(h holder, s stage) error {
 	for _, c := range s.Changes {
 		if _, ok := l[c.Key]; ok {
@@ -212,7 +209,7 @@ func (l locks) take(h holder, s stage) error {
 	return nil
 }
 
-// drop takes a branch's locks away.
+// drop releases a branch's locks.
 func (l locks) drop(h holder, s stage) {
 	for _, c := range s.Changes {
 		delete(l, c.Key)

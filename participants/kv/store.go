@@ -18,9 +18,9 @@ import (
 type Store struct {
 	// Set once by Open.
 	path     string
-	identity string // names the file for good, and its copies with it
+	identity string // permanently identifies the file and its copies
 	log      hclog.Logger
-	commitTx func(*bbolt.Tx) error // of a write transaction: (*bbolt.Tx).Commit
+	commitTx func(*bbolt.Tx) error // (*bbolt.Tx).Commit, except in tests
 	waiting  chan *call
 	stop     chan struct{} // closed by Close
 	stopped  chan struct{} // closed by run when it has ended
@@ -29,10 +29,10 @@ type Store struct {
 	// Owned by run.
 	locks    locks
 	prepared int
-	missing  bool // the file was not in its place when it was last looked for
+	missing  bool // the file was not at its path at the last check
 
-	// visible is held to write while a transaction becomes durable, and to read
-	// while a snapshot is taken. It guards what follows, which only run writes.
+	// visible is write-locked while a transaction is made durable, and read-locked while a snapshot
+	// is taken. It also guards the fields below, which only run writes.
 	visible sync.RWMutex
 	file    file
 	failure error
@@ -64,7 +64,7 @@ func start(ctx context.Context, path string, how openOptions, log hclog.Logger) 
 	return s, nil
 }
 
-// open makes a store that does not run yet.
+// open returns a store whose goroutine has not been started.
 func open(ctx context.Context, path string, how openOptions, log hclog.Logger) (*Store, error) {
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -85,13 +85,13 @@ func open(ctx context.Context, path string, how openOptions, log hclog.Logger) (
 		stopped:  make(chan struct{}),
 	}
 	if err := catchPanic(s.log, s.rebuild); err != nil {
-		f.db.Close() // the first error is the one to tell
+		f.db.Close() // Report the earlier error.
 		return nil, err
 	}
 	return s, nil
 }
 
-// rebuild makes the locks anew from the branches that are prepared in the file.
+// rebuild reconstructs the locks from the prepared branches in the file.
 func (s *Store) rebuild() error {
 	s.locks, s.prepared = locks{}, 0
 	return s.file.db.View(func(tx *bbolt.Tx) error {
@@ -135,7 +135,7 @@ func (s *Store) Prepare(ctx context.Context, b participants.Branch) (participant
 		return err
 	})
 	if err != nil {
-		return participants.Vote{}, err // and vote is still the store's to write
+		return participants.Vote{}, err // The store's goroutine may still write to vote.
 	}
 	return vote, nil
 }
@@ -162,7 +162,7 @@ func (s *Store) end(ctx context.Context, b participants.Branch, decide decision)
 // branches.
 func (s *Store) Recover(ctx context.Context, cluster string) (list []participants.Branch, err error) {
 	if len(cluster) > participants.MaxClusterID {
-		return nil, nil // nobody of that name was ever admitted
+		return nil, nil // No branch can have such a cluster id.
 	}
 	err = s.Read(ctx, func(at Snapshot) error {
 		prefix := clusterPrefix(cluster)
