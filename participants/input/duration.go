@@ -11,14 +11,13 @@ import (
 	"time"
 )
 
-// unit is a unit of package time, so many times.
+// unit is a multiple of a unit that package time knows.
 type unit struct {
 	name  string
 	times time.Duration
 }
 
-// units are by the names that people give them, without the s of several. A day has 24
-// hours, whatever a clock is set to on it.
+// units maps singular unit names to their values. A day is always 24 hours.
 var units = map[string]unit{
 	"ns": {"ns", 1}, "us": {"us", 1}, "µs": {"us", 1}, "μs": {"us", 1}, "ms": {"ms", 1}, "millisecond": {"ms", 1},
 	"s": {"s", 1}, "sec": {"s", 1}, "second": {"s", 1}, "m": {"m", 1}, "min": {"m", 1}, "minute": {"m", 1},
@@ -28,8 +27,8 @@ var units = map[string]unit{
 // part is a number and its unit, such as 1.5 h.
 var part = regexp.MustCompile(`^([0-9]{1,20}(?:\.[0-9]{1,20})?)\s*([A-Za-zµμ]{1,12})\s*`)
 
-// ParseDuration reads what time.ParseDuration reads, and also spaces, days, weeks and words: 5 s,
-// 7d, 2 hours.
+// ParseDuration is like time.ParseDuration, but also accepts spaces, days, weeks and spelled-out
+// units, as in "5 s", "7d" and "2 hours".
 func ParseDuration(s string) (time.Duration, error) {
 	if d, err := time.ParseDuration(s); err == nil {
 		return d, nil
@@ -53,11 +52,11 @@ func ParseDuration(s string) (time.Duration, error) {
 	return sum, nil
 }
 
-// parseUnit reads a number with its unit. It is false where there is no such unit, or the time
-// does not fit into a time.Duration.
+// parseUnit parses a number with its unit. It returns false if the unit is unknown or the result
+// overflows a time.Duration.
 func parseUnit(number, name string) (time.Duration, bool) {
 	if name == "M" {
-		return 0, false // minutes to some, and months to others
+		return 0, false // This could mean minutes or months.
 	}
 	name = strings.ToLower(name)
 	u, ok := units[name]
@@ -78,7 +77,7 @@ func wantDuration(s string) error {
 	return errors.New("want a duration, such as 500ms, 15s, 1h30m or 7d")
 }
 
-// Duration is a time.Duration that JSON holds as in "2s".
+// Duration is a time.Duration that is encoded in JSON as a string, such as "2s".
 type Duration time.Duration
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -93,7 +92,7 @@ func (d *Duration) UnmarshalJSON(value []byte) error {
 	return d.UnmarshalText([]byte(s))
 }
 
-// shownNumber is the number in the example of an error.
+// shownNumber returns the number to use as the example in an error message.
 func shownNumber(value []byte) string {
 	if bareNumber.Match(value) {
 		return string(value)

@@ -21,8 +21,8 @@ import (
 // MaxDepth is how deep objects and arrays may be nested.
 const MaxDepth = 10_000
 
-// strictOptions are the rules for JSON from people. Field names match in any case, as in
-// encoding/json, because programs rely on it.
+// strictOptions are the rules for user-supplied JSON. Field names are case-insensitive, as in
+// encoding/json, because programs rely on that.
 var strictOptions = json.JoinOptions(
 	jsonv1.DefaultOptionsV1(),
 	jsonv1.ReportErrorsWithLegacySemantics(false),
@@ -30,8 +30,9 @@ var strictOptions = json.JoinOptions(
 	jsontext.AllowInvalidUTF8(false),
 )
 
-// JSON returns the UTF-8 of a text that is one JSON value. Anything else is a Mistake: in the
-// encoding or syntax, a repeated key, a string that is not text, or nesting past MaxDepth.
+// JSON checks that saved is a single JSON value, and returns it as UTF-8. It returns a Mistake for
+// a wrong encoding, a syntax error, a duplicate key, an invalid string, or nesting deeper than
+// MaxDepth.
 func JSON(saved []byte) ([]byte, error) {
 	text, err := Text(saved)
 	if err != nil {
@@ -47,7 +48,7 @@ func JSON(saved []byte) ([]byte, error) {
 	return text, end(d, text)
 }
 
-// end reports what follows the value that a decoder has read.
+// end returns an error if anything but whitespace follows the value that d has read.
 func end(d *jsontext.Decoder, text []byte) error {
 	rest := bytes.TrimLeft(text[d.InputOffset():], " \t\r\n")
 	if len(rest) == 0 {
@@ -58,8 +59,8 @@ func end(d *jsontext.Decoder, text []byte) error {
 
 const errFollows = "unexpected data after the JSON value"
 
-// Decode reads one JSON value into what a pointer points to. Besides the mistakes of JSON, an
-// unknown field and a value of the wrong kind are mistakes.
+// Decode unmarshals one JSON value into a pointer. In addition to the checks of [JSON], it rejects
+// unknown fields and values of the wrong type.
 func Decode(saved []byte, into any) error {
 	return decode(saved, into, json.RejectUnknownMembers(true))
 }
@@ -72,7 +73,7 @@ func decode(saved []byte, into any, rules ...json.Options) error {
 	return explain(text, json.Unmarshal(text, into, append(rules, strictOptions)...))
 }
 
-// decoders are those of EachField, which reads every payload.
+// decoders pools the decoders of EachField, which runs for every payload.
 var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
 var (
@@ -80,8 +81,8 @@ var (
 	noText     = new(bytes.Buffer)
 )
 
-// EachField calls fn for the fields of one JSON object, in order, with their values as they are
-// written, until fn fails. It does not check inside the values, which may be an application's own
+// EachField calls fn with the name and raw value of each field of a JSON object, in order, until fn
+// fails. It does not apply the strict checks inside the values, which may be an application's own
 // JSON.
 func EachField(object []byte, fn func(name string, value []byte) error) error {
 	text, err := Text(object)
@@ -91,7 +92,7 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 	d := decoders.Get().(*jsontext.Decoder)
 	d.Reset(bytes.NewBuffer(text), fieldRules)
 	defer func() {
-		d.Reset(noText) // lets go of the text
+		d.Reset(noText) // Drop the reference to text.
 		decoders.Put(d)
 	}()
 	if d.PeekKind() != '{' {
@@ -100,7 +101,7 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 		}
 		return errors.New("want a JSON object")
 	}
-	next := func() []byte { // a slice of text outlives the decoder's
+	next := func() []byte { // Returns a slice of text, because the decoder's slice is temporary.
 		if err != nil {
 			return nil
 		}
@@ -138,7 +139,7 @@ func EachField(object []byte, fn func(name string, value []byte) error) error {
 	return end(d, text)
 }
 
-// String reads a JSON string that EachField gave.
+// String decodes a JSON string value from EachField.
 func String(value []byte) (string, error) {
 	if len(value) == 0 || value[0] != '"' {
 		return "", errors.New("want a string")
@@ -153,7 +154,7 @@ func String(value []byte) (string, error) {
 	return string(text), nil
 }
 
-// plain reads a JSON string of ASCII without escapes, as nearly all are.
+// plain is the fast path for a JSON string that is ASCII and has no escapes.
 func plain(value []byte) (text string, ok bool) {
 	last := len(value) - 1
 	if last < 1 || value[0] != '"' || value[last] != '"' {
@@ -191,16 +192,16 @@ func Marshal(v any) ([]byte, error) {
 	if err != nil || !bytes.Contains(text, []byte(`\ufffd`)) {
 		return text, err
 	}
-	// Either a string was changed, or somebody's own JSON has the character.
+	// Either Marshal replaced invalid UTF-8, or raw JSON in v already contained this escape.
 	if _, err := json.Marshal(v, strictOptions, jsontext.AllowDuplicateNames(true)); err != nil {
 		return nil, fmt.Errorf("the string is not valid UTF-8: %w", err)
 	}
 	return text, nil
 }
 
-// Canonical writes JSON in one form for equal values: sorted keys, no spaces. This form never
-// changes, because a branch's digest is made of it. A number that a float64 holds exactly is
-// written as encoding/json writes it, and any other stays as it is.
+// Canonical returns the canonical form of a JSON value, with sorted keys and no whitespace. The
+// form must never change, because branch digests are computed from it. A number that fits a float64
+// exactly is formatted as encoding/json would format it. Other numbers are unchanged.
 func Canonical(saved []byte) ([]byte, error) {
 	if canonical, ok := canonicalBySorting(saved); ok {
 		return canonical, nil
@@ -238,7 +239,7 @@ var exactNumbers = json.UnmarshalFromFunc(func(d *jsontext.Decoder, v *any) erro
 	return err
 })
 
-// explain says in words what is wrong with a JSON text, and where.
+// explain turns a JSON error into a readable message with a position.
 func explain(text []byte, err error) error {
 	if err == nil {
 		return nil
@@ -271,10 +272,10 @@ func endsTooEarly(text []byte) *Mistake {
 	return mistakeAt(text, len(text), "not JSON: it ends too early")
 }
 
-// maxUnclosed is how many missing brackets are told.
+// maxUnclosed is the maximum number of missing brackets that an error lists.
 const maxUnclosed = 8
 
-// unclosed returns the quote and the brackets that the beginning of a JSON text lacks at its end.
+// unclosed returns the closing quote and brackets that a truncated JSON text lacks.
 func unclosed(text []byte) string {
 	d := jsontext.NewDecoder(bytes.NewBuffer(text))
 	for {
@@ -299,13 +300,13 @@ func unclosed(text []byte) string {
 	return missing.String()
 }
 
-// halfCharacter is one of the two escapes that a character of UTF-16 may take.
+// halfCharacter matches an escaped UTF-16 surrogate.
 var halfCharacter = regexp.MustCompile(`^\\u[dD][89a-fA-F][0-9a-fA-F]{2}`)
 
-// expected matches what a decoder says of a comma, a colon or a bracket that is not there.
+// expected matches the decoder's message about a missing comma, colon or bracket.
 var expected = regexp.MustCompile(`\(expecting (.+)\)$`)
 
-// bareWord matches text without its quotes.
+// bareWord matches an unquoted word.
 var bareWord = regexp.MustCompile(`^[\pL_$@][\pL\d_$@./-]*`)
 
 func explainSyntax(text []byte, err *jsontext.SyntacticError) *Mistake {
@@ -336,8 +337,8 @@ func explainSyntax(text []byte, err *jsontext.SyntacticError) *Mistake {
 	return At(text, at, err.JSONPointer, problem)
 }
 
-// explainWord says what JSON has in the place of a word without quotes. Other languages write some
-// values in other words.
+// explainWord suggests valid JSON for an unquoted word, which may be another language's literal,
+// such as None or nil.
 func explainWord(word string) string {
 	switch word := strings.ToLower(word); word {
 	case "true", "false", "null":
@@ -381,7 +382,7 @@ func kindOf(t reflect.Type) string {
 // maxField bounds the path to a value in an error.
 const maxField = 256
 
-// field writes a JSON pointer as people do: branches[0].json.
+// field formats a JSON pointer as a path such as branches[0].json.
 func field(p jsontext.Pointer) string {
 	var b strings.Builder
 	for token := range p.Tokens() {
@@ -400,8 +401,8 @@ func field(p jsontext.Pointer) string {
 	return b.String()
 }
 
-// FitsFloat reports whether a JSON number has the same value as a float64:
-// 9007199254740993 does not, nor does 1e400; 0.1 does, since it is written as 0.1 again.
+// FitsFloat reports whether a JSON number survives a round trip through float64. For example, 0.1
+// does, but 9007199254740993 and 1e400 do not.
 func FitsFloat(number string) bool {
 	f, err := strconv.ParseFloat(number, 64)
 	return err == nil && sameDecimal(number, strconv.FormatFloat(f, 'e', -1, 64))
@@ -422,12 +423,12 @@ type decimal struct {
 func scientific(s string) (d decimal) {
 	s, d.negative = strings.CutPrefix(s, "-")
 	mantissa, exponent, _ := strings.Cut(strings.ToLower(s), "e")
-	d.exponent, _ = strconv.Atoi(exponent) // of a number that ParseFloat has taken; one past an int is cut off, and differs
+	d.exponent, _ = strconv.Atoi(exponent) // ParseFloat checked the syntax. An overflow is clamped, and compares unequal.
 	whole, fraction, _ := strings.Cut(mantissa, ".")
 	d.digits = strings.TrimLeft(whole+fraction, "0")
 	d.exponent += len(d.digits) - len(fraction)
 	if d.digits = strings.TrimRight(d.digits, "0"); d.digits == "" {
-		return decimal{} // there is one zero
+		return decimal{} // All zeros are equal.
 	}
 	return d
 }

@@ -2,19 +2,19 @@ package input
 
 import "strings"
 
-// maxDistance is how many letters may be wrong: with more of them short names become
-// guesses for one another.
+// maxDistance is the maximum edit distance of a suggestion. With a higher limit, unrelated short
+// names would match each other.
 const maxDistance = 2
 
-// Near gives the known word that is closest to the one typed: at most two letters
-// added, left out or changed (two neighbours that changed places are one), and fewer
-// than half of them; or else the shortest that begins with it. It is empty where
-// none is near. The first of equals wins.
+// Near returns the known word that is closest to typed, or "" if none is close. A word is close if
+// it needs at most two edits, which affect fewer than half the letters. An edit inserts, deletes or
+// changes a letter, or swaps two adjacent ones. Failing that, Near returns the shortest word that
+// has typed as a prefix. The first word wins a tie.
 func Near(typed string, known []string) string {
 	typed = strings.ToLower(typed)
 	best, least := "", min(maxDistance, (len(typed)-1)/2)+1
 	for _, word := range known {
-		if len(typed) > len(word)+maxDistance { // it may be a megabyte
+		if len(typed) > len(word)+maxDistance { // typed can be very long.
 			continue
 		}
 		if d := distance(typed, strings.ToLower(word)); d < least {
@@ -32,8 +32,8 @@ func Near(typed string, known []string) string {
 	return best
 }
 
-// distance counts the edits between a and b, in bytes: names are ASCII. It is the
-// optimal string alignment distance: Levenshtein's with transpositions of neighbours.
+// distance returns the optimal string alignment distance between a and b, which is the Levenshtein
+// distance with adjacent transpositions. It compares bytes, because names are ASCII.
 func distance(a, b string) int {
 	var before []int // two rows up
 	row := make([]int, len(b)+1)

@@ -1,10 +1,8 @@
-// Package input reads what people and their programs give: text, JSON, durations and
-// paths. Every way into decree reads them here, so that the same words mean the same on a
-// command line, in a file, in a payload and over HTTP.
+// Package input parses user input: text, JSON, durations and paths. All of decree's interfaces use
+// it, so a value means the same on the command line, in a file, in a payload and over HTTP.
 //
-// It defines the syntax, and its errors say where a mistake is and what would be right. It
-// refuses what could mean two things, such as a repeated key. It does not know what the values
-// are for.
+// Its errors give the position of a mistake and suggest a correction. It rejects ambiguous input,
+// such as a duplicate key. It checks only syntax, and does not interpret the values.
 package input
 
 import (
@@ -23,10 +21,11 @@ import (
 
 // Mistake is an error in a text.
 type Mistake struct {
-	// Line and Column count from 1, columns in characters. Line is 0 where the mistake has
-	// no place.
+	// Line and Column count from 1, and Column counts characters. Line is 0 if the error has no
+	// position.
 	Line, Column int
-	// Field is the value that it is in, such as branches[0].json; empty for the whole.
+	// Field is the path of the affected value, such as branches[0].json. It is empty if the error
+	// concerns the whole text.
 	Field string
 	Text  string
 }
@@ -42,7 +41,7 @@ func (m *Mistake) Error() string {
 	return fmt.Sprintf("line %d, column %d: %s", m.Line, m.Column, text)
 }
 
-// mistakeAt places a mistake behind offset bytes of a text.
+// mistakeAt returns a Mistake at a byte offset in text.
 func mistakeAt(text []byte, offset int, format string, args ...any) *Mistake {
 	before := text[:min(offset, len(text))]
 	begin := bytes.LastIndexByte(before, '\n') + 1
@@ -53,8 +52,7 @@ func mistakeAt(text []byte, offset int, format string, args ...any) *Mistake {
 	}
 }
 
-// At places a mistake in a JSON text: behind offset bytes, in the value that the pointer
-// leads to.
+// At returns a Mistake at a byte offset in a JSON text, for the value at the given JSON pointer.
 func At(text []byte, offset int, in jsontext.Pointer, problem string) *Mistake {
 	m := mistakeAt(text, offset, "%s", problem)
 	m.Field = field(in)
@@ -72,8 +70,8 @@ var (
 
 const saveAsUTF = "save the text as UTF-8"
 
-// Text returns a saved text as UTF-8 without a byte-order mark. UTF-16 is converted where the mark
-// says so. Any other encoding is a Mistake that names it.
+// Text returns saved as UTF-8 without a byte-order mark. It converts UTF-16 that has a byte-order
+// mark. For any other encoding, it returns a Mistake that names the encoding.
 func Text(saved []byte) ([]byte, error) {
 	switch {
 	case bytes.HasPrefix(saved, utf32LE), bytes.HasPrefix(saved, utf32BE):
@@ -92,8 +90,8 @@ func Text(saved []byte) ([]byte, error) {
 	return nil, wrongEncoding(text)
 }
 
-// Unmark is Text for values that need not be text, such as secrets: one in another encoding stays
-// as it is.
+// Unmark is like Text, but returns the input unchanged instead of failing. It is for values that
+// may be binary, such as secrets.
 func Unmark(saved []byte) []byte {
 	if text, err := Text(saved); err == nil {
 		return text
@@ -101,9 +99,10 @@ func Unmark(saved []byte) []byte {
 	return saved
 }
 
-// ReadFile reads a file of at most so many bytes, and Unmarks it.
+// ReadFile reads a file and passes it through Unmark. It fails if the file is larger than most
+// bytes.
 func ReadFile(path string, most int64) ([]byte, error) {
-	file, err := os.Open(path) // an operator named it
+	file, err := os.Open(path) // The path comes from an operator.
 	if err != nil {
 		return nil, err
 	}
@@ -115,8 +114,8 @@ func ReadFile(path string, most int64) ([]byte, error) {
 	return Unmark(content), err
 }
 
-// wrongEncoding names the encoding of a text that is no UTF-8, with its first character as an
-// example.
+// wrongEncoding guesses the encoding of text that is not UTF-8, and reports it with the first
+// offending character.
 func wrongEncoding(text []byte) *Mistake {
 	first, encoding, known := -1, "Latin-1 (ISO 8859-1)", true
 	for at := 0; at < len(text); {
@@ -125,8 +124,8 @@ func wrongEncoding(text []byte) *Mistake {
 			if first < 0 {
 				first = at
 			}
-			// Latin-1 has control characters here, which nobody writes. DecodeByte returns
-			// utf8.RuneError for the bytes that Windows-1252 does not define.
+			// In Latin-1 these bytes are control characters, which are unlikely in text. DecodeByte
+			// returns utf8.RuneError for the bytes that Windows-1252 does not define.
 			if text[at] < 0xA0 {
 				encoding = "Windows-1252"
 				known = known && charmap.Windows1252.DecodeByte(text[at]) != utf8.RuneError

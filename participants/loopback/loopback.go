@@ -1,9 +1,9 @@
-// Package loopback protects servers on loopback that have no authentication from web pages.
+// Package loopback protects unauthenticated servers on a loopback address from web pages.
 //
-// A page in a browser on the machine can reach such a port. If the page's host name resolves to
-// 127.0.0.1 (DNS rebinding; etcd's CVE-2018-1099), the browser even lets the page read the
-// answers, and no header shows another origin. But the Host header shows the page's name, where
-// a caller on the machine sends an address or localhost.
+// A web page in a browser on the same machine can reach such a server. If the site's host name
+// resolves to 127.0.0.1 (DNS rebinding, as in etcd's CVE-2018-1099), its scripts can also read the
+// responses, and the request does not look cross-origin. However, the Host header contains the
+// site's name, whereas a local client sends an IP address or localhost.
 package loopback
 
 import (
@@ -12,14 +12,14 @@ import (
 	"strings"
 )
 
-// Only reports whether a host can be reached from this machine alone.
+// Only reports whether host is localhost or a loopback address.
 func Only(host string) bool {
 	ip := net.ParseIP(host)
 	return strings.EqualFold(strings.TrimSuffix(host, "."), "localhost") || ip != nil && ip.IsLoopback()
 }
 
-// Guard refuses requests to a loopback address under another name than its own. Requests to other
-// addresses pass.
+// Guard rejects a request to a loopback address unless its Host is an IP address or localhost.
+// Requests to other addresses are not checked.
 func Guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if local(r) && !ours(r.Host) {
@@ -37,8 +37,9 @@ func local(r *http.Request) bool {
 	return ok && at.IP.IsLoopback()
 }
 
-// ours reports whether a Host cannot be a web page's: an address cannot be redirected by DNS, and
-// localhost resolves to loopback only (RFC 6761). Browsers always send a Host.
+// ours reports whether a Host header is safe from DNS rebinding. An IP address involves no DNS, and
+// localhost resolves only to loopback (RFC 6761). An empty Host is safe because browsers always
+// send one.
 func ours(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name

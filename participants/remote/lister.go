@@ -1,6 +1,6 @@
-// Package remote holds what the drivers of services in other processes share: finding out
-// whether a service can list its prepared branches, and certificates that are replaced
-// while connections are made.
+// Package remote has the code that the drivers for remote services share. It detects whether a
+// service can list its prepared branches, and loads TLS certificates that can be rotated at run
+// time.
 package remote
 
 import (
@@ -15,23 +15,23 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// MaxRecovered bounds the branches that one Recover takes in: some ten megabytes of
-// memory. A list that was cut short would hide branches, so a longer one is an error.
+// MaxRecovered limits the branches that one Recover accepts, which bounds its memory use. A longer
+// list is an error, because truncating it would hide branches.
 const MaxRecovered = 100_000
 
 const (
-	// probeCluster is no cluster's id, so there is nothing to list under it.
+	// probeCluster is not a real cluster id, so its list is empty.
 	probeCluster = "probe"
 	probeTimeout = 30 * time.Second
 	probePause   = 250 * time.Millisecond
-	// A service that is down or cannot list is asked again at this pace: it may come
-	// up, or be replaced by a version that can.
+	// probePauseMax is the longest interval between probes of a service that is down or cannot
+	// list. The service may come up or be upgraded later.
 	probePauseMax = time.Minute
 )
 
-// List asks a service for the branches that it holds prepared for a cluster. Its error
-// wraps errors.ErrUnsupported where the service cannot do that. A patient caller waits
-// for a service that is down.
+// List asks a service for its prepared branches of a cluster. The error wraps errors.ErrUnsupported
+// if the service cannot list them. If patient is true, the call may wait for a service that is
+// down.
 type List func(ctx context.Context, cluster string, patient bool) ([]participants.Branch, error)
 
 // Lister implements Recover and Recovers of participants.Participant for a service.
@@ -58,8 +58,8 @@ func (l *Lister) Close() {
 	<-l.stopped
 }
 
-// Recovers is false until the service has listed its branches once, and again from when it
-// says that it cannot.
+// Recovers returns true once the service has listed its branches, until it reports that it does not
+// support listing.
 func (l *Lister) Recovers() bool { return l.recovers.Load() }
 
 // Recover lists the prepared branches of a cluster. The error of a service that cannot do

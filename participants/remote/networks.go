@@ -11,12 +11,12 @@ import (
 	"syscall"
 )
 
-// Networks are those in which a node lets services be. Whoever registers a participant names its
-// host; this is the word of those who run the node. It has
-// networks with commas between them, in the form of ParseNetworks; none are any.
+// Networks is a node's allowlist of networks for services, as a comma-separated list from
+// ParseNetworks. It lets the node's operator restrict the hosts that a registration can name. The
+// empty value allows all addresses.
 type Networks string
 
-// ParseNetworks reads networks and addresses with commas between them.
+// ParseNetworks parses a comma-separated list of networks and addresses.
 func ParseNetworks(s string) (Networks, error) {
 	all, err := prefixes(s)
 	if err != nil {
@@ -58,7 +58,7 @@ func (n Networks) Allow(to netip.Addr) error {
 	return fmt.Errorf("%s is outside the node's participant-networks (%s)", to, n)
 }
 
-// Guard makes a dialer ask allow about each address, once its name was looked up.
+// Guard makes d call allow for each resolved address before it connects.
 func Guard(d *net.Dialer, allow func(netip.Addr) error) {
 	d.ControlContext = func(_ context.Context, _, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)

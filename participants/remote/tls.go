@@ -33,10 +33,10 @@ func (r References) Validate() (problems []error) {
 	return problems
 }
 
-// PEM is what References refer to.
+// PEM holds the contents of the files in References.
 type PEM struct{ CA, Certificate, Key string }
 
-// Resolve reads what the references refer to. Its errors name references only.
+// Resolve reads the referenced data. Its errors never contain a secret.
 func (r References) Resolve() (PEM, error) {
 	var p PEM
 	var problems []error
@@ -123,9 +123,9 @@ func ExplainTLS(err error) error {
 	return fmt.Errorf("%w (%s)", err, advice)
 }
 
-// RereadLog logs once that credentials cannot be read again, and once that they can.
+// RereadLog logs once when reloading credentials starts to fail, and once when it recovers.
 type RereadLog struct {
-	failure string // the last one, "" if there was none
+	failure string // the last error, or "" after a success
 }
 
 // Report logs the outcome of a reading, if it differs from the last one. A failure before the

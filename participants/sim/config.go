@@ -12,11 +12,10 @@ import (
 )
 
 const (
-	// maxRandomDelay bounds DelayMax: the abstract service answers within it.
+	// maxRandomDelay is the upper limit of DelayMax.
 	maxRandomDelay = 100 * time.Millisecond
-	// maxDelay bounds the delays that are asked for on purpose, to hold a gap open
-	// in a demo. A service that is slower than the longest transaction shows
-	// nothing more.
+	// maxDelay limits the fixed delays, which demos use to pause a transaction at one step. A
+	// longer delay would not demonstrate anything more.
 	maxDelay = time.Minute
 )
 
@@ -115,13 +114,14 @@ func (c Config) delay(o op) time.Duration {
 	return time.Duration([...]Duration{prepare: c.PrepareDelay, commit: c.CommitDelay, abort: c.AbortDelay}[o])
 }
 
-// behaviour is what a payload may ask the service to do. Any other payload is data.
+// behaviour holds the instructions that a payload can give the service. Any other payload is
+// treated as data.
 type behaviour struct {
 	Vote   string // "commit", "read-only" or "abort"
-	Reason string // of an abort
-	Retry  bool   // of an abort: it may be tried again
-	Result string // of the others: JSON
-	// Delay comes on top in prepare, the others in their calls.
+	Reason string // for an abort vote
+	Retry  bool   // makes an abort vote retryable
+	Result string // JSON, for the other votes
+	// These are added to the configured delays of prepare, commit and abort.
 	Delay, CommitDelay, AbortDelay Duration
 }
 
@@ -129,7 +129,7 @@ func isObject(payload []byte) bool {
 	return json.Valid(payload) && bytes.HasPrefix(bytes.TrimSpace(payload), []byte("{"))
 }
 
-// parseBehaviour reads what a payload asks for. An error means that this is not possible.
+// parseBehaviour parses the instructions in a payload, and returns an error if they are invalid.
 func parseBehaviour(payload []byte) (behaviour, error) {
 	var w behaviour
 	var result json.RawMessage

@@ -15,12 +15,11 @@ import (
 )
 
 const (
-	// maxBranches bounds what a service remembers to some hundred megabytes. Past
-	// it prepares are voted no, and calls about unknown branches fail, until the
-	// horizon lets it forget.
+	// maxBranches limits a service's memory to a few hundred megabytes. At the limit, prepares get
+	// a no vote and calls about unknown branches fail, until the horizon lets old branches be
+	// deleted.
 	maxBranches = 1 << 21
-	// sweepFrom is the least number of new branches between two searches for old ones that
-	// may be forgotten.
+	// sweepFrom is the minimum number of new branches between two sweeps.
 	sweepFrom = 1024
 )
 
@@ -29,10 +28,10 @@ const (
 type Service struct {
 	apply func(payload []byte) // nil, or called once for each commit
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	branches map[branchID]*branch
 	fences   map[string]participants.Fence
-	sweepIn  int // so many new branches until it looks for some to forget
+	sweepIn  int // new branches until the next sweep
 	counts   Counts
 }
 
@@ -44,14 +43,14 @@ type branchID struct {
 
 func idOf(b participants.Branch) branchID { return branchID{b.Cluster, b.TxID, b.Number} }
 
-// branch is all that the service has of one branch.
+// branch is the service's state for one branch.
 type branch struct {
 	participants.Record
-	attempts [abort + 1]uint32 // at each kind of call
+	attempts [abort + 1]uint32 // by kind of call
 	*staging                   // nil once it has ended
 }
 
-// staging is what the service has of a branch until it ends.
+// staging is the data that is kept only until a branch ends.
 type staging struct {
 	payload   []byte
 	behaviour behaviour
@@ -95,7 +94,7 @@ func (s *Service) Counts() Counts {
 	return s.counts
 }
 
-// entry finds a branch, or makes room for it. The caller has mu.
+// entry finds or creates a branch. The caller must hold mu.
 func (s *Service) entry(b participants.Branch) (*branch, error) {
 	known := s.branches[idOf(b)]
 	if known != nil {
@@ -110,9 +109,9 @@ func (s *Service) entry(b participants.Branch) (*branch, error) {
 	return known, nil
 }
 
-// sweep forgets branches behind their cluster's horizon, except prepared ones (rules R7 and R11).
-// It searches again after as many new branches as there were at the last search, so that the
-// cost for each is small. mu is held.
+// sweep deletes branches that are older than their cluster's horizon, except prepared ones (R7,
+// R11). The interval between sweeps grows with the number of branches, so the amortized cost is
+// small. The caller must hold mu.
 func (s *Service) sweep() {
 	if s.sweepIn--; s.sweepIn > 0 {
 		return
@@ -145,8 +144,7 @@ func (s *Service) countAttempt(o op, b participants.Branch) (attempt uint32, del
 	return known.attempts[o], delay, nil
 }
 
-// admit lets a message pass its cluster's fence, and raises it. The caller has
-// mu.
+// admit checks b against its cluster's fence, and raises the fence. The caller must hold mu.
 func (s *Service) admit(b participants.Branch) (participants.Fence, error) {
 	fence, err := s.fences[b.Cluster].Admit(b)
 	if err == nil {
@@ -155,7 +153,7 @@ func (s *Service) admit(b participants.Branch) (participants.Fence, error) {
 	return fence, err
 }
 
-// prepare votes: from memory, or with answer where the branch is new.
+// prepare returns the stored vote, or answer if the branch is new.
 func (s *Service) prepare(b participants.Branch, w behaviour, answer participants.Vote) (participants.Vote, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -187,7 +185,7 @@ func (s *Service) prepare(b participants.Branch, w behaviour, answer participant
 // decision is participants.Record.Commit or participants.Record.Abort.
 type decision func(participants.Record, participants.Fence, participants.Branch) (participants.Record, error)
 
-// end moves a branch to its outcome.
+// end commits or aborts a branch.
 func (s *Service) end(b participants.Branch, decide decision) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -33,7 +33,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// errChance is the failure that chance brings about.
+// errChance is the error of a call that failed at random.
 var errChance = errors.New("simulated failure (see the configured success rate)")
 
 type op uint8
@@ -53,7 +53,7 @@ type Driver struct {
 	Node string
 
 	mu       sync.Mutex
-	services map[string]*Service // by name; they stay
+	services map[string]*Service // by name; never removed
 }
 
 // Check implements participants.Driver.
@@ -62,7 +62,7 @@ func (d *Driver) Check(config []byte) error {
 	return err
 }
 
-// inProcess and a node are the identity of the services in that node's process.
+// inProcess, followed by a node's name, is the identity of the services in that node's process.
 const inProcess = "sim:"
 
 // Probe implements participants.Prober.
@@ -81,7 +81,7 @@ func (d *Driver) ProbeWarnings(_ context.Context, r participants.Registration, _
 	return identity, []string{fmt.Sprintf("%s is simulated inside the process of node %s, so transactions that use it work only while %[2]s is the leader. In a multi-process cluster, run decree participant sim and register it with --target", r.Name, strings.TrimPrefix(identity, inProcess))}, nil
 }
 
-// errElsewhere answers for a service that is in another node's process.
+// errElsewhere means that the service is in another node's process.
 var errElsewhere = errors.New("the service is simulated in another node's process")
 
 // Open implements [participants.Driver]. It returns a participant with its own
@@ -125,7 +125,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 		return participants.Vote{}, err
 	}
 	w, malformed := parseBehaviour(b.Payload)
-	// Asked again, a prepare has the same fate: its chance knows no attempts.
+	// The attempt number is always 0, so that a repeated prepare has the same outcome.
 	success, err := p.call(ctx, p.random(prepare, b, 0), prepare, w.Delay)
 	if err != nil {
 		return participants.Vote{}, err
@@ -138,7 +138,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 		answer = participants.No("%s", cmp.Or(w.Reason, "requested by the payload"))
 		answer.Retry = w.Retry
 	case !success:
-		answer = participants.Conflict("%v", errChance) // another transaction has another chance
+		answer = participants.Conflict("%v", errChance) // Another transaction may succeed.
 	case w.Vote == "read-only":
 		answer = participants.ReadOnly().With(w.Result)
 	}
@@ -173,7 +173,7 @@ func (p *participant) end(ctx context.Context, o op, b participants.Branch, deci
 	return p.service.end(b, decide)
 }
 
-// call waits out a call's delay and draws its fate.
+// call sleeps for a call's delay and decides at random whether the call succeeds.
 func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked Duration) (success bool, err error) {
 	delay := p.config.delay(o) + time.Duration(asked)
 	if most := p.config.DelayMax; most > 0 {
@@ -184,7 +184,7 @@ func (p *participant) call(ctx context.Context, chance *rand.Rand, o op, asked D
 	return success, ctx.Err()
 }
 
-// random is the source of chance for one attempt at a call.
+// random returns the deterministic random source for one attempt at a call.
 func (p *participant) random(o op, b participants.Branch, attempt uint32) *rand.Rand {
 	h := fnv.New64a()
 	h.Write(b.TxID[:]) // a hash never fails to write
@@ -203,8 +203,8 @@ func (p *participant) Recover(ctx context.Context, cluster string) ([]participan
 	return p.service.prepared(cluster), nil
 }
 
-// Recovers implements participants.Participant: what the service has lost with
-// its process is not prepared any more.
+// Recovers implements participants.Participant. The list is complete, because branches that were
+// lost with the process are no longer prepared.
 func (p *participant) Recovers() bool { return true }
 
 // Status implements participants.StatusReporter.

@@ -1,6 +1,6 @@
-// Package ports finds loopback addresses for throwaway servers that listen later, or are killed
-// and listen again. Port 0 does not serve them: once its listener is closed, the system gives
-// the same port to anybody.
+// Package ports reserves loopback addresses for temporary servers that start listening later, or
+// that restart on the same address. Port 0 is unsuitable for them, because the system can reassign
+// the port as soon as its listener closes.
 package ports
 
 import (
@@ -12,23 +12,24 @@ import (
 	"time"
 )
 
-// The ports are below those that systems choose for port 0 and for outgoing connections.
+// The range is below the ephemeral ports that systems use for port 0 and for outgoing connections.
 const (
 	lowest = 10_000
-	Limit  = 31_000 // the first that is never given out
+	Limit  = 31_000 // exclusive
 )
 
 const tries = 1000
 
-// claims are UDP sockets with the numbers of the ports that were given out: they tell other
-// processes, and leave the TCP ports free. The garbage collector would close one that is not kept.
+// claims holds a UDP socket for each reserved port number. That makes the reservation visible to
+// other processes while the TCP port stays free. The sockets are kept here so that the garbage
+// collector does not close them.
 var claims struct {
 	sync.Mutex
 	sockets []net.PacketConn
 }
 
-// Free returns n addresses at which nobody listens. While this process lives, Free gives them
-// to nobody else, here or in another process. Each costs a file descriptor for so long.
+// Free returns n unused addresses. Until this process exits, Free does not return them again in
+// this or any other process, and each uses a file descriptor.
 func Free(n int) ([]string, error) {
 	var found []string
 	for failures := 0; len(found) < n; {
@@ -42,13 +43,13 @@ func Free(n int) ([]string, error) {
 	return found, nil
 }
 
-// TB is what ForTest needs of testing.TB.
+// TB is the part of testing.TB that ForTest uses.
 type TB interface {
 	Helper()
 	Fatal(args ...any)
 }
 
-// ForTest is one address of Free's.
+// ForTest returns one address from Free, or fails the test.
 func ForTest(t TB) string {
 	t.Helper()
 	found, err := Free(1)
@@ -72,7 +73,7 @@ func claim(address string) error {
 	return nil
 }
 
-// Check says why a server can't listen at an address, or nil if it can.
+// Check returns an error if a server cannot listen on address.
 func Check(address string) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
