@@ -8,15 +8,15 @@ import (
 	"sync"
 )
 
-// attempt is the test of one promise outside of go test. It ends as a *testing.T does: by
-// runtime.Goexit on its own goroutine.
+// attempt stands in for *testing.T when a check runs outside go test. Like *testing.T, it stops the
+// check by calling runtime.Goexit on the check's goroutine.
 type attempt struct {
 	ctx  context.Context
 	stop context.CancelFunc
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	problems []string
-	skipped  string // why; empty where it was not
+	skipped  string // the reason, or empty if the check was not skipped
 	cleanups []func()
 }
 
@@ -28,7 +28,7 @@ func newAttempt(ctx context.Context) *attempt {
 	return a
 }
 
-// run calls fn, and after it the cleanups, the last one first.
+// run calls fn and then the cleanups, in reverse order.
 func (a *attempt) run(fn func()) {
 	together(1, func(int) { fn() })
 	a.stop()

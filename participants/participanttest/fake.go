@@ -109,19 +109,19 @@ type scriptKey struct {
 // bubble if the test uses testing/synctest. A Fake is safe for concurrent use,
 // and several coordinator nodes can share it by opening it through [Fakes].
 type Fake struct {
-	belated sync.WaitGroup // belated calls under way
-	done    chan struct{}  // closed by Close, ends them
+	belated sync.WaitGroup // belated calls in progress
+	done    chan struct{}  // closed by Close, to stop belated calls
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	closed     bool
-	cannotList bool // does not list
+	cannotList bool // set by Mute
 	records    map[branchID]participants.Record
-	effects    map[branchID]int // commits carried out; never more than one
+	effects    map[branchID]int // how often each branch was applied; at most once
 	payloads   map[branchID][]byte
 	fences     map[string]participants.Fence
 	scripts    map[scriptKey][]Answer
 	calls      []Call
-	promised   map[branchID]bool // a yes reached the caller
+	promised   map[branchID]bool // a yes vote reached the caller
 	decisions  map[branchID]Op   // the decision that the caller delivered first
 	violations []string
 	changed    chan struct{} // closed and replaced whenever calls changes

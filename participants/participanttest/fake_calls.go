@@ -12,7 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// result is what a call's work came to.
+// result holds the return values of a call.
 type result struct {
 	vote participants.Vote
 	list []participants.Branch
@@ -74,7 +74,7 @@ func (f *Fake) Close() error {
 	return nil
 }
 
-// record records a call, judges it, and takes its answer from the scripts.
+// record records a call, checks it against the contract, and returns its scripted answer.
 func (f *Fake) record(op Op, b participants.Branch) (n int, a Answer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -94,7 +94,7 @@ func (f *Fake) record(op Op, b participants.Branch) (n int, a Answer) {
 	return len(f.calls) - 1, Answer{}
 }
 
-// checkCaller holds the caller to its side of the contract. The caller of f has mu.
+// checkCaller records a violation if the call breaks the contract. f.mu must be held.
 func (f *Fake) checkCaller(op Op, b participants.Branch) {
 	wrong := func(format string, args ...any) {
 		f.violations = append(f.violations, fmt.Sprintf("call %d, %s of %s: ", len(f.calls), op, b.Name())+fmt.Sprintf(format, args...))
@@ -108,7 +108,7 @@ func (f *Fake) checkCaller(op Op, b participants.Branch) {
 	if err := b.Validate(); err != nil {
 		wrong("%v", err)
 	}
-	// The fence refuses a deposed leader's calls, so that they break no promise.
+	// A deposed leader's calls are not violations, because the fence rejects them.
 	if _, err := f.fences[b.Cluster].Admit(b); err != nil {
 		return
 	}
@@ -160,14 +160,14 @@ func (f *Fake) play(ctx context.Context, a Answer, work func(context.Context) re
 		return result{err: cmp.Or(a.Err, ErrCut)}
 	}
 	r := work(ctx)
-	r.err = cmp.Or(a.Err, r.err) // carried out, though its answer may be lost
+	r.err = cmp.Or(a.Err, r.err) // The call took effect, but the script may lose its response.
 	return r
 }
 
 func (f *Fake) playBelated(ctx context.Context, a Answer, work func(context.Context) result) result {
 	done := make(chan result, 1)
 	f.belated.Go(func() {
-		// The request is on its way: only the fake's end can stop it.
+		// The request is in flight, so only Close can stop it.
 		if f.pause(context.Background(), a) == nil {
 			done <- work(context.Background())
 		}
@@ -185,8 +185,8 @@ func (f *Fake) playBelated(ctx context.Context, a Answer, work func(context.Cont
 	}
 }
 
-// pause waits out an answer's hold and delay; an error means that the call's
-// context or the fake ended first.
+// pause waits for an answer's Hold and Delay. It returns an error if ctx ends or the fake is closed
+// first.
 func (f *Fake) pause(ctx context.Context, a Answer) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -285,7 +285,7 @@ func (f *Fake) remember(k branchID, r participants.Record) {
 	}
 }
 
-// admit raises the fence and forgets what the horizon has passed.
+// admit raises the fence and deletes finished branches that are older than the horizon.
 func (f *Fake) admit(b participants.Branch) (participants.Fence, error) {
 	before := f.fences[b.Cluster]
 	fence, err := before.Admit(b)

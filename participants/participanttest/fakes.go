@@ -36,13 +36,13 @@ func (d Fakes) Open(_ context.Context, r participants.Registration, _ hclog.Logg
 	return h, nil
 }
 
-// nodeFake is one node's use of a fake. It watches the promise of Close: no call is
-// under way or follows.
+// nodeFake is one node's handle on a fake. It checks that no call is in progress during Close, and
+// that none follows it.
 type nodeFake struct {
 	*Fake
 	name string
 
-	hmu       sync.Mutex // guards what follows
+	hmu       sync.Mutex // guards the fields below
 	active    int
 	closed    bool
 	preparing map[txn.TxID]int // calls of Prepare in progress
@@ -103,7 +103,7 @@ func (h *nodeFake) Recover(ctx context.Context, cluster string) ([]participants.
 	return h.Fake.Recover(ctx, cluster)
 }
 
-// Close ends this hold, and leaves the fake as it is.
+// Close closes the handle without affecting the fake.
 func (h *nodeFake) Close() error {
 	h.hmu.Lock()
 	defer h.hmu.Unlock()

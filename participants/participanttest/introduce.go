@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// introduce finds out what the service can do, and whether its author describes it well.
+// introduce detects the service's features, and checks that it matches its Service description.
 func (x *examination) introduce(ctx context.Context) error {
 	var mistake error
 	a, _, _ := x.attempt(ctx, func(s *scene) {
@@ -58,7 +58,7 @@ func (x *examination) tryEffect(s *scene) error {
 	return nil
 }
 
-// votes wants a payload to get the vote for which its author gave it.
+// votes checks that a payload gets the vote that the Service description implies.
 func (x *examination) votes(s *scene, field string, b participants.Branch, want txn.Vote) error {
 	v, err := s.p.Prepare(s.ctx(), b)
 	switch {
@@ -88,7 +88,7 @@ func (x *examination) tryPayloads(s *scene) error {
 	return errors.Join(errs...)
 }
 
-// tryConflict finds out whether a prepared branch keeps others from its counter.
+// tryConflict detects whether a prepared branch blocks other changes to its counter.
 func (x *examination) tryConflict(s *scene) error {
 	first, n := s.branch()
 	if err := x.votes(s, "Effect", first, txn.VoteCommit); err != nil {

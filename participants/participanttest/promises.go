@@ -5,9 +5,9 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// voting holds what prepare promises.
+// voting checks Prepare.
 var voting = []promise{
-	// Isolation: nobody sees what is only staged.
+	// Isolation: prepared changes are invisible until they commit.
 	{"CommitMakesTheEffectVisible", "other clients could see uncommitted changes, or never see committed ones", func(s *scene) {
 		b, n := s.branch()
 		s.prepare(b)
@@ -23,7 +23,7 @@ var voting = []promise{
 		s.counts(n, 0, "after abort")
 		s.lists(s.cluster)
 	}},
-	// R8: the same vote and one effect.
+	// R8: a repeated prepare returns the same vote and takes effect once.
 	{"PrepareTwiceIsOneEffect", "a customer would pay twice after a failover", func(s *scene) {
 		b, n := s.branch()
 		s.prepare(b)
@@ -42,8 +42,8 @@ var voting = []promise{
 		s.commit(b)
 		s.counts(n, 1, "after a late copy of the prepare")
 	}},
-	// R8: a second content under the same branch is never promised, and the first
-	// stays as it was until it is decided.
+	// R8: a different payload for the same branch never gets a yes vote, and does not affect the
+	// original.
 	{"OtherContentIsRefused", "one participant would commit different work from what the others agreed to", func(s *scene) {
 		b, n := s.branch()
 		s.prepare(b)
@@ -57,7 +57,7 @@ var voting = []promise{
 		s.counts(n, 1, "after the first payload was committed")
 		s.counts(m, 0, "although its payload was refused")
 	}},
-	// R8: told to abort, it says no for ever.
+	// R8: an aborted branch always votes no.
 	{"PrepareAfterAbortIsRefused", "a delayed request would stay prepared forever and hold its locks", func(s *scene) {
 		b, n := s.branch()
 		s.prepare(b)
@@ -74,7 +74,7 @@ var voting = []promise{
 		s.lists(s.cluster)
 		s.counts(n, 0, "after a late prepare")
 	}},
-	// A no keeps nothing, and may be aborted like any other branch.
+	// A branch that votes no keeps no changes, and can be aborted like any other.
 	{"RefusedKeepsNothing", "goods would stay reserved for an order that was refused", func(s *scene) {
 		s.needs(s.subject.Refused != nil, "Refused")
 		b := s.branchOf(s.subject.Refused())
@@ -94,8 +94,8 @@ var voting = []promise{
 		s.abort(b)
 		s.refused(b, "after its abort")
 	}},
-	// Conflicts end at once and not in a deadlock across participants; both a
-	// commit and an abort clear the way.
+	// A conflict gets a prompt no vote, so that it cannot deadlock across participants. Both commit
+	// and abort release the locks.
 	{"ConflictIsRefused", "two customers would buy the last seat", func(s *scene) {
 		s.needs(s.subject.Conflicts, "Conflicts")
 		first, n := s.branch()
@@ -113,9 +113,9 @@ var voting = []promise{
 	}},
 }
 
-// answering holds what comes with a vote.
+// answering checks the results and retry flags of votes.
 var answering = []promise{
-	// R13: the next leader prepares again what was preparing, and hears the same.
+	// R13: a new leader repeats the prepare and gets the same result.
 	{"PreparedAgainGivesTheSameResult", "after a failover, a client would get the number of an order that does not exist", func(s *scene) {
 		b, n, result := s.answered()
 		s.answers(b, result, "a second time")
@@ -124,8 +124,8 @@ var answering = []promise{
 		s.commit(b)
 		s.counts(n, 1, "after commit")
 	}},
-	// What stood in the way says nothing against the same work in another transaction. The no to
-	// this one stays, and stays such a no, though the way is clear.
+	// After a conflict, the same work can succeed in another transaction. The rejected branch keeps
+	// its retryable no vote even after the conflict is gone.
 	{"ConflictMayBeTriedAnew", "a temporary conflict would be reported to the client as a permanent failure", func(s *scene) {
 		s.needs(s.subject.Conflicts, "Conflicts")
 		first, n := s.branch()
@@ -153,7 +153,7 @@ var answering = []promise{
 	}},
 }
 
-// answered is a prepared branch, its counter, and the result that came with the vote.
+// answered prepares a new branch, and returns it with its counter and its vote's result.
 func (s *scene) answered() (b participants.Branch, counter, result string) {
 	s.Helper()
 	s.needs(s.subject.WithResult != nil, "WithResult")
@@ -166,7 +166,7 @@ func (s *scene) answered() (b participants.Branch, counter, result string) {
 	return b, counter, v.Result
 }
 
-// answers prepares a branch again and wants this result.
+// answers prepares b again and expects a yes vote with this result.
 func (s *scene) answers(b participants.Branch, result, when string) {
 	s.Helper()
 	if v := s.vote(b); v.Kind != txn.VoteCommit || v.Result != result {
@@ -174,7 +174,7 @@ func (s *scene) answers(b participants.Branch, result, when string) {
 	}
 }
 
-// passing wants a no that says that another transaction may do the same.
+// passing prepares b and expects a retryable no vote.
 func (s *scene) passing(b participants.Branch, when string) {
 	s.Helper()
 	if v := s.vote(b); v.Kind != txn.VoteAbort || !v.Retry {
@@ -182,7 +182,7 @@ func (s *scene) passing(b participants.Branch, when string) {
 	}
 }
 
-// deciding holds what commit and abort promise.
+// deciding checks Commit and Abort.
 var deciding = []promise{
 	{"CommitTwiceIsOneEffect", "a customer would pay twice after a failover", func(s *scene) {
 		b, n := s.branch()
@@ -202,7 +202,8 @@ var deciding = []promise{
 		s.counts(n, 0, "after aborts")
 		s.counts(m, 0, "after aborts")
 	}},
-	// R9: not found is not success. And what was reported as rolled back stays so.
+	// R9: committing an unknown branch is not a success, and a branch that was reported as rolled
+	// back must stay rolled back.
 	{"CommitOfNeverPreparedIsDamage", "a transaction would be only partly committed without any alert", func(s *scene) {
 		b, n := s.branch()
 		s.damage(s.p.Commit(s.ctx(), s.phaseTwo(b)), txn.HeuristicAbort, "commit of a branch that was never prepared")
@@ -268,10 +269,10 @@ var deciding = []promise{
 	}},
 }
 
-// surviving holds what a restart must not change. In a participant that keeps
-// nothing, these are skipped.
+// surviving checks that state survives a restart. The checks are skipped for a participant without
+// durable state.
 var surviving = []promise{
-	// R7: a prepared branch waits.
+	// R7: a prepared branch waits for its decision.
 	{"PreparedSurvivesRestart", "after a restart, one account would be debited and the other never credited", func(s *scene) {
 		b, n := s.branch()
 		gone, m := s.branch()
@@ -306,7 +307,7 @@ var surviving = []promise{
 		s.commit(after)
 		s.counts(n, 2, "after two commits")
 	}},
-	// R8: told to abort, it says no for ever.
+	// R8: an aborted branch always votes no.
 	{"TombstoneSurvivesRestart", "after a restart, a delayed request would stay prepared forever and hold its locks", func(s *scene) {
 		b, _ := s.branch()
 		unknown, _ := s.branch()

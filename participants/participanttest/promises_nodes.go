@@ -11,11 +11,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// crashing holds what a crash of the resource itself must not change: all that a
-// restart of the participant must not, and what is under way.
+// crashing repeats the restart checks with a crash of the resource itself, and also checks calls
+// that the crash interrupts.
 var crashing = append(afterCrash(surviving), promise{
-	// R7, R8 and R9, for calls in the middle: a yes is kept, a done is done, and
-	// what is neither can still be aborted.
+	// R7, R8 and R9 under load: yes votes and acknowledged commits survive, and any other branch
+	// can still be aborted.
 	"CrashInTheMiddleLosesNothing", "a crash under load would leave a transaction partly committed", func(s *scene) {
 		s.needs(s.subject.Crash != nil, "Crash")
 		branches := make([]participants.Branch, 4*crowd)
@@ -36,7 +36,7 @@ var crashing = append(afterCrash(surviving), promise{
 			})
 		}
 		for range crowd {
-			<-underway // some are prepared, some on the way, some committed
+			<-underway // Some branches are prepared, some are in flight and some are committed.
 		}
 		s.p = s.subject.Crash(s.T)
 		traffic.Wait()
@@ -57,7 +57,7 @@ var crashing = append(afterCrash(surviving), promise{
 	},
 })
 
-// afterCrash makes promises about a restart into promises about a crash.
+// afterCrash converts restart checks into crash checks.
 func afterCrash(restarts []promise) []promise {
 	var crashes []promise
 	for _, p := range restarts {
@@ -74,9 +74,8 @@ func afterCrash(restarts []promise) []promise {
 	return crashes
 }
 
-// sharing holds what is promised to two nodes of a cluster that have the resource
-// open at once: one led, and does not know yet that the other leads now. Its
-// sessions still hold what they prepared.
+// sharing checks two nodes that have the resource open at once. The old leader does not know yet
+// that it was replaced, and its sessions still hold the branches that they prepared.
 var sharing = []promise{
 	{"NextTermCommitsWhatTheOldHolds", "after a failover, one account would be debited and the other never credited", func(s *scene) {
 		old, next := s.twoNodes()
@@ -90,7 +89,7 @@ var sharing = []promise{
 		old.Prepare(s.ctx(), b)
 		s.lists(s.cluster)
 		s.counts(n, 1, "after a late copy of the prepare")
-		s.leads(old) // and it leads again
+		s.leads(old) // The old leader is elected again.
 		s.commit(b)
 		s.roundTrip()
 	}},
@@ -106,7 +105,7 @@ var sharing = []promise{
 		s.refused(b, "after its abort")
 		s.roundTrip()
 	}},
-	// R8: the old leader's prepare comes after the next one's abort.
+	// R8: the old leader's prepare arrives after the new leader's abort.
 	{"OldTermsLatePrepareIsRefused", "a former leader would leave a branch prepared forever", func(s *scene) {
 		old, next := s.twoNodes()
 		b, n := s.branch()
@@ -115,7 +114,7 @@ var sharing = []promise{
 		s.late(old, b)
 		s.counts(n, 0, "after a late prepare")
 	}},
-	// R13: the next leader prepares again what the old one's session holds.
+	// R13: the new leader repeats the prepare of a branch that the old leader's session holds.
 	{"NextTermPreparesAgain", "a customer would pay twice after a failover", func(s *scene) {
 		_, next := s.twoNodes()
 		b, n := s.branch()
@@ -127,8 +126,8 @@ var sharing = []promise{
 		s.counts(n, 1, "after the next leader's commit")
 		s.lists(s.cluster)
 	}},
-	// Both deliver the decision: it is the same, and carried out once. The old
-	// one's answers may be errors, but tell of no damage.
+	// Both leaders deliver the same decision, which takes effect once. The old leader may get an
+	// error, but never a heuristic outcome.
 	{"TwoTermsCommitAtOnce", "a customer would pay twice during a failover", func(s *scene) {
 		old, next := s.twoNodes()
 		for range crowd {
@@ -153,7 +152,7 @@ var sharing = []promise{
 			s.counts(n, 1, "after two leaders' commits")
 		}
 	}},
-	// R8: whichever comes first, once the abort is answered nothing is left.
+	// R8: in either order, nothing remains once the abort has been acknowledged.
 	{"TwoTermsPrepareRacesAbort", "a failover would leave a branch prepared forever, holding its locks", func(s *scene) {
 		old, next := s.twoNodes()
 		for range crowd {
@@ -172,8 +171,8 @@ var sharing = []promise{
 			s.counts(n, 0, "after the abort")
 		}
 	}},
-	// A commit that was answered is not undone by a crash, although another node's
-	// session held the branch when it came.
+	// An acknowledged commit survives a crash, even if another node's session held the branch when
+	// the commit arrived.
 	{"NextTermsCommitSurvivesCrash", "a confirmed payment would be lost in a crash", func(s *scene) {
 		s.needs(s.subject.Crash != nil, "Crash")
 		_, next := s.twoNodes()
@@ -195,23 +194,22 @@ var sharing = []promise{
 	}},
 }
 
-// twoNodes are the subject's participant, which leads, and another on the same
-// resource.
+// twoNodes returns the current leader's participant, and a second one on the same resource.
 func (s *scene) twoNodes() (old, next participants.Participant) {
 	s.Helper()
 	s.needs(s.subject.Second != nil, "Second")
 	return s.p, s.subject.Second(s.T)
 }
 
-// leads begins a term of another node.
+// leads starts a new epoch in which p is the leader's participant.
 func (s *scene) leads(p participants.Participant) {
 	s.p = p
 	s.epoch++
 }
 
-// committedAtLast delivers a commit as the coordinator does: again and again, while
-// the answer is neither done nor damage. Here another node's session may be in the
-// way. It may be called from many goroutines.
+// committedAtLast retries a commit until it succeeds or reports damage, as the coordinator does.
+// Retries are needed because another node's session may hold the branch. It is safe for concurrent
+// use.
 func (s *scene) committedAtLast(ctx context.Context, b participants.Branch) {
 	s.Helper()
 	if err := atLast(ctx, s.p.Commit, s.phaseTwo(b)); err != nil {
@@ -219,7 +217,7 @@ func (s *scene) committedAtLast(ctx context.Context, b participants.Branch) {
 	}
 }
 
-// abortedAtLast does the same for an abort.
+// abortedAtLast is like committedAtLast, but for an abort.
 func (s *scene) abortedAtLast(ctx context.Context, b participants.Branch) {
 	s.Helper()
 	if err := atLast(ctx, s.p.Abort, s.phaseTwo(b)); err != nil {
@@ -227,8 +225,7 @@ func (s *scene) abortedAtLast(ctx context.Context, b participants.Branch) {
 	}
 }
 
-// atLast repeats a call of phase two until it is done, or damage, or the context
-// ends.
+// atLast retries a commit or abort until it succeeds, it reports damage, or ctx ends.
 func atLast(ctx context.Context, call func(context.Context, participants.Branch) error, b participants.Branch) error {
 	var last error
 	_ = poll.Wait(ctx, "the delivery", func() (bool, error) { // The call's own error says more.
@@ -238,7 +235,7 @@ func atLast(ctx context.Context, call func(context.Context, participants.Branch)
 	return last
 }
 
-// late wants an old leader's prepare to promise nothing and to keep nothing.
+// late checks that the old leader's prepare fails or votes no, and leaves nothing prepared.
 func (s *scene) late(old participants.Participant, b participants.Branch) {
 	s.Helper()
 	s.lists(s.cluster)
@@ -248,7 +245,7 @@ func (s *scene) late(old participants.Participant, b participants.Branch) {
 	s.lists(s.cluster)
 }
 
-// roundTrip wants the participant that leads to do its work as ever.
+// roundTrip checks that the current leader can prepare and commit a new branch.
 func (s *scene) roundTrip() {
 	s.Helper()
 	b, n := s.branch()

@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// stale wants each call of the scene's present epoch refused.
+// stale checks that every call in s.epoch is rejected as stale.
 func (s *scene) stale(b participants.Branch) {
 	s.Helper()
 	if v, err := s.p.Prepare(s.ctx(), s.again(b)); !errors.Is(err, participants.ErrStaleEpoch) {
@@ -24,7 +24,7 @@ func (s *scene) stale(b participants.Branch) {
 	}
 }
 
-// pass moves the horizon just past a txid and lets the participant hear of it.
+// pass moves the horizon just past id and sends it to the participant.
 func (s *scene) pass(id txn.TxID) {
 	s.Helper()
 	s.horizon = id.Time().Add(time.Second)
@@ -33,9 +33,9 @@ func (s *scene) pass(id txn.TxID) {
 	s.abort(messenger)
 }
 
-// fencing holds what epochs and the horizon promise.
+// fencing checks the handling of epochs and the horizon.
 var fencing = []promise{
-	// R8: a deposed leader is refused, whatever it says, and changes nothing.
+	// R8: every call from a deposed leader is rejected and changes nothing.
 	{"StaleEpochIsRefused", "a former leader could undo what the new leader committed", func(s *scene) {
 		b, n := s.branch()
 		fresh, m := s.branch()
@@ -67,7 +67,7 @@ var fencing = []promise{
 		s.epoch = 6
 		s.stale(b)
 	}},
-	// R13: the next leader prepares again what the last one did, and goes on.
+	// R13: a new leader repeats the previous leader's prepares and finishes the branches.
 	{"NextLeaderGoesOn", "after a failover, transactions would never finish", func(s *scene) {
 		b, n := s.branch()
 		c, m := s.branch()
@@ -80,7 +80,7 @@ var fencing = []promise{
 		s.counts(n, 1, "after the next leader's commit")
 		s.counts(m, 0, "after the next leader's abort")
 	}},
-	// R3: one cluster's epochs say nothing about another's.
+	// R3: each cluster has its own epochs.
 	{"EpochsBelongToTheirCluster", "two clusters that share the service would lock each other out", func(s *scene) {
 		b, _ := s.branch()
 		s.epoch = 100
@@ -93,12 +93,12 @@ var fencing = []promise{
 		s.counts(n, 1, "after commit")
 		s.lists(mine, b)
 	}},
-	// R11: what lies before the horizon never begins.
+	// R11: a transaction that is older than the horizon never starts.
 	{"HorizonRefusesOlder", "a very old request would take effect again", func(s *scene) {
 		old, n := s.branch()
 		s.pass(old.TxID)
 		s.refused(old, "from before the horizon")
-		s.horizon = 0 // as a message that was long under way says
+		s.horizon = 0 // A long-delayed message carries an old horizon.
 		s.refused(old, "from before the horizon")
 		s.lists(s.cluster)
 		s.counts(n, 0, "after a prepare from before the horizon")
@@ -107,8 +107,8 @@ var fencing = []promise{
 		s.commit(young)
 		s.counts(m, 1, "after commit")
 	}},
-	// R11: forgetting needs the horizon, and the horizon then stands in for what
-	// is forgotten.
+	// R11: a record may be deleted only once it is older than the horizon, which then keeps the
+	// branch from running again.
 	{"ForgettingNeverReopens", "a delayed duplicate of an old request would make a customer pay twice", func(s *scene) {
 		old, n := s.branch()
 		s.prepare(old)
@@ -124,14 +124,13 @@ var fencing = []promise{
 		s.status(young, participants.StatusAborted)
 		s.commit(committed)
 		if v, err := s.p.Prepare(s.ctx(), s.again(old)); err == nil && v.Kind == txn.VoteCommit {
-			s.status(old, participants.StatusCommitted) // still remembered: allowed
+			s.status(old, participants.StatusCommitted) // The participant may still have the record.
 		}
 		s.lists(s.cluster)
 		s.counts(n, 1, "after a late prepare from before the horizon")
 		s.counts(m, 1, "after two commits")
 	}},
-	// R9: a commit of which nothing is known any more is not called done, unless
-	// the proof is still there.
+	// R9: a commit that is older than the horizon succeeds only if there is still proof of it.
 	{"CommitBeforeTheHorizonNeedsProof", "a payment that never happened would be reported as committed", func(s *scene) {
 		never, n := s.branch()
 		s.pass(never.TxID)
@@ -143,7 +142,7 @@ var fencing = []promise{
 		s.abort(never)
 		s.counts(n, 0, "although it was never prepared")
 	}},
-	// R7 and R10: the horizon forgets what is finished, never what waits.
+	// R7 and R10: the horizon deletes only finished branches, never prepared ones.
 	{"PreparedOutlivesTheHorizon", "a transaction that waited a long time would be partly lost", func(s *scene) {
 		b, n := s.branch()
 		gone, m := s.branch()
@@ -158,10 +157,10 @@ var fencing = []promise{
 	}},
 }
 
-// crowd is how many callers the concurrent promises have at once.
+// crowd is the number of concurrent callers in the concurrency checks.
 const crowd = 12
 
-// together runs fn so many times at once and waits for all.
+// together runs fn on n goroutines and waits for them.
 func together(n int, fn func(i int)) {
 	var all sync.WaitGroup
 	for i := range n {
@@ -170,10 +169,9 @@ func together(n int, fn func(i int)) {
 	all.Wait()
 }
 
-// crowding holds what is promised to many callers at once, and to those who go
-// away.
+// crowding checks concurrent and canceled calls.
 var crowding = []promise{
-	// Isolation: what one branch stages is not part of another.
+	// Isolation: the changes of concurrent branches do not mix.
 	{"ManyTransactionsAtOnce", "under load, changes from different transactions would be mixed up", func(s *scene) {
 		branches := make([]participants.Branch, 2*crowd)
 		counters := make([]string, len(branches))
@@ -200,7 +198,7 @@ var crowding = []promise{
 		}
 		s.lists(s.cluster)
 	}},
-	// R8: copies of a message are one message.
+	// R8: concurrent duplicates of a request take effect once.
 	{"CopiesAtOnceAreOneEffect", "concurrent duplicates of a request would make a customer pay twice", func(s *scene) {
 		b, n := s.branch()
 		ctx := s.ctx()
@@ -218,7 +216,7 @@ var crowding = []promise{
 		s.counts(n, 1, "after many copies of each message")
 		s.lists(s.cluster)
 	}},
-	// R8: whichever arrives first, once the abort is answered nothing is left.
+	// R8: in either order, nothing remains once the abort has been acknowledged.
 	{"PrepareRacesAbort", "a prepare that is overtaken by its abort would stay prepared forever and hold its locks", func(s *scene) {
 		for range crowd {
 			b, n := s.branch()
@@ -236,7 +234,7 @@ var crowding = []promise{
 			s.counts(n, 0, "after abort")
 		}
 	}},
-	// The name of a branch is cluster, txid and number, all three.
+	// A branch is identified by its cluster, txid and number together.
 	{"ClustersWithOneTxIDDoNotMix", "one cluster's decision would be applied to another cluster's transaction", func(s *scene) {
 		b, n := s.branch()
 		mine := s.cluster
@@ -268,7 +266,7 @@ var crowding = []promise{
 		s.abort(b)
 		s.counts(n, 0, "after abort")
 	}},
-	// A caller who has gone leaves a branch that can be asked about again.
+	// A call whose context is already canceled can safely be retried.
 	{"EndedContextIsHarmless", "a canceled call would leave work partly done", func(s *scene) {
 		ended, cancel := context.WithCancel(s.Context())
 		cancel()
@@ -287,7 +285,7 @@ var crowding = []promise{
 		s.refused(c, "after its abort")
 		s.lists(s.cluster)
 	}},
-	// The same, for callers who leave in the middle.
+	// A call that is canceled while it runs can safely be retried.
 	{"LeavingInTheMiddleIsHarmless", "a canceled call would leave work partly done", func(s *scene) {
 		branches := make([]participants.Branch, crowd)
 		counters := make([]string, crowd)
@@ -297,7 +295,7 @@ var crowding = []promise{
 		leave := func(call func(ctx context.Context, i int)) {
 			together(crowd, func(i int) {
 				ctx, cancel := context.WithCancel(s.Context())
-				go cancel() // some leave before, some in the middle, some after
+				go cancel() // This may happen before, during or after the call.
 				call(ctx, i)
 			})
 		}
@@ -306,7 +304,7 @@ var crowding = []promise{
 		})
 		for i, b := range branches {
 			if i%2 == 0 {
-				s.prepare(b) // not prepared yet or already: a yes in either case
+				s.prepare(b) // The vote is yes whether or not the canceled prepare took effect.
 			}
 		}
 		leave(func(ctx context.Context, i int) {
@@ -329,7 +327,7 @@ var crowding = []promise{
 	}},
 }
 
-// soon wants a call to come back although its context is over.
+// soon checks that a call with a canceled context returns.
 func (s *scene) soon(what string, call func()) {
 	s.Helper()
 	done := make(chan struct{})

@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// needs skips a promise about what the subject's resource does not have. field is the one
-// of [Subject] that would tell.
+// needs skips the check if the subject lacks a feature. field names the feature's field in
+// [Subject].
 func (s *scene) needs(have bool, field string) {
 	s.Helper()
 	if !have {
@@ -18,7 +18,7 @@ func (s *scene) needs(have bool, field string) {
 	}
 }
 
-// told expects a no whose reason holds one of the words, where some are given.
+// told expects a no vote with a reason. If words are given, the reason must contain one of them.
 func (s *scene) told(v participants.Vote, err error, what string, words ...string) {
 	s.Helper()
 	if err != nil || v.Kind != txn.VoteAbort {
@@ -33,13 +33,13 @@ func (s *scene) told(v participants.Vote, err error, what string, words ...strin
 	}
 }
 
-// lockWords are those that a reason uses for a branch that waited in vain.
-var lockWords = []string{"lock", "timeout", "time-out", "timed out"} // of them "lock" is in deadlock too
+// lockWords are the words that identify a failed lock wait in a reason.
+var lockWords = []string{"lock", "timeout", "time-out", "timed out"} // "lock" also matches "deadlock"
 
-// working holds what a branch's own work may run into: the answer is a no that
-// keeps nothing, and neither an error nor a hang.
+// working checks failures of a branch's own work. Each must produce a no vote and keep no changes,
+// instead of returning an error or hanging.
 var working = []promise{
-	// A transaction that a statement left broken, or half done, is not prepared.
+	// A branch is not prepared if one of its statements failed.
 	{"LateFailureKeepsNothing", "only part of a branch's work would be committed", func(s *scene) {
 		s.needs(s.subject.FailsLate != nil, "FailsLate")
 		s.keepsNothing(s.subject.FailsLate, "of a payload that fails after its first statement")
@@ -48,7 +48,7 @@ var working = []promise{
 		s.needs(s.subject.Deferred != nil, "Deferred")
 		s.keepsNothing(s.subject.Deferred, "of a payload that violates a deferred constraint")
 	}},
-	// Whoever waits for somebody else's lock gives up in time to tell.
+	// A branch that waits for another session's lock times out early enough to vote.
 	{"LockedCounterIsRefused", "a transaction would wait forever for another session's lock", func(s *scene) {
 		s.needs(s.subject.Block != nil, "Block")
 		b, n := s.branch()
@@ -62,8 +62,7 @@ var working = []promise{
 		s.commit(after)
 		s.counts(n, 1, "after one commit")
 	}},
-	// R8: the same branch prepared again gives the same vote, though by now it
-	// could be done.
+	// R8: a repeated prepare still votes no, even if the work could succeed by then.
 	{"ANoStaysANo", "an aborted transaction would take effect in one participant", func(s *scene) {
 		s.needs(s.subject.Block != nil, "Block")
 		b, n := s.branch()
@@ -75,8 +74,8 @@ var working = []promise{
 		s.abort(b)
 		s.counts(n, 0, "after two no votes")
 	}},
-	// Two transactions may each hold what the other one waits for, in two databases
-	// of which neither sees it, or in one.
+	// Two transactions can deadlock within one database, or across two, where neither database
+	// detects it.
 	{"CrossedTransactionsEnd", "two transactions would wait for each other forever", func(s *scene) {
 		s.needs(s.subject.Conflicts, "Conflicts")
 		x, y := "x"+randomName(), "y"+randomName()
@@ -100,7 +99,7 @@ var working = []promise{
 	}},
 	{"DeadlockIsRefused", "two transactions would wait for each other forever", func(s *scene) {
 		s.needs(s.subject.Both != nil && s.subject.Conflicts, "Both")
-		const rounds = 4 // a few: not each round's branches meet in the middle
+		const rounds = 4 // The branches do not overlap in every round.
 		for range rounds {
 			x, y := "x"+randomName(), "y"+randomName()
 			pair := []participants.Branch{s.branchOf(s.subject.Both(x, y)), s.branchOf(s.subject.Both(y, x))}
@@ -122,7 +121,7 @@ var working = []promise{
 			s.counts(y, yes, "after the deadlock")
 		}
 	}},
-	// What others have prepared for themselves is nobody's orphan.
+	// Other applications' prepared transactions are not orphans.
 	{"ForeignTransactionsAreLeftAlone", "other applications would lose their work", func(s *scene) {
 		s.needs(s.subject.Foreign != nil, "Foreign")
 		check := s.subject.Foreign(s.T)
@@ -146,7 +145,7 @@ var working = []promise{
 	}},
 }
 
-// keepsNothing wants a no to a payload that has worked in part.
+// keepsNothing checks that a payload that fails partway gets a no vote and has no effect.
 func (s *scene) keepsNothing(payload func(counter string) []byte, what string) {
 	s.Helper()
 	n := "n" + randomName()
@@ -156,20 +155,20 @@ func (s *scene) keepsNothing(payload func(counter string) []byte, what string) {
 	s.counts(n, 0, "after a no vote")
 	s.refused(b, "a second time")
 	s.abort(b)
-	// Neither a lock nor a broken connection is left to the next one.
+	// The next branch must not inherit a lock or a broken connection.
 	after := s.branchOf(s.subject.Effect(n))
 	s.prepare(after)
 	s.commit(after)
 	s.counts(n, 1, "after one commit")
 }
 
-// answer is what a prepare came to.
+// answer holds the return values of Prepare.
 type answer struct {
 	vote participants.Vote
 	err  error
 }
 
-// prepareAll prepares branches at once.
+// prepareAll prepares the branches concurrently.
 func (s *scene) prepareAll(branches []participants.Branch) []answer {
 	s.Helper()
 	ctx := s.ctx()
@@ -180,8 +179,8 @@ func (s *scene) prepareAll(branches []participants.Branch) []answer {
 	return answers
 }
 
-// meddling holds what a driver makes of a branch that an operator ended by hand:
-// the truth, for ever (rule R9).
+// meddling checks that a driver always reports the true outcome of a branch that an operator ended
+// manually (R9).
 var meddling = []promise{
 	{"RolledBackByHandIsDamage", "a transaction would be only partly committed without any alert", func(s *scene) {
 		b, n := s.meddledWith(Abort)
@@ -214,7 +213,7 @@ var meddling = []promise{
 	}},
 }
 
-// meddledWith is a prepared branch that an operator has ended by hand.
+// meddledWith prepares a branch and ends it manually, as an operator would.
 func (s *scene) meddledWith(end Op) (b participants.Branch, counter string) {
 	s.Helper()
 	s.needs(s.subject.Meddle != nil, "Meddle")
@@ -225,8 +224,8 @@ func (s *scene) meddledWith(end Op) (b participants.Branch, counter string) {
 	return b, counter
 }
 
-// cutting holds what is promised when the connection breaks while a prepare is on
-// its way. The answer may be ambiguous, or a vote; what follows may not.
+// cutting checks a connection that breaks during a prepare. That call may fail or return a vote,
+// but later calls must have definite results.
 var cutting = []promise{
 	// R8: the branch may be prepared, or may yet become so, until its abort is
 	// answered.
@@ -239,7 +238,7 @@ var cutting = []promise{
 			s.counts(n, 0, "after the abort")
 		})
 	}},
-	// R13: prepared again, it is one branch with one vote.
+	// R13: a repeated prepare refers to the same branch and returns the same vote.
 	{"CutPrepareThenAgain", "a lost connection would make a customer pay twice", func(s *scene) {
 		s.cutEachWay(func(b participants.Branch, n string, first answer) {
 			v := s.vote(b)
@@ -247,7 +246,7 @@ var cutting = []promise{
 				s.Fatalf("prepare again: %s %q, after %s", v.Kind, v.Reason, first.vote.Kind)
 			}
 			if v.Kind != txn.VoteCommit {
-				s.lists(s.cluster) // a no keeps nothing
+				s.lists(s.cluster) // A no vote leaves nothing prepared.
 				s.abort(b)
 				s.counts(n, 0, "after the abort")
 				return
@@ -260,8 +259,8 @@ var cutting = []promise{
 	}},
 }
 
-// cutEachWay prepares branches by connections that break, and tells what came of
-// each. What follows is said by connections that are whole.
+// cutEachWay prepares branches on connections that break before or after the request arrives, and
+// calls then with each result. Later calls use working connections.
 func (s *scene) cutEachWay(then func(b participants.Branch, counter string, first answer)) {
 	s.Helper()
 	s.needs(s.subject.Cut != nil, "Cut")

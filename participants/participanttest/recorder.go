@@ -29,9 +29,9 @@ type Exchange struct {
 	Answer    string `json:"answer"`
 }
 
-// journal is what was said during one attempt. Its zero value is ready for use.
+// journal records the exchanges of one check. Its zero value is ready for use.
 type journal struct {
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	exchanges []Exchange
 	waiting   map[branchID]waiting
 	epochs    map[string]uint64 // the highest of each cluster
@@ -40,7 +40,7 @@ type journal struct {
 // waiting is a branch that may be prepared and has not ended.
 type waiting struct {
 	branch    participants.Branch
-	committed bool // it was told to commit
+	committed bool // a commit was sent
 }
 
 func (j *journal) add(e Exchange) {
@@ -51,12 +51,12 @@ func (j *journal) add(e Exchange) {
 
 var counterName = regexp.MustCompile(`counter (\w+)`)
 
-// story is what was said of the branch or the counter that a problem names, and of all where
-// it names none: the last n exchanges.
+// story returns the last n exchanges about the branch or counter that problem names. If it names
+// neither, all exchanges qualify.
 func (j *journal) story(problem string, n int) []Exchange {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	counter := "\n" // in no payload
+	counter := "\n" // matches no payload
 	if named := counterName.FindStringSubmatch(problem); named != nil {
 		counter = named[1]
 	}
@@ -79,7 +79,7 @@ func (j *journal) story(problem string, n int) []Exchange {
 	return told[max(0, len(told)-n):]
 }
 
-// branch notes a call of one branch.
+// branch records a call on a branch.
 func (j *journal) branch(op Op, b participants.Branch, vote participants.Vote, err error) {
 	answer := describe(op, vote, err)
 	e := exchange(op.String(), b, answer)
@@ -115,7 +115,7 @@ func exchange(operation string, b participants.Branch, answer string) Exchange {
 	}
 }
 
-// describe tells an answer in the words of the contract.
+// describe formats a response in the contract's terms.
 func describe(op Op, vote participants.Vote, err error) string {
 	var h *participants.Heuristic
 	switch {
@@ -143,7 +143,7 @@ func describe(op Op, vote participants.Vote, err error) string {
 	return answer
 }
 
-// settle ends what the journal has prepared and not ended, so that no lock is left behind.
+// settle finishes the branches that the check left prepared, to release their locks.
 func (j *journal) settle(ctx context.Context, p participants.Participant) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -155,12 +155,12 @@ func (j *journal) settle(ctx context.Context, p participants.Participant) {
 			end = p.Commit
 		}
 		if err := end(ctx, b); err != nil && ctx.Err() != nil {
-			return // it may be what is broken
+			return // This call may be the one that the check found broken.
 		}
 	}
 }
 
-// recorder is a participant whose calls stand in a journal.
+// recorder wraps a participant and records its calls in a journal.
 type recorder struct {
 	participants.Participant
 	journal *journal
@@ -194,7 +194,7 @@ func (r recorder) Recover(ctx context.Context, cluster string) ([]participants.B
 	return list, err
 }
 
-// maxListed is how many branches of a list are told by name.
+// maxListed is the maximum number of branches that listed names.
 const maxListed = 3
 
 func listed(list []participants.Branch) string {
@@ -211,7 +211,7 @@ func listed(list []participants.Branch) string {
 	return strings.Join(names, ", ")
 }
 
-// statusRecorder is a recorder of a participant that tells a branch's status.
+// statusRecorder is a recorder that also implements participants.StatusReporter.
 type statusRecorder struct {
 	recorder
 	reporter participants.StatusReporter

@@ -69,10 +69,10 @@ type Finding struct {
 }
 
 const (
-	// maxExchanges is how much of a conversation explains a broken promise.
+	// maxExchanges is the number of exchanges that are shown for a failed check.
 	maxExchanges = 6
-	// greeting bounds calls that only ask whether a service is there: somebody waits for the
-	// answer at a terminal.
+	// greeting is the timeout for calls that only check that a service is up. It is short because a
+	// user is waiting at a terminal.
 	greeting = 10 * time.Second
 )
 
@@ -80,8 +80,8 @@ const (
 type examination struct {
 	Service
 	p         participants.Participant
-	tells     bool // the service tells a branch's status
-	conflicts bool // two effects on one counter do
+	tells     bool // the service supports Status
+	conflicts bool // two changes to one counter conflict
 }
 
 // Examine checks a running service against the participant contract, as [Run]
@@ -127,8 +127,8 @@ func Examine(ctx context.Context, s Service, found func(Finding)) error {
 	return nil
 }
 
-// choose picks the promises that a service can be asked to keep. Of meddling and of a
-// participant's restart only drivers know.
+// choose returns the checks that apply to a service and match only. Manual intervention and
+// participant restarts can be tested only for drivers.
 func choose(only string) ([]promise, error) {
 	all := slices.Concat(voting, answering, working, deciding, crashing, fencing, crowding, cutting, sharing)
 	chosen := slices.DeleteFunc(all, func(p promise) bool { return !strings.Contains(words(p.name), strings.ToLower(only)) })
@@ -153,7 +153,7 @@ func (x *examination) connect(ctx context.Context) (participants.Participant, er
 	return p, nil
 }
 
-// answers waits until the service carries out a call, at most so long.
+// answers waits up to atMost for the service to complete a call.
 func (x *examination) answers(ctx context.Context, atMost time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, atMost)
 	defer cancel()
@@ -161,7 +161,7 @@ func (x *examination) answers(ctx context.Context, atMost time.Duration) error {
 	return atLast(ctx, x.p.Abort, nobody)
 }
 
-// examine tests one promise. It is not relevant where it is about what no Service has.
+// examine runs one check. relevant is false if the check needs a feature that no Service can have.
 func (x *examination) examine(ctx context.Context, p promise) (f Finding, relevant bool) {
 	f = Finding{Promise: words(p.name), State: Kept}
 	a, s, said := x.attempt(ctx, p.keep)
@@ -181,7 +181,7 @@ func (x *examination) examine(ctx context.Context, p promise) (f Finding, releva
 	return f, true
 }
 
-// attempt plays a scene with the service, and ends what it leaves prepared.
+// attempt runs a check against the service, and finishes any branches that it leaves prepared.
 func (x *examination) attempt(ctx context.Context, play func(*scene)) (*attempt, *scene, *journal) {
 	a, said := newAttempt(ctx), &journal{}
 	s := newScene(a, x.subject(a, said))
@@ -192,7 +192,7 @@ func (x *examination) attempt(ctx context.Context, play func(*scene)) (*attempt,
 	return a, s, said
 }
 
-// subject is the service as the suite wants it.
+// subject adapts the service to a Subject.
 func (x *examination) subject(a *attempt, said *journal) *Subject {
 	p := x.recorded(x.p, said)
 	s := &Subject{
@@ -273,7 +273,7 @@ func (p *severed) Prepare(ctx context.Context, b participants.Branch) (participa
 
 var nameParts = regexp.MustCompile(`TxID|[A-Z][a-z]*`)
 
-// words is a promise's name as people read it.
+// words splits a check's CamelCase name into lower-case words.
 func words(name string) string {
 	return strings.ToLower(strings.Join(nameParts.FindAllString(name, -1), " "))
 }

@@ -16,11 +16,10 @@ import (
 // they implement [participants.Starter].
 type Starting struct {
 	participants.Driver
-	// Sometimes makes calls take three paths in rotation: Start declines the
-	// call, the call ends with [participants.ErrNotStarted], or the call runs.
-	// A call that runs then also ends by itself at its deadline, just as the
-	// caller cancels it. If Sometimes is false, only the caller enforces the
-	// deadline.
+	// Sometimes makes calls take three paths in rotation: Start declines the call, the call ends
+	// with [participants.ErrNotStarted], or the call runs. A call that runs then also times out at
+	// its deadline, just as the caller cancels it. If Sometimes is false, only the caller enforces
+	// the deadline.
 	Sometimes bool
 }
 
@@ -50,7 +49,7 @@ type starting struct {
 
 // Close implements participants.Participant.
 func (s *starting) Close() error {
-	s.calls.Wait() // those given up are under way still
+	s.calls.Wait() // Canceled calls may still be running.
 	return s.Participant.Close()
 }
 
@@ -103,12 +102,12 @@ func (s *starting) Start(c participants.Call, to participants.Listener) (partici
 	return o, true
 }
 
-// ongoing is one call under way.
+// ongoing is a call in progress.
 type ongoing struct {
 	cancel context.CancelFunc
 
 	mu    sync.Mutex
-	ended bool // guarded by mu: answered, or given up
+	ended bool // completed or canceled; guarded by mu
 }
 
 func (o *ongoing) end() (first bool) {

@@ -44,7 +44,7 @@ type Subject struct {
 	// resource votes no on another increment of the same counter.
 	Conflicts bool
 
-	// What follows is for resources with a server of their own, databases and
+	// The remaining fields are for resources that have their own server, such as databases and
 	// services.
 
 	// Both returns a payload that increments two counters in the given order.
@@ -91,14 +91,14 @@ type Harness struct {
 	Excused map[string]string
 }
 
-// patience is how long a call may take before the suite calls it stuck. It is no
-// promise of the contract: long enough for a database on a loaded machine.
+// callTimeout is how long a call may take before the suite considers it stuck. It is not part of
+// the contract, and allows for a database on a loaded machine.
 const patience = 30 * time.Second
 
-// promise is one case of the suite.
+// promise is one check in the suite.
 type promise struct {
 	name string
-	cost string // what people would see of a broken one
+	cost string // how a failure would affect users
 	keep func(s *scene)
 }
 
@@ -129,7 +129,7 @@ func Run(t *testing.T, h Harness) {
 	}
 }
 
-// test is what the suite needs of a *testing.T.
+// test is the part of *testing.T that the suite uses.
 type test interface {
 	Helper()
 	Context() context.Context
@@ -141,20 +141,20 @@ type test interface {
 	FailNow()
 }
 
-// scene is the stage of one subtest: a subject, and one cluster that talks to it.
+// scene holds the state of one check: the subject and the simulated cluster that calls it.
 type scene struct {
 	test
-	T       *testing.T // for the functions of the subject; nil outside of go test
+	T       *testing.T // passed to the subject's functions; nil outside go test
 	subject *Subject
 	p       participants.Participant
-	reopen  func(t *testing.T) participants.Participant // by restart
+	reopen  func(t *testing.T) participants.Participant // called by restart
 	cluster string
 	epoch   uint64
 	horizon txn.Time
-	now     txn.Time // when new txids are made
+	now     txn.Time // the timestamp of new txids
 
-	lacks  string // the field of the subject for want of which the promise was skipped
-	unseen bool   // nobody could look at a counter
+	lacks  string // the missing Subject field that caused a skip
+	unseen bool   // a counter could not be read
 }
 
 func newScene(t test, s *Subject) *scene {
@@ -188,13 +188,13 @@ func randomName() string {
 	return hex.EncodeToString(b[:])
 }
 
-// branch is a new branch that adds one to a counter of its own, and the counter.
+// branch returns a new branch that increments a new counter, and that counter's name.
 func (s *scene) branch() (participants.Branch, string) {
 	counter := "n" + randomName()
 	return s.branchOf(s.subject.Effect(counter)), counter
 }
 
-// branchOf is a new branch with a payload.
+// branchOf returns a new branch with the given payload.
 func (s *scene) branchOf(payload []byte) participants.Branch {
 	return s.named(NewTxID(s.now), 1, payload)
 }
@@ -211,13 +211,13 @@ func (s *scene) named(id txn.TxID, number int, payload []byte) participants.Bran
 	}
 }
 
-// phaseTwo is a branch as commit and abort carry it, with what the cluster says
-// by now.
+// phaseTwo returns b as Commit and Abort receive it, with the current epoch and horizon and no
+// payload.
 func (s *scene) phaseTwo(b participants.Branch) participants.Branch {
 	return participants.Branch{Cluster: b.Cluster, TxID: b.TxID, Number: b.Number, Epoch: s.epoch, Horizon: s.horizon}
 }
 
-// again is a branch as a later leader of the cluster prepares it.
+// again returns b with the current epoch and horizon, as a later leader would prepare it.
 func (s *scene) again(b participants.Branch) participants.Branch {
 	b.Epoch, b.Horizon = s.epoch, s.horizon
 	return b
@@ -235,7 +235,7 @@ func (s *scene) restart() {
 	s.p = s.reopen(s.T)
 }
 
-// vote prepares a branch, which must give a certain answer.
+// vote prepares b and returns the vote. An error fails the check.
 func (s *scene) vote(b participants.Branch) participants.Vote {
 	s.Helper()
 	v, err := s.p.Prepare(s.ctx(), s.again(b))
@@ -273,7 +273,7 @@ func (s *scene) abort(b participants.Branch) {
 	}
 }
 
-// damage wants a heuristic of the given kind.
+// damage expects err to be a heuristic outcome of the given kind.
 func (s *scene) damage(err error, want txn.Receipt, what string) {
 	s.Helper()
 	var h *participants.Heuristic
@@ -296,11 +296,11 @@ func (s *scene) counts(counter string, want int, when string) {
 	}
 }
 
-// lists wants exactly these branches from Recover.
+// lists expects Recover to return exactly these branches.
 func (s *scene) lists(cluster string, want ...participants.Branch) {
 	s.Helper()
 	if !s.p.Recovers() {
-		return // it promises no list
+		return
 	}
 	got, err := s.p.Recover(s.ctx(), cluster)
 	if err != nil {
@@ -327,7 +327,7 @@ func (s *scene) lists(cluster string, want ...participants.Branch) {
 	}
 }
 
-// status wants a status where the driver can tell.
+// status checks the status of b, if the participant can report it.
 func (s *scene) status(b participants.Branch, want participants.Status) {
 	s.Helper()
 	r, ok := s.p.(participants.StatusReporter)

@@ -1,5 +1,5 @@
-// Package brokers starts message brokers for tests: real servers on loopback, with their data in a
-// directory of the test's, which can be killed and started again.
+// Package brokers starts real message brokers for tests. They listen on loopback, keep their data
+// in the test's temporary directory, and can be killed and restarted.
 package brokers
 
 import (
@@ -22,7 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// Server is a broker of one test's.
+// Server is a broker that belongs to one test.
 type Server struct {
 	// Address is host:port, the same after each start.
 	Address string
@@ -31,14 +31,15 @@ type Server struct {
 	command func() *exec.Cmd
 	control func(arguments []string) *exec.Cmd // RabbitMQ only
 	guard   *exec.Cmd
-	alive   io.Closer // the server is killed when it closes, also because this process is dead
+	alive   io.Closer // closing it kills the server, which also happens if this process dies
 	output  output
 }
 
 // guardScript runs a server until its standard input ends.
 const guardScript = `"$@" </dev/null & read -r _; kill -9 $!; wait`
 
-// rabbitScript does so for RabbitMQ, with the daemon that knows Erlang's nodes, which would stay.
+// rabbitScript is guardScript for RabbitMQ. It also manages epmd, Erlang's port mapper, which would
+// otherwise outlive the server.
 const rabbitScript = `epmd -port "$ERL_EPMD_PORT" -address 127.0.0.1 </dev/null & epmd=$!
 "$@" </dev/null & read -r _; kill -9 $! $epmd; wait`
 
@@ -130,7 +131,7 @@ func RabbitMQWith(t testing.TB, settings string, plugins ...string) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A wrapper of the package's leads to the server's own script, beside it.
+	// The package's wrapper is in the same directory as the real server script.
 	program = filepath.Join(filepath.Dir(program), "rabbitmq-server")
 	dir := t.TempDir()
 	s := &Server{t: t, Address: ports.ForTest(t)}
@@ -150,7 +151,7 @@ func RabbitMQWith(t testing.TB, settings string, plugins ...string) *Server {
 		"RABBITMQ_LOGS=-", "RABBITMQ_LOG_BASE=" + dir, "RABBITMQ_MNESIA_BASE=" + filepath.Join(dir, "data"),
 		"RABBITMQ_NODENAME=decree@localhost",
 		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1}",
-		"RUNNING_UNDER_SYSTEMD=true", // the script becomes the server, so that a kill reaches it
+		"RUNNING_UNDER_SYSTEMD=true", // Makes the script exec the server, so that a kill reaches it.
 	}
 	s.command = func() *exec.Cmd {
 		cmd := exec.Command("/bin/sh", "-c", rabbitScript, "guard", program)
@@ -194,7 +195,7 @@ func write(t testing.TB, dir, name, text string) string {
 	return path
 }
 
-// begin starts the server for the first time, and has it end with the test.
+// begin starts the server for the first time and registers its cleanup.
 func (s *Server) begin() {
 	t := s.t
 	t.Helper()
@@ -231,7 +232,7 @@ func (s *Server) Start() {
 	})
 }
 
-// Kill ends the server as kill -9 does, and waits for its end.
+// Kill sends the server SIGKILL and waits for it to exit.
 func (s *Server) Kill() {
 	s.t.Helper()
 	s.alive.Close()
@@ -242,8 +243,8 @@ func (s *Server) Kill() {
 	s.guard = nil
 }
 
-// find is a program on the PATH, or one that scripts/database-programs.sh brings. A test without it
-// fails, or is skipped under -short.
+// find returns the path of a program from PATH or from scripts/database-programs.sh. If the program
+// is missing, the test fails, or is skipped under -short.
 func find(t testing.TB, program, server string) string {
 	t.Helper()
 	if path, err := exec.LookPath(program); err == nil {

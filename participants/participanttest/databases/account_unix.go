@@ -11,13 +11,13 @@ import (
 	"syscall"
 )
 
-// account is the user that a server runs as. The zero account is ourselves.
+// account is the user that a server runs as. The zero value is the current user.
 type account struct {
 	credential *syscall.Credential
 }
 
-// serverAccount is ourselves, unless we are root: the servers refuse to run as
-// root, so they get the first of the usual users that there is.
+// serverAccount returns the current user, unless that is root. The servers refuse to run as root,
+// so it then returns the first of the usual service accounts that exists.
 func serverAccount(e Engine) (account, error) {
 	if _, err := os.Stat("/proc/self/cwd"); err != nil {
 		return account{}, fmt.Errorf("throwaway servers need Linux's /proc: %w", err)
@@ -46,7 +46,7 @@ func serverAccount(e Engine) (account, error) {
 	return account{}, fmt.Errorf("a server cannot run as root, and there is no user of %q", names)
 }
 
-// chown gives a file or directory to the account.
+// chown makes the account the owner of a file or directory.
 func (a account) chown(path string) error {
 	if a.credential == nil {
 		return nil
@@ -54,8 +54,8 @@ func (a account) chown(path string) error {
 	return os.Chown(path, int(a.credential.Uid), int(a.credential.Gid))
 }
 
-// process is for processes of the account. They have a session of their own, so
-// that an interrupt from the terminal is for us alone.
+// process returns the attributes for running a process as the account. The process gets its own
+// session, so that Ctrl-C in the terminal does not reach it.
 func (a account) process() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setsid: true, Credential: a.credential}
 }

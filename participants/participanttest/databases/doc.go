@@ -1,16 +1,12 @@
-// Package databases starts throwaway database servers: a real PostgreSQL or
-// MariaDB, in a directory of its own, that listens on a unix socket, and on a port
-// of loopback only where that is asked for.
+// Package databases starts temporary PostgreSQL, MariaDB and MySQL servers. Each has its own
+// directory and listens on a Unix socket, and optionally on a loopback port.
 //
-// It owns the servers' whole life. [Start] makes one in about a second, from a
-// template that is made once a version; [Server.Kill], [Server.Suspend] and
-// [Server.Restart] do to it what happens to servers; [Server.Close] leaves
-// nothing of it. Neither does a process that forgets to close, or that is killed
-// itself: beside each server waits a guard, which cleans up when the pipe to its
-// starter ends.
+// [Start] creates a server in about a second, from a template that is cached for each version.
+// [Server.Kill], [Server.Suspend] and [Server.Restart] simulate failures. [Server.Close] removes
+// the server and its files. They are also removed if the calling process exits or is killed without
+// closing: each server has a guard process, which cleans up when its pipe from the caller closes.
 //
-// It knows nothing of decree or of any Go driver, speaks to the servers through
-// their own client programs, and does not import package testing, so that a
-// command may use it as well as a test. It needs the servers' programs
-// (scripts/test-databases.sh installs them) and Linux's /proc.
+// The package uses the servers' own client programs instead of a Go driver, and is independent of
+// decree's protocol. It does not import package testing, so commands can use it too. It needs
+// Linux's /proc and the server programs, which scripts/test-databases.sh installs.
 package databases

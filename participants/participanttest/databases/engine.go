@@ -12,31 +12,32 @@ import (
 	"strings"
 )
 
-// engine is what differs between the kinds of server. The directory is always
-// the server's own; its data are in "data" below it.
+// engine has the operations that differ between kinds of server. dir is always the server's
+// directory, and the data is in its "data" subdirectory.
 type engine interface {
-	// version is the server program's own word; it names the template.
+	// version returns the version that the server program reports. It identifies the template.
 	version(ctx context.Context) (string, error)
-	// install is the program that fills an empty data directory.
+	// install returns the command that initializes an empty data directory.
 	install(ctx context.Context, dir string) *exec.Cmd
-	// configuration is a file to write before the start: ours, then settings.
+	// configuration returns the configuration file to write before the start. settings override
+	// this package's defaults.
 	configuration(dir string, settings map[string]string) (path, text string)
-	// server is the server's process, in the foreground.
+	// server returns the command that runs the server in the foreground.
 	server(dir string) *exec.Cmd
-	// removeStale removes what a killed server left that could hinder the next start.
+	// removeStale removes files from a killed server that could prevent the next start.
 	removeStale(dir string)
 	// ready reports whether the process takes connections.
 	ready(dir string, pid int) bool
 	dsn(dir, database string) string
 	// dsnAt is dsn over TCP.
 	dsnAt(address, database string) string
-	// client reads SQL from its input and ends at the first error.
+	// client returns a command that reads SQL from standard input and stops at the first error.
 	client(ctx context.Context, dir, database string) *exec.Cmd
 	stopSignal() os.Signal
 }
 
-// findEngine looks for an engine's programs. The server is to listen on a port of
-// loopback too, unless that is 0.
+// findEngine locates an engine's programs. If port is not 0, the server also listens on that
+// loopback port.
 func findEngine(e Engine, port int) (engine, error) {
 	switch e {
 	case Postgres:
@@ -56,7 +57,7 @@ func Installed(e Engine) bool {
 	return err == nil
 }
 
-// loopback is where a server listens that has a port.
+// loopback is the address of servers that listen on TCP.
 const loopback = "127.0.0.1"
 
 // program finds a program in the directories, in PATH, or where distributions
@@ -81,7 +82,7 @@ func program(name string, dirs ...string) (string, error) {
 // newestFirst sorts directories like /usr/lib/postgresql/15/bin by their number.
 func newestFirst(dirs []string) []string {
 	number := func(dir string) float64 {
-		n, _ := strconv.ParseFloat(filepath.Base(filepath.Dir(dir)), 64) // 0 where there is none
+		n, _ := strconv.ParseFloat(filepath.Base(filepath.Dir(dir)), 64) // 0 if it is not a number
 		return n
 	}
 	slices.SortFunc(dirs, func(a, b string) int { return int(number(b) - number(a)) })
@@ -96,7 +97,7 @@ func versionOf(ctx context.Context, path string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// lines writes settings as lines of a configuration file, theirs over ours.
+// lines formats settings as a configuration file. theirs overrides ours.
 func lines(format string, ours, theirs map[string]string) string {
 	all := maps.Clone(ours)
 	maps.Copy(all, theirs)

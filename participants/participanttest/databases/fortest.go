@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// TB is what the functions for tests need of testing.TB.
+// TB is the part of testing.TB that this package uses.
 type TB interface {
 	Helper()
 	Cleanup(func())
@@ -23,11 +23,11 @@ type TB interface {
 	Skipf(format string, args ...any)
 }
 
-// missingAdvice is what a test says that cannot run. It never passes silently.
+// missingAdvice is printed by a test that cannot run, so that it never passes silently.
 const missingAdvice = "run scripts/test-databases.sh, or make test-short to leave out the tests against databases"
 
-// ForTest starts a server for one test, which closes it at its end. Without the
-// server's programs the test fails, or is skipped under -short.
+// ForTest starts a server and closes it when the test ends. If the server's programs are missing,
+// the test fails, or is skipped under -short.
 func ForTest(t TB, e Engine, o Options) *Server {
 	t.Helper()
 	s, err := Start(t.Context(), e, o)
@@ -43,8 +43,8 @@ func ForTest(t TB, e Engine, o Options) *Server {
 	return s
 }
 
-// Require is for a test of something that starts servers by itself: without their
-// programs it fails the test, or skips it under -short.
+// Require fails the test, or skips it under -short, if the engines' programs are missing. Use it
+// when the code under test starts its own servers.
 func Require(t TB, engines ...Engine) {
 	t.Helper()
 	for _, e := range engines {
@@ -53,8 +53,8 @@ func Require(t TB, engines ...Engine) {
 	}
 }
 
-// MySQLOrMariaDB is the engine for tests of what works with both: MariaDB, unless the
-// environment's DECREE_TEST_ENGINE is mysql, as scripts/databases-matrix.sh sets it.
+// MySQLOrMariaDB returns the engine for tests that work with both. It is MariaDB unless
+// DECREE_TEST_ENGINE is mysql, which scripts/databases-matrix.sh sets.
 func MySQLOrMariaDB() Engine {
 	if os.Getenv("DECREE_TEST_ENGINE") == "mysql" {
 		return MySQL
@@ -68,8 +68,8 @@ func short() bool {
 	return f != nil && f.Value.String() == "true"
 }
 
-// skipOrFail ends a test whose server could not be started. Only what is missing, and
-// only under -short, is a reason to skip it.
+// skipOrFail ends a test whose server could not be started. It skips the test only under -short,
+// and only if a program is missing.
 func skipOrFail(t TB, short bool, err error) {
 	t.Helper()
 	switch {
@@ -83,18 +83,16 @@ func skipOrFail(t TB, short bool, err error) {
 	}
 }
 
-// A test process has one server of each engine for the tests that do it no harm.
-// This is the package's only variable state: a package of tests has no other
-// place to share a thing from.
+// A test process shares one server of each engine among the tests that do not disrupt it. This is
+// the package's only mutable global state; tests have no other way to share a server.
 var (
 	sharedMu sync.Mutex
 	shared   = map[Engine]*Server{}
 )
 
-// Shared is the test process's own server of an engine, started when it is first
-// asked for. Tests that share it use databases of their own (FreshDatabase) and
-// neither kill nor suspend it. Run closes it; where a package has no TestMain, its
-// guard does when the process ends.
+// Shared returns the test process's shared server for an engine, and starts it on first use. Tests
+// must use their own databases (FreshDatabase), and must not kill or suspend the server. Run closes
+// it. In a package without a TestMain, the guard does so when the process exits.
 func Shared(t TB, e Engine) *Server {
 	t.Helper()
 	sharedMu.Lock()
@@ -124,8 +122,8 @@ func Run(m interface{ Run() int }) int {
 	return code
 }
 
-// FreshDatabase makes an empty database with a name of its own on the server, and
-// returns the name. It stays until the server goes.
+// FreshDatabase creates an empty database with a unique name, and returns the name. The database
+// exists until the server is closed.
 func FreshDatabase(t TB, s *Server) string {
 	t.Helper()
 	var random [6]byte

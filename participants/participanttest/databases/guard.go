@@ -12,10 +12,9 @@ import (
 //go:embed guard.sh
 var guardScript string
 
-// guard is the process beside a server that signals all of the server's processes
-// when told to, and ends them and removes the directory when its input ends. That
-// is how Close works, and it is what happens when this process dies in whatever
-// way: one path for both.
+// guard is a helper process that signals all of a server's processes on request. When its standard
+// input closes, it kills them and removes the server's directory. Close and the death of this
+// process therefore use the same cleanup path.
 type guard struct {
 	cmd      *exec.Cmd
 	commands io.WriteCloser
@@ -42,7 +41,8 @@ func startGuard(dir string) (*guard, error) {
 	return &guard{cmd, orders, bufio.NewReader(answers)}, nil
 }
 
-// command gives an order and waits until it is carried out. One caller at a time.
+// command sends the guard a command and waits for it to complete. It is not safe for concurrent
+// use.
 func (g *guard) command(order string) error {
 	if _, err := fmt.Fprintln(g.commands, order); err != nil {
 		return fmt.Errorf("the server's guard: %w", err)
@@ -57,7 +57,7 @@ func (g *guard) command(order string) error {
 	return nil
 }
 
-// stop ends the input and waits until the guard has cleaned up.
+// stop closes the guard's input and waits until it has cleaned up.
 func (g *guard) stop() error {
 	if err := g.commands.Close(); err != nil {
 		return fmt.Errorf("the server's guard: %w", err)

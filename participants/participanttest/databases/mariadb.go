@@ -14,10 +14,10 @@ import (
 	"time"
 )
 
-// mariadbSettings are for tests of a coordinator: real durability, much at once,
-// little memory. The binary log is off, as it is by default.
+// mariadbSettings give full durability and high concurrency with little memory. The binary log is
+// off, which is the default.
 var mariadbSettings = map[string]string{
-	"max_connections":                "400", // as for PostgreSQL, and those that wait to be killed
+	"max_connections":                "400", // as for PostgreSQL, plus sessions that are waiting to be killed
 	"innodb_buffer_pool_size":        "64M",
 	"innodb_log_file_size":           "32M",
 	"innodb_flush_log_at_trx_commit": "1",
@@ -47,8 +47,8 @@ func findMariaDB(port int) (engine, error) {
 	return m, nil
 }
 
-// daemon finds a server's program. It looks for its messages beside itself, and not beside
-// a link to it.
+// daemon finds a server program and resolves symbolic links, because the server's message files are
+// relative to its real path.
 func daemon(name string) (string, error) {
 	path, err := program(name)
 	if err != nil {
@@ -57,15 +57,15 @@ func daemon(name string) (string, error) {
 	return filepath.EvalSymlinks(path)
 }
 
-// base is where the server's own files are, whatever it was built for.
+// base returns the --basedir flag, which overrides the path that was compiled into the server.
 func (m mariadb) base() string { return "--basedir=" + filepath.Dir(filepath.Dir(m.daemon)) }
 
 func (m mariadb) version(ctx context.Context) (string, error) { return versionOf(ctx, m.daemon) }
 
 func (m mariadb) install(ctx context.Context, dir string) *exec.Cmd {
-	// The directory for temporary tables is its own: a server that starts removes
-	// what it finds there, and so what another's installer is using. A template
-	// with a small log copies faster; the server makes the one it wants.
+	// Each server needs its own tmpdir, because a starting server deletes the temporary tables
+	// there, including those of another server's installer. A small redo log makes the template
+	// faster to copy, and the server resizes it at startup.
 	return exec.CommandContext(ctx, m.installer, "--no-defaults", m.base(), "--datadir="+filepath.Join(dir, "data"), "--tmpdir="+dir,
 		"--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve",
 		"--innodb-log-file-size=4M")
@@ -100,8 +100,8 @@ func (m mariadb) removeStale(dir string) {
 	os.Remove(filepath.Join(dir, mariadbSocket))
 }
 
-// ready waits for the greeting that the server sends to every client that may
-// log in: a packet that begins with the protocol's version, 10.
+// ready checks for the handshake packet that the server sends to a new client. The packet begins
+// with the protocol version, 10.
 func (m mariadb) ready(dir string, _ int) bool {
 	conn, err := net.DialTimeout("unix", filepath.Join(dir, mariadbSocket), time.Second)
 	if err != nil {

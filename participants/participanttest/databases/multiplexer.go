@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 )
 
-// Multiplexer is a proxy before the socket of a MariaDB or MySQL server, for accounts without
-// a password. It gives each command of a client to the other one of two sessions. It returns
-// its own socket, which is there until the test's end.
+// Multiplexer starts a proxy in front of a MariaDB or MySQL socket that alternates each client's
+// commands between two sessions. It supports only accounts without a password. It returns the
+// proxy's socket, which is removed when the test ends.
 func Multiplexer(t TB, server string) (socket string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "proxy-")
@@ -40,8 +40,8 @@ func Multiplexer(t TB, server string) (socket string) {
 	return socket
 }
 
-// multiplex serves one client, which sends a command once it has read the answer to the last
-// one, so that answers need no order.
+// multiplex serves one client. The client waits for each response before it sends another command,
+// so responses cannot interleave.
 func multiplex(client net.Conn, server string) error {
 	var sessions [2]net.Conn
 	for i := range sessions {
@@ -52,7 +52,7 @@ func multiplex(client net.Conn, server string) error {
 		defer conn.Close()
 		sessions[i] = conn
 	}
-	// The second login is a copy of the first, which has no password in it.
+	// The login has no password, so the same packet works for both sessions.
 	if err := pass(client, sessions[0]); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func multiplex(client net.Conn, server string) error {
 	}
 }
 
-// pass passes on one packet: three bytes of length, a number, and the rest.
+// pass forwards one packet, which has a three-byte length, a sequence number and a payload.
 func pass(to io.Writer, from io.Reader) error {
 	packet := make([]byte, 4)
 	if _, err := io.ReadFull(from, packet); err != nil {

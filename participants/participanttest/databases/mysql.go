@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// mysqlSettings are as those of MariaDB. The binary log, which is on by default, is off
-// unless a test sets log_bin.
+// mysqlSettings correspond to mariadbSettings. The binary log, which MySQL enables by default, is
+// off unless a test sets log_bin.
 var mysqlSettings = map[string]string{
 	"max_connections":                "400",
 	"innodb_buffer_pool_size":        "64M",
@@ -18,7 +18,7 @@ var mysqlSettings = map[string]string{
 	"innodb_flush_log_at_trx_commit": "1",
 	"default_time_zone":              "+00:00",
 	"skip_networking":                "ON",
-	"skip_name_resolve":              "OFF", // its superuser is localhost's, which 127.0.0.1 is then without a look-up
+	"skip_name_resolve":              "OFF", // lets 127.0.0.1 match root@localhost, which needs no DNS lookup
 	"mysqlx":                         "OFF",
 	"secure_file_priv":               "NULL",
 	// By default these take a third of its memory.
@@ -28,7 +28,7 @@ var mysqlSettings = map[string]string{
 	"performance_schema_events_statements_history_long_size": "100",
 }
 
-// mysql is MariaDB's relative: its clients, socket and files are alike.
+// mysql embeds mariadb, because their clients, sockets and files are similar.
 type mysql struct{ mariadb }
 
 func findMySQL(port int) (engine, error) {
@@ -37,7 +37,7 @@ func findMySQL(port int) (engine, error) {
 	if m.daemon, err = daemon("mysqld"); err != nil {
 		return nil, err
 	}
-	if filepath.Base(m.daemon) == "mariadbd" { // which answers to MySQL's name too
+	if filepath.Base(m.daemon) == "mariadbd" { // MariaDB also installs itself as mysqld.
 		return nil, fmt.Errorf("%w: mysqld: the first in PATH is MariaDB's", ErrMissing)
 	}
 	if m.shell, err = program("mysql"); err != nil {

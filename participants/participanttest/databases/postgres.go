@@ -10,18 +10,17 @@ import (
 	"syscall"
 )
 
-// postgresSettings are for tests of a coordinator: real durability, much at once,
-// little memory.
+// postgresSettings give full durability and high concurrency with little memory.
 var postgresSettings = map[string]string{
 	// Enough for 64 workers with two branches each and as many left to recover.
 	// The default is 0: no prepared transactions at all.
 	"max_prepared_transactions": "200",
-	// Three nodes' pools, the tests' own connections, and room.
+	// Enough for three nodes' pools and the tests' own connections, with some to spare.
 	"max_connections": "300",
 	"shared_buffers":  "64MB",
 	"fsync":           "on",
-	// The default memory for parallel queries is in /dev/shm, where a killed
-	// server would leave it; here it goes with the directory.
+	// By default, parallel queries use /dev/shm, where a killed server would leak memory. With
+	// mmap, the files are removed with the server's directory.
 	"dynamic_shared_memory_type": "mmap",
 	"listen_addresses":           "",
 	"timezone":                   "UTC",
@@ -39,14 +38,14 @@ func findPostgres(port int) (engine, error) {
 		return nil, err
 	}
 	p := postgres{port: port}
-	// One in PATH is meant; a distribution keeps the server's programs elsewhere.
+	// Prefer PATH, and fall back to the directories that distributions use.
 	if p.postgres, err = exec.LookPath("postgres"); err != nil {
 		if p.postgres, err = program("postgres", newestFirst(dirs)...); err != nil {
 			return nil, err
 		}
 	}
-	// The others of its version are beside it, and not beside a link to it. In PATH there may be
-	// a wrapper, which takes ten times as long as psql.
+	// Resolve links to find the other programs of the same version. The psql in PATH may be a
+	// wrapper that takes ten times as long.
 	if p.postgres, err = filepath.EvalSymlinks(p.postgres); err != nil {
 		return nil, err
 	}
@@ -87,7 +86,7 @@ func (p postgres) server(dir string) *exec.Cmd {
 	return exec.Command(p.postgres, "-D", filepath.Join(dir, "data"))
 }
 
-// socketPort is the port in the socket's name, which there is without a port too.
+// socketPort returns the port number in the socket's name, which has one even without TCP.
 func (p postgres) socketPort() string {
 	if p.port == 0 {
 		return "5432"
@@ -95,8 +94,7 @@ func (p postgres) socketPort() string {
 	return strconv.Itoa(p.port)
 }
 
-// removeStale removes the pid files of a dead server: their number may be somebody
-// else's by now.
+// removeStale removes a dead server's pid files, because another process may have reused the pid.
 func (p postgres) removeStale(dir string) {
 	os.Remove(filepath.Join(dir, "data", "postmaster.pid"))
 	os.Remove(filepath.Join(dir, ".s.PGSQL."+p.socketPort()+".lock"))
@@ -117,11 +115,11 @@ func (p postgres) dsn(dir, database string) string {
 }
 
 func (p postgres) dsnAt(address, database string) string {
-	host, port, _ := strings.Cut(address, ":") // loopback's has no other
+	host, port, _ := strings.Cut(address, ":") // An IPv4 address has only one colon.
 	return postgresDSN(host, port, database)
 }
 
-// postgresDSN is one of libpq's, with a host or the directory of a socket.
+// postgresDSN returns a libpq connection string. host may be a socket directory.
 func postgresDSN(host, port, database string) string {
 	quote := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 	if database == "" {

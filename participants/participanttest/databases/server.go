@@ -37,19 +37,17 @@ func (e Engine) String() string {
 	}
 }
 
-// Options are what may differ from server to server. The zero Options are a good
-// choice.
+// Options configures a server. The zero value suits most tests.
 type Options struct {
-	// Dir is the server's directory, which must be empty or not there, and is
-	// removed at the end. Empty means a new one under os.TempDir. Its path is at
-	// most MaxDir bytes long, and the user that the server runs as must be able to
-	// reach it.
+	// Dir is the server's directory, which Close removes. It must be empty or not exist. The
+	// default is a new directory under os.TempDir. The path may have at most MaxDir bytes, and must
+	// be accessible to the user that the server runs as.
 	Dir string
-	// Settings of the server's configuration file, over those of this package:
-	// max_prepared_transactions: "0".
+	// Settings override this package's defaults in the server's configuration file, such as
+	// "max_prepared_transactions": "0".
 	Settings map[string]string
-	// Port is one of 127.0.0.1 on which the server listens too, so that something may
-	// stand between it and its clients; 0 is none. Whoever can reach it is let in.
+	// Port, if not 0, makes the server also listen on this port of 127.0.0.1, so that a proxy can
+	// sit between it and its clients. The port requires no authentication.
 	Port int
 	// Fresh runs the installer instead of copying a cached data directory. This is slower, but
 	// gives a PostgreSQL server its own system identifier.
@@ -60,8 +58,8 @@ type Options struct {
 	sameID    bool      // keep the server_uuid of the snapshot
 }
 
-// MaxDir bounds Options.Dir in bytes: the path of a unix socket in it has to fit
-// into the 107 bytes that the system has for one.
+// MaxDir is the maximum length of Options.Dir in bytes. The path of a Unix socket in that directory
+// must fit the system's limit of 107 bytes.
 const MaxDir = 85
 
 // ErrMissing is the error of Start when this machine lacks a program that the
@@ -69,16 +67,15 @@ const MaxDir = 85
 var ErrMissing = errors.New("database programs are missing")
 
 const (
-	// startBound is how long an installation may take, and how long a server may
-	// take to be ready: enough for a recovery after a kill, on a machine that is
-	// busy with other tests.
+	// startBound is the timeout for an installation, and for a server to become ready. It allows
+	// for crash recovery on a machine that is busy with other tests.
 	startBound = 60 * time.Second
 	// logTail is how much of a server's log goes into an error, in bytes.
 	logTail = 4096
 )
 
-// Server is one throwaway server. Its methods may be called from many goroutines;
-// those that change its state wait for each other.
+// Server is a temporary database server. It is safe for concurrent use. Methods that change its
+// state are serialized.
 type Server struct {
 	engine  engine
 	kind    Engine
@@ -87,7 +84,7 @@ type Server struct {
 	port    int    // 0 for none
 	guard   *guard
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	run    *process   // nil before the first start
 	closed bool
 }
@@ -108,8 +105,8 @@ func (p *process) alive() bool {
 	}
 }
 
-// Start starts a server of its own and returns when it takes connections. The
-// context bounds the start only. The caller closes the server.
+// Start starts a new server and returns when it accepts connections. ctx applies only to the start.
+// The caller must close the server.
 func Start(ctx context.Context, e Engine, o Options) (*Server, error) {
 	s, err := start(ctx, e, o)
 	if err != nil {
@@ -134,7 +131,7 @@ func start(ctx context.Context, e Engine, o Options) (*Server, error) {
 	if s.guard, err = startGuard(s.dir); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
-	// From here on the guard removes what is there, whatever happens.
+	// From here on, the guard cleans up after any failure.
 	if err := s.writeFiles(ctx, o); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -144,7 +141,7 @@ func start(ctx context.Context, e Engine, o Options) (*Server, error) {
 	return s, nil
 }
 
-// makeDir makes the server's directory and gives it to the server's account.
+// makeDir creates the server's directory, owned by the server's account.
 func makeDir(dir string, a account) (string, error) {
 	if dir == "" {
 		parent := os.TempDir()
@@ -206,20 +203,18 @@ func (s *Server) writeFiles(ctx context.Context, o Options) error {
 // Engine is the server's kind.
 func (s *Server) Engine() Engine { return s.kind }
 
-// Dir is the server's directory: its sockets are in it, and its log as "log".
+// Dir returns the server's directory, which contains its sockets and the file "log".
 func (s *Server) Dir() string { return s.dir }
 
-// DSN is how the superuser reaches a database of the server: for PostgreSQL in
-// the form of libpq, which pgx takes too, for MariaDB in that of go-sql-driver.
-// There is no password.
+// DSN returns the superuser's connection string for a database. It has the format of libpq and pgx
+// for PostgreSQL, and that of go-sql-driver otherwise. There is no password.
 func (s *Server) DSN(database string) string { return s.engine.dsn(s.dir, database) }
 
-// DSNAt is DSN through an address of loopback, host:port: the server's own, where
-// it has a port, or that of a proxy before it.
+// DSNAt is like DSN, but connects to a loopback host:port, which is the server's own or that of a
+// proxy in front of it.
 func (s *Server) DSNAt(address, database string) string { return s.engine.dsnAt(address, database) }
 
-// Create makes a database, of a name of lower-case letters, digits and
-// underscores.
+// Create creates a database. The name may contain only lower-case letters, digits and underscores.
 func (s *Server) Create(ctx context.Context, database string) error {
 	if strings.Trim(database, "abcdefghijklmnopqrstuvwxyz0123456789_") != "" || database == "" {
 		return fmt.Errorf("create database %q: want lower-case letters, digits and underscores", database)
@@ -227,15 +222,15 @@ func (s *Server) Create(ctx context.Context, database string) error {
 	return s.Exec(ctx, "", "CREATE DATABASE "+database)
 }
 
-// Exec runs SQL as the superuser through the server's own client program: any
-// number of statements, each in a transaction of its own, up to the first that
-// fails. An empty database stands for the engine's own.
+// Exec runs SQL as the superuser, using the server's client program. Each statement runs in its own
+// transaction, and the first error stops the rest. An empty database name selects the engine's
+// default.
 func (s *Server) Exec(ctx context.Context, database, sql string) error {
 	_, err := s.Query(ctx, database, sql)
 	return err
 }
 
-// Query is Exec that returns the rows, one a line, columns separated by tabs.
+// Query is like Exec, but returns the rows as lines of tab-separated columns.
 func (s *Server) Query(ctx context.Context, database, sql string) (string, error) {
 	cmd := s.engine.client(ctx, s.dir, database)
 	cmd.Env = environment()
@@ -248,8 +243,8 @@ func (s *Server) Query(ctx context.Context, database, sql string) (string, error
 	return strings.TrimSuffix(out.String(), "\n"), nil
 }
 
-// environment is that of all programs started here: nothing that the user set
-// for the clients and servers of their own.
+// environment returns the environment for all programs that this package starts. It omits the
+// user's own database settings.
 func environment() []string {
 	return []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC"}
 }
@@ -286,8 +281,8 @@ func (s *Server) Restart(ctx context.Context) error {
 	return nil
 }
 
-// launch starts the server's process. The guard knows it by its working
-// directory, which is set before the program begins.
+// launch starts the server process. The guard identifies the process by its working directory,
+// which is set before the program starts.
 func (s *Server) launch() (*process, error) {
 	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -324,7 +319,7 @@ func (s *Server) awaitReady(ctx context.Context, run *process) error {
 	return nil
 }
 
-// Log is the end of what the server has written to its log.
+// Log returns the end of the server's log.
 func (s *Server) Log() string {
 	text, err := os.ReadFile(s.log())
 	if err != nil {
@@ -333,7 +328,7 @@ func (s *Server) Log() string {
 	return string(text[max(0, len(text)-logTail):])
 }
 
-// running is the server's run, or an error. The caller has mu.
+// running returns the server's process, or an error if it is not running. The caller must hold mu.
 func (s *Server) running() (*process, error) {
 	switch {
 	case s.closed:
@@ -344,10 +339,9 @@ func (s *Server) running() (*process, error) {
 	return s.run, nil
 }
 
-// Kill ends all the server's processes at once with SIGKILL, as a crash of its
-// machine would, except that writes which were not synced stay: they are in the
-// system's cache, which outlives the server. That they would be synced is a matter
-// of its settings, which promise it.
+// Kill sends SIGKILL to all the server's processes at once. This resembles a machine crash, except
+// that unsynced writes survive in the operating system's cache. Kill therefore does not test that
+// the server syncs them; its settings ensure that.
 func (s *Server) Kill() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -357,7 +351,7 @@ func (s *Server) Kill() error {
 	return s.kill()
 }
 
-// kill wants mu.
+// kill implements Kill. The caller must hold mu.
 func (s *Server) kill() error {
 	if err := s.guard.command("kill"); err != nil {
 		return err
@@ -366,9 +360,8 @@ func (s *Server) kill() error {
 	return nil
 }
 
-// Stop ends the server cleanly: clients are disconnected, prepared transactions
-// stay. It waits until the server has ended, or the context, which leaves it
-// stopping.
+// Stop shuts the server down cleanly. Clients are disconnected, and prepared transactions are kept.
+// Stop waits for the server to exit. If ctx ends first, the shutdown continues.
 func (s *Server) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -387,11 +380,11 @@ func (s *Server) Stop(ctx context.Context) error {
 	}
 }
 
-// Suspend stops all the server's processes with SIGSTOP, as a hung machine
-// would: connections stay and nobody answers.
+// Suspend sends SIGSTOP to all the server's processes, to simulate a hung machine. Connections stay
+// open but get no response.
 func (s *Server) Suspend() error { return s.signal("suspend") }
 
-// Resume lets a suspended server go on.
+// Resume undoes Suspend.
 func (s *Server) Resume() error { return s.signal("resume") }
 
 func (s *Server) signal(order string) error {

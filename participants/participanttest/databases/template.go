@@ -38,8 +38,8 @@ func fill(ctx context.Context, s *Server) error {
 	return saveTemplate(s.data(), template)
 }
 
-// templateOf is where the template is or would be; empty when the user has no
-// cache directory.
+// templateOf returns the template's path, whether or not it exists, or "" if the user has no cache
+// directory.
 func templateOf(ctx context.Context, s *Server) (string, error) {
 	version, err := s.engine.version(ctx)
 	if err != nil {
@@ -78,8 +78,8 @@ func installData(ctx context.Context, s *Server) error {
 	return nil
 }
 
-// saveTemplate makes a template of a data directory that no server has used yet. It
-// appears whole or not at all; when two make it at once, the first one stays.
+// saveTemplate atomically saves an unused data directory as a template. If two processes do so
+// concurrently, the first wins.
 func saveTemplate(data, template string) error {
 	if err := os.MkdirAll(filepath.Dir(template), 0o700); err != nil {
 		return err
@@ -100,8 +100,7 @@ func saveTemplate(data, template string) error {
 	return nil
 }
 
-// copyTree copies a directory to one that is not there yet, and gives it to an
-// account.
+// copyTree copies a directory to a new path, with a as the owner.
 func copyTree(from, to string, a account) error {
 	return filepath.WalkDir(from, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
