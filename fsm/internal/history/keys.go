@@ -26,13 +26,13 @@ type recentKeys struct {
 
 // keySet is a multimap without pointers, so that the garbage collector skips it.
 type keySet struct {
-	last map[[keyHashBytes]byte]int32 // by key hash: 1 + the place of its last run
+	last map[[keyHashBytes]byte]int32 // by key hash: 1 + the index in runs of its last run
 	runs []keyRun
 }
 
 type keyRun struct {
 	id      txn.TxID
-	earlier int32 // 1 + the place of the previous run with the same hash; 0 for none
+	earlier int32 // 1 + the index of the previous run with the same hash; 0 for none
 }
 
 func (k *keySet) appendRuns(ids []txn.TxID, like txn.TxID) []txn.TxID {
@@ -45,7 +45,7 @@ func (k *keySet) appendRuns(ids []txn.TxID, like txn.TxID) []txn.TxID {
 	return ids
 }
 
-// add takes the keyed ones of some records, and reports whether a flush is due.
+// add adds the records that have a key, and reports whether a flush is due.
 func (r *recentKeys) add(records []Record) (due bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,7 +81,7 @@ func (r *recentKeys) dropSealed() {
 	r.closeTables()
 }
 
-// refresh lets go of the tables that compactions have replaced.
+// refresh releases the tables that compactions have replaced.
 func (r *recentKeys) refresh() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,9 +95,9 @@ func (r *recentKeys) closeTables() {
 	}
 }
 
-// Runs returns the txids that were made for the same idempotency key as like (see txn.KeyedID), by
-// any owner, in any order and possibly repeated. It knows no view: Get says whether a txid is
-// visible.
+// Runs returns the txids of all owners for the same idempotency key as like (see txn.KeyedID). They
+// are unordered and may contain duplicates. Runs does not apply a view, so use Get to check that a
+// txid is visible.
 func (s *Store) Runs(like txn.TxID) (ids []txn.TxID, err error) {
 	err = s.use(func() error {
 		k := &s.recent
@@ -131,8 +131,8 @@ func (s *Store) Runs(like txn.TxID) (ids []txn.TxID, err error) {
 	return ids, err
 }
 
-// flushKeys makes all keys durable that were added before the call. It also raises the index that
-// the store has after a restart to synced, up to which all records must be durable.
+// flushKeys makes the keys that were added before the call durable. It also saves synced as the
+// store's index for the next restart. All records up to that index must already be durable.
 func (s *Store) flushKeys(synced uint64) error {
 	s.flushingKeys.Lock()
 	defer s.flushingKeys.Unlock()

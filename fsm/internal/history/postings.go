@@ -131,9 +131,9 @@ func postingsFailed(err error) error {
 	return errors.New("the index of the history failed: " + err.Error())
 }
 
-// Applied notes that the state machine has stored so many more records, and is now at a
-// log index. The store's own Index cannot serve instead: a transfer leaves out what its snapshot has
-// forgotten, and a state that is still behind that snapshot stores those records later.
+// Applied reports that the state machine has reached index and has stored this many more records.
+// The store's own Index cannot be used instead. A transfer omits the records that had expired in
+// its snapshot, and a state machine that is still behind that snapshot stores them later.
 func (s *Store) Applied(index uint64, records int) {
 	if s.postings.waiting.Add(int64(records)) >= recordsPerPass {
 		s.UpdatePostings(index)

@@ -22,8 +22,8 @@ const (
 	scrubRest = 99
 )
 
-// Scrub verifies the store in the background, again and again, until Close. Each pass calls begin,
-// which returns what the store must have and a function to call if it does. Damage goes to
+// Scrub verifies the store periodically in the background until Close. Each pass calls begin, which
+// returns the expected contents and a function to call on success. Corruption is reported to
 // Options.Fail.
 func (s *Store) Scrub(begin func() (want Contents, passed func(Counts))) {
 	s.workers.Go(func() {

@@ -54,7 +54,7 @@ type View struct {
 
 func (v View) shows(r Record) bool { return r.Index <= v.Index && r.Expires >= v.Forgotten }
 
-// Options of a Store. All are required.
+// Options configures a Store. All fields are required.
 type Options struct {
 	FS     vfs.FS
 	Dir    string

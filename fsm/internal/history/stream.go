@@ -26,9 +26,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Export writes the records of some contents that were stored after a log index. It fails if they
-// are older than what the store keeps. If it reads all records that the checksums cover, it verifies
-// them: a mismatch goes to Options.Fail, and the stream is left without its end.
+// Export writes the records in c that were stored after a log index. It fails if some may already
+// have been deleted. If it reads all the records that the checksums cover, it also verifies them.
+// It reports a mismatch to Options.Fail and omits the stream's final frame.
 func (s *Store) Export(w io.Writer, c Contents, after uint64) error {
 	release, err := s.Hold(c.View)
 	if err != nil {
@@ -70,9 +70,9 @@ func writeFrame(w io.Writer, payload []byte) error {
 	return err
 }
 
-// Import stores the records of a stream and makes them durable. The caller says which contents the
-// store already has; see [Scan] for how they are verified. Index rises only after the whole stream
-// has arrived and is verified; the records of a broken one stay, and do no harm.
+// Import stores the records of a stream and makes them durable. has describes what the store
+// already contains; see [Scan] for the verification. Index advances only after the whole stream is
+// verified. Records from an interrupted stream stay in the store, which is harmless.
 func (s *Store) Import(r io.Reader, has Contents) (Stream, error) {
 	stream, err := Scan(r, has, func(records []Record) error {
 		if trouble := s.health.trouble(); trouble.Err() != nil {

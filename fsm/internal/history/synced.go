@@ -10,11 +10,11 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// Each of the two databases notes the log index up to which it is complete, and the store has the
-// lesser of the two when it opens. One database's note says nothing about the other, whose folder
-// may have been deleted or replaced, or whose manifest may have lost its end: Pebble takes a damaged
-// manifest record for the end of the file. A database loses its latest writes first, and each note is
-// written after the data that it stands for, so a note proves that the data is there.
+// Each of the two databases stores a note of the log index up to which it is complete, and Open
+// uses the lower of the two. Both notes are needed, because either directory may have been deleted
+// or replaced, or may have lost the end of its manifest: Pebble treats a corrupt manifest record as
+// the end of the file. A database loses its latest writes first, and each note is written after the
+// data that it covers, so a note proves that the data is there.
 
 // syncState is the value of syncedKey.
 type syncState struct {
