@@ -15,7 +15,7 @@ import (
 
 const (
 	maxServers = 32
-	// defaultMaxMessage is what NATS takes unless it is told otherwise, and about what Kafka does.
+	// defaultMaxMessage is the default limit of NATS, and roughly that of Kafka.
 	defaultMaxMessage = 1 << 20
 	maxMaxMessage     = 64 << 20 // a message is held in memory several times
 )
@@ -52,7 +52,7 @@ type Config struct {
 	// submission. The default is 1 MiB.
 	MaxMessage int `json:"max_message,omitempty"`
 
-	networks remote.Networks // in which the node lets brokers be
+	networks remote.Networks // the networks that brokers are allowed to be in
 }
 
 func (c *Config) validate() (problems []error) {
@@ -84,7 +84,7 @@ func (c *Config) validate() (problems []error) {
 	return append(problems, c.references().Validate()...)
 }
 
-// checkServer does not quote what it refuses: people paste URLs with passwords.
+// checkServer validates a host:port. Its errors omit the value, which may be a URL with a password.
 func checkServer(server string) error {
 	host, port, err := net.SplitHostPort(server)
 	if err != nil || host == "" || len(host) > 253 || slices.ContainsFunc([]byte(host), notInHost) {
@@ -100,7 +100,7 @@ func notInHost(b byte) bool {
 	return (b < '0' || b > '9') && (b < 'a' || b > 'z') && (b < 'A' || b > 'Z') && b != '-' && b != '.' && b != ':' && b != '_'
 }
 
-// insecure is what Insecure says, or its default.
+// insecure returns Insecure, or its default if it is not set.
 func (c *Config) insecure() bool {
 	if c.Insecure != nil {
 		return *c.Insecure
@@ -123,7 +123,7 @@ func (c *Config) references() remote.References {
 	return remote.References{CA: c.CA, Certificate: c.Certificate, Key: c.Key}
 }
 
-// security reads the certificates, and is nil for plain text.
+// security loads the TLS configuration. It returns nil for plain text.
 func (c *Config) security() (*tls.Config, error) {
 	if c.insecure() {
 		return nil, nil

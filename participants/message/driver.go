@@ -15,7 +15,7 @@ import (
 // Driver publishes to one kind of broker: see [NATS], [RabbitMQ] and [Kafka].
 type Driver struct {
 	parse    func(config []byte) (broker, error)
-	networks remote.Networks // in which brokers may be
+	networks remote.Networks // the networks that brokers are allowed to be in
 	// pipelined is set if the driver's sessions implement pipeliner.
 	pipelined bool
 }
@@ -26,14 +26,14 @@ var _ interface {
 	participants.TraitsDriver
 } = Driver{}
 
-// broker is a registration that was read.
+// broker is a parsed registration.
 type broker interface {
 	common() *Config
-	// check refuses a message that this broker would take for more than a value.
+	// check rejects a message with names or headers that have a special meaning to this broker.
 	check(m *outgoing) error
-	// connect makes a session. It ends soon after ctx does, and so does the session.
+	// connect opens a session. Canceling ctx stops the attempt, and also ends the session.
 	connect(ctx context.Context) (session, error)
-	// fit reports what keeps a broker from taking the messages that check lets pass.
+	// fit returns an error if the broker's setup would make it reject messages that pass check.
 	fit(ctx context.Context, s session) error
 }
 

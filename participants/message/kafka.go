@@ -56,11 +56,11 @@ func readKafka(raw []byte) (broker, error) {
 
 func (c *KafkaConfig) common() *Config { return &c.Config }
 
-// idHeader has the message's id where the broker has no other place for it.
+// idHeader carries the message id for brokers that have no field for it.
 const idHeader = "Message-Id"
 
-// check keeps clients from topics that Kafka and its tools keep for themselves: a schema registry
-// has its schemas in _schemas.
+// check keeps clients from writing to the internal topics of Kafka and its tools, such as the
+// schema registry's _schemas.
 func (c *KafkaConfig) check(m *outgoing) error {
 	var problems []error
 	switch d := m.Destination; {

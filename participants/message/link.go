@@ -18,8 +18,8 @@ import (
 const (
 	// connectTimeout bounds an attempt to connect to one server, with its handshake.
 	connectTimeout = 5 * time.Second
-	// writeTimeout is how long a server may take nothing before its connection is given up.
-	// It bounds how many calls can wait to write.
+	// writeTimeout is how long a write may block before the connection is abandoned. It limits how
+	// many calls can pile up behind a write.
 	writeTimeout = 5 * time.Second
 	// The pauses between attempts to connect.
 	shortestPause = 100 * time.Millisecond
@@ -75,7 +75,7 @@ func (c *connection) stalled() error {
 	return nil
 }
 
-// link keeps one session with a broker. It is made in the background, and made again.
+// link maintains one session with a broker. It connects and reconnects in the background.
 type link struct {
 	// Set once by newLink.
 	connect func(context.Context) (session, error)
@@ -86,8 +86,8 @@ type link struct {
 
 	mu sync.Mutex
 	// Guarded by mu.
-	up   *connection // nil while there is none
-	down error       // why there is none
+	up   *connection // nil while disconnected
+	down error       // why up is nil
 }
 
 func newLink(connect func(context.Context) (session, error), log hclog.Logger) *link {
@@ -103,8 +103,8 @@ func (l *link) close() {
 	<-l.stopped
 }
 
-// session returns the present session, or at once why there is none. Only the first attempt to
-// connect is waited for.
+// session returns the current session, or the reason why there is none. It blocks only during the
+// first connection attempt.
 func (l *link) session(ctx context.Context) (*connection, error) {
 	select {
 	case <-l.tried:
@@ -114,7 +114,7 @@ func (l *link) session(ctx context.Context) (*connection, error) {
 	return l.current()
 }
 
-// current is session without the wait. Before the first attempt has ended, it returns nil twice.
+// current is like session, but does not block. It returns nil, nil during the first attempt.
 func (l *link) current() (*connection, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -157,7 +157,7 @@ func (l *link) run(ctx context.Context) {
 	}
 }
 
-// set notes what came of an attempt to connect, and logs the first failure and the end of it.
+// set records the result of a connection attempt. It logs the first failure and the recovery.
 func (l *link) set(s *connection, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -170,8 +170,8 @@ func (l *link) set(s *connection, err error) {
 	l.up, l.down = s, err
 }
 
-// dial connects to a server for the time of a context, with TLS unless the registration has plain
-// text. What the server sends must come within connectTimeout, until the caller says otherwise.
+// dial connects to a server, with TLS unless the registration selects plain text. The connection
+// closes when ctx ends. It has a read deadline of connectTimeout until the caller changes that.
 func (c *Config) dial(ctx context.Context, server string) (net.Conn, error) {
 	security, err := c.security()
 	if err != nil {
@@ -199,15 +199,16 @@ func (c *Config) dial(ctx context.Context, server string) (net.Conn, error) {
 	return conn, nil
 }
 
-// dialer connects for the time of a context.
+// dialer opens connections that close when ctx ends.
 type dialer struct {
 	ctx      context.Context
 	networks remote.Networks
-	// err is the last failure, which some libraries do not tell. It belongs to the one who dials.
+	// err is the last dial error, which some client libraries do not return. It is owned by the
+	// goroutine that dials.
 	err error
 }
 
-// Dial has the signature that the brokers' libraries want.
+// Dial implements the dialer interface of the brokers' client libraries.
 func (d *dialer) Dial(network, address string) (net.Conn, error) {
 	to := &net.Dialer{
 		Timeout:         connectTimeout,
@@ -224,7 +225,7 @@ func (d *dialer) Dial(network, address string) (net.Conn, error) {
 	return c, nil
 }
 
-// impatient is a connection whose writes end, also where the other side reads nothing.
+// impatient is a connection whose writes time out if the peer stops reading.
 type impatient struct {
 	net.Conn
 	release func() bool

@@ -48,27 +48,28 @@ type Message struct {
 }
 
 const (
-	// maxMessages is how many messages one branch may have. They are acknowledged one after the
-	// other, and every key in the branch waits for all of them.
+	// maxMessages is the maximum number of messages in a branch. They are acknowledged
+	// sequentially, and every key in the branch waits for all of them.
 	maxMessages = 100
-	// maxDestination is what the narrowest broker takes: 249 bytes for a topic of Kafka's.
+	// maxDestination is the strictest limit among the brokers: 249 bytes for a Kafka topic.
 	maxDestination = 249
 	maxKey         = 1024
 	maxHeaders     = 64
 	maxHeaderName  = 128
 	// maxHeaderBytes is far below what brokers read at once.
 	maxHeaderBytes = 16 << 10
-	// ownHeaders is room for what is added to a message: its id, sequence, key header and traceparent.
+	// ownHeaders is the space reserved for the headers that decree adds: the id, sequence, key and
+	// traceparent.
 	ownHeaders = 512
 )
 
-// keyHeader has the key where the broker has no other place for it.
+// keyHeader carries the key for brokers that have no field for it.
 const keyHeader = "Message-Key"
 
 // sequenceHeader lets a consumer drop a repeat: see [outgoing.sequence].
 const sequenceHeader = "Message-Sequence"
 
-// outgoing is a Message that was read, as it is published. A session adds a header for each of
+// outgoing is a parsed Message that is ready to publish. A session adds a header for each of
 // sequence, traceparent and tracestate that is not empty.
 type outgoing struct {
 	Message
@@ -136,7 +137,7 @@ func (m *outgoing) validate() error {
 	return errors.Join(problems...)
 }
 
-// checkDestination allows no wildcard of any broker's and nothing that ends a word of its protocol.
+// checkDestination rejects the wildcards and protocol delimiters of all the brokers.
 func checkDestination(d string) error {
 	switch {
 	case d == "":
@@ -167,12 +168,13 @@ func checkHeader(name, value string) error {
 	}
 }
 
-// notInName reports a character that no header's name has (RFC 9110).
+// notInName reports whether r is not allowed in a header name (RFC 9110).
 func notInName(r rune) bool {
 	return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && !strings.ContainsRune("!#$%&'*+-.^_`|~", r)
 }
 
-// size is what brokers count, with room for what is added.
+// size returns the message's size for a broker's limit, including the space for decree's own
+// headers.
 func (m *outgoing) size() int {
 	return len(m.body) + len(m.Key) + m.headerBytes() + ownHeaders
 }

@@ -59,8 +59,8 @@ func readNATS(raw []byte) (broker, error) {
 
 func (c *NATSConfig) common() *Config { return &c.Config }
 
-// natsControls reports what NATS would take as a command: its administration, the requests of
-// others, or a header that empties a stream.
+// natsControls returns an error for a message that NATS would treat as a command: one to an
+// administrative subject or another client's reply inbox, or with a header that can purge a stream.
 func natsControls(m *outgoing) error {
 	var problems []error
 	if strings.HasPrefix(m.Destination, "$") || strings.HasPrefix(m.Destination, "_") {
@@ -91,8 +91,8 @@ func (c *NATSConfig) check(m *outgoing) error {
 	return errors.Join(problems...)
 }
 
-// natsSession is a connection that is not made again by the library: so credentials are read anew
-// for each, and nothing is kept for a server that is away.
+// natsSession is one connection to NATS. The library's reconnection is disabled, so that each
+// connection reloads the credentials and no messages are buffered while the server is down.
 type natsSession struct {
 	conn *nats.Conn
 	lost chan struct{}
@@ -111,7 +111,7 @@ func (c *NATSConfig) connect(ctx context.Context) (session, error) {
 	}
 	o.Name = "decree"
 	o.AllowReconnect = false
-	o.SkipHostLookup = true // the dialer does it, with its context
+	o.SkipHostLookup = true // The dialer resolves names, and honors its context.
 	d := &dialer{ctx: ctx, networks: c.networks}
 	o.CustomDialer = d
 	o.Timeout = connectTimeout
@@ -132,7 +132,7 @@ func (c *NATSConfig) connect(ctx context.Context) (session, error) {
 	return s, nil
 }
 
-// secure reads what the connection is secured with.
+// secure loads the TLS settings and credentials into o.
 func (c *NATSConfig) secure(o *nats.Options) (err error) {
 	if o.TLSConfig, err = c.security(); err != nil {
 		return err
@@ -155,7 +155,7 @@ func (c *NATSConfig) secure(o *nats.Options) (err error) {
 func (s *natsSession) ended() <-chan struct{} { return s.lost }
 func (s *natsSession) close()                 { s.conn.Close() }
 
-// askTimeout bounds a question whose answer a user may not be allowed to see.
+// askTimeout limits a request that may get no reply because the user lacks permission.
 const askTimeout = 2 * time.Second
 
 func (c *NATSConfig) fit(ctx context.Context, at session) error {

@@ -8,8 +8,9 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// keepAcknowledged is how long an acknowledgement is kept for a call that does not come, because an
-// operator resolved the branch or another node leads. It is far above the pause between retries.
+// keepAcknowledged is how long an acknowledgement is kept if no retry collects it, which happens
+// when an operator resolves the branch or the leader changes. It is much longer than the pause
+// between retries.
 const keepAcknowledged = 10 * time.Minute
 
 // flight is one attempt to publish a message. It can outlast the call that started it.

@@ -40,7 +40,8 @@ func RabbitMQ(networks remote.Networks) Driver {
 const (
 	// maxShortString is what AMQP allows for names and properties.
 	maxShortString = 255
-	// maxFrame is RabbitMQ's own default. What an unknown server sends is bounded by it.
+	// maxFrame is RabbitMQ's default frame size. It also limits the frames that an unknown server
+	// can send.
 	maxFrame = 128 << 10
 )
 
@@ -126,7 +127,7 @@ func (c *RabbitMQConfig) fit(_ context.Context, at session) error {
 	}
 	channel, err := at.(*rabbitSession).conn.Channel()
 	if err == nil {
-		// The kind is not compared: it only asks whether the exchange is there.
+		// A passive declaration only checks that the exchange exists, and ignores its kind.
 		err = channel.ExchangeDeclarePassive(c.Exchange, amqp.ExchangeTopic, true, false, false, false, nil)
 	}
 	if err != nil {
