@@ -221,10 +221,11 @@ func (a *answer) headers() map[string]string {
 	return all
 }
 
-// shownAnswer bounds what people are shown of an answer.
+// shownAnswer limits how much of a response appears in errors.
 const shownAnswer = 200
 
-// shown makes a text from the service fit for people: printable, short and without the token.
+// shown prepares text from the service for display. It removes unprintable characters and the
+// token, and truncates the result.
 func (a *answer) shown(text string, limit int) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return !strconv.IsPrint(r) }), " ")
 	for _, secret := range spellings(a.token) {

@@ -22,7 +22,7 @@ import (
 // maxAnswer bounds an answer's body.
 const maxAnswer = 256 << 10
 
-// errRequest is wrapped where a branch's values make no request.
+// errRequest means that a request cannot be built from a branch's values.
 var errRequest = errors.New("cannot build the request")
 
 // call is one Prepare, Commit or Abort. It is owned by the goroutine that makes it.
@@ -46,7 +46,8 @@ func (s *service) newCall(op string, b participants.Branch) (*call, error) {
 	return c, nil
 }
 
-// idempotencyKey names one operation on one branch, as a UUID, which every service takes.
+// idempotencyKey returns the key for one operation on one branch. It is a UUID, because every
+// service accepts that format.
 func idempotencyKey(operation string, b participants.Branch) string {
 	name := fmt.Sprintf("%s\n%s\n%d\n%s", b.Cluster, b.TxID, b.Number, operation)
 	return uuid.NewHash(sha256.New(), uuid.NameSpaceURL, []byte(name), 8).String()
@@ -95,13 +96,13 @@ type attempt struct {
 	ahead *record
 	// notAfter is when the service may have forgotten the key, or zero for a first attempt.
 	notAfter time.Time
-	// outlives lets a request that has left finish although the call's context has ended.
+	// outlives lets a request that has been sent finish even after the call's context has ended.
 	outlives bool
 	// last means that the caller will not wait any longer for a prepare that the service has only accepted.
 	last bool
 }
 
-// send makes one attempt. If the request certainly did not leave, the record is as it was before.
+// send makes one attempt. If the request was certainly not sent, the record is unchanged.
 func (c *call) send(ctx context.Context, at attempt) (*answer, error) {
 	c.sent = false
 	if _, err := c.build(at.endpoint, at.op); err != nil {

@@ -18,7 +18,7 @@ import (
 // OAuth2 configures the client credentials grant of RFC 6749.
 type OAuth2 = oauth.Config
 
-// tokenPlaceholder stands for the token in everything that people see.
+// tokenPlaceholder replaces the token in all displayed text.
 const tokenPlaceholder = "{{token}}"
 
 // tokenInPath escapes a token for a path. It keeps slashes, because a webhook's secret can be several segments.

@@ -160,7 +160,7 @@ func promise(config []byte) string {
 		spoken(p.KeepsKeys), p.KeyHeader)
 }
 
-// spoken is a duration without what is 0.
+// spoken formats a duration without trailing zero units, such as "24h".
 func spoken(d input.Duration) string {
 	return strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(time.Duration(d).String())
 }
@@ -225,8 +225,9 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	return s, err
 }
 
-// allow refuses, where the node has no networks of its own, addresses at which no service is, but
-// machines tell their secrets: clouds have their metadata at link-local ones.
+// allow checks an address against the node's allowed networks. If none are configured, it rejects
+// only addresses that cannot be a service. These include link-local addresses, where cloud metadata
+// endpoints serve a machine's credentials.
 func (d Driver) allow(to netip.Addr) error {
 	if len(d.Networks) > 0 {
 		return d.Networks.Allow(to)
@@ -254,7 +255,7 @@ var _ interface {
 	participants.Resender
 } = (*service)(nil)
 
-// Recover implements participants.Participant. It tells whether the service can be reached.
+// Recover implements participants.Participant. It only checks that the service is reachable.
 func (s *service) Recover(ctx context.Context, _ string) ([]participants.Branch, error) {
 	if err := s.Reach(ctx); err != nil {
 		return nil, err

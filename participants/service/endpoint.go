@@ -94,7 +94,8 @@ func cutQuery(path string) (before, query string, found bool) {
 	return path, "", false
 }
 
-// checkPath makes the path of a request once, so that no branch meets its mistakes.
+// checkPath builds the path with sample values, so that errors are found at registration instead of
+// in a transaction.
 func (e *endpoint) checkPath() error {
 	v := &values{draft: true}
 	sample := template{}
@@ -122,7 +123,7 @@ func (e *endpoint) checkPath() error {
 	return nil
 }
 
-// checkAnswers refuses status codes that would say nothing, or the contrary.
+// checkAnswers rejects status codes that cannot prove the outcome that they are listed for.
 func (r Request) checkAnswers(of string) error {
 	var problems []error
 	for _, list := range []struct {
@@ -154,8 +155,8 @@ func (r Request) checkAnswers(of string) error {
 	return errors.Join(problems...)
 }
 
-// unheard reports a status code with which a request is turned away before its key is looked at.
-// Taken for a no, it would end the abort of something that is reserved.
+// unheard reports whether a service can return code without checking the idempotency key. Treating
+// such a code as a no vote could complete an abort while a reservation still exists.
 func unheard(code int) bool {
 	return slices.Contains([]int{
 		http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusTooEarly, http.StatusTooManyRequests,
@@ -218,7 +219,7 @@ func eachTemplate(b body, each func(template) bool) bool {
 	return true
 }
 
-// request fills an endpoint's places.
+// request builds a request by filling in the endpoint's placeholders.
 func (e *endpoint) request(v *values) (r httpparticipant.Request, err error) {
 	inPath, inQuery, inForm := *v, *v, *v
 	if inForm.written = nil; v.token != tokenPlaceholder {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// headers are those that a registration names, by their canonical names.
+// headers holds a registration's header templates by canonical name.
 type headers map[string]template
 
 // readHeaders compiles headers.
@@ -51,12 +51,12 @@ func checkHeaderName(name string) error {
 	return nil
 }
 
-// notInName reports a character that no header's name has (RFC 9110).
+// notInName reports whether r is not allowed in a header name (RFC 9110).
 func notInName(r rune) bool {
 	return (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && !strings.ContainsRune("!#$%&'*+-.^_`|~", r)
 }
 
-// haveToken reports whether the token has a place in them, and so is no bearer token.
+// haveToken reports whether a header contains {{token}}, in which case no bearer token is sent.
 func (h headers) haveToken() bool {
 	for _, t := range h {
 		if t.hasToken() {

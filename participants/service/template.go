@@ -15,18 +15,19 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// template is a text with places that values fill: "/orders/{{payload.order}}". Texts between
-// them stand as they are; a value never becomes more than a value.
+// template is text with placeholders, such as "/orders/{{payload.order}}". Literal text is copied
+// unchanged. Values are escaped, so that they cannot change the structure of the request.
 type template []part
 
-// part is a piece of text, or where path is set the name of a value.
+// part is literal text, or a placeholder if path is set.
 type part struct {
 	text     string
 	path     []string
 	optional bool // the value may be missing
 }
 
-// roots are what a value's name can begin with, and how many names of fields may follow.
+// roots lists the names that a placeholder can begin with, and how many field names may follow
+// each.
 var roots = map[string]struct{ least, most int }{
 	"payload": {0, maxFields}, "result": {1, maxFields}, "header": {1, 1},
 	"location": {}, "txid": {}, "key": {}, "prepare_key": {}, "token": {},
@@ -62,7 +63,7 @@ func (p part) inResult() []string {
 	return nil
 }
 
-// maxFields bounds how deep a value may stand.
+// maxFields limits the depth of a placeholder's path.
 const maxFields = 16
 
 func parseTemplate(text string) (t template, err error) {
@@ -105,7 +106,7 @@ func (t template) omitted(v *values) bool {
 
 func (t template) hasToken() bool { return slices.ContainsFunc(t, part.isToken) }
 
-// values are what the places of a request are filled with.
+// values holds the data for a request's placeholders.
 type values struct {
 	payload    any    // as JSON with exact numbers
 	written    []byte // the payload as the client wrote it; nil if its keys are to be sorted
@@ -114,7 +115,8 @@ type values struct {
 	key        string // the request's idempotency key
 	prepareKey string
 	token      string
-	// draft says that the service has not answered yet: any field of its result will do.
+	// draft is set for validation before the service has responded. Any field of the result is then
+	// accepted.
 	draft bool
 }
 
@@ -195,11 +197,11 @@ func field(value any, path []string) (_ any, ok bool) {
 	return value, true
 }
 
-// maxText bounds a value in a path or a header: services refuse longer ones, and a commit that
-// is refused for ever would wait for ever.
+// maxText limits the length of a value in a path or header. Services reject longer ones, and a
+// commit that is always rejected would never finish.
 const maxText = 1024
 
-// text fills a template with texts, each as escape makes it.
+// text fills in the template, passing each value through escape.
 func (t template) text(v *values, escape func(string) (string, error)) (string, error) {
 	var b strings.Builder
 	for _, p := range t {
@@ -245,7 +247,7 @@ func textOf(value any) (string, error) {
 
 func asItIs(text string) (string, error) { return text, nil }
 
-// asSegment makes a text one segment of a path. A dot segment would change the path.
+// asSegment escapes text as one path segment. It rejects dot segments, which would change the path.
 func asSegment(text string) (string, error) {
 	if text == "" || text == "." || text == ".." || len(text) > maxText {
 		return "", fmt.Errorf("%.40q is not allowed in a path", text)
@@ -260,7 +262,8 @@ func asQuery(text string) (string, error) {
 	return url.QueryEscape(text), nil
 }
 
-// asHeader takes what RFC 9110 has in a field's value, without what some servers cut off.
+// asHeader checks that text is a valid header value (RFC 9110). It rejects leading and trailing
+// spaces, which some servers strip.
 func asHeader(text string) (string, error) {
 	if len(text) > maxText || strings.TrimSpace(text) != text || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
 		return "", fmt.Errorf("%.40q is not allowed in a header: use at most %d printable ASCII characters, without leading or trailing spaces", text, maxText)
@@ -268,8 +271,8 @@ func asHeader(text string) (string, error) {
 	return text, nil
 }
 
-// body is a JSON value whose strings are templates. A string that is one place and nothing else
-// becomes the value itself: a number stays a number.
+// body is a JSON value whose strings are templates. A string that consists of a single placeholder
+// is replaced by the value itself, so a number stays a number.
 type body any
 
 // parseBody compiles the strings of a value that encoding/json has made.
@@ -303,7 +306,7 @@ func parseBody(value any) (body, error) {
 	}
 }
 
-// fill gives the value that is sent.
+// fill returns b with its placeholders filled in.
 func fill(b body, v *values) (any, error) {
 	switch b := b.(type) {
 	case template:
