@@ -12,7 +12,7 @@ import (
 )
 
 // A bbolt file consists of pages. The first two are meta pages, and the others are nodes of a B+tree. A page
-// header holds the page's id, type, element count and number of overflow pages.
+// header holds its page's id, type, element count and number of overflow pages.
 //
 // A meta page holds 56 bytes followed by their checksum. A branch element holds its key's offset and length
 // and the id of a child page. A leaf element holds flags, its key's offset and length, and its value's length.
@@ -66,7 +66,7 @@ func checkPages(file *os.File, tx *bbolt.Tx) error {
 
 type pageChecker struct {
 	file    *os.File
-	page    []byte // the page most recently read
+	page    []byte // the most recently read page
 	visited []bool // indexed by page id
 }
 
