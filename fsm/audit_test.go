@@ -1,7 +1,6 @@
 package fsm
 
-// The audit trail: who did what and why, in the log's order, bounded, on every node and in
-// every snapshot.
+// These tests check that the audit trail is ordered, bounded, replicated and included in snapshots.
 
 import (
 	"bytes"
@@ -17,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// newAuditedJournal is at the newest level.
+// newAuditedJournal returns a journal at the newest level.
 func newAuditedJournal(t tester) *journal {
 	t.Helper()
 	j := newJournal(t)
@@ -29,8 +28,8 @@ func note(n int) Audited {
 	return Audited{Who: "ann", Action: "add node", Target: fmt.Sprint("n", n), Why: "growth"}
 }
 
-// TestWhatOperatorsDoIsRecorded holds that the action and its record are one entry, that
-// what was refused is recorded as such, and that a snapshot has it all.
+// An action and its record are in one entry, a rejected action is recorded as rejected, and
+// snapshots include the records.
 func TestWhatOperatorsDoIsRecorded(t *testing.T) {
 	j := newAuditedJournal(t)
 	j.now = j.now.Add(time.Minute)
@@ -63,9 +62,8 @@ func TestWhatOperatorsDoIsRecorded(t *testing.T) {
 	}
 }
 
-// TestResolvedBranchesLetGo holds R10 and R14: what is stuck keeps its participant and its
-// damage keeps the transaction, until an operator has resolved every such branch; then the
-// one can be deleted and the other grows old.
+// Until an operator resolves it, a stuck branch prevents the deletion of its participant, and a
+// damaged branch keeps its transaction from expiring (R10, R14).
 func TestResolvedBranchesLetGo(t *testing.T) {
 	j := newAuditedJournal(t)
 	stuck, damaged := idAt(j.now, 1), idAt(j.now, 2)
@@ -85,7 +83,7 @@ func TestResolvedBranchesLetGo(t *testing.T) {
 	if r := resolve(stuck, 2, txn.Abort); r.Transaction.State != txn.Committing || len(r.Due) != 0 {
 		t.Errorf("answered %+v", r)
 	}
-	j.must(DeleteParticipant{Name: "shop"}) // although the transaction goes on at the bank
+	j.must(DeleteParticipant{Name: "shop"}) // The transaction is still unfinished at the bank.
 	collect := func() int {
 		j.now = j.now.Add(time.Hour)
 		h := j.header()
@@ -119,7 +117,6 @@ func TestResolvedBranchesLetGo(t *testing.T) {
 	}
 }
 
-// TestTheTrailIsPaged reads it in pages, and what came since.
 func TestTheTrailIsPaged(t *testing.T) {
 	j := newAuditedJournal(t)
 	if page, more := j.m.Trail(0, 0, 10); len(page) != 0 || more {
@@ -154,8 +151,8 @@ func TestTheTrailIsPaged(t *testing.T) {
 	}
 }
 
-// TestTheTrailIsBounded holds R14 for it: in number, in age, and in what the garbage
-// collector has to look at. The last record stays, so that numbers go on after a restore.
+// The trail is bounded in length, age and heap usage (R14). The newest record is always kept, so
+// that the numbering continues after a restore.
 func TestTheTrailIsBounded(t *testing.T) {
 	j := newAuditedJournal(t)
 	var before, after runtime.MemStats
@@ -204,8 +201,8 @@ func encoded(t tester, j *journal, c Command) []byte {
 	return b
 }
 
-// TestReadersOfTheTrailSeeOneState reads and takes snapshots while records come. Run it
-// with the race detector.
+// This test reads the trail and takes snapshots while records are added. Run it with the race
+// detector.
 func TestReadersOfTheTrailSeeOneState(t *testing.T) {
 	j := newAuditedJournal(t)
 	done := make(chan struct{})
@@ -239,13 +236,12 @@ func TestReadersOfTheTrailSeeOneState(t *testing.T) {
 	}
 }
 
-// TestWrongTrailsAreRefused changes a snapshot's records.
 func TestWrongTrailsAreRefused(t *testing.T) {
 	j := newAuditedJournal(t)
 	j.must(note(1), note(2))
 	j.finish(idAt(j.now, 1), 1)
 	good := persist(t, j.m)
-	const audits, transaction = 4, 6 // where they begin
+	const audits, transaction = 4, 6 // the index of the first record of each kind
 	type list = []*fsmpb.Record
 	for name, c := range map[string]struct {
 		change func(list) list

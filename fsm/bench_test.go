@@ -11,9 +11,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// BenchmarkApply applies whole transactions of two branches, batch of them in each
-// entry: one entry stages, one decides, one acknowledges. An operation is one
-// transaction. Without others the trees are small; with a million they are not.
+// BenchmarkApply applies batches of two-branch transactions. Each batch takes three entries: stage,
+// decide and acknowledge. One operation is one transaction. It runs with empty trees and with a
+// million retained transactions.
 func BenchmarkApply(b *testing.B) {
 	for _, batch := range []int{1, 64, 1024} {
 		for _, kept := range []int{0, 1_000_000} {
@@ -78,8 +78,8 @@ func filled(b *testing.B, n int) *journal {
 	return j
 }
 
-// BenchmarkSnapshotStall is how long Snapshot holds up apply with a million
-// transactions, and what it costs the first entry after it.
+// BenchmarkSnapshotStall measures how long Snapshot blocks Apply with a million transactions, and
+// how long the next entry takes.
 func BenchmarkSnapshotStall(b *testing.B) {
 	j := filled(b, 1_000_000)
 	var stall, entry time.Duration
@@ -104,8 +104,8 @@ func BenchmarkSnapshotStall(b *testing.B) {
 	b.ReportMetric(float64(entry.Nanoseconds())/float64(b.N), "ns/next-entry")
 }
 
-// BenchmarkPersist writes a million transactions, beside apply; BenchmarkRestore
-// reads them, while the node waits.
+// BenchmarkPersist writes a snapshot of a million transactions. On a node, this runs concurrently
+// with Apply, whereas a restore (BenchmarkRestore) blocks it.
 func BenchmarkPersist(b *testing.B) {
 	s := filled(b, 1_000_000).m.snapshot()
 	b.ReportAllocs()

@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/fsm/internal/history"
 )
 
-// withHole returns a replica that has the journal's state, but whose store claims to have the
-// journal's last 100 transactions and has not. What stops the replica goes to halted.
+// withHole returns a replica with the journal's state, whose store claims to have the last 100
+// transactions but lacks them. The error that stops the replica is stored in halted.
 func withHole(t *testing.T, level Level) (j *journal, damaged *replica, halted *atomic.Pointer[error]) {
 	j, healthy := historyJournal(t)
 	t.Cleanup(healthy.close)

@@ -77,8 +77,7 @@ func everyCommand() []Command {
 	}
 }
 
-// TestEntriesAreReadAsTheyWereWritten holds that each command with all its fields
-// survives the log.
+// Every field of every command survives encoding and decoding.
 func TestEntriesAreReadAsTheyWereWritten(t *testing.T) {
 	for _, e := range []Entry{
 		{Header: someHeader, Commands: everyCommand()},
@@ -96,8 +95,7 @@ func TestEntriesAreReadAsTheyWereWritten(t *testing.T) {
 	}
 }
 
-// TestSizeIsExact holds that a writer which packs commands by Size fills an entry
-// to the byte.
+// A writer can use Size to fill an entry exactly.
 func TestSizeIsExact(t *testing.T) {
 	empty, err := Encode(Entry{Header: someHeader})
 	if err != nil {
@@ -124,8 +122,7 @@ func TestSizeIsExact(t *testing.T) {
 	}
 }
 
-// TestBadCommandsAreNeverProposed holds R12: what a node could not apply is
-// refused before it is committed, with an error that says what is wrong.
+// Encode rejects a command that a node could not apply, with an error that names the problem (R12).
 func TestBadCommandsAreNeverProposed(t *testing.T) {
 	branch := txn.NewBranch("bank", nil)
 	with := func(change func(*txn.Branch)) txn.Branch {
@@ -225,7 +222,7 @@ func TestBadCommandsAreNeverProposed(t *testing.T) {
 	}
 }
 
-// TestBadHeadersAreNeverProposed holds R12 for headers and for entries as a whole.
+// Encode also validates the header and the entry as a whole (R12).
 func TestBadHeadersAreNeverProposed(t *testing.T) {
 	lead := Lead{Node: "n", Cluster: "c"}
 	for name, e := range map[string]Entry{
@@ -243,8 +240,8 @@ func TestBadHeadersAreNeverProposed(t *testing.T) {
 	}
 }
 
-// TestAReasonIsCutAndNotRefused holds that no participant can stop its own abort
-// by the text of its no: what is too long or no text is made to fit.
+// A participant's reason that is too long or is invalid UTF-8 must not prevent the abort from being
+// logged.
 func TestAReasonIsCutAndNotRefused(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		detail := string(rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "bytes")) +
@@ -267,9 +264,8 @@ func TestAReasonIsCutAndNotRefused(t *testing.T) {
 	})
 }
 
-// TestUnknownFieldsAreRefused adds a field that this binary does not know to each
-// message of an entry: to skip it might be to do something else than the nodes
-// which know it (R12).
+// This test adds an unknown field to each message of an entry. A node that skipped the field could
+// diverge from the nodes that know it (R12).
 func TestUnknownFieldsAreRefused(t *testing.T) {
 	good, err := Encode(Entry{Header: someHeader, Commands: everyCommand()})
 	if err != nil {
@@ -322,7 +318,7 @@ func everyMessage(m protoreflect.Message, visit func(protoreflect.Message)) {
 	})
 }
 
-// TestMalformedEntriesAreRefused reads bytes that Encode does not make.
+// These entries cannot be produced by Encode.
 func TestMalformedEntriesAreRefused(t *testing.T) {
 	command := func(c *fsmpb.Command) *fsmpb.Entry {
 		return &fsmpb.Entry{Version: 1, Epoch: 1, Commands: []*fsmpb.Command{c}}

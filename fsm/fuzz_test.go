@@ -16,9 +16,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// perByte bounds what a decoder may allocate for each byte of its input (rule R14):
-// the least part of a message, two bytes, becomes a struct of some hundred. A length
-// that is claimed and does not come must cost nothing like it.
+// perByte is how much a decoder may allocate for each byte of input (R14). The smallest message,
+// two bytes, decodes to a struct of a few hundred. A length prefix that no data follows must not
+// cause a large allocation.
 const perByte = 256
 
 // allocated is how many bytes f allocates, whether or not they are freed.
@@ -30,10 +30,8 @@ func allocated(f func()) int {
 	return int(after.TotalAlloc - before.TotalAlloc)
 }
 
-// FuzzDecode holds that no bytes make the decoder panic, or take memory out of
-// proportion to their number; that what it accepts, it accepts again after Encode,
-// as the same entry (or a leader could not propose what a node can apply); and that
-// applying it never halts or panics.
+// FuzzDecode checks that no input makes the decoder panic or allocate disproportionately. An
+// accepted entry must survive a round trip through Encode, and applying it must not halt or panic.
 func FuzzDecode(f *testing.F) {
 	for _, c := range everyCommand() {
 		b, err := Encode(Entry{Header: someHeader, Commands: []Command{c}})
@@ -75,10 +73,9 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzRestore holds that no bytes make restore panic, or take memory out of
-// proportion to their number, whatever lengths they claim; that what it refuses
-// changes nothing; and that what it accepts is written again as the same state. Few
-// inputs have the right checksum, so each is also tried with a trailer that fits it.
+// FuzzRestore checks that no input makes Restore panic or allocate disproportionately. A rejected
+// snapshot must change nothing, and an accepted one must be written back as the same state. Few
+// inputs have a valid checksum, so each is also tried with a matching trailer.
 func FuzzRestore(f *testing.F) {
 	good := persist(f, lively(f).m)
 	f.Add(good)
@@ -86,7 +83,7 @@ func FuzzRestore(f *testing.F) {
 	f.Add(good[:len(good)/2])
 	f.Add([]byte{0, 0, 0, 0})
 	f.Add(binary.BigEndian.AppendUint32(nil, math.MaxUint32))
-	f.Add(binary.BigEndian.AppendUint32(nil, maxRecordBytes)) // and none of them comes
+	f.Add(binary.BigEndian.AppendUint32(nil, maxRecordBytes)) // a length without any data
 	f.Fuzz(func(t *testing.T, b []byte) {
 		tryRestore(t, b)
 		tryRestore(t, withTrailer(b))
@@ -118,8 +115,8 @@ func tryRestore(t *testing.T, b []byte) {
 	}
 }
 
-// withTrailer keeps the whole records of b, and ends them with a trailer that
-// counts and sums them up.
+// withTrailer returns the complete records of b, followed by a trailer with the correct counts and
+// checksum.
 func withTrailer(b []byte) []byte {
 	var out []byte
 	trailer := new(fsmpb.Trailer)

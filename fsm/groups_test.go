@@ -1,8 +1,8 @@
 package fsm
 
-// What is proven here: a cluster is told once which group it is, before it can have heard
-// of a transaction; from then on nothing makes a transaction of another group's txid, or
-// presumes one aborted (R1, R6, R11), on any node, whatever was restored in between (R12).
+// These tests check that a cluster's group is set once, before its first transaction. After that,
+// no node creates a transaction with another group's txid or presumes it aborted (R1, R6, R11),
+// even after a restore (R12).
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// founded is a cluster of the newest level that has a leader and nothing else.
+// founded returns an empty cluster at the newest level, with a leader.
 func founded(t tester) *journal {
 	t.Helper()
 	j := &journal{t: t, m: newMachine(t), now: beginning}
@@ -28,7 +28,7 @@ func founded(t tester) *journal {
 	return j
 }
 
-// grouped is one that was told a group, and has participants.
+// grouped returns a cluster with a group and participants.
 func grouped(t tester, g group.Group) *journal {
 	t.Helper()
 	j := founded(t)
@@ -39,7 +39,7 @@ func grouped(t tester, g group.Group) *journal {
 
 var second = group.Group{Number: 2, Of: 3}
 
-// idOf makes an id of a group, of this many.
+// idOf returns a txid that belongs to g.
 func idOf(at txn.Time, g group.Group) txn.TxID {
 	for n := 0; ; n++ {
 		if id := idAt(at, n); g.Takes(id) {
@@ -84,8 +84,7 @@ func TestAGroupRefusesWhatIsAnothers(t *testing.T) {
 	}
 }
 
-// TestTheGroupHoldsFromItsOwnCommandOn sets it and stages in one entry: the writer packs
-// the commands of many callers.
+// The writer batches the commands of many callers, so SetGroup and Stage can share an entry.
 func TestTheGroupHoldsFromItsOwnCommandOn(t *testing.T) {
 	j := founded(t)
 	foreign := idOf(j.now, group.Group{Number: 3, Of: 3})
@@ -106,16 +105,15 @@ func TestAGroupIsToldOnce(t *testing.T) {
 	}
 	j.must(put("bank"))
 	j.finish(idOf(j.now, second), txn.Done)
-	j.must(audited) // the same again, however late
+	j.must(audited) // Setting the same group again is always allowed.
 	if page, _ := j.m.Trail(0, 0, 10); len(page) != 3 || page[0].Refused {
 		t.Errorf("the audit trail has %+v", page)
 	}
 }
 
-// TestTooLateForAGroup holds that no cluster becomes one that may have decided, or
-// prepared, anything: registered a participant, though it be gone again; staged an
-// interactive transaction, or presumed one aborted, with no participant; or lost its
-// memory of what it did.
+// A cluster cannot get a group if it may have decided or prepared anything. That is so if it has
+// ever had a participant, has staged an interactive transaction, has presumed one aborted, or was
+// restored.
 func TestTooLateForAGroup(t *testing.T) {
 	for name, do := range map[string]func(j *journal){
 		"a participant":         func(j *journal) { j.must(put("bank")) },
@@ -160,8 +158,8 @@ func TestTooLateForAGroup(t *testing.T) {
 	}
 }
 
-// TestSnapshotsKeepTheGroup holds that it survives a snapshot and a restore from a backup,
-// and that a snapshot of nonsense is refused.
+// The group survives a snapshot and a restore from a backup. A snapshot with an invalid group is
+// rejected.
 func TestSnapshotsKeepTheGroup(t *testing.T) {
 	j := grouped(t, second)
 	snapshot := persist(t, j.m)
@@ -186,8 +184,8 @@ func TestSnapshotsKeepTheGroup(t *testing.T) {
 	}
 }
 
-// TestNoTransactionOfAnotherGroup plays random logs, and holds that every transaction
-// which is in the state is the group's own, and that a restored node agrees.
+// After a random log, every transaction in the state belongs to the group, and a restored node has
+// the same state.
 func TestNoTransactionOfAnotherGroup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := group.Group{Of: rapid.IntRange(1, 4).Draw(t, "groups")}
@@ -212,7 +210,7 @@ func TestNoTransactionOfAnotherGroup(t *testing.T) {
 	})
 }
 
-// TestTheGroupsGoldenBytes holds the bytes of the command, for all binaries to come.
+// The encoding of SetGroup must never change.
 func TestTheGroupsGoldenBytes(t *testing.T) {
 	b, err := Encode(Entry{Header: txn.Header{Epoch: 1, Time: 2}, Commands: []Command{SetGroup{second}}})
 	const want = "080710011802" + "2a09" + "820106" + "0a04" + "0802" + "1003"

@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// tester is what both *testing.T and *rapid.T are.
+// tester is implemented by both *testing.T and *rapid.T.
 type tester interface {
 	Helper()
 	Fatalf(format string, args ...any)
@@ -24,7 +24,7 @@ type tester interface {
 // beginning is the cluster time at which the tests begin.
 const beginning = txn.Time(1_700_000_000 * int64(time.Second))
 
-// journal writes a log as a leader would, and plays it to one machine.
+// journal writes a log as a leader would, and applies it to one machine.
 type journal struct {
 	t     tester
 	m     *Machine
@@ -33,7 +33,7 @@ type journal struct {
 	now   txn.Time
 	logs  []*raft.Log
 
-	highest Level // that a random command raises to; zero is Newest
+	highest Level // the highest level that a random command may set; zero means Newest
 }
 
 // newJournal begins with an epoch entry of term 1 and three participants.
@@ -133,7 +133,7 @@ func idAt(at txn.Time, n int) (id txn.TxID) {
 type sink struct {
 	bytes.Buffer
 	closed, cancelled bool
-	fail              error // of every write
+	fail              error // returned by every write
 }
 
 func (s *sink) Write(p []byte) (int, error) {
@@ -163,10 +163,9 @@ func persist(t tester, m *Machine) []byte {
 
 func restore(m *Machine, b []byte) error { return m.Restore(io.NopCloser(bytes.NewReader(b))) }
 
-// draw applies one random entry of a lively cluster: several commands of
-// transactions old and new, leaders that change and deposed ones that go on,
-// registrations, retention and Raft's own entries.
-// Now and then the state begins again, as after a restore.
+// drawOrReopen applies one random entry: commands for new and existing transactions, a leader
+// change, an entry from a deposed leader, a registration, a collection or one of Raft's own
+// entries. Occasionally it reopens the state instead, as after a restore.
 func (j *journal) drawOrReopen(t *rapid.T) {
 	j.t.Helper()
 	if rapid.IntRange(0, 9).Draw(t, "reopen") != 0 {

@@ -1,8 +1,7 @@
 package fsm
 
-// Two releases in one cluster: what an older binary left behind is read for ever, what it
-// could not read is written only once the cluster's level allows it, and the level never
-// goes back.
+// These tests cover rolling upgrades. Data from older binaries stays readable, newer formats are
+// written only once the cluster's level allows them, and the level never decreases.
 
 import (
 	"bytes"
@@ -16,9 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestTheFirstLevelIsUnchanged holds that this binary writes what the first level has
-// as the binaries of that time did, to the byte, and reads what they wrote: the files
-// are theirs.
+// The test data was written by a level 1 binary. This binary must read it, and must write the same
+// bytes.
 func TestTheFirstLevelIsUnchanged(t *testing.T) {
 	entry, err := os.ReadFile("testdata/level1/entry")
 	if err != nil {
@@ -49,8 +47,8 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 	}
 }
 
-// TestEntriesSayWhatTheyNeed holds that an entry's version is the least that has all of
-// its commands, so that an older binary knows what it lacks, and that no other is read.
+// An entry's version is the lowest level that allows all its commands, so that an older binary
+// knows which level it needs. Any other version is rejected.
 func TestEntriesSayWhatTheyNeed(t *testing.T) {
 	for _, c := range everyCommand() {
 		needed := NeededLevel(c)
@@ -81,8 +79,7 @@ func TestEntriesSayWhatTheyNeed(t *testing.T) {
 	}
 }
 
-// TestTheLevelRisesOnly raises it, raises it again and asks for a lower one, and holds
-// that snapshots carry it.
+// Repeating a level or proposing a lower one has no effect, and snapshots keep the level.
 func TestTheLevelRisesOnly(t *testing.T) {
 	j := newJournal(t)
 	if j.m.Level() != LevelFirst {
@@ -104,9 +101,8 @@ func TestTheLevelRisesOnly(t *testing.T) {
 	}
 }
 
-// TestAboveTheLevelNothingHappens holds that a command which the cluster's level does
-// not have changes nothing, though this binary could apply it (R12: an older one could
-// not, and nodes must not differ).
+// This binary could apply the command, but an older one could not, and nodes must not diverge
+// (R12).
 func TestAboveTheLevelNothingHappens(t *testing.T) {
 	for _, c := range everyCommand() {
 		j := newJournal(t)
@@ -137,9 +133,8 @@ func TestAboveTheLevelNothingHappens(t *testing.T) {
 	}
 }
 
-// TestASnapshotOfANewerBinaryStopsTheNode holds that a binary which was put back in place
-// of a newer one stops, and says what to do, where it finds a snapshot that it can't
-// read: Raft would go on to an older one.
+// A downgraded binary must stop with advice when it cannot read a snapshot. Otherwise Raft would
+// fall back to an older snapshot.
 func TestASnapshotOfANewerBinaryStopsTheNode(t *testing.T) {
 	newer := records(t, persist(t, lively(t).m))
 	newer[0].GetHeader().Version = uint32(Newest + 1)

@@ -13,9 +13,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestWhatCannotBeReadStopsTheNode holds R12: a committed entry that this binary
-// cannot read halts the node, with a text that says which entry, of which term,
-// and what to do; and nothing is applied or kept after it.
+// The error names the entry and its term, and says what to do. Nothing is applied or saved
+// afterwards (R12).
 func TestWhatCannotBeReadStopsTheNode(t *testing.T) {
 	newer := []byte{0x08, 100} // version 100
 	for name, c := range map[string]struct {
@@ -50,7 +49,6 @@ func TestWhatCannotBeReadStopsTheNode(t *testing.T) {
 	}
 }
 
-// TestHaltPanicsUnlessTold holds that a machine without a Halt never goes on.
 func TestHaltPanicsUnlessTold(t *testing.T) {
 	defer func() {
 		if r := recover(); r == nil {
@@ -60,7 +58,7 @@ func TestHaltPanicsUnlessTold(t *testing.T) {
 	New(Options{}).Apply(&raft.Log{Index: 1, Term: 1, Type: raft.LogCommand, Data: []byte("garbage")})
 }
 
-// TestAnEntryIsAppliedOnce holds that a log which goes back stops the node (R12).
+// A log index that does not increase stops the node (R12).
 func TestAnEntryIsAppliedOnce(t *testing.T) {
 	j := newJournal(t)
 	var halted error
@@ -71,9 +69,9 @@ func TestAnEntryIsAppliedOnce(t *testing.T) {
 	}
 }
 
-// TestStaleEpochsChangeNothing holds R3 at the state machine: an entry of another
-// epoch is refused whole, and so is one whose Raft term is not its epoch, which a
-// deposed leader can make (DESIGN.md, "Two guards against a deposed leader").
+// A whole entry is rejected if it has another epoch (R3), or if its epoch differs from its Raft
+// term. A deposed leader can cause the latter; see "Two guards against a deposed leader" in
+// DESIGN.md.
 func TestStaleEpochsChangeNothing(t *testing.T) {
 	j := newJournal(t)
 	j.lead()
@@ -113,8 +111,7 @@ func TestStaleEpochsChangeNothing(t *testing.T) {
 	j.must(stage)
 }
 
-// TestTheFirstLeaderNamesTheCluster holds that the id under which participants know
-// the cluster never changes.
+// The id by which participants know the cluster never changes.
 func TestTheFirstLeaderNamesTheCluster(t *testing.T) {
 	m := newMachine(t)
 	if m.ClusterID() != "" {
@@ -127,8 +124,7 @@ func TestTheFirstLeaderNamesTheCluster(t *testing.T) {
 	}
 }
 
-// TestEachEntryOfABatchIsAnswered: Raft hands over configuration entries too, and needs
-// as many answers as entries.
+// Raft includes configuration entries in a batch, and expects a result for every entry.
 func TestEachEntryOfABatchIsAnswered(t *testing.T) {
 	j := newJournal(t)
 	entry, err := Encode(Entry{Header: j.header(), Commands: []Command{put("taxi")}})
@@ -150,9 +146,8 @@ func TestEachEntryOfABatchIsAnswered(t *testing.T) {
 	}
 }
 
-// TestCommandsOfOneEntrySeeEachOther holds that an entry is a sequence, that one
-// refused command does not touch the others, and that a second decision is
-// answered with the first (R1).
+// Commands run in order, a rejected command does not affect the others, and a second decision
+// returns the first (R1).
 func TestCommandsOfOneEntrySeeEachOther(t *testing.T) {
 	j := newJournal(t)
 	id, other := idAt(j.now, 1), idAt(j.now, 2)
@@ -186,8 +181,7 @@ func TestCommandsOfOneEntrySeeEachOther(t *testing.T) {
 	}
 }
 
-// TestAnEntryWithoutCommandsMovesTime holds that cluster time and horizon advance
-// with any admitted entry, and never go back (R11).
+// Any accepted entry can advance cluster time and the horizon, and neither ever goes back (R11).
 func TestAnEntryWithoutCommandsMovesTime(t *testing.T) {
 	j := newJournal(t)
 	h := j.header()
@@ -199,7 +193,6 @@ func TestAnEntryWithoutCommandsMovesTime(t *testing.T) {
 	}
 }
 
-// TestRestoreClosesItsSource holds that a snapshot file is not left open.
 func TestRestoreClosesItsSource(t *testing.T) {
 	from := &closer{Reader: bytes.NewReader(persist(t, newJournal(t).m))}
 	if err := newMachine(t).Restore(from); err != nil || !from.closed {
@@ -214,8 +207,7 @@ type closer struct {
 
 func (c *closer) Close() error { c.closed = true; return nil }
 
-// TestACommandOfNoRuleStopsTheNode holds that a command which the decoder lets
-// through, and nobody applies, is never skipped (R12).
+// A command that the decoder accepts but that has no handler must never be skipped (R12).
 func TestACommandOfNoRuleStopsTheNode(t *testing.T) {
 	defer func() {
 		if recover() == nil {

@@ -10,10 +10,9 @@ import (
 	"time"
 )
 
-// TestMemoryOfATransaction holds R14 in figures: what a transaction of two branches
-// and 100 bytes of payload each takes while it is open, and after it has finished, below
-// LevelHistory; and what the garbage collector has to do for one that passes.
-// Each bound is about a fifth above what was measured.
+// This test bounds the memory of a transaction with two branches of 100 bytes each (R14): while it
+// is open, after it has finished below LevelHistory, and the garbage that it creates. Each bound is
+// about 20% above the measured value.
 func TestMemoryOfATransaction(t *testing.T) {
 	const finished, open, batch = 64_000, 12_800, 64
 	j := newJournal(t)

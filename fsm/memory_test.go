@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// heap is what is in use after a collection: bytes and objects.
+// heap returns the live bytes and objects after a garbage collection.
 func heap() (bytes, objects int) {
 	runtime.GC()
 	var m runtime.MemStats

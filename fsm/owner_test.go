@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// What is proven here: a transaction keeps who began it, through its end, snapshots and
-// the form in which finished ones are kept; and a cluster with an old node has no owners.
+// A transaction keeps its owner after it finishes, in snapshots and in its encoded record. Owners
+// are not allowed while the cluster has an old node.
 
 func TestATransactionKeepsItsOwner(t *testing.T) {
 	j := newJournal(t)

@@ -2,5 +2,5 @@
 
 package fsm
 
-// raceDetector says that everything takes several times as long.
+// raceDetector is true in builds with -race, which run several times slower.
 const raceDetector = true

@@ -12,9 +12,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestUnderRaft runs the machine under a real Raft node of one: through elections,
-// configuration entries among its own in one batch, a snapshot, and a restart that
-// restores it and replays the rest.
+// TestUnderRaft runs the machine in a real single-node Raft cluster. It covers elections, batches
+// with configuration entries, a snapshot, and a restart that restores the snapshot and replays the
+// rest.
 func TestUnderRaft(t *testing.T) {
 	store, snapshots := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 	first := startRaft(t, store, snapshots)

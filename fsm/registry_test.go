@@ -11,9 +11,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestRevisionsChangeWithContent holds that a node opens a participant anew exactly
-// when its registration has changed, and that no revision comes twice, not even
-// over a deletion.
+// A revision changes exactly when the registration does, so that nodes reopen a participant only
+// then. Revisions are never reused, even after a deletion.
 func TestRevisionsChangeWithContent(t *testing.T) {
 	j := newJournal(t)
 	taxi := func(driver, config string) uint64 {
@@ -51,9 +50,8 @@ func TestParticipantsAreListedByName(t *testing.T) {
 	}
 }
 
-// TestUnknownParticipantsAreRefused holds that no branch is replicated for a
-// participant that no operator registered, and that an abort is not held up by
-// one: prepares have left, and its branches must hear of it (R4).
+// A branch for an unregistered participant is rejected. An abort is exempt, because prepares have
+// already been sent and its branches must receive the decision (R4).
 func TestUnknownParticipantsAreRefused(t *testing.T) {
 	j := newJournal(t)
 	id, open, adopted := idAt(j.now, 1), idAt(j.now, 2), idAt(j.now, 3)
@@ -81,9 +79,8 @@ func TestUnknownParticipantsAreRefused(t *testing.T) {
 	}
 }
 
-// TestAParticipantInUseStays holds R10: as long as a transaction owes something to
-// a participant, its registration cannot go; and that a retry of a transaction
-// which ran before is answered although the participant has gone (R11).
+// A participant cannot be deleted while a transaction still has a decision to deliver to it (R10).
+// A retry of a finished transaction gets its result even after the deletion (R11).
 func TestAParticipantInUseStays(t *testing.T) {
 	j := newJournal(t)
 	id := idAt(j.now, 1)
@@ -108,10 +105,9 @@ func TestAParticipantInUseStays(t *testing.T) {
 	}
 }
 
-// TestAParticipantInUseStaysItsResource: while a transaction has a branch there, a
-// registration can change (a password's new place, a bound) but not lead to another
-// resource, where the commit would find nothing and be taken for damage (R9, R10).
-// It is part of what a snapshot keeps.
+// While a transaction has a branch on a participant, settings such as a password reference or a
+// limit can change, but the resource cannot. A commit on another resource would find nothing and
+// report damage (R9, R10). Snapshots keep the resource's identity.
 func TestAParticipantInUseStaysItsResource(t *testing.T) {
 	j := newJournal(t)
 	at := func(driver, config, identity string) PutParticipant {
@@ -137,7 +133,7 @@ func TestAParticipantInUseStaysItsResource(t *testing.T) {
 	if again := j.must(at("postgres", `{"a":3}`, "postgresql:1/orders")).Participant; again.Revision != moved.Revision {
 		t.Errorf("the same again is revision %d, was %d", again.Revision, moved.Revision)
 	}
-	// An operator's word that it is gone counts for more, and leaves the transaction owed.
+	// An operator can override the check. The decision is then still to be delivered.
 	j.must(RaiseLevel{Level: LevelReplace})
 	replaced := at("postgres", `{"a":3}`, "postgresql:3/orders")
 	replaced.Replaces = true
@@ -148,7 +144,7 @@ func TestAParticipantInUseStaysItsResource(t *testing.T) {
 	j.must(txn.Acknowledge{ID: id, Receipts: []txn.BranchReceipt{{Branch: 1, Receipt: txn.Done}}}, at("postgres", `{"a":1}`, "postgresql:2/orders"))
 }
 
-// TestTheRegistryIsBounded holds R14; a change of one that is there still goes.
+// A full registry rejects new participants (R14), but still allows changes to existing ones.
 func TestTheRegistryIsBounded(t *testing.T) {
 	j := newJournal(t)
 	var commands []Command
@@ -162,8 +158,7 @@ func TestTheRegistryIsBounded(t *testing.T) {
 	j.must(PutParticipant{Participant: Participant{Name: "bank", Driver: "kv"}})
 }
 
-// TestATransactionHasRoomInASnapshot holds R14: payloads add up to a bound, one
-// below what a snapshot's record can hold, however they come.
+// However payloads are added, their total is limited to less than one snapshot record (R14).
 func TestATransactionHasRoomInASnapshot(t *testing.T) {
 	j := newJournal(t)
 	half := make([]byte, MaxTransactionBytes/2)

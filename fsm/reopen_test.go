@@ -1,8 +1,8 @@
 package fsm
 
-// R15: a state that begins again says so in its snapshot, in the same bytes from every
-// node, and presumes nothing of what it may have lost; an operator's decisions of that
-// are kept like any others.
+// These tests cover R15. A reopened state is marked in its snapshot, identically on every node, and
+// presumes nothing about transactions that it may have lost. An operator's decisions about them are
+// stored like any others.
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// reopened is a journal that began again, with one transaction held.
+// reopened returns a reopened journal with one undecided transaction.
 func reopened(t tester) (j *journal, held txn.TxID) {
 	t.Helper()
 	j = newJournal(t)
@@ -69,7 +69,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 	}
 }
 
-// TestReopenRefuses leaves the state as it was.
+// A rejected Reopen leaves the state unchanged.
 func TestReopenRefuses(t *testing.T) {
 	if err := newMachine(t).Reopen(txn.Restored{Epoch: 2, Until: beginning}); !errors.Is(err, ErrNoCluster) {
 		t.Errorf("without a cluster: %v", err)
@@ -86,7 +86,7 @@ func TestReopenRefuses(t *testing.T) {
 	}
 }
 
-// TestReopenedHeaderIsKept holds the bytes of a header of level 3.
+// The encoding of a level 3 header must never change.
 func TestReopenedHeaderIsKept(t *testing.T) {
 	j, _ := reopened(t)
 	const want = "0000002d0a2b08031209636c75737465722d3118e907208080a8b1e39fe7cb173003380450e8075880f0bafcc0a8e7cb17"
@@ -95,7 +95,6 @@ func TestReopenedHeaderIsKept(t *testing.T) {
 	}
 }
 
-// TestWrongRestoresAreRefused breaks the header's fields in each way.
 func TestWrongRestoresAreRefused(t *testing.T) {
 	j, _ := reopened(t)
 	for name, how := range map[string]func(*fsmpb.Header){
@@ -113,8 +112,7 @@ func TestWrongRestoresAreRefused(t *testing.T) {
 	}
 }
 
-// TestReopenSurvivesSnapshots is TestRestoreAndReplayEqualsFullReplay for a state that
-// begins again: what comes after a snapshot has the same effect with it and without.
+// This is TestRestoreAndReplayEqualsFullReplay for a state that is reopened.
 func TestReopenSurvivesSnapshots(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
@@ -140,8 +138,8 @@ func TestReopenSurvivesSnapshots(t *testing.T) {
 	})
 }
 
-// R15: decisions of entries of which nobody knows whether they were committed are taken
-// back, those before them stand, and nothing but the decision is lost.
+// Decisions in entries that may be uncommitted are reverted, and the transactions keep their other
+// data. Earlier decisions are unchanged (R15).
 func TestDecisionsOfTheLastEntriesAreTakenBack(t *testing.T) {
 	j := newJournal(t)
 	work := []txn.Branch{txn.NewBranch("bank", []byte("work"))}

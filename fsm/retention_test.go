@@ -26,9 +26,8 @@ func (j *journal) collectTo(horizon txn.Time, limit int) int {
 	return out.Results[0].Collected
 }
 
-// TestRetentionKeepsWhatMatters holds R10 and R11 against each other: collected is
-// what is finished, undamaged, and lies before the horizon with both its id and its
-// end. Afterwards the id is expired, and is not run again.
+// A transaction is collected only if it is finished and undamaged, and both its txid and its finish
+// time are before the horizon (R10). Its txid has then expired and does not run again (R11).
 func TestRetentionKeepsWhatMatters(t *testing.T) {
 	j := newJournal(t)
 	second := func(n int) txn.Time { return beginning.Add(time.Duration(n) * time.Second) }
@@ -78,8 +77,7 @@ func TestRetentionKeepsWhatMatters(t *testing.T) {
 	}
 }
 
-// TestAnIDAheadHoldsUpNoOther holds that a client's clock which runs ahead delays
-// the collection of its own transaction and of no other (R11, R14).
+// A client whose clock is ahead delays the collection of only its own transaction (R11, R14).
 func TestAnIDAheadHoldsUpNoOther(t *testing.T) {
 	j := newJournal(t)
 	j.finish(idAt(j.now.Add(txn.MaxSkew), 1), txn.Done)
@@ -92,7 +90,7 @@ func TestAnIDAheadHoldsUpNoOther(t *testing.T) {
 	}
 }
 
-// TestCollectIsBounded holds R14: no more than the limit at once, oldest first.
+// Collect removes at most Limit transactions, oldest first (R14).
 func TestCollectIsBounded(t *testing.T) {
 	j := newJournal(t)
 	var ids []txn.TxID
@@ -119,8 +117,8 @@ func TestCollectIsBounded(t *testing.T) {
 	}
 }
 
-// TestAnAbortThatTakesOverBranchesIsNotCollected holds R4 and R10 together: a
-// tombstone that was finished is owed deliveries again, and must leave retention.
+// A finished tombstone that adopts branches has decisions to deliver again, so it must not expire
+// (R4, R10).
 func TestAnAbortThatTakesOverBranchesIsNotCollected(t *testing.T) {
 	j := newJournal(t)
 	id := idAt(j.now, 1)
@@ -137,8 +135,8 @@ func TestAnAbortThatTakesOverBranchesIsNotCollected(t *testing.T) {
 	}
 }
 
-// TestCollectAgainstAModel compares retention with its definition on random logs:
-// nothing unfinished goes, and nothing that a retry may ask for (R10, R11).
+// This test compares Collect with a model on random logs. It must not remove an unfinished
+// transaction, or one that a retry may need (R10, R11).
 func TestCollectAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)

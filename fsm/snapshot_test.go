@@ -20,10 +20,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestRestoreAndReplayEqualsFullReplay holds the hazard "compaction drops an open
-// transaction" (R10, R12): whatever was logged, and wherever a snapshot was taken,
-// a node that restores it and replays the rest has the same state, byte for byte,
-// as one that replayed everything; and it gives the same answers on the way.
+// Log compaction must not lose an open transaction (R10, R12). For any log and any snapshot
+// position, restoring and replaying the rest gives the same results and a byte-identical state as
+// replaying everything.
 func TestRestoreAndReplayEqualsFullReplay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
@@ -75,7 +74,7 @@ func sameAnswer(t tester, a, b Applied) {
 	}
 }
 
-// checkIndices holds that what is derived from the transactions is what they say.
+// checkIndices checks that the derived indices match the transactions.
 func checkIndices(t tester, m *Machine) {
 	t.Helper()
 	var unfinished, damaged, expiring int
@@ -126,9 +125,8 @@ func checkIndices(t tester, m *Machine) {
 	}
 }
 
-// TestSnapshotWhileApplying takes snapshots and reads while entries are applied.
-// Each snapshot is a state that was: it restores, and it holds as many
-// transactions as its index says. Run it with the race detector.
+// This test takes snapshots and reads while entries are applied. Each snapshot must be restorable
+// and have the number of transactions that its index implies. Run it with the race detector.
 func TestSnapshotWhileApplying(t *testing.T) {
 	const entries = 300
 	j := newJournal(t)
@@ -198,8 +196,7 @@ func readEverything(m *Machine) {
 	m.List(Query{Participant: "bank", Limit: 10})
 }
 
-// lively is a machine whose snapshot has each kind of record in it, and each kind
-// of transaction.
+// lively returns a journal whose snapshot has every kind of record and transaction.
 func lively(t tester) *journal {
 	t.Helper()
 	j := newJournal(t)
@@ -216,12 +213,12 @@ func lively(t tester) *journal {
 	return j
 }
 
-// TestDamagedSnapshotsAreRefused flips each bit of a snapshot, and cuts it short at
-// each byte: all are refused, and the state that was there stays as it was.
+// This test flips each bit of a snapshot and truncates it at each byte. Every variant must be
+// rejected without changing the state.
 func TestDamagedSnapshotsAreRefused(t *testing.T) {
 	good := persist(t, lively(t).m)
 	m := newJournal(t).m
-	m.halt = func(error) {} // what a newer binary wrote, by the version, would stop the node
+	m.halt = func(error) {} // A corrupt version can look like a newer one, which halts the node.
 	before := persist(t, m)
 	for i := range good {
 		for bit := range 8 {
@@ -249,7 +246,7 @@ func TestDamagedSnapshotsAreRefused(t *testing.T) {
 	}
 }
 
-// records takes a snapshot apart, and join puts it together with a right checksum.
+// records splits a snapshot into its records. join reassembles them with a valid checksum.
 func records(t tester, b []byte) (list []*fsmpb.Record) {
 	t.Helper()
 	for len(b) > 0 {
@@ -288,7 +285,7 @@ func TestWrongSnapshotsAreRefused(t *testing.T) {
 	if !bytes.Equal(join(records(t, good)), good) {
 		t.Fatal("the test takes snapshots apart wrongly")
 	}
-	const participants = 1 // where they begin
+	const participants = 1 // the index of the first participant record
 	const transactions = 4
 	future := protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1)
 	type list = []*fsmpb.Record
@@ -340,7 +337,7 @@ func TestWrongSnapshotsAreRefused(t *testing.T) {
 
 func unknown(m proto.Message, fields []byte) { m.ProtoReflect().SetUnknown(fields) }
 
-// TestManyParticipantsInASnapshot holds the registry's bound in a snapshot, too.
+// MaxParticipants also applies when a snapshot is restored.
 func TestManyParticipantsInASnapshot(t *testing.T) {
 	good := records(t, persist(t, newJournal(t).m))
 	header := good[0]
@@ -360,8 +357,7 @@ func TestManyParticipantsInASnapshot(t *testing.T) {
 	}
 }
 
-// TestADamagedLengthTakesNoMemory holds R14: a length that claims gigabytes, or
-// megabytes that never come, is an error and not an allocation.
+// A corrupt length must cause an error, not a large allocation (R14).
 func TestADamagedLengthTakesNoMemory(t *testing.T) {
 	m := newMachine(t)
 	if err := restore(m, []byte{0xff, 0xff, 0xff, 0xff}); err == nil || !strings.Contains(err.Error(), "exceeds the limit") {
@@ -379,8 +375,7 @@ func TestADamagedLengthTakesNoMemory(t *testing.T) {
 	}
 }
 
-// TestAFailedWriteCancelsTheSnapshot holds that Raft never keeps a snapshot that is
-// not whole.
+// Raft must never keep an incomplete snapshot.
 func TestAFailedWriteCancelsTheSnapshot(t *testing.T) {
 	full := errors.New("disk full")
 	for name, m := range map[string]*Machine{"small": lively(t).m, "large": wide(t).m} {
@@ -404,8 +399,7 @@ func wide(t tester) *journal {
 	return j
 }
 
-// TestAnUnreadableRecordIsNeverWritten holds that a snapshot which restore would
-// refuse for its size is refused when it is written.
+// Persist fails on a record that would be too large for Restore.
 func TestAnUnreadableRecordIsNeverWritten(t *testing.T) {
 	s := newState()
 	s.put(nil, &txn.Transaction{ID: idAt(beginning, 1), State: txn.Preparing,
@@ -417,7 +411,7 @@ func TestAnUnreadableRecordIsNeverWritten(t *testing.T) {
 	}
 }
 
-// TestAReadErrorIsReported holds that a failing disk is told from a damaged file.
+// An I/O error must be distinguishable from a corrupt file.
 func TestAReadErrorIsReported(t *testing.T) {
 	broken := errors.New("input/output error")
 	for _, n := range []int{2, 50} {

@@ -11,9 +11,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// TestOpenYieldsTheUnfinishedOldestFirst holds R13's reading: what a new leader
-// takes over, be it Active, Preparing or Committing, on a view that does not change
-// while it is read.
+// A new leader uses Open to find the transactions to resume (R13), whether they are Active,
+// Preparing or Committing. Later entries do not affect an iteration in progress.
 func TestOpenYieldsTheUnfinishedOldestFirst(t *testing.T) {
 	j := newJournal(t)
 	stage := func(n int) txn.Stage {
@@ -41,8 +40,8 @@ func TestOpenYieldsTheUnfinishedOldestFirst(t *testing.T) {
 	}
 }
 
-// TestListAgainstAModel pages through random states with random queries: the pages
-// together are what the query selects, youngest first, each once.
+// This test pages through random states with random queries. Together, the pages must have each
+// match exactly once, newest first.
 func TestListAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := newJournal(t)
@@ -89,7 +88,6 @@ func TestListAgainstAModel(t *testing.T) {
 	})
 }
 
-// TestSelects tells what each filter means, apart from the paging.
 func TestSelects(t *testing.T) {
 	tx := &txn.Transaction{State: txn.Committing, Branches: []txn.Branch{{Participant: "bank", Receipt: txn.HeuristicAbort}, {Participant: "shop"}}}
 	for name, c := range map[string]struct {
@@ -115,8 +113,8 @@ func TestSelects(t *testing.T) {
 	}
 }
 
-// TestOneListIsBounded holds R14: a query that finds nothing gives up after a bounded
-// number of transactions, with a cursor that goes on; and a page has a bound, too.
+// A query without matches stops after a bounded scan and returns a cursor to continue from. Pages
+// are bounded too (R14).
 func TestOneListIsBounded(t *testing.T) {
 	j := newJournal(t)
 	const n = scanLimit + 500

@@ -23,7 +23,7 @@ func states(t *testing.T, w *Watch, n int) (list []txn.State) {
 	return list
 }
 
-// nothing checks that a watch has nothing to tell.
+// nothing checks that a watch has no queued change or error.
 func nothing(t *testing.T, w *Watch) {
 	t.Helper()
 	if tx, err := w.take(); tx != nil || err != nil {
@@ -31,8 +31,8 @@ func nothing(t *testing.T, w *Watch) {
 	}
 }
 
-// TestWatchTellsEachChangeOnce holds that a watcher sees the changes in the order
-// of the log: of one transaction, or of all; and not what changed nothing.
+// A watcher of one transaction, or of all, receives changes in log order. Commands that change
+// nothing are not reported.
 func TestWatchTellsEachChangeOnce(t *testing.T) {
 	j := newJournal(t)
 	id, other := idAt(j.now, 1), idAt(j.now, 2)
@@ -54,8 +54,7 @@ func TestWatchTellsEachChangeOnce(t *testing.T) {
 	nothing(t, all)
 }
 
-// TestWatchIsSeenInTheState holds that a change which a watcher was told of can be
-// read: the state comes first.
+// The state is updated before watchers are notified.
 func TestWatchIsSeenInTheState(t *testing.T) {
 	j := newJournal(t)
 	w := j.m.Watch(nil)
@@ -82,8 +81,8 @@ func TestWatchIsSeenInTheState(t *testing.T) {
 	}
 }
 
-// TestALaggardIsCutOff holds R14: apply never waits for a watcher. One that falls
-// behind gets what it has room for, and then learns that it missed something.
+// Apply never waits for a watcher (R14). One that falls behind receives its queued changes and then
+// ErrLagged.
 func TestALaggardIsCutOff(t *testing.T) {
 	j := newJournal(t)
 	w := j.m.Watch(nil)
@@ -105,8 +104,7 @@ func TestALaggardIsCutOff(t *testing.T) {
 	}
 }
 
-// TestARestoreCutsOffWatches holds that a watcher never misses a change without
-// learning of it: a snapshot skips some.
+// A restore skips changes, and a watcher must never miss one silently.
 func TestARestoreCutsOffWatches(t *testing.T) {
 	j := newJournal(t)
 	id := idAt(j.now, 1)
@@ -125,8 +123,7 @@ func TestARestoreCutsOffWatches(t *testing.T) {
 	}
 }
 
-// TestNextWaits holds that Next returns with a change, with the end of its context
-// and with Close, whichever comes first.
+// Next blocks until there is a change, its context ends or the watch is closed.
 func TestNextWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j := newJournal(t)
@@ -167,7 +164,7 @@ func TestNextWaits(t *testing.T) {
 	})
 }
 
-// TestWatchesAreBounded holds R14 for the number of watchers.
+// The number of watchers is limited (R14).
 func TestWatchesAreBounded(t *testing.T) {
 	m := newMachine(t)
 	id := idAt(beginning, 1)

@@ -12,7 +12,7 @@ func TestPoolRunsAllTasksAtOnceAndReusesGoroutines(t *testing.T) {
 		p := &Pool{MaxIdle: maxIdle}
 		ran := make(chan int, 2*maxIdle)
 		hold := make(chan struct{})
-		for range 2 * maxIdle { // all at once
+		for range 2 * maxIdle { // concurrently
 			p.Start(taskFunc(func() { <-hold; ran <- 1 }))
 		}
 		synctest.Wait()
@@ -21,7 +21,7 @@ func TestPoolRunsAllTasksAtOnceAndReusesGoroutines(t *testing.T) {
 		if len(ran) != 2*maxIdle || len(p.idle) != maxIdle {
 			t.Errorf("%d ran, %d are idle", len(ran), len(p.idle))
 		}
-		for range 10 { // one after the other
+		for range 10 { // sequentially
 			p.Start(taskFunc(func() { <-ran }))
 			synctest.Wait()
 			if len(p.idle) != maxIdle {

@@ -1,7 +1,7 @@
 package group
 
-// What is proven here: the map from ids to groups is the one that was published, and
-// spreads ids evenly, however they are made.
+// These tests check that the mapping from ids to groups is the published one, and that it
+// distributes ids evenly however they are generated.
 
 import (
 	"encoding/binary"
@@ -12,14 +12,14 @@ import (
 	"github.com/google/uuid"
 )
 
-// TestTheMapNeverChanges holds it against values that another program computed from what
-// Slot and Number say. A group that moved would run a retry a second time (R11).
+// A separate program computed the expected values from the documentation of Slot and Number. If an
+// id changed its group, a retry would run a second time (R11).
 func TestTheMapNeverChanges(t *testing.T) {
 	sizes := []int{1, 2, 3, 6, Slots}
 	for _, want := range []struct {
 		txid   string
 		slot   int
-		number []int // among so many as sizes says
+		number []int // the group for each entry in sizes
 	}{
 		{"01890a5d-ac96-774b-bcce-b302099a8057", 605, []int{1, 2, 2, 4, 606}},
 		{"00000000-0000-7000-8000-000000000000", 573, []int{1, 2, 2, 4, 574}},
@@ -40,8 +40,7 @@ func TestTheMapNeverChanges(t *testing.T) {
 	}
 }
 
-// TestEveryIDHasOneGroup holds that of the groups of one size exactly one takes an id, and
-// that each takes its share of the slots.
+// Exactly one group accepts each id, and each group has its share of the slots.
 func TestEveryIDHasOneGroup(t *testing.T) {
 	for _, n := range []int{1, 2, 3, 5, 6, 7, 100, 1000, Slots} {
 		slots := make([]int, n+1)
@@ -69,9 +68,8 @@ func TestEveryIDHasOneGroup(t *testing.T) {
 	}
 }
 
-// TestIDsSpreadEvenly fills the slots with ids of three makers: random ones, those of a
-// library, and those of one whose last bytes count. Each must come near an even spread, by
-// the chi-squared sum: 1,023 on average, with a standard deviation of 45.
+// This test uses random ids, ids from a library, and ids that end in a counter. Each kind must pass
+// a chi-squared test, whose statistic has a mean of 1,023 and a standard deviation of 45.
 func TestIDsSpreadEvenly(t *testing.T) {
 	const ids = 500_000
 	random := rand.NewChaCha8([32]byte{7})
