@@ -14,7 +14,7 @@ func TestLeftoversAreToldByCluster(t *testing.T) {
 		id := txn.TxID{6: 0x70, 8: 0x80}
 		ms := uint64(began.Add(after).UnixMilli())
 		for i := range 6 {
-			id[i] = byte(ms >> (40 - 8*i)) // one byte after the other
+			id[i] = byte(ms >> (40 - 8*i)) // big-endian
 		}
 		return Leftover{Cluster: cluster, TxID: id, Number: 1, Rollback: rollback}
 	}

@@ -90,9 +90,9 @@ func Yes() Vote { return Vote{Kind: txn.VoteCommit} }
 // abort.
 func ReadOnly() Vote { return Vote{Kind: txn.VoteReadOnly} }
 
-// With returns a copy of a yes or read-only vote with the given result. If the
-// result is too large, With returns a no vote that says so. A branch that is
-// already prepared is then rolled back by the Abort that follows every no vote.
+// With returns a copy of a yes or read-only vote with the given result. If the result is too large,
+// it returns a no vote that says so. A branch that is already prepared is then rolled back by the
+// Abort that follows every no vote.
 func (v Vote) With(result string) Vote {
 	if len(result) > txn.MaxResult {
 		return No("the result is %d bytes; the limit is %d", len(result), txn.MaxResult)

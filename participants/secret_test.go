@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// What is proven here: a registration can carry a secret's name only, the secret
-// is found where the name says, and no error ever shows it.
+// A registration holds only a reference to a secret. The reference resolves to the secret, and no
+// error shows it.
 
 func TestReferenceResolves(t *testing.T) {
 	t.Setenv("DECREE_TEST_SECRET", "from the environment")
@@ -63,8 +63,8 @@ func TestReferenceErrorsNameTheReference(t *testing.T) {
 	}
 }
 
-// A connection string of another tool is told from those that the drivers take,
-// whatever stands in their passwords.
+// Other tools' connection strings are distinguished from valid ones, whatever their passwords
+// contain.
 func TestForeignDSN(t *testing.T) {
 	for secret, want := range map[string]string{
 		"jdbc:postgresql://db:5432/orders?user=bob&password=hunter2":  "JDBC",

@@ -1,8 +1,8 @@
 package httpparticipant
 
-// These tests prove that nobody votes, acknowledges or reports damage by accident:
-// the wire's few answers are read word for word, and whatever else a service, a
-// proxy or a framework may say is "not known" (R5, R9).
+// These tests check that a response cannot vote, acknowledge or report damage by accident. Only the
+// protocol's exact responses count. Anything else from a service, proxy or framework leaves the
+// outcome unknown (R5, R9).
 
 import (
 	"errors"
@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// heard is what each of the calls would make of a reply: "" where it is ambiguous.
+// heard holds each operation's interpretation of a reply, or "" if the outcome is unknown.
 type heard struct{ prepare, commit, abort, status string }
 
 func hear(r reply) heard {
@@ -40,7 +40,7 @@ func receiptOf(err error) string {
 	return meaning(err)
 }
 
-// meaning is what an error says for certain, "" if it says nothing.
+// meaning returns the definite outcome that err reports, or "".
 func meaning(err error) string {
 	var h *participants.Heuristic
 	switch {
@@ -79,14 +79,14 @@ func TestAnswers(t *testing.T) {
 		{409, `{"heuristic": "hazard", "detail": "gone"}`, heard{commit: hazard, abort: hazard}},
 		{409, `{"error": "stale_epoch", "detail": "heard of 9"}`, stale},
 
-		// A word with the other's status code.
+		// A valid value with the wrong status code.
 		{409, `{"vote": "commit"}`, nothing},
 		{409, `{"vote": "read_only"}`, nothing},
 		{200, `{"vote": "abort"}`, nothing},
 		{409, `{"status": "committed"}`, nothing},
 		{200, `{"heuristic": "abort"}`, nothing},
 		{200, `{"error": "stale_epoch"}`, nothing},
-		// Words that are none.
+		// Invalid values.
 		{200, `{"vote": "Commit"}`, nothing},
 		{200, `{"vote": "yes"}`, nothing},
 		{200, `{"vote": ""}`, nothing},
@@ -98,7 +98,7 @@ func TestAnswers(t *testing.T) {
 		{409, `{"heuristic": "mixed"}`, nothing},
 		{409, `{"error": "conflict"}`, nothing},
 		{409, `{"error": {"code": "stale_epoch"}}`, nothing},
-		// More than one word, or none.
+		// More than one main field, or none.
 		{200, `{"vote": "commit", "status": "committed"}`, nothing},
 		{200, `{"vote": "commit", "error": "internal"}`, nothing},
 		{409, `{"vote": "abort", "vote": "commit"}`, nothing},
@@ -106,7 +106,7 @@ func TestAnswers(t *testing.T) {
 		{409, `{"vote": "abort", "reason": 7}`, nothing},
 		{200, `{}`, nothing},
 		{409, `{}`, nothing},
-		// What is no object, or not all of one.
+		// Bodies that are not a complete JSON object.
 		{200, ``, nothing},
 		{200, `commit`, nothing},
 		{200, `"commit"`, nothing},
@@ -155,7 +155,6 @@ func TestContentTypes(t *testing.T) {
 	}
 }
 
-// An error that an operator reads says what to look at.
 func TestRefusalsSayWhatToCheck(t *testing.T) {
 	for code, want := range map[int]string{
 		302: "does not follow redirects", 307: "does not follow redirects",
@@ -180,7 +179,7 @@ func TestRefusalsSayWhatToCheck(t *testing.T) {
 	}
 }
 
-// Whatever arrives, an answer is one of the wire's, and a text fits the log.
+// FuzzReply checks that any response yields only protocol values, and text that is safe to log.
 func FuzzReply(f *testing.F) {
 	for _, code := range []int{200, 409, 401, 302} {
 		for _, body := range []string{
@@ -228,7 +227,7 @@ func FuzzReply(f *testing.F) {
 	})
 }
 
-// Whatever arrives at a service, what reaches its participant is a branch.
+// FuzzRequest checks that only valid branches reach the participant.
 func FuzzRequest(f *testing.F) {
 	for _, body := range []string{
 		`{"cluster": "c1", "txid": "01960f2e-8a00-7c3d-9e5f-1b2a3c4d5e6f", "branch": 1, "epoch": 7, "horizon_ms": 0}`,
@@ -258,7 +257,7 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-// maxText is a reason with the words that this side puts around it.
+// maxText allows for a reason and the text that the driver adds to it.
 const maxText = 2*txn.MaxReasonDetail + 256
 
 func mustBeLegible(t *testing.T, text string) {
@@ -267,7 +266,7 @@ func mustBeLegible(t *testing.T, text string) {
 		t.Fatalf("a text of %d bytes, UTF-8 %v", len(text), utf8.ValidString(text))
 	}
 	for _, r := range text {
-		if r < ' ' && r != '\n' || r == 0x7f { // errors.Join puts lines under each other
+		if r < ' ' && r != '\n' || r == 0x7f { // errors.Join separates errors with newlines.
 			t.Fatalf("text %q", text)
 		}
 	}

@@ -13,9 +13,8 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 )
 
-// BenchmarkBranch measures what the wire costs: a prepare and a commit of a
-// participant that does nothing, over loopback, one after the other and by many at
-// once.
+// BenchmarkBranch measures the protocol's overhead for a prepare and a commit over loopback, with a
+// participant that does nothing. It runs sequentially and concurrently.
 func BenchmarkBranch(b *testing.B) {
 	idle := &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },

@@ -1,7 +1,7 @@
 package httpparticipant_test
 
-// These tests prove that a configuration is refused with everything that is wrong
-// with it, and that no refusal shows what may be a secret in the wrong place.
+// These tests check that an invalid configuration is rejected with all its problems, and that no
+// error shows a misplaced secret.
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 
 func TestCheckConfig(t *testing.T) {
 	const https = `"url": "https://orders.internal/decree"`
-	for config, want := range map[string]string{ // "" for what is taken
+	for config, want := range map[string]string{ // "" if it is valid
 		`{` + https + `}`:                                                          "",
 		`{"url": "https://orders.internal:8443"}`:                                  "",
 		`{"url": "https://[2001:db8::1]:8443/a/b/"}`:                               "",
@@ -93,8 +93,8 @@ func TestCheckReportsEveryProblem(t *testing.T) {
 	}
 }
 
-// The proxy of the environment sees branches only where that was asked for. The
-// standard library reads the environment once, so a process of its own looks.
+// The environment's proxy is used only if the configuration enables it. net/http reads the
+// environment only once, so this test runs in a subprocess.
 func TestProxyFromEnvironment(t *testing.T) {
 	if os.Getenv("HTTP_PROXY") == "" || os.Getenv("DECREE_TEST_PROXY") == "" {
 		lookThroughProxies(t)
@@ -109,7 +109,7 @@ func TestProxyFromEnvironment(t *testing.T) {
 		URL: "http://service.invalid", Insecure: &yes, ProxyFromEnvironment: os.Getenv("DECREE_TEST_PROXY") == "ask",
 	})
 	if _, err := p.Prepare(bounded(t), newBranch("")); err != nil {
-		t.Log(err) // the name does not resolve, where no proxy does it
+		t.Log(err) // Without the proxy, the name does not resolve.
 	}
 }
 

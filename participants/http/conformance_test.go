@@ -1,7 +1,6 @@
-// These tests prove that nothing of the contract is lost between decree and a
-// service that speaks JSON over HTTP: the durable store passes the whole
-// conformance suite from behind the wire, in the clear and over TLS, and so does
-// the example in another language, which is killed and started again.
+// These tests check that the HTTP protocol preserves the participant contract. The kv store passes
+// the conformance suite over plain HTTP and over TLS. So does the Node example, which is also
+// killed and restarted.
 package httpparticipant_test
 
 import (
@@ -21,8 +20,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// bank is a kv store behind an HTTP server that can be started again on its
-// address. What secures it is a test's choice.
+// bank is a kv store behind an HTTP server that can restart on the same address. Each test chooses
+// its security settings.
 type bank struct {
 	path    string
 	addr    string
@@ -49,7 +48,7 @@ func (b *bank) start(t *testing.T) {
 	}
 	server := &http.Server{
 		Handler:  httpparticipant.Handler(store, b.options),
-		ErrorLog: hclog.NewNullLogger().StandardLogger(nil), // it tells of each connection that a test cuts
+		ErrorLog: hclog.NewNullLogger().StandardLogger(nil), // It would log every connection that a test cuts.
 	}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
@@ -66,7 +65,7 @@ func (b *bank) start(t *testing.T) {
 	}
 }
 
-// conforms puts the store behind the wire through the suite.
+// conforms runs the conformance suite against the store over HTTP.
 func conforms(t *testing.T, newBank func(t *testing.T) (*bank, httpparticipant.Config)) {
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		b, config := newBank(t)
@@ -80,7 +79,7 @@ func conforms(t *testing.T, newBank func(t *testing.T) (*bank, httpparticipant.C
 			Restart: func(t *testing.T) participants.Participant {
 				b.stop()
 				b.start(t)
-				return p // it finds the service again at the first call
+				return p // The driver reconnects on its next call.
 			},
 			Effect: func(counter string) []byte {
 				return fmt.Appendf(nil, `{"ops": [{"op": "add", "key": %q, "amount": 1}]}`, counter)
@@ -94,7 +93,7 @@ func conforms(t *testing.T, newBank func(t *testing.T) (*bank, httpparticipant.C
 			Conflicts: true,
 			Second:    func(t *testing.T) participants.Participant { return openKnown(t, config) },
 		}
-		if b.secure == nil { // else the relay would have to show a certificate
+		if b.secure == nil { // With TLS, the proxy would need a certificate.
 			subject.Cut = func(t *testing.T, arrives bool) participants.Participant {
 				return openKnown(t, httpparticipant.Config{URL: cutOnce(t, config.URL, arrives)})
 			}

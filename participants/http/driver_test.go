@@ -1,8 +1,7 @@
 package httpparticipant_test
 
-// These tests prove that the wire keeps the classes of the participant contract
-// apart: what is certain on one side is certain on the other, and everything else
-// is ambiguous.
+// These tests check that the protocol preserves the kind of each result. A definite result stays
+// definite, and anything else is reported as unknown.
 
 import (
 	"context"
@@ -20,8 +19,7 @@ import (
 	httpparticipant "github.com/decree-tx/decree/participants/http"
 )
 
-// A branch reaches the participant as it left the coordinator, and each of the
-// three votes comes back as it was given.
+// The branch and all three kinds of vote arrive unchanged.
 func TestBranchAndVotesCrossTheWire(t *testing.T) {
 	sent := newBranch(`{"debit":30}`)
 	votes := make(chan participants.Vote, 1)
@@ -45,8 +43,7 @@ func TestBranchAndVotesCrossTheWire(t *testing.T) {
 	}
 }
 
-// A payload that is JSON crosses as JSON and keeps every digit; any other crosses
-// byte by byte.
+// A JSON payload is sent as JSON and keeps every digit. Any other payload arrives byte for byte.
 func TestPayloadsCrossTheWire(t *testing.T) {
 	arrived := make(chan string, 1)
 	p := openOver(t, &scripted{prepare: func(_ context.Context, b participants.Branch) (participants.Vote, error) {
@@ -75,8 +72,8 @@ func TestPayloadsCrossTheWire(t *testing.T) {
 	}
 }
 
-// Any JSON value is a result, and keeps every digit; null is none. Bytes that are no JSON come
-// as such. A result that is too large does not change the vote.
+// A result can be raw bytes or any JSON value except null, and keeps every digit. A result that is
+// too large does not change the vote.
 func TestResultsOnTheWire(t *testing.T) {
 	if got := (httpparticipant.Driver{}).ResultPolicy(); got != participants.ResultOptional {
 		t.Errorf("the result policy is %d, so a large result would abort its transaction", got)
@@ -124,7 +121,7 @@ func TestResultsOnTheWire(t *testing.T) {
 	}
 }
 
-// The driver sends what it documents: JSON, and a payload that is part of it.
+// A request has the documented form: a JSON object with the payload embedded.
 func TestRequestOnTheWire(t *testing.T) {
 	type seen struct {
 		header http.Header
@@ -143,7 +140,7 @@ func TestRequestOnTheWire(t *testing.T) {
 		saysJSON(200, `{"vote": "commit"}`)(w, r)
 	})) + "/v1/decree/"})
 	b := newBranch(`{"debit":30}`)
-	for range 2 { // the second time with what a cookie jar would have kept
+	for range 2 { // The second request would show any stored cookie.
 		if _, err := p.Prepare(bounded(t), b); err != nil {
 			t.Fatal(err)
 		}
@@ -163,7 +160,7 @@ func TestRequestOnTheWire(t *testing.T) {
 	}
 }
 
-// What the wire would change on its way is not sent.
+// Values that JSON would alter are not sent.
 func TestWhatTheWireCannotCarry(t *testing.T) {
 	p := open(t, httpparticipant.Config{URL: serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/recover" {
@@ -183,7 +180,7 @@ func TestWhatTheWireCannotCarry(t *testing.T) {
 	}
 }
 
-// R8: a stale epoch crosses the wire as itself.
+// R8: ErrStaleEpoch is preserved.
 func TestStaleEpoch(t *testing.T) {
 	stale := fmt.Errorf("%w: got epoch 6, but the latest is 7", participants.ErrStaleEpoch)
 	p := openOver(t, &scripted{
@@ -200,7 +197,7 @@ func TestStaleEpoch(t *testing.T) {
 	}
 }
 
-// R9: damage crosses the wire with its evidence, and as damage.
+// R9: a heuristic outcome is preserved, with its detail.
 func TestHeuristicsCrossTheWire(t *testing.T) {
 	commit := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "nothing shows a commit"}
 	abort := &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "forgotten"}
@@ -217,7 +214,7 @@ func TestHeuristicsCrossTheWire(t *testing.T) {
 	}
 }
 
-// R5, R9: a participant that breaks its contract, or fails, has not answered.
+// R5, R9: if a participant fails or breaks its contract, the outcome is unknown.
 func TestFailuresCrossTheWireAsAmbiguous(t *testing.T) {
 	for name, failure := range map[string]error{
 		"an error":            errors.New("disk"),
@@ -264,8 +261,8 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	}
 }
 
-// What a service says goes into the replicated log and onto terminals: it is
-// bounded, whole characters, and can neither break a line nor paint over one.
+// A service's reason reaches the replicated log and terminals. It must be bounded and valid UTF-8,
+// and must not be able to start or overwrite a line.
 func TestHostileReasons(t *testing.T) {
 	for said, want := range map[string]string{
 		"sold out\r\nlevel=ERROR":                         `sold out\r\nlevel=ERROR`,

@@ -21,8 +21,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// need finds a program that these tests run. Without it they fail, so that nobody
-// takes what was not tested for tested.
+// need finds a required program. The test fails if it is missing, so that untested code is not
+// mistaken for tested code.
 func need(t *testing.T, program string) string {
 	t.Helper()
 	path, err := exec.LookPath(program)
@@ -101,8 +101,8 @@ func (c *counter) value(t *testing.T, name string) int {
 	return *found.Value
 }
 
-// The whole contract holds for a service in another language, and survives what
-// kill -9 leaves of it. The promises are kept to clusters of their own, by one service.
+// The Node example passes the conformance suite, including kill -9. All checks share one service,
+// and each uses its own cluster id.
 func TestExampleInAnotherLanguage(t *testing.T) {
 	all, journal := t, filepath.Join(t.TempDir(), "journal")
 	c := startCounter(all, journal)
@@ -135,7 +135,7 @@ func TestExampleInAnotherLanguage(t *testing.T) {
 	}})
 }
 
-// block has another cluster hold what a payload needs, until release is called.
+// block locks a payload's counter from another cluster until release is called.
 func block(t *testing.T, p participants.Participant, payload []byte) (release func()) {
 	t.Helper()
 	b := newBranch(string(payload))
@@ -149,8 +149,8 @@ func block(t *testing.T, p participants.Participant, payload []byte) (release fu
 	}
 }
 
-// cutOnce is a way to a service that breaks under the first prepare: before it
-// has arrived there, or before its answer is back.
+// cutOnce starts a proxy that drops the connection during the first prepare, before the request
+// arrives or before the response returns.
 func cutOnce(t *testing.T, service string, arrives bool) (url string) {
 	t.Helper()
 	target, err := neturl.Parse(service)
@@ -171,8 +171,8 @@ func cutOnce(t *testing.T, service string, arrives bool) (url string) {
 	}))
 }
 
-// A crash in the middle of a write leaves half a line, of which nobody was told.
-// It is not taken for a message, nor does it spoil the next one.
+// A crash during a write leaves a partial line that was never acknowledged. The service must ignore
+// it, and it must not corrupt the next line.
 func TestExampleAfterATornWrite(t *testing.T) {
 	journal := filepath.Join(t.TempDir(), "journal")
 	c := startCounter(t, journal)
@@ -205,7 +205,6 @@ func TestExampleAfterATornWrite(t *testing.T) {
 	}
 }
 
-// What does not fit on one page is on the next.
 func TestExamplePages(t *testing.T) {
 	c := startCounter(t, filepath.Join(t.TempDir(), "journal"))
 	p := open(t, httpparticipant.Config{URL: c.url})
@@ -237,7 +236,7 @@ func TestExamplePages(t *testing.T) {
 	}
 }
 
-// What is no message is refused and forgotten: it could not be carried out again.
+// An invalid request is rejected and not journaled, because it could not be replayed.
 func TestExampleRefusesWhatIsNoMessage(t *testing.T) {
 	journal := filepath.Join(t.TempDir(), "journal")
 	c := startCounter(t, journal)

@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// patience bounds what a test waits for; it is reached only by a failure.
+// callTimeout limits each wait. Only a failing test reaches it.
 const patience = poll.Timeout
 
 func bounded(t testing.TB) context.Context {
@@ -62,7 +62,7 @@ func openKnown(t *testing.T, config httpparticipant.Config) participants.Partici
 	return p
 }
 
-// serve runs a service, in the clear on loopback, and gives its url.
+// serve starts a plain HTTP server on loopback and returns its URL.
 func serve(t testing.TB, h http.Handler) string {
 	t.Helper()
 	s := httptest.NewServer(h)
@@ -70,13 +70,13 @@ func serve(t testing.TB, h http.Handler) string {
 	return s.URL
 }
 
-// openOver puts a participant behind the wire and opens it from the other side.
+// openOver serves p over HTTP and returns a client for it.
 func openOver(t *testing.T, p participants.Participant) participants.Participant {
 	t.Helper()
 	return open(t, httpparticipant.Config{URL: serve(t, httpparticipant.Handler(p, httpparticipant.Options{}))})
 }
 
-// says is a service that gives one answer to everything, whoever asks.
+// says returns a handler that gives the same response to every request.
 func says(code int, contentType, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", contentType)
@@ -87,7 +87,7 @@ func says(code int, contentType, body string) http.HandlerFunc {
 
 func saysJSON(code int, body string) http.HandlerFunc { return says(code, "application/json", body) }
 
-// scripted is a participant whose every answer a test writes.
+// scripted is a participant whose methods a test supplies.
 type scripted struct {
 	prepare  func(context.Context, participants.Branch) (participants.Vote, error)
 	commit   func(context.Context, participants.Branch) error
@@ -132,7 +132,7 @@ func calls(ctx context.Context, p participants.Participant, b participants.Branc
 	return map[string]error{"prepare": err, "commit": p.Commit(ctx, b), "abort": p.Abort(ctx, b)}
 }
 
-// mustBeAmbiguous fails unless err is an error without a meaning.
+// mustBeAmbiguous fails the test unless err leaves the outcome unknown.
 func mustBeAmbiguous(t *testing.T, what string, err error) {
 	t.Helper()
 	var h *participants.Heuristic

@@ -1,8 +1,8 @@
 package httpparticipant_test
 
-// These tests prove that the network's tricks leave a call unknown and nothing
-// else: answers that are cut, too long or for somebody else, services that hang or
-// hang up, and connections that are gone when they are needed.
+// These tests check that network faults only ever leave a call's outcome unknown. They cover
+// truncated, oversized and misdirected responses, services that hang or disconnect, and closed
+// connections.
 
 import (
 	"bufio"
@@ -23,12 +23,12 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// exchange answers the n-th request of a connection, counted from 1, byte by byte,
-// and says whether the connection stays open.
+// exchange writes the raw response to the nth request on a connection, counting from 1. It returns
+// whether to keep the connection open.
 type exchange func(w io.Writer, path string, header http.Header, n int) (keep bool)
 
-// serveRaw runs a service that speaks below HTTP's rules. It gives 501 to recover,
-// which the driver asks by itself.
+// serveRaw starts a server that can send invalid HTTP. It responds with 501 to the driver's
+// background recover probe.
 func serveRaw(t *testing.T, answer exchange) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -72,7 +72,7 @@ func converse(conn net.Conn, answer exchange) {
 // yes is a whole answer to a prepare.
 const yes = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 18\r\n\r\n" + `{"vote": "commit"}`
 
-// R5: an answer that did not arrive whole is none, however much of it makes sense.
+// R5: a truncated response does not count, even if the part that arrived is valid.
 func TestHalfAnAnswer(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"
 	for name, said := range map[string]string{
@@ -103,7 +103,7 @@ func TestHalfAnAnswer(t *testing.T) {
 	}
 }
 
-// A bound on the answer is a bound on what is read of it.
+// The driver stops reading a response at the size limit.
 func TestLongAnswers(t *testing.T) {
 	for size, whole := range map[int]bool{64 << 10: true, 64<<10 + 1: false} {
 		body := `{"vote": "commit"` + strings.Repeat(" ", size-len(`{"vote": "commit"}`)) + "}"
@@ -112,7 +112,7 @@ func TestLongAnswers(t *testing.T) {
 			t.Errorf("a yes of %d bytes: %v", size, err)
 		}
 	}
-	// One that never ends is left as soon as it is too long.
+	// An endless response is abandoned as soon as it exceeds the limit.
 	url := serveRaw(t, func(w io.Writer, _ string, _ http.Header, _ int) bool {
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n"+strings.Repeat(" ", 64<<10+1))
 		return true
@@ -123,7 +123,7 @@ func TestLongAnswers(t *testing.T) {
 	}
 }
 
-// A redirect is never followed: the service at its end was not asked by anybody.
+// The target of a redirect never receives a request.
 func TestRedirectsAreRefused(t *testing.T) {
 	var asked atomic.Int32
 	elsewhere := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -149,8 +149,8 @@ func TestRedirectsAreRefused(t *testing.T) {
 	}
 }
 
-// A slow service costs its caller no more than the caller's context, and the end
-// of the context reaches the service: before its answer, and in the middle of it.
+// A call to a slow service ends with its context, and the service sees the cancellation, both
+// before and during its response.
 func TestContextEndsASlowCall(t *testing.T) {
 	for name, begin := range map[string]string{"before the answer": "", "in the middle of it": `{"vote": "co`} {
 		t.Run(name, func(t *testing.T) {
@@ -160,7 +160,7 @@ func TestContextEndsASlowCall(t *testing.T) {
 					http.NotFound(w, r)
 					return
 				}
-				io.Copy(io.Discard, r.Body) // the server notices a caller's end once it has read
+				io.Copy(io.Discard, r.Body) // The server detects a disconnect only after it has read the body.
 				if begin != "" {
 					w.Header().Set("Content-Type", "application/json")
 					io.WriteString(w, begin)
@@ -188,9 +188,8 @@ func TestContextEndsASlowCall(t *testing.T) {
 	}
 }
 
-// A service that closes a kept connection just as a prepare goes out on it does
-// not abort the transaction: the prepare is sent again. It carries no key that a
-// gateway could answer it by.
+// If a service closes an idle connection just as a prepare is sent, the prepare is resent and the
+// transaction does not abort. It has no idempotency key that a gateway could replay a response for.
 func TestConnectionClosedBetweenRequests(t *testing.T) {
 	var seen, keyed atomic.Int32
 	url := serveRaw(t, func(w io.Writer, _ string, header http.Header, n int) bool {
@@ -218,8 +217,7 @@ func TestConnectionClosedBetweenRequests(t *testing.T) {
 	}
 }
 
-// R5: on a new connection nothing is sent again, whatever becomes of it: that
-// retry is the coordinator's.
+// R5: a request that fails on a new connection is not resent. The coordinator handles that retry.
 func TestConnectionClosedUnderTheFirstRequest(t *testing.T) {
 	var seen atomic.Int32
 	url := serveRaw(t, func(io.Writer, string, http.Header, int) bool {
@@ -233,8 +231,7 @@ func TestConnectionClosedUnderTheFirstRequest(t *testing.T) {
 	}
 }
 
-// A service that is killed and started again on its address is found by the same
-// driver.
+// The driver reconnects to a service that restarts on the same address.
 func TestServiceComesBack(t *testing.T) {
 	addr := ports.ForTest(t)
 	serve := func() *httptest.Server {
@@ -264,8 +261,8 @@ func TestServiceComesBack(t *testing.T) {
 	}
 }
 
-// R14: connections are bounded. A prepare may wait in the service for a lock that
-// only a commit frees: that commit finds a connection.
+// Connections are limited (R14), but a commit must always get one, because prepares may be waiting
+// for a lock that only the commit releases.
 func TestCommitIsNotHeldUpByPrepares(t *testing.T) {
 	var prepares, most atomic.Int32
 	waiting, committed := make(chan struct{}, 8), make(chan struct{})
@@ -307,7 +304,7 @@ func openOverOne(t *testing.T, p participants.Participant) participants.Particip
 	return open(t, httpparticipant.Config{URL: url, MaxConnections: 1})
 }
 
-// No error shows what a service was sent, or a page that somebody else served.
+// Errors include neither the payload nor the body of an HTML error page.
 func TestErrorsDoNotQuote(t *testing.T) {
 	p := open(t, httpparticipant.Config{URL: serve(t, says(500, "text/html", "<pre>stack trace</pre>"))})
 	for call, err := range calls(bounded(t), p, newBranch(`{"card": "4111"}`)) {

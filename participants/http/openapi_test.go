@@ -1,8 +1,8 @@
 package httpparticipant
 
-// These tests hold openapi.yaml and the code together: each schema has the fields
-// of its Go type and asks for the same ones, each word of the wire is in it, and
-// each of its examples is understood by both ends as what it is an example of.
+// These tests check that openapi.yaml matches the code. Each schema has the same fields and
+// required fields as its Go type, every protocol value is documented, and both sides interpret each
+// example as intended.
 
 import (
 	"bytes"
@@ -56,7 +56,7 @@ func readDocument(t *testing.T) document {
 	return d
 }
 
-// at goes down from a node by names, through references.
+// at follows a path of names from a node, resolving references.
 func (d document) at(from node, path ...string) node {
 	d.Helper()
 	for _, name := range path {
@@ -97,7 +97,7 @@ func (d document) schemasOf(schema node) []string {
 
 // field is one field of a Go type.
 type field struct {
-	kind     string // of JSON; "" for any
+	kind     string // the JSON type; "" for any
 	required bool
 }
 
@@ -203,7 +203,7 @@ func TestWordsAndBoundsAreInTheDocument(t *testing.T) {
 
 // example is one body of the document.
 type example struct {
-	name    string // for people
+	name    string // for error messages
 	schemas []string
 	body    []byte
 }
@@ -297,8 +297,8 @@ func readRequest(op operation, body []byte) error {
 	}
 }
 
-// checkResponse reads a response as Driver does: an answer is one, and anything
-// else is ambiguous whatever status code it comes with.
+// checkResponse parses a response as Driver does. A protocol response must be recognized, and any
+// other must leave the outcome unknown.
 func checkResponse(t *testing.T, op operation, status string, e example) {
 	t.Helper()
 	code, err := strconv.Atoi(status)

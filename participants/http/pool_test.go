@@ -1,7 +1,7 @@
 package httpparticipant
 
-// What is proven here: connections outlive a look at the credentials that finds
-// them as they were, and a new token; they do not outlive a new certificate.
+// These tests check that connections are kept when a reload finds the same credentials or a new
+// token, and are replaced when it finds a new certificate.
 
 import (
 	"crypto/ecdsa"

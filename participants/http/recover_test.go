@@ -1,7 +1,7 @@
 package httpparticipant_test
 
-// These tests prove R4's footing: Recovers is true only once the service has
-// listed its branches, and a list that cannot be trusted is an error.
+// These tests check what R4 relies on: Recovers is true only once the service has listed its
+// branches, and an invalid list is an error.
 
 import (
 	"context"
@@ -25,8 +25,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// R4: Open waits for nobody. Recovers is false until the service is up, has been
-// asked in the background, and has listed its branches.
+// R4: Open does not block. Recovers is false until the service is up and has answered the
+// background probe.
 func TestRecoversIsLearntInTheBackground(t *testing.T) {
 	addr := ports.ForTest(t)
 	p := open(t, httpparticipant.Config{URL: "http://" + addr})
@@ -44,8 +44,8 @@ func TestRecoversIsLearntInTheBackground(t *testing.T) {
 	poll.Until(t, "Recovers", p.Recovers)
 }
 
-// R4: a service without the optional operations is driven with staging first.
-// Whatever its framework says to a path that it does not have, the driver names it.
+// R4: without the optional operations, transactions must be staged before they are prepared. The
+// driver recognizes the usual responses to an unknown path.
 func TestServiceThatCannotList(t *testing.T) {
 	for _, answer := range []http.HandlerFunc{
 		http.NotFound,
@@ -65,8 +65,7 @@ func TestServiceThatCannotList(t *testing.T) {
 	}
 }
 
-// R4: a participant behind Handler that may hold branches it does not list is not
-// taken at its list's word.
+// R4: Handler does not serve the list of a participant whose list may be incomplete.
 func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 	p := openOver(t, &scripted{recovers: false})
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
@@ -74,8 +73,7 @@ func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 	}
 }
 
-// R4: a service that has lost the ability is not believed on its past; one that is
-// merely down is.
+// R4: Recovers becomes false if a service stops supporting recover, but not if it is only down.
 func TestRecoversIsUnlearnt(t *testing.T) {
 	var answer atomic.Pointer[http.HandlerFunc]
 	set := func(h http.HandlerFunc) { answer.Store(&h) }
@@ -122,8 +120,7 @@ func TestRecoverListsThemAll(t *testing.T) {
 	}
 }
 
-// A list of exactly one full page ends there, and a cursor is answered by itself:
-// also where its branch has ended meanwhile.
+// Exactly one full page has no next cursor. A cursor stays valid after its branch has finished.
 func TestPagesOfTheHandler(t *testing.T) {
 	const full = 1000
 	held := make([]participants.Branch, full)
@@ -162,8 +159,7 @@ func TestPagesOfTheHandler(t *testing.T) {
 	}
 }
 
-// A list that is not one is refused whole: ids that are none, more than anybody
-// holds, or pages without an end.
+// The whole list is rejected if it has an invalid id, too many branches or endless pages.
 func TestListsThatCannotBeTrusted(t *testing.T) {
 	good := uuid.Must(uuid.NewV7()).String()
 	full := `{"branches": [` + strings.TrimSuffix(strings.Repeat(fmt.Sprintf(`{"txid": %q, "branch": 1},`, good), 1000), ",") + `]`

@@ -1,7 +1,7 @@
 package httpparticipant_test
 
-// These tests prove that what cannot be a branch never reaches the participant
-// behind Handler, and that nobody does who has no token.
+// These tests check that Handler passes neither invalid nor unauthenticated requests to its
+// participant.
 
 import (
 	"bytes"
@@ -48,7 +48,7 @@ func send(t *testing.T, request *http.Request) (code int, text string) {
 	return response.StatusCode, string(content)
 }
 
-// untouched is a participant that nobody may reach.
+// untouched returns a participant that fails the test if it is called.
 func untouched(t *testing.T) *scripted {
 	asked := func(context.Context, participants.Branch) error { t.Error("the participant was asked"); return nil }
 	return &scripted{
@@ -65,8 +65,7 @@ func untouched(t *testing.T) *scripted {
 	}
 }
 
-// Whatever is wrong with a request is answered 400 and named; the participant is
-// not asked.
+// An invalid request gets a 400 that names the problem, and does not reach the participant.
 func TestMalformedRequests(t *testing.T) {
 	url := serve(t, httpparticipant.Handler(untouched(t), httpparticipant.Options{}))
 	good := map[string]any{
@@ -121,7 +120,7 @@ func TestMalformedRequests(t *testing.T) {
 	}
 }
 
-// What is no request of this wire is refused for what it is.
+// A request that is not part of the protocol gets a status code that says why.
 func TestRequestsOfAnotherKind(t *testing.T) {
 	url := serve(t, httpparticipant.Handler(untouched(t), httpparticipant.Options{}))
 	for name, tc := range map[string]struct {
@@ -149,8 +148,7 @@ func TestRequestsOfAnotherKind(t *testing.T) {
 	}
 }
 
-// Only callers with one of the tokens are heard, and a token can be replaced while
-// both are in use.
+// A caller needs one of the tokens. During a rotation, both the old and the new one work.
 func TestTokensOfTheHandler(t *testing.T) {
 	t.Setenv("DECREE_TEST_OLD", "old-token")
 	file := filepath.Join(t.TempDir(), "token")

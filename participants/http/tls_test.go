@@ -1,8 +1,7 @@
 package httpparticipant_test
 
-// These tests prove that a node speaks to the service that it was told to and to
-// no other, that it shows its credentials to that one alone, that both can be
-// rotated while it runs, and that no secret is in an error or a log line.
+// These tests check that a node verifies the service's identity and sends its credentials only to
+// that service. Credentials can be rotated at run time, and never appear in errors or logs.
 
 import (
 	"bytes"
@@ -94,7 +93,7 @@ func (a *authority) sign(t *testing.T, name string) (certificate, key []byte) {
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
 }
 
-// server is a service's side of TLS under a name.
+// server returns a server TLS configuration with a certificate for name.
 func (a *authority) server(t *testing.T, name string) *tls.Config {
 	t.Helper()
 	pair, err := tls.X509KeyPair(a.sign(t, name))
@@ -104,7 +103,7 @@ func (a *authority) server(t *testing.T, name string) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{pair}}
 }
 
-// pool is what trusts the authority alone.
+// pool returns a pool that trusts only this authority.
 func (a *authority) pool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.certificate)
@@ -120,8 +119,7 @@ func put(t *testing.T, path string, content []byte) participants.Reference {
 	return participants.Reference("file:" + path)
 }
 
-// serveTLS runs a service over TLS; what its server grumbles about is what the
-// test is about.
+// serveTLS starts a TLS server. The tests cause handshake errors on purpose.
 func serveTLS(t *testing.T, h http.Handler, security *tls.Config) string {
 	t.Helper()
 	s := httptest.NewUnstartedServer(h)
@@ -152,7 +150,7 @@ func TestStoreBehindTLSAndAToken(t *testing.T) {
 	})
 }
 
-// Who cannot show that it is the service gets no request.
+// A server that fails verification receives no request.
 func TestImpostors(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	dir := t.TempDir()
@@ -217,15 +215,15 @@ func TestReachReportsAMissingClientCertificate(t *testing.T) {
 	}
 }
 
-// A service in the clear behind an https url is not spoken to.
+// The driver does not fall back to plain HTTP for an https URL.
 func TestNoDowngrade(t *testing.T) {
 	url := serve(t, agree)
 	_, err := open(t, httpparticipant.Config{URL: "https" + strings.TrimPrefix(url, "http")}).Prepare(bounded(t), newBranch(""))
 	mustBeAmbiguous(t, "a service in the clear", err)
 }
 
-// The certificate of the node is shown to the service, and both can be replaced,
-// one file after the other, while calls go on: between the two nothing breaks.
+// The node presents its client certificate. The files can be replaced one at a time while calls
+// continue, and no call fails in between.
 func TestCertificatesRotate(t *testing.T) {
 	first, second := newAuthority(t), newAuthority(t)
 	dir := t.TempDir()
@@ -335,8 +333,7 @@ func TestTokenRotates(t *testing.T) {
 	}
 }
 
-// Over plain http to another host, which an operator may ask for, a token goes in
-// the clear: that is said.
+// The driver warns if it is configured to send a token over plain HTTP to a remote host.
 func TestTokenInTheClear(t *testing.T) {
 	t.Setenv("DECREE_TEST_TOKEN", "hunter2")
 	yes := true
@@ -348,7 +345,7 @@ func TestTokenInTheClear(t *testing.T) {
 	}
 }
 
-// safeBuffer is a log that is written and read at once.
+// safeBuffer is a log buffer that is safe for concurrent use.
 type safeBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer

@@ -49,8 +49,8 @@ func readTranscript(t *testing.T, text string) []step {
 	return steps
 }
 
-// The README is true: what it shows is what happens, word for word. Only the port
-// is another one, so that the test can run beside others.
+// The commands in the example's README produce exactly the output shown. Only the port is changed,
+// so that tests can run in parallel.
 func TestTranscript(t *testing.T) {
 	need(t, "node")
 	bash, _ := need(t, "bash"), need(t, "curl")
@@ -69,7 +69,7 @@ func TestTranscript(t *testing.T) {
 	_, port, _ := strings.Cut(ports.ForTest(t), ":")
 	steps := readTranscript(t, strings.ReplaceAll(string(text), "7311", port))
 	var service *counter
-	var before strings.Builder // what was typed so far defines what is typed next
+	var before strings.Builder // Later commands use the definitions of earlier ones.
 	checked := 0
 	for _, s := range steps {
 		if s.start != "" {

@@ -1,7 +1,7 @@
 package input
 
-// What is proven: text arrives as its writer saw it, or is refused with the place and the
-// cause; JSON that could be read in two ways is refused; and a time is what people mean.
+// These tests check that text is either decoded correctly or rejected with a position and a cause,
+// that ambiguous JSON is rejected, and that durations parse as users expect.
 
 import (
 	"bytes"
@@ -16,7 +16,7 @@ import (
 	"unicode/utf8"
 )
 
-// utf16Of is a text as Windows saves it as Unicode, with a byte-order mark.
+// utf16Of encodes text as UTF-16 with a byte-order mark, as Windows does.
 func utf16Of(text string, order binary.AppendByteOrder) []byte {
 	saved := order.AppendUint16(nil, 0xFEFF)
 	for _, unit := range utf16.Encode([]rune(text)) {
@@ -58,7 +58,7 @@ func TestText(t *testing.T) {
 	}
 }
 
-// settings stands for whatever is read from JSON.
+// settings is a sample target for Decode.
 type settings struct {
 	Count int      `json:"count"`
 	Wait  Duration `json:"wait"`
@@ -118,7 +118,7 @@ func TestJSONIsRefusedWithItsPlace(t *testing.T) {
 	}
 }
 
-// TestMarshal: Go's strings may hold any bytes, and no database would give them back.
+// Go strings can hold invalid UTF-8, which would not survive a round trip through a database.
 func TestMarshal(t *testing.T) {
 	type named struct{ Name any }
 	for _, v := range []any{"M\xE4rz", []string{"a", "\xFF"}, map[string]int{"\xFF": 1}, named{"\xC3"}} {
@@ -134,7 +134,7 @@ func TestMarshal(t *testing.T) {
 	}
 }
 
-// TestCanonical holds the bytes of which digests are made: they may never change.
+// Digests are computed from these bytes, so they must never change.
 func TestCanonical(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"b": 1, "a": {"d": [], "c": null}}`:   `{"a":{"c":null,"d":[]},"b":1}`,
@@ -153,8 +153,7 @@ func TestCanonical(t *testing.T) {
 	}
 }
 
-// TestEachFieldLooksNoDeeper: what lies in a value is passed on as it is, by programs whose
-// users rely on that.
+// Users rely on nested values being passed on unchanged.
 func TestEachFieldLooksNoDeeper(t *testing.T) {
 	const inner = `{"a":1, "a":"\ud83d"}`
 	var names []string
@@ -199,8 +198,8 @@ func TestParseDuration(t *testing.T) {
 	}
 }
 
-// FuzzJSON holds that what passes is JSON that any reader reads alike, that its canonical
-// form is its own, and that no text makes a reader panic.
+// FuzzJSON checks that accepted JSON is unambiguous, that Canonical is idempotent, and that no
+// input causes a panic.
 func FuzzJSON(f *testing.F) {
 	for _, s := range []string{`{"a":[1,"\ud83d\ude00"]}`, "\uFEFF{}", "\xFF\xFE{\x00}\x00", `{"a":1,"a":2}`, `"\ud83d"`, "[1,]", "//", "M\xE4rz"} {
 		f.Add([]byte(s))
@@ -227,8 +226,8 @@ func FuzzJSON(f *testing.F) {
 	})
 }
 
-// FuzzParseDuration holds that nobody's time changes its sign or runs over, and that what
-// package time reads stays what it is.
+// FuzzParseDuration checks that no duration overflows or changes its sign, and that ParseDuration
+// agrees with time.ParseDuration on everything that the latter accepts.
 func FuzzParseDuration(f *testing.F) {
 	for _, s := range []string{"7d", "1 h 30 min", "-2w", "9999999999999h", "5M", "106751d 23h", "106752d"} {
 		f.Add(s)

@@ -2,8 +2,7 @@ package input
 
 import "testing"
 
-// What is proven here: a slip of the finger is recognised, and another word is not
-// taken for one.
+// Near recognizes typos, and does not mistake an unrelated word for one.
 
 func TestNear(t *testing.T) {
 	known := []string{"node_id", "data_dir", "peers", "retention", "log_level", "log_format", "log_store", "http_addr", "grpc_addr"}
@@ -12,10 +11,10 @@ func TestNear(t *testing.T) {
 		"node-id":   "node_id",
 		"NODE_ID":   "node_id",
 		"perrs":     "peers",
-		"peesr":     "peers", // neighbours that changed places
+		"peesr":     "peers", // a transposition
 		"retenion":  "retention",
 		"log_lvel":  "log_level",
-		"log":       "log_level", // the shortest that begins so; the first of equals
+		"log":       "log_level", // the first of the shortest words with this prefix
 		"htpp_addr": "http_addr",
 		"xyz":       "",
 		"pe":        "peers",

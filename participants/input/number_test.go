@@ -1,8 +1,7 @@
 package input
 
-// What is proven: a number that the json field of a branch cannot carry is refused
-// rather than rounded, since it may be an amount of money; all others arrive as the
-// same value.
+// A number that a branch's json field cannot represent is rejected instead of rounded, because it
+// may be an amount of money. All other numbers keep their value.
 
 import (
 	"math/big"

@@ -8,9 +8,9 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// BenchmarkPrepareCommit is one branch through both phases, each durable, from
-// one caller and from 64 at once, on keys of their own. commits/op is how many
-// bbolt commits (of two fsyncs each) a branch cost.
+// BenchmarkPrepareCommit durably prepares and commits one branch per operation, with 1 and with 64
+// callers that use separate keys. commits/op is the number of bbolt commits per branch, each with
+// two fsyncs.
 func BenchmarkPrepareCommit(b *testing.B) {
 	for _, callers := range []int{1, 64} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {

@@ -1,7 +1,7 @@
 package kv
 
-// R7, R8 and R9 through kill -9: whatever a process acknowledged before it was
-// killed in the middle of its work is in the file when the next one opens it.
+// These tests check R7, R8 and R9 under kill -9: everything that a process acknowledged before it
+// was killed is in the file afterwards.
 
 import (
 	"bufio"
@@ -23,15 +23,15 @@ import (
 
 const victimVariable = "KV_VICTIM_PATH"
 
-// What the victim says about a branch, one line each: before it asks for an end,
-// and after every acknowledgement.
+// The child process prints one of these words for a branch before it commits or aborts it, and
+// after each acknowledgement.
 const (
 	saysYes       = "yes"       // prepared
 	saysEnding    = "ending"    // about to commit or abort
 	saysCommitted = "committed" // acknowledged
 	saysAborted   = "aborted"   // acknowledged
 	enough        = 400         // lines until the victim is killed
-	kills         = 5           // of a victim over the same file
+	kills         = 5           // how many processes are killed on the same file
 	victimCrowd   = 16          // callers in the victim
 )
 
@@ -48,8 +48,8 @@ func TestAcknowledgedSurvivesKill(t *testing.T) {
 	}
 }
 
-// listen runs a victim, kills it in the middle of its work, and notes the last
-// that it said about each branch.
+// listen starts a child process, kills it while it is busy, and records its last report about each
+// branch.
 func listen(t *testing.T, path string, said map[txn.TxID]string) {
 	t.Helper()
 	victim := exec.Command(os.Args[0], "-test.run=^TestAcknowledgedSurvivesKill$")
@@ -80,11 +80,11 @@ func listen(t *testing.T, path string, said map[txn.TxID]string) {
 	}
 }
 
-// settleAccounts holds the file against what was said, and commits what waits.
+// settleAccounts checks the file against the child's reports, and commits the prepared branches.
 func settleAccounts(t *testing.T, path string, said map[txn.TxID]string) {
 	t.Helper()
 	s := openStore(t, path)
-	defer s.Close() // openStore closes it too, and looks
+	defer s.Close() // openStore's cleanup also closes it, and checks the error.
 	balanced(t, s)
 	list, err := s.Recover(t.Context(), "c")
 	if err != nil {
@@ -104,14 +104,14 @@ func settleAccounts(t *testing.T, path string, said map[txn.TxID]string) {
 			saysYes:       participants.StatusPrepared,
 			saysCommitted: participants.StatusCommitted,
 			saysAborted:   participants.StatusAborted,
-			saysEnding:    got, // either
+			saysEnding:    got, // any status is allowed
 		}[word]
 		if got != want || got == participants.StatusUnknown || waits[id] != (got == participants.StatusPrepared) {
 			t.Errorf("the last word on %s was %q; it is %s, listed: %v", id, word, got, waits[id])
 		}
 	}
 	for _, b := range list {
-		b.Epoch = 2 // of the leader that follows
+		b.Epoch = 2 // the next leader's epoch
 		if err := s.Commit(t.Context(), b); err != nil {
 			t.Errorf("commit after the crash: %v", err)
 		}
@@ -123,7 +123,7 @@ func settleAccounts(t *testing.T, path string, said map[txn.TxID]string) {
 	balanced(t, s)
 }
 
-// balanced wants every transfer done as a whole or not at all.
+// balanced checks that every transfer was atomic.
 func balanced(t *testing.T, s *Store) {
 	t.Helper()
 	err := s.Read(t.Context(), func(at Snapshot) error {
@@ -163,7 +163,7 @@ func runVictim(t *testing.T, path string) {
 				end, word := s.Commit, saysCommitted
 				switch n % 3 {
 				case 0:
-					continue // it waits
+					continue // Leave it prepared.
 				case 1:
 					end, word = s.Abort, saysAborted
 				}
@@ -179,7 +179,7 @@ func runVictim(t *testing.T, path string) {
 	all.Wait()
 }
 
-// transfer moves money between two accounts that nobody else has.
+// transfer returns a branch that moves money between two new accounts.
 func transfer() participants.Branch {
 	id := participanttest.NewTxID(txn.Time(time.Now().UnixNano()))
 	b := branch(fmt.Sprintf(`{"op": "add", "key": "%[1]s/from", "amount": -5}, {"op": "add", "key": "%[1]s/to", "amount": 5}`, id))

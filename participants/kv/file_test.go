@@ -1,7 +1,7 @@
 package kv
 
-// Files that are not ours, not whole or not free are refused in words, and never
-// by a crash; and the driver shares what is.
+// These tests check that foreign, corrupt and locked files cause clear errors instead of crashes,
+// and that the driver shares open files.
 
 import (
 	"bytes"
@@ -22,7 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// written is a closed store with some data, one prepared branch, and its path.
+// written creates and closes a store with some data and one prepared branch.
 func written(t *testing.T) (path string, waiting participants.Branch) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "kv.db")
@@ -135,7 +135,7 @@ func TestOpenRefusesWhatIsNotAStore(t *testing.T) {
 	}
 }
 
-// One destroyed meta page is what bbolt keeps two for.
+// bbolt keeps two meta pages so that it can survive the loss of one.
 func TestOpenSurvivesOneDestroyedHead(t *testing.T) {
 	page := os.Getpagesize()
 	for i := range 2 {
@@ -148,7 +148,7 @@ func TestOpenSurvivesOneDestroyedHead(t *testing.T) {
 	}
 }
 
-// An empty file is what a crash right after creating it leaves.
+// A crash just after the file is created leaves it empty.
 func TestOpenTakesAnEmptyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -172,7 +172,7 @@ func TestOpenElsewhere(t *testing.T) {
 	}
 }
 
-// A file that is in use is an error, soon, and is taken once it is free.
+// Open fails promptly on a locked file, and succeeds once the lock is released.
 func TestOpenOfAFileInUse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	first := openStore(t, path)
@@ -191,8 +191,8 @@ func TestOpenOfAFileInUse(t *testing.T) {
 	openStore(t, path)
 }
 
-// Participants of one process that name one file share it, however they spell it,
-// and the last to close it frees it.
+// Participants in one process share a file even if they spell its path differently. The last one to
+// close unlocks it.
 func TestDriverSharesAFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "kv.db")

@@ -1,8 +1,7 @@
 package kv
 
-// The payload language: what is accepted, what is refused and how it is told, and
-// what each operation does to the data. A fuzz test holds that nothing else gets
-// through.
+// These tests cover the validation of payloads, its error messages, and the effect of each
+// operation. A fuzz test checks that nothing invalid is accepted.
 
 import (
 	"encoding/json"
@@ -86,8 +85,7 @@ func TestIntegersAreExact(t *testing.T) {
 	}
 }
 
-// What operations do, in order, to a given piece of data. The outcome is told as
-// the changes and the keys relied upon, or as the reason of the no.
+// Each case expects either the changes and the keys that were read, or the reason for a no vote.
 func TestEvaluate(t *testing.T) {
 	data := map[string]string{
 		"alice": "100", "name": "Alice", "max": strconv.Itoa(math.MaxInt64), "min": strconv.Itoa(math.MinInt64), "empty": "",
@@ -158,8 +156,8 @@ func tell(s stage, err error) string {
 	return strings.Join(words, " ")
 }
 
-// FuzzParsePayload holds that whatever is accepted is within the bounds, is JSON
-// that any other reader reads alike, and can be evaluated and staged.
+// FuzzParsePayload checks that an accepted payload is within the limits, is unambiguous JSON, and
+// can be evaluated and staged.
 func FuzzParsePayload(f *testing.F) {
 	f.Add([]byte(`{"ops": [{"op": "put", "key": "a", "value": "x"}, {"op": "delete", "key": "b"}]}`))
 	f.Add([]byte(`{"ops": [{"op": "add", "key": "alice", "amount": -30, "min": "0", "max": 9223372036854775807}]}`))

@@ -1,7 +1,7 @@
 package kv
 
-// A file is the one that was registered, and no other: it is waited for, wherever it is
-// gone, and never made a second time.
+// These tests check that the driver uses only the registered file. If that is missing, the driver
+// waits for it and never creates a replacement.
 
 import (
 	"errors"
@@ -19,12 +19,12 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// registration is a new one of the file at path.
+// registration returns a new registration for the file at path.
 func registration(path string) participants.Registration {
 	return participants.Registration{Name: "vault", Driver: "kv", Config: fmt.Appendf(nil, `{"path": %q}`, path)}
 }
 
-// register has a node's driver look at the file, as a leader does.
+// register probes the file, as a leader does.
 func register(t *testing.T, d *Driver, r participants.Registration) (registered participants.Registration, warnings []string) {
 	t.Helper()
 	identity, warnings, err := d.ProbeWarnings(t.Context(), r, hclog.NewNullLogger())
@@ -35,7 +35,7 @@ func register(t *testing.T, d *Driver, r participants.Registration) (registered 
 	return r, warnings
 }
 
-// opened is the registration's store, which the test closes.
+// opened opens the registration's store and closes it when the test ends.
 func opened(t *testing.T, d *Driver, r participants.Registration) *Store {
 	t.Helper()
 	p, err := d.Open(t.Context(), r, hclog.NewNullLogger())
@@ -50,7 +50,7 @@ func opened(t *testing.T, d *Driver, r participants.Registration) *Store {
 	return p.(*user).Store
 }
 
-// missed wants the registered file to be missed, and nothing to be made in its place.
+// missed checks that the registered file is reported as missing, and that no file is created.
 func missed(t *testing.T, d *Driver, r participants.Registration, path string, words ...string) {
 	t.Helper()
 	before, _ := os.ReadDir(filepath.Dir(path))
@@ -79,7 +79,7 @@ func TestRegisteredFileIsWaitedFor(t *testing.T) {
 		do(t, opened(t, n1, r), `{"op": "add", "key": "alice", "amount": 100}`)
 	})
 
-	// On another machine the same path leads nowhere, and then to another file.
+	// On another machine, the path first has no file, and then a different file.
 	away := filepath.Join(t.TempDir(), "vault.db")
 	there := r
 	there.Config = registration(away).Config
@@ -95,7 +95,7 @@ func TestRegisteredFileIsWaitedFor(t *testing.T) {
 		missed(t, n2, there, away, "a different file", other.Identity)
 	})
 
-	// A copy of the right one is the right one, as soon as it is there.
+	// A copy of the registered file is accepted as soon as it appears.
 	content, err := os.ReadFile(home)
 	if err == nil {
 		err = os.WriteFile(away, content, 0o600)
@@ -108,8 +108,8 @@ func TestRegisteredFileIsWaitedFor(t *testing.T) {
 	}
 }
 
-// A registration of an older release knows no identity: it works where a file is, and
-// gets that file's when it is made again.
+// A registration from an older release has no identity. It works with any existing file, and gets
+// that file's identity when it is registered again.
 func TestRegistrationWithoutIdentity(t *testing.T) {
 	path, waiting := written(t)
 	changeRows(t, path, func(tx *bbolt.Tx) error { return tx.Bucket(metaBucket).Delete(identityKey) })
@@ -136,8 +136,7 @@ func TestRegistrationWithoutIdentity(t *testing.T) {
 	missed(t, d, old, away)
 }
 
-// Two names of one file are one resource: what a branch holds under one is held under the
-// other, be it the same transaction's.
+// Two participants with the same file share its locks, even within one transaction.
 func TestTwoNamesOfAFileShareItsLocks(t *testing.T) {
 	d, path := new(Driver), filepath.Join(t.TempDir(), "vault.db")
 	first, _ := register(t, d, registration(path))
@@ -154,8 +153,8 @@ func TestTwoNamesOfAFileShareItsLocks(t *testing.T) {
 	}
 }
 
-// What happens to a file that is in use is noticed by the next call, and it is taken up
-// again where it, or a copy, comes back.
+// The next call notices that an open file has gone. The store resumes when the file or a copy is
+// put back.
 func TestFileGoesAndComesBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	aside := path + ".aside"
@@ -218,8 +217,8 @@ func TestFileReturnsBeforeCopyIsOpened(t *testing.T) {
 	}
 }
 
-// The file goes and comes back, as itself and as a copy, under callers who ask again:
-// every deposit counts once.
+// The file is repeatedly removed and put back, sometimes as a copy, while callers retry. Every
+// deposit must be applied exactly once.
 func TestFileComesBackUnderLoad(t *testing.T) {
 	const callers, deposits = 4, 5
 	path := filepath.Join(t.TempDir(), "vault.db")
@@ -258,7 +257,7 @@ func TestFileComesBackUnderLoad(t *testing.T) {
 		aside := fmt.Sprint(path, ".", round)
 		err := os.Rename(path, aside)
 		if err == nil {
-			// Whoever is told that it is gone comes after the last write to it.
+			// Once a call has reported that the file is gone, nothing more is written to it.
 			if _, err := s.Recover(t.Context(), "c"); !errors.Is(err, ErrElsewhere) {
 				t.Errorf("moved: recover = %v, want ErrElsewhere", err)
 			}
@@ -280,8 +279,7 @@ func TestFileComesBackUnderLoad(t *testing.T) {
 	}
 }
 
-// Whoever registers what has taken the place of a file that is gone gets that, though the
-// old one is still open.
+// Registering a new file at the same path opens that file, even while the old one is still open.
 func TestAnotherFileTakesThePlace(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	d := &Driver{}

@@ -1,7 +1,7 @@
 package kv
 
-// What the store adds to the contract: checks that stay true until the decision,
-// group commit, audits, and a memory that follows the horizon.
+// These tests cover what the store adds to the contract: checks that stay true until the decision,
+// group commit, snapshots, and the deletion of outcomes before the horizon.
 
 import (
 	"context"
@@ -25,8 +25,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// A check is shared between branches and holds off all who would change the key,
-// from prepare to the decision; a refusal names the holder.
+// A check takes a shared lock, which blocks writers from the prepare until the decision. A
+// rejection names the holder.
 func TestChecksHoldTrueUntilTheDecision(t *testing.T) {
 	s := newStore(t)
 	do(t, s, `{"op": "put", "key": "limit", "value": "10"}`)
@@ -57,8 +57,8 @@ func TestChecksHoldTrueUntilTheDecision(t *testing.T) {
 	}
 }
 
-// What a transaction reads is what stands until its end, so that the values which it reads in
-// several stores are of one moment. Readers share, and the next leader hears the same.
+// A value that was read cannot change until the transaction ends, so reads from several stores are
+// consistent. Readers share locks, and a new leader gets the same result.
 func TestReadsHoldTrueUntilTheDecision(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	s := openStore(t, path)
@@ -93,8 +93,8 @@ func TestReadsHoldTrueUntilTheDecision(t *testing.T) {
 	prepare(t, s, change)
 }
 
-// What stands in the way of a branch may be gone for the next one. A rule stays, and a no
-// that is repeated is the same.
+// A lock conflict is retryable, but a failed condition is not. A repeated prepare returns the same
+// no vote.
 func TestOnlyConflictsMayBeTriedAgain(t *testing.T) {
 	s := newStore(t)
 	do(t, s, `{"op": "put", "key": "alice", "value": "10"}`)
@@ -121,7 +121,7 @@ func TestOnlyConflictsMayBeTriedAgain(t *testing.T) {
 	}
 }
 
-// A result that the client could not get is a no, before anything is kept.
+// An oversized result causes a no vote before anything is staged.
 func TestLongResultIsRefused(t *testing.T) {
 	s := newStore(t)
 	half := strings.Repeat("v", txn.MaxResult/2)
@@ -132,7 +132,7 @@ func TestLongResultIsRefused(t *testing.T) {
 	do(t, s, `{"op": "delete", "key": "a"}, {"op": "get", "key": "b"}`)
 }
 
-// Files that the first release has written hold rows without results and retries.
+// Rows from the first release have no result or retry fields.
 func TestRowsOfTheFirstRelease(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	s := openStore(t, path)
@@ -166,7 +166,7 @@ func TestRowsOfTheFirstRelease(t *testing.T) {
 	}
 }
 
-// Commit writes down what each operation came to, and abort none of it.
+// Commit applies the effect of every operation, and Abort applies none.
 func TestCommitCarriesOutEveryOperation(t *testing.T) {
 	s := newStore(t)
 	do(t, s, `{"op": "put", "key": "a", "value": "1"}, {"op": "put", "key": "b", "value": "2"}`)
@@ -194,7 +194,7 @@ func TestRefusalTakesNoLock(t *testing.T) {
 	}
 }
 
-// R8: a no stands, though its reason has gone away meanwhile.
+// R8: a no vote is final, even after its cause has gone.
 func TestNoStands(t *testing.T) {
 	s := newStore(t)
 	b := branch(`{"op": "add", "key": "alice", "amount": -1, "min": 0}`)
@@ -210,8 +210,8 @@ func TestNoStands(t *testing.T) {
 	refused(t, s, malformed)
 }
 
-// Group commit: callers who wait together share one commit, for each of the three
-// calls. The store does not run until all have lined up.
+// Queued calls share one commit, for each of the three operations. The store's goroutine starts
+// only after all of them are queued.
 func TestWaitingCallsShareACommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 100
@@ -277,8 +277,7 @@ func TestWaitingCallsShareACommit(t *testing.T) {
 	})
 }
 
-// A batch without anything to write asks nothing of the disk: reads, copies of
-// what is done, read-only branches.
+// Reads, duplicate calls and read-only branches do not write to the disk.
 func TestNothingWrittenNothingSynced(t *testing.T) {
 	s := newStore(t)
 	b := branch(`{"op": "put", "key": "a", "value": "1"}`)
@@ -300,7 +299,7 @@ func TestNothingWrittenNothingSynced(t *testing.T) {
 	}
 }
 
-// A caller that leaves while it waits is not carried out at all.
+// A call that is canceled while it is queued never runs.
 func TestLeavingTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := open(t.Context(), filepath.Join(t.TempDir(), "kv.db"), openOptions{}, hclog.NewNullLogger())
@@ -335,14 +334,14 @@ func TestLeavingTheQueue(t *testing.T) {
 	})
 }
 
-// R7 and R10: after a failed fsync nothing is known: the store answers nobody, not even
-// readers, until it is opened anew. What was acknowledged before is still there.
+// R7 and R10: after a failed fsync, the store rejects all calls, including reads, until it is
+// reopened. Everything that it acknowledged earlier is still there.
 func TestFailedSyncEndsTheStore(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	s := openStore(t, path)
 	do(t, s, `{"op": "put", "key": "a", "value": "1"}`)
 	b := branch(`{"op": "put", "key": "a", "value": "2"}`)
-	s.commitTx = func(tx *bbolt.Tx) error { return syscall.EIO } // nothing is under way
+	s.commitTx = func(tx *bbolt.Tx) error { return syscall.EIO } // No call is in progress.
 	if _, err := s.Prepare(t.Context(), b); !errors.Is(err, ErrFailed) || !errors.Is(err, syscall.EIO) {
 		t.Errorf("prepare = %v, want ErrFailed", err)
 	}
@@ -363,14 +362,14 @@ func TestFailedSyncEndsTheStore(t *testing.T) {
 	prepare(t, again, b)
 }
 
-// A full disk fails the call and nothing else: locks are those of the file again,
-// and the store goes on once there is room.
+// A full disk fails only the call. The locks are rebuilt from the file, and the store continues
+// once there is space.
 func TestFullDiskIsNoDamage(t *testing.T) {
 	s := newStore(t)
 	held := branch(`{"op": "put", "key": "held", "value": "1"}`)
 	prepare(t, s, held)
 	b := branch(`{"op": "put", "key": "a", "value": "1"}`)
-	s.commitTx = func(tx *bbolt.Tx) error { return bolterrors.ErrMaxSizeReached } // nothing is under way
+	s.commitTx = func(tx *bbolt.Tx) error { return bolterrors.ErrMaxSizeReached } // No call is in progress.
 	if _, err := s.Prepare(t.Context(), b); !errors.Is(err, bolterrors.ErrMaxSizeReached) {
 		t.Fatalf("prepare = %v, want ErrMaxSizeReached", err)
 	}
@@ -389,7 +388,7 @@ func TestFullDiskIsNoDamage(t *testing.T) {
 	}
 }
 
-// R14: prepared branches are bounded, by a no; read-only ones do not count.
+// R14: at the limit of prepared branches, Prepare votes no. Read-only branches do not count.
 func TestPreparedBranchesAreBounded(t *testing.T) {
 	s := newStore(t)
 	s.prepared = maxPrepared - 1
@@ -402,8 +401,8 @@ func TestPreparedBranchesAreBounded(t *testing.T) {
 	}
 }
 
-// R11: what the horizon has passed leaves the file a little with every call; what
-// is prepared stays, and so does what another cluster's horizon has not passed.
+// R11: each call deletes a few outcomes that are older than the horizon. Prepared branches are
+// kept, and each cluster has its own horizon.
 func TestOutcomesAreForgottenBehindTheHorizon(t *testing.T) {
 	s := newStore(t)
 	base := txn.Time(time.Now().UnixNano())
@@ -460,12 +459,12 @@ func TestOutcomesAreForgottenBehindTheHorizon(t *testing.T) {
 	}
 }
 
-// A reader is told of nothing that a power loss could still undo: between the
-// write of the new state and the end of its fsync, no snapshot can be taken.
+// A reader must not see data that a power loss could undo, so no snapshot can start between a write
+// and the end of its fsync.
 func TestReadersWaitForTheSync(t *testing.T) {
 	s := newStore(t)
 	syncs := 0
-	s.commitTx = func(tx *bbolt.Tx) error { // nothing is under way
+	s.commitTx = func(tx *bbolt.Tx) error { // No call is in progress.
 		err := tx.Commit()
 		// Here bbolt would already show the new state.
 		if s.visible.TryRLock() {
@@ -481,7 +480,7 @@ func TestReadersWaitForTheSync(t *testing.T) {
 	}
 }
 
-// A snapshot shows one moment while transfers go on: the sum is constant.
+// The sum in a snapshot is constant while transfers are running.
 func TestSnapshotIsOneMoment(t *testing.T) {
 	s := newStore(t)
 	const accounts = 8
@@ -566,7 +565,7 @@ func TestSnapshotTellsAll(t *testing.T) {
 	}
 }
 
-// A branch without a proper name is an error, and no vote.
+// An invalid branch identity causes an error instead of a vote.
 func TestNamelessBranchIsAnError(t *testing.T) {
 	s := newStore(t)
 	b := branch(`{"op": "put", "key": "a", "value": "1"}`)

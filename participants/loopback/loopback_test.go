@@ -1,7 +1,7 @@
 package loopback_test
 
-// What is proven here: whatever name a page's owner gives 127.0.0.1, the page is not
-// served, and whoever calls by address is.
+// These tests check that a request is rejected if it reaches 127.0.0.1 under a web site's name, and
+// served if it uses the address.
 
 import (
 	"context"

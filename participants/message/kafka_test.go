@@ -45,7 +45,7 @@ func kafkaConfig(c *kfake.Cluster, settings string) string {
 	return fmt.Sprintf(`{"servers": ["%s"]%s}`, strings.Join(c.ListenAddrs(), `", "`), settings)
 }
 
-// records reads what topics hold, with a client that knows nothing of this one.
+// records reads a topic with an independent client.
 func records(t *testing.T, c *kfake.Cluster, topic string) (all []*kgo.Record) {
 	t.Helper()
 	want := int64(0)
@@ -78,7 +78,7 @@ func header(r *kgo.Record, name string) string {
 
 func TestKafkaPublishesWhileBrokersDie(t *testing.T) {
 	dir := t.TempDir()
-	// The brokers restart on the same ports, which nobody else may take in between.
+	// Reserve the ports, because the brokers restart on them.
 	var reserved []int
 	for range 3 {
 		reserved = append(reserved, int(netip.MustParseAddrPort(ports.ForTest(t)).Port()))
@@ -136,7 +136,7 @@ func TestKafkaPublishesWhileBrokersDie(t *testing.T) {
 	}
 }
 
-// What keeps a message back is told with what to do, and once it was done the message is there.
+// Each error says how to fix it, and the message is published after the fix.
 func TestKafkaRefusals(t *testing.T) {
 	brokers := cluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "orders"))
 	b := branch(1, `{"destination": "orders", "key": "4711", "body": 1}`)
@@ -162,7 +162,7 @@ func TestKafkaRefusals(t *testing.T) {
 	}
 }
 
-// A broker names the others, and what it names is no way round what the node allows.
+// The node's network rules also apply to the addresses that brokers advertise.
 func TestKafkaAddressesThatBrokersName(t *testing.T) {
 	brokers := cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
 	_, port, _ := net.SplitHostPort(brokers.ListenAddrs()[0])
@@ -201,7 +201,7 @@ func TestKafkaAddressesThatBrokersName(t *testing.T) {
 	}
 }
 
-// A broker that dies is seen, also while nothing is published.
+// The driver notices a dead broker even while it has nothing to publish.
 func TestKafkaTellsThatItIsDown(t *testing.T) {
 	brokers := cluster(t, kfake.NumBrokers(2))
 	p := open(t, message.Kafka(""), kafkaConfig(brokers, ""))
@@ -219,8 +219,8 @@ func TestKafkaTellsThatItIsDown(t *testing.T) {
 func TestKafkaServersThatAreNone(t *testing.T) {
 	for name, answer := range map[string]func(net.Conn){
 		"silent":   func(net.Conn) {},
-		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, // seen by the other side
-		"negative": func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 1)) },                // seen by the other side
+		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, // The client sees any error.
+		"negative": func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 1)) },                // The client sees any error.
 		"closing":  func(c net.Conn) { c.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {

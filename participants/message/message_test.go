@@ -1,7 +1,7 @@
 package message_test
 
-// These tests prove that a payload which can't be published is refused before the commit, that a
-// client's values stay values, and that a registration shows no secret.
+// These tests check that an unpublishable payload is rejected before the commit, that a client's
+// values cannot act as broker commands, and that a registration reveals no secret.
 
 import (
 	"strings"
@@ -14,7 +14,7 @@ const natsConfig = `{"servers": ["127.0.0.1:4222"], "max_message": 4096}`
 
 func TestPayloads(t *testing.T) {
 	const body = `, "body": {"order": 4711}}`
-	for payload, want := range map[string]string{ // "" for what is taken
+	for payload, want := range map[string]string{ // "" if it is valid
 		`{"destination": "orders.shipped"` + body:                                       "",
 		`{"destination": "orders"` + `, "body": null}`:                                  "",
 		`{"destination": "orders", "key": "4711", "headers": {"Type": "größer"}` + body: "",

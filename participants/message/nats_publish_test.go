@@ -152,7 +152,7 @@ authorization: {users: [{user: a, password: pw, permissions: {publish: {deny: "o
 		t.Fatal(err)
 	}
 	defer impostor.Close()
-	_, err = impostor.Subscribe("echo", func(m *nats.Msg) { m.Respond(m.Data) }) // seen by the other side
+	_, err = impostor.Subscribe("echo", func(m *nats.Msg) { m.Respond(m.Data) }) // The client sees any error.
 	if err := errors.Join(err, impostor.Flush()); err != nil {
 		t.Fatal(err)
 	}

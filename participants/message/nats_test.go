@@ -1,8 +1,7 @@
 package message_test
 
-// These tests prove, on a real NATS server, that a message is published once for consumers who
-// drop repeats, however often the server dies; and that each thing that keeps a message back is
-// told with what to do.
+// These tests use a real NATS server. They check that a consumer that drops duplicates gets each
+// message once, however often the server dies, and that each error says how to fix it.
 
 import (
 	"bufio"
@@ -68,7 +67,7 @@ func deliver(t *testing.T, p participants.Participant, b participants.Branch) {
 	}
 }
 
-// commitOnce commits with a bound on its time.
+// commitOnce makes one commit attempt, with a timeout.
 func commitOnce(t *testing.T, p participants.Participant, b participants.Branch) error {
 	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 	defer cancel()
@@ -186,13 +185,13 @@ func TestNATSMessageIsWhole(t *testing.T) {
 		t.Errorf("got %v", found)
 	}
 
-	// A service that listens on the subject is no stream.
+	// A reply from an ordinary subscriber is not a stream's acknowledgement.
 	listener, err := nats.Connect("nats://" + server.Address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	if _, err := listener.Subscribe("news", func(m *nats.Msg) { m.Respond([]byte("thanks")) }); err != nil { // seen by the other side
+	if _, err := listener.Subscribe("news", func(m *nats.Msg) { m.Respond([]byte("thanks")) }); err != nil { // The client sees any error.
 		t.Fatal(err)
 	}
 	if err := listener.Flush(); err != nil {
@@ -236,7 +235,7 @@ func TestNATSServersThatDoNotFit(t *testing.T) {
 	expect(fmt.Sprintf(login, accounts.Address, "b"), "JetStream is disabled for this user's account")
 }
 
-// A password and certificates that are replaced are those of the next connection.
+// The next connection uses a rotated password and certificates.
 func TestNATSOverTLSWithAPassword(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string, content []byte) string {
@@ -267,7 +266,7 @@ func TestNATSOverTLSWithAPassword(t *testing.T) {
 	}
 }
 
-// certificates are an authority's and one that it has signed for loopback.
+// certificates returns a CA certificate, and a certificate and key for loopback that it has signed.
 func certificates(t *testing.T) (authority, certificate, key []byte) {
 	t.Helper()
 	ca, err := certs.NewAuthority("test", 2*time.Hour)
@@ -281,7 +280,7 @@ func certificates(t *testing.T) (authority, certificate, key []byte) {
 	return ca.Certificate, pair.Certificate, pair.Key
 }
 
-// lazyContext is made when it is first looked at.
+// lazyContext is a context that is created on first use.
 type lazyContext func() context.Context
 
 func (c lazyContext) Deadline() (time.Time, bool) { return c().Deadline() }
@@ -289,7 +288,7 @@ func (c lazyContext) Done() <-chan struct{}       { return c().Done() }
 func (c lazyContext) Err() error                  { return c().Err() }
 func (c lazyContext) Value(key any) any           { return c().Value(key) }
 
-// A server that has stopped reading holds up nobody for longer than they wait.
+// Calls end with their context even if the server has stopped reading.
 func TestNATSCallsEndWithTheirContext(t *testing.T) {
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -303,14 +302,14 @@ func TestNATSCallsEndWithTheirContext(t *testing.T) {
 				return
 			}
 			defer conn.Close()
-			fmt.Fprint(conn, "INFO {\"headers\":true,\"max_payload\":67108864,\"proto\":1,\"version\":\"2.9.10\"}\r\n") // seen by the other side
+			fmt.Fprint(conn, "INFO {\"headers\":true,\"max_payload\":67108864,\"proto\":1,\"version\":\"2.9.10\"}\r\n") // The client sees any error.
 			in := bufio.NewReader(conn)
 			for line := ""; !strings.HasPrefix(line, "PING"); {
 				if line, err = in.ReadString('\n'); err != nil {
 					return
 				}
 			}
-			fmt.Fprint(conn, "PONG\r\n") // seen by the other side
+			fmt.Fprint(conn, "PONG\r\n") // The client sees any error.
 		}
 	}()
 	p := open(t, message.NATS(""), fmt.Sprintf(`{"servers": [%q], "max_message": 67108864}`, frozen.Addr()))

@@ -1,7 +1,7 @@
 package message_test
 
-// These tests prove, on a real RabbitMQ server, that a message is there for consumers who drop
-// repeats, however often the server dies, and that one which no queue takes is not given up.
+// These tests use a real RabbitMQ server. They check that no message is lost, however often the
+// server dies, and that an unroutable message is retried.
 
 import (
 	"context"

@@ -1,7 +1,7 @@
 package participanttest
 
-// What the fake adds to the contract: scripted answers, calls that are lost, held
-// up or late, and its eye on the caller. All of it runs in virtual time.
+// These tests cover what the fake adds to the contract: scripted answers, lost, held and late
+// calls, and its checks of the caller. They run in virtual time.
 
 import (
 	"context"
@@ -60,7 +60,8 @@ func TestScriptedAnswersComeInOrder(t *testing.T) {
 	f.Verify(t)
 }
 
-// A lost request leaves nothing, a lost answer leaves the work; both look alike.
+// A lost request has no effect, but a call with a lost response does. The caller cannot distinguish
+// them.
 func TestLostRequestAndLostAnswer(t *testing.T) {
 	f := NewFake()
 	request, answer := fakeBranch(), fakeBranch()
@@ -141,7 +142,7 @@ func TestBelatedPrepare(t *testing.T) {
 	})
 }
 
-// Close ends what is on its way, and waits for it: the bubble would tell.
+// Close stops belated calls and waits for them. synctest would report a leaked goroutine.
 func TestCloseEndsBelatedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := NewFake()
@@ -157,7 +158,7 @@ func TestCloseEndsBelatedCalls(t *testing.T) {
 	})
 }
 
-// The caller's side of the contract is watched.
+// The fake detects a caller that breaks the contract.
 func TestViolations(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -239,8 +240,7 @@ func TestLoseAndMute(t *testing.T) {
 	f.Verify(t)
 }
 
-// Fakes is a driver whose participants share a fake; each hold promises not to be
-// used after its Close.
+// The handles that Fakes opens share one fake. Using a handle after its Close is a violation.
 func TestFakesAreHeld(t *testing.T) {
 	f := NewFake()
 	drivers := participants.Drivers{"fake": Fakes{"bank": f}}

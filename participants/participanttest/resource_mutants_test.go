@@ -33,8 +33,7 @@ func remembering(with func(b *broken, s *testResource, own *branches)) func(*tes
 	})
 }
 
-// saying makes a mutant that answers prepares of a payload with a word as it
-// likes.
+// saying makes a mutant that calls answer for the prepare of a payload with the given word.
 func saying(word string, answer func(b *broken, ctx context.Context, br participants.Branch) (participants.Vote, error)) func(*testResource, *Fake) participants.Participant {
 	return breaking(func(b *broken, _ *testResource) {
 		b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
@@ -67,7 +66,7 @@ func onNo(answer func(b *broken, s *testResource, br participants.Branch, v part
 	})
 }
 
-// blind prepares whoever holds the locks.
+// blind is a mutant that ignores locks.
 var blind = breaking(func(b *broken, _ *testResource) {
 	b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {
 		return b.Fake.Prepare(ctx, br)
@@ -78,9 +77,9 @@ var silent = onNo(func(*broken, *testResource, participants.Branch, participants
 	return participants.No(""), nil
 })
 
-// resourceMutants break what is promised of a resource with a server of its own.
+// resourceMutants violate the checks for resources that have their own server.
 var resourceMutants = []mutant{
-	// Its own work.
+	// Failures of a branch's work.
 	{name: "prepares what has failed", caught: "LateFailureKeepsNothing", spoil: saying("late", regardless)},
 	{name: "keeps the half that worked", caught: "LateFailureKeepsNothing", spoil: saying("late",
 		func(b *broken, ctx context.Context, br participants.Branch) (participants.Vote, error) {
@@ -125,7 +124,7 @@ var resourceMutants = []mutant{
 		}
 	})},
 
-	// An operator's hand.
+	// Manual intervention by an operator.
 	{name: "trusts its memory", caught: "RolledBackByHandIsDamage", spoil: remembering(func(b *broken, _ *testResource, own *branches) {
 		b.commit = func(ctx context.Context, br participants.Branch) error {
 			if own.has(br) && b.State(br) == participants.StatusUnknown {
@@ -245,8 +244,8 @@ var resourceMutants = []mutant{
 	})},
 }
 
-// tombstonesApart remembers the aborts of unknown branches in the instance that was
-// told of them.
+// tombstonesApart keeps the tombstone of an unknown branch only in the instance that received the
+// abort.
 var tombstonesApart = breaking(func(b *broken, _ *testResource) {
 	stones := &branches{}
 	b.prepare = func(ctx context.Context, br participants.Branch) (participants.Vote, error) {

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// What is proven here: an examination that cannot go on says so once, and leaves nothing
-// prepared behind. Time is virtual.
+// These tests check that Examine reports once that it cannot continue, and leaves nothing prepared.
+// They run in virtual time.
 
 // mortal is a participant that can be switched off.
 type mortal struct {

@@ -1,9 +1,7 @@
 package participanttest
 
-// The suite is put to the test itself: the fake, which keeps the contract, passes
-// it; and each of a list of participants that break one promise fails exactly
-// where that promise is named. A suite that passes a broken driver is worse than
-// none.
+// These tests check the conformance suite itself. The fake must pass it, and each deliberately
+// broken participant must fail the check for the rule that it breaks.
 
 import (
 	"bytes"
@@ -71,7 +69,7 @@ func (b *broken) Status(ctx context.Context, br participants.Branch) (participan
 	return s, err
 }
 
-// renaming breaks a participant by changing what it hears in every call.
+// renaming breaks a participant by modifying the branch in every call.
 func renaming(change func(*participants.Branch)) func(*testResource, *Fake) participants.Participant {
 	return func(s *testResource, f *Fake) participants.Participant {
 		r := reader{f, s}

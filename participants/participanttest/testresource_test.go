@@ -10,16 +10,16 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// testResource is the resource that the suite's own tests use: counters that can be
-// locked, behind a fake that keeps the books. A payload is a list of words: the
-// counters to add one to, perhaps after a word that says what goes wrong.
+// testResource is the resource for the suite's own tests. It has lockable counters, and a Fake
+// keeps its branch records. A payload lists the counters to increment, optionally after a word that
+// selects a failure.
 type testResource struct {
 	preparing sync.Mutex // one prepare at a time looks at the locks
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	counts  map[string]int
-	blocked map[string]bool // counters that somebody else has locked
-	foreign int             // what others have prepared
+	blocked map[string]bool // counters that are locked from outside decree
+	foreign int             // the number of other applications' prepared transactions
 	crashed []func()        // what a crash does to the resource
 }
 
@@ -96,8 +96,7 @@ func (r reader) Prepare(ctx context.Context, b participants.Branch) (participant
 	return r.Fake.Prepare(ctx, b)
 }
 
-// locked reports whether another branch, or somebody else, holds one of the
-// counters.
+// locked reports whether another branch or an outside session has locked one of the counters.
 func (r reader) locked(b participants.Branch, counters []string) bool {
 	if r.testResource.blocks(counters) {
 		return true

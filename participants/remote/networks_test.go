@@ -25,7 +25,7 @@ func TestNetworks(t *testing.T) {
 	}
 }
 
-// The address counts to which a name leads.
+// The guard checks the address that a name resolves to.
 func TestGuardAsksAboutAddresses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

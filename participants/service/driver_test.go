@@ -61,9 +61,9 @@ func (j *journal) Save(record []byte) error {
 	return nil
 }
 
-// The provider does the work and loses one answer in five: each order that commits is paid once,
-// and no authorization of another stays open. Every branch is asked for as a coordinator does it,
-// with requests of the leader before that come late.
+// The provider loses one response in five after it has done the work. Each committed order must be
+// paid once, and no other order may leave an authorization open. The test calls the driver as a
+// coordinator would, including late requests from the previous leader.
 func TestLostAnswersCostNoMoney(t *testing.T) {
 	provider, url := startProvider(t, 5)
 	p := open(t, fmt.Sprintf(payments, url))
@@ -89,7 +89,7 @@ func TestLostAnswersCostNoMoney(t *testing.T) {
 		} else {
 			repeat(p.Abort, b)
 		}
-		_, _ = p.Prepare(t.Context(), b) // late, from a leader of before
+		_, _ = p.Prepare(t.Context(), b) // a late request from the previous leader
 	}
 	paid := map[string]int{}
 	for id, a := range provider.authorizations {
@@ -136,7 +136,7 @@ func TestAnswersMean(t *testing.T) {
 	}
 }
 
-// What a client sends stays a value, wherever it stands.
+// A client's values are escaped wherever they appear in a request.
 func TestValuesStayValues(t *testing.T) {
 	var got string
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -205,7 +205,8 @@ func TestMistakesInARegistration(t *testing.T) {
 	}
 }
 
-// Without a journal, and registered anew with a request that needs more, a service is not taken to hold nothing.
+// If a branch has no journal and a new registration needs fields that its payload lacks, the driver
+// must not assume that there is nothing to undo.
 func TestAbortNeedsItsPayload(t *testing.T) {
 	_, url := startProvider(t, 0)
 	b := branch(`{"order": "o1", "cents": 5}`)
@@ -219,8 +220,8 @@ func TestAbortNeedsItsPayload(t *testing.T) {
 	}
 }
 
-// A yes promises a commit, so an answer from which none can be made is no yes. What it has reserved is
-// undone all the same.
+// A yes vote guarantees that the commit is possible, so a response without the fields for the
+// commit causes a no vote. Its reservation is still undone.
 func TestAnswersThatLackSomething(t *testing.T) {
 	for answer, want := range map[string]string{
 		`{"id": "a1", "capture": "c1", "card": {"last4": "4242", "holder": "x"}}`: `{"capture":"c1","card":{"last4":"4242"},"id":"a1"}`,
@@ -256,7 +257,7 @@ func TestKeyMayStandInAPath(t *testing.T) {
 	}
 }
 
-// After a restore an operator may commit a transaction whose results no log has.
+// After a restore, an operator may commit a transaction whose results were lost.
 func TestCommitFindsOutItsResult(t *testing.T) {
 	provider, url := startProvider(t, 0)
 	p, b := open(t, fmt.Sprintf(payments, url)), branch(`{"order": "o1", "cents": 5}`)

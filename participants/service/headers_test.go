@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/participants/service"
 )
 
-// Values fill headers too, and the token goes where the service wants it, and nowhere else.
+// Placeholders work in headers, and the token is sent only in the configured header.
 func TestHeadersAreFilled(t *testing.T) {
 	t.Setenv("SERVICE_TOKEN", "s3cret")
 	heard := make(chan http.Header, 1)

@@ -13,11 +13,11 @@ import (
 	"testing"
 )
 
-// provider is a payment provider as there are many: it authorizes, captures and voids, and honours
-// idempotency keys. It has never heard of decree.
+// provider is a typical payment provider that knows nothing about decree. It authorizes, captures
+// and voids payments, and honours idempotency keys.
 type provider struct {
 	mu             sync.Mutex
-	losing         int        // one answer in so many is lost after the work; 0 for none
+	losing         int        // 1 in this many responses is lost after the work is done; 0 for none
 	random         *rand.Rand // has a fixed seed, so that every run loses the same answers
 	answers        map[string]stored
 	authorizations map[string]*authorization // by id

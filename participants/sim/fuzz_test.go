@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// FuzzWish holds that a payload which is no JSON object wishes for nothing and is
-// no error, since it is then the application's data; and that what is wished for is
-// within the bounds: a service can't be put to sleep for ever.
+// FuzzWish checks that a payload that is not a JSON object is treated as plain data, and that
+// requested delays are within their limits.
 func FuzzWish(f *testing.F) {
 	for _, payload := range []string{
 		`{"vote": "abort", "reason": "sold out"}`, `{"vote": "perhaps"}`, `{"delay": "50ms", "commit_delay": "1m"}`,
@@ -33,8 +32,8 @@ func FuzzWish(f *testing.F) {
 	})
 }
 
-// FuzzConfig holds that what is accepted has chances from 0 to 1 and bounded
-// delays, and that a refusal leaves no setting behind.
+// FuzzConfig checks that an accepted configuration has rates from 0 to 1 and bounded delays, and
+// that a rejected one returns no settings.
 func FuzzConfig(f *testing.F) {
 	for _, config := range []string{
 		``, `{}`, `null`, `{"success_rate": 0.5, "seed": 7}`, `{"commit_success_rate": 0, "delay_max": "100ms"}`,

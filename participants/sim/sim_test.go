@@ -1,7 +1,7 @@
 package sim
 
-// The simulated service passes the conformance suite, and its chance and delays
-// do what its configuration says, in virtual time.
+// These tests run the conformance suite on the simulated service, and check in virtual time that
+// its success rates and delays match its configuration.
 
 import (
 	"context"
@@ -91,7 +91,7 @@ func vote(t *testing.T, p participants.Participant, b participants.Branch) parti
 	return v
 }
 
-// A payload says what the vote is, with its result, and whether a no may be tried again.
+// A payload can choose the vote, its result, and whether a no vote is retryable.
 func TestPayloadAsksForAVote(t *testing.T) {
 	p := open(t, new(Driver), `{}`)
 	never := open(t, new(Driver), `{"success_rate": 0}`)
@@ -117,7 +117,7 @@ func TestPayloadAsksForAVote(t *testing.T) {
 	}
 }
 
-// The rate is what it says, and a refusal stands: asked again, the same no.
+// Prepares succeed at the configured rate, and a repeated prepare returns the same no vote.
 func TestPrepareSuccessRate(t *testing.T) {
 	p := open(t, new(Driver), `{"prepare_success_rate": 0.3, "commit_success_rate": 0, "seed": 7}`)
 	const n = 2000
@@ -137,8 +137,8 @@ func TestPrepareSuccessRate(t *testing.T) {
 	}
 }
 
-// R10: a commit success rate of 0 never finishes, and the branch stays visible.
-// Any other rate does in the end, and repeats its way there for the same seed.
+// R10: with a commit success rate of 0, the branch never finishes and stays listed. With any other
+// rate it eventually commits, after the same attempts for the same seed.
 func TestCommitSuccessRate(t *testing.T) {
 	never := open(t, new(Driver), `{"commit_success_rate": 0}`)
 	b := newBranch("x")
@@ -173,8 +173,7 @@ func TestCommitSuccessRate(t *testing.T) {
 	}
 }
 
-// A call is drawn anew at each attempt where nothing is staged as well: of a branch that
-// is not known, that was refused, and that has ended.
+// Each attempt gets a new random outcome, even for a branch that is unknown, rejected or finished.
 func TestCallWithoutStagingSucceedsInTheEnd(t *testing.T) {
 	p := open(t, new(Driver), `{"commit_success_rate": 0.1, "abort_success_rate": 0.1, "seed": 3}`)
 	inTheEnd := func(what string, call func(context.Context, participants.Branch) error, b participants.Branch) {
@@ -185,7 +184,7 @@ func TestCallWithoutStagingSucceedsInTheEnd(t *testing.T) {
 			}
 		}
 	}
-	for range 20 { // a rate of 0.1 would let a fate that stays the same pass by chance
+	for range 20 { // With only one branch, a fixed outcome could pass by chance.
 		unknown, refused, committed := newBranch("x"), newBranch(`{"vote": "abort"}`), newBranch("x")
 		inTheEnd("abort of an unknown branch", p.Abort, unknown)
 		if v := vote(t, p, unknown); v.Kind != txn.VoteAbort {
@@ -199,8 +198,8 @@ func TestCallWithoutStagingSucceedsInTheEnd(t *testing.T) {
 	}
 }
 
-// Delays are drawn below delay_max, added to the fixed ones, and to what the
-// payload wishes for; an ended context cuts them short and stages nothing.
+// A random delay of up to delay_max is added to the fixed delay and the payload's delay. A canceled
+// context ends the delay, and nothing is staged.
 func TestDelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		took := func(call func()) time.Duration {
@@ -247,7 +246,7 @@ func TestDelays(t *testing.T) {
 	})
 }
 
-// R8: a no stands, though the service has become better meanwhile.
+// R8: a no vote is final, even after the success rate has been raised.
 func TestNoStands(t *testing.T) {
 	d := new(Driver)
 	b := newBranch("x")
@@ -258,8 +257,8 @@ func TestNoStands(t *testing.T) {
 	}
 }
 
-// A branch counts once for its vote and once for its end, however often either is asked for, and
-// the abort of an unknown branch is neither.
+// A branch's vote and outcome are each counted once, however often the calls are repeated. The
+// abort of an unknown branch is not counted.
 func TestCounts(t *testing.T) {
 	s := NewService(nil)
 	p, err := s.Participant(Config{}, hclog.NewNullLogger())
@@ -282,8 +281,7 @@ func TestCounts(t *testing.T) {
 	}
 }
 
-// The service of a name outlives its participants within the process, and takes
-// a new configuration with it.
+// A service keeps its state when its participant is reopened with a new configuration.
 func TestReopenFindsTheService(t *testing.T) {
 	d := new(Driver)
 	b := newBranch("x")
@@ -296,8 +294,8 @@ func TestReopenFindsTheService(t *testing.T) {
 	}
 }
 
-// A service is in the process of the node that registered it: no other node stands in for
-// it, and tells branches as lost that are not. The next process of its own node does.
+// A service belongs to the node that registered it. Another node must not serve it, because it
+// would wrongly report its branches as lost. After a restart of its own node, they really are lost.
 func TestServiceIsInOneProcess(t *testing.T) {
 	home, away := &Driver{Node: "n1"}, &Driver{Node: "n2"}
 	r := participants.Registration{Name: "s", Driver: "sim"}
@@ -333,7 +331,7 @@ func TestServiceIsInOneProcess(t *testing.T) {
 	at(new(Driver)) // all nodes are in this process
 }
 
-// R11 and R14: what the horizon has passed is forgotten, what waits is not.
+// R11 and R14: branches that are older than the horizon are deleted, unless they are prepared.
 func TestMemoryFollowsTheHorizon(t *testing.T) {
 	s := NewService(nil)
 	p, err := s.Participant(Config{}, hclog.NewNullLogger())
@@ -388,7 +386,7 @@ func TestCheckReportsEveryProblem(t *testing.T) {
 	}
 }
 
-// A payload may ask for a vote; what it cannot ask for is a no and no surprise.
+// A payload can request a vote. An invalid request causes a no vote.
 func TestPayloadWishes(t *testing.T) {
 	p := open(t, new(Driver), ``)
 	for _, tc := range []struct {

@@ -1,6 +1,6 @@
 package ports
 
-// What is proven here: an address is free, and is given out once.
+// These tests check that each address is unused and is returned only once.
 
 import (
 	"net"

@@ -1,8 +1,8 @@
 package databases
 
-// What is proven: the engines start as their settings say, on a socket alone or on
-// a port too, and sync what they promise to keep; what was prepared survives a kill of the whole server; a suspended server stands
-// still and goes on. What a test says whose server is not here.
+// These tests check that each engine starts with its settings, on a socket or also on a port, and
+// is configured for durability. Prepared transactions must survive a kill, and a server can be
+// suspended and resumed. They also cover the message for missing programs.
 
 import (
 	"database/sql"
@@ -23,8 +23,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(Run(m)) }
 
-// forEach tests every engine; MySQL, which no distribution has beside MariaDB, where it is
-// installed.
+// forEach runs a test for every engine. MySQL is included only if it is installed, because
+// distributions do not ship it together with MariaDB.
 func forEach(t *testing.T, test func(t *testing.T, e Engine)) {
 	engines := []Engine{Postgres, MariaDB}
 	if Installed(MySQL) {
@@ -58,7 +58,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// What a prepared transaction is to each engine.
+// prepare has each engine's SQL for preparing a transaction.
 var prepare = map[Engine]string{
 	Postgres: "BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'g'",
 	MariaDB:  "XA START 'g'; INSERT INTO t VALUES (1); XA END 'g'; XA PREPARE 'g'",
@@ -132,7 +132,7 @@ func TestSettings(t *testing.T) {
 		MariaDB: {
 			{"SELECT @@max_connections", "17"},
 			{"SELECT @@innodb_flush_log_at_trx_commit", "1"},
-			{"SELECT CAST(@@innodb_doublewrite AS CHAR) IN ('1', 'ON')", "1"}, // newer ones have a word for it
+			{"SELECT CAST(@@innodb_doublewrite AS CHAR) IN ('1', 'ON')", "1"}, // newer versions return ON
 			{"SELECT @@skip_networking", "1"},
 			{"SELECT @@log_bin", "0"},
 		},
@@ -146,8 +146,7 @@ func TestSettings(t *testing.T) {
 	})
 }
 
-// TestPort holds that a server which is killed comes back on its port, with the
-// data that clients found there before.
+// A killed server restarts on the same port, with its data.
 func TestPort(t *testing.T) {
 	driver := map[Engine]string{Postgres: "pgx", MariaDB: "mysql", MySQL: "mysql"}
 	forEach(t, func(t *testing.T, e Engine) {
@@ -191,8 +190,7 @@ func TestABadSettingIsToldFromTheLog(t *testing.T) {
 	})
 }
 
-// reachable lets the server's account, where it is another, come to a directory
-// below the test's.
+// reachable makes a directory below the test's accessible to the server's account.
 func reachable(t *testing.T, dir string) string {
 	t.Helper()
 	for up := filepath.Dir(dir); up != os.TempDir() && up != "/"; up = filepath.Dir(up) {
@@ -253,7 +251,7 @@ func TestSharedIsOne(t *testing.T) {
 		}
 		a, b := FreshDatabase(t, s), FreshDatabase(t, s)
 		run(t, s, a, "CREATE TABLE t (id int)")
-		run(t, s, b, "CREATE TABLE t (id int)") // another
+		run(t, s, b, "CREATE TABLE t (id int)") // b is a separate database.
 	})
 }
 
@@ -276,7 +274,7 @@ func (t *testOf) Skipf(format string, args ...any) {
 	panic(t)
 }
 
-// A test whose server is not here never passes, and is skipped under -short only.
+// A test whose server programs are missing never passes, and is skipped only under -short.
 func TestMissingProgramsAreToldLoudly(t *testing.T) {
 	end := func(short bool, err error) *testOf {
 		test := &testOf{}

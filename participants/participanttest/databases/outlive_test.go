@@ -1,9 +1,8 @@
 package databases
 
-// What is proven: nothing outlives the one who started a server, neither a process
-// nor a file nor a segment of shared memory, however that one ends: also killed
-// with SIGKILL, in the middle of an installation, with the server suspended. And
-// templates appear whole, whoever makes them at once.
+// These tests check that no process, file or shared memory segment outlives the process that
+// started a server. That includes a SIGKILL during an installation or while the server is
+// suspended. They also check that concurrent processes create a template atomically.
 
 import (
 	"bufio"
@@ -23,7 +22,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// members are the processes that work in a directory.
+// members returns the processes whose working directory is in dir.
 func members(dir string) (pids []int) {
 	links, err := filepath.Glob("/proc/[0-9]*/cwd")
 	if err != nil {
@@ -71,7 +70,7 @@ func segments(t *testing.T) (ids []string) {
 	return ids
 }
 
-// nothingOf wants no process and no file of a server's directory.
+// nothingOf waits until a server's processes and files are gone.
 func nothingOf(t *testing.T, dir string) {
 	t.Helper()
 	poll.NoError(t, "the server's processes and files to be gone", func() error {
@@ -130,7 +129,7 @@ func TestCancelledStartLeavesNothing(t *testing.T) {
 	})
 }
 
-// Two that find no template make it both, and both are served.
+// Two concurrent starts both create the missing template, and both succeed.
 func TestTemplateIsMadeOnceAndWhole(t *testing.T) {
 	cache := t.TempDir()
 	t.Setenv("XDG_CACHE_HOME", cache)

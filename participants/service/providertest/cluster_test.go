@@ -201,7 +201,7 @@ type stockVote int
 
 const (
 	inStock   stockVote = iota
-	soldOut             // rejects the order for good
+	soldOut             // rejects the order permanently
 	contended           // rejects about half of the runs, so that the client retries
 	locked              // rejects every run, with a retryable reason
 )

@@ -58,7 +58,7 @@ func each(words string, respond func(string) response) (all []response) {
 
 func these(all ...response) []response { return all }
 
-// TestDocumentedErrors checks the page's registrations against the lists that it names under "How they are tested".
+// TestDocumentedErrors checks the manual's registrations against the providers' documented errors.
 func TestDocumentedErrors(t *testing.T) {
 	for name, groups := range map[string][]documented{
 		"stripe": append(stripeCreateErrors(), stripeDeliveryErrors()...), browser: append(stripeRetrieveErrors(), stripeDeliveryErrors()...),

@@ -87,7 +87,7 @@ var (
 		{
 			name: "expired authorization", faults: map[operation][]fault{commit: {holdExpires}},
 			want:   outcome{txn.Commit, "damaged", released},
-			except: map[string]outcome{"adyen": {txn.Commit, "clean", released}}, // The page warns that decree cannot see this.
+			except: map[string]outcome{"adyen": {txn.Commit, "clean", released}}, // The manual warns that decree cannot see this.
 		},
 	}
 )

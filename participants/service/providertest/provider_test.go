@@ -70,8 +70,8 @@ const (
 	refused   fault = "connection refused"
 )
 
-// txidHeader is added to every registration, so that an audit can tell which
-// transaction made a payment. The mocks do not act on it.
+// txidHeader is added to every registration, so that an audit can identify the transaction that
+// made a payment. The mocks do not act on it.
 const txidHeader = "X-Test-Txid"
 
 type state string

@@ -49,7 +49,7 @@ const (
 	notLast = `{"prepare_last": null}`
 )
 
-// shape is a registration from the page or a generic one, and its variations as merge patches.
+// shape is a registration from the manual or a generic one, and its variations as merge patches.
 type shape struct {
 	name, example string
 	patches       []string

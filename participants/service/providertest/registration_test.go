@@ -14,7 +14,7 @@ import (
 const (
 	page   = "../../../docs/build/payment-providers.md"
 	secret = "sk_test_123"
-	price  = 1999 // in cents, as in the page's payloads
+	price  = 1999 // in cents, as in the manual's payloads
 )
 
 // The mocks treat these cards specially.
@@ -29,7 +29,7 @@ const (
 // browser is the registration whose payments exist before the transaction.
 const browser = "stripe-browser"
 
-// example is a registration from the page, and the payload that is shown with it.
+// example is a registration from the manual, and the payload that is shown with it.
 type example struct {
 	config, payload object
 }
@@ -39,8 +39,8 @@ var (
 	secretFile = regexp.MustCompile(`/run/secrets/\w+`)
 )
 
-// readExample returns the page's example for a participant. It changes only the
-// addresses and the files that hold secrets, and adds txidHeader.
+// readExample returns the manual's example for a participant. It changes only the addresses and the
+// files that hold secrets, and adds txidHeader.
 func readExample(t *testing.T, name, url string) example {
 	t.Helper()
 	text, err := os.ReadFile(page)

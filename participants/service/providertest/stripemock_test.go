@@ -28,11 +28,11 @@ import (
 	"github.com/decree-tx/decree/participants/service"
 )
 
-// stripeMock must implement the Stripe-Version that the page's registration sends.
+// stripeMock must implement the Stripe-Version that the manual's registration sends.
 const stripeMock = "github.com/stripe/stripe-mock@v0.203.0"
 
-// TestStripeMockAcceptsTheRegistration checks the page's requests against Stripe's
-// own mock, which validates them against Stripe's OpenAPI specification.
+// TestStripeMockAcceptsTheRegistration checks the manual's requests against Stripe's own mock,
+// which validates them against Stripe's OpenAPI specification.
 func TestStripeMockAcceptsTheRegistration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds stripe-mock")
