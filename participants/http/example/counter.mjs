@@ -3,20 +3,20 @@
 //
 //   node counter.mjs PORT JOURNAL
 //
-// Its state is what its journal says. A message is appended and synced before it
-// is carried out and answered, and all of them are carried out again at the next
-// start: so carryOut looks at nothing but the state and the message.
+// The journal is a write-ahead log. Each request is appended and synced before it
+// is applied, and all requests are replayed at startup. carryOut must therefore
+// depend only on the state and the request.
 import { createServer } from 'node:http';
 import { appendFileSync, fsyncSync, openSync, readFileSync, truncateSync } from 'node:fs';
 import { dirname } from 'node:path';
 
 const [port, journal] = process.argv.slice(2);
 const counters = new Map(); // name -> { value, holder: the prepared branch, if any }
-const branches = new Map(); // name of a branch -> its message, with a status, and what it was answered
-const fences = new Map(); // cluster -> the highest { epoch, horizon } heard
+const branches = new Map(); // branch name -> its request, status and vote
+const fences = new Map(); // cluster -> the highest { epoch, horizon } received
 
 const ok = (body) => [200, body];
-const no = (body) => [409, body]; // the one other answer with a meaning
+const no = (body) => [409, body]; // the only other status that decree interprets
 const nameOf = (m) => `${m.cluster}/${m.txid}/${m.branch}`;
 const madeAt = ({ txid }) => parseInt(txid.slice(0, 8) + txid.slice(9, 13), 16); // a UUIDv7 begins with its milliseconds
 
@@ -28,7 +28,7 @@ function carryOut(m) {
   return { prepare, commit, abort }[m.operation](m, b);
 }
 
-// A branch that is known hears what it heard before; so nothing is done twice.
+// A repeated prepare returns the stored vote, so the work is never done twice.
 function prepare(m, b) {
   const refuse = (reason, retry) => no({ vote: 'abort', reason, retry });
   if (b?.status === 'aborted') return b.reason ? refuse(b.reason, b.retry) : refuse('aborted before', true);
@@ -38,14 +38,14 @@ function prepare(m, b) {
   const { value, holder } = counters.get(counter) ?? { value: 0 };
   if (add === 0) return ok({ vote: 'read_only' });
   const clear = typeof counter === 'string' && Number.isSafeInteger(value + add);
-  const retry = clear && holder !== undefined; // a lock will be gone for the next transaction, a rule stays
+  const retry = clear && holder !== undefined; // only a lock conflict is temporary
   const reason =
     !clear ? 'want {"counter": NAME, "add": INTEGER}'
     : retry ? `${counter} is locked by ${holder}`
     : value + add < 0 ? `${counter} is ${value}`
     : undefined;
   if (reason) {
-    close(m, reason, retry); // so that it stays a no
+    close(m, reason, retry); // a repeated prepare must vote no too
     return refuse(reason, retry);
   }
   const result = { value: value + add }; // the lock keeps it true until the commit
@@ -54,15 +54,15 @@ function prepare(m, b) {
   return ok({ vote: 'commit', result });
 }
 
-// Not found is not success: without a trace of the branch its work is lost, and
-// must stay so, because that is what is reported.
+// Committing an unknown branch is a heuristic abort. Record that, so that a late
+// prepare cannot contradict the reported outcome.
 function commit(m, b) {
   if (b?.status === 'prepared') end(b, 'committed', b.add);
   else if (!b) close(m, 'a commit came while it was not prepared');
   return b?.status === 'committed' ? ok({ status: 'committed' }) : no({ heuristic: 'abort', detail: 'it is not prepared' });
 }
 
-// An abort that overtakes its prepare leaves a trace, which refuses the prepare.
+// An abort that arrives before its prepare leaves a tombstone, which rejects the prepare.
 function abort(m, b) {
   if (b?.status === 'committed') return no({ heuristic: 'commit', detail: 'it was committed before' });
   if (b?.status === 'prepared') end(b, 'aborted', 0);
@@ -77,7 +77,7 @@ function end(b, status, add) {
   counters.set(b.counter, { value: counters.get(b.counter).value + add });
 }
 
-// Pages are in the order of names, so none that stays prepared falls between two.
+// Pages are sorted by name, so a branch that stays prepared is never skipped.
 function list({ cluster, limit, cursor = '' }) {
   const names = [...branches].filter(([, b]) => b.cluster === cluster && b.status === 'prepared').map(([name]) => name);
   const rest = names.filter((name) => name > cursor).sort();
@@ -96,13 +96,13 @@ function answer(operation, m) {
   if (operation === 'status') return ok({ status: branches.get(nameOf(m))?.status ?? 'unknown' });
   const message = { ...m, operation };
   appendFileSync(file, JSON.stringify(message) + '\n');
-  fsyncSync(file); // where this throws, the process ends: what is on the disk is known only to the next one
+  fsyncSync(file); // if this throws, the process exits, and the next start reads what is on disk
   return carryOut(message);
 }
 
-// What a crash left of a message's line was never answered, and is cut off.
+// A crash can leave a partial last line. It was never acknowledged, so remove it.
 const file = openSync(journal, 'a');
-fsyncSync(openSync(dirname(journal))); // the file's name must last too
+fsyncSync(openSync(dirname(journal))); // make the directory entry durable too
 const written = readFileSync(journal);
 const whole = written.lastIndexOf('\n') + 1;
 truncateSync(journal, whole);

@@ -1,13 +1,13 @@
 #!/bin/sh
-# The guard of one throwaway server. It obeys one order a line from its standard
-# input and answers each with a line, and when the input ends, because the one who
-# started the server closed it or is dead, it leaves nothing of the server behind.
+# Supervises one temporary server. It reads one command per line from standard
+# input and prints one line in response. When the input ends, because the parent
+# closed it or died, it kills the server and removes its files.
 #
 # usage: guard.sh DIRECTORY
 #
-# The server's processes are those that work in DIRECTORY/data, whoever their
-# parent is by now. "[ a -ef b ]" asks the shell itself for that: no process is
-# forked to look at the hundreds in /proc.
+# A process belongs to the server if its working directory is DIRECTORY/data,
+# regardless of its parent. "[ a -ef b ]" is a shell builtin, so scanning /proc
+# forks no processes.
 dir=$1
 data=$dir/data
 
@@ -22,7 +22,7 @@ each() {
   done
 }
 
-# freeze stops all of them; one that was forked meanwhile makes another round.
+# freeze stops all the processes, and repeats if one was forked in the meantime.
 freeze() {
   before=-1
   each STOP
@@ -32,7 +32,7 @@ freeze() {
   done
 }
 
-# slay kills all of them: first they are stopped, so that none sees another die.
+# slay kills all the processes. It stops them first, so that none sees another die.
 slay() {
   freeze
   each KILL
