@@ -90,9 +90,10 @@ func Yes() Vote { return Vote{Kind: txn.VoteCommit} }
 // abort.
 func ReadOnly() Vote { return Vote{Kind: txn.VoteReadOnly} }
 
-// With returns a copy of a yes or read-only vote with the given result. If the result is too large,
-// it returns a no vote that says so. A branch that is already prepared is then rolled back by the
-// Abort that follows every no vote.
+// With returns a copy of a yes vote or read-only vote with the given result. If
+// the result is too large, With returns a no vote that says so. A branch that
+// is already prepared is then rolled back by the Abort that follows every no
+// vote.
 func (v Vote) With(result string) Vote {
 	if len(result) > txn.MaxResult {
 		return No("the result is %d bytes; the limit is %d", len(result), txn.MaxResult)
@@ -122,8 +123,8 @@ type Participant interface {
 	// a vote.
 	//
 	// A vote with a nil error is binding. After a yes vote, the branch must
-	// survive any crash and wait indefinitely for the decision (rule R7). A no
-	// vote guarantees that no changes were kept and that none will be.
+	// survive any crash and wait indefinitely for the decision (rule R7).
+	// A no vote guarantees that no changes were kept and that none will be.
 	//
 	// An error is ambiguous: the branch may be prepared, or may become prepared
 	// later. The coordinator counts an error as a no vote, and the Abort that

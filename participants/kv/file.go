@@ -277,7 +277,7 @@ func inspect(path string) (fresh bool, err error) {
 
 type meta struct {
 	pageSize uint32
-	freelist uint64 // the page of the freelist
+	freelist uint64 // the freelist's page id
 	pages    uint64
 	txid     uint64
 }

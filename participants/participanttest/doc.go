@@ -3,7 +3,7 @@
 //
 // [Run] checks a driver against the contract in package participants. Each
 // check, called a promise, is a subtest that names the protocol rule it covers.
-// The suite makes no assumptions about the resource: a [Subject] tells it how
+// The suite makes no assumptions about the resource: a [Subject] defines how
 // to change the resource and how to observe the change, and omits any features
 // that the resource lacks.
 //
