@@ -107,7 +107,7 @@ func (m *Machine) Apply(l *raft.Log) any {
 		return m.stopAt(l, storeFailed(err))
 	}
 	if now > before {
-		m.heard(now)
+		m.onTime(now)
 	}
 	m.feed.publish(changed)
 	return out

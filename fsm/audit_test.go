@@ -30,7 +30,7 @@ func note(n int) Audited {
 
 // An action and its record are in one entry, a rejected action is recorded as rejected, and
 // snapshots include the records.
-func TestWhatOperatorsDoIsRecorded(t *testing.T) {
+func TestOperatorActionsAreAudited(t *testing.T) {
 	j := newAuditedJournal(t)
 	j.now = j.now.Add(time.Minute)
 	put := j.must(Audited{Who: "ann", Action: "put participant", Target: "taxi", Detail: "driver sim", Why: "more rides", Command: put("taxi")})
@@ -64,7 +64,7 @@ func TestWhatOperatorsDoIsRecorded(t *testing.T) {
 
 // Until an operator resolves it, a stuck branch prevents the deletion of its participant, and a
 // damaged branch keeps its transaction from expiring (R10, R14).
-func TestResolvedBranchesLetGo(t *testing.T) {
+func TestResolvingBranchesAllowsDeletionAndExpiry(t *testing.T) {
 	j := newAuditedJournal(t)
 	stuck, damaged := idAt(j.now, 1), idAt(j.now, 2)
 	for _, id := range []txn.TxID{stuck, damaged} {
@@ -117,7 +117,7 @@ func TestResolvedBranchesLetGo(t *testing.T) {
 	}
 }
 
-func TestTheTrailIsPaged(t *testing.T) {
+func TestAuditTrailIsPaged(t *testing.T) {
 	j := newAuditedJournal(t)
 	if page, more := j.m.Trail(0, 0, 10); len(page) != 0 || more {
 		t.Errorf("an empty trail has %v", page)
@@ -153,7 +153,7 @@ func TestTheTrailIsPaged(t *testing.T) {
 
 // The trail is bounded in length, age and heap usage (R14). The newest record is always kept, so
 // that the numbering continues after a restore.
-func TestTheTrailIsBounded(t *testing.T) {
+func TestAuditTrailIsBounded(t *testing.T) {
 	j := newAuditedJournal(t)
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -203,7 +203,7 @@ func encoded(t tester, j *journal, c Command) []byte {
 
 // This test reads the trail and takes snapshots while records are added. Run it with the race
 // detector.
-func TestReadersOfTheTrailSeeOneState(t *testing.T) {
+func TestAuditTrailReadsAreConsistent(t *testing.T) {
 	j := newAuditedJournal(t)
 	done := make(chan struct{})
 	read := make(chan struct{})
@@ -236,7 +236,7 @@ func TestReadersOfTheTrailSeeOneState(t *testing.T) {
 	}
 }
 
-func TestWrongTrailsAreRefused(t *testing.T) {
+func TestRestoreRejectsInvalidAuditRecords(t *testing.T) {
 	j := newAuditedJournal(t)
 	j.must(note(1), note(2))
 	j.finish(idAt(j.now, 1), 1)

@@ -78,7 +78,7 @@ func everyCommand() []Command {
 }
 
 // Every field of every command survives encoding and decoding.
-func TestEntriesAreReadAsTheyWereWritten(t *testing.T) {
+func TestEntriesRoundTrip(t *testing.T) {
 	for _, e := range []Entry{
 		{Header: someHeader, Commands: everyCommand()},
 		{Header: someHeader, Commands: []Command{Lead{Node: "n1", Cluster: "c"}}},
@@ -242,7 +242,7 @@ func TestBadHeadersAreNeverProposed(t *testing.T) {
 
 // A participant's reason that is too long or is invalid UTF-8 must not prevent the abort from being
 // logged.
-func TestAReasonIsCutAndNotRefused(t *testing.T) {
+func TestEncodeTruncatesLongAbortReason(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		detail := string(rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "bytes")) +
 			strings.Repeat(rapid.SampledFrom([]string{"x", "é", "語", "🙂", "\xff"}).Draw(t, "text"), rapid.IntRange(0, 600).Draw(t, "times"))

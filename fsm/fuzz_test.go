@@ -77,7 +77,7 @@ func FuzzDecode(f *testing.F) {
 // snapshot must change nothing, and an accepted one must be written back as the same state. Few
 // inputs have a valid checksum, so each is also tried with a matching trailer.
 func FuzzRestore(f *testing.F) {
-	good := persist(f, lively(f).m)
+	good := persist(f, populatedJournal(f).m)
 	f.Add(good)
 	f.Add(persist(f, New(Options{})))
 	f.Add(good[:len(good)/2])

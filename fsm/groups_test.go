@@ -19,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// founded returns an empty cluster at the newest level, with a leader.
-func founded(t tester) *journal {
+// emptyCluster returns an empty cluster at the newest level, with a leader.
+func emptyCluster(t tester) *journal {
 	t.Helper()
 	j := &journal{t: t, m: newMachine(t), now: beginning}
 	j.lead()
@@ -28,10 +28,10 @@ func founded(t tester) *journal {
 	return j
 }
 
-// grouped returns a cluster with a group and participants.
-func grouped(t tester, g group.Group) *journal {
+// clusterInGroup returns a cluster with a group and participants.
+func clusterInGroup(t tester, g group.Group) *journal {
 	t.Helper()
-	j := founded(t)
+	j := emptyCluster(t)
 	j.must(SetGroup{g})
 	j.must(put("bank"), put("hotel"), put("shop"))
 	return j
@@ -48,8 +48,8 @@ func idOf(at txn.Time, g group.Group) txn.TxID {
 	}
 }
 
-func TestAGroupRefusesWhatIsAnothers(t *testing.T) {
-	j := grouped(t, second)
+func TestGroupRejectsTxIDsOfOtherGroups(t *testing.T) {
+	j := clusterInGroup(t, second)
 	before := persist(t, j.m)
 	foreign := idOf(j.now, group.Group{Number: 1, Of: 3})
 	work := []txn.Branch{txn.NewBranch("bank", nil)}
@@ -85,8 +85,8 @@ func TestAGroupRefusesWhatIsAnothers(t *testing.T) {
 }
 
 // The writer batches the commands of many callers, so SetGroup and Stage can share an entry.
-func TestTheGroupHoldsFromItsOwnCommandOn(t *testing.T) {
-	j := founded(t)
+func TestSetGroupAppliesWithinItsEntry(t *testing.T) {
+	j := emptyCluster(t)
 	foreign := idOf(j.now, group.Group{Number: 3, Of: 3})
 	r := j.apply(SetGroup{second}, txn.Stage{ID: foreign, Interactive: true, Timeout: time.Second})
 	if r[0].Err != nil || !errors.Is(r[1].Err, txn.ErrOtherGroup) {
@@ -94,8 +94,8 @@ func TestTheGroupHoldsFromItsOwnCommandOn(t *testing.T) {
 	}
 }
 
-func TestAGroupIsToldOnce(t *testing.T) {
-	j := founded(t)
+func TestGroupCannotBeChanged(t *testing.T) {
+	j := emptyCluster(t)
 	audited := Audited{Who: "ann", Action: "set group", Command: SetGroup{second}}
 	j.must(audited, audited)
 	for _, other := range []group.Group{{Number: 1, Of: 3}, {Number: 2, Of: 4}, {Number: 1, Of: 1}} {
@@ -114,7 +114,7 @@ func TestAGroupIsToldOnce(t *testing.T) {
 // A cluster cannot get a group if it may have decided or prepared anything. That is so if it has
 // ever had a participant, has staged an interactive transaction, has presumed one aborted, or was
 // restored.
-func TestTooLateForAGroup(t *testing.T) {
+func TestSetGroupRejectsUsedCluster(t *testing.T) {
 	for name, do := range map[string]func(j *journal){
 		"a participant":         func(j *journal) { j.must(put("bank")) },
 		"a participant deleted": func(j *journal) { j.must(put("bank"), DeleteParticipant{Name: "bank"}) },
@@ -139,7 +139,7 @@ func TestTooLateForAGroup(t *testing.T) {
 			j.lead()
 		},
 	} {
-		j := founded(t)
+		j := emptyCluster(t)
 		do(j)
 		restored := newMachine(t)
 		if err := restore(restored, persist(t, j.m)); err != nil {
@@ -161,7 +161,7 @@ func TestTooLateForAGroup(t *testing.T) {
 // The group survives a snapshot and a restore from a backup. A snapshot with an invalid group is
 // rejected.
 func TestSnapshotsKeepTheGroup(t *testing.T) {
-	j := grouped(t, second)
+	j := clusterInGroup(t, second)
 	snapshot := persist(t, j.m)
 	m := newMachine(t)
 	if err := restore(m, snapshot); err != nil || m.Cluster().Group != second || !bytes.Equal(persist(t, m), snapshot) {
@@ -186,11 +186,11 @@ func TestSnapshotsKeepTheGroup(t *testing.T) {
 
 // After a random log, every transaction in the state belongs to the group, and a restored node has
 // the same state.
-func TestNoTransactionOfAnotherGroup(t *testing.T) {
+func TestStateHasOnlyTransactionsOfItsGroup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := group.Group{Of: rapid.IntRange(1, 4).Draw(t, "groups")}
 		g.Number = rapid.IntRange(1, g.Of).Draw(t, "group")
-		j := grouped(t, g)
+		j := clusterInGroup(t, g)
 		for range rapid.IntRange(1, 25).Draw(t, "entries") {
 			j.drawOrReopen(t)
 		}
@@ -211,7 +211,7 @@ func TestNoTransactionOfAnotherGroup(t *testing.T) {
 }
 
 // The encoding of SetGroup must never change.
-func TestTheGroupsGoldenBytes(t *testing.T) {
+func TestSetGroupEncodingIsStable(t *testing.T) {
 	b, err := Encode(Entry{Header: txn.Header{Epoch: 1, Time: 2}, Commands: []Command{SetGroup{second}}})
 	const want = "080710011802" + "2a09" + "820106" + "0a04" + "0802" + "1003"
 	if got := fmt.Sprintf("%x", b); err != nil || got != want {

@@ -421,9 +421,9 @@ func TestExpiredHistoryIsDeletedOnlyAfterASnapshot(t *testing.T) {
 	})
 }
 
-// TestAForkForgetsWhatCameLater checks the recovery of a survivor whose store is ahead of its
-// snapshot: the new cluster reuses those log indexes for other transactions.
-func TestAForkForgetsWhatCameLater(t *testing.T) {
+// TestForkOmitsRecordsAfterTheSnapshot checks the recovery of a survivor whose store is ahead of
+// its snapshot: the new cluster reuses those log indexes for other transactions.
+func TestForkOmitsRecordsAfterTheSnapshot(t *testing.T) {
 	j, r := historyJournal(t)
 	j.payMany("kept", 200)
 	r.snapshot = persist(t, j.m)

@@ -38,7 +38,7 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := persist(t, lively(t).m); !bytes.Equal(got, snapshot) {
+	if got := persist(t, populatedJournal(t).m); !bytes.Equal(got, snapshot) {
 		t.Errorf("\n got %x\nwant %x", got, snapshot)
 	}
 	m := newMachine(t)
@@ -49,7 +49,7 @@ func TestTheFirstLevelIsUnchanged(t *testing.T) {
 
 // An entry's version is the lowest level that allows all its commands, so that an older binary
 // knows which level it needs. Any other version is rejected.
-func TestEntriesSayWhatTheyNeed(t *testing.T) {
+func TestEntryVersionIsLowestRequiredLevel(t *testing.T) {
 	for _, c := range everyCommand() {
 		needed := NeededLevel(c)
 		if needed < LevelFirst || needed > Newest {
@@ -80,7 +80,7 @@ func TestEntriesSayWhatTheyNeed(t *testing.T) {
 }
 
 // Repeating a level or proposing a lower one has no effect, and snapshots keep the level.
-func TestTheLevelRisesOnly(t *testing.T) {
+func TestLevelNeverDecreases(t *testing.T) {
 	j := newJournal(t)
 	if j.m.Level() != LevelFirst {
 		t.Fatalf("a new machine is at level %d", j.m.Level())
@@ -103,7 +103,7 @@ func TestTheLevelRisesOnly(t *testing.T) {
 
 // This binary could apply the command, but an older one could not, and nodes must not diverge
 // (R12).
-func TestAboveTheLevelNothingHappens(t *testing.T) {
+func TestCommandAboveClusterLevelChangesNothing(t *testing.T) {
 	for _, c := range everyCommand() {
 		j := newJournal(t)
 		before := persist(t, j.m)
@@ -136,7 +136,7 @@ func TestAboveTheLevelNothingHappens(t *testing.T) {
 // A downgraded binary must stop with advice when it cannot read a snapshot. Otherwise Raft would
 // fall back to an older snapshot.
 func TestASnapshotOfANewerBinaryStopsTheNode(t *testing.T) {
-	newer := records(t, persist(t, lively(t).m))
+	newer := records(t, persist(t, populatedJournal(t).m))
 	newer[0].GetHeader().Version = uint32(Newest + 1)
 	var halted error
 	m := New(Options{Halt: func(err error) { halted = err }})

@@ -117,7 +117,7 @@ func (r reader) descend(q Query, visit func(txn.TxID, *txn.Transaction) bool) (e
 		r.transactions.live.DescendLessOrEqual(item{id: start}, each)
 	default:
 		var failed error
-		for i := range merge(r.transactions.descend(start), r.descendStored(start, q.terms(), &failed), youngerFirst) {
+		for i := range merge(r.transactions.descend(start), r.descendStored(start, q.terms(), &failed), newerFirst) {
 			if !each(i) {
 				break
 			}

@@ -28,10 +28,10 @@ type Options struct {
 // Machine is the replicated state machine: a raft.FSM and raft.BatchingFSM.
 type Machine struct {
 	// Set once by New.
-	log   hclog.Logger
-	halt  func(error)
-	heard func(txn.Time)
-	feed  feed
+	log    hclog.Logger
+	halt   func(error)
+	onTime func(txn.Time)
+	feed   feed
 
 	level   atomic.Uint32         // a copy of state.level that can be read without mu
 	stopped atomic.Pointer[error] // the first error passed to halt
@@ -61,7 +61,7 @@ func New(o Options) *Machine {
 	if o.Heard == nil {
 		o.Heard = func(txn.Time) {}
 	}
-	m := &Machine{log: o.Logger, halt: o.Halt, heard: o.Heard, state: newState()}
+	m := &Machine{log: o.Logger, halt: o.Halt, onTime: o.Heard, state: newState()}
 	m.level.Store(uint32(m.state.level))
 	return m
 }

@@ -15,7 +15,7 @@ import (
 
 // The error names the entry and its term, and says what to do. Nothing is applied or saved
 // afterwards (R12).
-func TestWhatCannotBeReadStopsTheNode(t *testing.T) {
+func TestUnreadableEntryStopsTheNode(t *testing.T) {
 	newer := []byte{0x08, 100} // version 100
 	for name, c := range map[string]struct {
 		data []byte
@@ -49,7 +49,7 @@ func TestWhatCannotBeReadStopsTheNode(t *testing.T) {
 	}
 }
 
-func TestHaltPanicsUnlessTold(t *testing.T) {
+func TestDefaultHaltPanics(t *testing.T) {
 	defer func() {
 		if r := recover(); r == nil {
 			t.Error("it went on")
@@ -112,7 +112,7 @@ func TestStaleEpochsChangeNothing(t *testing.T) {
 }
 
 // The id by which participants know the cluster never changes.
-func TestTheFirstLeaderNamesTheCluster(t *testing.T) {
+func TestFirstLeaderSetsClusterID(t *testing.T) {
 	m := newMachine(t)
 	if m.ClusterID() != "" {
 		t.Errorf("%q before there was a leader", m.ClusterID())
@@ -125,7 +125,7 @@ func TestTheFirstLeaderNamesTheCluster(t *testing.T) {
 }
 
 // Raft includes configuration entries in a batch, and expects a result for every entry.
-func TestEachEntryOfABatchIsAnswered(t *testing.T) {
+func TestApplyBatchReturnsAResultForEachEntry(t *testing.T) {
 	j := newJournal(t)
 	entry, err := Encode(Entry{Header: j.header(), Commands: []Command{put("taxi")}})
 	if err != nil {
@@ -208,7 +208,7 @@ type closer struct {
 func (c *closer) Close() error { c.closed = true; return nil }
 
 // A command that the decoder accepts but that has no handler must never be skipped (R12).
-func TestACommandOfNoRuleStopsTheNode(t *testing.T) {
+func TestUnhandledCommandPanics(t *testing.T) {
 	defer func() {
 		if recover() == nil {
 			t.Error("it was skipped")

@@ -44,7 +44,7 @@ func (r *recordReader) take(n int) ([]byte, error) {
 	if n <= r.r.Size() {
 		b, err := r.r.Peek(n)
 		if err != nil {
-			return nil, cutShort(err)
+			return nil, truncationError(err)
 		}
 		r.crc = crc32.Update(r.crc, castagnoli, b)
 		_, err = r.r.Discard(n)
@@ -52,7 +52,7 @@ func (r *recordReader) take(n int) ([]byte, error) {
 	}
 	r.buf.Reset()
 	if _, err := io.CopyN(&r.buf, r.r, int64(n)); err != nil {
-		return nil, cutShort(err)
+		return nil, truncationError(err)
 	}
 	r.crc = crc32.Update(r.crc, castagnoli, r.buf.Bytes())
 	return r.buf.Bytes(), nil
@@ -74,7 +74,7 @@ func recordFromProto(b []byte) (*fsmpb.Record, error) {
 	return record, known(record)
 }
 
-func cutShort(err error) error {
+func truncationError(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("the snapshot ends before its trailer: %w", io.ErrUnexpectedEOF)
 	}

@@ -81,7 +81,7 @@ func TestUnknownParticipantsAreRefused(t *testing.T) {
 
 // A participant cannot be deleted while a transaction still has a decision to deliver to it (R10).
 // A retry of a finished transaction gets its result even after the deletion (R11).
-func TestAParticipantInUseStays(t *testing.T) {
+func TestParticipantInUseCannotBeDeleted(t *testing.T) {
 	j := newJournal(t)
 	id := idAt(j.now, 1)
 	stage := txn.Stage{ID: id, Branches: []txn.Branch{txn.NewBranch("bank", nil)}, Timeout: time.Second}
@@ -108,7 +108,7 @@ func TestAParticipantInUseStays(t *testing.T) {
 // While a transaction has a branch on a participant, settings such as a password reference or a
 // limit can change, but the resource cannot. A commit on another resource would find nothing and
 // report damage (R9, R10). Snapshots keep the resource's identity.
-func TestAParticipantInUseStaysItsResource(t *testing.T) {
+func TestParticipantInUseCannotChangeItsResource(t *testing.T) {
 	j := newJournal(t)
 	at := func(driver, config, identity string) PutParticipant {
 		return PutParticipant{Participant: Participant{Name: "db", Driver: driver, Config: []byte(config), Identity: identity}}
@@ -159,7 +159,7 @@ func TestTheRegistryIsBounded(t *testing.T) {
 }
 
 // However payloads are added, their total is limited to less than one snapshot record (R14).
-func TestATransactionHasRoomInASnapshot(t *testing.T) {
+func TestLargestTransactionFitsInASnapshot(t *testing.T) {
 	j := newJournal(t)
 	half := make([]byte, MaxTransactionBytes/2)
 	id := idAt(j.now, 1)

@@ -70,7 +70,7 @@ func TestAReopenedStatePresumesNothing(t *testing.T) {
 }
 
 // A rejected Reopen leaves the state unchanged.
-func TestReopenRefuses(t *testing.T) {
+func TestReopenRejectsInvalidRestore(t *testing.T) {
 	if err := newMachine(t).Reopen(txn.Restored{Epoch: 2, Until: beginning}); !errors.Is(err, ErrNoCluster) {
 		t.Errorf("without a cluster: %v", err)
 	}
@@ -87,7 +87,7 @@ func TestReopenRefuses(t *testing.T) {
 }
 
 // The encoding of a level 3 header must never change.
-func TestReopenedHeaderIsKept(t *testing.T) {
+func TestReopenedHeaderEncodingIsStable(t *testing.T) {
 	j, _ := reopened(t)
 	const want = "0000002d0a2b08031209636c75737465722d3118e907208080a8b1e39fe7cb173003380450e8075880f0bafcc0a8e7cb17"
 	if got := hex.EncodeToString(persist(t, j.m)[:49]); got != want {
@@ -95,7 +95,7 @@ func TestReopenedHeaderIsKept(t *testing.T) {
 	}
 }
 
-func TestWrongRestoresAreRefused(t *testing.T) {
+func TestRestoreRejectsInvalidReopenedHeader(t *testing.T) {
 	j, _ := reopened(t)
 	for name, how := range map[string]func(*fsmpb.Header){
 		"a level without restores": func(h *fsmpb.Header) { h.Version = uint32(LevelRaise) },

@@ -28,7 +28,7 @@ func (j *journal) collectTo(horizon txn.Time, limit int) int {
 
 // A transaction is collected only if it is finished and undamaged, and both its txid and its finish
 // time are before the horizon (R10). Its txid has then expired and does not run again (R11).
-func TestRetentionKeepsWhatMatters(t *testing.T) {
+func TestCollectKeepsUnfinishedDamagedAndRecentTransactions(t *testing.T) {
 	j := newJournal(t)
 	second := func(n int) txn.Time { return beginning.Add(time.Duration(n) * time.Second) }
 	stage := func(id txn.TxID) txn.Stage {
@@ -78,7 +78,7 @@ func TestRetentionKeepsWhatMatters(t *testing.T) {
 }
 
 // A client whose clock is ahead delays the collection of only its own transaction (R11, R14).
-func TestAnIDAheadHoldsUpNoOther(t *testing.T) {
+func TestFutureTxIDDoesNotDelayOtherExpiries(t *testing.T) {
 	j := newJournal(t)
 	j.finish(idAt(j.now.Add(txn.MaxSkew), 1), txn.Done)
 	for i := range 10 {

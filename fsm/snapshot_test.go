@@ -196,8 +196,8 @@ func readEverything(m *Machine) {
 	m.List(Query{Participant: "bank", Limit: 10})
 }
 
-// lively returns a journal whose snapshot has every kind of record and transaction.
-func lively(t tester) *journal {
+// populatedJournal returns a journal whose snapshot has every kind of record and transaction.
+func populatedJournal(t tester) *journal {
 	t.Helper()
 	j := newJournal(t)
 	j.finish(idAt(j.now, 1), txn.Done)
@@ -216,7 +216,7 @@ func lively(t tester) *journal {
 // This test flips each bit of a snapshot and truncates it at each byte. Every variant must be
 // rejected without changing the state.
 func TestDamagedSnapshotsAreRefused(t *testing.T) {
-	good := persist(t, lively(t).m)
+	good := persist(t, populatedJournal(t).m)
 	m := newJournal(t).m
 	m.halt = func(error) {} // A corrupt version can look like a newer one, which halts the node.
 	before := persist(t, m)
@@ -281,7 +281,7 @@ func appendRecord(b []byte, r *fsmpb.Record) []byte {
 // TestWrongSnapshotsAreRefused changes a snapshot in ways that a checksum does not
 // catch: each is refused with an error that says what is wrong.
 func TestWrongSnapshotsAreRefused(t *testing.T) {
-	good := persist(t, lively(t).m)
+	good := persist(t, populatedJournal(t).m)
 	if !bytes.Equal(join(records(t, good)), good) {
 		t.Fatal("the test takes snapshots apart wrongly")
 	}
@@ -378,7 +378,7 @@ func TestADamagedLengthTakesNoMemory(t *testing.T) {
 // Raft must never keep an incomplete snapshot.
 func TestAFailedWriteCancelsTheSnapshot(t *testing.T) {
 	full := errors.New("disk full")
-	for name, m := range map[string]*Machine{"small": lively(t).m, "large": wide(t).m} {
+	for name, m := range map[string]*Machine{"small": populatedJournal(t).m, "large": wide(t).m} {
 		taken, err := m.Snapshot()
 		if err != nil {
 			t.Fatal(err)
@@ -415,7 +415,7 @@ func TestAnUnreadableRecordIsNeverWritten(t *testing.T) {
 func TestAReadErrorIsReported(t *testing.T) {
 	broken := errors.New("input/output error")
 	for _, n := range []int{2, 50} {
-		from := io.MultiReader(bytes.NewReader(persist(t, lively(t).m)[:n]), failingReader{broken})
+		from := io.MultiReader(bytes.NewReader(persist(t, populatedJournal(t).m)[:n]), failingReader{broken})
 		if err := newMachine(t).Restore(io.NopCloser(from)); !errors.Is(err, broken) {
 			t.Errorf("after %d bytes: %v", n, err)
 		}

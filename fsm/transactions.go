@@ -30,8 +30,8 @@ func (i item) transaction() *txn.Transaction {
 	return t
 }
 
-func olderFirst(a, b item) bool   { return a.id.Before(b.id) }
-func youngerFirst(a, b item) bool { return b.id.Before(a.id) }
+func olderFirst(a, b item) bool { return a.id.Before(b.id) }
+func newerFirst(a, b item) bool { return b.id.Before(a.id) }
 
 // transactionTable holds the transactions that are in memory. A clone does not change with the
 // original, and any goroutine may read it.
@@ -103,7 +103,7 @@ func (c transactionTable) descend(from txn.TxID) iter.Seq[item] {
 	return merge(
 		func(yield func(item) bool) { c.live.DescendLessOrEqual(item{id: from}, yield) },
 		func(yield func(item) bool) { c.finished.DescendLessOrEqual(item{id: from}, yield) },
-		youngerFirst)
+		newerFirst)
 }
 
 // merge merges two sorted sequences. If an id is in both, it yields only the item from first.

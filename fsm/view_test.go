@@ -88,7 +88,7 @@ func TestListAgainstAModel(t *testing.T) {
 	})
 }
 
-func TestSelects(t *testing.T) {
+func TestQueryFiltersSelectTransactions(t *testing.T) {
 	tx := &txn.Transaction{State: txn.Committing, Branches: []txn.Branch{{Participant: "bank", Receipt: txn.HeuristicAbort}, {Participant: "shop"}}}
 	for name, c := range map[string]struct {
 		q    Query
@@ -115,7 +115,7 @@ func TestSelects(t *testing.T) {
 
 // A query without matches stops after a bounded scan and returns a cursor to continue from. Pages
 // are bounded too (R14).
-func TestOneListIsBounded(t *testing.T) {
+func TestListBoundsItsScanAndPage(t *testing.T) {
 	j := newJournal(t)
 	const n = scanLimit + 500
 	for i := range n {

@@ -33,7 +33,7 @@ func nothing(t *testing.T, w *Watch) {
 
 // A watcher of one transaction, or of all, receives changes in log order. Commands that change
 // nothing are not reported.
-func TestWatchTellsEachChangeOnce(t *testing.T) {
+func TestWatchReportsEachChangeOnce(t *testing.T) {
 	j := newJournal(t)
 	id, other := idAt(j.now, 1), idAt(j.now, 2)
 	one, all := j.m.Watch(&id), j.m.Watch(nil)
@@ -55,7 +55,7 @@ func TestWatchTellsEachChangeOnce(t *testing.T) {
 }
 
 // The state is updated before watchers are notified.
-func TestWatchIsSeenInTheState(t *testing.T) {
+func TestWatchedChangeIsAlreadyReadable(t *testing.T) {
 	j := newJournal(t)
 	w := j.m.Watch(nil)
 	done := make(chan error, 1)
@@ -83,7 +83,7 @@ func TestWatchIsSeenInTheState(t *testing.T) {
 
 // Apply never waits for a watcher (R14). One that falls behind receives its queued changes and then
 // ErrLagged.
-func TestALaggardIsCutOff(t *testing.T) {
+func TestSlowWatcherGetsErrLagged(t *testing.T) {
 	j := newJournal(t)
 	w := j.m.Watch(nil)
 	for i := range maxBacklog/3 + 1 {
@@ -105,7 +105,7 @@ func TestALaggardIsCutOff(t *testing.T) {
 }
 
 // A restore skips changes, and a watcher must never miss one silently.
-func TestARestoreCutsOffWatches(t *testing.T) {
+func TestRestoreEndsWatches(t *testing.T) {
 	j := newJournal(t)
 	id := idAt(j.now, 1)
 	watches := []*Watch{j.m.Watch(nil), j.m.Watch(&id)}

@@ -31,8 +31,8 @@ type LeftoverLister interface {
 	Leftovers(ctx context.Context, cluster string) ([]Leftover, error)
 }
 
-// leftoversTold bounds the statements in a warning, so that it stays readable.
-const leftoversTold = 5
+// maxLeftoversShown bounds the statements in a warning, so that it stays readable.
+const maxLeftoversShown = 5
 
 // WarnOfLeftovers returns one warning for each cluster in all. Several clusters
 // can share a resource, so only an operator can decide whether a cluster is
@@ -48,7 +48,7 @@ func WarnOfLeftovers(all []Leftover, now time.Time) (warnings []string) {
 		}
 		age := now.Sub(time.Unix(0, int64(all[0].TxID.Time()))).Round(time.Second)
 		var statements []string
-		for _, l := range all[:min(n, leftoversTold)] {
+		for _, l := range all[:min(n, maxLeftoversShown)] {
 			statements = append(statements, l.Rollback)
 		}
 		warnings = append(warnings, fmt.Sprintf("another cluster, %s, holds locks here with prepared branches (count %d, oldest %s). Only if that cluster is permanently gone, roll them back, oldest first: %s;", all[0].Cluster, n, max(age, 0), strings.Join(statements, "; ")))

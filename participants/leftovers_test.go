@@ -8,7 +8,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-func TestLeftoversAreToldByCluster(t *testing.T) {
+func TestLeftoversAreReportedByCluster(t *testing.T) {
 	began := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	left := func(cluster string, after time.Duration, rollback string) Leftover {
 		id := txn.TxID{6: 0x70, 8: 0x80}
@@ -19,7 +19,7 @@ func TestLeftoversAreToldByCluster(t *testing.T) {
 		return Leftover{Cluster: cluster, TxID: id, Number: 1, Rollback: rollback}
 	}
 	all := []Leftover{left("b", 0, "END 1"), left("a", time.Minute, "END 3"), left("a", 0, "END 2")}
-	for i := range 2 * leftoversTold {
+	for i := range 2 * maxLeftoversShown {
 		all = append(all, left("c", time.Duration(i)*time.Second, "END"))
 	}
 	const told = " Only if that cluster is permanently gone, roll them back, oldest first: "

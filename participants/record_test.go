@@ -40,7 +40,7 @@ func TestResultIsBounded(t *testing.T) {
 	}
 }
 
-func TestRefusedKeepsAReasonThatFitsTheWire(t *testing.T) {
+func TestRefusedTruncatesReasonToValidUTF8(t *testing.T) {
 	r := Refused(No("%s", strings.Repeat("x", txn.MaxReasonDetail-1)+"é"))
 	if len(r.Reason) != txn.MaxReasonDetail-1 || !utf8.ValidString(r.Reason) {
 		t.Fatalf("reason of %d bytes, valid UTF-8: %v", len(r.Reason), utf8.ValidString(r.Reason))

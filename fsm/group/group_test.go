@@ -14,7 +14,7 @@ import (
 
 // A separate program computed the expected values from the documentation of Slot and Number. If an
 // id changed its group, a retry would run a second time (R11).
-func TestTheMapNeverChanges(t *testing.T) {
+func TestGroupMappingIsStable(t *testing.T) {
 	sizes := []int{1, 2, 3, 6, Slots}
 	for _, want := range []struct {
 		txid   string
@@ -92,7 +92,7 @@ func TestIDsSpreadEvenly(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoGroup(t *testing.T) {
+func TestValidateRejectsInvalidGroups(t *testing.T) {
 	for _, g := range []Group{{}, {0, 3}, {4, 3}, {-1, 3}, {1, 0}, {1, -1}, {1, Slots + 1}} {
 		if err := g.Validate(); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%+v: %v", g, err)

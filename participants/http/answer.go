@@ -64,7 +64,7 @@ func (r reply) vote() (participants.Vote, error) {
 	case answerKey{http.StatusOK, fieldVote, voteReadOnly}:
 		return a.withResult(participants.ReadOnly())
 	case answerKey{http.StatusConflict, fieldVote, voteAbort}:
-		no := participants.No("%s", forPeople(a.text))
+		no := participants.No("%s", cleanReason(a.text))
 		if retry, there := a.body["retry"]; there {
 			if err := json.Unmarshal(retry, &no.Retry); err != nil {
 				return participants.Vote{}, errors.New(`field "retry" must be true or false`)
@@ -112,7 +112,7 @@ func (r reply) receipt(call operation, done, against string) error {
 	case answerKey{http.StatusOK, fieldStatus, done}:
 		return nil
 	case answerKey{http.StatusConflict, fieldHeuristic, against}, answerKey{http.StatusConflict, fieldHeuristic, heuristicHazard}:
-		return &participants.Heuristic{Receipt: heuristicFromWire(a.word), Detail: forPeople(a.text)}
+		return &participants.Heuristic{Receipt: heuristicFromWire(a.word), Detail: cleanReason(a.text)}
 	default:
 		return fmt.Errorf("%s is not a valid response to %s", a, call)
 	}

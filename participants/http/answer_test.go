@@ -15,11 +15,11 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// heard holds each operation's interpretation of a reply, or "" if the outcome is unknown.
-type heard struct{ prepare, commit, abort, status string }
+// interpretation holds each operation's interpretation of a reply, or "" if the outcome is unknown.
+type interpretation struct{ prepare, commit, abort, status string }
 
-func hear(r reply) heard {
-	var h heard
+func interpret(r reply) interpretation {
+	var h interpretation
 	if v, err := r.vote(); err == nil {
 		h.prepare = v.Kind.String()
 	} else {
@@ -54,29 +54,29 @@ func meaning(err error) string {
 }
 
 var (
-	nothing = heard{}
-	stale   = heard{prepare: "stale", commit: "stale", abort: "stale"}
+	nothing = interpretation{}
+	stale   = interpretation{prepare: "stale", commit: "stale", abort: "stale"}
 )
 
-func TestAnswers(t *testing.T) {
+func TestOnlyProtocolResponsesHaveAnOutcome(t *testing.T) {
 	hazard := txn.HeuristicHazard.String()
 	for _, tc := range []struct {
 		code int
 		body string
-		want heard
+		want interpretation
 	}{
-		{200, `{"vote": "commit"}`, heard{prepare: txn.VoteCommit.String()}},
-		{200, ` {"vote":"commit","new_in_v9":{"a":[1]}} `, heard{prepare: txn.VoteCommit.String()}},
-		{200, `{"vote": "read_only"}`, heard{prepare: txn.VoteReadOnly.String()}},
-		{409, `{"vote": "abort"}`, heard{prepare: txn.VoteAbort.String()}},
-		{409, `{"vote": "abort", "reason": "sold out"}`, heard{prepare: txn.VoteAbort.String()}},
-		{200, `{"status": "committed"}`, heard{commit: "done", status: "committed"}},
-		{200, `{"status": "aborted"}`, heard{abort: "done", status: "aborted"}},
-		{200, `{"status": "prepared"}`, heard{status: "prepared"}},
-		{200, `{"status": "unknown"}`, heard{status: "unknown"}},
-		{409, `{"heuristic": "abort"}`, heard{commit: txn.HeuristicAbort.String()}},
-		{409, `{"heuristic": "commit"}`, heard{abort: txn.HeuristicCommit.String()}},
-		{409, `{"heuristic": "hazard", "detail": "gone"}`, heard{commit: hazard, abort: hazard}},
+		{200, `{"vote": "commit"}`, interpretation{prepare: txn.VoteCommit.String()}},
+		{200, ` {"vote":"commit","new_in_v9":{"a":[1]}} `, interpretation{prepare: txn.VoteCommit.String()}},
+		{200, `{"vote": "read_only"}`, interpretation{prepare: txn.VoteReadOnly.String()}},
+		{409, `{"vote": "abort"}`, interpretation{prepare: txn.VoteAbort.String()}},
+		{409, `{"vote": "abort", "reason": "sold out"}`, interpretation{prepare: txn.VoteAbort.String()}},
+		{200, `{"status": "committed"}`, interpretation{commit: "done", status: "committed"}},
+		{200, `{"status": "aborted"}`, interpretation{abort: "done", status: "aborted"}},
+		{200, `{"status": "prepared"}`, interpretation{status: "prepared"}},
+		{200, `{"status": "unknown"}`, interpretation{status: "unknown"}},
+		{409, `{"heuristic": "abort"}`, interpretation{commit: txn.HeuristicAbort.String()}},
+		{409, `{"heuristic": "commit"}`, interpretation{abort: txn.HeuristicCommit.String()}},
+		{409, `{"heuristic": "hazard", "detail": "gone"}`, interpretation{commit: hazard, abort: hazard}},
 		{409, `{"error": "stale_epoch", "detail": "heard of 9"}`, stale},
 
 		// A valid value with the wrong status code.
@@ -132,7 +132,7 @@ func TestAnswers(t *testing.T) {
 		{500, `{"vote": "abort"}`, nothing},
 		{503, `{"status": "committed"}`, nothing},
 	} {
-		if got := hear(reply{tc.code, contentType, []byte(tc.body)}); got != tc.want {
+		if got := interpret(reply{tc.code, contentType, []byte(tc.body)}); got != tc.want {
 			t.Errorf("%d %s is heard as %+v; want %+v", tc.code, tc.body, got, tc.want)
 		}
 	}
@@ -195,7 +195,7 @@ func FuzzReply(f *testing.F) {
 	f.Add(200, "text/html; \x00", []byte(`{"vote": "commit"}`))
 	f.Fuzz(func(t *testing.T, code int, kind string, body []byte) {
 		r := reply{code, kind, body}
-		h := hear(r)
+		h := interpret(r)
 		if h != nothing && code != 200 && code != 409 {
 			t.Fatalf("HTTP %d is heard as %+v", code, h)
 		}

@@ -132,7 +132,7 @@ type printableError struct {
 func (e *printableError) Error() string { return e.text }
 func (e *printableError) Unwrap() error { return e.err }
 
-func printable(err error) error { return &printableError{forPeople(err.Error()), err} }
+func printable(err error) error { return &printableError{cleanReason(err.Error()), err} }
 
 // Driver opens HTTP services as participants. Its configuration is a [Config].
 type Driver struct {

@@ -118,7 +118,7 @@ func countIn(t *testing.T, store *kv.Store, counter string) int {
 	return n
 }
 
-func TestStoreBehindTheWire(t *testing.T) {
+func TestStoreConformsOverHTTP(t *testing.T) {
 	conforms(t, func(*testing.T) (*bank, httpparticipant.Config) {
 		return &bank{}, httpparticipant.Config{URL: "http://"}
 	})

@@ -161,7 +161,7 @@ func TestRequestOnTheWire(t *testing.T) {
 }
 
 // Values that JSON would alter are not sent.
-func TestWhatTheWireCannotCarry(t *testing.T) {
+func TestValuesThatJSONWouldAlterAreNotSent(t *testing.T) {
 	p := open(t, httpparticipant.Config{URL: serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/recover" {
 			t.Errorf("%s was sent", r.URL.Path)
@@ -263,7 +263,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 
 // A service's reason reaches the replicated log and terminals. It must be bounded and valid UTF-8,
 // and must not be able to start or overwrite a line.
-func TestHostileReasons(t *testing.T) {
+func TestReasonsAreSanitized(t *testing.T) {
 	for said, want := range map[string]string{
 		"sold out\r\nlevel=ERROR":                         `sold out\r\nlevel=ERROR`,
 		"\x1b[2Jgone\x07":                                 `\x1b[2Jgone\a`,

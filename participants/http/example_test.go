@@ -103,7 +103,7 @@ func (c *counter) value(t *testing.T, name string) int {
 
 // The Node example passes the conformance suite, including kill -9. All checks share one service,
 // and each uses its own cluster id.
-func TestExampleInAnotherLanguage(t *testing.T) {
+func TestNodeExampleConforms(t *testing.T) {
 	all, journal := t, filepath.Join(t.TempDir(), "journal")
 	c := startCounter(all, journal)
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
@@ -237,7 +237,7 @@ func TestExamplePages(t *testing.T) {
 }
 
 // An invalid request is rejected and not journaled, because it could not be replayed.
-func TestExampleRefusesWhatIsNoMessage(t *testing.T) {
+func TestExampleRejectsInvalidRequests(t *testing.T) {
 	journal := filepath.Join(t.TempDir(), "journal")
 	c := startCounter(t, journal)
 	for _, body := range []string{

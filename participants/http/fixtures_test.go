@@ -19,11 +19,11 @@ import (
 )
 
 // callTimeout limits each wait. Only a failing test reaches it.
-const patience = poll.Timeout
+const callTimeout = poll.Timeout
 
 func bounded(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -76,8 +76,8 @@ func openOver(t *testing.T, p participants.Participant) participants.Participant
 	return open(t, httpparticipant.Config{URL: serve(t, httpparticipant.Handler(p, httpparticipant.Options{}))})
 }
 
-// says returns a handler that gives the same response to every request.
-func says(code int, contentType, body string) http.HandlerFunc {
+// respondsWith returns a handler that gives the same response to every request.
+func respondsWith(code int, contentType, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", contentType)
 		w.WriteHeader(code)
@@ -85,7 +85,9 @@ func says(code int, contentType, body string) http.HandlerFunc {
 	}
 }
 
-func saysJSON(code int, body string) http.HandlerFunc { return says(code, "application/json", body) }
+func saysJSON(code int, body string) http.HandlerFunc {
+	return respondsWith(code, "application/json", body)
+}
 
 // scripted is a participant whose methods a test supplies.
 type scripted struct {

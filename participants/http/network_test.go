@@ -73,7 +73,7 @@ func converse(conn net.Conn, answer exchange) {
 const yes = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 18\r\n\r\n" + `{"vote": "commit"}`
 
 // R5: a truncated response does not count, even if the part that arrived is valid.
-func TestHalfAnAnswer(t *testing.T) {
+func TestTruncatedResponseIsAmbiguous(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"
 	for name, said := range map[string]string{
 		"nothing":                    "",
@@ -104,7 +104,7 @@ func TestHalfAnAnswer(t *testing.T) {
 }
 
 // The driver stops reading a response at the size limit.
-func TestLongAnswers(t *testing.T) {
+func TestOversizedResponseIsRejected(t *testing.T) {
 	for size, whole := range map[int]bool{64 << 10: true, 64<<10 + 1: false} {
 		body := `{"vote": "commit"` + strings.Repeat(" ", size-len(`{"vote": "commit"}`)) + "}"
 		_, err := open(t, httpparticipant.Config{URL: serve(t, saysJSON(200, body))}).Prepare(bounded(t), newBranch(""))
@@ -218,7 +218,7 @@ func TestConnectionClosedBetweenRequests(t *testing.T) {
 }
 
 // R5: a request that fails on a new connection is not resent. The coordinator handles that retry.
-func TestConnectionClosedUnderTheFirstRequest(t *testing.T) {
+func TestRequestOnNewConnectionIsNotResent(t *testing.T) {
 	var seen atomic.Int32
 	url := serveRaw(t, func(io.Writer, string, http.Header, int) bool {
 		seen.Add(1)
@@ -232,7 +232,7 @@ func TestConnectionClosedUnderTheFirstRequest(t *testing.T) {
 }
 
 // The driver reconnects to a service that restarts on the same address.
-func TestServiceComesBack(t *testing.T) {
+func TestDriverReconnectsAfterServiceRestart(t *testing.T) {
 	addr := ports.ForTest(t)
 	serve := func() *httptest.Server {
 		l, err := net.Listen("tcp", addr)
@@ -305,8 +305,8 @@ func openOverOne(t *testing.T, p participants.Participant) participants.Particip
 }
 
 // Errors include neither the payload nor the body of an HTML error page.
-func TestErrorsDoNotQuote(t *testing.T) {
-	p := open(t, httpparticipant.Config{URL: serve(t, says(500, "text/html", "<pre>stack trace</pre>"))})
+func TestErrorsOmitPayloadAndErrorPage(t *testing.T) {
+	p := open(t, httpparticipant.Config{URL: serve(t, respondsWith(500, "text/html", "<pre>stack trace</pre>"))})
 	for call, err := range calls(bounded(t), p, newBranch(`{"card": "4111"}`)) {
 		if text := []byte(err.Error()); bytes.Contains(text, []byte("4111")) || bytes.Contains(text, []byte("stack")) {
 			t.Errorf("%s: %v", call, err)

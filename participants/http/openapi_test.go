@@ -164,7 +164,7 @@ func TestSchemasAreTheGoTypes(t *testing.T) {
 	}
 }
 
-func TestWordsAndBoundsAreInTheDocument(t *testing.T) {
+func TestOpenAPIDocumentsValuesAndLimits(t *testing.T) {
 	d := readDocument(t)
 	schemas := d.at(d.root, "components", "schemas")
 	for path, want := range map[string][]any{
@@ -304,14 +304,14 @@ func checkResponse(t *testing.T, op operation, status string, e example) {
 	code, err := strconv.Atoi(status)
 	if err != nil {
 		for _, other := range []int{301, 400, 401, 404, 500, 501, 503} {
-			if h := hear(reply{other, contentType, e.body}); h != nothing {
+			if h := interpret(reply{other, contentType, e.body}); h != nothing {
 				t.Errorf("response %s with %d is heard as %+v", e.name, other, h)
 			}
 		}
 		return
 	}
 	r := reply{code, contentType, e.body}
-	h := hear(r)
+	h := interpret(r)
 	var understood bool
 	switch op {
 	case opPrepare:

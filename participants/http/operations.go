@@ -33,7 +33,7 @@ func (s *server) prepare(ctx context.Context, body []byte) (response, error) {
 	case txn.VoteReadOnly:
 		return ok(withResult(voteReadOnly, vote.Result)), nil
 	case txn.VoteAbort:
-		return conflict(voteAnswer{Vote: voteAbort, Reason: forPeople(vote.Reason), Retry: vote.Retry}), nil
+		return conflict(voteAnswer{Vote: voteAbort, Reason: cleanReason(vote.Reason), Retry: vote.Retry}), nil
 	default:
 		return response{}, fmt.Errorf("the participant returned invalid vote %s", vote.Kind)
 	}
@@ -74,7 +74,7 @@ func receiptToWire(done string, err error) (response, error) {
 		if !known {
 			return response{}, fmt.Errorf("the participant reported invalid heuristic outcome %s", h.Receipt)
 		}
-		return conflict(heuristicAnswer{word, forPeople(h.Detail)}), nil
+		return conflict(heuristicAnswer{word, cleanReason(h.Detail)}), nil
 	default:
 		return response{}, err
 	}

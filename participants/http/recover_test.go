@@ -27,7 +27,7 @@ import (
 
 // R4: Open does not block. Recovers is false until the service is up and has answered the
 // background probe.
-func TestRecoversIsLearntInTheBackground(t *testing.T) {
+func TestRecoverSupportIsProbedInTheBackground(t *testing.T) {
 	addr := ports.ForTest(t)
 	p := open(t, httpparticipant.Config{URL: "http://" + addr})
 	if p.Recovers() {
@@ -49,7 +49,7 @@ func TestRecoversIsLearntInTheBackground(t *testing.T) {
 func TestServiceThatCannotList(t *testing.T) {
 	for _, answer := range []http.HandlerFunc{
 		http.NotFound,
-		says(405, "text/plain", "no"),
+		respondsWith(405, "text/plain", "no"),
 		saysJSON(501, `{"error": "unsupported"}`),
 	} {
 		p := open(t, httpparticipant.Config{URL: serve(t, answer)})
@@ -66,7 +66,7 @@ func TestServiceThatCannotList(t *testing.T) {
 }
 
 // R4: Handler does not serve the list of a participant whose list may be incomplete.
-func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
+func TestHandlerDoesNotServeIncompleteList(t *testing.T) {
 	p := openOver(t, &scripted{recovers: false})
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
 		t.Errorf("recover: %v, recovers %v", err, p.Recovers())
@@ -74,14 +74,14 @@ func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 }
 
 // R4: Recovers becomes false if a service stops supporting recover, but not if it is only down.
-func TestRecoversIsUnlearnt(t *testing.T) {
+func TestRecoversBecomesFalseWhenUnsupported(t *testing.T) {
 	var answer atomic.Pointer[http.HandlerFunc]
 	set := func(h http.HandlerFunc) { answer.Store(&h) }
 	set(saysJSON(200, `{"branches": []}`))
 	p := openKnown(t, httpparticipant.Config{URL: serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		(*answer.Load())(w, r)
 	}))})
-	set(says(503, "text/plain", "down"))
+	set(respondsWith(503, "text/plain", "down"))
 	if _, err := p.Recover(bounded(t), "c1"); err == nil || !p.Recovers() {
 		t.Errorf("recover of a service that is down: %v, recovers %v", err, p.Recovers())
 	}
@@ -92,7 +92,7 @@ func TestRecoversIsUnlearnt(t *testing.T) {
 }
 
 // Every prepared branch is listed, over as many pages as they need.
-func TestRecoverListsThemAll(t *testing.T) {
+func TestRecoverReadsAllPages(t *testing.T) {
 	const many = 2500
 	want := make([]participants.Branch, many)
 	for i := range want {
@@ -121,7 +121,7 @@ func TestRecoverListsThemAll(t *testing.T) {
 }
 
 // Exactly one full page has no next cursor. A cursor stays valid after its branch has finished.
-func TestPagesOfTheHandler(t *testing.T) {
+func TestHandlerPaginatesRecover(t *testing.T) {
 	const full = 1000
 	held := make([]participants.Branch, full)
 	for i := range held {

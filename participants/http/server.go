@@ -135,7 +135,7 @@ func errorToWire(err error) response {
 		code, word = http.StatusServiceUnavailable, errorUnavailable
 	}
 	detail := strings.TrimPrefix(err.Error(), participants.ErrStaleEpoch.Error()+": ")
-	return response{code, errorAnswer{word, forPeople(detail)}}
+	return response{code, errorAnswer{word, cleanReason(detail)}}
 }
 
 // admit checks the method, the caller and the content type, and reads the body.

@@ -121,7 +121,7 @@ func TestMalformedRequests(t *testing.T) {
 }
 
 // A request that is not part of the protocol gets a status code that says why.
-func TestRequestsOfAnotherKind(t *testing.T) {
+func TestHandlerRejectsNonProtocolRequests(t *testing.T) {
 	url := serve(t, httpparticipant.Handler(untouched(t), httpparticipant.Options{}))
 	for name, tc := range map[string]struct {
 		method, path, kind string
@@ -149,7 +149,7 @@ func TestRequestsOfAnotherKind(t *testing.T) {
 }
 
 // A caller needs one of the tokens. During a rotation, both the old and the new one work.
-func TestTokensOfTheHandler(t *testing.T) {
+func TestHandlerRequiresAValidToken(t *testing.T) {
 	t.Setenv("DECREE_TEST_OLD", "old-token")
 	file := filepath.Join(t.TempDir(), "token")
 	var log bytes.Buffer

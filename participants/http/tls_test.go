@@ -133,7 +133,7 @@ func serveTLS(t *testing.T, h http.Handler, security *tls.Config) string {
 var agree = saysJSON(200, `{"vote": "commit"}`)
 
 // The whole contract holds over TLS with a token.
-func TestStoreBehindTLSAndAToken(t *testing.T) {
+func TestStoreConformsOverTLSWithAToken(t *testing.T) {
 	ca := newAuthority(t)
 	security := ca.server(t, "127.0.0.1")
 	conforms(t, func(t *testing.T) (*bank, httpparticipant.Config) {
@@ -151,7 +151,7 @@ func TestStoreBehindTLSAndAToken(t *testing.T) {
 }
 
 // A server that fails verification receives no request.
-func TestImpostors(t *testing.T) {
+func TestUnverifiedServerGetsNoRequest(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	dir := t.TempDir()
 	trusted := put(t, filepath.Join(dir, "ca.pem"), ca.pem)
@@ -334,7 +334,7 @@ func TestTokenRotates(t *testing.T) {
 }
 
 // The driver warns if it is configured to send a token over plain HTTP to a remote host.
-func TestTokenInTheClear(t *testing.T) {
+func TestUnencryptedTokenLogsAWarning(t *testing.T) {
 	t.Setenv("DECREE_TEST_TOKEN", "hunter2")
 	yes := true
 	var log safeBuffer

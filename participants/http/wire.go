@@ -148,13 +148,13 @@ func clean(s string, limit int) string {
 	return b.String()
 }
 
-// forPeople cleans s and truncates it to the maximum length of a reason.
-func forPeople(s string) string { return clean(s, txn.MaxReasonDetail) }
+// cleanReason cleans s and truncates it to the maximum length of a reason.
+func cleanReason(s string) string { return clean(s, txn.MaxReasonDetail) }
 
 // afterColon appends a service's text to an error, if there is one.
 func afterColon(text string) string {
 	if text == "" {
 		return ""
 	}
-	return ": " + participants.Quote(forPeople(text))
+	return ": " + participants.Quote(cleanReason(text))
 }

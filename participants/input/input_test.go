@@ -65,7 +65,7 @@ type settings struct {
 	Names []string `json:"names"`
 }
 
-func TestJSONIsRefusedWithItsPlace(t *testing.T) {
+func TestJSONErrorsIncludeThePosition(t *testing.T) {
 	for _, tt := range []struct {
 		name, text   string
 		line, column int
@@ -154,7 +154,7 @@ func TestCanonical(t *testing.T) {
 }
 
 // Users rely on nested values being passed on unchanged.
-func TestEachFieldLooksNoDeeper(t *testing.T) {
+func TestEachFieldPassesNestedValuesUnchanged(t *testing.T) {
 	const inner = `{"a":1, "a":"\ud83d"}`
 	var names []string
 	err := EachField([]byte(`{"x":`+inner+`,"y":"\u00e9"}`), func(name string, value []byte) error {

@@ -94,7 +94,7 @@ func (s *Store) gather(first *call) []*call {
 func (s *Store) runBatch(batch []*call) {
 	err := s.failure
 	if err == nil {
-		err = s.checkPlace()
+		err = s.checkPath()
 	}
 	if err == nil {
 		err = s.commit(batch)
@@ -127,7 +127,7 @@ func (s *Store) commit(batch []*call) error {
 	if err == nil {
 		return nil
 	}
-	if !syncing || undone(err) {
+	if !syncing || leftFileUnchanged(err) {
 		// The file is unchanged, but the locks in memory include the failed batch.
 		if reload := catchPanic(s.log, s.rebuild); reload == nil {
 			return err
@@ -174,10 +174,10 @@ func (s *Store) fail(err error) error {
 	return s.failure
 }
 
-// undone reports whether a failed commit certainly left the file's contents unchanged. That is so
-// if the size limit was reached, or if the disk filled up while writing pages that nothing refers
-// to yet.
-func undone(err error) bool {
+// leftFileUnchanged reports whether a failed commit certainly left the file's contents unchanged.
+// That is so if the size limit was reached, or if the disk filled up while writing pages that
+// nothing refers to yet.
+func leftFileUnchanged(err error) bool {
 	var path *fs.PathError
 	return errors.Is(err, bolterrors.ErrMaxSizeReached) ||
 		errors.As(err, &path) && path.Op == "write" && errors.Is(path.Err, syscall.ENOSPC)

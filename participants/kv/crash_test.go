@@ -32,7 +32,7 @@ const (
 	saysAborted   = "aborted"   // acknowledged
 	enough        = 400         // lines until the victim is killed
 	kills         = 5           // how many processes are killed on the same file
-	victimCrowd   = 16          // callers in the victim
+	victimCallers = 16          // callers in the victim
 )
 
 func TestAcknowledgedSurvivesKill(t *testing.T) {
@@ -44,7 +44,7 @@ func TestAcknowledgedSurvivesKill(t *testing.T) {
 	said := map[txn.TxID]string{}
 	for range kills {
 		listen(t, path, said)
-		settleAccounts(t, path, said)
+		checkAfterKill(t, path, said)
 	}
 }
 
@@ -80,8 +80,8 @@ func listen(t *testing.T, path string, said map[txn.TxID]string) {
 	}
 }
 
-// settleAccounts checks the file against the child's reports, and commits the prepared branches.
-func settleAccounts(t *testing.T, path string, said map[txn.TxID]string) {
+// checkAfterKill checks the file against the child's reports, and commits the prepared branches.
+func checkAfterKill(t *testing.T, path string, said map[txn.TxID]string) {
 	t.Helper()
 	s := openStore(t, path)
 	defer s.Close() // openStore's cleanup also closes it, and checks the error.
@@ -151,7 +151,7 @@ func runVictim(t *testing.T, path string) {
 		fmt.Fprintln(os.Stdout, word, b.TxID) // the parent counts lines
 	}
 	var all sync.WaitGroup
-	for range victimCrowd {
+	for range victimCallers {
 		all.Go(func() {
 			for n := 0; ; n++ {
 				b := transfer()

@@ -134,7 +134,7 @@ func (d *Driver) Open(ctx context.Context, r participants.Registration, log hclo
 		s = nil // A different file is at the path and is being registered.
 	}
 	if s != nil && r.Identity != "" && r.Identity != s.identity {
-		return nil, d.explainElsewhere(r, fmt.Errorf("%s: %w", path, errAnother(s.identity)))
+		return nil, d.explainElsewhere(r, fmt.Errorf("%s: %w", path, errDifferentFile(s.identity)))
 	}
 	if s == nil {
 		store, err := start(ctx, path, openOptions{identity: r.Identity, existing: r.Revision > 0 || r.Identity != "", node: d.Node}, log)

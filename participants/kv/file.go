@@ -66,7 +66,7 @@ var errAbsent = fmt.Errorf("%w: the file at its path is missing or empty", ErrEl
 // errAlreadyOpen means that the path leads to the file in openOptions.current.
 var errAlreadyOpen = errors.New("the file is already open")
 
-func errAnother(identity string) error {
+func errDifferentFile(identity string) error {
 	return fmt.Errorf("%w: a different file (%s) is at its path", ErrElsewhere, identity)
 }
 
@@ -110,13 +110,13 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	case fresh && how.existing:
 		return file{}, errAbsent
 	}
-	patience := lockTimeout
+	lockWait := lockTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		patience = max(min(patience, time.Until(deadline)), 1) // 0 would wait forever.
+		lockWait = max(min(lockWait, time.Until(deadline)), 1) // 0 would wait forever.
 	}
 	err = catchPanic(log, func() error {
 		f.db, err = bbolt.Open(path, 0o600, &bbolt.Options{
-			Timeout:         patience,
+			Timeout:         lockWait,
 			FreelistType:    bbolt.FreelistMapType,
 			InitialMmapSize: mapSize,
 			OpenFile: func(path string, flags int, mode os.FileMode) (*os.File, error) {
@@ -141,7 +141,7 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return file{}, fmt.Errorf("%w (waited %s)", ErrLocked, patience.Round(time.Millisecond))
+		return file{}, fmt.Errorf("%w (waited %s)", ErrLocked, lockWait.Round(time.Millisecond))
 	case how.existing && errors.Is(err, fs.ErrNotExist):
 		return file{}, errAbsent
 	case err != nil:
@@ -157,7 +157,7 @@ func openFile(ctx context.Context, path string, how openOptions, log hclog.Logge
 	switch {
 	case err != nil:
 	case how.identity != "" && how.identity != f.identity:
-		err = errAnother(f.identity)
+		err = errDifferentFile(f.identity)
 	case fresh:
 		// bbolt syncs the file's data, but not its directory entry.
 		err = syncDirectory(filepath.Dir(path))
@@ -352,8 +352,8 @@ func syncDirectory(path string) error {
 // those writes are lost when the process exits. The store therefore checks the path before each
 // commit and each snapshot, which takes a microsecond.
 
-// inPlace reports whether the path still refers to the open file.
-func (f file) inPlace() bool {
+// atPath reports whether the path still refers to the open file.
+func (f file) atPath() bool {
 	found, err := os.Stat(f.db.Path())
 	return err == nil && os.SameFile(found, f.info)
 }
@@ -362,14 +362,14 @@ func (f file) inPlace() bool {
 func (s *Store) moved() bool {
 	s.visible.RLock()
 	defer s.visible.RUnlock()
-	return !s.file.inPlace()
+	return !s.file.atPath()
 }
 
-// checkPlace checks that the file is still at its path. If a copy is there instead, such as from a
+// checkPath checks that the file is still at its path. If a copy is there instead, such as from a
 // backup or on another mount, the store switches to the copy.
-func (s *Store) checkPlace() error {
+func (s *Store) checkPath() error {
 	var err error
-	if !s.file.inPlace() {
+	if !s.file.atPath() {
 		err = s.reopenCopy()
 	}
 	switch missing := err != nil; {

@@ -62,7 +62,7 @@ func changeRows(t *testing.T, path string, edit func(*bbolt.Tx) error) {
 	}
 }
 
-func TestOpenRefusesWhatIsNotAStore(t *testing.T) {
+func TestOpenRejectsForeignAndCorruptFiles(t *testing.T) {
 	page := os.Getpagesize()
 	noise := make([]byte, 16*page)
 	source := rand.New(rand.NewPCG(1, 2))
@@ -136,7 +136,7 @@ func TestOpenRefusesWhatIsNotAStore(t *testing.T) {
 }
 
 // bbolt keeps two meta pages so that it can survive the loss of one.
-func TestOpenSurvivesOneDestroyedHead(t *testing.T) {
+func TestOpenSurvivesOneCorruptMetaPage(t *testing.T) {
 	page := os.Getpagesize()
 	for i := range 2 {
 		path, _ := written(t)
@@ -149,7 +149,7 @@ func TestOpenSurvivesOneDestroyedHead(t *testing.T) {
 }
 
 // A crash just after the file is created leaves it empty.
-func TestOpenTakesAnEmptyFile(t *testing.T) {
+func TestOpenAcceptsAnEmptyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)

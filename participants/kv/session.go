@@ -14,9 +14,9 @@ const (
 	// result of Recover. It is far more than a coordinator has in flight. At the limit, Prepare
 	// votes no.
 	maxPrepared = 16384
-	// forgetAtOnce is the maximum number of expired outcomes that one call deletes. It is more than
-	// a call adds, so the backlog shrinks, and small enough not to delay the call noticeably.
-	forgetAtOnce = 16
+	// maxExpiredPerCall is the maximum number of expired outcomes that one call deletes. It is more
+	// than a call adds, so the backlog shrinks, and small enough not to delay the call noticeably.
+	maxExpiredPerCall = 16
 )
 
 // session is one bbolt transaction, which the calls of one batch share.
@@ -89,7 +89,7 @@ func (s *session) dropExpired(cluster string, fence participants.Fence) error {
 	prefix := clusterPrefix(cluster)
 	var past [][]byte
 	c := s.ended.Cursor()
-	for key, _ := c.Seek(prefix); key != nil && bytes.HasPrefix(key, prefix) && len(past) < forgetAtOnce; key, _ = c.Next() {
+	for key, _ := c.Seek(prefix); key != nil && bytes.HasPrefix(key, prefix) && len(past) < maxExpiredPerCall; key, _ = c.Next() {
 		b, err := parseBranchKey(key)
 		if err != nil {
 			return err

@@ -46,7 +46,7 @@ func (s *Store) snapshot() (*bbolt.Tx, error) {
 	if s.failure != nil {
 		return nil, s.failure
 	}
-	if !s.file.inPlace() {
+	if !s.file.atPath() {
 		return nil, ErrElsewhere
 	}
 	tx, err := s.file.db.Begin(false)

@@ -95,7 +95,7 @@ func TestReadsHoldTrueUntilTheDecision(t *testing.T) {
 
 // A lock conflict is retryable, but a failed condition is not. A repeated prepare returns the same
 // no vote.
-func TestOnlyConflictsMayBeTriedAgain(t *testing.T) {
+func TestOnlyConflictsAreRetryable(t *testing.T) {
 	s := newStore(t)
 	do(t, s, `{"op": "put", "key": "alice", "value": "10"}`)
 	holder := branch(`{"op": "add", "key": "bob", "amount": 1}`)
@@ -195,7 +195,7 @@ func TestRefusalTakesNoLock(t *testing.T) {
 }
 
 // R8: a no vote is final, even after its cause has gone.
-func TestNoStands(t *testing.T) {
+func TestRepeatedPrepareKeepsNoVote(t *testing.T) {
 	s := newStore(t)
 	b := branch(`{"op": "add", "key": "alice", "amount": -1, "min": 0}`)
 	first := refused(t, s, b)
@@ -300,7 +300,7 @@ func TestNothingWrittenNothingSynced(t *testing.T) {
 }
 
 // A call that is canceled while it is queued never runs.
-func TestLeavingTheQueue(t *testing.T) {
+func TestCanceledQueuedCallDoesNotRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, err := open(t.Context(), filepath.Join(t.TempDir(), "kv.db"), openOptions{}, hclog.NewNullLogger())
 		if err != nil {
@@ -336,7 +336,7 @@ func TestLeavingTheQueue(t *testing.T) {
 
 // R7 and R10: after a failed fsync, the store rejects all calls, including reads, until it is
 // reopened. Everything that it acknowledged earlier is still there.
-func TestFailedSyncEndsTheStore(t *testing.T) {
+func TestStoreRejectsCallsAfterFailedSync(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv.db")
 	s := openStore(t, path)
 	do(t, s, `{"op": "put", "key": "a", "value": "1"}`)
@@ -364,7 +364,7 @@ func TestFailedSyncEndsTheStore(t *testing.T) {
 
 // A full disk fails only the call. The locks are rebuilt from the file, and the store continues
 // once there is space.
-func TestFullDiskIsNoDamage(t *testing.T) {
+func TestStoreRecoversFromFullDisk(t *testing.T) {
 	s := newStore(t)
 	held := branch(`{"op": "put", "key": "held", "value": "1"}`)
 	prepare(t, s, held)
@@ -414,7 +414,7 @@ func TestOutcomesAreForgottenBehindTheHorizon(t *testing.T) {
 	}
 	waiting := at(0, "c")
 	prepare(t, s, waiting)
-	const old = 5 * forgetAtOnce
+	const old = 5 * maxExpiredPerCall
 	for i := range old {
 		for _, cluster := range []string{"c", "cc"} {
 			if err := s.Abort(t.Context(), at(i, cluster)); err != nil {
@@ -442,7 +442,7 @@ func TestOutcomesAreForgottenBehindTheHorizon(t *testing.T) {
 		if err := s.Abort(t.Context(), b); err != nil {
 			t.Fatal(err)
 		}
-		if want := old - min(old, (i+1)*forgetAtOnce) + i + 1; remembered("c") != want {
+		if want := old - min(old, (i+1)*maxExpiredPerCall) + i + 1; remembered("c") != want {
 			t.Fatalf("after %d calls %d outcomes are remembered, want %d", i+1, remembered("c"), want)
 		}
 	}
@@ -481,7 +481,7 @@ func TestReadersWaitForTheSync(t *testing.T) {
 }
 
 // The sum in a snapshot is constant while transfers are running.
-func TestSnapshotIsOneMoment(t *testing.T) {
+func TestSnapshotIsConsistent(t *testing.T) {
 	s := newStore(t)
 	const accounts = 8
 	for i := range accounts {
@@ -526,7 +526,7 @@ func TestSnapshotIsOneMoment(t *testing.T) {
 	all.Wait()
 }
 
-func TestSnapshotTellsAll(t *testing.T) {
+func TestSnapshotReportsValuesAndOutcomes(t *testing.T) {
 	s := newStore(t)
 	do(t, s, `{"op": "put", "key": "acct/a", "value": "9223372036854775807"}, {"op": "put", "key": "acct/b", "value": "0"}, {"op": "put", "key": "z", "value": "?"}`)
 	waiting := branch(`{"op": "put", "key": "y", "value": "1"}`)
@@ -566,7 +566,7 @@ func TestSnapshotTellsAll(t *testing.T) {
 }
 
 // An invalid branch identity causes an error instead of a vote.
-func TestNamelessBranchIsAnError(t *testing.T) {
+func TestInvalidBranchIsAnError(t *testing.T) {
 	s := newStore(t)
 	b := branch(`{"op": "put", "key": "a", "value": "1"}`)
 	b.Number = 0

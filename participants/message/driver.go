@@ -33,8 +33,9 @@ type broker interface {
 	check(m *outgoing) error
 	// connect opens a session. Canceling ctx stops the attempt, and also ends the session.
 	connect(ctx context.Context) (session, error)
-	// fit returns an error if the broker's setup would make it reject messages that pass check.
-	fit(ctx context.Context, s session) error
+	// checkServerSetup returns an error if the broker's setup would make it reject messages that
+	// pass check.
+	checkServerSetup(ctx context.Context, s session) error
 }
 
 func (d Driver) read(config []byte) (broker, error) {
@@ -143,7 +144,7 @@ func (d Driver) Probe(ctx context.Context, r participants.Registration, log hclo
 		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
 	defer s.close()
-	if err := b.fit(ctx, s); err != nil {
+	if err := b.checkServerSetup(ctx, s); err != nil {
 		return "", fmt.Errorf("%w: %w", participants.ErrUnfit, err)
 	}
 	return "", nil

@@ -227,9 +227,9 @@ func metadataRequest(topics ...string) *kmsg.MetadataRequest {
 	return request
 }
 
-// fit connects to every broker at its advertised address, because a message must go to the leader
-// of its partition.
-func (c *KafkaConfig) fit(ctx context.Context, at session) error {
+// checkServerSetup connects to every broker at its advertised address, because a message must go
+// to the leader of its partition.
+func (c *KafkaConfig) checkServerSetup(ctx context.Context, at session) error {
 	s := at.(*kafkaSession)
 	answer, err := s.metadata()
 	if err != nil {

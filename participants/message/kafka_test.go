@@ -163,7 +163,7 @@ func TestKafkaRefusals(t *testing.T) {
 }
 
 // The node's network rules also apply to the addresses that brokers advertise.
-func TestKafkaAddressesThatBrokersName(t *testing.T) {
+func TestKafkaChecksAdvertisedAddresses(t *testing.T) {
 	brokers := cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "orders"))
 	_, port, _ := net.SplitHostPort(brokers.ListenAddrs()[0])
 	number, err := strconv.Atoi(port)
@@ -202,7 +202,7 @@ func TestKafkaAddressesThatBrokersName(t *testing.T) {
 }
 
 // The driver notices a dead broker even while it has nothing to publish.
-func TestKafkaTellsThatItIsDown(t *testing.T) {
+func TestKafkaDetectsOutageWhileIdle(t *testing.T) {
 	brokers := cluster(t, kfake.NumBrokers(2))
 	p := open(t, message.Kafka(""), kafkaConfig(brokers, ""))
 	if _, err := p.Recover(t.Context(), ""); err != nil {
@@ -216,7 +216,7 @@ func TestKafkaTellsThatItIsDown(t *testing.T) {
 }
 
 // A commit fails when the server answers wrongly or never answers.
-func TestKafkaServersThatAreNone(t *testing.T) {
+func TestKafkaCommitFailsOnNonKafkaServer(t *testing.T) {
 	for name, answer := range map[string]func(net.Conn){
 		"silent":   func(net.Conn) {},
 		"huge":     func(c net.Conn) { c.Write(binary.BigEndian.AppendUint64(nil, 0x7fffffff<<32|1)) }, // The client sees any error.

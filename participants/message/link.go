@@ -220,25 +220,25 @@ func (d *dialer) Dial(network, address string) (net.Conn, error) {
 		d.err = err
 		return nil, err
 	}
-	c := &impatient{Conn: conn}
+	c := &writeTimeoutConn{Conn: conn}
 	c.release = context.AfterFunc(d.ctx, func() { conn.Close() })
 	return c, nil
 }
 
-// impatient is a connection whose writes time out if the peer stops reading.
-type impatient struct {
+// writeTimeoutConn is a connection whose writes time out if the peer stops reading.
+type writeTimeoutConn struct {
 	net.Conn
 	release func() bool
 }
 
-func (c *impatient) Write(b []byte) (int, error) {
+func (c *writeTimeoutConn) Write(b []byte) (int, error) {
 	if err := c.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Write(b)
 }
 
-func (c *impatient) Close() error {
+func (c *writeTimeoutConn) Close() error {
 	c.release()
 	return c.Conn.Close()
 }

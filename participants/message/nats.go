@@ -158,7 +158,7 @@ func (s *natsSession) close()                 { s.conn.Close() }
 // askTimeout limits a request that may get no reply because the user lacks permission.
 const askTimeout = 2 * time.Second
 
-func (c *NATSConfig) fit(ctx context.Context, at session) error {
+func (c *NATSConfig) checkServerSetup(ctx context.Context, at session) error {
 	s := at.(*natsSession)
 	if most := s.conn.MaxPayload(); most < int64(c.MaxMessage) {
 		return fmt.Errorf(`the server accepts at most %d bytes: register with "max_message": %d, or raise its max_payload`, most, most)

@@ -154,7 +154,7 @@ func TestNATSPublishesOnceWhileTheServerDies(t *testing.T) {
 	}
 }
 
-func TestNATSMessageIsWhole(t *testing.T) {
+func TestNATSMessageArrivesIntact(t *testing.T) {
 	server := brokers.NATS(t, "")
 	p := open(t, message.NATS(""), fmt.Sprintf(`{"servers": [%q]}`, server.Address))
 
@@ -202,7 +202,7 @@ func TestNATSMessageIsWhole(t *testing.T) {
 	}
 }
 
-func TestNATSServersThatDoNotFit(t *testing.T) {
+func TestNATSReportsUnsuitableServers(t *testing.T) {
 	probe := func(config string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
 		defer cancel()

@@ -121,7 +121,7 @@ func (c *RabbitMQConfig) login(ctx context.Context, server string, as amqp.Authe
 	return newRabbitSession(opened, socket, c.Exchange, c.Mandatory == nil || *c.Mandatory), nil
 }
 
-func (c *RabbitMQConfig) fit(_ context.Context, at session) error {
+func (c *RabbitMQConfig) checkServerSetup(_ context.Context, at session) error {
 	if c.Exchange == "" {
 		return nil
 	}

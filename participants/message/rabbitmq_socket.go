@@ -30,7 +30,7 @@ func makeBlockable(conn net.Conn) *blockableSocket {
 	if secured, ok := conn.(*tls.Conn); ok {
 		conn = secured.NetConn()
 	}
-	dialed := conn.(*impatient)
+	dialed := conn.(*writeTimeoutConn)
 	s := &blockableSocket{Conn: dialed.Conn}
 	dialed.Conn = s
 	return s

@@ -14,7 +14,7 @@ func TestRabbitMQSocketTimesOutOnlyWithoutAlarm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
-		conn := &impatient{Conn: client}
+		conn := &writeTimeoutConn{Conn: client}
 		socket := makeBlockable(conn)
 		if _, err := conn.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("without an alarm: got %v, want a timeout", err)

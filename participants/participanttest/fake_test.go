@@ -241,7 +241,7 @@ func TestLoseAndMute(t *testing.T) {
 }
 
 // The handles that Fakes opens share one fake. Using a handle after its Close is a violation.
-func TestFakesAreHeld(t *testing.T) {
+func TestFakesOpensIndependentHandles(t *testing.T) {
 	f := NewFake()
 	drivers := participants.Drivers{"fake": Fakes{"bank": f}}
 	r := participants.Registration{Name: "bank", Driver: "fake"}

@@ -5,8 +5,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// voting checks Prepare.
-var voting = []promise{
+// prepareChecks cover Prepare.
+var prepareChecks = []promise{
 	// Isolation: prepared changes are invisible until they commit.
 	{"CommitMakesTheEffectVisible", "other clients could see uncommitted changes, or never see committed ones", func(s *scene) {
 		b, n := s.branch()
@@ -113,8 +113,8 @@ var voting = []promise{
 	}},
 }
 
-// answering checks the results and retry flags of votes.
-var answering = []promise{
+// resultChecks cover the results and retry flags of votes.
+var resultChecks = []promise{
 	// R13: a new leader repeats the prepare and gets the same result.
 	{"PreparedAgainGivesTheSameResult", "after a failover, a client would get the number of an order that does not exist", func(s *scene) {
 		b, n, result := s.answered()
@@ -131,10 +131,10 @@ var answering = []promise{
 		first, n := s.branch()
 		s.prepare(first)
 		late := s.branchOf(s.subject.Effect(n))
-		s.passing(late, "against a prepared branch")
+		s.expectRetryableNo(late, "against a prepared branch")
 		s.commit(first)
 		s.epoch++
-		s.passing(late, "a second time, by the next leader")
+		s.expectRetryableNo(late, "a second time, by the next leader")
 	}},
 	{"AbortMayBeTriedAnew", "a failover would be reported to the client as a permanent failure", func(s *scene) {
 		prepared, _ := s.branch()
@@ -142,7 +142,7 @@ var answering = []promise{
 		unknown, _ := s.branch()
 		for _, b := range []participants.Branch{prepared, unknown} {
 			s.abort(b)
-			s.passing(b, "after its abort")
+			s.expectRetryableNo(b, "after its abort")
 		}
 	}},
 	{"ARuleIsForGood", "a request that can never succeed would be retried repeatedly", func(s *scene) {
@@ -174,16 +174,16 @@ func (s *scene) answers(b participants.Branch, result, when string) {
 	}
 }
 
-// passing prepares b and expects a retryable no vote.
-func (s *scene) passing(b participants.Branch, when string) {
+// expectRetryableNo prepares b and expects a retryable no vote.
+func (s *scene) expectRetryableNo(b participants.Branch, when string) {
 	s.Helper()
 	if v := s.vote(b); v.Kind != txn.VoteAbort || !v.Retry {
 		s.Fatalf("prepare %s %s: got %s, expected a retryable no vote", b.Name(), when, describe(Prepare, v, nil))
 	}
 }
 
-// deciding checks Commit and Abort.
-var deciding = []promise{
+// decisionChecks cover Commit and Abort.
+var decisionChecks = []promise{
 	{"CommitTwiceIsOneEffect", "a customer would pay twice after a failover", func(s *scene) {
 		b, n := s.branch()
 		s.prepare(b)
@@ -269,9 +269,9 @@ var deciding = []promise{
 	}},
 }
 
-// surviving checks that state survives a restart. The checks are skipped for a participant without
-// durable state.
-var surviving = []promise{
+// restartChecks verify that state survives a restart. The checks are skipped for a participant
+// without durable state.
+var restartChecks = []promise{
 	// R7: a prepared branch waits for its decision.
 	{"PreparedSurvivesRestart", "after a restart, one account would be debited and the other never credited", func(s *scene) {
 		b, n := s.branch()

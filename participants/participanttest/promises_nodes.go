@@ -11,14 +11,14 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// crashing repeats the restart checks with a crash of the resource itself, and also checks calls
+// crashChecks repeats the restart checks with a crash of the resource itself, and also checks calls
 // that the crash interrupts.
-var crashing = append(afterCrash(surviving), promise{
+var crashChecks = append(afterCrash(restartChecks), promise{
 	// R7, R8 and R9 under load: yes votes and acknowledged commits survive, and any other branch
 	// can still be aborted.
 	"CrashInTheMiddleLosesNothing", "a crash under load would leave a transaction partly committed", func(s *scene) {
 		s.needs(s.subject.Crash != nil, "Crash")
-		branches := make([]participants.Branch, 4*crowd)
+		branches := make([]participants.Branch, 4*concurrency)
 		counters := make([]string, len(branches))
 		for i := range branches {
 			branches[i], counters[i] = s.branch()
@@ -35,7 +35,7 @@ var crashing = append(afterCrash(surviving), promise{
 				done[i] = voted[i] && before.Commit(ctx, s.phaseTwo(b)) == nil
 			})
 		}
-		for range crowd {
+		for range concurrency {
 			<-underway // Some branches are prepared, some are in flight and some are committed.
 		}
 		s.p = s.subject.Crash(s.T)
@@ -74,16 +74,16 @@ func afterCrash(restarts []promise) []promise {
 	return crashes
 }
 
-// sharing checks two nodes that have the resource open at once. The old leader does not know yet
-// that it was replaced, and its sessions still hold the branches that they prepared.
-var sharing = []promise{
+// failoverChecks cover two nodes that have the resource open at once. The old leader does not
+// know yet that it was replaced, and its sessions still hold the branches that they prepared.
+var failoverChecks = []promise{
 	{"NextTermCommitsWhatTheOldHolds", "after a failover, one account would be debited and the other never credited", func(s *scene) {
 		old, next := s.twoNodes()
 		b, n := s.branch()
 		s.prepare(b)
 		s.leads(next)
 		s.lists(s.cluster, b)
-		s.committedAtLast(s.ctx(), b)
+		s.commitWithRetries(s.ctx(), b)
 		s.counts(n, 1, "after the next leader's commit")
 		// A copy of the old leader's prepare is harmless, whatever it answers.
 		old.Prepare(s.ctx(), b)
@@ -98,7 +98,7 @@ var sharing = []promise{
 		b, n := s.branch()
 		s.prepare(b)
 		s.leads(next)
-		s.abortedAtLast(s.ctx(), b)
+		s.abortWithRetries(s.ctx(), b)
 		s.late(old, b)
 		s.counts(n, 0, "after the next leader's abort")
 		s.leads(old)
@@ -110,7 +110,7 @@ var sharing = []promise{
 		old, next := s.twoNodes()
 		b, n := s.branch()
 		s.leads(next)
-		s.abortedAtLast(s.ctx(), b)
+		s.abortWithRetries(s.ctx(), b)
 		s.late(old, b)
 		s.counts(n, 0, "after a late prepare")
 	}},
@@ -122,7 +122,7 @@ var sharing = []promise{
 		s.leads(next)
 		s.prepare(b)
 		s.lists(s.cluster, b)
-		s.committedAtLast(s.ctx(), b)
+		s.commitWithRetries(s.ctx(), b)
 		s.counts(n, 1, "after the next leader's commit")
 		s.lists(s.cluster)
 	}},
@@ -130,7 +130,7 @@ var sharing = []promise{
 	// error, but never a heuristic outcome.
 	{"TwoTermsCommitAtOnce", "a customer would pay twice during a failover", func(s *scene) {
 		old, next := s.twoNodes()
-		for range crowd {
+		for range concurrency {
 			s.leads(old)
 			b, n := s.branch()
 			// In the previous round, the next leader may have killed a session that the old one had already
@@ -143,7 +143,7 @@ var sharing = []promise{
 			ctx := s.ctx()
 			together(2, func(i int) {
 				if i == 1 {
-					s.committedAtLast(ctx, b)
+					s.commitWithRetries(ctx, b)
 				} else if err := old.Commit(ctx, before); errors.As(err, new(*participants.Heuristic)) {
 					s.Errorf("commit by the old leader: %v", err)
 				}
@@ -155,7 +155,7 @@ var sharing = []promise{
 	// R8: in either order, nothing remains once the abort has been acknowledged.
 	{"TwoTermsPrepareRacesAbort", "a failover would leave a branch prepared forever, holding its locks", func(s *scene) {
 		old, next := s.twoNodes()
-		for range crowd {
+		for range concurrency {
 			s.leads(old)
 			b, n := s.branch()
 			s.leads(next)
@@ -164,7 +164,7 @@ var sharing = []promise{
 				if i == 0 {
 					old.Prepare(ctx, b) // any answer is allowed here
 				} else {
-					s.abortedAtLast(ctx, b)
+					s.abortWithRetries(ctx, b)
 				}
 			})
 			s.late(old, b)
@@ -176,15 +176,15 @@ var sharing = []promise{
 	{"NextTermsCommitSurvivesCrash", "a confirmed payment would be lost in a crash", func(s *scene) {
 		s.needs(s.subject.Crash != nil, "Crash")
 		_, next := s.twoNodes()
-		branches := make([]participants.Branch, crowd)
-		counters := make([]string, crowd)
+		branches := make([]participants.Branch, concurrency)
+		counters := make([]string, concurrency)
 		for i := range branches {
 			branches[i], counters[i] = s.branch()
 			s.prepare(branches[i])
 		}
 		s.leads(next)
 		ctx := s.ctx()
-		together(crowd, func(i int) { s.committedAtLast(ctx, branches[i]) })
+		together(concurrency, func(i int) { s.commitWithRetries(ctx, branches[i]) })
 		s.p = s.subject.Crash(s.T)
 		s.lists(s.cluster)
 		for i, b := range branches {
@@ -207,26 +207,26 @@ func (s *scene) leads(p participants.Participant) {
 	s.epoch++
 }
 
-// committedAtLast retries a commit until it succeeds or reports damage, as the coordinator does.
+// commitWithRetries retries a commit until it succeeds or reports damage, as the coordinator does.
 // Retries are needed because another node's session may hold the branch. It is safe for concurrent
 // use.
-func (s *scene) committedAtLast(ctx context.Context, b participants.Branch) {
+func (s *scene) commitWithRetries(ctx context.Context, b participants.Branch) {
 	s.Helper()
-	if err := atLast(ctx, s.p.Commit, s.phaseTwo(b)); err != nil {
+	if err := retryDelivery(ctx, s.p.Commit, s.phaseTwo(b)); err != nil {
 		s.Errorf("commit %s: %v", b.Name(), err)
 	}
 }
 
-// abortedAtLast is like committedAtLast, but for an abort.
-func (s *scene) abortedAtLast(ctx context.Context, b participants.Branch) {
+// abortWithRetries is like commitWithRetries, but for an abort.
+func (s *scene) abortWithRetries(ctx context.Context, b participants.Branch) {
 	s.Helper()
-	if err := atLast(ctx, s.p.Abort, s.phaseTwo(b)); err != nil {
+	if err := retryDelivery(ctx, s.p.Abort, s.phaseTwo(b)); err != nil {
 		s.Errorf("abort %s: %v", b.Name(), err)
 	}
 }
 
-// atLast retries a commit or abort until it succeeds, it reports damage, or ctx ends.
-func atLast(ctx context.Context, call func(context.Context, participants.Branch) error, b participants.Branch) error {
+// retryDelivery retries a commit or abort until it succeeds, it reports damage, or ctx ends.
+func retryDelivery(ctx context.Context, call func(context.Context, participants.Branch) error, b participants.Branch) error {
 	var last error
 	_ = poll.Wait(ctx, "the delivery", func() (bool, error) { // The call's own error says more.
 		last = call(ctx, b)

@@ -33,8 +33,8 @@ func (s *scene) pass(id txn.TxID) {
 	s.abort(messenger)
 }
 
-// fencing checks the handling of epochs and the horizon.
-var fencing = []promise{
+// fenceChecks cover the handling of epochs and the horizon.
+var fenceChecks = []promise{
 	// R8: every call from a deposed leader is rejected and changes nothing.
 	{"StaleEpochIsRefused", "a former leader could undo what the new leader committed", func(s *scene) {
 		b, n := s.branch()
@@ -157,8 +157,8 @@ var fencing = []promise{
 	}},
 }
 
-// crowd is the number of concurrent callers in the concurrency checks.
-const crowd = 12
+// concurrency is the number of concurrent callers in the concurrency checks.
+const concurrency = 12
 
 // together runs fn on n goroutines and waits for them.
 func together(n int, fn func(i int)) {
@@ -169,11 +169,11 @@ func together(n int, fn func(i int)) {
 	all.Wait()
 }
 
-// crowding checks concurrent and canceled calls.
-var crowding = []promise{
+// concurrencyChecks cover concurrent and canceled calls.
+var concurrencyChecks = []promise{
 	// Isolation: the changes of concurrent branches do not mix.
 	{"ManyTransactionsAtOnce", "under load, changes from different transactions would be mixed up", func(s *scene) {
-		branches := make([]participants.Branch, 2*crowd)
+		branches := make([]participants.Branch, 2*concurrency)
 		counters := make([]string, len(branches))
 		for i := range branches {
 			branches[i], counters[i] = s.branch()
@@ -202,13 +202,13 @@ var crowding = []promise{
 	{"CopiesAtOnceAreOneEffect", "concurrent duplicates of a request would make a customer pay twice", func(s *scene) {
 		b, n := s.branch()
 		ctx := s.ctx()
-		together(crowd, func(int) {
+		together(concurrency, func(int) {
 			if v, err := s.p.Prepare(ctx, b); err != nil || v.Kind != txn.VoteCommit {
 				s.Errorf("prepare: %s %q, %v", v.Kind, v.Reason, err)
 			}
 		})
 		s.lists(s.cluster, b)
-		together(crowd, func(int) {
+		together(concurrency, func(int) {
 			if err := s.p.Commit(ctx, s.phaseTwo(b)); err != nil {
 				s.Errorf("commit: %v", err)
 			}
@@ -218,7 +218,7 @@ var crowding = []promise{
 	}},
 	// R8: in either order, nothing remains once the abort has been acknowledged.
 	{"PrepareRacesAbort", "a prepare that is overtaken by its abort would stay prepared forever and hold its locks", func(s *scene) {
-		for range crowd {
+		for range concurrency {
 			b, n := s.branch()
 			ctx := s.ctx()
 			together(4, func(i int) {
@@ -287,13 +287,13 @@ var crowding = []promise{
 	}},
 	// A call that is canceled while it runs can safely be retried.
 	{"LeavingInTheMiddleIsHarmless", "a canceled call would leave work partly done", func(s *scene) {
-		branches := make([]participants.Branch, crowd)
-		counters := make([]string, crowd)
+		branches := make([]participants.Branch, concurrency)
+		counters := make([]string, concurrency)
 		for i := range branches {
 			branches[i], counters[i] = s.branch()
 		}
 		leave := func(call func(ctx context.Context, i int)) {
-			together(crowd, func(i int) {
+			together(concurrency, func(i int) {
 				ctx, cancel := context.WithCancel(s.Context())
 				go cancel() // This may happen before, during or after the call.
 				call(ctx, i)
@@ -338,6 +338,6 @@ func (s *scene) soon(what string, call func()) {
 	select {
 	case <-done:
 	case <-s.ctx().Done():
-		s.Fatalf("%s with a canceled context did not return within %s", what, patience)
+		s.Fatalf("%s with a canceled context did not return within %s", what, callTimeout)
 	}
 }

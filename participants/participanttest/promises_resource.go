@@ -18,8 +18,9 @@ func (s *scene) needs(have bool, field string) {
 	}
 }
 
-// told expects a no vote with a reason. If words are given, the reason must contain one of them.
-func (s *scene) told(v participants.Vote, err error, what string, words ...string) {
+// expectNo expects a no vote with a reason. If words are given, the reason must contain one of
+// them.
+func (s *scene) expectNo(v participants.Vote, err error, what string, words ...string) {
 	s.Helper()
 	if err != nil || v.Kind != txn.VoteAbort {
 		s.Fatalf("prepare %s: got %s, %v; expected a no vote", what, v.Kind, err)
@@ -36,9 +37,9 @@ func (s *scene) told(v participants.Vote, err error, what string, words ...strin
 // lockWords are the words that identify a failed lock wait in a reason.
 var lockWords = []string{"lock", "timeout", "time-out", "timed out"} // "lock" also matches "deadlock"
 
-// working checks failures of a branch's own work. Each must produce a no vote and keep no changes,
-// instead of returning an error or hanging.
-var working = []promise{
+// workFailureChecks cover failures of a branch's own work. Each must produce a no vote and keep
+// no changes, instead of returning an error or hanging.
+var workFailureChecks = []promise{
 	// A branch is not prepared if one of its statements failed.
 	{"LateFailureKeepsNothing", "only part of a branch's work would be committed", func(s *scene) {
 		s.needs(s.subject.FailsLate != nil, "FailsLate")
@@ -54,7 +55,7 @@ var working = []promise{
 		b, n := s.branch()
 		release := s.subject.Block(s.T, n)
 		v, err := s.p.Prepare(s.ctx(), b)
-		s.told(v, err, "while the counter is locked", lockWords...)
+		s.expectNo(v, err, "while the counter is locked", lockWords...)
 		s.lists(s.cluster)
 		release()
 		after := s.branchOf(s.subject.Effect(n))
@@ -88,7 +89,7 @@ var working = []promise{
 			s.named(two.TxID, 2, s.subject.Effect(x)),
 		}
 		for i, a := range s.prepareAll(crossed) {
-			s.told(a.vote, a.err, crossed[i].Name()+", crossed")
+			s.expectNo(a.vote, a.err, crossed[i].Name()+", crossed")
 		}
 		for _, b := range append(crossed, one, two) {
 			s.abort(b)
@@ -110,7 +111,7 @@ var working = []promise{
 					s.commit(pair[i])
 					continue
 				}
-				s.told(a.vote, a.err, pair[i].Name()+" in a deadlock", lockWords...)
+				s.expectNo(a.vote, a.err, pair[i].Name()+" in a deadlock", lockWords...)
 				s.abort(pair[i])
 			}
 			if yes > 1 {
@@ -179,11 +180,11 @@ func (s *scene) prepareAll(branches []participants.Branch) []answer {
 	return answers
 }
 
-// meddling checks that a driver always reports the true outcome of a branch that an operator ended
-// manually (R9).
-var meddling = []promise{
+// manualEndChecks verify that a driver always reports the true outcome of a branch that an
+// operator ended manually (R9).
+var manualEndChecks = []promise{
 	{"RolledBackByHandIsDamage", "a transaction would be only partly committed without any alert", func(s *scene) {
-		b, n := s.meddledWith(Abort)
+		b, n := s.endedManually(Abort)
 		s.damage(s.p.Commit(s.ctx(), s.phaseTwo(b)), txn.HeuristicAbort, "commit of a manually rolled back branch")
 		s.damage(s.p.Commit(s.ctx(), s.phaseTwo(b)), txn.HeuristicAbort, "a second commit of it")
 		s.refused(b, "after it was reported as a heuristic abort")
@@ -191,14 +192,14 @@ var meddling = []promise{
 		s.counts(n, 0, "after a heuristic abort")
 	}},
 	{"RolledBackByHandIsAborted", "a transaction that was already rolled back would never finish", func(s *scene) {
-		b, n := s.meddledWith(Abort)
+		b, n := s.endedManually(Abort)
 		s.abort(b)
 		s.refused(b, "after its abort")
 		s.lists(s.cluster)
 		s.counts(n, 0, "after the abort")
 	}},
 	{"CommittedByHandIsCommitted", "a customer would pay twice after an operator's manual commit", func(s *scene) {
-		b, n := s.meddledWith(Commit)
+		b, n := s.endedManually(Commit)
 		s.counts(n, 1, "after the manual commit")
 		s.commit(b)
 		s.commit(b)
@@ -206,15 +207,15 @@ var meddling = []promise{
 		s.counts(n, 1, "after the cluster's own commit")
 	}},
 	{"CommittedByHandThenAbortedIsDamage", "a transaction would be only partly committed without any alert", func(s *scene) {
-		b, n := s.meddledWith(Commit)
+		b, n := s.endedManually(Commit)
 		s.damage(s.p.Abort(s.ctx(), s.phaseTwo(b)), txn.HeuristicCommit, "abort of a manually committed branch")
 		s.damage(s.p.Abort(s.ctx(), s.phaseTwo(b)), txn.HeuristicCommit, "a second abort of it")
 		s.counts(n, 1, "after an abort that came too late")
 	}},
 }
 
-// meddledWith prepares a branch and ends it manually, as an operator would.
-func (s *scene) meddledWith(end Op) (b participants.Branch, counter string) {
+// endedManually prepares a branch and ends it manually, as an operator would.
+func (s *scene) endedManually(end Op) (b participants.Branch, counter string) {
 	s.Helper()
 	s.needs(s.subject.Meddle != nil, "Meddle")
 	b, counter = s.branch()
@@ -224,9 +225,9 @@ func (s *scene) meddledWith(end Op) (b participants.Branch, counter string) {
 	return b, counter
 }
 
-// cutting checks a connection that breaks during a prepare. That call may fail or return a vote,
-// but later calls must have definite results.
-var cutting = []promise{
+// disconnectChecks cover a connection that breaks during a prepare. That call may fail or return
+// a vote, but later calls must have definite results.
+var disconnectChecks = []promise{
 	// R8: the branch may be prepared, or may yet become so, until its abort is
 	// answered.
 	{"CutPrepareThenAbort", "a lost connection would leave a branch prepared forever, holding its locks", func(s *scene) {
@@ -264,7 +265,7 @@ var cutting = []promise{
 func (s *scene) cutEachWay(then func(b participants.Branch, counter string, first answer)) {
 	s.Helper()
 	s.needs(s.subject.Cut != nil, "Cut")
-	for i := range crowd {
+	for i := range concurrency {
 		cut := s.subject.Cut(s.T, i%2 == 0)
 		b, n := s.branch()
 		var first answer

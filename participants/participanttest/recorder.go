@@ -51,9 +51,9 @@ func (j *journal) add(e Exchange) {
 
 var counterName = regexp.MustCompile(`counter (\w+)`)
 
-// story returns the last n exchanges about the branch or counter that problem names. If it names
-// neither, all exchanges qualify.
-func (j *journal) story(problem string, n int) []Exchange {
+// relevantExchanges returns the last n exchanges about the branch or counter that problem names.
+// If it names neither, all exchanges qualify.
+func (j *journal) relevantExchanges(problem string, n int) []Exchange {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	counter := "\n" // matches no payload

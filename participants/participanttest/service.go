@@ -71,17 +71,17 @@ type Finding struct {
 const (
 	// maxExchanges is the number of exchanges that are shown for a failed check.
 	maxExchanges = 6
-	// greeting is the timeout for calls that only check that a service is up. It is short because a
-	// user is waiting at a terminal.
-	greeting = 10 * time.Second
+	// probeTimeout is the timeout for calls that only check that a service is up. It is short
+	// because a user is waiting at a terminal.
+	probeTimeout = 10 * time.Second
 )
 
 // examination is one run of the suite over a service.
 type examination struct {
 	Service
-	p         participants.Participant
-	tells     bool // the service supports Status
-	conflicts bool // two changes to one counter conflict
+	p             participants.Participant
+	reportsStatus bool // the service supports Status
+	conflicts     bool // two changes to one counter conflict
 }
 
 // Examine checks a running service against the participant contract, as [Run]
@@ -101,7 +101,7 @@ func Examine(ctx context.Context, s Service, found func(Finding)) error {
 		return err
 	}
 	defer x.p.Close()
-	err = x.introduce(ctx)
+	err = x.probeService(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -120,7 +120,7 @@ func Examine(ctx context.Context, s Service, found func(Finding)) error {
 		if f.State != Broken {
 			continue
 		}
-		if err := x.answers(ctx, greeting); err != nil {
+		if err := x.answers(ctx, probeTimeout); err != nil {
 			return fmt.Errorf("the service stopped responding: %w", err)
 		}
 	}
@@ -130,7 +130,7 @@ func Examine(ctx context.Context, s Service, found func(Finding)) error {
 // choose returns the checks that apply to a service and match only. Manual intervention and
 // participant restarts can be tested only for drivers.
 func choose(only string) ([]promise, error) {
-	all := slices.Concat(voting, answering, working, deciding, crashing, fencing, crowding, cutting, sharing)
+	all := slices.Concat(prepareChecks, resultChecks, workFailureChecks, decisionChecks, crashChecks, fenceChecks, concurrencyChecks, disconnectChecks, failoverChecks)
 	chosen := slices.DeleteFunc(all, func(p promise) bool { return !strings.Contains(words(p.name), strings.ToLower(only)) })
 	if len(chosen) == 0 {
 		return nil, mistaken("Only", "no promise matches %q", only)
@@ -144,7 +144,7 @@ func (x *examination) connect(ctx context.Context) (participants.Participant, er
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, greeting)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if _, err := p.Recover(ctx, "c"+randomName()); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		p.Close()
@@ -158,7 +158,7 @@ func (x *examination) answers(ctx context.Context, atMost time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, atMost)
 	defer cancel()
 	nobody := participants.Branch{Cluster: "c" + randomName(), TxID: NewTxID(txn.Time(time.Now().UnixNano())), Number: 1, Epoch: 1}
-	return atLast(ctx, x.p.Abort, nobody)
+	return retryDelivery(ctx, x.p.Abort, nobody)
 }
 
 // examine runs one check. relevant is false if the check needs a feature that no Service can have.
@@ -167,7 +167,7 @@ func (x *examination) examine(ctx context.Context, p promise) (f Finding, releva
 	a, s, said := x.attempt(ctx, p.keep)
 	switch {
 	case len(a.problems) > 0:
-		f.State, f.Problems, f.Cost, f.Last = Broken, a.problems, p.cost, said.story(a.problems[0], maxExchanges)
+		f.State, f.Problems, f.Cost, f.Last = Broken, a.problems, p.cost, said.relevantExchanges(a.problems[0], maxExchanges)
 	case s.lacks == "Conflicts":
 		f.State, f.Reason = NotTested, "the service allows two branches to change the same counter concurrently"
 	case s.lacks != "":
@@ -186,7 +186,7 @@ func (x *examination) attempt(ctx context.Context, play func(*scene)) (*attempt,
 	a, said := newAttempt(ctx), &journal{}
 	s := newScene(a, x.subject(a, said))
 	a.run(func() { play(s) })
-	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), greeting)
+	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 	defer cancel()
 	said.settle(ending, x.p)
 	return a, s, said
@@ -232,7 +232,7 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 		s.Crash = func(*testing.T) participants.Participant {
 			err := x.Crash(a.ctx)
 			if err == nil {
-				err = x.answers(a.ctx, patience)
+				err = x.answers(a.ctx, callTimeout)
 			}
 			if err != nil {
 				a.Fatalf("the service did not come back after the crash: %v", err)
@@ -246,7 +246,7 @@ func (x *examination) subject(a *attempt, said *journal) *Subject {
 
 func (x *examination) recorded(p participants.Participant, said *journal) participants.Participant {
 	r := recorder{p, said}
-	if reporter, ok := p.(participants.StatusReporter); ok && x.tells {
+	if reporter, ok := p.(participants.StatusReporter); ok && x.reportsStatus {
 		return statusRecorder{r, reporter}
 	}
 	return r

@@ -93,7 +93,7 @@ type Harness struct {
 
 // callTimeout is how long a call may take before the suite considers it stuck. It is not part of
 // the contract, and allows for a database on a loaded machine.
-const patience = 30 * time.Second
+const callTimeout = 30 * time.Second
 
 // promise is one check in the suite.
 type promise struct {
@@ -104,7 +104,7 @@ type promise struct {
 
 // Run checks a driver against the contract in package participants.
 func Run(t *testing.T, h Harness) {
-	all := slices.Concat(voting, answering, working, deciding, meddling, surviving, crashing, fencing, crowding, cutting, sharing)
+	all := slices.Concat(prepareChecks, resultChecks, workFailureChecks, decisionChecks, manualEndChecks, restartChecks, crashChecks, fenceChecks, concurrencyChecks, disconnectChecks, failoverChecks)
 	for name := range h.Excused {
 		if !slices.ContainsFunc(all, func(p promise) bool { return p.name == name }) {
 			t.Errorf("the suite has no promise %q to be excused from", name)
@@ -224,7 +224,7 @@ func (s *scene) again(b participants.Branch) participants.Branch {
 }
 
 func (s *scene) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(s.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.Context(), callTimeout)
 	s.Cleanup(cancel)
 	return ctx
 }

@@ -287,9 +287,9 @@ var mutants = []mutant{
 
 const mutantVariable = "PARTICIPANTTEST_MUTANT"
 
-// TestSuiteCatches runs the suite over each broken participant, in a process of
+// TestSuiteCatchesBrokenParticipants runs the suite over each broken participant, in a process of
 // its own because a failure is what is wanted there.
-func TestSuiteCatches(t *testing.T) {
+func TestSuiteCatchesBrokenParticipants(t *testing.T) {
 	if name := os.Getenv(mutantVariable); name != "" {
 		runMutant(t, name)
 		return
@@ -297,12 +297,12 @@ func TestSuiteCatches(t *testing.T) {
 	for _, m := range slices.Concat(mutants, resourceMutants) {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(os.Args[0], "-test.run=^TestSuiteCatches$/^"+m.caught+"$", "-test.v")
+			cmd := exec.Command(os.Args[0], "-test.run=^TestSuiteCatchesBrokenParticipants$/^"+m.caught+"$", "-test.v")
 			cmd.Env = append(os.Environ(), mutantVariable+"="+m.name)
 			var out bytes.Buffer
 			cmd.Stdout, cmd.Stderr = &out, &out
 			err := cmd.Run()
-			if !errors.As(err, new(*exec.ExitError)) || !strings.Contains(out.String(), "--- FAIL: TestSuiteCatches/"+m.caught) {
+			if !errors.As(err, new(*exec.ExitError)) || !strings.Contains(out.String(), "--- FAIL: TestSuiteCatchesBrokenParticipants/"+m.caught) {
 				t.Errorf("%s does not fail (%v):\n%s", m.caught, err, out.String())
 			}
 		})

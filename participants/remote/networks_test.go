@@ -26,7 +26,7 @@ func TestNetworks(t *testing.T) {
 }
 
 // The guard checks the address that a name resolves to.
-func TestGuardAsksAboutAddresses(t *testing.T) {
+func TestGuardChecksResolvedAddresses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -193,7 +193,7 @@ func (c *call) findOut(ctx context.Context, next *endpoint) error {
 			return err
 		}
 	case time.Since(p.UnclearSince) >= time.Duration(c.GiveUpAfter):
-		return c.unknownPrepare("the service's responses were inconclusive for "+spoken(c.GiveUpAfter), a.Error())
+		return c.unknownPrepare("the service's responses were inconclusive for "+formatDuration(c.GiveUpAfter), a.Error())
 	}
 	if p.State == applied && v == succeeded {
 		return &participants.Undeliverable{Err: fmt.Errorf("determine what to %s: %s", next.op, p.Reason)}

@@ -147,7 +147,7 @@ func TestAbortOfAnExistingReservation(t *testing.T) {
 	}
 }
 
-func TestPrepareThatNeverLeftIsNotUndone(t *testing.T) {
+func TestUnsentPrepareIsNotUndone(t *testing.T) {
 	s := startScript(t, held)
 	for name, spoil := range map[string]func(*journal, context.CancelFunc) string{
 		"the node is deposed": func(j *journal, _ context.CancelFunc) string {

@@ -65,7 +65,7 @@ func (a *answer) firstMatch() verdict {
 	case a.Status == http.StatusRequestTimeout, // some gateways send it when the service is slow
 		a.Status >= http.StatusBadGateway && a.Status <= http.StatusGatewayTimeout:
 		return unavailable
-	case unheard(a.Status):
+	case precedesKeyCheck(a.Status):
 		return turnedAway
 	}
 	for _, rule := range []struct {

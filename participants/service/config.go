@@ -259,7 +259,7 @@ func (p *plan) readSettings() (problems []error) {
 		problems = append(problems, fmt.Errorf("key_header: %w", err))
 	}
 	if p.Timeout < 0 || time.Duration(p.Timeout) > maxTimeout {
-		problems = append(problems, fmt.Errorf("timeout: %s is out of range; it must be positive and at most %s", spoken(p.Timeout), spoken(input.Duration(maxTimeout))))
+		problems = append(problems, fmt.Errorf("timeout: %s is out of range; it must be positive and at most %s", formatDuration(p.Timeout), formatDuration(input.Duration(maxTimeout))))
 	}
 	if p.SettlesWithin < 0 || p.GiveUpAfter < 0 {
 		problems = append(problems, errors.New("settles_within and give_up_after must not be negative"))

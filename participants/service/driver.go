@@ -157,11 +157,11 @@ func promise(config []byte) string {
 		return ""
 	}
 	return fmt.Sprintf("for %s, it answers a repeated %s with the original response and takes no further action; otherwise a lost response can make it act twice",
-		spoken(p.KeepsKeys), p.KeyHeader)
+		formatDuration(p.KeepsKeys), p.KeyHeader)
 }
 
-// spoken formats a duration without trailing zero units, such as "24h".
-func spoken(d input.Duration) string {
+// formatDuration formats a duration without trailing zero units, such as "24h".
+func formatDuration(d input.Duration) string {
 	return strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(time.Duration(d).String())
 }
 

@@ -64,7 +64,7 @@ func (j *journal) Save(record []byte) error {
 // The provider loses one response in five after it has done the work. Each committed order must be
 // paid once, and no other order may leave an authorization open. The test calls the driver as a
 // coordinator would, including late requests from the previous leader.
-func TestLostAnswersCostNoMoney(t *testing.T) {
+func TestLostResponsesNeverChargeTwice(t *testing.T) {
 	provider, url := startProvider(t, 5)
 	p := open(t, fmt.Sprintf(payments, url))
 	repeat := func(call func(context.Context, participants.Branch) error, b participants.Branch) {
@@ -112,7 +112,7 @@ func TestLostAnswersCostNoMoney(t *testing.T) {
 	}
 }
 
-func TestAnswersMean(t *testing.T) {
+func TestResponsesDetermineOutcomes(t *testing.T) {
 	provider, url := startProvider(t, 0)
 	p := open(t, fmt.Sprintf(payments, url))
 	no, err := p.Prepare(t.Context(), branch(`{"order": "broke", "cents": 5}`))
@@ -137,7 +137,7 @@ func TestAnswersMean(t *testing.T) {
 }
 
 // A client's values are escaped wherever they appear in a request.
-func TestValuesStayValues(t *testing.T) {
+func TestPayloadValuesAreEscaped(t *testing.T) {
 	var got string
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		text, _ := io.ReadAll(r.Body)
@@ -222,7 +222,7 @@ func TestAbortNeedsItsPayload(t *testing.T) {
 
 // A yes vote guarantees that the commit is possible, so a response without the fields for the
 // commit causes a no vote. Its reservation is still undone.
-func TestAnswersThatLackSomething(t *testing.T) {
+func TestResponseWithoutRequiredFieldsVotesNo(t *testing.T) {
 	for answer, want := range map[string]string{
 		`{"id": "a1", "capture": "c1", "card": {"last4": "4242", "holder": "x"}}`: `{"capture":"c1","card":{"last4":"4242"},"id":"a1"}`,
 		`{"id": "a1", "capture": "c1"}`:                                           "result.card.last4: no such field",
@@ -250,7 +250,7 @@ func TestAnswersThatLackSomething(t *testing.T) {
 	}
 }
 
-func TestKeyMayStandInAPath(t *testing.T) {
+func TestKeyCanBeUsedInAPath(t *testing.T) {
 	const config = `{"url": "https://a", "keeps_keys": "24h", "commit": {"put": "/mails/{{key}}"}}`
 	if err := (service.Driver{}).CheckPayload([]byte(config), nil); err != nil {
 		t.Error(err)

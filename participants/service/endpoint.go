@@ -138,7 +138,7 @@ func (r Request) checkAnswers(of string) error {
 			if code < 400 || code > 499 {
 				problems = append(problems, fmt.Errorf("%s: %d is not a status code from 400 to 499; other codes do not guarantee that the request had no effect (to classify by the body, use %[1]s_if)", list.name, code))
 			}
-			if unheard(code) {
+			if precedesKeyCheck(code) {
 				problems = append(problems, fmt.Errorf("%s: %d does not reveal the outcome of an earlier request with the same key: remove it, and decree will retry on that code", list.name, code))
 			}
 		}
@@ -155,9 +155,10 @@ func (r Request) checkAnswers(of string) error {
 	return errors.Join(problems...)
 }
 
-// unheard reports whether a service can return code without checking the idempotency key. Treating
-// such a code as a no vote could complete an abort while a reservation still exists.
-func unheard(code int) bool {
+// precedesKeyCheck reports whether a service can return code without checking the idempotency
+// key. Treating such a code as a no vote could complete an abort while a reservation still
+// exists.
+func precedesKeyCheck(code int) bool {
 	return slices.Contains([]int{
 		http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusTooEarly, http.StatusTooManyRequests,
 	}, code)

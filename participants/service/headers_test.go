@@ -40,7 +40,7 @@ func TestHeadersAreFilled(t *testing.T) {
 	}
 }
 
-func TestWhatAHeaderWouldChangeIsRefused(t *testing.T) {
+func TestInvalidHeaderValuesAreRejected(t *testing.T) {
 	const config = `{"url": "https://a", "keeps_keys": "24h", "headers": {"X-Shop": "{{payload}}"}, "commit": {"post": "/m"}}`
 	for _, payload := range []string{`"a\r\nX-Admin: 1"`, `"ä"`, `"a "`} {
 		if err := (service.Driver{}).CheckPayload([]byte(config), []byte(payload)); err == nil || !strings.Contains(err.Error(), "is not allowed in a header") {
@@ -50,7 +50,7 @@ func TestWhatAHeaderWouldChangeIsRefused(t *testing.T) {
 }
 
 // Clients read the reason of an abort, and some services quote the token that they refuse.
-func TestNoAnswerTellsTheToken(t *testing.T) {
+func TestReasonsDoNotRevealTheToken(t *testing.T) {
 	t.Setenv("SERVICE_TOKEN", "s3cret")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "unknown: "+r.Header.Get("Authorization"), http.StatusUnauthorized)

@@ -11,9 +11,9 @@ func (p *plan) warnings() (all []string) {
 	switch {
 	case p.WithoutKeys != "":
 	case time.Duration(p.KeepsKeys) < shortKeys:
-		all = append(all, fmt.Sprintf("the service forgets idempotency keys after %s: if it is unavailable for longer than that, a request whose response was lost is not repeated and needs an operator", spoken(p.KeepsKeys)))
+		all = append(all, fmt.Sprintf("the service forgets idempotency keys after %s: if it is unavailable for longer than that, a request whose response was lost is not repeated and needs an operator", formatDuration(p.KeepsKeys)))
 	case p.Sign != "" && p.prepare == nil:
-		all = append(all, fmt.Sprintf(`a webhook needs an operator if its receiver is down for longer than %s: to retry it indefinitely with the same webhook-id, replace keeps_keys with "without_keys": %q`, spoken(p.KeepsKeys), AtLeastOnce))
+		all = append(all, fmt.Sprintf(`a webhook needs an operator if its receiver is down for longer than %s: to retry it indefinitely with the same webhook-id, replace keeps_keys with "without_keys": %q`, formatDuration(p.KeepsKeys), AtLeastOnce))
 	}
 	if strings.Contains(p.URL, "{{") {
 		all = append(all, `url: placeholders are not replaced here: move that part to each endpoint's path, as in "post": "/{{token}}"`)

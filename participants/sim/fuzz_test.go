@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// FuzzWish checks that a payload that is not a JSON object is treated as plain data, and that
-// requested delays are within their limits.
-func FuzzWish(f *testing.F) {
+// FuzzParseBehaviour checks that a payload that is not a JSON object is treated as plain data,
+// and that requested delays are within their limits.
+func FuzzParseBehaviour(f *testing.F) {
 	for _, payload := range []string{
 		`{"vote": "abort", "reason": "sold out"}`, `{"vote": "perhaps"}`, `{"delay": "50ms", "commit_delay": "1m"}`,
 		`{"delay": "-1ns"}`, `{"delay": "1h"}`, `{"delay": 5}`, `{"DELAY": "99h"}`, `{"vote": null}`, `{"result": {"id": 1e400}, "retry": true}`, `{"result": null}`, `{"retry": "yes"}`, `null`, `[]`, `pay bob 30`, ``,

@@ -33,8 +33,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// errChance is the error of a call that failed at random.
-var errChance = errors.New("simulated failure (see the configured success rate)")
+// errSimulated is the error of a call that failed at random.
+var errSimulated = errors.New("simulated failure (see the configured success rate)")
 
 type op uint8
 
@@ -138,7 +138,7 @@ func (p *participant) Prepare(ctx context.Context, b participants.Branch) (parti
 		answer = participants.No("%s", cmp.Or(w.Reason, "requested by the payload"))
 		answer.Retry = w.Retry
 	case !success:
-		answer = participants.Conflict("%v", errChance) // Another transaction may succeed.
+		answer = participants.Conflict("%v", errSimulated) // Another transaction may succeed.
 	case w.Vote == "read-only":
 		answer = participants.ReadOnly().With(w.Result)
 	}
@@ -168,7 +168,7 @@ func (p *participant) end(ctx context.Context, o op, b participants.Branch, deci
 		return err
 	}
 	if !success {
-		return errChance
+		return errSimulated
 	}
 	return p.service.end(b, decide)
 }

@@ -106,7 +106,7 @@ func TestPayloadAsksForAVote(t *testing.T) {
 		{p, `{"vote": "abort", "retry": true, "result": 1}`, participants.Conflict("requested by the payload")},
 		{p, `{"vote": "abort", "reason": "sold out"}`, participants.No("sold out")},
 		{p, `{"result": "` + strings.Repeat("x", txn.MaxResult) + `"}`, participants.No("the result is 4098 bytes; the limit is 4096")},
-		{never, `{}`, participants.Conflict("%v", errChance)}, // another transaction may have more luck
+		{never, `{}`, participants.Conflict("%v", errSimulated)}, // another transaction may have more luck
 	} {
 		b := newBranch(tc.payload)
 		for range 2 {
@@ -144,7 +144,7 @@ func TestCommitSuccessRate(t *testing.T) {
 	b := newBranch("x")
 	vote(t, never, b)
 	for range 1000 {
-		if err := never.Commit(t.Context(), b); !errors.Is(err, errChance) {
+		if err := never.Commit(t.Context(), b); !errors.Is(err, errSimulated) {
 			t.Fatalf("commit = %v, want a failure", err)
 		}
 	}
@@ -174,7 +174,7 @@ func TestCommitSuccessRate(t *testing.T) {
 }
 
 // Each attempt gets a new random outcome, even for a branch that is unknown, rejected or finished.
-func TestCallWithoutStagingSucceedsInTheEnd(t *testing.T) {
+func TestCallOnUnpreparedBranchEventuallySucceeds(t *testing.T) {
 	p := open(t, new(Driver), `{"commit_success_rate": 0.1, "abort_success_rate": 0.1, "seed": 3}`)
 	inTheEnd := func(what string, call func(context.Context, participants.Branch) error, b participants.Branch) {
 		t.Helper()
@@ -247,7 +247,7 @@ func TestDelays(t *testing.T) {
 }
 
 // R8: a no vote is final, even after the success rate has been raised.
-func TestNoStands(t *testing.T) {
+func TestRepeatedPrepareKeepsNoVote(t *testing.T) {
 	d := new(Driver)
 	b := newBranch("x")
 	for _, config := range []string{`{"success_rate": 0}`, `{"success_rate": 1}`} {
@@ -332,7 +332,7 @@ func TestServiceIsInOneProcess(t *testing.T) {
 }
 
 // R11 and R14: branches that are older than the horizon are deleted, unless they are prepared.
-func TestMemoryFollowsTheHorizon(t *testing.T) {
+func TestFinishedBranchesExpireWithTheHorizon(t *testing.T) {
 	s := NewService(nil)
 	p, err := s.Participant(Config{}, hclog.NewNullLogger())
 	if err != nil {
@@ -387,7 +387,7 @@ func TestCheckReportsEveryProblem(t *testing.T) {
 }
 
 // A payload can request a vote. An invalid request causes a no vote.
-func TestPayloadWishes(t *testing.T) {
+func TestPayloadInstructionsAreValidated(t *testing.T) {
 	p := open(t, new(Driver), ``)
 	for _, tc := range []struct {
 		payload string

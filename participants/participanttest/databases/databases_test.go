@@ -89,7 +89,7 @@ func TestPreparedSurvivesKillAndStop(t *testing.T) {
 	})
 }
 
-func TestSuspendedStandsStill(t *testing.T) {
+func TestSuspendedServerDoesNotRespond(t *testing.T) {
 	forEach(t, func(t *testing.T, e Engine) {
 		s := ForTest(t, e, Options{})
 		must(t, s.Suspend())
@@ -173,7 +173,7 @@ func TestPort(t *testing.T) {
 	})
 }
 
-func TestABadSettingIsToldFromTheLog(t *testing.T) {
+func TestBadSettingErrorIncludesTheLog(t *testing.T) {
 	bad := map[Engine]map[string]string{Postgres: {"fsynk": "on"}, MariaDB: {"no_such_variable": "1"}, MySQL: {"no_such_variable": "1"}}
 	forEach(t, func(t *testing.T, e Engine) {
 		dir := filepath.Join(t.TempDir(), "s")
@@ -199,7 +199,7 @@ func reachable(t *testing.T, dir string) string {
 	return dir
 }
 
-func TestDirectoryOfTheCaller(t *testing.T) {
+func TestServerUsesTheGivenDirectory(t *testing.T) {
 	dir := reachable(t, filepath.Join(t.TempDir(), "s"))
 	s, err := Start(t.Context(), Postgres, Options{Dir: dir})
 	must(t, err)
@@ -221,7 +221,7 @@ func TestDirectoryOfTheCaller(t *testing.T) {
 	nothingOf(t, long)
 }
 
-func TestOrdersToTheWrongServer(t *testing.T) {
+func TestOperationsFailInTheWrongState(t *testing.T) {
 	s := ForTest(t, Postgres, Options{})
 	wrong := func(what string, err error) {
 		t.Helper()
@@ -243,7 +243,7 @@ func TestOrdersToTheWrongServer(t *testing.T) {
 	wrong("restart of a closed server", s.Restart(t.Context()))
 }
 
-func TestSharedIsOne(t *testing.T) {
+func TestSharedReturnsTheSameServer(t *testing.T) {
 	forEach(t, func(t *testing.T, e Engine) {
 		s := Shared(t, e)
 		if Shared(t, e) != s {
@@ -275,7 +275,7 @@ func (t *testOf) Skipf(format string, args ...any) {
 }
 
 // A test whose server programs are missing never passes, and is skipped only under -short.
-func TestMissingProgramsAreToldLoudly(t *testing.T) {
+func TestMissingProgramsFailOrSkipTheTest(t *testing.T) {
 	end := func(short bool, err error) *testOf {
 		test := &testOf{}
 		func() {

@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// introduce detects the service's features, and checks that it matches its Service description.
-func (x *examination) introduce(ctx context.Context) error {
+// probeService detects the service's features, and checks that it matches its Service description.
+func (x *examination) probeService(ctx context.Context) error {
 	var mistake error
 	a, _, _ := x.attempt(ctx, func(s *scene) {
 		for _, look := range []func(*scene) error{x.tryEffect, x.tryPayloads, x.tryConflict, x.tryStatus} {
@@ -106,7 +106,7 @@ func (x *examination) tryStatus(s *scene) error {
 	if reporter, ok := x.p.(participants.StatusReporter); ok {
 		b, _ := s.branch()
 		_, err := reporter.Status(s.ctx(), s.phaseTwo(b))
-		x.tells = !errors.Is(err, errors.ErrUnsupported)
+		x.reportsStatus = !errors.Is(err, errors.ErrUnsupported)
 	}
 	return nil
 }

@@ -50,8 +50,9 @@ func opened(t *testing.T, d *Driver, r participants.Registration) *Store {
 	return p.(*user).Store
 }
 
-// missed checks that the registered file is reported as missing, and that no file is created.
-func missed(t *testing.T, d *Driver, r participants.Registration, path string, words ...string) {
+// expectMissing checks that the registered file is reported as missing, and that no file is
+// created.
+func expectMissing(t *testing.T, d *Driver, r participants.Registration, path string, words ...string) {
 	t.Helper()
 	before, _ := os.ReadDir(filepath.Dir(path))
 	_, err := d.Open(t.Context(), r, hclog.NewNullLogger())
@@ -68,7 +69,7 @@ func missed(t *testing.T, d *Driver, r participants.Registration, path string, w
 	}
 }
 
-func TestRegisteredFileIsWaitedFor(t *testing.T) {
+func TestMissingRegisteredFileIsNotRecreated(t *testing.T) {
 	home := filepath.Join(t.TempDir(), "vault.db")
 	n1, n2 := &Driver{Node: "n1"}, &Driver{Node: "n2"}
 	r, warnings := register(t, n1, registration(home))
@@ -83,16 +84,16 @@ func TestRegisteredFileIsWaitedFor(t *testing.T) {
 	away := filepath.Join(t.TempDir(), "vault.db")
 	there := r
 	there.Config = registration(away).Config
-	missed(t, n2, there, away, "n2", "n1 leads", away)
+	expectMissing(t, n2, there, away, "n2", "n1 leads", away)
 	if again, warnings := register(t, n2, there); again.Identity != r.Identity || len(warnings) != 1 || !strings.Contains(warnings[0], "n1 leads") {
 		t.Errorf("registered again on n2: %+v, %q; want it as it was", again, warnings)
 	}
-	missed(t, n2, there, away)
+	expectMissing(t, n2, there, away)
 	other, _ := register(t, n2, registration(away))
-	missed(t, n2, there, away, "a different file", other.Identity)
+	expectMissing(t, n2, there, away, "a different file", other.Identity)
 	t.Run("in use", func(t *testing.T) {
 		opened(t, n2, other)
-		missed(t, n2, there, away, "a different file", other.Identity)
+		expectMissing(t, n2, there, away, "a different file", other.Identity)
 	})
 
 	// A copy of the registered file is accepted as soon as it appears.
@@ -129,11 +130,11 @@ func TestRegistrationWithoutIdentity(t *testing.T) {
 
 	away := filepath.Join(t.TempDir(), "vault.db")
 	old.Config = registration(away).Config
-	missed(t, d, old, away, "register it again")
+	expectMissing(t, d, old, away, "register it again")
 	if again, _ := register(t, d, old); again.Identity != "" {
 		t.Errorf("without a file it got the identity %s", again.Identity)
 	}
-	missed(t, d, old, away)
+	expectMissing(t, d, old, away)
 }
 
 // Two participants with the same file share its locks, even within one transaction.
@@ -155,7 +156,7 @@ func TestTwoNamesOfAFileShareItsLocks(t *testing.T) {
 
 // The next call notices that an open file has gone. The store resumes when the file or a copy is
 // put back.
-func TestFileGoesAndComesBack(t *testing.T) {
+func TestStoreResumesWhenItsFileIsRestored(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	aside := path + ".aside"
 	d := new(Driver)
@@ -280,7 +281,7 @@ func TestFileComesBackUnderLoad(t *testing.T) {
 }
 
 // Registering a new file at the same path opens that file, even while the old one is still open.
-func TestAnotherFileTakesThePlace(t *testing.T) {
+func TestReplacementFileCanBeRegistered(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "vault.db")
 	d := &Driver{}
 	r, _ := register(t, d, registration(path))

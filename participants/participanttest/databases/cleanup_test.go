@@ -130,7 +130,7 @@ func TestCancelledStartLeavesNothing(t *testing.T) {
 }
 
 // Two concurrent starts both create the missing template, and both succeed.
-func TestTemplateIsMadeOnceAndWhole(t *testing.T) {
+func TestTemplateIsCreatedAtomically(t *testing.T) {
 	cache := t.TempDir()
 	t.Setenv("XDG_CACHE_HOME", cache)
 	forEach(t, func(t *testing.T, e Engine) {
