@@ -7,6 +7,7 @@ with decree.django.atomic(orders="default", billing="billing") as tx:
 """
 
 import importlib
+import pkgutil
 from typing import TYPE_CHECKING
 
 from ._block import HEADER, AsyncBlock, Block
@@ -14,6 +15,10 @@ from ._client import AsyncClient, Client
 from ._errors import Aborted, Damaged, Error, Refused, Rejected, Unavailable, Unknown, outcome_of
 from ._messages import KeyOutcome, ReadResult, Result
 from ._transaction import AsyncTransaction, Transaction, current
+
+# protoc writes the gRPC stubs to decree/v1 and decree/participant/v1, without __init__.py files. Python prefers a
+# regular package to such a directory wherever it is on sys.path, so this package would otherwise hide the stubs.
+__path__ = pkgutil.extend_path(__path__, __name__)
 
 __all__ = [
     "HEADER",
