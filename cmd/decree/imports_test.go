@@ -149,7 +149,7 @@ const standardOnly = "fsm/txn"
 // may. Names with a leading dot are free. The rest is what a build leaves.
 var (
 	topDirs    = []string{"cluster", "cmd", "coordinator", "docs", "fsm", "participants", "scripts", "transport"}
-	topFiles   = []string{"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "Makefile", "README.md", "compose.yaml", "go.mod", "go.sum"}
+	topFiles   = []string{"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "LICENSE.md", "LICENSE.txt", "Makefile", "NOTICE", "README.md", "compose.yaml", "go.mod", "go.sum"}
 	topOutputs = []string{"bin", "data", "*.test", "*.prof"}
 )
 
@@ -197,6 +197,7 @@ func TestLayoutCheckerComplains(t *testing.T) {
 		{"a module of its own", "scripts/tool/a.go", file(module + "/fsm"), ""},
 		{"a file at the top", "notes.txt", "", "notes.txt does not belong"},
 		{"a directory at the top", "pkg/a.txt", "", "pkg does not belong"},
+		{"a license at the top", "LICENSE", "", ""},
 		{"a dotfile at the top", ".editorconfig", "", ""},
 	}
 	for _, tt := range tests {
