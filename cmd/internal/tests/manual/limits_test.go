@@ -44,7 +44,8 @@ func actualLimits(t *testing.T) map[string]int64 {
 		"Value stored with a commit":    txn.MaxValue,
 		"Idempotency key":               txn.MaxKey,
 		"Detail of an abort reason":     txn.MaxReasonDetail,
-		"Request headers":               in("transport", "maxHeaderBytes"),
+		"Headers of an HTTP request":    in("transport", "httpMaxHeader"),
+		"Metadata of a gRPC call":       in("transport", "maxHeaderBytes"),
 		"Nesting depth of JSON":         input.MaxDepth,
 		"JSON file on the command line": in("cmd/internal/cli", "maxInput"),
 
