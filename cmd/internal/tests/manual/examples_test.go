@@ -22,6 +22,8 @@ import (
 
 var updateExamples = flag.Bool("update-examples", false, "rewrite the pages' example output where it differs from the real output")
 
+var grpcExamples = flag.Bool("grpc-examples", false, "also run the gRPC examples, which need grpcurl and a python3 with grpcio-tools")
+
 // TestExamples runs the examples of each page in order, as a reader would, and compares their exit
 // codes and output with the page. See [example] for the conventions.
 func TestExamples(t *testing.T) {
@@ -34,6 +36,7 @@ func TestExamples(t *testing.T) {
 		{"docs/start/tutorial.md", false, "psql"},
 		{"docs/start/concepts.md", true, ""},
 		{"docs/build/http-api.md", true, "curl jq"},
+		{grpcPage, true, "grpcurl python3"},
 		{"docs/build/go-sdk.md", true, ""},
 		{"docs/build/sql-databases.md", true, "psql"},
 		{"docs/build/consistent-reads.md", true, "curl psql pg_dump"},
@@ -43,6 +46,9 @@ func TestExamples(t *testing.T) {
 		{"docs/build/testing.md", true, "curl python3"},
 		{"transport/examples/README.md", true, "node python3"},
 	} {
+		if page.path == grpcPage && !*grpcExamples {
+			continue
+		}
 		t.Run(strings.ReplaceAll(strings.TrimSuffix(page.path, ".md"), "/", "_"), func(t *testing.T) {
 			for program := range strings.FieldsSeq(page.needs) {
 				if _, err := exec.LookPath(program); err != nil {
