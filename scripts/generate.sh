@@ -9,7 +9,8 @@ bin=$(mktemp -d)
 trap 'rm -rf "$bin"' EXIT
 (cd scripts/buf && go build -o "$bin/buf" github.com/bufbuild/buf/cmd/buf)
 
-# generate NAME DIR lints and generates the module of that configuration.
+# generate NAME DIR lints the .proto files in DIR and generates their code, with the buf
+# configuration NAME.
 generate() {
   local conf=$PWD/scripts/buf/$1
   (cd "$2" && "$bin/buf" lint --config "$conf.yaml" &&

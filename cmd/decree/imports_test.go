@@ -15,15 +15,15 @@ import (
 	"testing"
 )
 
-// What is proven here: imports between our packages go one way, by importRules, and the
-// top directory holds what it should and nothing else. The imports are read from the
-// files, whatever their build tags, because the go command caches what it lists.
+// These tests check that imports between our packages follow importRules, and that the top
+// directory has only the expected entries. They parse every source file, regardless of build tags,
+// because the go command caches its package lists.
 
 const module = "github.com/decree-tx/decree"
 
-// importRule says what of ours some packages may import. Patterns are paths below the
-// module; "/..." takes a tree, and a "*" one path element. The first rule that matches a
-// package counts.
+// importRule lists the packages of this module that some packages may import. Patterns are relative
+// to the module: "/..." matches a tree, and "*" matches one path element. The first rule that
+// matches a package applies.
 type importRule struct {
 	packages string
 	imports  string // separated by spaces
@@ -141,12 +141,11 @@ var importerRules = []struct {
 	{"cmd/internal/cli", "cmd/decree cmd/internal/commands/... cmd/internal/participantserver"},
 }
 
-// standardOnly is the package whose imports may not even leave the standard
-// library.
+// standardOnly is the package that may not import third-party modules.
 const standardOnly = "fsm/txn"
 
-// The top directory: the directories that must be there, and the files that
-// may. Names with a leading dot are free. The rest is what a build leaves.
+// The top directory must contain topDirs. It may also contain topFiles, the build outputs in
+// topOutputs, and any name that starts with a dot.
 var (
 	topDirs    = []string{"cluster", "cmd", "coordinator", "docs", "fsm", "participants", "scripts", "transport"}
 	topFiles   = []string{"CHANGELOG.md", "CONTRIBUTING.md", "Dockerfile", "LICENSE", "LICENSE.md", "LICENSE.txt", "Makefile", "NOTICE", "README.md", "compose.yaml", "go.mod", "go.sum"}
@@ -160,8 +159,7 @@ func TestLayout(t *testing.T) {
 	}
 }
 
-// TestLayoutCheckerComplains breaks each rule in a synthetic tree, so that
-// TestLayout cannot pass because the checker is blind.
+// This test breaks each rule in a synthetic tree, to show that TestLayout would detect it.
 func TestLayoutCheckerComplains(t *testing.T) {
 	file := func(imports ...string) string {
 		var b strings.Builder
@@ -176,13 +174,13 @@ func TestLayoutCheckerComplains(t *testing.T) {
 		want                string // in the one complaint; empty for none
 	}{
 		{"an allowed import", "fsm/a.go", file("fmt", module+"/fsm/txn", "github.com/hashicorp/raft"), ""},
-		{"cluster knows the state machine", "cluster/a.go", file(module + "/fsm"), "cluster may not import fsm"},
+		{"cluster imports the state machine", "cluster/a.go", file(module + "/fsm"), "cluster may not import fsm"},
 		{"behind a build tag", "cluster/a.go", "//go:build never\n\n" + file(module+"/fsm"), "cluster may not import fsm"},
-		{"tests are free", "cluster/a_test.go", file(module + "/fsm"), ""},
+		{"test files are exempt", "cluster/a_test.go", file(module + "/fsm"), ""},
 		{"the SDK pulls in the server", "transport/client/a.go", file(module + "/transport"), "transport/client may not import transport"},
 		{"a tree is not its parent", "transport/client/a.go", file(module + "/transport/api/decree/v1"), ""},
 		{"a driver uses another", "participants/kv/a.go", file(module + "/participants/sim"), "participants/kv may not import participants/sim"},
-		{"the bank goes round the SDK", "cmd/internal/harness/bank/a.go", file(module + "/coordinator"), "cmd/internal/harness/bank may not import coordinator"},
+		{"the bank bypasses the SDK", "cmd/internal/harness/bank/a.go", file(module + "/coordinator"), "cmd/internal/harness/bank may not import coordinator"},
 		{"main imports a server package", "cmd/decree/a.go", file(module + "/coordinator/node"), "cmd/decree may not import coordinator/node"},
 		{"a command group imports the product", "cmd/internal/commands/server/a.go", file(module + "/coordinator/node"), ""},
 		{"a command group imports another", "cmd/internal/commands/tx/a.go", file(module + "/cmd/internal/commands/cluster"), "cmd/internal/commands/tx may not import cmd/internal/commands/cluster"},
@@ -229,15 +227,15 @@ func TestLayoutCheckerComplains(t *testing.T) {
 	})
 }
 
-// An application that imports the SDKs gets OpenTelemetry's interfaces, and neither its
-// machinery nor that of metrics and of Raft.
+// The SDKs may depend on the OpenTelemetry API, but not on its SDK or exporters, Prometheus, Raft
+// or GORM.
 func TestSDKsAreLight(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", "../../transport/client", "../../transport/branch", "../../transport/branch/decreesql").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if !strings.Contains(string(out), "go.opentelemetry.io/otel/trace") {
-		t.Error("the SDKs do not know of spans")
+		t.Error("the SDKs do not import the tracing API")
 	}
 	for _, heavy := range []string{"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters", "github.com/prometheus/", "github.com/hashicorp/raft", "gorm.io/"} {
 		if strings.Contains(string(out), heavy) {
@@ -274,8 +272,8 @@ func checkImports(t *testing.T, root fs.FS) []string {
 	return complaints
 }
 
-// enter skips what holds no code of the module: hidden directories, test data,
-// outputs, and modules of their own.
+// enter skips directories without code of this module: hidden directories, test data, build outputs
+// and nested modules.
 func enter(root fs.FS, dir string) error {
 	if dir == "." {
 		return nil
@@ -310,7 +308,7 @@ func importsOf(root fs.FS, name string) ([]string, error) {
 	return imports, nil
 }
 
-// checkFile reports what one file imports against the rules.
+// checkFile reports the imports of one file that break the rules.
 func checkFile(name string, imports []string) []string {
 	dir := path.Dir(name)
 	i := slices.IndexFunc(importRules, func(r importRule) bool { return matches(r.packages, dir) })
@@ -362,8 +360,7 @@ func matches(pattern, p string) bool {
 	return ok && err == nil
 }
 
-// checkTop reports what is missing from the top of the tree, and what does not
-// belong there.
+// checkTop reports missing and unexpected entries in the top directory.
 func checkTop(t *testing.T, root fs.FS) []string {
 	t.Helper()
 	entries, err := fs.ReadDir(root, ".")

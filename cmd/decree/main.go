@@ -1,5 +1,5 @@
-// Command decree is the whole of decree in one binary: the coordinator nodes,
-// participants to try them with, and the tools of an operator.
+// Command decree is the single binary that contains the coordinator node, the sample participants
+// and the operator's tools.
 //
 // This package handles signals and process-wide settings. The commands are in
 // cmd/internal/commands.
@@ -21,14 +21,15 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/threads"
 )
 
-// interruptedStatus is what a shell reports of a process that SIGINT ended.
+// interruptedStatus is the exit status that a shell reports for a process killed by SIGINT.
 const interruptedStatus = 128 + int(syscall.SIGINT)
 
-// sameSignal is how soon after the first a signal is taken for the same one: timeout(1),
-// and terminals with a process in between, send it twice.
+// sameSignal is the time after the first signal during which another one counts as a duplicate.
+// timeout(1), and terminals with an intermediate process, deliver a signal twice.
 const sameSignal = 250 * time.Millisecond
 
-// awaitSecond returns at the second signal.
+// awaitSecond is called after the first signal, and blocks until one arrives that is not a
+// duplicate.
 func awaitSecond(signals <-chan os.Signal) {
 	first := time.Now()
 	for range signals {
@@ -38,11 +39,11 @@ func awaitSecond(signals <-chan os.Signal) {
 	}
 }
 
-// serving are the commands that run for long. Bare Raft is among them because nodes are
-// compared with it.
+// serving lists the long-running commands. It includes the Raft-only benchmark server, because
+// nodes are compared with it.
 var serving = []string{"server", "dev", "participant kv", "participant sim", "participant trivial", "bench bare"}
 
-// serves reports whether a command line begins with one of them.
+// serves reports whether args start with one of the commands in serving.
 func serves(args []string) bool {
 	line := strings.Join(args, " ") + " "
 	return slices.ContainsFunc(serving, func(command string) bool { return strings.HasPrefix(line, command+" ") })

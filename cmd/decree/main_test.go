@@ -11,7 +11,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/commands"
 )
 
-// TestSecondSignal holds the line between an echo and a person.
+// A duplicate of the first signal must not force an exit, but a second Ctrl-C must.
 func TestSecondSignal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals := make(chan os.Signal, 2)
@@ -27,13 +27,12 @@ func TestSecondSignal(t *testing.T) {
 			signals <- syscall.SIGINT
 		}
 		if after := <-returned; after != 2*time.Second {
-			t.Errorf("it was in a hurry after %s, want 2s: the others are echoes", after)
+			t.Errorf("awaitSecond returned after %s, want 2s: the earlier signals are duplicates", after)
 		}
 	})
 }
 
-// TestServingCommandsExist holds that the commands that are to wake few threads are those that
-// there are.
+// Renaming a command must not silently turn off its thread tuning.
 func TestServingCommandsExist(t *testing.T) {
 	root := commands.NewRoot()
 	for _, name := range serving {
@@ -42,6 +41,6 @@ func TestServingCommandsExist(t *testing.T) {
 		}
 	}
 	if serves([]string{"participant", "kvs"}) || serves([]string{"participant", "put"}) || serves(nil) {
-		t.Error("a command that ends soon is taken for one that serves")
+		t.Error("serves returned true for a short-lived command")
 	}
 }

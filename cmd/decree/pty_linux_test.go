@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTerminal makes a terminal of a size: what is written to tty is read from master.
+// openTerminal opens a pseudoterminal of the given size. Output written to tty can be read from
+// master.
 func openTerminal(columns, rows uint16) (master, tty *os.File, err error) {
 	master, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {

@@ -23,25 +23,24 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: what a person and a script see of the real program against a
-// real cluster, command by command: output, errors and exit codes. The scripts are in
-// testdata/script; -update writes into them what is printed now, for those who have
-// looked at it.
+// These tests run the real binary against a real cluster, and check each command's output, errors
+// and exit code. The scripts are in testdata/script. -update rewrites their expected output, so
+// review the difference afterwards.
 //
-// Beyond testscript's own commands they know:
+// Scripts can use these commands in addition to those of testscript:
 //
-//	cluster         three nodes with bank-a, bank-b and courier, as decree dev starts them
-//	node            one node with a participant named dice; its endpoint is the default
-//	txid NAME       a new transaction id, in $NAME
-//	decree ARGS     the program must end with 0
-//	exits N ARGS    the program must end with N
-//	terminal ARGS   run the program on a terminal; stdout is what is seen there. ARGS may
+//	cluster         start decree dev: three nodes with bank-a, bank-b and courier
+//	node            start one node with a participant named dice; its endpoint is the default
+//	txid NAME       store a new transaction ID in $NAME
+//	decree ARGS     run the program and expect exit code 0
+//	exits N ARGS    run the program and expect exit code N
+//	terminal ARGS   run the program on a terminal and copy its output to stdout. ARGS may
 //	                start with exit=N, and end with for=RE to interrupt it when RE appears,
 //	                or with for=RE then ARGS to run a second command at that point
-//	fold            stdout with its columns one space apart, where their widths vary
+//	fold            collapse runs of spaces in stdout, for columns whose widths vary
 //	until RE ARGS   run the program until its output matches
 //
-// What varies from run to run is shown as what it is: see steady.
+// Values that differ between runs are replaced with placeholders; see steady.
 
 const endpointsEnv = "DECREE_ENDPOINTS"
 
@@ -50,7 +49,7 @@ type scriptTB struct{ *testscript.TestScript }
 
 func (scriptTB) Helper() {}
 
-var updateScripts = flag.Bool("update", false, "write what is printed now into testdata/script")
+var updateScripts = flag.Bool("update", false, "rewrite the expected output in testdata/script")
 
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
@@ -58,7 +57,7 @@ func TestScripts(t *testing.T) {
 		UpdateScripts: *updateScripts,
 		Setup: func(e *testscript.Env) error {
 			e.Values[steadyKey{}] = &steady{names: map[string]string{}}
-			e.Setenv(endpointsEnv, "127.0.0.1:1") // nobody is there
+			e.Setenv(endpointsEnv, "127.0.0.1:1") // a closed port
 			e.Setenv("TZ", "UTC")
 			return nil
 		},
@@ -75,8 +74,8 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// scriptRun runs the program and leaves its output, steadied, to cmp and its like. What it
-// tells of its progress only exec shows.
+// scriptRun runs the program and passes its normalized output to commands such as cmp. It removes
+// progress messages, so a script that checks those must use exec.
 func scriptRun(ts *testscript.TestScript, want int, args []string) {
 	err := ts.Exec(programName, args...)
 	stdout, stderr := ts.ReadFile("stdout"), ts.ReadFile("stderr")
@@ -109,8 +108,8 @@ func scriptExits(ts *testscript.TestScript, _ bool, args []string) {
 	scriptRun(ts, want, args[1:])
 }
 
-// scriptTerminal runs the program on a terminal. A command that does not end by itself
-// has its last argument, for=RE, and gets an interrupt once that was seen.
+// scriptTerminal runs the program on a terminal. If the last argument is for=RE, it interrupts the
+// program once the output matches RE.
 func scriptTerminal(ts *testscript.TestScript, _ bool, args []string) {
 	master, tty, err := openTerminal(100, 30)
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -191,7 +190,7 @@ func scriptTxID(ts *testscript.TestScript, _ bool, args []string) {
 	steadyOf(ts).names[id] = args[0]
 }
 
-// scriptStart runs a command of this process until the script ends.
+// scriptStart runs a decree command inside the test process until the script ends.
 func scriptStart(ts *testscript.TestScript, args ...string) (stdout *clitest.Buffer, ended <-chan int) {
 	ctx, stop := context.WithCancel(context.Background())
 	var out, stderr clitest.Buffer
@@ -238,11 +237,11 @@ func scriptNode(ts *testscript.TestScript, _ bool, more []string) {
 	ts.Check(ts.Exec(programName, "participant", "put", "dice", "--driver", "sim"))
 }
 
-// steady shows what varies from run to run as what it is, in the same width where a
-// column depends on it.
+// steady replaces values that differ between runs with placeholders. A placeholder keeps the
+// value's width where column alignment depends on it.
 type steady struct {
-	names map[string]string // of txids, in the script
-	addrs []string          // pairs of an address and how it is shown
+	names map[string]string // the script's name for each txid
+	addrs []string          // pairs of an address and its placeholder
 }
 
 type steadyKey struct{}
@@ -295,10 +294,10 @@ func (s *steady) text(text string) string {
 	return text
 }
 
-// programName is the program in the path of scripts; decree itself is their command.
+// programName is the binary's name on the scripts' PATH, because "decree" is a script command.
 const programName = "decree-program"
 
-// TestMain makes this binary the program, where it is called by its name.
+// TestMain makes the test binary act as decree when it is invoked as programName.
 func TestMain(m *testing.M) {
 	testscript.Main(clitest.Suite{M: m}, map[string]func(){programName: main})
 }

@@ -49,7 +49,7 @@ func TestErrorsPageListsEveryReason(t *testing.T) {
 	}
 	checkListed(t, errorsPage, rows, reasons)
 
-	// A reason can have several codes, and the page must name at least one of them.
+	// A reason can have several codes, and errors.md must name at least one of them.
 	codeNamed := map[string]bool{}
 	for _, m := range reasonCode.FindAllStringSubmatch(source, -1) {
 		reason := byConstant[m[2]]

@@ -25,7 +25,7 @@ var updateExamples = flag.Bool("update-examples", false, "rewrite the pages' exa
 var grpcExamples = flag.Bool("grpc-examples", false, "also run the gRPC examples, which need grpcurl and a python3 with grpcio-tools")
 
 // TestExamples runs the examples of each page in order, as a reader would, and compares their exit
-// codes and output with the page. See [example] for the conventions.
+// codes and output with the documented ones. See [example] for the conventions.
 func TestExamples(t *testing.T) {
 	long(t)
 	for _, page := range []struct {
@@ -66,7 +66,7 @@ func TestExamples(t *testing.T) {
 
 // A terminal imitates a reader's shell at the top of a clone after "make build". It has longer Raft
 // timeouts and other ports, so that it can run beside other tests and a developer's own cluster. Only
-// addresses in the page's text are translated, so an example must not rely on a program's default.
+// addresses in an example's text are translated, so an example must not rely on a program's default.
 type terminal struct {
 	t                *testing.T
 	repository       string

@@ -1,8 +1,7 @@
 package manual
 
-// What is proven here: every decree command in the guides is one that this binary has,
-// with flags that it knows, as many arguments as it takes, and settings that there are. Links
-// lead somewhere, and the files and tests that pages name exist.
+// These tests check that every decree command in the Markdown files exists and has valid flags and
+// arguments. They also check that links resolve, and that the files and tests mentioned exist.
 
 import (
 	"io/fs"
@@ -17,11 +16,11 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/commands"
 )
 
-// inCode are the commands in the middle of a sentence. Words that stand for something
-// are in capitals, and dots for more.
+// inCode matches a command in inline code. Such a command can have placeholders in capitals, and
+// "..." for omitted arguments.
 var inCode = regexp.MustCompile("`(?:bin/)?(decree [a-z][^`]*)`")
 
-// guideCommands are the decree commands of a page, without what the shell does to them.
+// guideCommands returns the decree commands in a page's inline code and shell blocks.
 func guideCommands(page string) []string {
 	var commands []string
 	for i, block := range strings.Split(page, "```") {
@@ -45,7 +44,7 @@ func guideCommands(page string) []string {
 	return commands
 }
 
-// words splits a command as a shell does, up to what is not the command's.
+// words splits a command as a shell does, and stops at a comment or a shell operator.
 func words(command string) []string {
 	var all []string
 	for command = strings.TrimSpace(command); command != ""; command = strings.TrimSpace(command) {
@@ -79,10 +78,10 @@ func words(command string) []string {
 // shellDefault matches a shell parameter with a default value, such as ${3:-15s}.
 var shellDefault = regexp.MustCompile(`^\$\{\w+:-(.*)\}$`)
 
-// understood is nil where this binary understands the command; it is not run.
+// understood checks a command's name, flags and number of arguments without running it.
 func understood(command string) error {
 	args := words(command)[1:]
-	for i, a := range args { // a value that a sentence leaves open
+	for i, a := range args { // Replace placeholders with valid values.
 		if a == "N" {
 			args[i] = "1"
 		} else if m := shellDefault.FindStringSubmatch(a); m != nil {
@@ -97,7 +96,7 @@ func understood(command string) error {
 	cmd.InitDefaultHelpFlag()
 	if err := cmd.ParseFlags(rest); err != nil {
 		if last := rest[len(rest)-1]; strings.HasPrefix(last, "--") && cmd.Flags().Lookup(last[2:]) != nil {
-			return nil // a flag that a sentence names, without its value
+			return nil // Prose can mention a flag without its value.
 		}
 		return err
 	}
@@ -106,12 +105,12 @@ func understood(command string) error {
 	}
 	left := cmd.Flags().Args()
 	if cmd.Args == nil || strings.HasPrefix(command, "decree ") && len(left) == 0 {
-		return nil // named in a sentence, without what it is about
+		return nil // Prose can mention a command without its arguments.
 	}
 	return cmd.Args(cmd, left)
 }
 
-// guides are all pages, by their path from the top directory.
+// guides returns every Markdown file, keyed by its path in the repository.
 func guides(t *testing.T) map[string]string {
 	t.Helper()
 	pages := map[string]string{}
@@ -149,7 +148,7 @@ func TestGuidesNameCommandsThatThereAre(t *testing.T) {
 		}
 	}
 	if found < 30 {
-		t.Errorf("%d commands were found: the search is blind", found)
+		t.Errorf("found only %d commands, so guideCommands is probably broken", found)
 	}
 	t.Logf("%d commands", found)
 }
@@ -163,10 +162,9 @@ var (
 	declaredTest = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark)\w+)\(`)
 )
 
-// TestGuidesNameFilesThatThereAre holds that links lead to files and headings, and that the
-// files and tests which a page names are there.
+// Every relative link must resolve, and every file or test that a page mentions must exist.
 func TestGuidesNameFilesThatThereAre(t *testing.T) {
-	names := map[string]bool{} // of files, without their directories, and of tests
+	names := map[string]bool{} // base names of files, and names of tests
 	root := os.DirFS(filepath.Join("..", "..", "..", ".."))
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -201,7 +199,7 @@ func TestGuidesNameFilesThatThereAre(t *testing.T) {
 	}
 }
 
-// leads reports whether a page's link leads to a file, and to a heading where it names one.
+// leads reports whether a link's target file exists, and has the heading that anchor names, if any.
 func leads(root fs.FS, pages map[string]string, page, file, anchor string) bool {
 	target := page
 	if file != "" {

@@ -29,7 +29,7 @@ import (
 
 const limitsPage = "docs/reference/limits.md"
 
-// actualLimits returns the value in the source for every row of the page. Sizes are in bytes and
+// actualLimits returns the value in the source for every row of limits.md. Sizes are in bytes and
 // durations in nanoseconds.
 func actualLimits(t *testing.T) map[string]int64 {
 	defaults := config.Default()

@@ -19,8 +19,8 @@ type example struct {
 	directive string
 	language  string
 	code      string
-	output    string // Empty if the page shows none.
-	outputAt  int    // The offset of output in the page.
+	output    string // Empty if no output is shown.
+	outputAt  int    // The offset of output in the Markdown file.
 }
 
 var exampleBlock = regexp.MustCompile("(?ms)^(?:<!-- test: ([^\n]*) -->\n)?```(sh|go)\n(.*?)^```\n(?:```(?:text|json)\n(.*?)^```\n)?")
@@ -42,7 +42,7 @@ func parseExamples(page string) []example {
 
 var uuid = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 
-// outputMatches compares real output with a page's. In the page, a UUID matches any UUID, "…"
+// outputMatches compares real output with documented output. In shown, a UUID matches any UUID, "…"
 // matches any text within a line, and a line with only "…" matches any number of lines.
 func outputMatches(shown, got string) bool {
 	var pattern strings.Builder
@@ -57,7 +57,7 @@ func outputMatches(shown, got string) bool {
 	return regexp.MustCompile(`\A` + pattern.String() + `\z`).MatchString(strings.TrimSpace(got) + "\n")
 }
 
-// updatedOutput returns the real output, but keeps each line of the page that still matches, so
+// updatedOutput returns the real output, but keeps each line of shown that still matches, so
 // that its placeholders survive.
 func updatedOutput(shown, got string) string {
 	old := strings.Split(shown, "\n")
