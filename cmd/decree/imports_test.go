@@ -160,7 +160,7 @@ func TestLayout(t *testing.T) {
 }
 
 // This test breaks each rule in a synthetic tree, to show that TestLayout would detect it.
-func TestLayoutCheckerComplains(t *testing.T) {
+func TestLayoutCheckerDetectsViolations(t *testing.T) {
 	file := func(imports ...string) string {
 		var b strings.Builder
 		b.WriteString("package x\n")

@@ -24,16 +24,16 @@ import (
 // interruptedStatus is the exit status that a shell reports for a process killed by SIGINT.
 const interruptedStatus = 128 + int(syscall.SIGINT)
 
-// sameSignal is the time after the first signal during which another one counts as a duplicate.
+// duplicateWindow is the time after the first signal during which another one counts as a duplicate.
 // timeout(1), and terminals with an intermediate process, deliver a signal twice.
-const sameSignal = 250 * time.Millisecond
+const duplicateWindow = 250 * time.Millisecond
 
 // awaitSecond is called after the first signal, and blocks until one arrives that is not a
 // duplicate.
 func awaitSecond(signals <-chan os.Signal) {
 	first := time.Now()
 	for range signals {
-		if time.Since(first) > sameSignal {
+		if time.Since(first) > duplicateWindow {
 			return
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // A duplicate of the first signal must not force an exit, but a second Ctrl-C must.
-func TestSecondSignal(t *testing.T) {
+func TestDuplicateSignalDoesNotForceExit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals := make(chan os.Signal, 2)
 		start := time.Now()
@@ -21,7 +21,7 @@ func TestSecondSignal(t *testing.T) {
 			awaitSecond(signals)
 			returned <- time.Since(start)
 		}()
-		for _, at := range []time.Duration{sameSignal / 10, sameSignal, 2 * time.Second} {
+		for _, at := range []time.Duration{duplicateWindow / 10, duplicateWindow, 2 * time.Second} {
 			timer := time.NewTimer(at - time.Since(start))
 			<-timer.C
 			signals <- syscall.SIGINT

@@ -40,7 +40,7 @@ import (
 //	fold            collapse runs of spaces in stdout, for columns whose widths vary
 //	until RE ARGS   run the program until its output matches
 //
-// Values that differ between runs are replaced with placeholders; see steady.
+// Values that differ between runs are replaced with placeholders; see normalizer.
 
 const endpointsEnv = "DECREE_ENDPOINTS"
 
@@ -56,7 +56,7 @@ func TestScripts(t *testing.T) {
 		Dir:           "testdata/script",
 		UpdateScripts: *updateScripts,
 		Setup: func(e *testscript.Env) error {
-			e.Values[steadyKey{}] = &steady{names: map[string]string{}}
+			e.Values[normalizerKey{}] = &normalizer{names: map[string]string{}}
 			e.Setenv(endpointsEnv, "127.0.0.1:1") // a closed port
 			e.Setenv("TZ", "UTC")
 			return nil
@@ -79,7 +79,7 @@ func TestScripts(t *testing.T) {
 func scriptRun(ts *testscript.TestScript, want int, args []string) {
 	err := ts.Exec(programName, args...)
 	stdout, stderr := ts.ReadFile("stdout"), ts.ReadFile("stderr")
-	s := steadyOf(ts)
+	s := normalizerOf(ts)
 	fmt.Fprint(ts.Stdout(), s.text(stdout))
 	fmt.Fprint(ts.Stderr(), s.text(clitest.StripProgress(stderr)))
 	if got := exitOf(err); got != want {
@@ -158,7 +158,7 @@ func scriptTerminal(ts *testscript.TestScript, _ bool, args []string) {
 		}
 	}
 	err = cmd.Wait()
-	fmt.Fprint(ts.Stdout(), steadyOf(ts).text(strings.ReplaceAll(seen.String(), "\r\n", "\n")))
+	fmt.Fprint(ts.Stdout(), normalizerOf(ts).text(strings.ReplaceAll(seen.String(), "\r\n", "\n")))
 	if got := exitOf(err); got != want {
 		ts.Fatalf("decree %s: exit %d, want %d", strings.Join(args, " "), got, want)
 	}
@@ -175,7 +175,7 @@ func scriptUntil(ts *testscript.TestScript, _ bool, args []string) {
 	var stdout string
 	poll.NoError(scriptTB{ts}, fmt.Sprintf("%q in the output of decree %s", args[0], strings.Join(args[1:], " ")), func() error {
 		err := ts.Exec(programName, args[1:]...)
-		if stdout = steadyOf(ts).text(ts.ReadFile("stdout")); err == nil && !pattern.MatchString(stdout) {
+		if stdout = normalizerOf(ts).text(ts.ReadFile("stdout")); err == nil && !pattern.MatchString(stdout) {
 			return fmt.Errorf("it printed:\n%s", stdout)
 		}
 		return err
@@ -187,7 +187,7 @@ func scriptTxID(ts *testscript.TestScript, _ bool, args []string) {
 	id, err := client.NewTxID()
 	ts.Check(err)
 	ts.Setenv(args[0], id)
-	steadyOf(ts).names[id] = args[0]
+	normalizerOf(ts).names[id] = args[0]
 }
 
 // scriptStart runs a decree command inside the test process until the script ends.
@@ -217,7 +217,7 @@ func scriptCluster(ts *testscript.TestScript, _ bool, _ []string) {
 	var endpoints []string
 	for _, node := range dev.Nodes {
 		endpoints = append(endpoints, node.GRPC)
-		steadyOf(ts).ports(node.ID[1:], "", node.GRPC, node.HTTP)
+		normalizerOf(ts).ports(node.ID[1:], "", node.GRPC, node.HTTP)
 	}
 	ts.Setenv(endpointsEnv, strings.Join(endpoints, ","))
 }
@@ -226,7 +226,7 @@ func scriptNode(ts *testscript.TestScript, _ bool, more []string) {
 	addresses, err := ports.Free(3)
 	ts.Check(err)
 	dir, raft, grpc, http := ts.MkAbs("n1"), addresses[0], addresses[1], addresses[2]
-	steadyOf(ts).ports("1", raft, grpc, http)
+	normalizerOf(ts).ports("1", raft, grpc, http)
 	scriptStart(ts, append([]string{
 		"server", "--node-id", "n1", "--data-dir", dir, "--peers", "n1=" + raft, "--log-level", "off",
 		"--raft-addr", raft, "--grpc-addr", grpc, "--http-addr", http,
@@ -237,18 +237,20 @@ func scriptNode(ts *testscript.TestScript, _ bool, more []string) {
 	ts.Check(ts.Exec(programName, "participant", "put", "dice", "--driver", "sim"))
 }
 
-// steady replaces values that differ between runs with placeholders. A placeholder keeps the
+// normalizer replaces values that differ between runs with placeholders. A placeholder keeps the
 // value's width where column alignment depends on it.
-type steady struct {
+type normalizer struct {
 	names map[string]string // the script's name for each txid
 	addrs []string          // pairs of an address and its placeholder
 }
 
-type steadyKey struct{}
+type normalizerKey struct{}
 
-func steadyOf(ts *testscript.TestScript) *steady { return ts.Value(steadyKey{}).(*steady) }
+func normalizerOf(ts *testscript.TestScript) *normalizer {
+	return ts.Value(normalizerKey{}).(*normalizer)
+}
 
-func (s *steady) ports(node, raft, grpc, http string) {
+func (s *normalizer) ports(node, raft, grpc, http string) {
 	for _, a := range [][2]string{{raft, "raft"}, {grpc, "grpc"}, {http, "http"}} {
 		if a[0] != "" {
 			s.addrs = append(s.addrs, a[0], "127.0.0.1:"+a[1]+node)
@@ -257,8 +259,8 @@ func (s *steady) ports(node, raft, grpc, http string) {
 }
 
 var (
-	anyTxID  = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
-	unsteady = []struct{ varies, shown string }{
+	anyTxID      = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
+	placeholders = []struct{ varies, shown string }{
 		{`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`, "YYYY-MM-DDThh:mm:ssZ"},
 		{`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}`, "YYYY-MM-DDThh:mm:ss.mmm"},
 		{`entry \d+, epoch \d+`, "entry N, epoch N"},
@@ -269,15 +271,15 @@ var (
 		{`/tmp/\S*decree-dev-\d+`, "/tmp/decree-dev-N"},
 		{`\b[\d.]+(ms|µs)\b`, "N$1"},
 	}
-	unsteadies = func() (all []*regexp.Regexp) {
-		for _, u := range unsteady {
+	placeholderPatterns = func() (all []*regexp.Regexp) {
+		for _, u := range placeholders {
 			all = append(all, regexp.MustCompile(u.varies))
 		}
 		return all
 	}()
 )
 
-func (s *steady) text(text string) string {
+func (s *normalizer) text(text string) string {
 	text = strings.NewReplacer(s.addrs...).Replace(text)
 	text = anyTxID.ReplaceAllStringFunc(text, func(id string) string {
 		name, known := s.names[id]
@@ -288,8 +290,8 @@ func (s *steady) text(text string) string {
 		shown := "txid-" + name + "-"
 		return shown + strings.Repeat("x", max(0, len(id)-len(shown)))
 	})
-	for i, u := range unsteadies {
-		text = u.ReplaceAllString(text, unsteady[i].shown)
+	for i, u := range placeholderPatterns {
+		text = u.ReplaceAllString(text, placeholders[i].shown)
 	}
 	return text
 }

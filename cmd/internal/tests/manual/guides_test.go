@@ -78,8 +78,8 @@ func words(command string) []string {
 // shellDefault matches a shell parameter with a default value, such as ${3:-15s}.
 var shellDefault = regexp.MustCompile(`^\$\{\w+:-(.*)\}$`)
 
-// understood checks a command's name, flags and number of arguments without running it.
-func understood(command string) error {
+// checkCommand checks a command's name, flags and number of arguments without running it.
+func checkCommand(command string) error {
 	args := words(command)[1:]
 	for i, a := range args { // Replace placeholders with valid values.
 		if a == "N" {
@@ -137,12 +137,12 @@ func guides(t *testing.T) map[string]string {
 	return pages
 }
 
-func TestGuidesNameCommandsThatThereAre(t *testing.T) {
+func TestGuidesUseValidCommands(t *testing.T) {
 	found := 0
 	for name, page := range guides(t) {
 		for _, command := range guideCommands(withoutGenerated(page)) {
 			found++
-			if err := understood(command); err != nil {
+			if err := checkCommand(command); err != nil {
 				t.Errorf("%s: %s\n\t%v", name, command, err)
 			}
 		}
@@ -163,7 +163,7 @@ var (
 )
 
 // Every relative link must resolve, and every file or test that a page mentions must exist.
-func TestGuidesNameFilesThatThereAre(t *testing.T) {
+func TestGuidesHaveValidLinksAndFileNames(t *testing.T) {
 	names := map[string]bool{} // base names of files, and names of tests
 	root := os.DirFS(filepath.Join("..", "..", "..", ".."))
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
@@ -186,7 +186,7 @@ func TestGuidesNameFilesThatThereAre(t *testing.T) {
 	pages := guides(t)
 	for name, page := range pages {
 		for _, link := range pageLink.FindAllStringSubmatch(page, -1) {
-			if !strings.Contains(link[1], "://") && !leads(root, pages, name, link[1], link[2]) {
+			if !strings.Contains(link[1], "://") && !linkResolves(root, pages, name, link[1], link[2]) {
 				t.Errorf("%s: %s leads nowhere", name, link[0][1:])
 			}
 		}
@@ -199,8 +199,8 @@ func TestGuidesNameFilesThatThereAre(t *testing.T) {
 	}
 }
 
-// leads reports whether a link's target file exists, and has the heading that anchor names, if any.
-func leads(root fs.FS, pages map[string]string, page, file, anchor string) bool {
+// linkResolves reports whether a link's target file exists, and has the heading that anchor names, if any.
+func linkResolves(root fs.FS, pages map[string]string, page, file, anchor string) bool {
 	target := page
 	if file != "" {
 		target = path.Join(path.Dir(page), file)
@@ -213,7 +213,7 @@ func leads(root fs.FS, pages map[string]string, page, file, anchor string) bool 
 	})
 }
 
-func TestGuideCheckerComplains(t *testing.T) {
+func TestGuideCheckerRejectsInvalidCommands(t *testing.T) {
 	page := "Ask `decree cluster\nstatus --watch`:\n```sh\nbin/decree tx submit --branch a='{\"x\": 1}' \\\n  --wait decision # comment\nls\n```\n"
 	got := guideCommands(page)
 	if len(got) != 2 || got[0] != "decree cluster status --watch" || !strings.HasPrefix(got[1], "decree tx submit") {
@@ -236,7 +236,7 @@ func TestGuideCheckerComplains(t *testing.T) {
 		"decree tx show TXID":         true,
 		"decree tx show TXID another": false,
 	} {
-		if err := understood(command); (err == nil) != right {
+		if err := checkCommand(command); (err == nil) != right {
 			t.Errorf("%s: %v", command, err)
 		}
 	}

@@ -53,8 +53,8 @@ func newOperatorTerminal(t *testing.T) *terminal {
 		"PATH="+filepath.Dir(build(t))+":"+os.Getenv("PATH"))}
 }
 
-// says repeats a script until it succeeds and prints every one of the texts.
-func (term *terminal) says(script string, texts ...string) (output string) {
+// awaitOutput repeats a script until it succeeds and prints every one of the texts.
+func (term *terminal) awaitOutput(script string, texts ...string) (output string) {
 	term.t.Helper()
 	poll.NoError(term.t, strings.TrimSpace(script), func() error {
 		var exit int
@@ -105,29 +105,29 @@ func TestRunbookForFailingDeliveries(t *testing.T) {
 		return uuid.FindString(output) + "/1"
 	}
 	lost := capture("expired")
-	term.says("decree delivery list --state damaged", lost)
+	term.awaitOutput("decree delivery list --state damaged", lost)
 	moved, unknown := capture("moved"), capture("unknown")
-	term.says(`decree delivery list --error "HTTP 404"`, moved, unknown)
-	term.says(strings.ReplaceAll(runbookCommands(t, "delivery show TXID/BRANCH"), "TXID/BRANCH", moved), lost, "/capture/moved")
+	term.awaitOutput(`decree delivery list --error "HTTP 404"`, moved, unknown)
+	term.awaitOutput(strings.ReplaceAll(runbookCommands(t, "delivery show TXID/BRANCH"), "TXID/BRANCH", moved), lost, "/capture/moved")
 
 	// Filters that match nothing must not suggest that nothing is failing.
 	for _, command := range []string{"list", "list --quiet", "list -o json", "retry", "resolve --as decided --reason test"} {
-		output := term.says("decree delivery "+command+" --participant paymnts", "no participant paymnts is registered; did you mean payments?")
-		output += term.says("decree delivery "+command+` --error "HTTP 418"`, "other deliveries are failing")
+		output := term.awaitOutput("decree delivery "+command+" --participant paymnts", "no participant paymnts is registered; did you mean payments?")
+		output += term.awaitOutput("decree delivery "+command+` --error "HTTP 418"`, "other deliveries are failing")
 		if strings.Contains(output, "No failing deliveries") {
 			t.Errorf("decree delivery %s printed:\n%s", command, output)
 		}
 	}
 	for _, command := range []string{"retry", "redirect --to elsewhere"} {
-		term.says("decree delivery "+command+" "+lost, "the branch is damaged", "decree delivery resend or decree delivery resolve", "0 of 1")
+		term.awaitOutput("decree delivery "+command+" "+lost, "the branch is damaged", "decree delivery resend or decree delivery resolve", "0 of 1")
 	}
 
-	term.says(runbookCommands(t, "delivery retry"), "scheduled a retry of 2 of 2")
+	term.awaitOutput(runbookCommands(t, "delivery retry"), "scheduled a retry of 2 of 2")
 	repaired.Store(true)
-	term.says("decree delivery retry "+moved, "has already applied the decision")
-	term.says(runbookCommands(t, "stuck.txt")+"cat requests.json", "resolved 1 of 1", "/capture/unknown")
-	term.says("decree delivery retry "+unknown, "an operator has resolved the branch as committed")
+	term.awaitOutput("decree delivery retry "+moved, "has already applied the decision")
+	term.awaitOutput(runbookCommands(t, "stuck.txt")+"cat requests.json", "resolved 1 of 1", "/capture/unknown")
+	term.awaitOutput("decree delivery retry "+unknown, "an operator has resolved the branch as committed")
 	term.mustRun("decree delivery resolve --as aborted --reason refunded --yes " + lost)
-	term.says("decree delivery list", "No failing deliveries")
-	term.says("decree audit", "operator/ada", "done by hand")
+	term.awaitOutput("decree delivery list", "No failing deliveries")
+	term.awaitOutput("decree audit", "operator/ada", "done by hand")
 }
