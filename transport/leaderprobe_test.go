@@ -16,40 +16,25 @@ import (
 
 	"github.com/decree-tx/decree/cluster"
 	"github.com/decree-tx/decree/coordinator"
+	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
 // lossyLink is a TCP proxy in front of the leader's API.
 type lossyLink struct {
-	net.Listener
+	*participanttest.Proxy
 	dropping atomic.Bool  // All connections silently lose their data.
 	stalled  sync.RWMutex // While it is locked, the first connection delays its data.
-
-	mu    sync.Mutex
-	conns []net.Conn // guarded by mu
 }
 
 func newLossyLink(t *testing.T, to string) *lossyLink {
-	l := &lossyLink{Listener: listen(t)}
-	t.Cleanup(l.refuse)
-	go func() {
-		for first := true; ; first = false {
-			from, err := l.Accept()
-			if err != nil {
-				return
-			}
-			onward, err := net.Dial("tcp", to)
-			if err != nil {
-				from.Close()
-				continue
-			}
-			l.mu.Lock()
-			l.conns = append(l.conns, from, onward)
-			l.mu.Unlock()
-			go l.carry(from, onward, first)
-			go l.carry(onward, from, first)
-		}
-	}()
+	l := &lossyLink{}
+	var accepted atomic.Int32
+	l.Proxy = participanttest.NewProxyFunc(t, "tcp", to, func(_ context.Context, follower, leader net.Conn) {
+		first := accepted.Add(1) == 1
+		go l.carry(follower, leader, first)
+		l.carry(leader, follower, first)
+	})
 	return l
 }
 
@@ -73,16 +58,6 @@ func (l *lossyLink) carry(from, to net.Conn, first bool) {
 	}
 }
 
-// refuse closes the link's connections and refuses new ones.
-func (l *lossyLink) refuse() {
-	l.Close()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, c := range l.conns {
-		c.Close()
-	}
-}
-
 // followerBehindLink returns a follower that has forwarded one submission over a link.
 func followerBehindLink(t *testing.T) (leader, follower *testNode, link *lossyLink) {
 	t.Helper()
@@ -90,7 +65,7 @@ func followerBehindLink(t *testing.T) (leader, follower *testNode, link *lossyLi
 	leader = w.leader(t, "n1")
 	follower = w.serve(t, "n2", func(c *Config) { c.LeaderTimeout = DefaultLeaderTimeout })
 	link = newLossyLink(t, leader.api)
-	w.set("raft-n1", link.Addr().String())
+	w.set("raft-n1", link.Addr())
 	follower.follow("n1")
 	if err := submitPatiently(t, follower); err != nil {
 		t.Fatal(err)
@@ -123,7 +98,7 @@ func TestFollowerAnswersWhenLinkToLeaderRefuses(t *testing.T) {
 	t.Parallel()
 	leader, follower, link := followerBehindLink(t)
 	leader.coordinator.onSubmit(func(ctx context.Context, _ coordinator.Submission) (coordinator.Result, error) {
-		link.refuse()
+		link.Close()
 		<-ctx.Done()
 		return coordinator.Result{}, coordinator.ErrOutcomeUnknown
 	})

@@ -26,6 +26,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 	grpcparticipant "github.com/decree-tx/decree/participants/grpc"
 	"github.com/decree-tx/decree/participants/loopback/ports"
+	"github.com/decree-tx/decree/participants/participanttest"
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
@@ -421,58 +422,17 @@ func TestConnectionCutUnderTheAnswer(t *testing.T) {
 		<-cut
 		return participants.Yes(), nil
 	}})
-	front := listen(t, ports.ForTest(t))
-	defer front.Close()
-	sever := relay(t, front, backend)
-	p := open(t, front.Addr().String())
+	proxy := participanttest.NewProxy(t, "tcp", backend)
+	p := open(t, proxy.Addr())
 	answer := make(chan error, 1)
 	go func() {
 		_, err := p.Prepare(bounded(t), newBranch(""))
 		answer <- err
 	}()
 	<-arrived
-	front.Close()
-	sever()
+	proxy.Close()
 	close(cut) // the yes is on its way to nobody
 	mustBeAmbiguous(t, "cut under the answer", <-answer)
-}
-
-// relay copies bytes between clients of front and the backend until sever.
-func relay(t *testing.T, front net.Listener, backend string) (sever func()) {
-	conns := make(chan net.Conn, 64)
-	go func() {
-		for {
-			in, err := front.Accept()
-			if err != nil {
-				return
-			}
-			out, err := net.Dial("tcp", backend)
-			if err != nil {
-				t.Errorf("relay: %v", err)
-				return
-			}
-			conns <- in
-			conns <- out
-			go pipe(in, out)
-			go pipe(out, in)
-		}
-	}()
-	return func() {
-		for len(conns) > 0 {
-			(<-conns).Close()
-		}
-	}
-}
-
-func pipe(dst, src net.Conn) {
-	defer dst.Close()
-	buf := make([]byte, 4096)
-	for {
-		n, err := src.Read(buf)
-		if _, werr := dst.Write(buf[:n]); err != nil || werr != nil {
-			return
-		}
-	}
 }
 
 // A slow service costs its caller no more than the caller's deadline, and the

@@ -2,6 +2,7 @@ package participanttest
 
 import (
 	"bytes"
+	"context"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,14 +14,16 @@ import (
 // Proxy sits in front of a resource's socket so that a test can cut
 // connections. Until then, it forwards all data unchanged.
 type Proxy struct {
+	// These are set once, before the first connection is accepted.
 	network, address string
+	serve            func(ctx context.Context, client, resource net.Conn)
 	listener         net.Listener
 	goroutines       sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	closed  bool
 	conns   map[*proxyConn]bool
-	cutAt   []byte // cut where a client sends these bytes; nil for nowhere
+	cutAt   []byte // the pattern of a pending CutAt, or nil
 	arrives bool
 }
 
@@ -28,7 +31,20 @@ type Proxy struct {
 // stops when the test ends.
 func NewProxy(t testing.TB, network, address string) *Proxy {
 	t.Helper()
-	p := &Proxy{network: network, address: address, conns: map[*proxyConn]bool{}}
+	return NewProxyFunc(t, network, address, nil)
+}
+
+// NewProxyFunc is like [NewProxy], but lets the test delay, drop or rewrite data. For each client,
+// the proxy connects to the resource and calls serve in a new goroutine. It closes both connections
+// and cancels ctx when serve returns or the connection is cut, and serve must then return.
+//
+// A nil serve forwards the data as NewProxy does. [Proxy.CutAt] works only in that case.
+func NewProxyFunc(t testing.TB, network, address string, serve func(ctx context.Context, client, resource net.Conn)) *Proxy {
+	t.Helper()
+	p := &Proxy{network: network, address: address, serve: serve, conns: map[*proxyConn]bool{}}
+	if serve == nil {
+		p.serve = p.forward
+	}
 	here := "127.0.0.1:0"
 	if network == "unix" {
 		dir, err := os.MkdirTemp("", "proxy-") // t.TempDir is too long for a socket's path
@@ -43,7 +59,7 @@ func NewProxy(t testing.TB, network, address string) *Proxy {
 		t.Fatal(err)
 	}
 	p.goroutines.Go(p.accept)
-	t.Cleanup(p.close)
+	t.Cleanup(p.Close)
 	return p
 }
 
@@ -83,11 +99,13 @@ func (p *Proxy) Cut() {
 	}
 }
 
-func (p *Proxy) close() {
+// Close closes all connections, refuses new ones and waits for the proxy's goroutines. It may be
+// called more than once, and is called automatically when the test ends.
+func (p *Proxy) Close() {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
-	p.listener.Close() // accept ends in any case
+	p.listener.Close()
 	p.Cut()
 	p.goroutines.Wait()
 }
@@ -100,101 +118,72 @@ func (p *Proxy) accept() {
 		}
 		resource, err := net.Dial(p.network, p.address)
 		if err != nil {
-			client.Close() // the client sees that nobody is there
+			client.Close()
 			continue
 		}
-		p.relay(&proxyConn{client: client, resource: resource})
+		p.start(client, resource)
 	}
 }
 
-// relay passes on what both ends say until either has gone.
-func (p *Proxy) relay(s *proxyConn) {
+// start serves one client in the background.
+func (p *Proxy) start(client, resource net.Conn) {
+	ctx, cancel := context.WithCancel(context.Background())
+	c := &proxyConn{client: client, resource: resource, cancel: cancel}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		s.cut()
+		c.cut()
 		return
 	}
-	p.conns[s] = true
-	var pumps sync.WaitGroup
-	pumps.Go(func() { s.requests(p) })
-	pumps.Go(s.answers)
+	p.conns[c] = true
 	p.goroutines.Go(func() {
-		pumps.Wait()
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		delete(p.conns, s)
+		defer p.remove(c)
+		p.serve(ctx, client, resource)
 	})
 }
 
-// matches reports whether the connection is to be cut at these bytes, and how. It
-// does so once for each CutAt.
-func (p *Proxy) matches(said []byte) (cut, arrives bool) {
+func (p *Proxy) remove(c *proxyConn) {
+	c.cut()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.cutAt == nil || !bytes.Contains(said, p.cutAt) {
-		return false, false
-	}
-	p.cutAt = nil
-	return true, p.arrives
+	delete(p.conns, c)
 }
 
-// longestPattern is how many bytes of earlier reads are looked at again for words
-// that came in two pieces.
-const longestPattern = 64
-
-// proxyConn is one client's connection, in two halves.
+// proxyConn is a client's connection and the matching connection to the resource.
 type proxyConn struct {
 	client, resource net.Conn
-	muted            atomic.Bool // the client gets no more answers
+	cancel           context.CancelFunc
 }
 
 func (c *proxyConn) cut() {
+	c.cancel()
 	c.client.Close()
 	c.resource.Close()
 }
 
-// requests forwards what the client sends, until it has gone or sends the words of CutAt.
-func (c *proxyConn) requests(p *Proxy) {
-	buffer := make([]byte, 32<<10)
-	var before []byte
-	for {
-		n, err := c.client.Read(buffer)
-		said := buffer[:n]
-		heard := append(before, said...)
-		if cut, arrives := p.matches(heard); cut && arrives {
-			c.forwardLast(said)
+// forward copies data in both directions until either side closes or CutAt matches.
+func (p *Proxy) forward(_ context.Context, client, resource net.Conn) {
+	var dropResponses atomic.Bool
+	p.goroutines.Go(func() {
+		last := p.forwardRequests(client, resource)
+		if last == nil {
+			resource.Close()
 			return
-		} else if cut {
-			break
 		}
-		if _, failed := c.resource.Write(said); err != nil || failed != nil {
-			break
+		dropResponses.Store(true)
+		resource.Write(last)
+		client.Close()
+		// A full close with unread responses could reset the connection before the resource has
+		// read the request.
+		if half, ok := resource.(interface{ CloseWrite() error }); ok {
+			half.CloseWrite()
 		}
-		before = bytes.Clone(heard[max(0, len(heard)-longestPattern):])
-	}
-	c.cut()
-}
-
-// forwardLast passes on a request whose answer is not. The resource is left to read it
-// in peace: a close with answers unread could take the request from it again.
-func (c *proxyConn) forwardLast(said []byte) {
-	c.muted.Store(true)
-	c.resource.Write(said) // the connection ends here
-	c.client.Close()
-	if half, ok := c.resource.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite()
-	}
-}
-
-// answers forwards what the resource sends, or only reads it, until it has gone.
-func (c *proxyConn) answers() {
-	defer c.cut()
+	})
 	buffer := make([]byte, 32<<10)
 	for {
-		n, err := c.resource.Read(buffer)
-		if n > 0 && !c.muted.Load() {
-			if _, err := c.client.Write(buffer[:n]); err != nil {
+		n, err := resource.Read(buffer)
+		if n > 0 && !dropResponses.Load() {
+			if _, err := client.Write(buffer[:n]); err != nil {
 				return
 			}
 		}
@@ -202,4 +191,39 @@ func (c *proxyConn) answers() {
 			return
 		}
 	}
+}
+
+// longestPattern is how many bytes of earlier reads are searched again, to find a pattern that is
+// split across reads.
+const longestPattern = 64
+
+// forwardRequests copies the client's data until either side closes or CutAt matches. If the
+// matching data should still reach the resource, it returns that data unsent.
+func (p *Proxy) forwardRequests(client, resource net.Conn) (last []byte) {
+	buffer := make([]byte, 32<<10)
+	var recent []byte
+	for {
+		n, err := client.Read(buffer)
+		recent = append(recent, buffer[:n]...)
+		if cut, arrives := p.matches(recent); cut && arrives {
+			return buffer[:n]
+		} else if cut {
+			return nil
+		}
+		if _, writeErr := resource.Write(buffer[:n]); err != nil || writeErr != nil {
+			return nil
+		}
+		recent = bytes.Clone(recent[max(0, len(recent)-longestPattern):])
+	}
+}
+
+// matches reports whether data contains the pattern of a pending CutAt. If so, it clears the pattern.
+func (p *Proxy) matches(data []byte) (cut, arrives bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.cutAt == nil || !bytes.Contains(data, p.cutAt) {
+		return false, false
+	}
+	p.cutAt = nil
+	return true, p.arrives
 }

@@ -1,18 +1,16 @@
 package participanttest
 
-// What is proven of the wire, before anything is proven with it: it changes
-// nothing until told to, and a cut loses what it says it loses.
-
 import (
 	"bufio"
+	"context"
 	"fmt"
+	"io"
 	"net"
 	"path/filepath"
 	"testing"
 )
 
-// echo is a resource that answers each line with the same line, and tells what it
-// has read.
+// echo starts a server that echoes each line, and also sends the line to the returned channel.
 func echo(t *testing.T, network string) (address string, heard <-chan string) {
 	where := "127.0.0.1:0"
 	if network == "unix" {
@@ -86,7 +84,7 @@ func TestWire(t *testing.T) {
 			cut(read)
 
 			say, read = dial()
-			echoed(say, read) // the lost line was not heard, and a later one is
+			echoed(say, read) // The resource receives this line, and not the dropped one.
 			w.CutAt("stop here", true)
 			say("now stop here")
 			cut(read)
@@ -96,12 +94,43 @@ func TestWire(t *testing.T) {
 
 			say, read = dial()
 			echoed(say, read)
-			say("stop here") // once is once
+			say("stop here") // CutAt applies only once.
 			if _, err := read(); err != nil {
 				t.Fatal(err)
 			}
 			w.Cut()
 			cut(read)
 		})
+	}
+}
+
+func TestProxyCloseCancelsHandlerAndWaitsForIt(t *testing.T) {
+	address, _ := echo(t, "unix")
+	returned := false
+	p := NewProxyFunc(t, "unix", address, func(ctx context.Context, client, resource net.Conn) {
+		fmt.Fprintln(resource, "injected")
+		io.Copy(client, resource)
+		<-ctx.Done()
+		returned = true
+	})
+	c, err := net.Dial("unix", p.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	r := bufio.NewReader(c)
+	if got, err := r.ReadString('\n'); got != "injected\n" {
+		t.Fatalf("read %q, %v, want the handler's line", got, err)
+	}
+	p.Close()
+	if !returned {
+		t.Error("Close returned before the handler")
+	}
+	if _, err := r.ReadByte(); err == nil {
+		t.Error("the client's connection is still open")
+	}
+	if c, err := net.Dial("unix", p.Addr()); err == nil {
+		c.Close()
+		t.Error("the proxy accepted a connection after Close")
 	}
 }

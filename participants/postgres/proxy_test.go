@@ -1,52 +1,28 @@
 package postgres
 
 import (
+	"context"
 	"encoding/binary"
 	"io"
 	"net"
-	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/decree-tx/decree/participants/participanttest"
 )
 
 // proxy listens on a new Unix socket in front of the server's, and returns the new socket's directory. For each
 // client it runs up and down, which copy the two directions until the connection closes.
 func proxy(t testing.TB, server string, up, down func(to io.Writer, from io.Reader)) (dir string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "proxy-") // t.TempDir is too long for a socket's path
-	if err != nil {
-		t.Fatal(err)
-	}
-	listener, err := net.Listen("unix", filepath.Join(dir, filepath.Base(server)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		listener.Close()
-		os.RemoveAll(dir)
+	p := participanttest.NewProxyFunc(t, "unix", server, func(_ context.Context, client, upstream net.Conn) {
+		go func() {
+			up(upstream, client)
+			upstream.Close()
+		}()
+		down(client, upstream)
 	})
-	go func() {
-		for {
-			client, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			upstream, err := net.Dial("unix", server)
-			if err != nil {
-				client.Close()
-				continue
-			}
-			go func() {
-				up(upstream, client)
-				upstream.Close()
-			}()
-			go func() {
-				down(client, upstream)
-				client.Close()
-			}()
-		}
-	}()
-	return dir
+	return filepath.Dir(p.Addr())
 }
 
 func forward(to io.Writer, from io.Reader) {

@@ -14,35 +14,16 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/decree-tx/decree/participants/participanttest"
 )
 
 // relay listens until the test ends, and returns its address. It calls serve with each accepted
 // connection and a new one to the target, and closes both when serve returns.
 func relay(t testing.TB, target string, serve func(ctx context.Context, client, server net.Conn)) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
-	testCtx := t.Context()
-	context.AfterFunc(testCtx, func() { listener.Close() })
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	running.Go(func() {
-		for {
-			client, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			running.Go(func() {
-				ctx, cancel := context.WithCancel(testCtx)
-				defer cancel()
-				context.AfterFunc(ctx, func() { client.Close() })
-				if server, err := net.Dial("tcp", target); err == nil {
-					context.AfterFunc(ctx, func() { server.Close() })
-					serve(ctx, client, server)
-				}
-			})
-		}
-	})
-	return listener.Addr().String()
+	p := participanttest.NewProxyFunc(t, "tcp", target, serve)
+	context.AfterFunc(t.Context(), p.Close) // Other cleanups must not wait for these connections.
+	return p.Addr()
 }
 
 // A message is one PostgreSQL message or MySQL packet, with its header.
