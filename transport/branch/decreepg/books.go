@@ -4,26 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/transport/branch"
-)
-
-const (
-	// attempts bounds how often one call begins anew after a deadlock: those who
-	// meet back off by chance, so that more than a few mean that something else is
-	// wrong, and decree asks again anyway.
-	attempts = 6
-	// pause is the mean wait before the second attempt; it doubles from there.
-	pause = 5 * time.Millisecond
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // books are the barrier's tables in a PostgreSQL database.
@@ -81,21 +70,8 @@ const durable = `SELECT set_config('synchronous_commit', 'on', true) WHERE curre
 
 // Change implements branch.Books.
 func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
-	var err error
-	for attempt := range attempts {
-		if attempt > 0 && !async.Sleep(ctx, rand.N(pause<<attempt)) { // the jitter spreads out conflicting attempts
-			return err
-		}
-		if err = b.change(ctx, name, f); err == nil || !again(err) {
-			return err
-		}
-	}
-	return err
+	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
 }
-
-// errLost says that the answer to a commit was lost. The next attempt waits for
-// that transaction's end, because it needs the same row, and finds what it left.
-var errLost = errors.New("the response to a commit was lost")
 
 // errForgotten says that the row went away between two statements.
 var errForgotten = errors.New("the branch's record was deleted concurrently")
@@ -106,7 +82,7 @@ func again(err error) bool {
 	if code := pgerr.Code(err); code != "" {
 		return code == pgerr.SerializationFailure || code == pgerr.DeadlockDetected
 	}
-	return errors.Is(err, errLost) || errors.Is(err, errForgotten)
+	return errors.Is(err, sqlbranch.ErrCommitUnknown) || errors.Is(err, errForgotten)
 }
 
 func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
@@ -144,7 +120,7 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	if err == nil || errors.As(err, &answer) || errors.Is(err, pgx.ErrTxCommitRollback) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", errLost, err)
+	return fmt.Errorf("%w: %w", sqlbranch.ErrCommitUnknown, err)
 }
 
 // open takes the branch's row for the transaction, makes it where there is none,
@@ -162,7 +138,7 @@ func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx
 	batch.Queue(`INSERT INTO decree_tcc (cluster, txid, branch) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING`,
 		name.Cluster, name.TxID, name.Number)
 	batch.Queue(selectRecord+` FOR UPDATE OF b`, name.Cluster, name.TxID, name.Number).QueryRow(func(row pgx.Row) error {
-		record, err := scan(row)
+		record, err := sqlbranch.ScanRecord(row)
 		if errors.Is(err, pgx.ErrNoRows) {
 			err = errForgotten
 		}
@@ -176,24 +152,13 @@ func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx
 	return page, tx.SendBatch(ctx, batch).Close()
 }
 
-const selectRecord = `SELECT b.state, b.digest, b.payload, b.reason, v.payload, coalesce(v.state = '` + withRetry + `', false)
-FROM decree_tcc b LEFT JOIN decree_tcc v ON v.cluster = b.cluster AND v.txid = b.txid AND v.branch = -b.branch
-WHERE b.cluster = $1 AND b.txid = $2 AND b.branch = $3`
-
-// scan reads a record. A row without a state was made by the transaction that looks.
-func scan(row pgx.Row) (r branch.Record, err error) {
-	var state string
-	if err := row.Scan(&state, &r.Digest, &r.Payload, &r.Reason, &r.Result, &r.Retry); err != nil || state == "" {
-		return branch.Record{}, err
-	}
-	return r, r.State.UnmarshalText([]byte(state))
-}
+const selectRecord = sqlbranch.SelectRecord + sqlbranch.FromRecord + ` WHERE b.cluster = $1 AND b.txid = $2 AND b.branch = $3`
 
 // write stores the record. It notices where a function, against its promise, has
 // ended the transaction that it was given: then nothing may be written outside.
 func write(ctx context.Context, tx pgx.Tx, name branch.Branch, r branch.Record) error {
 	if tx.Conn().PgConn().TxStatus() == idle {
-		return errEnded
+		return sqlbranch.ErrEnded
 	}
 	if !r.State.Open() {
 		r.Payload = nil
@@ -202,37 +167,24 @@ func write(ctx context.Context, tx pgx.Tx, name branch.Branch, r branch.Record) 
 WHERE cluster = $1 AND txid = $2 AND branch = $3`,
 		name.Cluster, name.TxID, name.Number, r.State.String(), r.Digest, r.Payload, strings.ReplaceAll(r.Reason, "\x00", ""))
 	if err == nil && tag.RowsAffected() != 1 {
-		err = errEnded
+		err = sqlbranch.ErrEnded
 	}
 	return err
 }
 
-// What came with a vote, if anything did, has a row of its own under the negative of the branch's
-// number. So the tables are those of the first release, whose processes may work beside this one.
-// It is forgotten by the same horizon, which passes no transaction that has not ended. These are
-// its states.
-const (
-	withResult = "result" // in the payload
-	withRetry  = "retry"
-)
-
 func writeVote(ctx context.Context, tx pgx.Tx, name branch.Branch, r branch.Record) error {
-	state := withResult
-	switch {
-	case r.Retry:
-		state = withRetry
-	case len(r.Result) == 0:
+	row := sqlbranch.VoteRow(name, r)
+	if row == nil {
 		return nil
 	}
-	_, err := tx.Exec(ctx, `INSERT INTO decree_tcc (cluster, txid, branch, state, payload) VALUES ($1, $2, $3, $4, $5)`,
-		name.Cluster, name.TxID, -name.Number, state, r.Result)
+	_, err := tx.Exec(ctx, `INSERT INTO decree_tcc (cluster, txid, branch, state, payload) VALUES ($1, $2, $3, $4, $5)`, row...)
 	return err
 }
 
 // Look implements branch.Books.
 func (b *books) Look(ctx context.Context, name branch.Branch) (r branch.Record, err error) {
 	err = b.onLiveConn(ctx, func() error {
-		r, err = scan(b.pool.QueryRow(ctx, selectRecord, name.Cluster, name.TxID, name.Number))
+		r, err = sqlbranch.ScanRecord(b.pool.QueryRow(ctx, selectRecord, name.Cluster, name.TxID, name.Number))
 		return err
 	})
 	if errors.Is(err, pgx.ErrNoRows) {

@@ -12,6 +12,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/postgres/pgerr"
 	"github.com/decree-tx/decree/transport/branch"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // DB is the application's database: a *pgxpool.Pool, a *pgxpool.Conn or a *pgx.Conn. A
@@ -44,10 +45,6 @@ var ErrAmbiguous = errors.New("cannot determine whether the branch is prepared")
 // ErrNotYours is returned by the Commit and Rollback methods of a branch's transaction,
 // which only decree may end.
 var ErrNotYours = errors.New("do not call Commit or Rollback on a branch's transaction; decree ends it")
-
-// rollbackPatience bounds a rollback whose caller has gone: past it the connection
-// is given up, with which the database rolls back by itself.
-const rollbackPatience = 5 * time.Second
 
 // A Branch is a database transaction that the application has begun as part of a decree
 // transaction and has not yet prepared. It is not safe for concurrent use.
@@ -142,7 +139,7 @@ func (c Config) Run(ctx context.Context, db DB, e branch.Enlistment, f func(cont
 	defer b.abandon(ctx)
 	if err := f(ctx, b.Tx()); err != nil {
 		if b.status() == idle {
-			return branch.Vote{}, errors.Join(errEnded, err)
+			return branch.Vote{}, errors.Join(sqlbranch.ErrEnded, err)
 		}
 		return no(err.Error(), err), nil // certain: it was never prepared
 	}
@@ -189,7 +186,7 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		return no("a statement in the branch failed", b.tx.failure), nil
 	case idle:
 		b.abandon(ctx)
-		return branch.Vote{}, errEnded
+		return branch.Vote{}, sqlbranch.ErrEnded
 	}
 	b.ended = true
 	err := b.inner.Commit(ctx)
@@ -212,11 +209,11 @@ func no(reason string, cause error) branch.Vote {
 	case !pgerr.Retryable(cause):
 		return branch.No("%s", reason)
 	case code == pgerr.LockNotAvailable:
-		reason = "lock timeout, possibly a deadlock across databases: " + reason
+		reason = sqlbranch.ReasonLockTimeout + reason
 	case code == pgerr.DeadlockDetected:
-		reason = "deadlock in the database: " + reason
+		reason = sqlbranch.ReasonDeadlock + reason
 	case code == pgerr.SerializationFailure:
-		reason = "serialization failure: " + reason
+		reason = sqlbranch.ReasonSerialization + reason
 	case pgerr.NoSlot(cause):
 		reason = "max_prepared_transactions is reached: " + reason
 	}
@@ -228,9 +225,6 @@ const (
 	idle   = 'I' // in none
 	failed = 'E'
 )
-
-// errEnded is damage that only a statement such as COMMIT can do.
-var errEnded = errors.New("a statement in the function ended the transaction; earlier changes may have been committed")
 
 func (b *Branch) status() byte { return b.inner.Conn().PgConn().TxStatus() }
 
@@ -248,7 +242,7 @@ func (b *Branch) Rollback(ctx context.Context) error {
 // connection is clean for the next. Where that fails pgx closes the connection,
 // and the database rolls back.
 func (b *Branch) abandon(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	_ = b.Rollback(ctx)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/decree-tx/decree/transport/branch"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // NewTCC returns a server for a service that keeps its data in the pool's database. It
@@ -25,10 +26,6 @@ func NewTCC(ctx context.Context, pool *pgxpool.Pool, service branch.TCC[pgx.Tx],
 	}
 	return branch.NewTCC(&books{pool}, service, c)
 }
-
-// tccVersion is that of the tables below. A database with a higher one belongs to a
-// later release.
-const tccVersion = 1
 
 // The order of a table's key is that of the branches' age in their cluster: a
 // txid begins with its time, and PostgreSQL compares UUIDs byte by byte. The second
@@ -88,10 +85,7 @@ func migrate(ctx context.Context, pool *pgxpool.Pool) error {
 		if err != nil {
 			return err
 		}
-		if version != tccVersion {
-			return fmt.Errorf("the tables have version %d, but this release supports %d", version, tccVersion)
-		}
-		return nil
+		return sqlbranch.CheckVersion(version)
 	})
 }
 

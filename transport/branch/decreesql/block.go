@@ -11,6 +11,7 @@ import (
 
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 	"github.com/decree-tx/decree/transport/client"
 )
 
@@ -63,7 +64,7 @@ func (k *block) Run(ctx context.Context, global *client.Tx, work func(context.Co
 // Discard takes new connections, because any session can end a prepared branch. decree's
 // orphan scan rolls back what it misses.
 func (k *block) Discard(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	_ = inParallel(k.tx.branches, func(b *blockBranch) error {
 		if !b.mayBePrepared {
@@ -90,7 +91,7 @@ func (t *Tx) release(ctx context.Context) {
 		if b.session != nil {
 			_ = b.session.finish()
 		}
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+		ctx, cancel := sqlbranch.RollbackContext(ctx)
 		defer cancel()
 		rollBack(ctx, b.conn, b.sql.GetRollback())
 		return nil

@@ -5,21 +5,10 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"time"
 
-	"github.com/decree-tx/decree/fsm/async"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch"
-)
-
-const (
-	// attempts bounds how often one call begins anew after a deadlock: those who
-	// meet back off by chance, so that more than a few mean that something else is
-	// wrong, and decree asks again anyway.
-	attempts = 6
-	// pause is the mean wait before the second attempt; it doubles from there.
-	pause = 5 * time.Millisecond
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // books are the barrier's tables in a MariaDB or MySQL database.
@@ -35,7 +24,7 @@ SELECT ?, ?, ? FROM DUAL WHERE EXISTS (SELECT 1 FROM decree_tcc_fence WHERE clus
 ON DUPLICATE KEY UPDATE
   horizon = IF(VALUES(epoch) >= decree_tcc_fence.epoch, GREATEST(decree_tcc_fence.horizon, VALUES(horizon)), decree_tcc_fence.horizon),
   epoch = GREATEST(decree_tcc_fence.epoch, VALUES(epoch))`
-	err = repeat(ctx, func() error {
+	err = sqlbranch.Retry(ctx, again, func() error {
 		// At a higher level the look at the table locks it, and many first calls at once
 		// would lose one deadlock after the other.
 		tx, err := b.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
@@ -61,31 +50,13 @@ ON DUPLICATE KEY UPDATE
 
 // Change implements branch.Books.
 func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
-	return repeat(ctx, func() error { return b.change(ctx, name, f) })
+	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
 }
-
-// repeat runs f until it succeeds, or fails in a way that another attempt would not
-// change.
-func repeat(ctx context.Context, f func() error) (err error) {
-	for attempt := range attempts {
-		if attempt > 0 && !async.Sleep(ctx, rand.N(pause<<attempt)) { // the jitter spreads out conflicting attempts
-			return err
-		}
-		if err = f(); err == nil || !again(err) {
-			return err
-		}
-	}
-	return err
-}
-
-// errLost says that the answer to a commit was lost. The next attempt waits for
-// that transaction's end, because it needs the same row, and finds what it left.
-var errLost = errors.New("the response to a commit was lost")
 
 // again reports whether an attempt that failed left nothing and may go better the
 // next time: it lost to a deadlock, or its end is not known.
 func again(err error) bool {
-	return mysqlerr.EndsTransaction(err) || errors.Is(err, errLost)
+	return mysqlerr.EndsTransaction(err) || errors.Is(err, sqlbranch.ErrCommitUnknown)
 }
 
 func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
@@ -135,9 +106,9 @@ func (t *transaction) open(ctx context.Context, name branch.Branch) (page branch
 	if err != nil {
 		return page, err
 	}
-	row := t.conn.QueryRowContext(ctx, selectRecord+`, f.epoch, f.horizon`+fromRecord+` JOIN decree_tcc_fence f ON f.cluster = b.cluster`+whereRecord,
+	row := t.conn.QueryRowContext(ctx, sqlbranch.SelectRecord+`, f.epoch, f.horizon`+sqlbranch.FromRecord+` JOIN decree_tcc_fence f ON f.cluster = b.cluster`+whereRecord,
 		name.Cluster, name.TxID, name.Number)
-	if page.Record, err = scan(row, &page.Fence.Epoch, &page.Fence.Horizon); err != nil {
+	if page.Record, err = sqlbranch.ScanRecord(row, &page.Fence.Epoch, &page.Fence.Horizon); err != nil {
 		return page, err
 	}
 	if _, err := t.conn.ExecContext(ctx, "SAVEPOINT decree_tcc"); err != nil {
@@ -157,14 +128,12 @@ func (t *transaction) open(ctx context.Context, name branch.Branch) (page branch
 	return page, nil
 }
 
-var errEnded = errors.New("a statement in the function ended the transaction; earlier changes may have been committed")
-
 // savepoint makes use of the savepoint, which is there as long as the transaction
 // of open is. A statement that commits by itself, such as CREATE TABLE, ends both.
 func (t *transaction) savepoint(ctx context.Context, statement string) error {
 	_, err := t.conn.ExecContext(ctx, statement)
 	if is(err, savepointGone) {
-		return errEnded
+		return sqlbranch.ErrEnded
 	}
 	return err
 }
@@ -199,30 +168,17 @@ WHERE cluster = ? AND txid = ? AND branch = ?`,
 	}
 	n, err := result.RowsAffected()
 	if err == nil && n != 1 {
-		err = errEnded
+		err = sqlbranch.ErrEnded
 	}
 	return err
 }
 
-// What came with a vote, if anything did, has a row of its own under the negative of the branch's
-// number. So the tables are those of the first release, whose processes may work beside this one.
-// It is forgotten by the same horizon, which passes no transaction that has not ended. These are
-// its states.
-const (
-	withResult = "result" // in the payload
-	withRetry  = "retry"
-)
-
 func (t *transaction) writeVote(ctx context.Context, name branch.Branch, r branch.Record) error {
-	state := withResult
-	switch {
-	case r.Retry:
-		state = withRetry
-	case len(r.Result) == 0:
+	row := sqlbranch.VoteRow(name, r)
+	if row == nil {
 		return nil
 	}
-	_, err := t.conn.ExecContext(ctx, `INSERT INTO decree_tcc (cluster, txid, branch, state, payload) VALUES (?, ?, ?, ?, ?)`,
-		name.Cluster, name.TxID, -name.Number, state, r.Result)
+	_, err := t.conn.ExecContext(ctx, `INSERT INTO decree_tcc (cluster, txid, branch, state, payload) VALUES (?, ?, ?, ?, ?)`, row...)
 	return err
 }
 
@@ -237,7 +193,7 @@ func (t *transaction) commit(ctx context.Context) error {
 	default:
 		t.ended = true
 		discard(t.conn)
-		return fmt.Errorf("%w: %w", errLost, err)
+		return fmt.Errorf("%w: %w", sqlbranch.ErrCommitUnknown, err)
 	}
 }
 
@@ -249,7 +205,7 @@ func (t *transaction) abandon(ctx context.Context) {
 	if t.ended {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	if _, err := t.conn.ExecContext(ctx, "ROLLBACK"); err != nil {
 		discard(t.conn)
@@ -258,25 +214,11 @@ func (t *transaction) abandon(ctx context.Context) {
 	_ = t.conn.Close()
 }
 
-const (
-	selectRecord = `SELECT b.state, b.digest, b.payload, b.reason, v.payload, COALESCE(v.state = '` + withRetry + `', FALSE)`
-	fromRecord   = ` FROM decree_tcc b LEFT JOIN decree_tcc v ON v.cluster = b.cluster AND v.txid = b.txid AND v.branch = -b.branch`
-	whereRecord  = ` WHERE b.cluster = ? AND b.txid = ? AND b.branch = ?`
-)
-
-// scan reads a record, and after it what else the row holds. A row without a state
-// was made by the transaction that looks.
-func scan(row *sql.Row, more ...any) (r branch.Record, err error) {
-	var state string
-	if err := row.Scan(append([]any{&state, &r.Digest, &r.Payload, &r.Reason, &r.Result, &r.Retry}, more...)...); err != nil || state == "" {
-		return branch.Record{}, err
-	}
-	return r, r.State.UnmarshalText([]byte(state))
-}
+const whereRecord = ` WHERE b.cluster = ? AND b.txid = ? AND b.branch = ?`
 
 // Look implements branch.Books.
 func (b *books) Look(ctx context.Context, name branch.Branch) (branch.Record, error) {
-	r, err := scan(b.db.QueryRowContext(ctx, selectRecord+fromRecord+whereRecord,
+	r, err := sqlbranch.ScanRecord(b.db.QueryRowContext(ctx, sqlbranch.SelectRecord+sqlbranch.FromRecord+whereRecord,
 		name.Cluster, name.TxID, name.Number))
 	if errors.Is(err, sql.ErrNoRows) {
 		return branch.Record{}, nil

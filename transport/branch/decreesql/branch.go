@@ -14,6 +14,7 @@ import (
 	"github.com/decree-tx/decree/participants/marker"
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 	"github.com/decree-tx/decree/transport/branch"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // Errors returned by Begin and Run; test for them with errors.Is. After any of them, the
@@ -40,9 +41,6 @@ var errMultiplexed = errors.New("write the branch marker: a database proxy is sp
 	" but a branch needs a single session; connect directly to the server, or turn off multiplexing and read/write splitting for this user")
 
 const (
-	// rollbackPatience bounds a rollback whose caller has gone: past it the
-	// connection is closed, with which the server rolls back by itself.
-	rollbackPatience = 5 * time.Second
 	// detachPatience bounds the wait for the end of a session whose connection was
 	// closed, which takes a millisecond. Past it the vote is given all the same: the
 	// branch is prepared, and decree's driver ends the session before the branch.
@@ -319,11 +317,11 @@ func no(reason string, cause error) branch.Vote {
 	case !mysqlerr.Retryable(cause):
 		return branch.No("%s", reason)
 	case is(cause, mysqlerr.LockWaitTimeout, mysqlerr.LockNoWait):
-		reason = "lock timeout, possibly a deadlock across databases: " + reason
+		reason = sqlbranch.ReasonLockTimeout + reason
 	case is(cause, mysqlerr.Deadlock):
-		reason = "deadlock in the database: " + reason
+		reason = sqlbranch.ReasonDeadlock + reason
 	case is(cause, mysqlerr.RecordChanged):
-		reason = "serialization failure: " + reason
+		reason = sqlbranch.ReasonSerialization + reason
 	}
 	return branch.Conflict("%s", reason)
 }
@@ -398,7 +396,7 @@ func (b *Branch) release(ctx context.Context) error {
 // abandon rolls back even where the caller's context has ended. Where that fails
 // the connection is closed, and the server rolls back.
 func (b *Branch) abandon(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	_ = b.Rollback(ctx)
 }

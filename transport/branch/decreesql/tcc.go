@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/decree-tx/decree/transport/branch"
+	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
 // NewTCC returns a server for a service that keeps its data in db. It blocks while it
@@ -23,10 +24,6 @@ func NewTCC(ctx context.Context, db *sql.DB, service branch.TCC[*sql.Tx], c bran
 	}
 	return branch.NewTCC(&books{db}, service, c)
 }
-
-// tccVersion is that of the tables below. A database with a higher one belongs to a
-// later release.
-const tccVersion = 1
 
 // A cluster's id is compared byte by byte, which no collation of text does: most
 // hold "a" and "a " for the same. The order of the first key is that of the
@@ -76,10 +73,7 @@ func migrate(ctx context.Context, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	if version != tccVersion {
-		return fmt.Errorf("the tables have version %d, but this release supports %d", version, tccVersion)
-	}
-	return nil
+	return sqlbranch.CheckVersion(version)
 }
 
 func versionOf(ctx context.Context, db *sql.DB) (version int, err error) {
