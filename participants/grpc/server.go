@@ -17,10 +17,6 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// recoverPage is how many branches one message of a Recover stream carries: a
-// page is then some 200 KiB at most, far below maxMessage.
-const recoverPage = 1000
-
 // NewServer returns a gRPC service that calls p. It rejects malformed branches
 // with INVALID_ARGUMENT, so p receives only valid ones. The caller owns p and
 // should close it after the gRPC server has stopped.
@@ -99,19 +95,10 @@ func (s *server) Recover(r *participantv1.RecoverRequest, out grpc.ServerStreami
 	if !s.participant.Recovers() {
 		return status.Error(codes.Unimplemented, "the participant does not support listing its prepared branches")
 	}
-	for len(branches) > 0 {
-		n := min(recoverPage, len(branches))
-		page := make([]*participantv1.Branch, n)
-		for i, b := range branches[:n] {
-			b.Cluster = r.GetCluster()
-			page[i] = branchToWire(b)
-		}
-		if err := out.Send(&participantv1.RecoverResponse{Branches: page}); err != nil {
-			return err
-		}
-		branches = branches[n:]
-	}
-	return nil
+	return callmany.SendRecovered(out, branches, func(b participants.Branch) *participantv1.Branch {
+		b.Cluster = r.GetCluster()
+		return branchToWire(b)
+	})
 }
 
 func (s *server) Status(ctx context.Context, r *participantv1.StatusRequest) (*participantv1.StatusResponse, error) {

@@ -5,21 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"unicode/utf8"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/decree-tx/decree/fsm/txn"
 	"github.com/decree-tx/decree/participants"
+	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
-)
-
-// The one error of this wire that means something (see the .proto file).
-const (
-	errorDomain      = "decree"
-	reasonStaleEpoch = "STALE_EPOCH"
 )
 
 func branchToWire(b participants.Branch) *participantv1.Branch {
@@ -124,7 +117,7 @@ func receiptToWire(r txn.Receipt) participantv1.Receipt {
 // deadline before this side's timer did.
 func failure(ctx context.Context, call string, b participants.Branch, err error) error {
 	switch s := status.Convert(err); {
-	case staleEpoch(s):
+	case callmany.IsStaleEpoch(s):
 		detail := strings.TrimPrefix(s.Message(), participants.ErrStaleEpoch.Error()+": ")
 		return fmt.Errorf("%s %s: %w: %s", call, b.Name(), participants.ErrStaleEpoch, clip(detail))
 	case s.Code() == codes.Unimplemented:
@@ -152,30 +145,11 @@ func (e serviceError) Error() string {
 
 func (e serviceError) Unwrap() error { return e.error }
 
-// staleEpoch asks for the code, the domain and the reason, because a stale epoch
-// ends the caller's work: a FAILED_PRECONDITION of the service's own must not.
-func staleEpoch(s *status.Status) bool {
-	if s.Code() != codes.FailedPrecondition {
-		return false
-	}
-	for _, d := range s.Details() {
-		if e, ok := d.(*errdetails.ErrorInfo); ok && e.GetDomain() == errorDomain && e.GetReason() == reasonStaleEpoch {
-			return true
-		}
-	}
-	return false
-}
-
 // statusError is the server's half of failure.
 func statusError(err error) error {
 	switch {
 	case errors.Is(err, participants.ErrStaleEpoch):
-		s := status.New(codes.FailedPrecondition, clip(err.Error()))
-		withReason, err := s.WithDetails(&errdetails.ErrorInfo{Domain: errorDomain, Reason: reasonStaleEpoch})
-		if err != nil {
-			return s.Err() // a detail that does not marshal; the message is still true
-		}
-		return withReason.Err()
+		return callmany.StaleEpoch(clip(err.Error()))
 	case errors.Is(err, errors.ErrUnsupported):
 		return status.Error(codes.Unimplemented, clip(err.Error()))
 	case errors.Is(err, context.DeadlineExceeded):
@@ -187,16 +161,5 @@ func statusError(err error) error {
 	}
 }
 
-// clip bounds a text for people that comes from the other side: at most
-// txn.MaxReasonDetail bytes, whole characters, valid UTF-8.
-func clip(s string) string {
-	s = strings.ToValidUTF8(s, "\uFFFD")
-	if len(s) <= txn.MaxReasonDetail {
-		return s
-	}
-	n := txn.MaxReasonDetail
-	for !utf8.RuneStart(s[n]) {
-		n--
-	}
-	return s[:n]
-}
+// clip truncates a reason or an error message to the length that decree stores.
+func clip(s string) string { return callmany.Clip(s, txn.MaxReasonDetail) }

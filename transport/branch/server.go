@@ -158,10 +158,6 @@ func (s *Server) log(m message) hclog.Logger {
 	return s.cfg.Log.With("cluster", m.branch.Cluster, "txid", m.branch.TxID, "branch", m.branch.Number, "epoch", m.epoch)
 }
 
-// recoverPage is how many branches one message of a Recover stream carries: some
-// 100 KiB, far below what gRPC clients accept.
-const recoverPage = 1000
-
 // Recover implements participantv1.ParticipantServer. It lists the branches that are
 // waiting for a decision and those whose Prepare may have run.
 func (s *Server) Recover(r *participantv1.RecoverRequest, out grpc.ServerStreamingServer[participantv1.RecoverResponse]) error {
@@ -172,18 +168,9 @@ func (s *Server) Recover(r *participantv1.RecoverRequest, out grpc.ServerStreami
 	if err != nil {
 		return statusError(err)
 	}
-	for len(open) > 0 {
-		n := min(recoverPage, len(open))
-		page := make([]*participantv1.Branch, n)
-		for i, b := range open[:n] {
-			page[i] = &participantv1.Branch{Cluster: b.Cluster, Txid: b.TxID, Number: uint32(b.Number)} // from 1 to 256
-		}
-		if err := out.Send(&participantv1.RecoverResponse{Branches: page}); err != nil {
-			return err
-		}
-		open = open[n:]
-	}
-	return nil
+	return callmany.SendRecovered(out, open, func(b Branch) *participantv1.Branch {
+		return &participantv1.Branch{Cluster: b.Cluster, Txid: b.TxID, Number: uint32(b.Number)}
+	})
 }
 
 // Status implements participantv1.ParticipantServer, using only the stored records. It

@@ -5,14 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
-	"unicode/utf8"
 
 	"github.com/google/uuid"
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/decree-tx/decree/transport/api/decree/participant/callmany"
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
@@ -106,7 +104,7 @@ func statusError(err error) error {
 	var failed *serviceError
 	switch {
 	case errors.Is(err, errStaleEpoch):
-		return staleEpoch(err)
+		return callmany.StaleEpoch(clip(err.Error()))
 	case errors.Is(err, errFull), errors.Is(err, ErrClusters):
 		code = codes.ResourceExhausted
 	case errors.Is(err, errStuck), errors.Is(err, errHazard):
@@ -123,27 +121,7 @@ func statusError(err error) error {
 	return status.Error(code, clip(err.Error()))
 }
 
-func staleEpoch(err error) error {
-	s := status.New(codes.FailedPrecondition, clip(err.Error()))
-	withReason, detailErr := s.WithDetails(&errdetails.ErrorInfo{Domain: "decree", Reason: "STALE_EPOCH"})
-	if detailErr != nil {
-		return s.Err() // a detail that does not marshal; the message is still true
-	}
-	return withReason.Err()
-}
-
 func invalid(err error) error { return status.Error(codes.InvalidArgument, err.Error()) }
 
-// clip bounds a text for people: at most maxReason bytes, whole characters, valid
-// UTF-8.
-func clip(s string) string {
-	s = strings.ToValidUTF8(s, "\uFFFD")
-	if len(s) <= maxReason {
-		return s
-	}
-	n := maxReason
-	for !utf8.RuneStart(s[n]) {
-		n--
-	}
-	return s[:n]
-}
+// clip truncates a reason or an error message to the length that decree stores.
+func clip(s string) string { return callmany.Clip(s, maxReason) }

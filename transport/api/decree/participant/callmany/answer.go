@@ -3,7 +3,6 @@ package callmany
 import (
 	"fmt"
 	"math"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -113,15 +112,4 @@ func detailsFit(details []*anypb.Any) bool {
 
 func fits(s string) bool { return len(s) <= maxText && utf8.ValidString(s) }
 
-// clip shortens a text for people to maxText bytes of whole characters.
-func clip(s string) string {
-	if fits(s) {
-		return s
-	}
-	s = strings.ToValidUTF8(s, "\uFFFD")
-	n := min(maxText, len(s))
-	for n < len(s) && !utf8.RuneStart(s[n]) {
-		n--
-	}
-	return s[:n]
-}
+func clip(s string) string { return Clip(s, maxText) }

@@ -8,7 +8,8 @@
 //		return callmany.Serve(stream, s)
 //	}
 //
-// [Process] runs such a service as a standalone gRPC server.
+// [Process] runs such a service as a standalone gRPC server. [StaleEpoch], [SendRecovered]
+// and [Clip] build the responses that are the same for every service.
 //
 // The package manages the stream's goroutines, limits and call contexts, and does not
 // interpret the calls; see participants/grpc/DESIGN.md for the rationale. Calls on a
