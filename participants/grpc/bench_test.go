@@ -20,7 +20,7 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// unaryOnly is a service of the time before streams.
+// unaryOnly is a service that does not implement CallMany.
 type unaryOnly struct {
 	participantv1.ParticipantServer
 }
@@ -29,9 +29,9 @@ func (unaryOnly) CallMany(grpc.BidiStreamingServer[participantv1.CallManyRequest
 	return status.Error(codes.Unimplemented, "method CallMany not implemented")
 }
 
-// BenchmarkCall measures what the wire costs: prepares of a participant that does
-// nothing, over loopback, one after the other and by many at once. Both ends are in
-// this process, so that cpu-ns/op and the allocations are those of both.
+// BenchmarkCall measures the transport's overhead, with sequential and concurrent prepares to a
+// no-op participant over loopback. Both ends run in this process, so cpu-ns/op and the allocations
+// include both.
 func BenchmarkCall(b *testing.B) {
 	idle := &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
@@ -85,7 +85,7 @@ func measureCalls(b *testing.B, p participants.Participant, callers int) {
 	b.ReportMetric(float64(processorTime(b)-before)/float64(b.N), "cpu-ns/op")
 }
 
-// processorTime is what this process has used.
+// processorTime returns the CPU time that this process has used.
 func processorTime(b *testing.B) time.Duration {
 	var used syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {

@@ -16,14 +16,13 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// client is one open participant. All its methods may be called from many
-// goroutines at once.
+// client is an open gRPC participant. It is safe for concurrent use.
 type client struct {
 	// Set once by Open.
 	conn *grpc.ClientConn
 	api  participantv1.ParticipantClient
 
-	*remote.Lister // Recover and Recovers
+	*remote.Lister // provides Recover and Recovers
 	streams        streamOpener
 }
 
@@ -74,8 +73,7 @@ func (c *client) Abort(ctx context.Context, b participants.Branch) error {
 	return receiptFromWire("abort", b, answer.GetReceipt(), answer.GetDetail(), txn.HeuristicCommit)
 }
 
-// prepare, commit and abort are calls on the stream where that takes them, and RPCs
-// otherwise.
+// prepare, commit and abort use the stream if it accepts the call, and a unary RPC otherwise.
 func (c *client) prepare(ctx context.Context, b participants.Branch) (*participantv1.PrepareResponse, error) {
 	answer, err := c.streams.call(ctx, callPrepare, b)
 	if errors.Is(err, errNotSent) {
@@ -129,10 +127,10 @@ func (c *client) Close() error {
 	return c.conn.Close()
 }
 
-// listPrepared asks the service for its prepared branches. A patient caller waits for the
-// connection, so that a service that is down costs no calls.
+// listPrepared asks the service for its prepared branches. With waitForReady, it waits for a
+// connection instead of failing while the service is down.
 func (c *client) listPrepared(ctx context.Context, cluster string, patient bool) ([]participants.Branch, error) {
-	ctx, cancel := context.WithCancel(ctx) // frees the stream where it is left early
+	ctx, cancel := context.WithCancel(ctx) // Canceling frees the stream after an early return.
 	defer cancel()
 	stream, err := c.api.Recover(ctx, &participantv1.RecoverRequest{Cluster: cluster}, grpc.WaitForReady(patient))
 	if err != nil {
@@ -160,7 +158,7 @@ func (c *client) listPrepared(ctx context.Context, cluster string, patient bool)
 	}
 }
 
-// recoverFailure keeps the two meanings that a failed Recover can have apart.
+// recoverFailure distinguishes a service that does not implement Recover from a call that failed.
 func recoverFailure(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return fmt.Errorf("recover: %w by the service: %w", errors.ErrUnsupported, err)
@@ -168,8 +166,9 @@ func recoverFailure(err error) error {
 	return fmt.Errorf("recover: %w", err)
 }
 
-// Start implements participants.Starter: a call on the stream needs nobody to wait for
-// it. Where there is no stream, or no room on it, the caller makes an RPC.
+// Start implements participants.Starter. A call on the stream needs no goroutine to wait for its
+// answer. If there is no stream or it is full, Start returns false and the caller makes a blocking
+// call.
 func (c *client) Start(of participants.Call, to participants.Listener) (participants.Started, bool) {
 	s := c.streams.forCall(of.Branch)
 	if s == nil {
@@ -199,7 +198,7 @@ func kindOf(k txn.WorkKind) kind {
 // Cancel implements participants.Started.
 func (c *call) Cancel() bool { return c.stream.giveUp(c) }
 
-// outcome is what Prepare, Commit or Abort would have returned.
+// outcome converts r to the values that Prepare, Commit or Abort would have returned.
 func (c *call) outcome(r result) (participants.Vote, error) {
 	err := r.err
 	if errors.Is(err, errNotSent) {

@@ -39,8 +39,7 @@ type Config struct {
 	ProxyFromEnvironment bool `json:"proxy_from_environment,omitempty"`
 }
 
-// parseConfig reads a configuration strictly: unknown fields and anything after
-// the object are mistakes. Its error names every problem.
+// parseConfig parses and validates a configuration. It rejects unknown fields and trailing data.
 func parseConfig(raw []byte) (Config, error) {
 	var c Config
 	if err := input.Decode(raw, &c); err != nil {
@@ -81,7 +80,7 @@ func checkTarget(target string) error {
 	return nil
 }
 
-// insecure is what Insecure says, or its default.
+// insecure returns the value of Insecure, or its default.
 func (c Config) insecure() bool {
 	if c.Insecure != nil {
 		return *c.Insecure

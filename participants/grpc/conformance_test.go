@@ -1,9 +1,7 @@
 package grpcparticipant_test
 
-// These tests prove that nothing of the contract is lost between two processes:
-// the drivers that are embedded pass the whole conformance suite from behind the
-// wire too, whichever way calls take over it. The durable one is stopped and started
-// again under a driver that stays open, as a node's does.
+// These tests run the conformance suite against the embedded drivers behind a gRPC server, in every
+// call mode. The kv store is restarted while the gRPC driver stays open, as it does on a node.
 
 import (
 	"context"
@@ -32,8 +30,7 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// openKnown opens a driver and waits until it knows that the service lists its
-// branches, so that the suite looks at the lists.
+// openKnown opens a driver and waits until Recovers is true, so that the suite checks Recover.
 func openKnown(t *testing.T, target string) participants.Participant {
 	t.Helper()
 	p := open(t, target)
@@ -41,21 +38,21 @@ func openKnown(t *testing.T, target string) participants.Participant {
 	return p
 }
 
-// way is how calls get to a service.
+// A callMode is one way in which calls reach a service.
 type way struct {
 	name  string
-	ready func(*testing.T, participants.Participant)              // waits until calls take it
-	wrap  func(participants.Participant) participants.Participant // what the suite calls
-	// Of calls: what a stream does with the messages that pass it.
+	ready func(*testing.T, participants.Participant)              // waits until calls use this mode
+	wrap  func(participants.Participant) participants.Participant // returns the participant that the suite calls
+	// stream wraps the server's CallMany stream. If it is nil, CallMany is unimplemented.
 	stream func(*tally, grpc.ServerStream) grpc.ServerStream
 	check  func(*testing.T, *tally)
-	breaks bool // its streams, at random
+	breaks bool // streams break at random
 }
 
 // tally counts how a service was called.
 type tally struct {
 	rpcs, streamed, broken atomic.Int64
-	die                    func() bool // by chance
+	die                    func() bool // decides at random whether a stream breaks
 }
 
 func (c *tally) serverOptions(w way) []grpc.ServerOption {
@@ -93,8 +90,7 @@ func (s counted) RecvMsg(m any) error {
 	return err
 }
 
-// brittle is a stream that breaks now and then, before calls are carried out and
-// after.
+// flakyStream breaks at random, both before and after calls have run.
 type brittle struct{ counted }
 
 var errBrittle = status.Error(codes.Internal, "the stream breaks")
@@ -112,10 +108,10 @@ func (s brittle) SendMsg(m any) error {
 		return s.counted.SendMsg(m)
 	}
 	s.broken.Add(1)
-	return errBrittle // and nobody hears the answers
+	return errBrittle // The answers are lost.
 }
 
-// persistent asks again where a stream broke, as the coordinator does.
+// retrying retries a call after its stream broke, as the coordinator does.
 type persistent struct {
 	participants.Participant
 	participants.StatusReporter
@@ -150,7 +146,7 @@ func (p persistent) Abort(ctx context.Context, b participants.Branch) error {
 	}
 }
 
-// awaitStream makes calls for nobody until they go by a stream.
+// awaitStream aborts a dummy branch until the driver has opened a stream.
 func awaitStream(t *testing.T, p participants.Participant) {
 	t.Helper()
 	nobody := newBranch("")
@@ -161,7 +157,7 @@ func awaitStream(t *testing.T, p participants.Participant) {
 	})
 }
 
-// ways are all there are: R8 and the rest of the contract hold on each.
+// The participant contract must hold in each of these modes.
 var ways = []way{
 	{
 		name:   "stream",
@@ -273,13 +269,13 @@ func TestStoreBehindTheWire(t *testing.T) {
 				draws++
 				return chance.IntN(10) == 0 || draws == 10 // At least one stream breaks.
 			}}
-			t.Cleanup(func() { w.check(t, c) }) // when all parts of the suite have ended
+			t.Cleanup(func() { w.check(t, c) }) // This runs after all subtests.
 			conform(t, w, c)
 		})
 	}
 }
 
-// conform runs the suite against a store that is called one way.
+// conform runs the conformance suite against a kv store in one call mode.
 func conform(t *testing.T, w way, c *tally) {
 	excused := map[string]string{}
 	if w.breaks {

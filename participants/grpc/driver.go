@@ -20,20 +20,21 @@ import (
 )
 
 const (
-	// maxMessage bounds a message in both directions. It is the default of gRPC servers, so
-	// that a payload which is too large fails here, with a clear error and for every service.
+	// maxMessage is the message size limit in both directions. It equals the default of gRPC
+	// servers, so an oversized payload fails in the driver with the same clear error for every
+	// service.
 	maxMessage = 4 << 20
 
-	// A restarted service must be found quickly, because its prepared branches
-	// hold their locks until the decision reaches it: hence the low ceiling.
+	// The maximum reconnect delay is low because a restarted service's prepared branches hold their
+	// locks until the decision reaches it.
 	reconnectFirst = 50 * time.Millisecond
 	reconnectMax   = 2 * time.Second
 	connectTimeout = 5 * time.Second
 
-	// A silent connection is pinged while calls wait on it. That is rare, as calls last
-	// seconds; by default servers close a connection after more than two pings in five
-	// minutes without data. The timeout also bounds how long sent bytes may stay
-	// unacknowledged (TCP_USER_TIMEOUT), which finds a broken link.
+	// The driver pings a silent connection only while calls are waiting on it. Calls last only
+	// seconds, so pings are rare. That matters because, by default, a server closes a connection
+	// after more than two pings in five minutes without data. The timeout also limits how long sent
+	// bytes may stay unacknowledged (TCP_USER_TIMEOUT), which detects a broken link.
 	keepaliveTime    = 30 * time.Second
 	keepaliveTimeout = 5 * time.Second
 )
@@ -66,8 +67,9 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	if err != nil {
 		return nil, err
 	}
-	// gRPC's own resolver looks a name up every 30 s at most, and prepared branches would keep
-	// their locks for as long; the dialer does for each connection.
+	// The passthrough scheme makes the dialer resolve the name for each connection. gRPC's own
+	// resolver does so at most every 30s, and prepared branches would keep their locks for that
+	// long.
 	options := dialOptions(cfg, log)
 	if len(d.Networks) > 0 {
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
@@ -83,7 +85,7 @@ func (d Driver) Open(_ context.Context, r participants.Registration, log hclog.L
 	return newClient(conn, log), nil
 }
 
-// newClient makes a client, which closes conn at its end.
+// newClient returns a client that owns conn.
 func newClient(conn *grpc.ClientConn, log hclog.Logger) *client {
 	c := &client{conn: conn, api: participantv1.NewParticipantClient(conn)}
 	c.Lister = remote.NewLister(c.listPrepared, log)
@@ -98,8 +100,8 @@ func dialOptions(cfg Config, log hclog.Logger) []grpc.DialOption {
 	}
 	opts := append(window.Dial(),
 		grpc.WithTransportCredentials(secured),
-		// Retries are the coordinator's, and their pace is part of its bounds: a
-		// service configuration found in DNS must not add its own.
+		// The coordinator retries calls and limits the rate of retries. A service configuration
+		// from DNS must not add retries of its own.
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{

@@ -1,6 +1,5 @@
-// These tests prove that the wire keeps the classes of the participant contract
-// apart: what is certain on one side is certain on the other, and everything
-// else, from a cut connection to an answer that makes no sense, is ambiguous.
+// These tests check that a definite answer from the service stays definite in the driver, and that
+// anything else, such as a lost connection or an invalid response, is an unknown outcome.
 package grpcparticipant_test
 
 import (
@@ -32,7 +31,7 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// scripted is a participant whose every answer a test writes.
+// scripted is a participant whose methods the test supplies.
 type scripted struct {
 	prepare  func(context.Context, participants.Branch) (participants.Vote, error)
 	commit   func(context.Context, participants.Branch) error
@@ -59,8 +58,8 @@ func (s *scripted) Status(ctx context.Context, b participants.Branch) (participa
 func (s *scripted) Recovers() bool { return s.recovers }
 func (s *scripted) Close() error   { return nil }
 
-// raw is a service that answers whatever a test writes, beyond what NewServer
-// would ever say.
+// raw is a gRPC service whose methods the test supplies, so it can send responses that NewServer
+// never would.
 type raw struct {
 	participantv1.UnimplementedParticipantServer
 	prepare func(*participantv1.PrepareRequest) (*participantv1.PrepareResponse, error)
@@ -106,7 +105,7 @@ func listen(t *testing.T, addr string) net.Listener {
 	return l
 }
 
-// serveRaw runs a service that is not ours; the server is stopped at the end.
+// serveRaw serves svc on a plain gRPC server until the test ends.
 func serveRaw(t testing.TB, l net.Listener, svc participantv1.ParticipantServer) *grpc.Server {
 	t.Helper()
 	s := grpc.NewServer()
@@ -169,7 +168,7 @@ func newBranch(payload string) participants.Branch {
 	}
 }
 
-// patience bounds what a test waits for; it is reached only by a failure.
+// testTimeout is reached only if a test fails.
 const patience = poll.Timeout
 
 func bounded(t *testing.T) context.Context {
@@ -179,8 +178,7 @@ func bounded(t *testing.T) context.Context {
 	return ctx
 }
 
-// A branch reaches the participant as it left the coordinator, and each of the
-// three votes comes back as it was given.
+// The branch and every kind of vote pass through gRPC unchanged.
 func TestBranchAndVotesCrossTheWire(t *testing.T) {
 	sent := newBranch("debit 30")
 	votes := make(chan participants.Vote, 1)
@@ -206,8 +204,8 @@ func TestBranchAndVotesCrossTheWire(t *testing.T) {
 	}
 }
 
-// A service that answers with more than the client can be told is refused for good, on each way:
-// the abort that follows ends what it has prepared. The other calls of its stream go on.
+// An oversized result becomes a permanent no vote, over both unary RPCs and a stream. It does not
+// break the stream.
 func TestResultIsBounded(t *testing.T) {
 	long := strings.Repeat("x", 1<<20)
 	l := listen(t, ports.ForTest(t))
@@ -240,8 +238,7 @@ func TestResultIsBounded(t *testing.T) {
 	}
 }
 
-// A service's word is bounded: a reason longer than the log keeps is cut between
-// two characters.
+// A reason that is too long for the log is truncated at a character boundary.
 func TestReasonIsBounded(t *testing.T) {
 	p := open(t, serve(t, &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
@@ -257,8 +254,8 @@ func TestReasonIsBounded(t *testing.T) {
 	}
 }
 
-// R8, R5: a stale epoch is the one error that has a meaning on this wire; the
-// same code without our domain and reason is as ambiguous as any other.
+// A stale epoch is the only error that is a definite answer (R5, R8). The same code without
+// decree's domain and reason is an unknown outcome.
 func TestStaleEpochAndOnlyThat(t *testing.T) {
 	stale := fmt.Errorf("%w: got epoch 6, but the latest is 7", participants.ErrStaleEpoch)
 	ours := open(t, serve(t, &scripted{
@@ -305,13 +302,13 @@ func errorInfo(t *testing.T, code codes.Code, domain, reason string) error {
 	return s.Err()
 }
 
-// calls makes each of the three calls once and gives their errors.
+// calls calls Prepare, Commit and Abort once each and returns their errors.
 func calls(ctx context.Context, p participants.Participant, b participants.Branch) map[string]error {
 	_, err := p.Prepare(ctx, b)
 	return map[string]error{"prepare": err, "commit": p.Commit(ctx, b), "abort": p.Abort(ctx, b)}
 }
 
-// mustBeAmbiguous fails unless err is an error without a meaning.
+// mustBeAmbiguous fails the test unless err means that the outcome is unknown.
 func mustBeAmbiguous(t *testing.T, what string, err error) {
 	t.Helper()
 	var h *participants.Heuristic
@@ -320,7 +317,7 @@ func mustBeAmbiguous(t *testing.T, what string, err error) {
 	}
 }
 
-// R9: damage crosses the wire with its evidence, and as damage.
+// A heuristic outcome reaches the driver with its evidence (R9).
 func TestHeuristicsCrossTheWire(t *testing.T) {
 	commit := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "nothing shows a commit"}
 	abort := &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "forgotten"}
@@ -337,8 +334,8 @@ func TestHeuristicsCrossTheWire(t *testing.T) {
 	}
 }
 
-// A service that answers nonsense has answered nothing: no vote, no receipt, a
-// heuristic that agrees with the decision, a status from the future.
+// The invalid responses are a missing or unknown vote or receipt, a heuristic that agrees with the
+// decision, and an unknown status.
 func TestNonsenseIsNoAnswer(t *testing.T) {
 	b := newBranch("")
 	for _, vote := range []participantv1.Vote{participantv1.Vote_VOTE_UNSPECIFIED, 99} {
@@ -380,8 +377,8 @@ func TestNonsenseIsNoAnswer(t *testing.T) {
 	}
 }
 
-// A server that is killed in the middle of prepare has not answered: the branch
-// may be prepared. When it is back on its address, the same driver finds it.
+// If the server dies during a prepare, the branch may be prepared. The same driver reconnects when
+// the server restarts.
 func TestServerKilledInPrepare(t *testing.T) {
 	l := listen(t, ports.ForTest(t))
 	addr := l.Addr().String()
@@ -414,7 +411,6 @@ func TestServerKilledInPrepare(t *testing.T) {
 	})
 }
 
-// A connection that is cut under an answer leaves it unknown.
 func TestConnectionCutUnderTheAnswer(t *testing.T) {
 	arrived, cut := make(chan struct{}), make(chan struct{})
 	backend := serve(t, &scripted{prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
@@ -431,14 +427,13 @@ func TestConnectionCutUnderTheAnswer(t *testing.T) {
 	}()
 	<-arrived
 	proxy.Close()
-	close(cut) // the yes is on its way to nobody
+	close(cut) // The yes vote cannot be delivered.
 	mustBeAmbiguous(t, "cut under the answer", <-answer)
 }
 
-// A slow service costs its caller no more than the caller's deadline, and the
-// end of the deadline reaches the service.
+// A call to a slow service returns at its deadline, and the service's context ends too.
 func TestDeadlineReachesASlowService(t *testing.T) {
-	const attempts = 64 // More than there can be, so that one that arrives late does not block.
+	const attempts = 64 // The channels are large enough that a late call never blocks.
 	arrived, ended := make(chan struct{}, attempts), make(chan error, attempts)
 	p := open(t, serve(t, &scripted{prepare: func(ctx context.Context, _ participants.Branch) (participants.Vote, error) {
 		arrived <- struct{}{}
@@ -446,8 +441,8 @@ func TestDeadlineReachesASlowService(t *testing.T) {
 		ended <- ctx.Err()
 		return participants.Vote{}, ctx.Err()
 	}}))
-	// The first deadlines may pass before the connection stands: only one that
-	// reaches the service counts.
+	// The first deadlines may pass before the connection is ready, so retry until a call reaches
+	// the service.
 	for deadline := 50 * time.Millisecond; ; deadline *= 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), deadline)
 		_, err := p.Prepare(ctx, newBranch(""))

@@ -22,17 +22,17 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// oracle is a service that answers every call with the same bytes, whatever they
-// mean, or with an error whose details they are.
+// cannedService answers every call with the same bytes, as either the response or the details of an
+// error.
 type oracle struct {
-	code codes.Code // OK: the bytes are the answer
+	code codes.Code // OK means that raw is the response
 	raw  []byte
 }
 
 func (o oracle) answer(into proto.Message) error {
 	if o.code == codes.OK {
 		if err := proto.Unmarshal(o.raw, into); err != nil {
-			return status.Error(codes.Internal, err.Error()) // as grpc-go has it
+			return status.Error(codes.Internal, err.Error()) // grpc-go does the same.
 		}
 		return nil
 	}
@@ -94,11 +94,10 @@ func (p *page) Recv() (*participantv1.RecoverResponse, error) {
 	return ask[participantv1.RecoverResponse](p.oracle)
 }
 
-// FuzzAnswer holds that whatever a service answers, a call ends in one of the
-// contract's outcomes: a vote, a receipt or a status that is known; a heuristic that
-// contradicts what was asked, with a text that fits the log; or an error. A list
-// holds branches of the cluster that was asked for, or nothing. An answer that names
-// no vote or receipt is never a yes.
+// FuzzAnswer checks that any response leads to an outcome that the contract allows: a known vote,
+// receipt or status; a heuristic that contradicts the call and whose text fits in the log; or an
+// error. Recover returns only branches of the requested cluster. A response without a vote or
+// receipt never counts as success.
 func FuzzAnswer(f *testing.F) {
 	for _, m := range []proto.Message{
 		&participantv1.PrepareResponse{Vote: participantv1.Vote_VOTE_COMMIT},
@@ -157,8 +156,7 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-// oneMessage is a stream on which the service, once it has read three calls, says one
-// thing and ends.
+// oneMessage is a stream whose service reads three calls, sends one message and closes.
 type oneMessage struct {
 	grpc.ClientStream
 	raw   []byte
@@ -189,9 +187,8 @@ func (w *oneMessage) Recv() (*participantv1.CallManyResponse, error) {
 	return m, nil
 }
 
-// FuzzAnswers holds the same of whatever a service sends on a stream: each call on it
-// ends once, in an outcome of the contract, and a vote or a receipt comes only from an
-// answer that is the call's.
+// FuzzAnswers is FuzzAnswer for streams. Each call ends exactly once, and gets a vote or a receipt
+// only from its own answer.
 func FuzzAnswers(f *testing.F) {
 	answers := []*participantv1.CallAnswer{
 		{Sequence: 1, Prepare: &participantv1.PrepareResponse{Vote: participantv1.Vote_VOTE_ABORT, Reason: "sold out"}},

@@ -24,11 +24,10 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// What is proven here: a service that moves to another address behind its name is found by the
-// next connection, and not when a cached answer of DNS runs out.
+// When a service's DNS record changes, the next connection uses the new address without waiting for
+// a cache to expire.
 
-// resolveAs has names looked up at a server of the test's own, which answers with one address
-// for all.
+// resolveAs points the default resolver at a test DNS server that resolves every name to address.
 func resolveAs(t *testing.T, address *atomic.Pointer[net.IP]) {
 	t.Helper()
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -55,7 +54,7 @@ func resolveAs(t *testing.T, address *atomic.Pointer[net.IP]) {
 				}}
 			}
 			if answer, err := m.Pack(); err == nil {
-				server.WriteTo(answer, from) // the resolver asks again
+				server.WriteTo(answer, from) // The resolver retries if this fails.
 			}
 		}
 	}()
@@ -85,7 +84,7 @@ func TestServiceMovesBehindItsName(t *testing.T) {
 		participantv1.RegisterParticipantServer(s, &raw{prepare: func(*participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			return &participantv1.PrepareResponse{Vote: participantv1.Vote_VOTE_ABORT, Reason: vote}, nil
 		}})
-		go s.Serve(l) // it ends with Stop
+		go s.Serve(l)
 		t.Cleanup(s.Stop)
 		return s
 	}

@@ -7,7 +7,7 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// kind is the kind of a call.
+// kind distinguishes prepare, commit and abort calls.
 type kind uint8
 
 const (
@@ -20,12 +20,12 @@ var kindNames = [...]string{"prepare", "commit", "abort"}
 
 func (k kind) String() string { return kindNames[k] }
 
-// size is what the call takes in a message, at most.
+// size returns an upper bound on the call's encoded size in bytes.
 func (c *call) size() int { return callSize + len(c.branch.Payload) + len(c.branch.Traceparent) }
 
-// message is one that the sender fills again for each send. That is safe because nothing reads a
-// message after Send: this package's connections have no tracing and no statistics handlers. Of
-// a call it refers only to the payload, which nobody changes.
+// message is a request buffer that the sender reuses for each Send. This is safe because nothing
+// reads a message after Send returns: this package's connections have no tracing or stats handlers.
+// The only memory that it shares with a call is the payload, which is never modified.
 type message struct {
 	participantv1.CallManyRequest
 	now     time.Time
@@ -57,8 +57,8 @@ func (m *message) reset(cancelled []uint64) {
 	m.now, m.bytes = time.Now(), 0
 }
 
-// add reports whether there was room for c, and whether it is of the same cluster and
-// time as the message's other calls.
+// add appends c to the message. It returns false if c does not fit, or if its cluster, epoch or
+// horizon differs from that of the other calls.
 func (m *message) add(c *call) bool {
 	n := len(m.Calls)
 	horizon := int64(c.branch.Horizon)

@@ -1,7 +1,7 @@
 package grpcparticipant_test
 
-// These tests prove R4's footing: Recovers is true only once the service has
-// listed its branches, and a list that cannot be trusted is an error.
+// These tests check what R4 relies on: Recovers is true only after the service has listed its
+// branches, and an invalid list is an error.
 
 import (
 	"context"
@@ -21,8 +21,8 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// R4: Open waits for nobody. Recovers is false until the service is up, has
-// been asked in the background, and has listed its branches.
+// Open does not wait for the service. Recovers is false until a background call to Recover has
+// succeeded (R4).
 func TestRecoversIsLearntInTheBackground(t *testing.T) {
 	addr := ports.ForTest(t)
 	p := open(t, addr)
@@ -35,8 +35,8 @@ func TestRecoversIsLearntInTheBackground(t *testing.T) {
 	poll.Until(t, "Recovers", p.Recovers)
 }
 
-// R4: a service without Recover is driven with staging first. Nobody asks it
-// again and again, and what it says is named.
+// Recovers is false for a service without Recover, so the coordinator stages its transactions first
+// (R4).
 func TestServiceThatCannotList(t *testing.T) {
 	l := listen(t, "127.0.0.1:0")
 	serveRaw(t, l, &raw{})
@@ -53,8 +53,7 @@ func TestServiceThatCannotList(t *testing.T) {
 	}
 }
 
-// R4: a participant behind NewServer that may hold branches it does not list is
-// not taken at its list's word.
+// NewServer does not pass on a list that may be incomplete (R4).
 func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 	p := open(t, serve(t, &scripted{recovers: false}))
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
@@ -62,7 +61,7 @@ func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 	}
 }
 
-// R4: a service that has lost the ability is not believed on its past.
+// An earlier successful Recover does not count once the service stops supporting it (R4).
 func TestRecoversIsUnlearnt(t *testing.T) {
 	var can atomic.Bool
 	can.Store(true)
@@ -105,8 +104,8 @@ func TestRecoverListsThemAll(t *testing.T) {
 	}
 }
 
-// A list that is not one is refused whole: another cluster's branches, ids that
-// are none, more than anybody holds, or an end before the end.
+// The whole list is rejected if it has another cluster's branch or an invalid ID, is too long, or
+// is truncated.
 func TestListsThatCannotBeTrusted(t *testing.T) {
 	good := uuid.Must(uuid.NewV7()).String()
 	endless := func(out grpc.ServerStreamingServer[participantv1.RecoverResponse]) error {

@@ -14,17 +14,17 @@ import (
 	"github.com/decree-tx/decree/participants/remote"
 )
 
-// clientCredentials are the credentials of a participant's connections. The files that its
-// registration refers to are read for each connection, so that certificates can be replaced
-// under load. Files that cannot be read, or do not fit together, leave the old content in use,
-// because several are replaced one after the other.
+// clientCredentials are the TLS credentials of a participant's connections. The certificate files
+// are read again for each connection, so that they can be rotated under load. A rotation replaces
+// the files one at a time, so the previous configuration stays in use if they are unreadable or do
+// not match.
 type clientCredentials struct {
-	// set once
+	// These fields are set once.
 	cfg Config
 	log hclog.Logger
 
 	mu      sync.Mutex
-	last    *tls.Config      // nil until it was read once; guarded by mu
+	last    *tls.Config      // the last valid configuration, or nil; guarded by mu
 	rereads remote.RereadLog // guarded by mu
 }
 

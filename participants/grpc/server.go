@@ -79,11 +79,11 @@ func (s *server) Abort(ctx context.Context, r *participantv1.AbortRequest) (*par
 	return &participantv1.AbortResponse{Receipt: receipt, Detail: detail}, nil
 }
 
-// CallMany answers each call of the stream as the methods above do.
+// CallMany handles each call on the stream as Prepare, Commit or Abort would.
 func (s *server) CallMany(stream callmany.Stream) error { return callmany.Serve(stream, s) }
 
-// Recover answers UNIMPLEMENTED where p lists branches but is not known to list
-// every one: the caller would build on a list that has holes (rule R4).
+// Recover returns UNIMPLEMENTED unless the participant is known to list all of its prepared
+// branches, because the caller relies on a complete list (R4).
 func (s *server) Recover(r *participantv1.RecoverRequest, out grpc.ServerStreamingServer[participantv1.RecoverResponse]) error {
 	if err := checkCluster(r.GetCluster()); err != nil {
 		return invalid(err)
@@ -126,8 +126,8 @@ func (s *server) Status(ctx context.Context, r *participantv1.StatusRequest) (*p
 	return answer, nil
 }
 
-// receiptOf turns the contract's answer to commit or abort into the wire's. Only
-// nil and a heuristic are receipts.
+// receiptOf converts the result of Commit or Abort to its wire form. Success and a heuristic
+// outcome become receipts, and any other error becomes a gRPC status.
 func receiptOf(err error) (participantv1.Receipt, string, error) {
 	var h *participants.Heuristic
 	switch {
@@ -142,8 +142,8 @@ func receiptOf(err error) (participantv1.Receipt, string, error) {
 
 func invalid(err error) error { return status.Error(codes.InvalidArgument, err.Error()) }
 
-// stopGrace is how long calls under way may take to end when the server stops. Callers ask
-// again elsewhere or later, so it is short.
+// stopGrace is how long calls in progress may take during shutdown. It is short because callers
+// retry.
 const stopGrace = 5 * time.Second
 
 // Serve serves p on l, with the health and reflection services, until ctx is

@@ -1,7 +1,7 @@
 package grpcparticipant_test
 
-// These tests prove that what cannot be a branch never reaches the participant,
-// and that a configuration is refused with everything that is wrong with it.
+// These tests check that malformed requests never reach the participant, and that an invalid
+// configuration is rejected with all of its problems.
 
 import (
 	"context"
@@ -33,8 +33,7 @@ func dial(t *testing.T, target string) *grpc.ClientConn {
 	return conn
 }
 
-// Whatever is wrong with a request is answered INVALID_ARGUMENT; the participant
-// is not asked.
+// A malformed request gets INVALID_ARGUMENT, and the participant is not called.
 func TestMalformedRequests(t *testing.T) {
 	asked := func(context.Context, participants.Branch) error { t.Error("the participant was asked"); return nil }
 	api := participantv1.NewParticipantClient(dial(t, serve(t, &scripted{
@@ -95,8 +94,7 @@ func TestMalformedRequests(t *testing.T) {
 	}
 }
 
-// A participant that breaks its contract, with no vote or an untyped error, has
-// not answered.
+// An empty vote, an empty heuristic or an untyped error from the participant is an unknown outcome.
 func TestBrokenParticipantIsAmbiguous(t *testing.T) {
 	p := open(t, serve(t, &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Vote{}, nil },
@@ -108,7 +106,6 @@ func TestBrokenParticipantIsAmbiguous(t *testing.T) {
 	}
 }
 
-// Every fate that a participant can prove crosses the wire.
 func TestStatusCrossesTheWire(t *testing.T) {
 	for _, want := range []participants.Status{
 		participants.StatusUnknown, participants.StatusPrepared, participants.StatusCommitted, participants.StatusAborted,
@@ -123,7 +120,6 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	}
 }
 
-// A payload past the wire's bound fails on the way out, as no vote.
 func TestPayloadPastTheBound(t *testing.T) {
 	p := open(t, serve(t, &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
@@ -134,7 +130,7 @@ func TestPayloadPastTheBound(t *testing.T) {
 	mustBeAmbiguous(t, "5 MiB", err)
 }
 
-// Serve tells orchestrators that it is up, and describes itself to grpcurl.
+// Orchestrators use the health service to check that the server is up.
 func TestServeOffersHealth(t *testing.T) {
 	conn := dial(t, serve(t, &scripted{}))
 	for _, service := range []string{"", participantv1.Participant_ServiceDesc.ServiceName} {
@@ -145,7 +141,7 @@ func TestServeOffersHealth(t *testing.T) {
 	}
 }
 
-// A stop lets calls under way end: their answers still arrive.
+// Calls in progress during shutdown still get their responses.
 func TestServeStopsGracefully(t *testing.T) {
 	l := listen(t, "127.0.0.1:0")
 	ctx, stop := context.WithCancel(t.Context())
@@ -172,7 +168,6 @@ func TestServeStopsGracefully(t *testing.T) {
 	}
 }
 
-// A listener that fails is the one error of Serve.
 func TestServeReportsAFailedListener(t *testing.T) {
 	l := listen(t, "127.0.0.1:0")
 	l.Close()

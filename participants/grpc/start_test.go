@@ -9,8 +9,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// beginner makes every call by Start, as the coordinator does: it cancels a call when
-// its context ends, and asks in the ordinary way where a call cannot be begun.
+// asyncCaller makes each call with Start, as the coordinator does. It cancels a call when its
+// context is done, and falls back to a blocking call if Start declines.
 type beginner struct {
 	participants.Participant
 	participants.StatusReporter

@@ -19,61 +19,64 @@ import (
 )
 
 const (
-	// maxFrame bounds the calls of one message, in bytes. Services written against
-	// transport/branch take that much whatever bound they set on payloads.
+	// maxFrame limits the total size of the calls in one message, in bytes. A service built on
+	// transport/branch accepts this size regardless of its payload limit.
 	maxFrame = 48 << 10
-	// maxStreamed is the largest payload that goes by the stream, where other calls wait
-	// behind it. A larger one is an RPC.
+	// maxStreamed is the largest payload that is sent on the stream. A larger one would delay the
+	// calls behind it, so it uses a unary RPC.
 	maxStreamed = 16 << 10
-	// callSize is what a call takes in a message beside its payload, generously.
+	// callSize is a generous estimate of a call's encoded size without its payload.
 	callSize = 128
-	// maxOpen bounds the calls of a stream that have no answer, for services that ask
-	// for no less. The coordinator has fewer under way to one participant.
+	// maxOpen limits the unanswered calls on a stream, unless the service announces a smaller
+	// window. The coordinator's own limit per participant is lower.
 	maxOpen = 1024
-	// maxWaiting bounds the bytes that wait while the service does not read: past it
-	// calls are RPCs, and wait as those do.
+	// maxWaiting limits the bytes that are queued while the service is not reading. Further calls
+	// use unary RPCs.
 	maxWaiting = 1 << 20
 )
 
-// stream is one open CallMany. Callers add their calls and wait for the answers. The sender sends
-// all waiting calls whenever the message before has left, and the receiver wakes the callers. So
-// a single call leaves at once, and calls that come while a message is being sent share the next
-// one. A service that does not read blocks only the sender.
+// stream is an open CallMany stream. Callers queue their calls, a sender goroutine sends them, and
+// a receiver goroutine delivers the answers.
+//
+// The sender sends everything in the queue as soon as its previous Send returns. A single call is
+// therefore sent immediately, and calls that arrive during a Send share the next message. A service
+// that stops reading blocks only the sender.
 type stream struct {
-	// Set once.
+	// These fields are set once.
 	wire   grpc.BidiStreamingClient[participantv1.CallManyRequest, participantv1.CallManyResponse]
 	window int
-	wake   chan struct{} // of the sender: there is something for it to do
+	wake   chan struct{} // signals that the sender has work
 
-	mu sync.Mutex // guards all that follows
+	mu sync.Mutex // guards the fields below
 
-	retired   bool // no more calls may join
+	retired   bool // the stream accepts no more calls
 	sequence  uint64
-	open      map[uint64]*call // without an answer; nil where the caller has given up
-	waiting   []*call          // of open, in order: those that were not sent
-	bytes     int              // of waiting
-	cancelled []uint64         // sent, and given up since
+	open      map[uint64]*call // unanswered calls by sequence; nil for a canceled call
+	waiting   []*call          // the open calls that are not yet sent, in order
+	bytes     int              // the total size of waiting
+	cancelled []uint64         // sent calls whose cancellation is not yet sent
 
-	message message // the sender's
+	message message // owned by the sender
 }
 
-// call is one caller's, from when it joins until its result has come.
+// call is one prepare, commit or abort on a stream.
 type call struct {
 	kind     kind
 	branch   participants.Branch
 	txid     string
-	deadline time.Time // zero: none
+	deadline time.Time // zero means no deadline
 
-	sequence uint64 // given when it joins
+	sequence uint64 // assigned by enqueue
 	sent     bool   // guarded by the stream's mu
 
-	// One of these gets the result, once, unless the caller gives up first.
-	result   chan result           // of one
-	listener participants.Listener // of a call that was started
-	stream   *stream               // with it
+	// Either result or listener receives the result exactly once, unless the call is canceled
+	// first.
+	result   chan result           // has capacity 1
+	listener participants.Listener // set only by Start
+	stream   *stream               // set only by Start
 }
 
-// finish gives a call its result.
+// finish delivers the call's result.
 func (c *call) finish(r result) {
 	if c.listener == nil {
 		c.result <- r
@@ -82,13 +85,13 @@ func (c *call) finish(r result) {
 	c.listener.Ended(c.outcome(r))
 }
 
-// result is how a call on a stream ended: with an answer or an error.
+// result is the answer or the error with which a call ended.
 type result struct {
 	answer *participantv1.CallAnswer
 	err    error // a status, or errNotSent
 }
 
-// errNotSent says that the call was not sent: it may go another way.
+// errNotSent means that the call was never sent, so it is safe to send it as a unary RPC.
 var errNotSent = errors.New("the call was not sent")
 
 func newStream(wire grpc.BidiStreamingClient[participantv1.CallManyRequest, participantv1.CallManyResponse], window uint32) *stream {
@@ -99,8 +102,8 @@ func newStream(wire grpc.BidiStreamingClient[participantv1.CallManyRequest, part
 	return s
 }
 
-// do makes one call. It returns errNotSent where the stream has no room for it, or
-// ended before it left.
+// do makes one call and waits for its result. It returns errNotSent if the stream is full or ends
+// before the call is sent.
 func (s *stream) do(ctx context.Context, c *call) (*participantv1.CallAnswer, error) {
 	if !s.join(c) {
 		return nil, errNotSent
@@ -112,7 +115,7 @@ func (s *stream) do(ctx context.Context, c *call) (*participantv1.CallAnswer, er
 		if s.giveUp(c) {
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
-		r = <-c.result // it is about to come
+		r = <-c.result // The receiver is already delivering the result.
 	}
 	return r.answer, r.err
 }
@@ -134,9 +137,9 @@ func (s *stream) join(c *call) bool {
 
 func (s *stream) wakeSender() { async.Signal(s.wake) }
 
-// giveUp takes a call back, unless its result is about to come. A call that was not sent never
-// will be. One that was sent keeps its place in the window until it is answered, because the
-// service may still work on it.
+// cancelCall cancels a call, and returns false if its result is already being delivered. An unsent
+// call is removed from the queue. A sent call counts against the window until it is answered,
+// because the service may still be working on it.
 func (s *stream) giveUp(c *call) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -156,8 +159,8 @@ func (s *stream) giveUp(c *call) bool {
 	return true
 }
 
-// retire lets no more calls join; those that did are answered. Once they are, the
-// sender closes its side.
+// retire stops the stream from accepting calls. The sender closes its side once all accepted calls
+// have been answered.
 func (s *stream) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -165,7 +168,8 @@ func (s *stream) retire() {
 	s.wakeSender()
 }
 
-// retireIdle retires a stream that has no calls, and had none since joined calls.
+// retireIdle retires the stream if it has no open calls and has accepted none since the previous
+// check. It returns the latest sequence number, which the caller passes to the next check.
 func (s *stream) retireIdle(joined uint64) (now uint64, retired bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,7 +180,7 @@ func (s *stream) retireIdle(joined uint64) (now uint64, retired bool) {
 	return s.sequence, s.retired
 }
 
-// send sends what waits, until the stream ends or is retired and empty.
+// send sends queued calls until the stream ends, or is retired and has no open calls.
 func (s *stream) send(ctx context.Context) {
 	for {
 		select {
@@ -184,28 +188,28 @@ func (s *stream) send(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		// The callers of the last answers are about to call again. To let them line up
-		// makes messages of 20 calls where there would be one or two, which nearly halves
-		// a call's cost, and costs a single caller nothing measurable.
+		// Callers that just received answers are about to call again. Yielding to them produces
+		// messages of 20 calls instead of one or two. That nearly halves the cost of a call, and
+		// adds no measurable delay for a single caller.
 		runtime.Gosched()
 		for {
 			m, more := s.next()
 			if m == nil {
 				if !more {
-					_ = s.wire.CloseSend() // always nil
+					_ = s.wire.CloseSend() // CloseSend always returns nil.
 					return
 				}
 				break
 			}
 			if s.wire.Send(m) != nil {
-				return // receive gets the cause
+				return // Recv returns the cause to the receiver.
 			}
 		}
 	}
 }
 
-// next takes a message's worth of what waits; nil where there is nothing, for now or
-// any more.
+// next builds a message from the queued calls and cancellations. It returns nil if there are none,
+// and more is false if there will never be any.
 func (s *stream) next() (m *participantv1.CallManyRequest, more bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,9 +231,9 @@ func (s *stream) next() (m *participantv1.CallManyRequest, more bool) {
 	return &s.message.CallManyRequest, true
 }
 
-// receive finishes calls as answers come, and the others once the stream has ended.
-// It reports whether any answer came. The error of a stream that was closed from here,
-// with nothing left to answer, is nil.
+// receive delivers answers until the stream ends, and then fails the remaining calls. It reports
+// whether any answer arrived. The error is nil if the stream ended cleanly and no sent call was
+// waiting for its answer.
 func (s *stream) receive() (answered bool, err error) {
 	var ended []*call
 	for {
@@ -250,8 +254,8 @@ func (s *stream) receive() (answered bool, err error) {
 	}
 }
 
-// match finds and removes the calls that were answered. It gives nil for an answer that nobody
-// waits for.
+// match removes the answered calls from open, and appends one element per answer to into. The
+// element is nil if no caller is waiting for that answer.
 func (s *stream) match(answers []*participantv1.CallAnswer, into []*call) []*call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -270,8 +274,8 @@ func (s *stream) match(answers []*participantv1.CallAnswer, into []*call) []*cal
 	return into
 }
 
-// fail ends every call, and returns how many of them had been sent. Those may yet be carried out,
-// whatever the stream's status would mean for a single call.
+// fail fails all open calls and returns how many of them had been sent. The service may still run
+// those, so they get UNAVAILABLE (an unknown outcome) regardless of the stream's own status.
 func (s *stream) fail(err error) (cut int) {
 	broke := result{err: status.Errorf(codes.Unavailable, "the stream broke: %v", err)}
 	if errors.Is(err, io.EOF) {

@@ -1,9 +1,8 @@
 package grpcparticipant
 
-// These tests prove when there is a stream and when there is not, in virtual time,
-// with a real server and a connection that is a pipe: which paces the driver keeps,
-// and that nothing is left when it is closed (a bubble does not end before its
-// goroutines have).
+// These tests check when the driver opens and closes streams. They use a real server, an in-memory
+// connection and virtual time. They also detect goroutine leaks, because a synctest bubble waits
+// for all of its goroutines.
 
 import (
 	"context"
@@ -31,7 +30,7 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// yesParticipant says yes to everything. It counts how it was asked.
+// yesParticipant votes yes to every prepare.
 type yesParticipant struct {
 	participants.Participant
 }
@@ -46,7 +45,7 @@ func (yesParticipant) Recover(context.Context, string) ([]participants.Branch, e
 }
 func (yesParticipant) Recovers() bool { return true }
 
-// meter counts what a server is asked, by method.
+// meter counts a server's unary RPCs and streams.
 type meter struct {
 	rpcs, streams, open atomic.Int64
 }
@@ -69,7 +68,7 @@ func (m *meter) options() []grpc.ServerOption {
 	}
 }
 
-// piped is a service at the end of a pipe.
+// piped is a gRPC server on an in-memory listener.
 type piped struct {
 	meter
 	listener atomic.Pointer[bufconn.Listener]
@@ -94,7 +93,7 @@ func (p *piped) stop() {
 	<-p.served
 }
 
-// drive opens a driver of the service.
+// drive opens a driver for the service.
 func (p *piped) drive(t *testing.T) *client {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///pipe",
@@ -123,7 +122,7 @@ func prepared(t *testing.T, c *client) {
 	}
 }
 
-// onStream waits for the stream that the first call asked for.
+// onStream makes a first call and waits for the stream that it triggers.
 func onStream(t *testing.T, c *client) *stream {
 	t.Helper()
 	prepared(t, c)
@@ -135,7 +134,7 @@ func onStream(t *testing.T, c *client) *stream {
 	return s
 }
 
-// The first call is an RPC and has a stream opened; those that follow use it.
+// The first call is a unary RPC and triggers the opening of a stream, which later calls use.
 func TestCallsMoveToAStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -157,7 +156,7 @@ func TestCallsMoveToAStream(t *testing.T) {
 	})
 }
 
-// unaryService is a service of the time before streams.
+// unaryService is a service that does not implement CallMany.
 type unaryService struct {
 	participantv1.ParticipantServer
 }
@@ -166,8 +165,8 @@ func (unaryService) CallMany(callmany.Stream) error {
 	return status.Error(codes.Unimplemented, "unknown method CallMany")
 }
 
-// A service without streams loses no call, and is asked for one at a slow pace only.
-// The one that replaces it is found.
+// No call to a service without CallMany is lost. The driver retries CallMany occasionally, and so
+// notices an upgrade.
 func TestServiceWithoutStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -195,8 +194,7 @@ func TestServiceWithoutStreams(t *testing.T) {
 	})
 }
 
-// A stream without calls is closed, so that an idle connection is not pinged for its
-// sake, and a new one opened when calls come again.
+// An idle stream is closed so that it causes no pings. The next call opens a new one.
 func TestIdleStreamIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -220,7 +218,7 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	})
 }
 
-// gated holds every prepare until it is let go.
+// gated blocks every prepare until gate is closed.
 type gated struct {
 	yesParticipant
 	arrived chan context.Context
@@ -241,7 +239,7 @@ func (g *gated) Prepare(ctx context.Context, _ participants.Branch) (participant
 	}
 }
 
-// prepareMany makes n calls at once. Their outcomes come on the channel.
+// prepareMany starts n concurrent prepares and returns a channel of their errors.
 func prepareMany(ctx context.Context, c *client, n int, payload string) <-chan error {
 	outcomes := make(chan error, n)
 	for range n {
@@ -253,8 +251,8 @@ func prepareMany(ctx context.Context, c *client, n int, payload string) <-chan e
 	return outcomes
 }
 
-// R14: calls past what the service takes at once are RPCs, which wait their turn; and
-// a call that was given up keeps its place until the service has answered it.
+// Calls beyond the service's window use unary RPCs. A canceled call counts against the window until
+// the service answers it (R14).
 func TestWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const window = 3
@@ -304,7 +302,7 @@ func TestWindow(t *testing.T) {
 	})
 }
 
-// raw is a service whose stream a test writes.
+// raw is a service whose CallMany the test supplies.
 type raw struct {
 	participantv1.ParticipantServer
 	serve func(callmany.Stream) error
@@ -314,8 +312,8 @@ func (r *raw) CallMany(stream callmany.Stream) error { return r.serve(stream) }
 
 func sendWindow(stream callmany.Stream) error { return stream.Send(&participantv1.CallManyResponse{}) }
 
-// A message says cluster, epoch and horizon once; calls that differ in them arrive
-// with their own all the same.
+// A message carries one cluster, epoch and horizon, but calls that differ in these still arrive
+// with their own values.
 func TestEachCallKeepsItsBranch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -365,7 +363,6 @@ func (e *echo) Prepare(_ context.Context, b participants.Branch) (participants.V
 	return participants.Yes(), nil
 }
 
-// A payload that others would have to wait for is an RPC.
 func TestLargePayloadIsAnRPC(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -385,7 +382,7 @@ func TestLargePayloadIsAnRPC(t *testing.T) {
 	})
 }
 
-// A sender's message costs nothing new once it has been as large before.
+// Refilling a message does not allocate once its buffers have grown.
 func TestMessageAllocatesNothing(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()

@@ -17,8 +17,8 @@ import (
 	participantv1 "github.com/decree-tx/decree/transport/api/decree/participant/v1"
 )
 
-// A server that stops (GOAWAY) is left: calls under way are answered, new ones go to
-// the server that takes its place, and the stop need not wait for anything else.
+// After a GOAWAY, calls in progress are answered and new calls go to the replacement server. The
+// stream does not delay the shutdown any further.
 func TestServerThatStopsLosesNoCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var old, next piped
@@ -38,7 +38,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		}
 		began := time.Now()
 		stopped := make(chan struct{})
-		old.listener.Store(next.listener.Load()) // where the address leads from now on
+		old.listener.Store(next.listener.Load()) // New connections reach the replacement.
 		go func() {
 			old.server.GracefulStop()
 			close(stopped)
@@ -56,14 +56,14 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		}
 		<-stopped
 		<-old.served
-		if waited := time.Since(began); waited >= time.Second { // a new connection is made within
+		if waited := time.Since(began); waited >= time.Second { // Reconnecting takes less than this.
 			t.Errorf("the stop took %s", waited)
 		}
 	})
 }
 
-// R14: a service that does not read holds up the sender alone. What waits is bounded,
-// callers leave when their time is over, and what they leave is never sent.
+// A service that stops reading blocks only the sender. The queue is bounded, callers return at
+// their deadlines, and their calls are removed from the queue (R14).
 func TestServiceThatDoesNotRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -78,7 +78,7 @@ func TestServiceThatDoesNotRead(t *testing.T) {
 				close(gone)
 				return nil
 			},
-		}, grpc.InitialWindowSize(1<<16), grpc.InitialConnWindowSize(1<<20)) // or the window grows for ever
+		}, grpc.InitialWindowSize(1<<16), grpc.InitialConnWindowSize(1<<20)) // A fixed size stops gRPC from growing the window.
 		defer p.stop()
 		c := p.drive(t)
 		s := onStream(t, c)
@@ -109,12 +109,12 @@ func TestServiceThatDoesNotRead(t *testing.T) {
 	})
 }
 
-// A stream that breaks leaves every call on it without an answer, once, and no other
-// call. While streams keep breaking they become rare, so that RPCs get through.
+// A broken stream fails each of its calls once, and no others. While streams keep breaking, the
+// driver backs off, so that most calls succeed as unary RPCs.
 func TestStreamsThatBreak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 50
-		patience := many // calls that the first stream bears, and after it each
+		patience := many // calls until the stream breaks
 		var p piped
 		p.start(&raw{
 			ParticipantServer: NewServer(yesParticipant{}),
@@ -130,7 +130,7 @@ func TestStreamsThatBreak(t *testing.T) {
 					n += len(m.GetCalls())
 				}
 				patience = 1
-				// That of one call would be a stale epoch; of the stream it is none.
+				// This status means a stale epoch for a single call, but not for a stream.
 				return statusError(participants.ErrStaleEpoch)
 			},
 		})
@@ -151,14 +151,14 @@ func TestStreamsThatBreak(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		// A doubling pause gives ten of them until it is a minute long.
+		// The backoff takes about ten streams to reach one minute.
 		if n := p.streams.Load(); n < 60 || n > 75 || int64(failed) > n {
 			t.Errorf("%d streams in an hour, %d calls failed on them", n, failed)
 		}
 	})
 }
 
-// The connection is lost under calls: each fails once, and as "not known".
+// When the connection is lost, each call on the stream fails once with an unknown outcome.
 func TestConnectionLostUnderTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -188,8 +188,8 @@ func TestConnectionLostUnderTheStream(t *testing.T) {
 	})
 }
 
-// A caller that gives up is back at once, the service hears of it, and its answer is
-// nobody's. Its patience reaches the service.
+// A canceled call returns immediately, and its late answer is dropped. Both cancellations and
+// deadlines reach the service.
 func TestCallerGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -216,7 +216,7 @@ func TestCallerGivesUp(t *testing.T) {
 			t.Errorf("the service's context: %v", theirs.Err())
 		}
 
-		const patience = idlePause + idlePause/2 // not when an idle stream is looked for
+		const patience = idlePause + idlePause/2 // This avoids coinciding with an idle check.
 		ctx, cancel = context.WithTimeout(t.Context(), patience)
 		defer cancel()
 		outcome = prepareMany(ctx, c, 1, "")
@@ -237,8 +237,8 @@ func TestCallerGivesUp(t *testing.T) {
 	})
 }
 
-// What a service answers twice or to nobody is no answer, and what it answers to
-// another kind of call is none either.
+// The driver ignores duplicate answers and unknown sequence numbers. An answer of the wrong kind is
+// an error.
 func TestAnswersToNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
@@ -292,7 +292,6 @@ func TestAnswersToNobody(t *testing.T) {
 	})
 }
 
-// What a service answers before it was asked is no answer.
 func TestAnswerAheadOfItsCall(t *testing.T) {
 	s := newStream(nil, 0)
 	c := &call{result: make(chan result, 1)}

@@ -19,38 +19,38 @@ import (
 )
 
 const (
-	// streamPause is the time between a stream that ended and the next one. It grows
-	// while streams end without an answer: a proxy may not allow them, and every call
-	// that is lost with a stream leaves a branch in doubt.
+	// streamPause is the initial delay before a stream is reopened. The delay grows while streams
+	// end without any answer, because a proxy may not allow streams, and each call that is lost
+	// with a stream leaves a branch in doubt.
 	streamPause    = 50 * time.Millisecond
 	streamPauseMax = time.Minute
-	// A service without the method is asked again at this pace: it may be replaced by
-	// a version that has it.
+	// unsupportedPause is the delay before a service without CallMany is tried again, in case it
+	// has been upgraded.
 	unsupportedPause = time.Minute
 	// openTimeout is how long a service may take to open a stream.
 	openTimeout = 5 * time.Second
-	// idlePause is after how long without calls a stream is closed, or up to twice that: less
-	// than keepaliveTime, so that a stream alone causes no pings.
+	// A stream is closed after it has been idle for one to two times idlePause. That is less than
+	// keepaliveTime, so an idle stream causes no pings.
 	idlePause = 10 * time.Second
-	// drainTimeout is how long the calls of a stream that takes no more have to end.
-	// It is longer than the coordinator waits for any.
+	// drainTimeout is how long the calls on a retired stream may take to finish. It is longer than
+	// the coordinator's timeout for any call.
 	drainTimeout = 30 * time.Second
 )
 
-// streamOpener keeps a stream to the service open while there are calls for it. When there
-// is none, a call is an RPC: while a stream is being opened, after one broke, and with
-// services that have no streams. The zero streamOpener never has one.
+// streamOpener keeps a stream to the service open while there are calls to make. Calls use unary
+// RPCs while a stream is being opened, after one has broken, and if the service does not support
+// streams. The zero streamOpener never opens a stream.
 type streamOpener struct {
-	// Set once.
+	// These fields are set once.
 	conn *grpc.ClientConn
 	api  participantv1.ParticipantClient
 	log  hclog.Logger
 
 	current atomic.Pointer[stream]
-	wanted  chan struct{} // there are calls, and no stream for them
-	calls   sync.Pool     // of *call, to use their channels again
+	wanted  chan struct{} // signals that a call found no stream
+	calls   sync.Pool     // holds *call values, to reuse their channels
 
-	// Of run, the one goroutine that streamOpener owns.
+	// These stop the run goroutine and wait for it.
 	stop    context.CancelFunc
 	stopped chan struct{}
 }
@@ -64,14 +64,14 @@ func (o *streamOpener) start(conn *grpc.ClientConn, api participantv1.Participan
 	go o.run(ctx)
 }
 
-// close ends the stream and waits for its goroutines. No call is under way.
+// close ends the stream and waits for its goroutines. No call may be in progress.
 func (o *streamOpener) close() {
 	o.stop()
 	<-o.stopped
 }
 
-// call makes one call on the stream. Its error is a status, or errNotSent where the
-// call has to be an RPC.
+// call makes one call on the stream. The error is a gRPC status, or errNotSent if the caller must
+// use a unary RPC.
 func (o *streamOpener) call(ctx context.Context, of kind, b participants.Branch) (*participantv1.CallAnswer, error) {
 	s := o.forCall(b)
 	if s == nil || ctx.Err() != nil {
@@ -89,7 +89,7 @@ func (o *streamOpener) call(ctx context.Context, of kind, b participants.Branch)
 	return answer, err
 }
 
-// forCall is the stream for a call; nil where there is none that would take it.
+// forCall returns the stream to use for b, or nil if none is open or the payload is too large.
 func (o *streamOpener) forCall(b participants.Branch) *stream {
 	s := o.current.Load()
 	if s == nil {
@@ -104,7 +104,7 @@ func (o *streamOpener) forCall(b participants.Branch) *stream {
 
 func (o *streamOpener) askForStream() { async.Signal(o.wanted) }
 
-// run opens streams, one after the other, as long as there are calls for them.
+// run opens one stream at a time, on demand, until ctx is done.
 func (o *streamOpener) run(ctx context.Context) {
 	defer close(o.stopped)
 	pause := streamPause
@@ -130,8 +130,7 @@ func (o *streamOpener) run(ctx context.Context) {
 	}
 }
 
-// runStream opens one stream and stays with it until it has ended. It reports whether
-// any call was answered.
+// runStream opens a stream and blocks until it ends. It reports whether any call was answered.
 func (o *streamOpener) runStream(ctx context.Context) (answered bool, err error) {
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -151,7 +150,7 @@ func (o *streamOpener) runStream(ctx context.Context) (answered bool, err error)
 	}
 	o.current.Store(s)
 	select {
-	case <-o.wanted: // it is open now
+	case <-o.wanted: // Drop a request that this stream satisfies.
 	default:
 	}
 	work.Go(func() { s.send(ctx) })
@@ -161,7 +160,7 @@ func (o *streamOpener) runStream(ctx context.Context) (answered bool, err error)
 	return answered, err
 }
 
-// awaitConnection waits until the service is connected, so that no call fails meanwhile.
+// awaitConnection waits until the connection is ready. It returns false if ctx is done first.
 func (o *streamOpener) awaitConnection(ctx context.Context) bool {
 	for {
 		state := o.conn.GetState()
@@ -177,8 +176,8 @@ func (o *streamOpener) awaitConnection(ctx context.Context) bool {
 	}
 }
 
-// open starts a stream and waits for the service's first message. No call leaves before
-// it, so that none is lost to a service without streams.
+// open starts a stream and waits for the service's first message. No call is sent before that
+// message, so none is lost if the service does not support streams.
 func (o *streamOpener) open(ctx context.Context, cancel context.CancelFunc) (*stream, error) {
 	late := time.AfterFunc(openTimeout, cancel)
 	defer late.Stop()
@@ -193,8 +192,8 @@ func (o *streamOpener) open(ctx context.Context, cancel context.CancelFunc) (*st
 	return newStream(wire, first.GetWindow()), nil
 }
 
-// retireWhenDue retires the stream when it is idle, and when its connection takes no new
-// RPCs: a server that stops sends GOAWAY and waits for its streams to end.
+// retireWhenDue retires the stream when it is idle or its connection stops accepting RPCs. A server
+// that is shutting down sends GOAWAY and then waits for its streams to end.
 func (o *streamOpener) retireWhenDue(ctx context.Context, cut context.CancelFunc, s *stream, disconnected <-chan struct{}) {
 	idle := time.NewTicker(idlePause)
 	defer idle.Stop()
@@ -218,7 +217,7 @@ func (o *streamOpener) retireWhenDue(ctx context.Context, cut context.CancelFunc
 	}
 }
 
-// errorFromWire is the status that an RPC would have ended with.
+// errorFromWire returns the status error that the equivalent unary RPC would have returned.
 func errorFromWire(e *participantv1.Error) error {
 	if codes.Code(e.GetCode()) == codes.OK {
 		return status.Error(codes.Unknown, "the service returned an error without a code")

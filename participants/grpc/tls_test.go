@@ -1,7 +1,7 @@
 package grpcparticipant_test
 
-// These tests prove that a node speaks to the service whose certificate its authority
-// has signed, shows its own, follows both while they are replaced, and tells no secret.
+// These tests check mutual TLS: the node verifies the service's certificate, presents its own,
+// picks up rotated certificates, and logs no private key.
 
 import (
 	"bytes"
@@ -34,7 +34,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// signer is an authority.
+// signer is a certificate authority.
 type signer struct {
 	certificate *x509.Certificate
 	key         *ecdsa.PrivateKey
@@ -51,7 +51,8 @@ func newSigner(t *testing.T) *signer {
 	return s
 }
 
-// sign makes a certificate for both ends of a connection; by itself where s is nil.
+// sign issues a certificate for both client and server use. If s is nil, it is a self-signed CA
+// certificate.
 func (s *signer) sign(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -81,7 +82,7 @@ func (s *signer) sign(t *testing.T, name string) (*x509.Certificate, *ecdsa.Priv
 	return c, key
 }
 
-// write puts a pair into two files.
+// write writes a new certificate, its key and the CA's certificate to dir.
 func (s *signer) write(t *testing.T, dir, name string) {
 	t.Helper()
 	c, key := s.sign(t, name)
@@ -99,7 +100,7 @@ func (s *signer) write(t *testing.T, dir, name string) {
 	}
 }
 
-// serve serves a fake that only takes certificates of an authority.
+// serveSecured serves a fake participant that requires a client certificate signed by s.
 func serveSecured(t *testing.T, s *signer, address string) (string, func()) {
 	t.Helper()
 	c, key := s.sign(t, "service")
@@ -170,7 +171,7 @@ func TestConnectionsAreMutuallyAuthenticated(t *testing.T) {
 	if err := reaches(open(map[string]any{"ca": file("ca.pem")})); err == nil {
 		t.Error("a node without a certificate is served")
 	}
-	// Everything is replaced, and the service with it: the open participant follows.
+	// Rotate the CA and both certificates. The open participant must pick them up.
 	stop()
 	second.write(t, dir, "node")
 	address2, stop := serveSecured(t, second, address)

@@ -27,8 +27,7 @@ func branchToWire(b participants.Branch) *participantv1.Branch {
 	}
 }
 
-// branchFromWire checks everything about a branch that can be checked without
-// state, and reports all that is wrong with it.
+// branchFromWire converts a branch and validates its fields. The error lists every problem.
 func branchFromWire(w *participantv1.Branch) (participants.Branch, error) {
 	if w == nil {
 		return participants.Branch{}, errors.New("branch: missing")
@@ -65,8 +64,8 @@ func checkCluster(cluster string) error {
 	return nil
 }
 
-// recoveredBranch reads one branch of a Recover answer. The service may leave
-// the cluster out, because it was asked for one.
+// recoveredBranch converts one branch of a Recover response. The service may omit the cluster,
+// because the request names it.
 func recoveredBranch(cluster string, w *participantv1.Branch) (participants.Branch, error) {
 	if got := w.GetCluster(); got != "" && got != cluster {
 		return participants.Branch{}, fmt.Errorf("got cluster %q, expected %q", got, cluster)
@@ -78,8 +77,9 @@ func recoveredBranch(cluster string, w *participantv1.Branch) (participants.Bran
 	return b, nil
 }
 
-// receiptFromWire turns the answer to commit or abort into the contract's error. against is the
-// heuristic that is possible for the call: "heuristically committed" is no answer to a commit.
+// receiptFromWire converts a receipt to the error that Commit or Abort returns. against is the
+// heuristic outcome that contradicts the call. For example, a heuristic commit is a valid response
+// only to an abort.
 func receiptFromWire(call string, b participants.Branch, r participantv1.Receipt, detail string, against txn.Receipt) error {
 	var got txn.Receipt
 	switch r {
@@ -111,10 +111,10 @@ func receiptToWire(r txn.Receipt) participantv1.Receipt {
 	}
 }
 
-// failure classifies a gRPC error: a stale epoch is certain, UNIMPLEMENTED is
-// named, and everything else, whatever its code, means "not known". An ended
-// context can be found in it with errors.Is; the service may have noticed the
-// deadline before this side's timer did.
+// failure converts a gRPC error. A stale epoch is a definite rejection, UNIMPLEMENTED wraps
+// errors.ErrUnsupported, and any other code means that the outcome is unknown. After a timeout or a
+// cancellation, the error wraps the context's error, even if the service noticed the deadline
+// first.
 func failure(ctx context.Context, call string, b participants.Branch, err error) error {
 	switch s := status.Convert(err); {
 	case callmany.IsStaleEpoch(s):
@@ -145,7 +145,8 @@ func (e serviceError) Error() string {
 
 func (e serviceError) Unwrap() error { return e.error }
 
-// statusError is the server's half of failure.
+// statusError converts a participant's error to a gRPC status. The driver converts it back with
+// failure.
 func statusError(err error) error {
 	switch {
 	case errors.Is(err, participants.ErrStaleEpoch):

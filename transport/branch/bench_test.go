@@ -13,8 +13,8 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// BenchmarkPrepareCommit is one branch of a Local service through both phases,
-// without the network: two commits of the file, shared among callers.
+// BenchmarkPrepareCommit prepares and commits a branch of a Local service, without the network.
+// That takes two bbolt commits, which concurrent callers share.
 func BenchmarkPrepareCommit(b *testing.B) {
 	for _, callers := range []int{1, 64} {
 		b.Run("callers="+strconv.Itoa(callers), func(b *testing.B) {

@@ -1,7 +1,7 @@
 package branch_test
 
-// These tests prove that the file does not grow with what is over, nor with what
-// strangers send (rules R11 and R14).
+// These tests check that neither finished branches nor unknown clusters make the file grow without
+// bound (R11, R14).
 
 import (
 	"fmt"
@@ -15,7 +15,7 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// R14: what is open is bounded; what was ended makes room.
+// MaxOpen limits the open branches, and finishing one frees its slot (R14).
 func TestOpenBranchesAreBounded(t *testing.T) {
 	t.Run("local", func(t *testing.T) {
 		testOpenBranchesAreBounded(t, newLocal(t, newFile(t), &inFile{}, branch.Config{MaxOpen: 2}))
@@ -33,7 +33,7 @@ func testOpenBranchesAreBounded(t *testing.T, s *branch.Server) {
 	votes(t, s, b, "x", "COMMIT")
 	_, err := prepare(t, s, c, "x")
 	fails(t, "a third branch", err, codes.ResourceExhausted, "2")
-	aborts(t, s, newBranch(1), done) // ends are always heard
+	aborts(t, s, newBranch(1), done) // Aborts are accepted even at the limit.
 	commits(t, s, a, done)
 	votes(t, s, c, "x", "COMMIT")
 	_, err = prepare(t, s, newBranch(1), "x")
@@ -43,7 +43,7 @@ func testOpenBranchesAreBounded(t *testing.T, s *branch.Server) {
 	votes(t, s, newBranch(1), "x", "COMMIT")
 }
 
-// R14: clusters come and go; their books do not, so they are few.
+// A cluster's state is never deleted, so the number of clusters is limited (R14).
 func TestClustersAreBounded(t *testing.T) {
 	s := newLocal(t, newFile(t), &inFile{}, branch.Config{})
 	for i := range 17 {
@@ -59,8 +59,8 @@ func TestClustersAreBounded(t *testing.T) {
 	}
 }
 
-// R11: what lies before the horizon is forgotten, a bounded number at a time, and
-// what is not, is kept. The file does not grow for ever.
+// Finished records older than the horizon are deleted in bounded batches, and all others are kept
+// (R11).
 func TestHorizonForgets(t *testing.T) {
 	db := newFile(t)
 	s := newLocal(t, db, &inFile{}, branch.Config{})
@@ -86,7 +86,7 @@ func TestHorizonForgets(t *testing.T) {
 	messenger := func() {
 		b := newBranch(1)
 		b.Horizon = newHorizon(t, b) + year
-		aborts(t, s, b, done) // before the horizon: it leaves no tombstone
+		aborts(t, s, b, done) // An expired branch leaves no tombstone.
 	}
 	messenger()
 	if n := records(); n == 0 || n == many {
@@ -98,10 +98,10 @@ func TestHorizonForgets(t *testing.T) {
 	if n := records(); n != 0 {
 		t.Errorf("%d records are left", n)
 	}
-	commits(t, s, waiting, done) // R10: what is open is not forgotten
+	commits(t, s, waiting, done) // An open branch is never deleted (R10).
 }
 
-// newHorizon is the time at which a branch's txid was made.
+// newHorizon returns the creation time of the branch's txid.
 func newHorizon(t *testing.T, b *participantv1.Branch) int64 {
 	t.Helper()
 	var ms int64

@@ -1,9 +1,7 @@
 package branch_test
 
-// These tests prove that services written with this package keep the whole
-// contract of a participant: the conformance suite that every driver passes runs
-// against a Local and a Foreign service, through the real driver and a real
-// connection, with restarts in the middle.
+// These tests run the participant conformance suite against a Local and a Foreign service, through
+// the real driver and a real connection, including restarts.
 
 import (
 	"context"
@@ -28,11 +26,11 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// patience bounds what a test waits for; it is reached only by a failure.
+// testTimeout is reached only if a test fails.
 const patience = poll.Timeout
 
-// Payloads of the test services; any other names a counter to be raised, after the word number
-// where the branch is to answer with a number that no other has.
+// These payloads are special to the test services. Any other payload names a counter to increment.
+// With the prefix "number ", the vote has a unique number as its result.
 const (
 	refuse = "refuse!"
 	look   = "look!"
@@ -41,7 +39,7 @@ const (
 
 var numbers atomic.Int64
 
-// votedFor is the yes to a payload, and the counter that it names.
+// votedFor returns the yes vote for a payload, and the counter that the payload names.
 func votedFor(payload []byte) (vote branch.Vote, counter string) {
 	counter, numbered := strings.CutPrefix(string(payload), number)
 	if numbered {
@@ -50,8 +48,8 @@ func votedFor(payload []byte) (vote branch.Vote, counter string) {
 	return branch.Yes(), counter
 }
 
-// tally is a Local service of counters. It writes before it makes up its mind, so
-// that what is to be undone is there to be undone.
+// tally is a Local service of counters. It writes before it votes, so that a no vote has something
+// to roll back.
 type tally struct{}
 
 var tallyName = []byte("tally")
@@ -103,9 +101,8 @@ func count(t *testing.T, db *bbolt.DB, name string) (n int) {
 	return n
 }
 
-// abroad is a Foreign service: counters in a system of its own, which knows
-// nothing of the server's file and is idempotent on the branch's name, as the
-// package asks for.
+// foreignTally is a Foreign service that keeps its counters in a separate file. It is idempotent on
+// the branch's name, as the package requires.
 type abroad struct{ db *bbolt.DB }
 
 func (a abroad) Prepare(_ context.Context, b branch.Branch) (vote branch.Vote, err error) {
@@ -154,7 +151,7 @@ func (a abroad) end(b branch.Branch, fate string, n int) error {
 	})
 }
 
-// world is the foreign system's own books.
+// world is the external system's own state.
 type world struct{ b *bbolt.Bucket }
 
 func worldOf(tx *bbolt.Tx) world {
@@ -173,8 +170,7 @@ func (w world) put(table, key, v string) {
 	}
 }
 
-// process is a service's process, without the process: its file, its server, and
-// the driver that calls it.
+// process simulates a service's process. It has a file, a server, and the driver that calls it.
 type process struct {
 	path   string
 	over   func(*bbolt.DB) (*branch.Server, error)
@@ -230,8 +226,7 @@ func serve(t *testing.T, s *branch.Server, opts ...grpc.ServerOption) (target st
 	}
 }
 
-// openDriver opens the coordinator's end and waits until it knows that the
-// service lists its branches.
+// openDriver opens the gRPC driver and waits until Recovers is true.
 func openDriver(t *testing.T, target string) participants.Participant {
 	t.Helper()
 	config, err := json.Marshal(grpcparticipant.Config{Target: target})

@@ -2,11 +2,10 @@
 
 package branch_test
 
-// These tests prove that a service survives kill -9 wherever it strikes: before
-// a call is looked at, before and after the service's own effect, and after the
-// books are written but before the caller hears of it. The next leader asks
-// again, and every branch has one fate and exactly its effect (rules R7, R8, R9,
-// R13).
+// These tests kill a service with SIGKILL at each point of a call: on arrival, before and after the
+// service's effect, and after the record is written but before the response is sent. The next
+// leader retries, and every branch must have one outcome and exactly the matching effect (R7, R8,
+// R9, R13).
 
 import (
 	"bufio"
@@ -33,10 +32,10 @@ import (
 
 // The points in a call at which a process can be killed.
 const (
-	arrived  = "arrived"  // the call has come, nothing was done
-	begun    = "begun"    // the service's function runs, without an effect yet
+	arrived  = "arrived"  // the call has arrived, and nothing has been done
+	begun    = "begun"    // the service's method has started but had no effect
 	affected = "affected" // the function has had its effect
-	recorded = "recorded" // the books are written, the caller does not know
+	recorded = "recorded" // the record is written, but the response is not sent
 )
 
 // crash says where the child process kills itself: call and point, such as
@@ -47,7 +46,7 @@ func crashAt(call, point string) crash { return crash(call + "/" + point) }
 
 func (c crash) here(call, point string) {
 	if c == crashAt(call, point) {
-		syscall.Kill(os.Getpid(), syscall.SIGKILL) // it cannot fail, nor return
+		syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		select {}
 	}
 }
@@ -98,7 +97,7 @@ func (s crashingStream) here(point string, prepare, commit, abort bool) {
 	}
 }
 
-// mortal is a Local service that can be killed in its functions.
+// crashingLocal is a Local service that can be killed inside its methods.
 type mortal struct {
 	tally
 	crash crash
@@ -125,7 +124,7 @@ func (m mortal) Abort(tx *branch.Tx, b branch.Branch) error {
 	return err
 }
 
-// mortalAbroad is a Foreign one.
+// crashingForeign is a Foreign service that can be killed inside its methods.
 type mortalAbroad struct {
 	abroad
 	crash crash
@@ -152,11 +151,11 @@ func (m mortalAbroad) Abort(ctx context.Context, b branch.Branch) error {
 	return err
 }
 
-// site is where one service lives: the server's file and, for a foreign one, the
-// other system's.
+// site is the directory with a service's files: the server's and, for a Foreign service, the
+// external system's.
 type site struct{ kind, dir string }
 
-// open makes the server over the site's files; db is where its effects are seen.
+// open creates a server on the site's files. db is the file that holds the service's effects.
 func (s site) open(t *testing.T, c crash) (server *branch.Server, db *bbolt.DB, shut func()) {
 	t.Helper()
 	books := openFile(t, filepath.Join(s.dir, "service.db"))
@@ -183,11 +182,11 @@ func runChild(t *testing.T, spec []string) {
 	server, _, _ := site{spec[0], spec[1]}.open(t, where)
 	target, _ := serve(t, server, grpc.UnaryInterceptor(where.intercept), grpc.StreamInterceptor(where.interceptStream))
 	fmt.Println("listening", target)
-	io.Copy(io.Discard, os.Stdin) // ends with the parent, so that nobody is left behind
+	io.Copy(io.Discard, os.Stdin) // This returns when the parent exits, so the child is never orphaned.
 }
 
-// startChild runs the service in a process that will kill itself. It returns the
-// service's address, and the means to wait for the death.
+// startChild runs the service in a process that will kill itself. It returns the service's address
+// and a function that waits for the process to die.
 func startChild(t *testing.T, s site, c crash) (target string, dead func()) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestKillNine$")
@@ -246,14 +245,14 @@ func TestKillNine(t *testing.T) {
 	}
 }
 
-// kill is one death of a service.
+// kill is one crash scenario.
 type kill struct {
 	site
 	call, point string
 }
 
-// strike prepares two branches, commits the first and aborts the second, in a
-// process that dies on the way.
+// runUntilCrash prepares two branches, commits the first and aborts the second, until the process
+// dies.
 func (k kill) strike(t *testing.T, first, second participants.Branch) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -285,8 +284,8 @@ func (k kill) strike(t *testing.T, first, second participants.Branch) {
 	t.Fatal("nothing failed")
 }
 
-// lists wants Recover to name every branch that may have left something, and none
-// whose record says that it has ended.
+// checkRecover checks that Recover lists every branch that may have left an effect, and none that
+// is recorded as finished.
 func (k kill) lists(t *testing.T, first, second participants.Branch) {
 	t.Helper()
 	want := map[string]bool{}
@@ -326,8 +325,8 @@ func (k kill) revive(t *testing.T) (driver participants.Participant, shut func()
 	}
 }
 
-// finish is the next leader: it prepares and commits one branch, aborts the other,
-// and finds one fate and one effect of each, and nothing left behind.
+// finish acts as the next leader. It prepares and commits one branch and aborts the other, and then
+// checks their effects and that nothing is left prepared or held.
 func (k kill) finish(t *testing.T, committed, aborted participants.Branch) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

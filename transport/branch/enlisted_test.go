@@ -7,9 +7,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// The SDK for applications and this package know nothing of each other, and yet
-// an enlistment of the one names a branch of the other, and a vote goes back. A
-// vote that was never given is a no.
+// The packages client and branch do not import each other, but accept each other's enlistments and
+// votes. The zero Vote is a vote to abort.
 func TestEnlistmentAndVoteCrossTheSDKs(t *testing.T) {
 	e := client.Enlistment{TxID: "01890a5d-ac96-774b-bcce-b302099a8057", Branch: 3, Cluster: "c1", Epoch: 9}
 	var named branch.Enlistment = e

@@ -5,10 +5,9 @@ import (
 	"sync"
 )
 
-// foreign runs a Foreign service between two writes to the record store: before its
-// Prepare the intent, after each function the outcome. A crash in between leaves
-// what was written first, and the next call for the branch runs the function
-// again.
+// foreign is the engine for a Foreign service. It records an intent before it calls Prepare, and
+// records the outcome after each method returns. A crash in between leaves the earlier record, so
+// the next call for the branch runs the method again.
 type foreign struct {
 	*recordStore
 	service Foreign
@@ -36,12 +35,12 @@ func (f *foreign) prepare(ctx context.Context, m message) (Vote, error) {
 	})
 	switch {
 	case err != nil:
-		return Vote{}, err // the function above may still be running: touch nothing of it
+		return Vote{}, err // The callback may still be running, so do not read what it sets.
 	case known || failed != nil:
 		return vote, failed
 	}
-	// A crash from here on leaves the intent: Recover lists the branch, and a
-	// prepare or an abort finds that Prepare may have run.
+	// A crash after this point leaves the intent. Recover then lists the branch, and a later
+	// prepare or abort knows that Prepare may have run.
 	vote, failed = f.service.Prepare(ctx, m.branch)
 	next, err := vote.record("Prepare", m, failed)
 	if err != nil {
@@ -77,12 +76,12 @@ func (f *foreign) end(ctx context.Context, m message, how ending, run func(conte
 	})
 	switch {
 	case err != nil:
-		return err // as in prepare
+		return err // The callback may still be running, so do not read what it sets.
 	case known:
 		return answer
 	}
-	// A crash from here on leaves the branch open: the decision is delivered again,
-	// and the function runs again.
+	// A crash after this point leaves the branch open. decree then delivers the decision again, and
+	// the method runs again.
 	answer = run(ctx, m.remembered(was))
 	next, err := how.record(was, answer)
 	if err != nil {
@@ -94,14 +93,14 @@ func (f *foreign) end(ctx context.Context, m message, how ending, run func(conte
 	return answer
 }
 
-// branchLocks let the calls for one branch run one after another. They hold nothing for a
-// branch that nobody is calling.
+// branchLocks serializes the calls for each branch. It uses no memory for a branch that has no call
+// in progress.
 type branchLocks struct {
 	mu     sync.Mutex
 	locked map[string]chan struct{} // closed when the branch is unlocked
 }
 
-// lock waits until ctx ends for the calls of a branch that came before.
+// lock blocks until it has locked the branch or ctx is done.
 func (l *branchLocks) lock(ctx context.Context, name string) (unlock func(), err error) {
 	for {
 		l.mu.Lock()

@@ -9,43 +9,41 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxGroup bounds the units that share one commit, and with it how long a unit
-// waits for the functions of its neighbours. Past some dozens the fsync is shared
-// so widely that more sharing gains nothing.
+// maxGroup limits the units in one commit, and therefore how long a unit waits for the others to
+// run. Beyond a few dozen, sharing the fsync more widely gains nothing.
 const maxGroup = 64
 
-// work is one unit: it changes the file through tx and reports whether it changed
-// anything. Where it fails after a change, what it wrote is undone. It may be run
-// several times.
+// work modifies the file through tx and reports whether it changed anything. If it fails after a
+// change, its writes are rolled back. It may run several times.
 type work func(tx *bbolt.Tx) (changed bool, err error)
 
-// undoAndRun is the error with which a unit has its own writes undone, and other work run in
-// its place, in the same commit.
+// undoAndRun is an error that rolls back a unit's writes and runs other work instead, in the same
+// commit.
 type undoAndRun struct{ work work }
 
 func (*undoAndRun) Error() string { return "undone" }
 
-// groupCommit shares commits, and so fsyncs, among callers. There is no goroutine: a
-// caller adds its unit to the queue and then waits until it may write or until an
-// earlier writer has taken its unit along.
+// groupCommit batches concurrent writes into one commit, so that they share an fsync. It has no
+// goroutine of its own. Each caller queues a unit of work, and waits until it becomes the writer or
+// another writer has committed the unit.
 type groupCommit struct {
 	db      *bbolt.DB
-	writing chan struct{} // holds one token while nobody writes
+	writing chan struct{} // holds a token while there is no writer
 
 	mu    sync.Mutex
 	queue []*unit
 
-	// After a commit that failed, what is on disk is unknown until the file is
-	// opened anew: failed stays. It belongs to whoever writes, until broken is
-	// closed; from then on it may be read by all.
+	// failed is the error of the first failed commit. It is never cleared, because the file's
+	// contents are unknown until it is reopened. The current writer owns it until broken is closed,
+	// and after that any goroutine may read it.
 	failed error
 	broken chan struct{}
 }
 
 type unit struct {
-	ctx  context.Context // of the caller: once it has ended, the work is not begun
+	ctx  context.Context // the caller's context; work does not start once it is done
 	work work
-	err  error         // the answer, once done is closed
+	err  error         // valid once done is closed
 	done chan struct{} // closed by the writer
 }
 
@@ -62,8 +60,8 @@ func newGroupCommit(db *bbolt.DB) *groupCommit {
 	return g
 }
 
-// do runs w and returns its error once what it changed is durable. It returns
-// early when ctx ends; w may then have taken effect, or may yet.
+// do runs w, waits until its changes are durable, and returns its error. If ctx is done first, do
+// returns early, and w may have taken effect or may still do so.
 func (g *groupCommit) do(ctx context.Context, w work) error {
 	u := &unit{ctx: ctx, work: w, done: make(chan struct{})}
 	g.mu.Lock()
@@ -110,10 +108,10 @@ var (
 	errNothing = errors.New("nothing was changed")
 )
 
-// commit runs the batch in one transaction. A unit that fails after it wrote
-// spoils the transaction for all. It is begun again without that unit, or with the other work
-// that the unit asked for. Each round settles one unit, so the loop ends. The error returned is
-// the file's, never a unit's.
+// commit runs the batch in one transaction. If a unit fails after writing, the whole transaction is
+// rolled back and restarted, either without that unit or with the replacement work that it asked
+// for. Each restart resolves one unit, so the loop terminates. commit returns only storage errors;
+// a unit's error is stored in the unit.
 func (g *groupCommit) commit(batch []*unit) error {
 	for {
 		spoilt := -1
@@ -128,7 +126,7 @@ func (g *groupCommit) commit(batch []*unit) error {
 				dirty = dirty || changed
 			}
 			if !dirty {
-				return errNothing // a rollback costs no fsync
+				return errNothing // Roll back to avoid an fsync.
 			}
 			return nil
 		})
@@ -143,7 +141,8 @@ func (g *groupCommit) commit(batch []*unit) error {
 	}
 }
 
-// replace gives the spoilt unit its other work, or leaves it out with its error.
+// replace switches the failed unit to its replacement work. If there is none, it removes the unit
+// from the batch, and the unit keeps its error.
 func replace(batch []*unit, spoilt int) []*unit {
 	var other *undoAndRun
 	if errors.As(batch[spoilt].err, &other) {

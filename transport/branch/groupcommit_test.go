@@ -1,8 +1,8 @@
 package branch
 
-// These tests prove that sharing a commit changes nothing for anybody: each unit
-// counts once or not at all, a neighbour's failure is the neighbour's, and a file
-// that failed is not written again.
+// These tests check that sharing a commit is invisible to callers. Each unit takes effect once or
+// not at all, one unit's failure does not affect the others, and nothing is written after a failed
+// commit.
 
 import (
 	"context"
@@ -27,8 +27,7 @@ func openDB(t *testing.T, o *bbolt.Options) *bbolt.DB {
 	return db
 }
 
-// commits is how many transactions of the file were committed so far; one that is
-// rolled back leaves no number behind.
+// commits returns the ID of the file's last committed transaction. A rollback does not advance it.
 func commits(t *testing.T, db *bbolt.DB) (n int) {
 	t.Helper()
 	if err := db.View(func(tx *bbolt.Tx) error { n = tx.ID(); return nil }); err != nil {
@@ -62,8 +61,8 @@ func writes(key string) work {
 	return func(tx *bbolt.Tx) (bool, error) { return true, put(tx, key) }
 }
 
-// crowd holds the pen while others queue up behind it, then lets go: the others
-// are one batch, in the order given. It returns their errors.
+// runBatch blocks the writer until all units are queued, so that they form one batch in the given
+// order. It returns their errors.
 func crowd(t *testing.T, g *groupCommit, units ...work) []error {
 	t.Helper()
 	writing, release := make(chan struct{}), make(chan struct{})
@@ -98,7 +97,7 @@ func waitQueued(t *testing.T, g *groupCommit, n int) {
 	})
 }
 
-// Whoever waits while a commit is under way shares the next one.
+// Units that are queued during a commit share the next one.
 func TestWaitersShareOneCommit(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
@@ -117,7 +116,6 @@ func TestWaitersShareOneCommit(t *testing.T) {
 	}
 }
 
-// A unit that changes nothing costs no commit.
 func TestNothingChangedIsNotCommitted(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
@@ -131,8 +129,8 @@ func TestNothingChangedIsNotCommitted(t *testing.T) {
 	}
 }
 
-// A unit that fails after it wrote is undone and alone in that; its neighbours
-// are committed, and each ran last in a transaction without its writes.
+// A unit that fails after writing is rolled back. The other units commit, and their last run does
+// not see its writes.
 func TestFailureIsUndoneAndPrivate(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
@@ -159,7 +157,6 @@ func TestFailureIsUndoneAndPrivate(t *testing.T) {
 	}
 }
 
-// A unit may take back what it wrote and leave something else in its place.
 func TestRetreatStandsInForWhatIsUndone(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
@@ -177,8 +174,7 @@ func TestRetreatStandsInForWhatIsUndone(t *testing.T) {
 	}
 }
 
-// Who has gone is not served: the caller returns at once, and the work that was
-// still queued is not begun.
+// A canceled caller returns immediately, and its queued work never runs.
 func TestCallerWhoLeft(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
@@ -208,8 +204,8 @@ func TestCallerWhoLeft(t *testing.T) {
 	}
 }
 
-// After a commit that failed nobody knows what is on disk: everyone hears of it,
-// and nothing is written until the file is opened again.
+// After a failed commit, the file's contents are unknown. Every unit gets the error, and nothing
+// more is written.
 func TestFailedCommitStopsTheFile(t *testing.T) {
 	db := openDB(t, &bbolt.Options{MaxSize: 64 << 10})
 	g := newGroupCommit(db)
@@ -237,7 +233,7 @@ func TestFailedCommitStopsTheFile(t *testing.T) {
 	}
 }
 
-// Calls for one branch take turns; those for others do not wait for them.
+// Calls for one branch are serialized, and do not block calls for other branches.
 func TestTurns(t *testing.T) {
 	turns := branchLocks{locked: map[string]chan struct{}{}}
 	leave, err := turns.lock(t.Context(), "a")
@@ -263,7 +259,7 @@ func TestTurns(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			inside++ // the race detector sees two at once
+			inside++ // The race detector reports any concurrent access.
 			leave()
 		})
 	}
@@ -274,7 +270,6 @@ func TestTurns(t *testing.T) {
 	}
 }
 
-// A record of a newer version is not guessed at.
 func TestUnknownStateIsAnError(t *testing.T) {
 	for _, raw := range []string{`{"state":"paused"}`, `{"state":"unknown"}`, `{`, ``} {
 		if r, err := unmarshalRecord([]byte(raw)); err == nil {

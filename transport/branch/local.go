@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	maxHolds    = 1024 // of one branch, because they are released in one step
-	maxHoldName = 1024 // bytes; what is longer is content, not a name
+	maxHolds    = 1024 // per branch, because all are released in one transaction
+	maxHoldName = 1024 // in bytes, which is ample for an identifier
 )
 
 // ErrHeld is wrapped in the error that [Tx.Hold] returns if another branch holds the name.
@@ -24,7 +24,7 @@ type Tx struct {
 	*bbolt.Tx
 	preparing bool
 	holder    string   // the branch's name
-	holds     []string // what Hold has gained for it
+	holds     []string // the names that Hold has reserved
 }
 
 // Hold reserves a name, such as an account, a seat or a row, until the branch commits or
@@ -51,8 +51,8 @@ func (tx *Tx) Hold(name string) error {
 	return holds.Put([]byte(name), []byte(tx.holder))
 }
 
-// local runs a Local service inside the record store's transactions. A crash therefore
-// finds either all of a call's effect and its record, or nothing of both.
+// local is the engine for a Local service. It runs the service's methods inside the record store's
+// transactions, so a call's writes and its record survive a crash together or not at all.
 type local struct {
 	*recordStore
 	service Local
@@ -75,7 +75,7 @@ func (l *local) prepare(ctx context.Context, m message) (Vote, error) {
 		next, err := vote.record("Prepare", m, failed)
 		if err != nil {
 			failed = err
-			return &replaceWith{nothing} // but the fence stays raised
+			return &replaceWith{nothing} // Discard the service's writes, but still raise the fence.
 		}
 		if next.State != statePrepared {
 			return &replaceWith{writing(next)}
@@ -84,7 +84,7 @@ func (l *local) prepare(ctx context.Context, m message) (Vote, error) {
 		return e.put(next)
 	})
 	if err != nil {
-		return Vote{}, err // the function above may still be running: touch nothing of it
+		return Vote{}, err // The callback may still be running, so do not read what it sets.
 	}
 	return vote, failed
 }
@@ -112,13 +112,13 @@ func (l *local) end(ctx context.Context, m message, how ending, run func(*Tx, Br
 			answer = err
 			return &replaceWith{nothing}
 		case answer != nil:
-			return &replaceWith{writing(next)} // the service's writes contradict its word
+			return &replaceWith{writing(next)} // A heuristic outcome discards the method's writes.
 		default:
 			return e.put(next)
 		}
 	})
 	if err != nil {
-		return err // as in prepare
+		return err // The callback may still be running, so do not read what it sets.
 	}
 	return answer
 }

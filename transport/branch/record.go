@@ -10,15 +10,16 @@ import (
 // branch. States are stored by name.
 type State uint8
 
-// The first two wait for the decision, the others are ends.
+// A branch in stateIntent or statePrepared is waiting for the decision. The states after those are
+// final.
 const (
-	stateUnknown   State = iota // there is no record
-	stateIntent                 // Foreign.Prepare may have run; no vote was given
-	statePrepared               // voted yes
-	stateReadOnly               // voted read-only
-	stateCommitted              // committed
-	stateAborted                // voted no, was aborted, or is a HeuristicAbort
-	stateHazard                 // nobody knows
+	stateUnknown  State = iota // there is no record
+	stateIntent                // Foreign.Prepare may have run; no vote was given
+	statePrepared              // voted yes
+	stateReadOnly              // voted read-only
+	stateCommitted
+	stateAborted // voted no, was aborted, or is a HeuristicAbort
+	stateHazard  // the outcome cannot be determined
 )
 
 var stateNames = [...]string{"unknown", "intent", "prepared", "read-only", "committed", "aborted", "hazard"}
@@ -54,7 +55,7 @@ func (s *State) UnmarshalText(text []byte) error {
 type Record struct {
 	State  State  `json:"state"`
 	Digest []byte `json:"digest,omitempty"` // the digest of the prepared content
-	// of a read-only vote, or of a yes vote until the branch ends.
+	// Result is the result of a read-only vote, or of a yes vote while the branch is open.
 	Result  []byte   `json:"result,omitempty"`
 	Payload []byte   `json:"payload,omitempty"` // while the branch is open
 	Holds   []string `json:"holds,omitempty"`   // while the branch is open
@@ -71,8 +72,8 @@ type Fence struct {
 	Horizon int64 // nanoseconds since the Unix epoch
 }
 
-// admit is the fence once a message has passed it, or the message's refusal: its
-// epoch is over (rule R8).
+// admit returns the fence raised to the message's epoch and horizon. It rejects a message from an
+// older epoch (R8).
 func (f Fence) admit(m message) (Fence, error) {
 	if m.epoch < f.Epoch {
 		return f, fmt.Errorf("%w: got epoch %d, but the latest is %d", errStaleEpoch, m.epoch, f.Epoch)
@@ -80,8 +81,8 @@ func (f Fence) admit(m message) (Fence, error) {
 	return Fence{Epoch: m.epoch, Horizon: max(f.Horizon, m.horizon)}, nil
 }
 
-// expired reports whether a txid lies before the horizon: what was known of it
-// may be forgotten, so it may never begin anew.
+// expired reports whether a txid is older than the retention horizon. The records of such a
+// transaction may have been deleted, so it must never start again.
 func (f Fence) expired(id txid) bool { return id.time() < f.Horizon }
 
 func unmarshalRecord(raw []byte) (Record, error) {
@@ -96,7 +97,7 @@ func unmarshalRecord(raw []byte) (Record, error) {
 // is limited because each cluster's state is kept forever.
 var ErrClusters = errors.New("too many clusters have used this service")
 
-// Errors with which a message is refused.
+// These errors reject a request.
 var (
 	errStaleEpoch = errors.New("the caller's epoch is stale")
 	errFull       = errors.New("too many branches are waiting for a decision")
@@ -106,21 +107,21 @@ var (
 	errStuck  = errors.New("the branch is older than the retention horizon and has an unfinished prepare; it must be aborted")
 )
 
-// prepare answers a prepare from the record. False means that the service must be asked.
+// prepare answers a prepare from the stored record. It returns false if the service must be called.
 func (r Record) prepare(f Fence, m message) (Vote, bool, error) {
 	switch {
 	case r.State == stateUnknown && f.expired(m.id):
-		return No("the transaction id is older than the retention horizon"), true, nil // R11
+		return No("the transaction id is older than the retention horizon"), true, nil // An expired txid never runs (R11).
 	case r.State == stateUnknown:
 		return Vote{}, false, nil
 	case r.State == stateAborted && (r.Reason != "" || r.Retry):
-		return Vote{kind: voteNo, reason: r.Reason, retry: r.Retry}, true, nil // a no stays the same no
+		return Vote{kind: voteNo, reason: r.Reason, retry: r.Retry}, true, nil // Repeat the stored no vote.
 	case r.State == stateAborted:
-		return Conflict("the branch was already aborted"), true, nil // R8
+		return Conflict("the branch was already aborted"), true, nil // A prepare after its abort is rejected (R8).
 	case r.State == stateHazard:
 		return Vote{}, true, errHazard
 	case string(r.Digest) != string(m.digest):
-		return No("the branch is already %s with a different payload", r.State), true, nil // R8
+		return No("the branch is already %s with a different payload", r.State), true, nil // A retry must have the same content (R8).
 	case r.State == stateReadOnly:
 		return ReadOnly().With(string(r.Result)), true, nil
 	case r.State == stateIntent && f.expired(m.id):
@@ -132,8 +133,8 @@ func (r Record) prepare(f Fence, m message) (Vote, bool, error) {
 	}
 }
 
-// record is what the vote of a service's function makes of a new branch. failed is
-// the error that came with the vote; any error means that there is no vote.
+// record returns the record to store for a vote from the service. failed is the error that the
+// service returned with the vote; if it is not nil, the vote is ignored.
 func (v Vote) record(function string, m message, failed error) (Record, error) {
 	if n := len(v.result); failed == nil && n > maxResult {
 		failed = fmt.Errorf("%w: %d bytes exceeds the limit of %d", errResult, n, maxResult)
@@ -153,14 +154,14 @@ func (v Vote) record(function string, m message, failed error) (Record, error) {
 	}
 }
 
-// ending is one of the two ways in which a branch that waits can end.
+// A decision describes how a commit or an abort finishes an open branch.
 type ending struct {
-	name      string // of the service's function
-	state     State  // of a branch for which that function has returned nil
-	against   State  // of one that the service says went the other way
-	tombstone string // why a branch that was not known is refused from now on
-	// fromRecord answers what is known: nil where it was done before, a *Heuristic where
-	// it cannot be done. Where nothing is known the service must do it.
+	name      string // the name of the service's method
+	state     State  // the branch's state if the method returns nil
+	against   State  // the branch's state if the method reports the opposite outcome
+	tombstone string // the reason to store if the branch is unknown
+	// fromRecord answers the call from the stored record: nil if the decision is already applied,
+	// or a *Heuristic if it cannot be applied. If known is false, the service must be called.
 	fromRecord func(r Record, expired bool) (known bool, answer error)
 }
 
@@ -183,7 +184,8 @@ func abortEnding() ending {
 	}
 }
 
-// commit answers a commit from the record (rule R9).
+// commit answers a commit from the stored record. A commit of an unknown branch never succeeds
+// (R9).
 func (r Record) commit(expired bool) (known bool, answer error) {
 	switch {
 	case r.State == statePrepared:
@@ -203,7 +205,7 @@ func (r Record) commit(expired bool) (known bool, answer error) {
 	}
 }
 
-// abort answers an abort from the record.
+// abort answers an abort from the stored record.
 func (r Record) abort(bool) (known bool, answer error) {
 	switch r.State {
 	case statePrepared, stateIntent:
@@ -224,9 +226,10 @@ func (r Record) because(otherwise string) string {
 	return otherwise
 }
 
-// answer answers from the record, if that is known. closing is the record that keeps the
-// answer true: an unknown branch, or a read-only one that is aborted, must refuse a prepare
-// that is still on its way (rule R8). An unknown one from before the horizon is refused anyway.
+// answer answers a commit or an abort from the stored record, if possible. If closing is not nil,
+// the caller must store it as a tombstone, so that a prepare still in flight is rejected (R8). This
+// applies to an unknown branch, and to a read-only branch that is aborted. An unknown branch older
+// than the horizon needs no tombstone, because its prepare is rejected anyway.
 func (how ending) answer(r Record, expired bool) (known bool, closing *Record, answer error) {
 	known, answer = how.fromRecord(r, expired)
 	if r.State == stateUnknown && !expired || r.State == stateReadOnly && how.state == stateAborted {
@@ -235,8 +238,8 @@ func (how ending) answer(r Record, expired bool) (known bool, closing *Record, a
 	return known, closing, answer
 }
 
-// record is the branch's record after the service's answer, or an error where that decides
-// nothing.
+// record returns the record to store after the service's method returned answer. It returns an
+// error if answer leaves the outcome unknown.
 func (how ending) record(was Record, answer error) (Record, error) {
 	var h *Heuristic
 	switch {
@@ -245,14 +248,14 @@ func (how ending) record(was Record, answer error) (Record, error) {
 	case !errors.As(answer, &h):
 		return Record{}, &serviceError{how.name, answer}
 	case h.fate != how.against && h.fate != stateHazard:
-		// Not wrapped: nobody may find a heuristic in what is none.
+		// Do not wrap answer, or callers would find it with errors.As and accept the heuristic.
 		return Record{}, &serviceError{how.name, fmt.Errorf("returned a heuristic that does not apply to this call: %v", answer)}
 	default:
 		return Record{State: h.fate, Digest: was.Digest, Reason: h.detail}, nil
 	}
 }
 
-// serviceError is an error of the author's functions. It means "not known".
+// serviceError is an error from one of the service's methods. It means that the outcome is unknown.
 type serviceError struct {
 	function string
 	err      error

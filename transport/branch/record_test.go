@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Records that the first release has written know neither results nor retries. They are read,
-// and answered with the votes that they were written for.
+// Records from the first release have no result or retry flag. They must still decode to the same
+// votes.
 func TestRecordsOfTheFirstRelease(t *testing.T) {
 	m := message{digest: []byte("digest")}
 	for raw, want := range map[string]Vote{

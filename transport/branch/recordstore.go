@@ -9,19 +9,19 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// The records' place in the file:
+// The file has this layout:
 //
 //	decree/
 //	  format              "1"
-//	  holds/              held name -> key of the branch that holds it
+//	  holds/              held name -> name of the branch that holds it
 //	  clusters/<id>/
 //	    fence             epoch and horizon, 8 bytes each
-//	    open/             branch key -> record that waits for its decision
-//	    done/             branch key -> record that is at its end
+//	    open/             branch key -> record of a branch that is waiting for a decision
+//	    done/             branch key -> record of a finished branch
 //
-// A branch key is the txid and two bytes of branch number, so that a bucket is in
-// the order of age. The sequence of an open bucket counts its records: bbolt keeps
-// it in the same transaction and at no cost.
+// A branch key is the txid followed by the branch number in two bytes, so a bucket is sorted by
+// age. The open bucket's sequence number holds its record count, which bbolt stores in the same
+// transaction at no extra cost.
 var (
 	rootName     = []byte("decree")
 	formatName   = []byte("format")
@@ -34,11 +34,11 @@ var (
 
 const (
 	format = "1"
-	// maxClusters bounds the clusters that one service serves: there is one, and
-	// another while it moves. Each more would keep its records for ever.
+	// maxClusters limits the clusters that can use one service, because each cluster's state is
+	// kept forever. A service normally has one cluster, or two during a migration.
 	maxClusters = 16
-	// forgetAtOnce bounds what one write forgets, so that a horizon which jumps
-	// does not hold up the branch that brought it.
+	// forgetAtOnce limits the expired records that one write deletes, so that a large jump of the
+	// horizon does not delay the request that carries it.
 	forgetAtOnce = 32
 )
 
@@ -49,7 +49,7 @@ type recordStore struct {
 	maxOpen int
 }
 
-// openRecordStore makes the buckets, or finds them.
+// openRecordStore creates any missing buckets and checks the file's format.
 func openRecordStore(db *bbolt.DB, maxOpen int) (*recordStore, error) {
 	if db.NoSync || db.IsReadOnly() {
 		return nil, errors.New("the file must be writable and must not set NoSync, because votes must survive a power failure")
@@ -76,17 +76,16 @@ func openRecordStore(db *bbolt.DB, maxOpen int) (*recordStore, error) {
 	return &recordStore{db: db, commits: newGroupCommit(db), maxOpen: maxOpen}, nil
 }
 
-// change runs f on a message's branch in a transaction of the file, which other
-// branches may share. The message must pass the fence, which it raises. f may run
-// several times; its last run is the one that counts. Where f returns an error
-// after it wrote something, that is undone; see replaceWith.
+// change checks m against the fence, raises the fence, and runs f on the branch's entry, in a bbolt
+// transaction that other branches may share. f may run several times, and only its last run takes
+// effect. If f returns an error, its writes are rolled back; see also replaceWith.
 func (l *recordStore) change(ctx context.Context, m message, f func(*entry) error) error {
 	return l.commits.do(ctx, l.unit(m, f, true))
 }
 
-// writeOutcome runs f on a branch whose message passed the fence when its work began.
-// What became of that work must be written down even if the caller has gone or
-// another leader spoke meanwhile.
+// writeOutcome is like change, but skips the fence, which m passed before the service was called.
+// The outcome of that call must be recorded even if the request was canceled or a new leader has
+// raised the fence since.
 func (l *recordStore) writeOutcome(m message, f func(*entry) error) error {
 	return l.commits.do(context.Background(), l.unit(m, f, false))
 }
@@ -114,13 +113,13 @@ func (l *recordStore) unit(m message, f func(*entry) error, fenced bool) work {
 	}
 }
 
-// replaceWith is what f of change returns to have everything undone that it wrote,
-// and write run in its place, in the same commit.
+// replaceWith is an error that the callback of change returns to roll back its writes and run write
+// instead, in the same commit.
 type replaceWith struct{ write func(*entry) error }
 
 func (*replaceWith) Error() string { return "undone" }
 
-// entry is one branch's record, inside one transaction of the file.
+// entry gives access to one branch's record during a bbolt transaction.
 type entry struct {
 	tx      *bbolt.Tx
 	cluster *bbolt.Bucket
@@ -174,8 +173,8 @@ func (e *entry) addCluster(clusters *bbolt.Bucket, id string) error {
 	return errors.Join(err, err2)
 }
 
-// admit refuses a message of an older epoch and raises the fence by any other
-// (rules R8 and R11).
+// admit rejects a message from an older epoch (R8). Otherwise it raises the stored epoch and
+// horizon (R11).
 func (e *entry) admit(m message) error {
 	raised, err := e.fence.admit(m)
 	if err != nil || raised == e.fence {
@@ -186,8 +185,8 @@ func (e *entry) admit(m message) error {
 	return e.cluster.Put(fenceName, raised.marshal())
 }
 
-// checkRoom refuses a new branch where too many are open (rule R14). It is asked before
-// anything is done for the branch, so that a refusal costs nothing.
+// checkOpenLimit rejects a new branch if too many are open (R14). It runs before the service is
+// called, so a rejection leaves nothing to undo.
 func (e *entry) checkRoom() error {
 	if e.record.State.Open() || e.cluster.Bucket(openName).Sequence() < uint64(e.maxOpen) {
 		return nil
@@ -195,8 +194,8 @@ func (e *entry) checkRoom() error {
 	return fmt.Errorf("%w: %d", errFull, e.maxOpen)
 }
 
-// put writes the branch's record, in the bucket where it belongs. A record at its
-// end keeps neither payload nor holds.
+// put stores the branch's record in the open or the done bucket. For a finished branch, it releases
+// the holds and drops the payload.
 func (e *entry) put(r Record) error {
 	e.changed = true
 	open, done := e.cluster.Bucket(openName), e.cluster.Bucket(doneName)
@@ -225,8 +224,8 @@ func (e *entry) put(r Record) error {
 	return err
 }
 
-// answer answers a commit or an abort from the record, if that is known. Where the answer
-// closes the branch, it is written.
+// answer answers a commit or an abort from the stored record, if possible, and writes a tombstone
+// if one is needed.
 func (e *entry) answer(how ending, m message) (answer error, known bool, err error) {
 	known, closing, answer := how.answer(e.record, e.fence.expired(m.id))
 	if closing != nil {
@@ -235,7 +234,7 @@ func (e *entry) answer(how ending, m message) (answer error, known bool, err err
 	return answer, known, err
 }
 
-// release gives back what the branch holds.
+// release releases the branch's holds.
 func (e *entry) release() error {
 	holds := e.tx.Bucket(rootName).Bucket(holdsName)
 	for _, name := range e.record.Holds {
@@ -246,9 +245,9 @@ func (e *entry) release() error {
 	return nil
 }
 
-// forget drops finished branches that lie before the horizon, the oldest first
-// (rule R11). What it leaves, the next write finds. It comes after the entry's own
-// change, so that a message never forgets what it asks about.
+// forget deletes finished records older than the horizon, oldest first (R11). Later writes delete
+// any that remain. It runs after the entry's own change, so that a request never deletes the record
+// that it needs.
 func (e *entry) forget() error {
 	done := e.cluster.Bucket(doneName)
 	var old []branchKey
@@ -265,7 +264,7 @@ func (e *entry) forget() error {
 	return nil
 }
 
-// look reads a branch's record, without a fence.
+// look reads a branch's record without checking the fence.
 func (l *recordStore) look(_ context.Context, m message) (r Record, err error) {
 	err = l.db.View(func(tx *bbolt.Tx) error {
 		cluster := tx.Bucket(rootName).Bucket(clustersName).Bucket([]byte(m.branch.Cluster))
@@ -292,7 +291,7 @@ type branchKey [txidSize + 2]byte
 func (k branchKey) txid() txid  { return txid(k[:txidSize]) }
 func (k branchKey) number() int { return int(binary.BigEndian.Uint16(k[txidSize:])) }
 
-// open lists the branches that wait for their decision, oldest first.
+// open lists the branches that are waiting for a decision, oldest first.
 func (l *recordStore) open(_ context.Context, cluster string) (open []Branch, err error) {
 	err = l.db.View(func(tx *bbolt.Tx) error {
 		b := tx.Bucket(rootName).Bucket(clustersName).Bucket([]byte(cluster))
@@ -308,7 +307,7 @@ func (l *recordStore) open(_ context.Context, cluster string) (open []Branch, er
 	return open, err
 }
 
-// broken is closed when a commit to the file has failed, and failure then says how.
+// broken returns a channel that is closed when a commit fails. failure then returns the error.
 func (l *recordStore) broken() <-chan struct{} { return l.commits.broken }
 func (l *recordStore) failure() error          { return l.commits.failed }
 

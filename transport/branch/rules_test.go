@@ -13,17 +13,17 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// ruleStep is one message for the branch under test, and what must follow from it.
+// ruleStep is one message for the branch under test, and its expected outcome.
 type ruleStep struct {
 	call    string // prepare, commit, abort, or other: a message for another branch
 	epoch   uint64
 	expired bool   // the message carries a horizon that is later than the txid
-	content string // of a prepare
+	content string // the payload of a prepare
 	// resource is how the resource votes on a prepare. Without it the resource must not be asked.
 	resource *participants.Vote
 
 	answer string
-	state  string // of the record afterwards
+	state  string // the record's state afterwards
 }
 
 func TestSafetyRules(t *testing.T) {

@@ -26,18 +26,18 @@ type Server struct {
 	engine engine
 }
 
-// engine runs the service and keeps its records. Errors of commit and abort that
-// are a *Heuristic are answers; all others mean "not known".
+// An engine calls the service and stores its records. A *Heuristic error from commit or abort is a
+// definite answer. Any other error means that the outcome is unknown.
 type engine interface {
 	prepare(context.Context, message) (Vote, error)
 	commit(context.Context, message) error
 	abort(context.Context, message) error
-	// open lists the branches that wait for their decision, oldest first.
+	// open lists the branches that are waiting for a decision, oldest first.
 	open(ctx context.Context, cluster string) ([]Branch, error)
 	// look reads the record of a branch.
 	look(context.Context, message) (Record, error)
-	// broken is closed when no more records can be written until the process is
-	// restarted, and failure then says why.
+	// broken returns a channel that is closed when no more records can be written until the process
+	// restarts. failure then returns the cause.
 	broken() <-chan struct{}
 	failure() error
 }
@@ -88,9 +88,9 @@ func (s *Server) Prepare(ctx context.Context, r *participantv1.PrepareRequest) (
 		if !errors.Is(err, errResult) {
 			return nil, statusError(err)
 		}
-		vote = No("%v", err) // what the service may have kept is taken back by the abort that follows
+		vote = No("%v", err) // The abort that follows releases anything that the service kept.
 	}
-	// Both APIs number the votes alike.
+	// Both APIs use the same enum values for votes.
 	return &participantv1.PrepareResponse{Vote: participantv1.Vote(vote.Wire()), Reason: vote.reason, Result: []byte(vote.result), Retry: vote.retry}, nil
 }
 
@@ -145,8 +145,8 @@ func (h *Heuristic) receipt() participantv1.Receipt {
 	}
 }
 
-// report logs what the service's author should see; a caller that has gone or a
-// leader that was replaced is everyday.
+// report logs a failed call. Cancellations and calls from a deposed leader are routine, so it skips
+// them.
 func (s *Server) report(call string, m message, err error) {
 	if errors.Is(err, errStaleEpoch) || errors.Is(err, context.Canceled) {
 		return
@@ -197,7 +197,7 @@ func (s *Server) Status(ctx context.Context, r *participantv1.StatusRequest) (*p
 	return answer, nil
 }
 
-// maxOverhead is what a message adds to its payload, generously.
+// maxOverhead is a generous limit on the size of a message without its payload.
 const maxOverhead = 64 << 10
 
 // Serve serves decree's calls on l, along with the health and reflection services, until
@@ -222,8 +222,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener, opts ...grpc.ServerO
 	}
 }
 
-// withSpan gives a call's context the coordinator's span, so that what a service traces
-// below it is in the transaction's trace.
+// withSpan adds the coordinator's span to ctx, so that the service's spans become part of the
+// transaction's trace.
 func withSpan(ctx context.Context, traceparent string) context.Context {
 	if traceparent == "" || trace.SpanContextFromContext(ctx).IsValid() {
 		return ctx

@@ -1,7 +1,7 @@
 package branch_test
 
-// These tests prove that what cannot be a branch is refused, that a file which
-// cannot keep promises is not opened, and that Serve ends as it says.
+// These tests check that malformed requests and unsafe files are rejected, and that Serve stops as
+// documented.
 
 import (
 	"context"
@@ -23,7 +23,7 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// Whatever is wrong with a request is said, all of it, and leaves nothing behind.
+// The error for a malformed request lists every problem.
 func TestMalformedRequests(t *testing.T) {
 	s := newLocal(t, newFile(t), &inFile{}, branch.Config{MaxPayload: 10})
 	for name, c := range map[string]struct {
@@ -60,7 +60,6 @@ func TestMalformedRequests(t *testing.T) {
 	}
 }
 
-// A txid in upper case names the same branch.
 func TestTxIDIsCaseless(t *testing.T) {
 	s := newLocal(t, newFile(t), &inFile{}, branch.Config{})
 	b := newBranch(1)
@@ -71,7 +70,7 @@ func TestTxIDIsCaseless(t *testing.T) {
 	commits(t, s, upper, done)
 }
 
-// A file that loses what it was told, or that somebody else wrote, is refused.
+// A file with NoSync set or in an unknown format is rejected.
 func TestFilesThatAreRefused(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "service.db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoSync: true})
@@ -119,7 +118,7 @@ func dial(t *testing.T, target string) *grpc.ClientConn {
 	return conn
 }
 
-// Serve says that it is up, and lets calls under way end when it stops.
+// Serve reports its health, and lets calls in progress finish during shutdown.
 func TestServe(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -149,8 +148,8 @@ func TestServe(t *testing.T) {
 	}
 }
 
-// A file that failed ends Serve, so that the process starts anew and finds out
-// what is on disk; a listener that failed does too.
+// Serve returns after a failed commit, so that the process restarts and reopens the file. It also
+// returns if the listener fails.
 func TestServeEndsWhenTheFileFails(t *testing.T) {
 	db, err := bbolt.Open(filepath.Join(t.TempDir(), "service.db"), 0o600, &bbolt.Options{MaxSize: 128 << 10})
 	if err != nil {
@@ -180,8 +179,8 @@ func TestServeEndsWhenTheFileFails(t *testing.T) {
 	}
 }
 
-// A server takes messages of many calls whatever its bound on payloads: the driver
-// fills them up to 48 KiB.
+// The driver batches calls into messages of up to 48 KiB, which a server must accept regardless of
+// MaxPayload.
 func TestSmallPayloadsBearLargeMessages(t *testing.T) {
 	s := newLocal(t, newFile(t), tally{}, branch.Config{MaxPayload: 1})
 	target, stop := serve(t, s)

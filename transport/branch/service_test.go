@@ -1,8 +1,7 @@
 package branch_test
 
-// These tests prove what the conformance suite cannot see from outside: what the
-// service's functions are given, when they are called again and when never more,
-// and what is undone.
+// These tests check what the conformance suite cannot observe: what the service's methods receive,
+// when they are called again, and which writes are rolled back.
 
 import (
 	"context"
@@ -22,7 +21,7 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// script is a Foreign service whose functions a test writes; what is nil says yes.
+// script is a Foreign service whose methods the test supplies. A nil method succeeds.
 type script struct {
 	prepare func(context.Context, branch.Branch) (branch.Vote, error)
 	commit  func(context.Context, branch.Branch) error
@@ -50,7 +49,7 @@ func (s *script) Abort(ctx context.Context, b branch.Branch) error {
 	return s.abort(ctx, b)
 }
 
-// inFile is the same as a Local service.
+// localScript is like script, but is a Local service.
 type inFile struct {
 	prepare func(*branch.Tx, branch.Branch) (branch.Vote, error)
 	commit  func(*branch.Tx, branch.Branch) error
@@ -103,7 +102,7 @@ func newLocal(t *testing.T, db *bbolt.DB, s branch.Local, c branch.Config) *bran
 	return server
 }
 
-// The calls of a leader, straight to the server, in short.
+// These helpers call the server directly, as a leader would.
 
 func prepare(t *testing.T, s *branch.Server, b *participantv1.Branch, payload string) (string, error) {
 	t.Helper()
@@ -158,8 +157,8 @@ const (
 	hAbort = participantv1.Receipt_RECEIPT_HEURISTIC_ABORT
 )
 
-// Commit and Abort see the payload that Prepare saw, although their messages
-// carry none, what it answered with, and the same name.
+// Commit and Abort receive the name, payload and result of the prepare, although their requests
+// carry no payload.
 func TestPrepareIsRemembered(t *testing.T) {
 	var seen []string
 	see := func(_ context.Context, b branch.Branch) error {
@@ -194,9 +193,8 @@ func TestPrepareIsRemembered(t *testing.T) {
 	}
 }
 
-// R8: an error of Prepare is no vote. The branch is listed, because its Prepare
-// may have left something; the abort reaches the service; a prepare instead would
-// have run Prepare again.
+// An error from Prepare is not a vote (R8). Recover lists the branch, because Prepare may have had
+// an effect. An abort then calls Abort, and a repeated prepare calls Prepare again.
 func TestForeignPrepareThatFailed(t *testing.T) {
 	calls, fail := 0, errors.New("no answer from the bank")
 	var aborted []string
@@ -227,7 +225,7 @@ func TestForeignPrepareThatFailed(t *testing.T) {
 	if open, err := driver.Recover(t.Context(), "c1"); err != nil || len(open) != 1 || open[0].TxID.String() != gone.GetTxid() {
 		t.Errorf("recover: %v, %v; want the branch whose prepare failed", open, err)
 	}
-	commits(t, s, gone, hazard) // R9: it never voted
+	commits(t, s, gone, hazard) // The branch never voted (R9).
 	aborts(t, s, gone, done)
 	aborts(t, s, gone, done)
 	if len(aborted) != 1 || aborted[0] != gone.GetTxid() {
@@ -239,8 +237,7 @@ func TestForeignPrepareThatFailed(t *testing.T) {
 	}
 }
 
-// A function that has returned its answer is not called again: not for a repeated
-// message, not for a branch that was never prepared.
+// The service is not called for a repeated request, or to finish a branch that was never prepared.
 func TestFunctionsAreNotCalledAgain(t *testing.T) {
 	var calls atomic.Int64
 	count := func(context.Context, branch.Branch) error { calls.Add(1); return nil }
@@ -284,13 +281,13 @@ func TestEndingIsRetried(t *testing.T) {
 	commits(t, s, b, done)
 }
 
-// R9: what the service calls damage is recorded, answered from then on, and the
-// service is not asked again. A word that is no answer to the question is none.
+// A heuristic outcome is stored and returned to retries without calling the service again (R9). A
+// heuristic that agrees with the decision is an error.
 func TestHeuristicsAreFinal(t *testing.T) {
 	for name, c := range map[string]struct {
 		answer error
 		end    string
-		want   participantv1.Receipt // DONE: an error
+		want   participantv1.Receipt // done means that an error is expected
 	}{
 		"commit finds it rolled back": {branch.HeuristicAbort("rolled back by hand"), "commit", hAbort},
 		"commit finds no trace":       {branch.HeuristicHazard("restored"), "commit", hazard},
@@ -342,8 +339,7 @@ func TestHeuristicsAreFinal(t *testing.T) {
 	}
 }
 
-// A vote of no promises that nothing was kept: what the function wrote is undone,
-// and so it is with an error, with read-only, and with no answer at all.
+// Prepare's writes are rolled back if it votes no or read-only, fails, or returns no vote.
 func TestLocalKeepsNothingWithoutAYes(t *testing.T) {
 	for name, c := range map[string]struct {
 		vote branch.Vote
@@ -379,7 +375,8 @@ func TestLocalKeepsNothingWithoutAYes(t *testing.T) {
 	}
 }
 
-// What comes with a vote is answered again, whatever the service would say by now.
+// A repeated prepare returns the stored vote, result and retry flag, even if the service would vote
+// differently.
 func TestVotesAreRepeatedWhole(t *testing.T) {
 	for name, c := range map[string]struct {
 		vote branch.Vote
@@ -418,8 +415,8 @@ func TestVotesAreRepeatedWhole(t *testing.T) {
 	}
 }
 
-// A result that decree does not take is a no that says so, and keeps nothing: a service with
-// effects elsewhere is told to take them back.
+// An oversized result becomes a no vote. A Local service's writes are rolled back, and a Foreign
+// service gets an Abort.
 func TestLongResultIsRefused(t *testing.T) {
 	fits := strings.Repeat("x", 4096)
 	long := func(b branch.Branch) branch.Vote { return branch.Yes().With(fits + string(b.Payload)) }
@@ -445,7 +442,7 @@ func TestLongResultIsRefused(t *testing.T) {
 	}
 }
 
-// R8: even where the service fails, the newer leader was heard of.
+// A new leader's epoch is stored even if the service's method fails (R8).
 func TestFenceIsRaisedByAFailedCall(t *testing.T) {
 	s := newLocal(t, newFile(t), &inFile{prepare: func(*branch.Tx, branch.Branch) (branch.Vote, error) {
 		return branch.Vote{}, errors.New("bug")
@@ -456,8 +453,8 @@ func TestFenceIsRaisedByAFailedCall(t *testing.T) {
 	fails(t, "prepare of an older epoch", err, codes.FailedPrecondition, "the latest is 5")
 }
 
-// A hold keeps a name from every other branch, of any cluster, until its branch
-// has ended, and a hold that cannot be is an error.
+// A hold excludes every other branch, from any cluster, until its branch finishes. An invalid hold
+// is an error.
 func TestHold(t *testing.T) {
 	var misuse error
 	s := newLocal(t, newFile(t), &inFile{
@@ -479,7 +476,7 @@ func TestHold(t *testing.T) {
 	sameTxID.Cluster = "c2"
 	votes(t, s, sameTxID, "a", "ABORT: held: true")
 	third := newBranch(1)
-	votes(t, s, third, "c", "COMMIT") // second kept nothing
+	votes(t, s, third, "c", "COMMIT") // The rejected branch did not keep its hold.
 	commits(t, s, first, done)
 	if misuse == nil {
 		t.Error("a hold in Commit was granted")
@@ -495,8 +492,8 @@ func TestHold(t *testing.T) {
 	votes(t, s, newBranch(1), many.String(), "ABORT: held: false")
 }
 
-// A prepare that is cut in the middle holds up the abort of its branch, and no
-// other's: the abort's effect never comes before the prepare's end.
+// A canceled prepare that is still running blocks the abort of its own branch only. Abort never
+// runs before Prepare has returned.
 func TestAbortWaitsForThePrepareUnderWay(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var order []string

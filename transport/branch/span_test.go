@@ -7,8 +7,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// A service's own spans go below the coordinator's, unless its server has put one into
-// the context already.
+// The service's spans are children of the coordinator's span, unless the context already has a
+// span.
 func TestCallsCarryTheirSpan(t *testing.T) {
 	const traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 	ctx := withSpan(t.Context(), traceparent)

@@ -90,37 +90,36 @@ func NewTCC[Tx any](books Books[Tx], service TCC[Tx], c Config) (*Server, error)
 }
 
 const (
-	// countEvery is how old the count of open branches may be. Between two counts a
-	// server adds up its own, so only what other processes add is seen late.
+	// countEvery is how often the open branches are counted in the database. A server tracks its
+	// own changes between counts, so only those of other processes are seen late.
 	countEvery = time.Second
-	// forgetEvery is how many branches end before old ones are forgotten, and
-	// forgetBatch how many are forgotten then: several times as many, so that
-	// forgetting keeps ahead, in a delete that takes milliseconds.
+	// After every forgetEvery commits and aborts, up to forgetBatch expired records are deleted.
+	// The batch is large enough for deletion to keep up, and small enough to take milliseconds.
 	forgetEvery = 64
 	forgetBatch = 4 * forgetEvery
 )
 
-// tcc runs a TCC service inside the transactions of its books. A crash therefore
-// finds either all of a call's effect and its record, or nothing of both.
+// tcc is the engine for a TCC service. It runs the service's methods inside the transactions of
+// Books, so a call's writes and its record survive a crash together or not at all.
 //
-// The fence needs no lock. A message raises it, durably, before it locks its branch's row, and
-// reads it again afterwards. So of two messages of one branch, the later one sees the epoch and
-// the horizon of the earlier one (rule R8).
+// The fence needs no lock. Each request raises it durably before locking the branch's row, and
+// reads it again afterwards. Of two requests for one branch, the later one therefore sees the epoch
+// and the horizon of the earlier one (R8).
 type tcc[Tx any] struct {
 	books   Books[Tx]
 	service TCC[Tx]
 	maxOpen int
 
 	mu       sync.Mutex
-	clusters map[string]*clusterState // of the clusters that the books know; guarded by mu
+	clusters map[string]*clusterState // clusters that have a stored fence; guarded by mu
 }
 
-// clusterState is what this process knows of a cluster without asking the database.
+// clusterState is this process's cached view of a cluster.
 type clusterState struct {
-	fence   Fence // as it was stored at some time, or lower
-	open    int   // branches that wait, about
+	fence   Fence // never higher than the stored fence
+	open    int   // the approximate number of open branches
 	counted time.Time
-	ended   int // branches, since the last time that old ones were forgotten
+	ended   int // commits and aborts since expired records were last deleted
 }
 
 func (t *tcc[Tx]) prepare(ctx context.Context, m message) (Vote, error) {
@@ -197,7 +196,7 @@ func (t *tcc[Tx]) end(ctx context.Context, m message, how ending, run func(conte
 		answer = run(ctx, p.Tx, m.remembered(p.Record))
 		next, err := how.record(p.Record, answer)
 		if err == nil && answer != nil {
-			err = p.Undo(ctx) // the service's writes contradict its word
+			err = p.Undo(ctx) // A heuristic outcome discards the method's writes.
 		}
 		ended = true
 		return &next, err
@@ -212,8 +211,8 @@ func (t *tcc[Tx]) end(ctx context.Context, m message, how ending, run func(conte
 	return answer
 }
 
-// raiseFence stores a message's epoch and horizon before anything is done for it. Almost
-// always they are known, which costs nothing.
+// raiseFence stores the message's epoch and horizon before the message is processed. They almost
+// always match the cached fence, in which case it skips the database.
 func (t *tcc[Tx]) raiseFence(ctx context.Context, m message) error {
 	fence, known := t.knownFence(m.branch.Cluster)
 	raised, err := fence.admit(m)
@@ -229,7 +228,7 @@ func (t *tcc[Tx]) raiseFence(ctx context.Context, m message) error {
 	return err
 }
 
-// knownFence is what this process knows of a cluster's fence.
+// knownFence returns the cached fence of a cluster.
 func (t *tcc[Tx]) knownFence(cluster string) (f Fence, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -251,13 +250,13 @@ func (t *tcc[Tx]) noteFence(cluster string, stored Fence) {
 	c.fence = Fence{Epoch: max(c.fence.Epoch, stored.Epoch), Horizon: max(c.fence.Horizon, stored.Horizon)}
 }
 
-// count brings the number of open branches up to date, now and then.
+// count refreshes the number of open branches if it is older than countEvery.
 func (t *tcc[Tx]) count(ctx context.Context, cluster string) error {
 	t.mu.Lock()
 	known := t.clusters[cluster]
 	old := time.Since(known.counted) > countEvery
 	if old {
-		known.counted = time.Now() // so that one caller counts, and the others go on
+		known.counted = time.Now() // Other callers use the old count in the meantime.
 	}
 	t.mu.Unlock()
 	if !old {
@@ -273,7 +272,7 @@ func (t *tcc[Tx]) count(ctx context.Context, cluster string) error {
 	return nil
 }
 
-// checkRoom refuses a new branch where too many are open (rule R14).
+// checkOpenLimit rejects a new branch if too many are open (R14).
 func (t *tcc[Tx]) checkRoom(cluster string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -290,8 +289,8 @@ func (t *tcc[Tx]) addOpen(cluster string, n int) {
 	t.clusters[cluster].open = max(t.clusters[cluster].open+n, 0)
 }
 
-// forget deletes, now and then, what lies before the horizon (rule R11). Its error is dropped:
-// what it leaves it finds the next time, and a database that fails will fail the next call too.
+// forget periodically deletes records older than the horizon (R11). It ignores errors, because the
+// next run deletes what remains, and the next call reports a failing database.
 func (t *tcc[Tx]) forget(ctx context.Context, cluster string) {
 	t.mu.Lock()
 	known := t.clusters[cluster]
@@ -307,8 +306,7 @@ func (t *tcc[Tx]) forget(ctx context.Context, cluster string) {
 	}
 }
 
-// firstAt is the txid that no other sorts before whose time is not before the
-// horizon.
+// firstAt returns the smallest UUID whose timestamp is at or after the horizon.
 func firstAt(horizon int64) string {
 	ms := horizon / 1_000_000
 	if horizon%1_000_000 != 0 {
@@ -329,6 +327,7 @@ func (t *tcc[Tx]) look(ctx context.Context, m message) (Record, error) {
 	return t.books.Look(ctx, m.branch)
 }
 
-// broken is never closed: what a database holds is known again when it answers.
+// broken returns nil. Unlike a bbolt file, a database is usable after a failed commit as soon as it
+// responds again.
 func (t *tcc[Tx]) broken() <-chan struct{} { return nil }
 func (t *tcc[Tx]) failure() error          { return nil }

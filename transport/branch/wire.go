@@ -15,55 +15,54 @@ import (
 )
 
 const (
-	// Bounds of a branch's name, which decree keeps.
-	maxCluster = 255 // bytes of a cluster's id
-	maxNumber  = 256 // branches of a transaction
+	// These match the limits that decree enforces.
+	maxCluster = 255 // bytes in a cluster ID
+	maxNumber  = 256 // branches in a transaction
 	digestSize = 32  // SHA-256
 
-	// maxReason is what decree keeps of a text for people, in bytes.
+	// maxReason is how many bytes of a reason or an error message decree stores.
 	maxReason = 512
-	// maxResult is what decree takes of a branch's result, in bytes.
+	// maxResult is the largest result that decree accepts from a branch, in bytes.
 	maxResult = 4 << 10
 )
 
-// txid is a transaction's id, a UUIDv7: its first 48 bits are the milliseconds
-// since the Unix epoch at which it was made.
+// txid is a transaction ID, a UUIDv7. Its first 48 bits are its creation time in milliseconds since
+// the Unix epoch.
 type txid [txidSize]byte
 
 const txidSize = 16
 
 func (id txid) String() string { return uuid.UUID(id).String() }
 
-// time is when the id was made, in nanoseconds since the Unix epoch.
+// time returns the ID's creation time in nanoseconds since the Unix epoch.
 func (id txid) time() int64 {
 	return int64(binary.BigEndian.Uint64(id[:8])>>16) * 1_000_000
 }
 
-// message is a request that was found to be well formed.
+// message is a validated request.
 type message struct {
 	branch  Branch
-	id      txid // of branch.TxID
+	id      txid // branch.TxID in binary form
 	epoch   uint64
 	horizon int64
-	digest  []byte // of a prepare
+	digest  []byte // set only for a prepare
 }
 
-// key is the branch's key in its cluster's buckets.
+// key returns the branch's key in its cluster's buckets.
 func (m message) key() (k branchKey) {
 	copy(k[:], m.id[:])
 	binary.BigEndian.PutUint16(k[txidSize:], uint16(m.branch.Number))
 	return k
 }
 
-// remembered is the branch with what its record holds since the prepare.
+// storedBranch returns the branch with the payload and result that its prepare stored in r.
 func (m message) remembered(r Record) Branch {
 	b := m.branch
 	b.Payload, b.Result = r.Payload, string(r.Result)
 	return b
 }
 
-// parseMessage checks everything that can be checked without the records, and reports all that
-// is wrong.
+// parseMessage converts a request's branch and validates its fields. The error lists every problem.
 func parseMessage(w *participantv1.Branch) (message, error) {
 	if w == nil {
 		return message{}, errors.New("branch: missing")
@@ -97,8 +96,8 @@ func checkCluster(id string) error {
 	return nil
 }
 
-// statusError is the one place where errors become codes. Only the stale epoch
-// has a meaning for decree; the other codes are for people and dashboards.
+// statusError maps an error to a gRPC status. decree acts only on a stale epoch; the other codes
+// are for operators and dashboards.
 func statusError(err error) error {
 	code := codes.Unknown
 	var failed *serviceError
@@ -116,7 +115,7 @@ func statusError(err error) error {
 	case errors.As(err, &failed):
 		code = codes.Unknown
 	default:
-		code = codes.Internal // the records
+		code = codes.Internal // a storage error
 	}
 	return status.Error(code, clip(err.Error()))
 }

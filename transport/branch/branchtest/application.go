@@ -22,28 +22,27 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// Application is an application's own database, with the table item, registered with
+// An Application is an application's database that has the table "item" and is registered with
 // decree.
 type Application[Tx any] struct {
 	*Database[Tx]
-	Driver participants.Participant // decree's end
+	Driver participants.Participant // decree's driver for the database
 }
 
-// NewApplication makes one on the shared server.
+// NewApplication creates an Application on the shared server.
 func NewApplication[Tx any](t testing.TB, k Kit[Tx]) *Application[Tx] {
 	t.Helper()
 	return NewApplicationAt(t, k, databases.Shared(t, k.Engine))
 }
 
-// NewApplicationAt makes one on a server.
+// NewApplicationAt creates an Application on the given server.
 func NewApplicationAt[Tx any](t testing.TB, k Kit[Tx], server *databases.Server) *Application[Tx] {
 	t.Helper()
 	d := newDatabaseAt(t, k, server, "CREATE TABLE item (name VARCHAR(200) PRIMARY KEY)")
 	return &Application[Tx]{d, Register(t, k, d.DSN)}
 }
 
-// Register does to a database what decree does to one that is registered, and opens it as
-// a node does.
+// Register probes a database as registration does, and opens its driver as a node does.
 func Register[Tx any](t testing.TB, k Kit[Tx], dsn string) participants.Participant {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "dsn")
@@ -63,7 +62,7 @@ func Register[Tx any](t testing.TB, k Kit[Tx], dsn string) participants.Particip
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		// The server is shared, and what is prepared in it is bounded.
+		// Abort leftover branches, because the shared server limits prepared transactions.
 		ctx, cancel := context.WithTimeout(context.Background(), poll.Timeout)
 		defer cancel()
 		left, err := p.Recover(ctx, "c1")
@@ -78,7 +77,7 @@ func Register[Tx any](t testing.TB, k Kit[Tx], dsn string) participants.Particip
 	return p
 }
 
-// Enlisted is a branch of a new transaction, and its name as the database has it.
+// Enlisted returns a branch of a new transaction, and its name in the database.
 func Enlisted() (branch.Branch, marker.Branch) {
 	b := branch.Branch{Cluster: "c1", TxID: newTxID(), Number: 1}
 	name, ok := marker.ParseGID("decree_c1_" + b.TxID + "_1")
@@ -88,12 +87,12 @@ func Enlisted() (branch.Branch, marker.Branch) {
 	return b, name
 }
 
-// Asked is a branch as a leader asks for its end.
+// Asked returns the branch as a leader would pass it to the driver's Commit or Abort.
 func Asked(name marker.Branch) participants.Branch {
 	return participants.Branch{Cluster: name.Cluster, TxID: name.TxID, Number: name.Number, Epoch: 1}
 }
 
-// Sell is the application's own code.
+// Sell returns an application function that inserts an item.
 func (k Kit[Tx]) Sell(item string) func(context.Context, Tx) error {
 	return func(ctx context.Context, tx Tx) error { return k.Exec(ctx, tx, "INSERT INTO item VALUES (?)", item) }
 }
@@ -112,7 +111,7 @@ func (a *Application[Tx]) isPrepared(name marker.Branch) bool {
 	return slices.ContainsFunc(a.listed(), func(b participants.Branch) bool { return b.TxID == name.TxID })
 }
 
-// Prepared wants a branch prepared, or not.
+// Prepared checks whether the branch is prepared, and fails the test if that differs from want.
 func (a *Application[Tx]) Prepared(name marker.Branch, want bool) {
 	a.Helper()
 	if got := a.isPrepared(name); got != want {
@@ -120,7 +119,7 @@ func (a *Application[Tx]) Prepared(name marker.Branch, want bool) {
 	}
 }
 
-// Clean wants nothing of a branch, and every connection idle.
+// Clean checks that the branch left nothing behind and that every connection is idle.
 func (a *Application[Tx]) Clean(name marker.Branch) {
 	a.Helper()
 	a.Prepared(name, false)
@@ -138,7 +137,7 @@ func (a *Application[Tx]) idle() bool {
 	return idle
 }
 
-// Run runs the application's own branch, which must vote yes.
+// Run runs work as a branch and fails the test unless it votes yes.
 func (a *Application[Tx]) Run(b branch.Branch, work func(context.Context, Tx) error) {
 	a.Helper()
 	if vote, err := a.Pool.Run(a.Context(), "", b, work); err != nil || vote != branch.Yes() {
@@ -146,8 +145,8 @@ func (a *Application[Tx]) Run(b branch.Branch, work func(context.Context, Tx) er
 	}
 }
 
-// Refuses wants work to be a no that says why and leaves nothing. The table item has one
-// row that was there before.
+// Refuses checks that work votes no with a reason that contains why, and leaves nothing behind. The
+// table "item" must already have exactly one row.
 func (a *Application[Tx]) Refuses(t *testing.T, work func(context.Context, Tx) error, why string) {
 	t.Helper()
 	b, name := Enlisted()
@@ -161,11 +160,10 @@ func (a *Application[Tx]) Refuses(t *testing.T, work func(context.Context, Tx) e
 	}
 }
 
-// Application tests what an application's own branch promises. The vote is yes exactly
-// where the database holds the branch prepared; everything else leaves nothing behind and
-// the connection clean, whoever fails (rules R7 and R8). And the application and decree's
-// driver agree about it: what the one prepares the other finds and ends, and what the
-// other aborts the one can no longer prepare (rule R9).
+// Application tests branches that an application runs itself. A yes vote means that the database
+// has prepared the branch, and a failed branch leaves nothing behind and a clean connection (R7,
+// R8). decree's driver finds and finishes what the application prepares, and the application cannot
+// prepare a branch that the driver has aborted (R9).
 func (k Kit[Tx]) Application(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"a panic leaves nothing": k.panicLeavesNothing, "branches that must not begin": k.branchesThatMustNotBegin,
@@ -194,7 +192,7 @@ func (k Kit[Tx]) panicLeavesNothing(t *testing.T) {
 	a.Clean(name)
 }
 
-// R8: a branch that decree has aborted never begins; nor does one a second time.
+// A branch cannot begin twice, or after decree has aborted it (R8).
 func (k Kit[Tx]) branchesThatMustNotBegin(t *testing.T) {
 	a := NewApplication(t, k)
 	refused := func(when string, b branch.Branch, want error) {
@@ -213,7 +211,7 @@ func (k Kit[Tx]) branchesThatMustNotBegin(t *testing.T) {
 	twice, name := Enlisted()
 	a.Run(twice, k.Sell("a"))
 	refused("while it is prepared", twice, k.Taken)
-	a.Prepared(name, true) // the second run has not taken the first one back
+	a.Prepared(name, true) // The second run did not roll back the first.
 	if err := a.Driver.Commit(t.Context(), Asked(name)); err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +241,7 @@ func (k Kit[Tx]) branchesThatMustNotBegin(t *testing.T) {
 	}
 }
 
-// A database that is not registered says so, and not only that a table is missing.
+// An unregistered database gives ErrUnmarked instead of only a missing-table error.
 func (k Kit[Tx]) unregisteredDatabase(t *testing.T) {
 	d := NewDatabase(t, k, "CREATE TABLE item (name VARCHAR(200) PRIMARY KEY)")
 	for _, schema := range []string{"", "elsewhere"} {
@@ -257,8 +255,8 @@ func (k Kit[Tx]) unregisteredDatabase(t *testing.T) {
 	}
 }
 
-// A connection that breaks at PREPARE leaves a branch that may be prepared, and that is
-// what is said. The abort of decree's driver then finds out.
+// Losing the connection during PREPARE gives ErrAmbiguous. The driver's abort then cleans up in
+// either case.
 func (k Kit[Tx]) cutAtPrepare(t *testing.T) {
 	a := NewApplication(t, k)
 	for _, arrives := range []bool{false, true} {
@@ -280,8 +278,8 @@ func (k Kit[Tx]) cutAtPrepare(t *testing.T) {
 	}
 }
 
-// A caller who leaves at any time leaves no transaction open, and a branch prepared only
-// where the vote or the ambiguous error told of it.
+// A cancellation at any point leaves no transaction open. The branch can be prepared only if Run
+// returned a yes vote or ErrAmbiguous.
 func (k Kit[Tx]) leavingAtAnyTime(t *testing.T) {
 	a := NewApplication(t, k)
 	told := map[marker.Branch]bool{}
@@ -293,7 +291,7 @@ func (k Kit[Tx]) leavingAtAnyTime(t *testing.T) {
 				leave()
 			}
 			err := k.Sell(name.GID())(ctx, tx)
-			go leave() // now, or while it is being prepared, or after
+			go leave() // This races with the prepare.
 			return err
 		})
 		leave()
@@ -310,7 +308,7 @@ func (k Kit[Tx]) leavingAtAnyTime(t *testing.T) {
 	}
 }
 
-// The steps by hand: Rollback may be deferred, and comes to nothing after Prepare.
+// Rollback does nothing after Prepare, so it is safe to defer.
 func (k Kit[Tx]) steps(t *testing.T) {
 	a := NewApplication(t, k)
 	b, name := Enlisted()
@@ -345,7 +343,7 @@ func (k Kit[Tx]) steps(t *testing.T) {
 	a.Clean(name)
 }
 
-// A branch that only looks leaves nothing, and cannot write by mistake.
+// A read-only branch leaves nothing behind and cannot write.
 func (k Kit[Tx]) reading(t *testing.T) {
 	a := NewApplication(t, k)
 	vote, err := a.Pool.Read(t.Context(), func(ctx context.Context, tx Tx) error { return k.Exec(ctx, tx, "SELECT * FROM item") })
@@ -360,10 +358,10 @@ func (k Kit[Tx]) reading(t *testing.T) {
 	a.Clean(name)
 }
 
-// R7 and R9: the branch outlives its connection, and ends as it is told, once.
+// A prepared branch outlives its connection, and the decision is applied exactly once (R7, R9).
 func (k Kit[Tx]) driverEndsWhatWasPrepared(t *testing.T) {
 	a := NewApplication(t, k)
-	for i := range 10 { // MariaDB lets go of a branch in two steps, and between them a commit is lost
+	for i := range 10 { // MariaDB detaches a branch in two steps, and loses a commit that arrives between them.
 		b, name := Enlisted()
 		pool := k.Open(t, a.DSN, nil)
 		if vote, err := pool.Run(t.Context(), "", b, k.Sell(name.GID())); err != nil || vote != branch.Yes() {
@@ -383,7 +381,7 @@ func (k Kit[Tx]) driverEndsWhatWasPrepared(t *testing.T) {
 		if i%2 == 1 {
 			end, want = a.Driver.Abort, 0
 		}
-		for range 2 { // the second is a copy
+		for range 2 { // The second call is a retry.
 			if err := end(t.Context(), Asked(name)); err != nil {
 				t.Fatal(err)
 			}
@@ -397,7 +395,7 @@ func (k Kit[Tx]) driverEndsWhatWasPrepared(t *testing.T) {
 	}
 }
 
-// R8: an abort finds the branch at any moment of its life.
+// An abort also stops a branch that has begun but is not yet prepared (R8).
 func (k Kit[Tx]) abortAtAnyTime(t *testing.T) {
 	a := NewApplication(t, k)
 	b, name := Enlisted()
@@ -424,8 +422,8 @@ func (k Kit[Tx]) abortAtAnyTime(t *testing.T) {
 	}
 }
 
-// Many branches at once, of which some are aborted while they are at work: each ends as it
-// was told, and the database shows it.
+// Many branches run concurrently, and some are aborted while running. The data must match each
+// decision.
 func (k Kit[Tx]) manyAtOnce(t *testing.T) {
 	a := NewApplication(t, k)
 	const many = 36
@@ -446,7 +444,7 @@ func (k Kit[Tx]) manyAtOnce(t *testing.T) {
 			})
 			aborts.Wait()
 			if i%3 == 0 {
-				return // whatever the vote was: the abort has been answered
+				return // The abort succeeded, so the vote is irrelevant.
 			}
 			if err != nil || vote != branch.Yes() {
 				t.Errorf("%s, %v; want yes", vote, err)
@@ -466,7 +464,7 @@ func (k Kit[Tx]) manyAtOnce(t *testing.T) {
 	}
 }
 
-// The rights that the packages' documentation asks for are enough.
+// The privileges that the package documentation lists are sufficient.
 func (k Kit[Tx]) leastRights(t *testing.T) {
 	a := NewApplication(t, k)
 	account, open := k.Account(t, a.DSN, a.Pool, "INSERT, SELECT ON decree_branch", "SELECT ON decree_fence", "INSERT ON item")

@@ -17,8 +17,8 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// Script is a TCC service of functions; one that is nil notes its name and payload in
-// the table note.
+// A Script is a TCC service whose methods a test can override. By default, each method inserts its
+// name and the payload into the table "note".
 type Script[Tx any] struct {
 	Kit       Kit[Tx]
 	OnTry     func(context.Context, Tx, branch.Branch) (branch.Vote, error)
@@ -51,13 +51,13 @@ func (s *Script[Tx]) Note(ctx context.Context, tx Tx, what string, b branch.Bran
 	return s.Kit.Exec(ctx, tx, "INSERT INTO note VALUES (?)", what+" "+string(b.Payload))
 }
 
-// Service is a TCC service's database and its server, called without a wire.
+// A Service is a TCC service's database and server. Tests call the server directly, without gRPC.
 type Service[Tx any] struct {
 	*Database[Tx]
 	Server *branch.Server
 }
 
-// NewService makes a service with the table note.
+// NewService creates a service whose database has the table "note".
 func NewService[Tx any](t testing.TB, k Kit[Tx], s branch.TCC[Tx], c branch.Config) *Service[Tx] {
 	t.Helper()
 	d := NewDatabase(t, k, "CREATE TABLE note (text VARCHAR(200))")
@@ -68,7 +68,7 @@ func NewService[Tx any](t testing.TB, k Kit[Tx], s branch.TCC[Tx], c branch.Conf
 	return &Service[Tx]{d, server}
 }
 
-// Notes wants exactly these notes, in any order.
+// Notes checks that the table has exactly these notes, in any order.
 func (s *Service[Tx]) Notes(want ...string) {
 	s.Helper()
 	for _, note := range want {
@@ -81,7 +81,7 @@ func (s *Service[Tx]) Notes(want ...string) {
 	}
 }
 
-// NewBranch is a branch of a new transaction.
+// NewBranch returns a branch of a new transaction.
 func NewBranch() *participantv1.Branch {
 	return &participantv1.Branch{Cluster: "c1", Txid: newTxID(), Number: 1, Epoch: 1}
 }
@@ -96,7 +96,7 @@ func (s *Service[Tx]) prepare(b *participantv1.Branch, payload string) (string, 
 	return strings.TrimSpace(vote + " " + string(r.GetResult())), err
 }
 
-// Votes prepares a branch and wants this answer.
+// Votes prepares a branch and checks the vote.
 func (s *Service[Tx]) Votes(b *participantv1.Branch, payload, want string) {
 	s.Helper()
 	if got, err := s.prepare(b, payload); err != nil || got != want {
@@ -104,14 +104,14 @@ func (s *Service[Tx]) Votes(b *participantv1.Branch, payload, want string) {
 	}
 }
 
-// The receipts of a branch's end.
+// These are short names for receipts.
 const (
 	Done         = participantv1.Receipt_RECEIPT_DONE
 	damageAbort  = participantv1.Receipt_RECEIPT_HEURISTIC_ABORT
 	damageCommit = participantv1.Receipt_RECEIPT_HEURISTIC_COMMIT
 )
 
-// Commits commits a branch and wants this receipt.
+// Commits commits a branch and checks the receipt.
 func (s *Service[Tx]) Commits(b *participantv1.Branch, want participantv1.Receipt) {
 	s.Helper()
 	if r, err := s.Server.Commit(s.Context(), &participantv1.CommitRequest{Branch: b}); err != nil || r.GetReceipt() != want {
@@ -119,7 +119,7 @@ func (s *Service[Tx]) Commits(b *participantv1.Branch, want participantv1.Receip
 	}
 }
 
-// Aborts aborts a branch and wants this receipt.
+// Aborts aborts a branch and checks the receipt.
 func (s *Service[Tx]) Aborts(b *participantv1.Branch, want participantv1.Receipt) {
 	s.Helper()
 	if r, err := s.Server.Abort(s.Context(), &participantv1.AbortRequest{Branch: b}); err != nil || r.GetReceipt() != want {
@@ -134,9 +134,9 @@ func fails(t *testing.T, what string, err error, code codes.Code, says string) {
 	}
 }
 
-// Barrier tests what the conformance suite cannot see from outside: that each function of
-// a TCC service counts exactly once, whatever happens to its transaction, and that the
-// barrier's tables do not grow for ever (rules R8, R9, R11, R14).
+// Barrier tests what the conformance suite cannot observe: each method of a TCC service takes
+// effect exactly once, however its transaction fails, and the barrier tables stay bounded (R8, R9,
+// R11, R14).
 func (k Kit[Tx]) Barrier(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"each function counts once": k.eachFunctionCountsOnce, "unkept work is undone": k.unkeptWorkIsUndone,
@@ -149,8 +149,8 @@ func (k Kit[Tx]) Barrier(t *testing.T) {
 	}
 }
 
-// R8: the barrier lets each operation through once: a repeated one, a cancel
-// without a try, a try after its cancel, a confirm and a cancel of one branch.
+// The barrier filters out a repeated call, a cancel without a try, a try after its cancel, and the
+// second of a confirm and a cancel (R8).
 func (k Kit[Tx]) eachFunctionCountsOnce(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	a, b, c := NewBranch(), NewBranch(), NewBranch()
@@ -172,13 +172,13 @@ func (k Kit[Tx]) eachFunctionCountsOnce(t *testing.T) {
 	s.Commits(b, damageAbort)
 	s.Notes("cancel b", "confirm a", "try a", "try b")
 
-	s.Aborts(c, Done) // an empty cancel
+	s.Aborts(c, Done) // a cancel without a try
 	s.Votes(c, "c", "ABORT: the branch was already aborted, for now")
 	s.Notes("cancel b", "confirm a", "try a", "try b")
 }
 
-// What a function wrote goes with its no, with its error, and with a word that
-// contradicts it.
+// A method's writes are rolled back if it votes no or read-only, fails, or reports a heuristic
+// outcome.
 func (k Kit[Tx]) unkeptWorkIsUndone(t *testing.T) {
 	service := &Script[Tx]{Kit: k}
 	s := NewService(t, k, service, branch.Config{})
@@ -198,7 +198,7 @@ func (k Kit[Tx]) unkeptWorkIsUndone(t *testing.T) {
 		b := NewBranch()
 		s.Votes(b, "x", c.want)
 		service.OnTry = answer(branch.Yes(), nil)
-		s.Votes(b, "x", c.want) // and it stays so
+		s.Votes(b, "x", c.want) // A retry returns the stored vote.
 	}
 	b := NewBranch()
 	service.OnTry = answer(branch.Yes(), errors.New("out of order"))
@@ -227,12 +227,12 @@ func (k Kit[Tx]) unkeptWorkIsUndone(t *testing.T) {
 	}
 	s.Commits(c, damageAbort)
 	service.OnConfirm = nil
-	s.Commits(c, damageAbort) // for ever
+	s.Commits(c, damageAbort) // A heuristic outcome is final.
 	s.Notes("confirm x", "try x", "try y")
 }
 
-// What comes with a vote is in the books: the service's next process answers the same, has its
-// functions see it, and forgets it with the branch.
+// A vote's result and retry flag are stored. Another process returns the same vote, Confirm
+// receives the result, and the row is deleted with the branch.
 func (k Kit[Tx]) votesAreRepeatedWhole(t *testing.T) {
 	service := &Script[Tx]{Kit: k}
 	s := NewService(t, k, service, branch.Config{})
@@ -274,7 +274,7 @@ func (k Kit[Tx]) votesAreRepeatedWhole(t *testing.T) {
 	s.Commits(b, Done)
 	s.Notes("confirm 17 x")
 
-	for range 64 { // as often as old branches are looked for
+	for range 64 { // Expired records are deleted once per 64 calls.
 		late := NewBranch()
 		late.Horizon = 9_000_000_000_000_000_000
 		s.Aborts(late, Done)
@@ -284,8 +284,7 @@ func (k Kit[Tx]) votesAreRepeatedWhole(t *testing.T) {
 	}
 }
 
-// A function that ends the transaction it was given is told apart from one that
-// works in it, and its branch is not called prepared.
+// If Try ends its own transaction, the call fails and the branch is not prepared.
 func (k Kit[Tx]) functionEndsItsTransaction(t *testing.T) {
 	for name, end := range k.Ends {
 		t.Run(name, func(t *testing.T) {
@@ -302,7 +301,7 @@ func (k Kit[Tx]) functionEndsItsTransaction(t *testing.T) {
 	}
 }
 
-// Functions that meet in a deadlock are run again, and both get through.
+// The victim of a deadlock is retried, so both calls succeed.
 func (k Kit[Tx]) deadlockIsRunAgain(t *testing.T) {
 	met := make(chan struct{})
 	var runs atomic.Int32
@@ -340,8 +339,8 @@ func (k Kit[Tx]) deadlockIsRunAgain(t *testing.T) {
 	}
 }
 
-// A commit whose answer is lost is settled by a look at the row, in the same call:
-// the function runs again only where it had not counted.
+// If the response to COMMIT is lost, the same call reads the row again, and repeats the method only
+// if the commit did not happen.
 func (k Kit[Tx]) lostCommitIsSettled(t *testing.T) {
 	for _, arrives := range []bool{false, true} {
 		var runs atomic.Int32
@@ -357,7 +356,7 @@ func (k Kit[Tx]) lostCommitIsSettled(t *testing.T) {
 			t.Fatal(err)
 		}
 		messenger := NewBranch()
-		s.Aborts(messenger, Done) // so that the fence is heard, and the next commit is the branch's own
+		s.Aborts(messenger, Done) // Store the fence first, so that the next COMMIT is the branch's.
 		cut.Armed.Store(true)
 		s.Votes(NewBranch(), "a", "COMMIT")
 		s.Notes("try a")
@@ -367,7 +366,7 @@ func (k Kit[Tx]) lostCommitIsSettled(t *testing.T) {
 	}
 }
 
-// R14: what is open is bounded, across processes too; what was ended makes room.
+// MaxOpen limits the open branches across processes, and finishing one frees its slot (R14).
 func (k Kit[Tx]) openBranchesAreBounded(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{MaxOpen: 2})
 	a, b, c := NewBranch(), NewBranch(), NewBranch()
@@ -376,7 +375,7 @@ func (k Kit[Tx]) openBranchesAreBounded(t *testing.T) {
 	s.Votes(b, "x", "COMMIT")
 	_, err := s.prepare(c, "x")
 	fails(t, "a third branch", err, codes.ResourceExhausted, "2")
-	s.Aborts(NewBranch(), Done) // ends are always heard
+	s.Aborts(NewBranch(), Done) // Aborts are accepted even at the limit.
 	other := *s
 	if other.Server, err = s.Pool.NewTCC(t.Context(), &Script[Tx]{Kit: k}, branch.Config{MaxOpen: 2}); err != nil {
 		t.Fatal(err)
@@ -387,7 +386,7 @@ func (k Kit[Tx]) openBranchesAreBounded(t *testing.T) {
 	s.Votes(c, "x", "COMMIT")
 }
 
-// R14: clusters come and go; their rows do not, so they are few.
+// A cluster's state is never deleted, so the number of clusters is limited (R14).
 func (k Kit[Tx]) clustersAreBounded(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	for i := range 17 {
@@ -403,8 +402,8 @@ func (k Kit[Tx]) clustersAreBounded(t *testing.T) {
 	}
 }
 
-// R11: what lies before the horizon is forgotten, a bounded number at a time, and
-// what waits is not.
+// Finished records older than the horizon are deleted in bounded batches, and all others are kept
+// (R11).
 func (k Kit[Tx]) horizonForgets(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	const many = 300
@@ -440,8 +439,8 @@ func (k Kit[Tx]) horizonForgets(t *testing.T) {
 	}
 }
 
-// The tables are made once, by whoever comes first; a role that may only use them
-// is enough later, and those of a later release are left alone.
+// Concurrent processes can create the tables. Once they exist, no DDL privilege is needed. Tables
+// from a later release are rejected.
 func (k Kit[Tx]) barrierTables(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	s.Exec("DROP TABLE decree_tcc, decree_tcc_fence, decree_tcc_schema")

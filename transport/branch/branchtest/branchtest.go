@@ -1,5 +1,5 @@
-// Package branchtest holds the tests of what decreepg and decreesql promise alike, each
-// for its own database. It imports package testing, so that no program should import it.
+// Package branchtest contains the tests that decreepg and decreesql share, each running them
+// against its own database. It imports package testing, so only tests should import it.
 package branchtest
 
 import (
@@ -20,35 +20,34 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// Kit is a database and the package that is tested with it. Tx is a transaction of the
-// database's Go driver. In every SQL text a question mark stands for an argument.
+// A Kit adapts the shared tests to one database and the package under test. Tx is the transaction
+// type of the database's Go driver. All SQL uses ? as its placeholder.
 type Kit[Tx any] struct {
 	Engine databases.Engine
-	// Driver is decree's own for the database.
+	// Driver is decree's participant driver for the database.
 	Driver interface {
 		participants.Driver
 		participants.Prober
 	}
-	// Open opens a pool of 16 connections. Dial, where it is not nil, makes them.
+	// Open opens a pool of 16 connections, using dial if it is not nil.
 	Open func(t testing.TB, dsn string, dial Dial) Pool[Tx]
 	// Exec runs a statement in a transaction.
 	Exec func(ctx context.Context, tx Tx, statement string, args ...any) error
-	// Hold writes a holder's name into a row of counter that has none, and votes no where
-	// somebody else holds or locks it.
+	// Hold sets the holder of a row in the table "counter". It votes no if another branch holds or
+	// has locked the row.
 	Hold func(ctx context.Context, tx Tx, counter, holder string) (branch.Vote, error)
-	// Account makes an account that may do no more than the grants say, such as "SELECT ON
-	// item", and returns its name and a way to connect as it.
+	// Account creates an account with only the given grants, such as "SELECT ON item". It returns
+	// the account's name and a function that connects as it.
 	Account func(t testing.TB, dsn string, owner Pool[Tx], grants ...string) (name string, open func() Pool[Tx])
-	// Commit and Prepare begin these statements on the wire.
+	// Commit and Prepare are the bytes that identify those statements on the wire.
 	Commit, Prepare string
-	// Ends are ways in which a function may end the transaction that it was given, and what
-	// the error then says.
+	// Ends lists the ways in which a function can end its own transaction.
 	Ends map[string]End[Tx]
-	// The errors of the package.
+	// These are the sentinel errors of the package under test.
 	Aborted, Taken, Unmarked, Ambiguous error
 }
 
-// End is one way to end a transaction.
+// An End is one way to end a transaction, and the text that the resulting error must contain.
 type End[Tx any] struct {
 	Do   func(context.Context, Tx) error
 	Says string
@@ -57,14 +56,14 @@ type End[Tx any] struct {
 // Dial makes a connection.
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Pool is an application's pool of connections, with the functions of the package that is
-// tested.
+// A Pool is an application's connection pool, combined with the functions of the package under
+// test.
 type Pool[Tx any] interface {
 	Exec(ctx context.Context, statement string, args ...any) error
 	Number(ctx context.Context, query string, args ...any) (int, error)
 	// Lock runs a query that locks rows until release.
 	Lock(ctx context.Context, query string, args ...any) (release func() error, err error)
-	// Idle reports whether every connection was given back and is in no transaction.
+	// Idle reports whether every connection is back in the pool with no open transaction.
 	Idle(ctx context.Context) (bool, error)
 	Close()
 
@@ -89,7 +88,7 @@ const Patience = 30 * time.Second
 // Until calls [poll.Until].
 func Until(t testing.TB, what string, holds func() bool) { t.Helper(); poll.Until(t, what, holds) }
 
-// Database is a database of a test, with a pool for it.
+// A Database is a test's database and its connection pool.
 type Database[Tx any] struct {
 	testing.TB
 	Kit  Kit[Tx]
@@ -97,7 +96,7 @@ type Database[Tx any] struct {
 	Pool Pool[Tx]
 }
 
-// NewDatabase makes a database with these tables on the shared server.
+// NewDatabase creates a database on the shared server and runs the given statements in it.
 func NewDatabase[Tx any](t testing.TB, k Kit[Tx], tables ...string) *Database[Tx] {
 	t.Helper()
 	return newDatabaseAt(t, k, databases.Shared(t, k.Engine), tables...)
@@ -121,7 +120,7 @@ func (d *Database[Tx]) Exec(statement string, args ...any) {
 	}
 }
 
-// Number reads one number.
+// Number runs a query that returns one integer.
 func (d *Database[Tx]) Number(query string, args ...any) int {
 	d.Helper()
 	n, err := d.Pool.Number(d.Context(), query, args...)
@@ -133,8 +132,11 @@ func (d *Database[Tx]) Number(query string, args ...any) int {
 
 func newTxID() string { return uuid.Must(uuid.NewV7()).String() }
 
-// Cutter cuts the first connection that says some words once it is armed: before they
-// leave, or after, so that only the answer is lost.
+// A Cutter, once armed, closes the first connection that writes Words. If Arrives is false, the
+// data is dropped. If it is true, the data is sent and only the response is lost.
+//
+// It wraps the client's connection instead of using a participanttest.Proxy, so that the Write
+// itself fails, and with Arrives only after the server has run the statement.
 type Cutter struct {
 	Words   string
 	Arrives bool
@@ -142,7 +144,7 @@ type Cutter struct {
 	Cuts    atomic.Int32
 }
 
-// Dial is for Kit.Open.
+// Dial opens a connection that c can cut. Pass it to Kit.Open.
 func (c *Cutter) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, network, address)
@@ -168,13 +170,12 @@ func (c *cuttable) Write(b []byte) (int, error) {
 		if _, err := c.Conn.Write(b); err != nil {
 			return 0, err
 		}
-		_, _ = c.Read(make([]byte, 1)) // the answer shows that it was carried out
+		_, _ = c.Read(make([]byte, 1)) // A response shows that the statement has run.
 	}
 	return 0, errors.Join(errCut, c.Close())
 }
 
-// says reports whether an error says something, in whatever case and with or without
-// hyphens.
+// says reports whether text contains words, ignoring case and treating hyphens as spaces.
 func says(text, words string) bool {
 	plain := func(s string) string { return strings.ReplaceAll(strings.ToLower(s), "-", " ") }
 	return strings.Contains(plain(text), plain(words))

@@ -17,7 +17,7 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// order is the payload of the test service: counters to raise by one.
+// order is the test service's payload, which lists counters to increment.
 type order struct {
 	Counters []string
 	Then     string // "refuse", "look", "fail" or "answer": what Try does after it has written
@@ -26,12 +26,12 @@ type order struct {
 func (o order) payload() []byte {
 	raw, err := json.Marshal(o)
 	if err != nil {
-		panic(err) // strings can be written
+		panic(err) // Marshaling strings cannot fail.
 	}
 	return raw
 }
 
-// counters is a service that raises counters. Try holds them, Confirm raises them.
+// counters is a TCC service. Try reserves counters, and Confirm increments them.
 type counters[Tx any] struct{ kit Kit[Tx] }
 
 var counterTables = []string{
@@ -75,8 +75,7 @@ func (s counters[Tx]) Cancel(ctx context.Context, tx Tx, b branch.Branch) error 
 	return s.kit.Exec(ctx, tx, "UPDATE counter SET holder = NULL WHERE holder = ?", b.Name())
 }
 
-// process is a service's process, without the process: its pool, its server, and the
-// driver that calls it.
+// process simulates a service's process. It has a pool, a server, and the driver that calls it.
 type process[Tx any] struct {
 	pool   Pool[Tx]
 	driver participants.Participant
@@ -126,8 +125,7 @@ func serve(t *testing.T, s *branch.Server) (target string, stop func()) {
 	}
 }
 
-// openDriver opens the coordinator's end and waits until it knows that the service lists
-// its branches.
+// openDriver opens the gRPC driver and waits until Recovers is true.
 func openDriver(t *testing.T, target string) participants.Participant {
 	t.Helper()
 	config, err := json.Marshal(grpcparticipant.Config{Target: target})
@@ -152,7 +150,7 @@ func (k Kit[Tx]) Contract(t *testing.T) {
 	dsn := newDatabaseAt(t, k, server, counterTables...).DSN
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		p := start(t, k, dsn, nil)
-		// The suite plays more clusters than a service takes.
+		// The suite uses more clusters than a service accepts.
 		if err := p.pool.Exec(t.Context(), "DELETE FROM decree_tcc_fence"); err != nil {
 			t.Fatal(err)
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// Deadlocks checks that deadlocks between branches that applications run end with a retryable no
-// that names the cause.
+// Deadlocks checks that a deadlock between application-run branches ends with a Conflict vote that
+// names the cause.
 func (k Kit[Tx]) Deadlocks(t *testing.T) {
 	t.Run("across databases", func(t *testing.T) {
 		t.Parallel()

@@ -13,11 +13,10 @@ import (
 	"github.com/decree-tx/decree/transport/branch/decreepg"
 )
 
-// What is proven here is PostgreSQL's own: a barrier that would forget is refused, or made
-// to wait for the disk (rule R7), and the documentation's example works.
+// These tests are specific to PostgreSQL. They check that the barrier is durable (R7) and that the
+// documentation's example works.
 
-// R7: a server that forgets is refused, and a role that does not wait for the disk
-// is made to wait.
+// A server with fsync off is rejected, and synchronous_commit = off is overridden (R7).
 func TestDurability(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{Settings: map[string]string{"fsync": "off"}})
 	if _, err := decreepg.NewTCC(t.Context(), newPool(t, server.DSN("postgres"), nil), &branchtest.Script[pgx.Tx]{}, branch.Config{}); err == nil || !strings.Contains(err.Error(), "fsync = on") {
@@ -38,7 +37,7 @@ func TestDurability(t *testing.T) {
 	}
 }
 
-// The example sells what it has, once, and gives back what is cancelled.
+// The example never oversells, and frees the seats of a canceled branch.
 func TestExampleSeats(t *testing.T) {
 	s := branchtest.NewService(t, kit, seats{}, branch.Config{})
 	s.Exec("CREATE TABLE flight (name text PRIMARY KEY, free int, held int, sold int)")

@@ -15,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/transport/branch/decreepg"
 )
 
-// What the barrier costs: try and confirm with one statement each, against two
-// local transactions of the same statements without a barrier.
+// BenchmarkTCC measures the barrier's overhead. It compares a try and a confirm of one statement
+// each with two plain transactions.
 func BenchmarkTCC(b *testing.B) {
 	pool := benchPool(b)
 	service := &branchtest.Script[pgx.Tx]{Kit: kit}
@@ -54,7 +54,7 @@ func benchPool(b *testing.B) *pgxpool.Pool {
 	return pool
 }
 
-// both runs work by one caller, and by sixteen.
+// both benchmarks work with one caller and with sixteen.
 func both(b *testing.B, name string, work func(context.Context) error) {
 	b.Run(name+"/1", func(b *testing.B) {
 		for b.Loop() {
@@ -64,7 +64,7 @@ func both(b *testing.B, name string, work func(context.Context) error) {
 		}
 	})
 	b.Run(name+"/16", func(b *testing.B) {
-		b.SetParallelism(8) // of two cores
+		b.SetParallelism(8) // 16 goroutines on two cores
 		b.RunParallel(func(pb *testing.PB) {
 			for pb.Next() {
 				if err := work(b.Context()); err != nil {

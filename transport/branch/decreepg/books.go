@@ -15,13 +15,13 @@ import (
 	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
-// books are the barrier's tables in a PostgreSQL database.
+// barrier implements branch.Books with tables in a PostgreSQL database.
 type books struct{ pool *pgxpool.Pool }
 
 // Raise implements branch.Books.
 func (b *books) Raise(ctx context.Context, cluster string, heard branch.Fence, most int) (stored branch.Fence, err error) {
-	// A stranger has a row only where there is room for it. Two at once may both find
-	// the last place: the bound is there to stop floods, not to count.
+	// Insert a new cluster's fence only below the cluster limit. Concurrent inserts can exceed the
+	// limit, which is acceptable because it only has to prevent unbounded growth.
 	const sql = `INSERT INTO decree_tcc_fence AS f (cluster, epoch, horizon)
 SELECT $1, $2, $3 WHERE EXISTS (SELECT FROM decree_tcc_fence WHERE cluster = $1) OR (SELECT count(*) FROM decree_tcc_fence) < $4
 ON CONFLICT (cluster) DO UPDATE SET epoch = greatest(f.epoch, excluded.epoch),
@@ -43,9 +43,8 @@ RETURNING epoch, horizon`
 	return stored, err
 }
 
-// onLiveConn repeats what may be repeated until it meets a connection that lives: when
-// the server has been started anew the pool is full of dead ones, and each of them
-// fails once.
+// onLiveConn retries f, which must be idempotent, until it gets a working connection. After a
+// server restart, every connection in the pool is dead and fails once.
 func (b *books) onLiveConn(ctx context.Context, f func() error) (err error) {
 	for range b.pool.Stat().MaxConns() + 1 {
 		if err = f(); err == nil || ctx.Err() != nil || !connectionLost(err) {
@@ -55,17 +54,17 @@ func (b *books) onLiveConn(ctx context.Context, f func() error) (err error) {
 	return err
 }
 
-// connectionLost reports whether a connection broke: the server has not answered, and
-// neither has it refused a new connection.
+// connectionLost reports whether err indicates a broken connection, as opposed to a failed
+// statement or a failure to connect.
 func connectionLost(err error) bool {
 	var answer *pgconn.PgError
 	var refused *pgconn.ConnectError
-	dead := errors.As(err, &answer) && answer.SeverityUnlocalized == "FATAL" // its last words
+	dead := errors.As(err, &answer) && answer.SeverityUnlocalized == "FATAL" // The server ended the session.
 	return dead || !errors.As(err, &answer) && !errors.As(err, &refused) && !errors.Is(err, pgx.ErrNoRows)
 }
 
-// durable makes the transaction's commit wait for the disk where the server or the
-// role would not have it so. It leaves stronger settings as they are.
+// forceDurableCommit makes the commit wait for the WAL flush even if the server or the role sets
+// synchronous_commit to off. It leaves stronger settings unchanged.
 const durable = `SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'`
 
 // Change implements branch.Books.
@@ -73,11 +72,11 @@ func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
 }
 
-// errForgotten says that the row went away between two statements.
+// errRecordDeleted means that the branch's row was deleted between two statements.
 var errForgotten = errors.New("the branch's record was deleted concurrently")
 
-// again reports whether an attempt that failed left nothing and may go better the
-// next time: it lost to a deadlock or a concurrent update, or its end is not known.
+// retryable reports whether a transaction should be retried: after a deadlock, a concurrent update
+// or a commit with an unknown outcome.
 func again(err error) bool {
 	if code := pgerr.Code(err); code != "" {
 		return code == pgerr.SerializationFailure || code == pgerr.DeadlockDetected
@@ -103,7 +102,7 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	}
 	next, err := f(page)
 	if err != nil || next == nil {
-		return err // and what was made for the branch goes with the rollback
+		return err // The rollback also removes a row that open inserted.
 	}
 	if work.rolledBack {
 		return errors.New(rolledBack)
@@ -123,13 +122,12 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	return fmt.Errorf("%w: %w", sqlbranch.ErrCommitUnknown, err)
 }
 
-// open takes the branch's row for the transaction, makes it where there is none,
-// and reads the page. It is one round trip. The statements are several on purpose:
-// each sees what was committed when it began, and the fence must be read once the
-// row is held.
+// open inserts the branch's row if it is missing, locks it, and reads the record and the fence, in
+// one round trip. The fence must be read after the row is locked. That takes a separate statement,
+// because a statement sees only the data committed before it began.
 func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx.Tx], error) {
 	page := branch.Page[pgx.Tx]{Tx: tx, Undo: func(ctx context.Context) error {
-		tx.rolledBack = false // it has become so
+		tx.rolledBack = false // This performs the rollback that the function asked for.
 		_, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT decree_tcc")
 		return err
 	}}
@@ -146,7 +144,7 @@ func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx
 		return err
 	})
 	batch.Queue(`SELECT epoch, horizon FROM decree_tcc_fence WHERE cluster = $1`, name.Cluster).QueryRow(func(row pgx.Row) error {
-		return row.Scan(&page.Fence.Epoch, &page.Fence.Horizon) // it was raised before
+		return row.Scan(&page.Fence.Epoch, &page.Fence.Horizon) // Raise has inserted this row.
 	})
 	batch.Queue(`SAVEPOINT decree_tcc`)
 	return page, tx.SendBatch(ctx, batch).Close()
@@ -154,8 +152,8 @@ func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx
 
 const selectRecord = sqlbranch.SelectRecord + sqlbranch.FromRecord + ` WHERE b.cluster = $1 AND b.txid = $2 AND b.branch = $3`
 
-// write stores the record. It notices where a function, against its promise, has
-// ended the transaction that it was given: then nothing may be written outside.
+// write stores the record. It fails if the service's method has ended the transaction, because the
+// record must commit together with the method's writes.
 func write(ctx context.Context, tx pgx.Tx, name branch.Branch, r branch.Record) error {
 	if tx.Conn().PgConn().TxStatus() == idle {
 		return sqlbranch.ErrEnded
@@ -198,7 +196,7 @@ const openBranches = ` FROM decree_tcc WHERE cluster = $1 AND state = 'prepared'
 // Open implements branch.Books.
 func (b *books) Open(ctx context.Context, cluster string, limit int) (open []branch.Branch, err error) {
 	err = b.onLiveConn(ctx, func() error {
-		rows, _ := b.pool.Query(ctx, `SELECT txid::text, branch`+openBranches, cluster, limit) // rows tell its error
+		rows, _ := b.pool.Query(ctx, `SELECT txid::text, branch`+openBranches, cluster, limit) // CollectRows returns the error.
 		open, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (branch.Branch, error) {
 			one := branch.Branch{Cluster: cluster}
 			err := row.Scan(&one.TxID, &one.Number)

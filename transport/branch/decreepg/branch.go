@@ -99,8 +99,8 @@ func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch,
 	if err != nil {
 		return nil, err
 	}
-	// A rollback instead of a commit is no error to PostgreSQL: pgx looks at the tag
-	// that it answers.
+	// In a failed transaction, PREPARE TRANSACTION rolls back without an error. Running it as the
+	// CommitQuery makes pgx detect this from the command tag.
 	inner, err := db.BeginTx(ctx, pgx.TxOptions{AccessMode: pgx.ReadWrite, CommitQuery: "PREPARE TRANSACTION '" + name.GID() + "'"})
 	if err != nil {
 		return nil, fmt.Errorf("begin the branch: %w", err)
@@ -113,9 +113,9 @@ func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch,
 	return nil, refusal(ctx, db, sql, name, err)
 }
 
-// confirmed makes PREPARE TRANSACTION wait for synchronous standbys, where there are
-// any, although the role would not have it so: the server flushes a prepared
-// transaction in any case, but a failover would lose it.
+// waitForStandbys makes PREPARE TRANSACTION wait for any synchronous standbys, even if the role has
+// a weaker setting. The server always flushes a prepared transaction locally, but a failover could
+// otherwise lose it.
 const confirmed = `SELECT set_config('synchronous_commit', 'on', true)` +
 	` WHERE current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')`
 
@@ -141,7 +141,7 @@ func (c Config) Run(ctx context.Context, db DB, e branch.Enlistment, f func(cont
 		if b.status() == idle {
 			return branch.Vote{}, errors.Join(sqlbranch.ErrEnded, err)
 		}
-		return no(err.Error(), err), nil // certain: it was never prepared
+		return no(err.Error(), err), nil // The branch was definitely not prepared.
 	}
 	return b.Prepare(ctx)
 }
@@ -220,9 +220,9 @@ func no(reason string, cause error) branch.Vote {
 	return branch.Conflict("%s", reason)
 }
 
-// What the server tells, with each answer, of the transaction that it is in.
+// These are transaction statuses, which the server reports after each query.
 const (
-	idle   = 'I' // in none
+	idle   = 'I' // not in a transaction
 	failed = 'E'
 )
 
@@ -238,16 +238,15 @@ func (b *Branch) Rollback(ctx context.Context) error {
 	return b.inner.Rollback(ctx)
 }
 
-// abandon rolls back even where the caller's context has ended, so that the
-// connection is clean for the next. Where that fails pgx closes the connection,
-// and the database rolls back.
+// abandon rolls back even if ctx is done, so that the connection can be reused. If the rollback
+// fails, pgx closes the connection and the database rolls back.
 func (b *Branch) abandon(ctx context.Context) {
 	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	_ = b.Rollback(ctx)
 }
 
-// refusal finds out why the marker was refused.
+// markerError determines why the marker row could not be inserted, and returns the matching error.
 func refusal(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch, refused error) error {
 	const undefinedTable, insufficientPrivilege, undefinedSchema = "42P01", "42501", "3F000"
 	var answer *pgconn.PgError
@@ -274,12 +273,13 @@ func refusal(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch
 	}
 }
 
-// guarded is the transaction as a function sees it. It cannot be ended, and a
-// function that rolls it back is taken at its word: its work is not kept.
+// guardedTx is the transaction that the application's function receives. Its Commit and Rollback
+// methods do not end the transaction, but after a call to Rollback the function's work is
+// discarded.
 type guarded struct {
 	pgx.Tx
 	rolledBack bool
-	failure    error // of the last Exec, for a function that does not return it
+	failure    error // the error of the last Exec, in case the function ignores it
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {

@@ -15,10 +15,9 @@ import (
 	"github.com/decree-tx/decree/transport/branch/decreepg"
 )
 
-// What is proven here is PostgreSQL's own: what makes a vote a no, nested transactions, a
-// single connection, and synchronous standbys (rules R7 and R8).
+// These tests are specific to PostgreSQL. They cover the causes of a no vote, nested transactions,
+// a single connection and synchronous standbys (R7, R8).
 
-// A no leaves nothing, and says why.
 func TestNoLeavesNothing(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
@@ -62,7 +61,7 @@ func TestNoLeavesNothing(t *testing.T) {
 	}
 }
 
-// A statement that ends the transaction is damage. It is not called a no.
+// A COMMIT statement may have made changes permanent, so Run returns an error instead of a no vote.
 func TestStatementThatEndsTheTransaction(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	for _, after := range []error{nil, errors.New("sold out")} {
@@ -78,7 +77,7 @@ func TestStatementThatEndsTheTransaction(t *testing.T) {
 	}
 }
 
-// A savepoint takes a failure back, and the branch goes on.
+// Rolling back to a savepoint clears a failure, and the branch continues.
 func TestNestedTransactions(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
@@ -98,7 +97,6 @@ func TestNestedTransactions(t *testing.T) {
 	}
 }
 
-// A single connection serves as well as a pool, and is clean afterwards.
 func TestOneConnection(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	conn, err := pgx.Connect(t.Context(), s.DSN)
@@ -126,9 +124,8 @@ func TestOneConnection(t *testing.T) {
 	}
 }
 
-// R7: where the server waits for synchronous standbys, a branch that only the server
-// itself has is no yes, whatever the application's role is satisfied with: a
-// failover would lose it.
+// A branch does not vote yes until the synchronous standbys have it, regardless of the role's
+// synchronous_commit, because a failover would lose it (R7).
 func TestYesWaitsForStandbys(t *testing.T) {
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	s := branchtest.NewApplicationAt(t, kit, server)
@@ -139,7 +136,7 @@ func TestYesWaitsForStandbys(t *testing.T) {
 		poll.Until(t, "the setting to be in force", func() bool {
 			return s.Number("SELECT count(*) FROM pg_settings WHERE name = 'synchronous_standby_names' AND setting = ?", names) == 1
 		})
-		s.Exec("CHECKPOINT") // sessions learn from the checkpointer whether there are any
+		s.Exec("CHECKPOINT") // The checkpointer propagates the setting to the sessions.
 	}
 	for _, setting := range []string{"off", "local"} {
 		s.Exec("DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET synchronous_commit = " + setting + "', current_database()); END $$")

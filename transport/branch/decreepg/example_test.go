@@ -41,7 +41,7 @@ func ExampleRun() {
 			_, abortErr := tx.Abort(ctx, err.Error())
 			return errors.Join(err, abortErr)
 		}
-		// also pass the votes of any other external branches.
+		// Also pass the votes of any other external branches.
 		result, err := tx.Commit(ctx, orders.Voted(vote))
 		if err != nil {
 			return err // the outcome is unknown: inquire with result.TxID
@@ -51,7 +51,7 @@ func ExampleRun() {
 	_ = order
 }
 
-// seats reserves seats. Try removes them from the free seats so that nobody else can book
+// seats reserves seats. Try removes them from the free seats so that no other transaction can book
 // them, and Confirm marks them as sold.
 type seats struct{}
 

@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
-// What every such package promises; what is PostgreSQL's own is in the other files.
+// These run the shared tests. The other files have the database-specific ones.
 func TestContract(t *testing.T)    { kit.Contract(t) }
 func TestBarrier(t *testing.T)     { kit.Barrier(t) }
 func TestApplication(t *testing.T) { kit.Application(t) }
@@ -63,7 +63,7 @@ var kit = branchtest.Kit[pgx.Tx]{
 			})}
 		}
 	},
-	Commit:  "Q\x00\x00\x00\x0bcommit\x00", // and not "read committed"
+	Commit:  "Q\x00\x00\x00\x0bcommit\x00", // must not match READ COMMITTED
 	Prepare: "PREPARE TRANSACTION",
 	Ends: map[string]branchtest.End[pgx.Tx]{
 		"commit":           {Do: func(ctx context.Context, tx pgx.Tx) error { return tx.Commit(ctx) }, Says: "decree ends it"},
@@ -92,7 +92,7 @@ ON CONFLICT (name) DO UPDATE SET holder = $2 WHERE c.holder IS NULL`, counter, h
 	return branch.Yes(), nil
 }
 
-// numbered gives the arguments of a statement their numbers.
+// numbered replaces ? placeholders with $1, $2 and so on.
 func numbered(statement string) string {
 	for n := 1; strings.Contains(statement, "?"); n++ {
 		statement = strings.Replace(statement, "?", "$"+strconv.Itoa(n), 1)
@@ -118,7 +118,7 @@ func newPool(t testing.TB, dsn string, change func(*pgxpool.Config)) *pgxpool.Po
 	return pool
 }
 
-// pool is a pgxpool.Pool with decreepg.
+// pool implements branchtest.Pool with decreepg.
 type pool struct{ *pgxpool.Pool }
 
 func (p pool) Exec(ctx context.Context, statement string, args ...any) error {

@@ -27,9 +27,9 @@ func NewTCC(ctx context.Context, pool *pgxpool.Pool, service branch.TCC[pgx.Tx],
 	return branch.NewTCC(&books{pool}, service, c)
 }
 
-// The order of a table's key is that of the branches' age in their cluster: a
-// txid begins with its time, and PostgreSQL compares UUIDs byte by byte. The second
-// index holds the branches that wait, and so stays small.
+// The primary key orders a cluster's branches by age, because a txid starts with a timestamp and
+// PostgreSQL compares UUIDs bytewise. The partial index contains only prepared branches, so it
+// stays small.
 var tccTables = []string{
 	`CREATE TABLE IF NOT EXISTS decree_tcc (
   cluster text COLLATE "C" NOT NULL,
@@ -55,11 +55,12 @@ var tccTables = []string{
 	`INSERT INTO decree_tcc_schema (one, version) VALUES (true, 1) ON CONFLICT (one) DO NOTHING`,
 }
 
-// tablesLock is any number that nobody else uses. IF NOT EXISTS alone does not keep
-// two processes from making a table at the same time.
+// tablesLock is an arbitrary advisory lock key that serializes migrations. IF NOT EXISTS alone does
+// not stop two processes from creating a table concurrently.
 const tablesLock = 6009914532138
 
-// migrate brings the tables to tccVersion, in one transaction.
+// migrate checks the fsync setting, creates any missing tables and checks their version, in one
+// transaction.
 func migrate(ctx context.Context, pool *pgxpool.Pool) error {
 	return pgx.BeginTxFunc(ctx, pool, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
 		var fsync string
@@ -72,7 +73,7 @@ func migrate(ctx context.Context, pool *pgxpool.Pool) error {
 		if _, err := tx.Exec(ctx, "SELECT pg_advisory_xact_lock($1)", tablesLock); err != nil {
 			return err
 		}
-		// A role that may use the tables need not be one that may make them.
+		// Run DDL only if necessary, because the role may lack the privilege to create tables.
 		version, err := versionOf(ctx, tx)
 		if err == nil && version == 0 {
 			for _, statement := range tccTables {
@@ -89,7 +90,7 @@ func migrate(ctx context.Context, pool *pgxpool.Pool) error {
 	})
 }
 
-// versionOf is the version of the tables that are there, 0 where none are.
+// versionOf returns the version of the barrier tables, or 0 if they do not exist.
 func versionOf(ctx context.Context, tx pgx.Tx) (version int, err error) {
 	var there bool
 	if err := tx.QueryRow(ctx, "SELECT to_regclass('decree_tcc_schema') IS NOT NULL").Scan(&there); err != nil || !there {

@@ -15,11 +15,11 @@ import (
 	"github.com/decree-tx/decree/transport/branch/decreesql"
 )
 
-// What is proven here is these servers' own: settings under which the barrier would not hold are
-// refused, and an error that a function swallows ends its work (rules R7 and R8).
+// These tests are specific to MariaDB and MySQL. They check that unsafe settings are rejected and
+// that a method cannot continue after ignoring a deadlock (R7, R8).
 
-// R7: a server that forgets, or that ends a transaction behind a function's back, is
-// refused, with the lines to change.
+// A server that could lose a commit, or that rolls back a transaction on a lock timeout, is
+// rejected. The error names the settings to change (R7).
 func TestUnfitServer(t *testing.T) {
 	settings := map[string]string{"innodb_flush_log_at_trx_commit": "2", "innodb_rollback_on_timeout": "1", "log_bin": "binlog", "sync_binlog": "0"}
 	words := []string{"innodb_flush_log_at_trx_commit", "innodb_rollback_on_timeout", "sync_binlog"}
@@ -37,9 +37,8 @@ func TestUnfitServer(t *testing.T) {
 	}
 }
 
-// A function that loses a deadlock and looks away is stopped: what it would do next
-// would be committed one by one. What it returns does not count, and it is run
-// again.
+// If a method ignores a deadlock, its later statements are rejected, because they would autocommit.
+// Its vote is discarded and it runs again.
 func TestSwallowedDeadlock(t *testing.T) {
 	met := make(chan struct{})
 	var runs, stopped atomic.Int32
@@ -85,8 +84,8 @@ func TestSwallowedDeadlock(t *testing.T) {
 	}
 }
 
-// R8: where nothing commits by itself, what was heard of a cluster would not be
-// kept, and calls would find the transactions of earlier ones open.
+// Without autocommit, fence updates would not be stored, and calls would inherit the open
+// transactions of earlier calls (R8).
 func TestAutocommitOffIsRefused(t *testing.T) {
 	s := branchtest.NewService(t, kit, &branchtest.Script[*sql.Tx]{Kit: kit}, branch.Config{})
 	_, err := decreesql.NewTCC(t.Context(), newDB(t, s.DSN+"?autocommit=0", nil), &branchtest.Script[*sql.Tx]{Kit: kit}, branch.Config{})
@@ -95,8 +94,8 @@ func TestAutocommitOffIsRefused(t *testing.T) {
 	}
 }
 
-// Two first calls of a cluster meet at its fence. MariaDB from 11.6.2 on then answers the later
-// one that the record has changed, which is no answer to the leader.
+// A cluster's first two calls conflict on its fence row. MariaDB 11.6.2 and later fail the second
+// with "record has changed", which must not reach the leader.
 func TestFirstCallsMeet(t *testing.T) {
 	s := branchtest.NewService(t, kit, &branchtest.Script[*sql.Tx]{Kit: kit}, branch.Config{})
 	db := newDB(t, s.DSN, nil)

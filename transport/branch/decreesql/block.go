@@ -18,7 +18,7 @@ import (
 // A block implements [client.Sessions] for one call to Transact or Join.
 type block struct {
 	dbs Databases
-	tx  *Tx // of the latest attempt
+	tx  *Tx // the transaction of the latest attempt
 }
 
 // Run returns the connections to their pools before the commit, because a prepared branch no
@@ -44,7 +44,7 @@ func (k *block) Run(ctx context.Context, global *client.Tx, work func(context.Co
 		return err
 	}
 
-	// The end of ctx frees the locks even if work hangs. The deferred release waits for this one.
+	// Release the locks when ctx is done, even if work hangs. The deferred call waits for this one.
 	stop := context.AfterFunc(ctx, release)
 	defer stop()
 	if err := work(context.WithValue(ctx, blockKey{}, tx)); err != nil {

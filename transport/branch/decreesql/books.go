@@ -11,22 +11,22 @@ import (
 	"github.com/decree-tx/decree/transport/branch/internal/sqlbranch"
 )
 
-// books are the barrier's tables in a MariaDB or MySQL database.
+// barrier implements branch.Books with tables in a MariaDB or MySQL database.
 type books struct{ db *sql.DB }
 
 // Raise implements branch.Books.
 func (b *books) Raise(ctx context.Context, cluster string, heard branch.Fence, most int) (stored branch.Fence, err error) {
-	// A stranger has a row only where there is room for it. Two at once may both find
-	// the last place: the bound is there to stop floods, not to count. The horizon is
-	// assigned first, because assignments see those before them.
+	// Insert a new cluster's fence only below the cluster limit. Concurrent inserts can exceed the
+	// limit, which is acceptable because it only has to prevent unbounded growth. The horizon is
+	// assigned before the epoch because each assignment sees the results of earlier ones.
 	const raise = `INSERT INTO decree_tcc_fence (cluster, epoch, horizon)
 SELECT ?, ?, ? FROM DUAL WHERE EXISTS (SELECT 1 FROM decree_tcc_fence WHERE cluster = ?) OR (SELECT COUNT(*) FROM decree_tcc_fence) < ?
 ON DUPLICATE KEY UPDATE
   horizon = IF(VALUES(epoch) >= decree_tcc_fence.epoch, GREATEST(decree_tcc_fence.horizon, VALUES(horizon)), decree_tcc_fence.horizon),
   epoch = GREATEST(decree_tcc_fence.epoch, VALUES(epoch))`
 	err = sqlbranch.Retry(ctx, again, func() error {
-		// At a higher level the look at the table locks it, and many first calls at once
-		// would lose one deadlock after the other.
+		// At a higher isolation level, the subqueries would lock the table, and concurrent first
+		// calls would deadlock repeatedly.
 		tx, err := b.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 		if err != nil {
 			return err
@@ -53,8 +53,8 @@ func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
 }
 
-// again reports whether an attempt that failed left nothing and may go better the
-// next time: it lost to a deadlock, or its end is not known.
+// retryable reports whether a transaction should be retried: after an error that rolled it back,
+// such as a deadlock, or after a commit with an unknown outcome.
 func again(err error) bool {
 	return mysqlerr.EndsTransaction(err) || errors.Is(err, sqlbranch.ErrCommitUnknown)
 }
@@ -72,7 +72,7 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	}
 	next, err := f(page)
 	if err != nil || next == nil {
-		return err // and what was made for the branch goes with the rollback
+		return err // The rollback also removes a row that open inserted.
 	}
 	if err := t.write(ctx, name, *next); err != nil {
 		return err
@@ -83,18 +83,17 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	return t.commit(ctx)
 }
 
-// transaction is one local transaction, on a connection that is its own.
+// transaction is a local transaction on a dedicated connection.
 type transaction struct {
 	conn    *sql.Conn
-	session *session // what the function works in; nil before and after
-	lost    error    // with which it vanished, or was given up
+	session *session // non-nil while the service's method may run statements
+	lost    error    // why the server or the method ended the transaction
 	ended   bool
 }
 
-// open takes the branch's row for the transaction, makes it where there is none,
-// and reads the page. The row is held once the insert has been answered, also where
-// it was there; only then is the fence read, by a statement that sees what was
-// committed when it begins.
+// open begins the transaction, inserts the branch's row if it is missing, and reads the record and
+// the fence. The INSERT locks the row even if it already exists. The fence is read by a later
+// statement, which sees everything that was committed before the lock was acquired.
 func (t *transaction) open(ctx context.Context, name branch.Branch) (page branch.Page[*sql.Tx], err error) {
 	for _, statement := range []string{"SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "START TRANSACTION READ WRITE"} {
 		if _, err := t.conn.ExecContext(ctx, statement); err != nil {
@@ -122,14 +121,14 @@ func (t *transaction) open(ctx context.Context, name branch.Branch) (page branch
 		if err := t.finishSession(); mysqlerr.EndsTransaction(err) {
 			return err
 		}
-		t.lost = nil // what the function made of its work is over
+		t.lost = nil // The method's work is discarded, so its Commit or Rollback is harmless.
 		return t.savepoint(ctx, "ROLLBACK TO SAVEPOINT decree_tcc")
 	}
 	return page, nil
 }
 
-// savepoint makes use of the savepoint, which is there as long as the transaction
-// of open is. A statement that commits by itself, such as CREATE TABLE, ends both.
+// savepoint runs a statement that refers to the savepoint set by open. A missing savepoint reveals
+// that the transaction has ended, for example through the implicit commit of CREATE TABLE.
 func (t *transaction) savepoint(ctx context.Context, statement string) error {
 	_, err := t.conn.ExecContext(ctx, statement)
 	if is(err, savepointGone) {
@@ -138,18 +137,18 @@ func (t *transaction) savepoint(ctx context.Context, statement string) error {
 	return err
 }
 
-// finishSession ends the function's use of the transaction. It fails where there is none
-// any more, or where the function has given it up.
+// finishSession stops the service's method from using the transaction. It returns an error if the
+// server rolled the transaction back or the method tried to end it.
 func (t *transaction) finishSession() error {
 	if t.session == nil {
 		return t.lost
 	}
-	_ = t.session.finish() // in a local transaction, a statement that failed is the function's affair
+	_ = t.session.finish() // A TCC method may handle a failed statement itself.
 	t.lost, t.session = t.session.ended, nil
 	return t.lost
 }
 
-// write stores the record, but not outside of the transaction that open began.
+// write stores the record. It fails if the transaction that open began has ended.
 func (t *transaction) write(ctx context.Context, name branch.Branch, r branch.Record) error {
 	if err := t.finishSession(); err != nil {
 		return err
@@ -197,9 +196,8 @@ func (t *transaction) commit(ctx context.Context) error {
 	}
 }
 
-// abandon rolls back what has not ended, even where the caller's context has, so
-// that the connection is clean for the next. Where that fails the connection is
-// closed, and the server rolls back.
+// abandon rolls back an unfinished transaction even if ctx is done, so that the connection can be
+// reused. If the rollback fails, it closes the connection and the server rolls back.
 func (t *transaction) abandon(ctx context.Context) {
 	_ = t.finishSession()
 	if t.ended {
@@ -253,8 +251,8 @@ func (b *books) Count(ctx context.Context, cluster string, limit int) (n int, er
 
 // Forget implements branch.Books.
 func (b *books) Forget(ctx context.Context, cluster, before string, limit int) error {
-	// What the first statement lists has ended, and what has ended stays so: the
-	// second deletes nothing that waits, and locks nothing but what it deletes.
+	// Select the keys first, so that the DELETE locks only the rows that it deletes. This is safe
+	// because a finished branch never becomes prepared again.
 	rows, err := b.db.QueryContext(ctx, `SELECT txid, branch FROM decree_tcc
 WHERE cluster = ? AND txid < ? AND state NOT IN ('', 'prepared') ORDER BY txid, branch LIMIT ?`, cluster, before, limit)
 	if err != nil {

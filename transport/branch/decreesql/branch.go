@@ -41,11 +41,11 @@ var errMultiplexed = errors.New("write the branch marker: a database proxy is sp
 	" but a branch needs a single session; connect directly to the server, or turn off multiplexing and read/write splitting for this user")
 
 const (
-	// detachPatience bounds the wait for the end of a session whose connection was
-	// closed, which takes a millisecond. Past it the vote is given all the same: the
-	// branch is prepared, and decree's driver ends the session before the branch.
+	// detachTimeout limits the wait for a session to end after its connection is closed, which
+	// normally takes a millisecond. After the timeout the branch still votes yes: it is prepared,
+	// and decree's driver ends the session before it finishes the branch.
 	detachPatience = 2 * time.Second
-	detachPause    = time.Millisecond // between two looks
+	detachPause    = time.Millisecond
 )
 
 // A Branch is an XA transaction that the application has begun as part of a decree
@@ -54,12 +54,12 @@ type Branch struct {
 	db      *sql.DB
 	conn    *sql.Conn
 	session *session
-	xid     string // as it stands in SQL
-	lock    string // of the session, by which the server tells that it lives
-	keeps   bool   // the session holds what it has prepared, until it ends
-	started bool   // only then is what has the XA id ours, and nobody else's
+	xid     string // the XA ID in SQL syntax
+	lock    string // a named lock that the session holds to show that it is alive
+	keeps   bool   // a prepared branch stays attached until the session ends
+	started bool   // XA START succeeded, so the XA ID belongs to this session
 	ended   bool
-	restore string // the statement that gives the session its own lock timeout back, if it was changed
+	restore string // the statement that restores the session's lock timeouts, if they were changed
 }
 
 // Begin starts the XA transaction for an enlisted branch and inserts its marker row. The
@@ -98,7 +98,7 @@ type Config struct {
 	LockTimeout time.Duration
 }
 
-// lockWait is a lock timeout in seconds for a branch, given that of its session.
+// lockWait returns the branch's lock timeout in seconds, given the session's.
 func (c Config) lockWait(session int64) int64 {
 	if c.LockTimeout > 0 {
 		return int64((c.LockTimeout-1)/time.Second) + 1
@@ -128,12 +128,13 @@ func (c Config) Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Br
 	return b, nil
 }
 
-// sessionSettings are the lock timeouts, the isolation, and whether the session lets go of a branch that it has
-// prepared, which is NULL on MariaDB. Of the comments, each server reads its own.
+// sessionSettings selects the lock timeouts, the isolation level, and whether XA PREPARE detaches
+// the branch from the session (NULL on MariaDB). Each server runs only the version comments that
+// apply to it.
 const sessionSettings = `, @@innodb_lock_wait_timeout, @@lock_wait_timeout, /*M! @@tx_isolation, NULL */ /*!80000 @@transaction_isolation, 0 */ /*!80029 + @@xa_detach_on_prepare */`
 
-// begin leaves an XA transaction in which nothing but the marker was written, lent
-// to the application.
+// begin starts the XA transaction, inserts the marker row, and opens the session that the
+// application uses.
 func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name marker.Branch) error {
 	owner := marker.MySQLOwner{Lock: b.lock}
 	var claimed sql.NullInt64
@@ -159,7 +160,8 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 		return refusal(err)
 	}
 	b.started = true
-	// The look comes first, so that no lock on the fence is kept: see Insert.
+	// Read the fence before the insert, so that the branch holds no lock on it; see
+	// marker.MySQL.Insert.
 	if !locks {
 		if err := checkFence(ctx, b.conn, text, name); err != nil {
 			return err
@@ -183,9 +185,9 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	return err
 }
 
-// checkFenceApart looks at the fence in a transaction of its own. In the branch's own, at
-// SERIALIZABLE, the look would lock the fence until the branch ends, and the next
-// leader, who raises the fence before it ends anything, would wait for ever.
+// checkFenceSeparately checks the fence in its own transaction. In a SERIALIZABLE branch, the read
+// would lock the fence until the branch ends. A new leader raises the fence before it finishes any
+// branch, so it would wait forever.
 func (b *Branch) checkFenceApart(ctx context.Context, text marker.MySQL, name marker.Branch) error {
 	tx, err := b.conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted, ReadOnly: true})
 	if err != nil {
@@ -201,7 +203,7 @@ func (b *Branch) checkFenceApart(ctx context.Context, text marker.MySQL, name ma
 	return nil
 }
 
-// checkFence refuses a branch that the fence is closed to.
+// checkFence rejects a branch whose transaction is older than the retention horizon.
 func checkFence(ctx context.Context, in interface {
 	QueryRowContext(context.Context, string, ...any) *sql.Row
 }, text marker.MySQL, name marker.Branch) error {
@@ -210,13 +212,14 @@ func checkFence(ctx context.Context, in interface {
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
 		return refusal(err)
 	}
-	if uint64(name.TxID.Time()) < horizon { // times are not before 1970
+	if uint64(name.TxID.Time()) < horizon { // The time is never negative.
 		return fmt.Errorf("%w: its transaction is older than the retention horizon", ErrAborted)
 	}
 	return nil
 }
 
-// explainDuplicate finds out why the marker was refused.
+// explainDuplicate determines why the marker row could not be inserted, and returns the matching
+// error.
 func (b *Branch) explainDuplicate(ctx context.Context, text marker.MySQL, name marker.Branch, refused error) error {
 	if !is(refused, duplicateEntry) {
 		return refusal(refused)
@@ -226,14 +229,14 @@ func (b *Branch) explainDuplicate(ctx context.Context, text marker.MySQL, name m
 	switch {
 	case err == nil && state == marker.Aborted:
 		return ErrAborted
-	case err == nil, errors.Is(err, sql.ErrNoRows): // no longer, or not yet, to be seen
+	case err == nil, errors.Is(err, sql.ErrNoRows): // The row may be uncommitted or already deleted.
 		return ErrTaken
 	default:
 		return fmt.Errorf("write the branch marker: %w", errors.Join(refused, err))
 	}
 }
 
-// refusal gives the errors of a branch's first statements their meaning.
+// markerError maps an error from the statements that begin a branch to this package's errors.
 func refusal(err error) error {
 	switch {
 	case is(err, xaDuplicate, mysqlerr.LockWaitTimeout):
@@ -253,7 +256,7 @@ func (c Config) Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func
 	}
 	defer b.abandon(ctx)
 	if err := f(ctx, b.Tx()); err != nil {
-		return no(err.Error(), cmp.Or(b.session.finish(), err)), nil // certain: it was never prepared
+		return no(err.Error(), cmp.Or(b.session.finish(), err)), nil // The branch was definitely not prepared.
 	}
 	return b.Prepare(ctx)
 }
@@ -294,8 +297,8 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 		return no("the database refused to end the branch: "+err.Error(), err), nil
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA PREPARE "+b.xid); err != nil {
-		// A session that keeps nothing may have nothing left to roll back, and would end
-		// what another has prepared under the same id.
+		// Roll back only if the branch stays attached. Otherwise it may already be gone, and XA
+		// ROLLBACK could end a branch that another session has prepared with the same ID.
 		if b.keeps && b.rollback(ctx) == nil {
 			return no("the database refused to prepare: "+err.Error(), err), nil
 		}
@@ -326,9 +329,9 @@ func no(reason string, cause error) branch.Vote {
 	return branch.Conflict("%s", reason)
 }
 
-// awaitDetached waits until the session that prepared the branch has ended, so that
-// decree's driver need not end it. That the server has let go of the branch as
-// well, an instant later, is for the driver to make certain.
+// awaitDetached waits for the session that prepared the branch to end, so that decree's driver does
+// not have to kill it. The server detaches the branch slightly later, and the driver is responsible
+// for checking that.
 func (b *Branch) awaitDetached(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, detachPatience)
 	defer cancel()
@@ -358,8 +361,8 @@ func (b *Branch) Rollback(ctx context.Context) error {
 		b.session.finish()
 	}
 	if b.started {
-		// Of the errors of XA END the rollback tells those that matter: a transaction
-		// that lost a deadlock answers so, and has to be rolled back like any other.
+		// Ignore the error, because XA ROLLBACK reports any that matters. For example, XA END fails
+		// after a deadlock, but the transaction still has to be rolled back.
 		_, _ = b.conn.ExecContext(ctx, "XA END "+b.xid)
 	}
 	err := b.rollback(ctx)
@@ -369,7 +372,7 @@ func (b *Branch) Rollback(ctx context.Context) error {
 	return err
 }
 
-// rollback ends the XA transaction and gives the connection back.
+// rollback rolls back the XA transaction and returns the connection to the pool.
 func (b *Branch) rollback(ctx context.Context) error {
 	if b.started {
 		if _, err := b.conn.ExecContext(ctx, "XA ROLLBACK "+b.xid); err != nil {
@@ -379,7 +382,8 @@ func (b *Branch) rollback(ctx context.Context) error {
 	return b.release(ctx)
 }
 
-// release gives the connection back as it was.
+// release restores the session's settings, releases its named lock, and returns the connection to
+// the pool.
 func (b *Branch) release(ctx context.Context) error {
 	if b.restore != "" {
 		if _, err := b.conn.ExecContext(ctx, b.restore); err != nil {
@@ -393,15 +397,15 @@ func (b *Branch) release(ctx context.Context) error {
 	return b.conn.Close()
 }
 
-// abandon rolls back even where the caller's context has ended. Where that fails
-// the connection is closed, and the server rolls back.
+// abandon rolls back even if ctx is done. If the rollback fails, the connection is closed and the
+// server rolls back.
 func (b *Branch) abandon(ctx context.Context) {
 	ctx, cancel := sqlbranch.RollbackContext(ctx)
 	defer cancel()
 	_ = b.Rollback(ctx)
 }
 
-// discard closes the connection itself: nobody else may get it from the pool.
+// discard closes the underlying connection, so that the pool cannot reuse it.
 func (b *Branch) discard() {
 	b.ended = true
 	discard(b.conn)

@@ -22,12 +22,12 @@ import (
 	"github.com/decree-tx/decree/transport/branch/decreesql"
 )
 
-// What is proven here is these servers' own: a branch is attached to its session until it is
-// prepared or longer, and neither that session nor isolation and rights keep decree from
-// ending it.
+// These tests are specific to MariaDB and MySQL, where a branch is attached to its session at least
+// until it is prepared. decree must be able to finish it regardless of that session, its isolation
+// level and its user.
 
-// The marker row names the session that prepared the branch, so that decree's
-// driver can end it where it still lives.
+// The marker row identifies the branch's session, so that decree's driver can kill it if it is
+// still alive.
 func TestMarkerNamesTheSession(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	b, name := branchtest.Enlisted()
@@ -55,8 +55,7 @@ func TestMarkerNamesTheSession(t *testing.T) {
 	}
 }
 
-// A proxy that shares the server's sessions would commit the application's statements one by
-// one. The branch does not begin.
+// A multiplexing proxy would autocommit the application's statements, so the branch must not begin.
 func TestMultiplexingProxyIsRefused(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	config, err := mysqldriver.ParseDSN(s.DSN)
@@ -75,8 +74,8 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 	}
 }
 
-// Where the server refuses to prepare, here because somebody makes a backup, nothing
-// of the branch is left, and it may run again.
+// If XA PREPARE fails, here because of a backup's lock, the branch leaves nothing behind and can
+// run again.
 func TestRefusedPrepare(t *testing.T) {
 	server := databases.ForTest(t, kit.Engine, databases.Options{})
 	s := branchtest.NewApplicationAt(t, kit, server)
@@ -108,8 +107,8 @@ func TestRefusedPrepare(t *testing.T) {
 	}
 }
 
-// On MySQL the application's session goes back to its pool as it came, and whatever it does
-// then neither delays the branch's end nor is disturbed by it.
+// On MySQL, the session returns to the pool unchanged. Its later work and the branch's commit or
+// abort do not affect each other.
 func TestSessionGoesOnAfterPrepare(t *testing.T) {
 	if kit.Engine != databases.MySQL {
 		t.Skip("MariaDB keeps a prepared branch for its session, which is closed")
@@ -163,8 +162,8 @@ func TestSessionGoesOnAfterPrepare(t *testing.T) {
 	}
 }
 
-// A session of MySQL may be set to keep its branches as MariaDB's do. It is closed, and where
-// the application hangs before that, decree's driver ends it.
+// With xa_detach_on_prepare = OFF, MySQL behaves like MariaDB, so the session is closed. If the
+// application hangs before that, decree's driver kills the session.
 func TestSessionThatKeepsItsBranch(t *testing.T) {
 	if kit.Engine != databases.MySQL {
 		t.Skip("every session of MariaDB does")
@@ -192,8 +191,7 @@ func TestSessionThatKeepsItsBranch(t *testing.T) {
 	}
 }
 
-// hanging makes connections of a process that stops once XA PREPARE was answered, and keeps
-// them open.
+// hanging simulates a process that hangs after XA PREPARE and keeps its connections open.
 func hanging(t *testing.T) branchtest.Dial {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
@@ -224,8 +222,7 @@ func (c *hangingConn) Write(b []byte) (n int, err error) {
 
 func (c *hangingConn) Close() error { return nil }
 
-// A pool of one connection is enough: the branch that was prepared has given its
-// connection up.
+// A pool of one connection is enough, because a prepared branch releases its connection.
 func TestPoolOfOne(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	one := newDB(t, s.DSN, nil)
@@ -240,14 +237,13 @@ func TestPoolOfOne(t *testing.T) {
 	}
 }
 
-// R10: at every level of isolation that the application may want, the next leader
-// raises the fence and ends the branch. A branch that had locked the fence would
-// wait for a leader that waits for it.
+// At every isolation level, a new leader can raise the fence and finish the branch (R10). A branch
+// that locked the fence would deadlock with that leader.
 func TestNextLeaderEndsBranchesOfEveryLevel(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	epoch := uint64(1)
 	_, first := branchtest.Enlisted()
-	if err := s.Driver.Abort(t.Context(), branchtest.Asked(first)); err != nil { // and the fence has a row
+	if err := s.Driver.Abort(t.Context(), branchtest.Asked(first)); err != nil { // This creates the fence row.
 		t.Fatal(err)
 	}
 	variable := "tx_isolation"
@@ -274,9 +270,8 @@ func TestNextLeaderEndsBranchesOfEveryLevel(t *testing.T) {
 	}
 }
 
-// R10: where decree has a user of its own, that user needs the right to end the
-// application's sessions, as the package documentation says: an application that
-// hangs in the middle of a branch is otherwise waited for, with a word about why.
+// If decree has its own user, it needs the documented privilege to kill the application's sessions.
+// Without it, the abort of a hung branch fails with an error that names the privilege (R10).
 func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	user := newUser()
@@ -299,7 +294,7 @@ func TestDecreeEndsSessionsOfAnotherUser(t *testing.T) {
 		t.Fatalf("abort without the right: %v, want a word about it", err)
 	}
 	s.Exec("GRANT " + killRight + " ON *.* TO " + user + "@localhost")
-	again := branchtest.Register(t, kit, as(t, s.DSN, user)) // rights count for new sessions
+	again := branchtest.Register(t, kit, as(t, s.DSN, user)) // The grant applies only to new sessions.
 	if err := again.Abort(t.Context(), branchtest.Asked(name)); err != nil {
 		t.Errorf("abort: %v", err)
 	}

@@ -9,12 +9,12 @@ import (
 
 // Error numbers that this package tests for, in addition to those in mysqlerr.
 const (
-	accessDenied      = 1044 // to the database
+	accessDenied      = 1044 // no access to the database
 	unknownDatabase   = 1049
 	duplicateEntry    = 1062
 	tableAccessDenied = 1142
 	noSuchTable       = 1146
-	savepointGone     = 1305 // and the transaction with it
+	savepointGone     = 1305 // the savepoint ended with its transaction
 	xaUnknown         = 1397
 	xaWrongState      = 1399
 	xaOutside         = 1400 // an ordinary transaction is open

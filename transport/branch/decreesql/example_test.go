@@ -38,7 +38,7 @@ func ExampleRun() {
 			_, abortErr := tx.Abort(ctx, err.Error())
 			return errors.Join(err, abortErr)
 		}
-		// also pass the votes of any other external branches.
+		// Also pass the votes of any other external branches.
 		result, err := tx.Commit(ctx, payment.Voted(vote))
 		if err != nil {
 			return err // the outcome is unknown: inquire with result.TxID

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
-// What every such package promises; what is MariaDB's own is in the other files.
+// These run the shared tests. The other files have the database-specific ones.
 func TestContract(t *testing.T)    { kit.Contract(t) }
 func TestBarrier(t *testing.T)     { kit.Barrier(t) }
 func TestApplication(t *testing.T) { kit.Application(t) }
@@ -50,7 +50,7 @@ var kit = branchtest.Kit[*sql.Tx]{
 		}
 		return user + "@localhost", func() branchtest.Pool[*sql.Tx] { return pool{newDB(t, as(t, dsn, user), nil)} }
 	},
-	Commit:  "\x03COMMIT", // and not READ COMMITTED
+	Commit:  "\x03COMMIT", // must not match READ COMMITTED
 	Prepare: "XA PREPARE",
 	Ends: map[string]branchtest.End[*sql.Tx]{
 		"commit":           {Do: func(_ context.Context, tx *sql.Tx) error { return tx.Commit() }, Says: "decree ends it"},
@@ -85,10 +85,10 @@ func hold(ctx context.Context, tx *sql.Tx, counter, holder string) (branch.Vote,
 	return branch.Yes(), nil
 }
 
-// newUser is a name that nobody has. MySQL takes 32 letters at most.
+// newUser returns a unique user name within MySQL's limit of 32 characters.
 func newUser() string { return "u" + strings.ReplaceAll(uuid.NewString(), "-", "")[:31] }
 
-// as is a DSN for another user.
+// as returns dsn with a different user.
 func as(t testing.TB, dsn, user string) string {
 	t.Helper()
 	config, err := mysqldriver.ParseDSN(dsn)
@@ -119,10 +119,10 @@ func newDB(t testing.TB, dsn string, dial branchtest.Dial) *sql.DB {
 	return db
 }
 
-// pool is a sql.DB with decreesql.
+// pool implements branchtest.Pool with decreesql.
 type pool struct{ *sql.DB }
 
-func (p pool) Close() { p.DB.Close() } // its connections may be dead, and then it says so
+func (p pool) Close() { p.DB.Close() } // Ignore errors from dead connections.
 
 func (p pool) Exec(ctx context.Context, statement string, args ...any) error {
 	_, err := p.ExecContext(ctx, statement, args...)
@@ -135,7 +135,7 @@ func (p pool) Number(ctx context.Context, query string, args ...any) (n int, err
 }
 
 func (p pool) Lock(ctx context.Context, query string, args ...any) (func() error, error) {
-	tx, err := p.BeginTx(context.WithoutCancel(ctx), nil) // or the end of ctx would release it
+	tx, err := p.BeginTx(context.WithoutCancel(ctx), nil) // Canceling ctx must not release the lock.
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +146,7 @@ func (p pool) Lock(ctx context.Context, query string, args ...any) (func() error
 func (p pool) Idle(ctx context.Context) (bool, error) {
 	n, err := p.Number(ctx, "SELECT COUNT(*) FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN (SELECT id FROM information_schema.processlist WHERE db = DATABASE() AND id <> CONNECTION_ID())")
 	if err == nil && n != 0 {
-		err = p.Exec(ctx, "DO SLEEP(0.105)") // the list is made anew only once nobody has read it for 0.1 s
+		err = p.Exec(ctx, "DO SLEEP(0.105)") // InnoDB refreshes innodb_trx only after 0.1s without a read.
 	}
 	return n == 0 && p.Stats().InUse == 0, err
 }

@@ -13,24 +13,23 @@ import (
 	"github.com/decree-tx/decree/participants/mysql/mysqlerr"
 )
 
-// session lends a connection, in which a transaction is open, to a function that
-// works in it. The function gets a *sql.Tx like any other, with two differences
-// that it cannot get round: it cannot end the transaction, and no error of a
-// statement goes unseen.
+// A session lets the application's function use a connection that has an open transaction. The
+// function gets a real *sql.Tx with two differences: it cannot end the transaction, and the session
+// sees the error of every statement.
 //
-// Why the second matters: where a statement fails in PostgreSQL, the transaction
-// has failed. In MariaDB and MySQL it lives on without what the statement should have done,
-// and XA END and XA PREPARE then succeed. A function that swallows the error would
-// prepare half of its work.
+// The errors matter on MariaDB and MySQL. In PostgreSQL, a failed statement fails the whole
+// transaction. In MariaDB and MySQL, the transaction continues without that statement's changes,
+// and XA END and XA PREPARE succeed. A function that ignored the error would prepare only part of
+// its work.
 //
-// It is done below database/sql: the *sql.Tx belongs to a sql.DB whose only
-// connection is the session, and the session passes each call on to the driver's
-// own connection. It touches that only within Raw, as database/sql asks.
+// The session is implemented as a database/sql driver. The *sql.Tx belongs to a private sql.DB
+// whose only connection is the session, which forwards each call to the real driver's connection.
+// It uses that connection only inside Raw, as database/sql requires.
 type session struct {
 	conn *sql.Conn // pinned by the caller, who ends the transaction
-	// fatal tells the errors after which the transaction is no more. Statements that
-	// follow are refused: outside of a transaction each would commit by itself. Nil
-	// is for transactions that cannot vanish.
+	// fatal reports whether an error means that the server rolled the transaction back. Later
+	// statements are then rejected, because each would autocommit. It is nil if the connection
+	// cannot leave the transaction in this way.
 	fatal func(error) bool
 	db    *sql.DB
 	tx    *sql.Tx
@@ -41,8 +40,8 @@ type session struct {
 	postgres bool
 
 	mu       sync.Mutex
-	failed   error // the first error of a statement, or ended
-	ended    error // with which the transaction vanished, or was given up by the function
+	failed   error // the first statement error or attempt to end the transaction
+	ended    error // why the server or the function ended the transaction
 	finished bool
 	// failedEarlier is set once a savepoint follows the failure. Rolling back to that
 	// savepoint would not undo the work that the failed statement belongs to.
@@ -54,8 +53,7 @@ type session struct {
 	connected bool // db has taken its only connection
 }
 
-// openSession opens a session on a connection. The caller finishes it before it ends the
-// transaction.
+// openSession opens a session on conn. The caller must call finish before it ends the transaction.
 func openSession(ctx context.Context, conn *sql.Conn, fatal func(error) bool) (*session, error) {
 	s := &session{conn: conn, fatal: fatal}
 	s.db = sql.OpenDB(s)
@@ -67,15 +65,15 @@ func openSession(ctx context.Context, conn *sql.Conn, fatal func(error) bool) (*
 	return s, nil
 }
 
-// finish ends the function's use of the session and returns the first error that
-// any of its statements met. It waits for those under way, and closes results that
-// were left open, which may have an error yet to tell.
+// finish stops the function from using the session, and returns the first error from its
+// statements. It waits for statements in progress and closes any open result sets, which can reveal
+// a further error.
 func (s *session) finish() error {
 	s.mu.Lock()
 	s.finished = true
 	s.mu.Unlock()
 	if s.tx != nil {
-		_ = s.tx.Rollback() // of database/sql's books only: see ending
+		_ = s.tx.Rollback() // This sends nothing to the server; see guardedTx.
 	}
 	_ = s.db.Close()
 	s.mu.Lock()
@@ -124,7 +122,8 @@ func (s *session) onStatement(query string, call func(driver.Conn) error) error 
 	return s.onConn(call)
 }
 
-// note remembers the first error. Three of the driver's errors are none.
+// note records the error of a driver call. It ignores the sentinel errors that do not indicate a
+// failure.
 func (s *session) note(err error) {
 	if err == nil || errors.Is(err, driver.ErrSkip) || errors.Is(err, driver.ErrRemoveArgument) || errors.Is(err, io.EOF) {
 		return
@@ -156,14 +155,15 @@ func (s *session) Connect(context.Context) (driver.Conn, error) {
 func (s *session) Driver() driver.Driver { return nil }
 func (s *session) Close() error          { return nil }
 
-// Begin is here for the interface; database/sql calls BeginTx.
+// Begin is required by driver.Conn, but database/sql calls BeginTx.
 func (s *session) Begin() (driver.Tx, error) { return ending{s}, nil }
 
 func (s *session) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) {
 	return ending{s}, nil
 }
 
-// ending is what Commit and Rollback of the lent transaction come to.
+// guardedTx is the driver.Tx behind the function's *sql.Tx. Its Commit and Rollback methods send
+// nothing to the server, and mark an unfinished session as failed.
 type ending struct{ s *session }
 
 func (e ending) Commit() error { return e.refuse(errNotCommitted) }
@@ -246,7 +246,7 @@ func (s *session) QueryContext(ctx context.Context, query string, args []driver.
 	return result, err
 }
 
-// Prepare is here for the interface; database/sql calls PrepareContext.
+// Prepare is required by driver.Conn, but database/sql calls PrepareContext.
 func (s *session) Prepare(query string) (driver.Stmt, error) {
 	return s.PrepareContext(context.Background(), query)
 }
@@ -264,7 +264,7 @@ func (s *session) PrepareContext(ctx context.Context, query string) (result driv
 	return result, err
 }
 
-// watchedStmt is a prepared statement whose errors are seen.
+// watchedStmt is a prepared statement that reports its errors to the session.
 type watchedStmt struct {
 	driver.Stmt
 	s     *session
@@ -274,7 +274,7 @@ type watchedStmt struct {
 var errOldDriver = errors.New("the database driver does not support contexts in statements; upgrade it")
 
 func (w watchedStmt) Close() error {
-	return w.s.conn.Raw(func(any) error { return w.Stmt.Close() }) // also once the session is over
+	return w.s.conn.Raw(func(any) error { return w.Stmt.Close() }) // Unlike onConn, this works after finish.
 }
 
 func (w watchedStmt) CheckNamedValue(v *driver.NamedValue) error {
@@ -308,8 +308,8 @@ func (w watchedStmt) QueryContext(ctx context.Context, args []driver.NamedValue)
 	return result, err
 }
 
-// watchedRows are a result whose errors are seen: a statement may fail after its
-// first rows.
+// watchedRows is a result set that reports its errors to the session, because a statement can fail
+// after it has returned some rows.
 type watchedRows struct {
 	driver.Rows
 	s *session
@@ -320,7 +320,7 @@ func (w watchedRows) Next(dest []driver.Value) error {
 }
 
 func (w watchedRows) Close() error {
-	err := w.s.conn.Raw(func(any) error { return w.Rows.Close() }) // also once the session is over
+	err := w.s.conn.Raw(func(any) error { return w.Rows.Close() }) // Unlike onConn, this works after finish.
 	w.s.note(err)
 	return err
 }
@@ -338,8 +338,8 @@ func (w watchedRows) NextResultSet() error {
 	return w.s.onConn(func(driver.Conn) error { return more.NextResultSet() })
 }
 
-// What the driver tells of its columns passes through; what it does not tell is
-// answered as database/sql would.
+// The ColumnType methods forward to the driver if it implements them, and otherwise return the
+// defaults of database/sql.
 
 func (w watchedRows) ColumnTypeScanType(i int) reflect.Type {
 	if c, ok := w.Rows.(driver.RowsColumnTypeScanType); ok {

@@ -1,8 +1,7 @@
 package decreesql_test
 
-// These tests prove that the transaction which a function is given is one like any
-// other, except that no error of a statement goes unseen, whichever way it comes:
-// the server would prepare what is left of such a branch (rule R8).
+// These tests check that the function's transaction behaves like any other, except that the session
+// sees every statement error. The server would otherwise prepare a partial branch (R8).
 
 import (
 	"context"
@@ -16,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/transport/branch/branchtest"
 )
 
-// A no leaves nothing, and says why. The server itself would prepare each of those
-// whose error is swallowed.
+// A no vote has a reason and leaves nothing behind. The server itself would prepare each branch
+// here whose function ignores an error.
 func TestNoLeavesNothing(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
@@ -81,7 +80,7 @@ func preparedStatement(ctx context.Context, tx *sql.Tx) error {
 	return err
 }
 
-// secondFails has a first row, and an error in the place of the second.
+// secondFails returns one row and then fails.
 const secondFails = "SELECT EXP(n) FROM (SELECT 1 AS n UNION ALL SELECT 1000) numbers"
 
 func failingRows(ctx context.Context, tx *sql.Tx) error {
@@ -101,8 +100,7 @@ func failingRow(ctx context.Context, tx *sql.Tx) error {
 	return nil
 }
 
-// What the driver can do, the function can: prepared statements, rows and their
-// types, and several results at once.
+// The function can use prepared statements, rows and column types as with the plain driver.
 func TestEverythingOfTheDriver(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("CREATE TABLE payment (payer VARCHAR(200) PRIMARY KEY, amount INT NOT NULL DEFAULT 1)")
@@ -155,7 +153,7 @@ func TestEverythingOfTheDriver(t *testing.T) {
 	s.Prepared(name, true)
 }
 
-// Two branches that wait for each other end, and one of them at least is refused.
+// Of two deadlocked branches, one votes no and the other is prepared.
 func TestDeadlock(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("CREATE TABLE payment (payer VARCHAR(200) PRIMARY KEY, amount INT NOT NULL DEFAULT 1)")
@@ -170,7 +168,7 @@ func TestDeadlock(t *testing.T) {
 		vote, err := s.Pool.Run(t.Context(), "", b, func(ctx context.Context, tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, raise(first))
 			arrive()
-			_, _ = tx.ExecContext(ctx, raise(second)) // the loser is not told apart by its function
+			_, _ = tx.ExecContext(ctx, raise(second)) // The victim ignores the error.
 			return err
 		})
 		if err != nil {

@@ -25,10 +25,9 @@ func NewTCC(ctx context.Context, db *sql.DB, service branch.TCC[*sql.Tx], c bran
 	return branch.NewTCC(&books{db}, service, c)
 }
 
-// A cluster's id is compared byte by byte, which no collation of text does: most
-// hold "a" and "a " for the same. The order of the first key is that of the
-// branches' age in their cluster, because a txid begins with its time. The second
-// is led by the state, so that the branches that wait stand together.
+// The cluster ID is VARBINARY so that it is compared bytewise; most text collations ignore trailing
+// spaces. The primary key orders a cluster's branches by age, because a txid starts with a
+// timestamp. The secondary index starts with the state, so that prepared branches are adjacent.
 var tccTables = []string{
 	`CREATE TABLE IF NOT EXISTS decree_tcc (
   cluster VARBINARY(255) NOT NULL,
@@ -54,13 +53,13 @@ var tccTables = []string{
 	`INSERT IGNORE INTO decree_tcc_schema (one, version) VALUES (1, 1)`,
 }
 
-// migrate brings the tables to tccVersion. Two processes may do it at once: each
-// statement does nothing where another was first.
+// migrate checks the server's settings, creates any missing tables and checks their version. Each
+// statement is idempotent, so several processes can run it concurrently.
 func migrate(ctx context.Context, db *sql.DB) error {
 	if err := checkSettings(ctx, db); err != nil {
 		return err
 	}
-	// A user who may use the tables need not be one who may make them.
+	// Run DDL only if necessary, because the user may lack the privilege to create tables.
 	version, err := versionOf(ctx, db)
 	if is(err, noSuchTable) || errors.Is(err, sql.ErrNoRows) {
 		for _, statement := range tccTables {
@@ -81,7 +80,7 @@ func versionOf(ctx context.Context, db *sql.DB) (version int, err error) {
 	return version, err
 }
 
-// checkSettings reports every setting of the server with which the barrier would not hold.
+// checkSettings reports every server setting that would break the barrier's guarantees.
 func checkSettings(ctx context.Context, db *sql.DB) error {
 	var flush, onTimeout int
 	var logBin, sync, autocommit, nulls int

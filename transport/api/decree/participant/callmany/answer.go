@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	// maxText bounds the text for people in one answer, in bytes. A message that is too long,
-	// or not UTF-8, would break the stream for all calls. decree keeps half of it.
+	// maxText limits the human-readable text in one answer, in bytes. A message that is too long or
+	// has invalid UTF-8 would break the stream for all calls. decree stores only half this much.
 	maxText = 1024
-	// maxResult is what decree takes of a branch, in bytes.
+	// maxResult is the largest result that decree accepts from a branch, in bytes.
 	maxResult = 4 << 10
 )
 
-// fillBranches gives the branch of a call what the message says of all branches.
+// fillBranches copies the message's cluster, epoch and horizon into the call's branch.
 func fillBranches(w *participantv1.Call, frame *participantv1.CallManyRequest) {
 	for _, b := range [...]*participantv1.Branch{
 		w.GetPrepare().GetBranch(), w.GetCommit().GetBranch(), w.GetAbort().GetBranch(),
@@ -37,7 +37,7 @@ func microseconds(n uint64) time.Duration {
 	return time.Duration(min(n, math.MaxInt64/uint64(time.Microsecond))) * time.Microsecond
 }
 
-// run carries out the call, unless its caller has gone by now.
+// run passes the call to h, unless the call's context is already done.
 func (c *call) run(h Handler) *participantv1.CallAnswer {
 	defer c.ctx.end()
 	answer := &participantv1.CallAnswer{Sequence: c.GetSequence()}
@@ -72,8 +72,9 @@ func (c *call) ask(h Handler, answer *participantv1.CallAnswer) (err error) {
 	return err
 }
 
-// boundVote keeps what comes with a vote within its bounds. A result that decree would not take
-// makes it a no; the abort that follows every no ends what was prepared.
+// boundVote enforces the size limits on a vote's result and reason. An oversized result turns the
+// vote into a no vote. decree sends an abort after every no vote, which rolls back the prepared
+// work.
 func boundVote(r *participantv1.PrepareResponse) *participantv1.PrepareResponse {
 	switch n := len(r.GetResult()); {
 	case n > maxResult:
@@ -87,7 +88,7 @@ func boundVote(r *participantv1.PrepareResponse) *participantv1.PrepareResponse 
 	}
 }
 
-// errorOf is the error as gRPC would have made a status of it.
+// errorOf converts err to the status that gRPC would send for a unary RPC.
 func errorOf(err error) *participantv1.Error {
 	s, ok := status.FromError(err)
 	if !ok {

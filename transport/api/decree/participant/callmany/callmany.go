@@ -74,17 +74,15 @@ func Serve(stream Stream, h Handler) error {
 		s.finishCalls()
 		return <-sent
 	case err := <-sent:
-		// An answer cannot be sent, and nobody would hear the others either. The reader
-		// may be in Recv, which nothing ends but the return from here; it takes no
-		// calls any more.
+		// No more answers can be sent. The reader may be blocked in Recv until Serve returns, so do
+		// not wait for it. It accepts no calls after the cancellation.
 		cancel()
 		s.finishCalls()
 		return err
 	}
 }
 
-// read takes calls in until there are no more. It returns nil when the caller has
-// closed its side.
+// read queues incoming calls until the stream ends. It returns nil if the caller closed its side.
 func (s *callServer) read(stream Stream) error {
 	for {
 		frame, err := stream.Recv()
@@ -100,7 +98,8 @@ func (s *callServer) read(stream Stream) error {
 	}
 }
 
-// errInUse ends a stream whose caller could not tell its answers apart.
+// errInUse returns the error for a reused sequence number. It ends the stream, because the caller
+// could not match answers to calls.
 func errInUse(sequence uint64) error {
 	return status.Errorf(codes.InvalidArgument, "sequence %d is already used by an unanswered call", sequence)
 }

@@ -1,9 +1,8 @@
 package callmany_test
 
-// These tests prove that a call on a stream is to its handler what an RPC would be,
-// that none waits for another, and that neither a caller nor a handler can make the
-// stream keep more than it should (rule R14). They run in virtual time over a
-// stream of channels; the driver's tests use real ones.
+// These tests check that a handler sees a call on a stream as it would a unary RPC, that calls do
+// not block each other, and that the stream's memory is bounded (R14). They use virtual time and a
+// stream made of channels; the driver's tests use real streams.
 
 import (
 	"context"
@@ -31,9 +30,9 @@ import (
 // wire is a stream whose caller is the test.
 type wire struct {
 	ctx     context.Context
-	asked   chan *participantv1.CallManyRequest // closed: the caller has closed its side
+	asked   chan *participantv1.CallManyRequest // closed when the caller closes its side
 	answers chan *participantv1.CallManyResponse
-	refuse  atomic.Bool // to send
+	refuse  atomic.Bool // makes Send fail
 }
 
 func newWire(ctx context.Context) *wire {
@@ -81,7 +80,7 @@ func (w *wire) SetTrailer(metadata.MD)       {}
 func (w *wire) SendMsg(any) error            { panic("not used") }
 func (w *wire) RecvMsg(any) error            { panic("not used") }
 
-// handler is a service whose answers a test writes.
+// handler is a service whose methods the test supplies.
 type handler struct {
 	prepare func(context.Context, *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error)
 	commit  func(*participantv1.CommitRequest) (*participantv1.CommitResponse, error)
@@ -114,7 +113,7 @@ type serving struct {
 	ended chan error
 }
 
-// serve has h answer a stream, and takes its greeting.
+// serve serves a stream with h and checks the server's first message.
 func serve(t *testing.T, h callmany.Handler) *serving {
 	t.Helper()
 	ctx, cut := context.WithCancel(t.Context())
@@ -130,7 +129,7 @@ func (s *serving) ask(calls ...*participantv1.Call) {
 	s.asked <- &participantv1.CallManyRequest{Calls: calls}
 }
 
-// take gives n answers by their sequence.
+// take reads n answers and returns them by sequence number.
 func (s *serving) take(n int) map[uint64]*participantv1.CallAnswer {
 	s.t.Helper()
 	got := map[uint64]*participantv1.CallAnswer{}
@@ -145,7 +144,7 @@ func (s *serving) take(n int) map[uint64]*participantv1.CallAnswer {
 	return got
 }
 
-// close closes the caller's side, and wants a good end.
+// close closes the caller's side and checks that Serve returns nil.
 func (s *serving) close() {
 	s.t.Helper()
 	close(s.asked)
@@ -155,8 +154,8 @@ func (s *serving) close() {
 	s.cut()
 }
 
-// Each kind of call reaches its method with all of its request, and its response or
-// error comes back whole. What is no call is refused as one.
+// Each kind of call reaches its method with the full request, and the response or error comes back
+// unchanged. A call without a request is rejected.
 func TestCallsAreAnsweredAsRPCs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stale, err := status.New(codes.FailedPrecondition, "epoch 6, heard of 7").
@@ -222,7 +221,6 @@ func TestCallsAreAnsweredAsRPCs(t *testing.T) {
 	})
 }
 
-// An error that is no status means what gRPC makes of it.
 func TestErrorsBecomeStatuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answer error
@@ -247,8 +245,7 @@ func TestErrorsBecomeStatuses(t *testing.T) {
 	})
 }
 
-// Calls do not wait for each other: as many as a message holds are under way at once,
-// those that can be answered are, and the slow ones follow when they are done.
+// All calls in a message run concurrently, and each is answered as soon as it finishes.
 func TestSlowCallHoldsNobodyUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 300
@@ -274,8 +271,8 @@ func TestSlowCallHoldsNobodyUp(t *testing.T) {
 	})
 }
 
-// A call's context ends with its patience, with its cancellation, and with the
-// stream; and Serve returns when the handlers have, not before.
+// A call's context is done at its deadline, on cancellation, or when the stream ends. Serve waits
+// for the handlers to return.
 func TestContextsOfCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		contexts := make(chan context.Context, 3)
@@ -285,7 +282,7 @@ func TestContextsOfCalls(t *testing.T) {
 			defer underWay.Add(-1)
 			contexts <- ctx
 			<-ctx.Done()
-			time.Sleep(time.Second) // it has to tidy up
+			time.Sleep(time.Second) // Simulate a slow cleanup.
 			return nil, ctx.Err()
 		}})
 		patient := prepare(1)
@@ -320,8 +317,8 @@ func TestContextsOfCalls(t *testing.T) {
 	})
 }
 
-// R14: a caller that asks for more than the window and reads no answers is not read
-// any further. Nothing is lost once it reads.
+// The server stops reading from a caller that exceeds the window and reads no answers (R14). No
+// call is lost once the caller reads again.
 func TestCallerThatDoesNotHeedTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var begun atomic.Int64
@@ -349,7 +346,7 @@ func TestCallerThatDoesNotHeedTheWindow(t *testing.T) {
 	})
 }
 
-// R14: a caller that has stopped reading and goes leaves nothing behind.
+// No goroutine leaks if a caller stops reading and then disconnects (R14).
 func TestCallerThatLeavesAFullStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serve(t, handler{prepare: func(context.Context, *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
@@ -368,8 +365,7 @@ func TestCallerThatLeavesAFullStream(t *testing.T) {
 	})
 }
 
-// An answer that cannot be sent ends the stream, so that its caller and all others
-// learn that none will come, and with it the calls under way.
+// A failed Send ends the stream, so that callers stop waiting, and cancels the calls in progress.
 func TestAnswerThatCannotBeSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := make(chan context.Context, 1)
@@ -397,7 +393,7 @@ func TestAnswerThatCannotBeSent(t *testing.T) {
 	})
 }
 
-// A caller that gives two open calls one name would not know its answers.
+// The caller could not distinguish the answers to two open calls with the same sequence number.
 func TestSequenceInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serve(t, handler{prepare: func(ctx context.Context, _ *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
@@ -419,8 +415,8 @@ func TestSequenceInUse(t *testing.T) {
 	})
 }
 
-// What a handler says badly, or at length, is its own call's affair: a message that
-// cannot be sent would break the stream for all.
+// Invalid or oversized text from a handler is repaired, because a message that cannot be sent would
+// break the stream for all calls.
 func TestTextsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bad, long := "\xff", strings.Repeat("é", 1<<20)
@@ -456,8 +452,8 @@ func TestTextsAreBounded(t *testing.T) {
 	})
 }
 
-// A result that decree would not take is a no, and the others share messages that any caller
-// takes: gRPC's own bound is 4 MiB.
+// An oversized result becomes a no vote. Messages full of the largest valid results stay below
+// gRPC's limit of 4 MiB.
 func TestResultsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gate := make(chan struct{})
@@ -475,7 +471,7 @@ func TestResultsAreBounded(t *testing.T) {
 		s.ask(calls...)
 		synctest.Wait()
 		close(gate)
-		synctest.Wait() // all are done, and nobody has read an answer
+		synctest.Wait() // All calls have finished, and no answer has been read.
 		for answered := 0; answered < callmany.Window; {
 			m := <-s.answers
 			if n := proto.Size(m); n > 4<<20 {
@@ -495,7 +491,7 @@ func TestResultsAreBounded(t *testing.T) {
 	})
 }
 
-// Under many callers at once every call gets its answer, whatever its handler does.
+// Every call is answered under load, whether or not its handler blocks.
 func TestManyCallers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serve(t, handler{prepare: func(ctx context.Context, r *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {

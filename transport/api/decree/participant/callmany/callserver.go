@@ -11,52 +11,52 @@ import (
 )
 
 const (
-	// maxIdle bounds the goroutines of a stream that wait for a next call: half a
-	// megabyte or so of stacks. Past it a call costs a new one.
+	// maxIdle limits a stream's idle workers, to about half a megabyte of stacks. Further workers
+	// are started on demand.
 	maxIdle = 64
-	// fullMessage is how many answers leave at once, even where more may follow within
-	// microseconds: a larger message would cost hardly less for each.
+	// fullMessage is the number of answers that triggers a send even if more are about to follow. A
+	// larger batch would barely reduce the cost per answer.
 	fullMessage = 64
-	// maxMessage bounds the answers of a message, so that it has less than 4 MiB, which is
-	// gRPC's own bound, even where each is as long as it may be.
+	// maxMessage limits the number of answers in a message, so that it stays below gRPC's limit of
+	// 4 MiB even if every answer has the maximum size.
 	maxMessage = 512
 )
 
-// call is one that was read and is not answered yet.
+// call is a call that has been received but not yet answered.
 type call struct {
 	*participantv1.Call
 	ctx callContext
 }
 
-// callServer answers the calls of one stream. A reader queues them, workers carry them
-// out, and a sender sends the answers; none waits for another, but at a bound.
+// callServer answers the calls on one stream. A reader queues the calls, workers run them, and a
+// sender sends the answers. They block each other only when the window is full.
 //
-// Two habits keep a call cheap. Only one worker at a time is woken for the queue, and it
-// wakes the next before it begins its call: where handlers are quick a few goroutines do
-// all the work, and where they block there is soon one for each call. And answers are
-// collected into one message while workers still pick up calls, which takes no longer than
-// the processor does: no call that blocks holds them back.
+// Two techniques keep calls cheap. First, only one worker is woken at a time, and it wakes the next
+// before it starts its call. With fast handlers, a few goroutines do all the work. With handlers
+// that block, there is soon one goroutine per call. Second, answers are batched for as long as
+// workers are still taking calls from the queue. Emptying the queue needs only CPU time, so a
+// blocked call never delays other answers.
 type callServer struct {
-	// Set once.
+	// These fields are set once.
 	ctx     context.Context // ends with the stream
 	handler Handler
 	workers sync.WaitGroup
 
-	mu sync.Mutex // guards all that follows
+	mu sync.Mutex // guards the fields below
 
-	open       map[uint64]*call // queued or under way, by sequence
+	open       map[uint64]*call // queued and running calls, by sequence
 	unanswered int              // calls that were read and whose answer was not sent
-	hasRoom    sync.Cond        // unanswered has fallen, or the stream has ended
+	hasRoom    sync.Cond        // signaled when unanswered falls or the stream ends
 
 	queue       queue
-	idle        int       // workers that wait
+	idle        int       // the number of waiting workers
 	called      bool      // a worker was woken and has not reached the queue
-	hasWork     sync.Cond // a worker is called, or noMoreCalls is set
+	hasWork     sync.Cond // signaled when called or noMoreCalls is set
 	noMoreCalls bool
 
 	answers       []*participantv1.CallAnswer
-	answersDue    bool      // they should be sent
-	hasAnswers    sync.Cond // answersDue or noMoreAnswers is set
+	answersDue    bool      // answers should be sent without further delay
+	hasAnswers    sync.Cond // signaled when answersDue or noMoreAnswers is set
 	noMoreAnswers bool
 }
 
@@ -66,8 +66,8 @@ func newCallServer(ctx context.Context, h Handler) *callServer {
 	return s
 }
 
-// enqueue queues the calls of one message. It waits while Window calls have no answer,
-// which a caller that respects the window never meets, and fails when the stream ends.
+// enqueue queues the calls of one message. It blocks while Window calls are unanswered, which only
+// affects a caller that ignores the window. It returns an error if the stream ends.
 func (s *callServer) enqueue(frame *participantv1.CallManyRequest) error {
 	now := time.Now()
 	s.mu.Lock()
@@ -100,7 +100,7 @@ func (s *callServer) enqueue(frame *participantv1.CallManyRequest) error {
 	return nil
 }
 
-// streamError is not nil once the stream has ended before its time.
+// streamError returns an error if the stream has broken or been canceled.
 func (s *callServer) streamError() error {
 	if err := s.ctx.Err(); err != nil {
 		return status.FromContextError(err).Err()
@@ -108,15 +108,15 @@ func (s *callServer) streamError() error {
 	return nil
 }
 
-// wakeReader lets an enqueue that waits see that the stream has ended.
+// wakeReader wakes a blocked enqueue after the stream has ended.
 func (s *callServer) wakeReader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasRoom.Broadcast()
 }
 
-// callWorker wakes or starts a worker, where calls are queued and no worker is on its way.
-// There are never more workers than calls under way, or maxIdle. mu is held.
+// callWorker wakes or starts a worker if calls are queued and no worker is already waking up. There
+// is one worker per running call, and up to maxIdle idle ones. The caller must hold mu.
 func (s *callServer) callWorker() {
 	if s.called || s.queue.len() == 0 {
 		return
@@ -129,7 +129,7 @@ func (s *callServer) callWorker() {
 	}
 }
 
-// worker carries out calls until no more will come.
+// worker runs queued calls until awaitCall returns false.
 func (s *callServer) worker() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,7 +138,7 @@ func (s *callServer) worker() {
 		c := s.queue.pop()
 		s.callWorker()
 		if s.queue.len() == 0 {
-			s.flush() // this call may take long
+			s.flush() // Earlier answers must not wait for this call.
 		}
 		s.mu.Unlock()
 		answer := c.run(s.handler)
@@ -151,7 +151,8 @@ func (s *callServer) worker() {
 	}
 }
 
-// awaitCall waits for a call. It is false where the worker should end. mu is held.
+// awaitCall waits until a call is queued. It returns false if the worker should exit. The caller
+// must hold mu.
 func (s *callServer) awaitCall() bool {
 	for s.queue.len() == 0 {
 		if s.noMoreCalls || s.idle >= maxIdle {
@@ -165,7 +166,7 @@ func (s *callServer) awaitCall() bool {
 	return true
 }
 
-// finishCalls waits for the last call to end, and has the sender end after the last answer.
+// finishCalls waits for all calls to return, and makes the sender exit after the last answer.
 func (s *callServer) finishCalls() {
 	s.mu.Lock()
 	s.noMoreCalls = true
@@ -178,7 +179,7 @@ func (s *callServer) finishCalls() {
 	s.mu.Unlock()
 }
 
-// flush has the sender send the answers there are. mu is held.
+// flush makes the sender send the pending answers. The caller must hold mu.
 func (s *callServer) flush() {
 	if len(s.answers) > 0 && !s.answersDue {
 		s.answersDue = true
@@ -186,8 +187,8 @@ func (s *callServer) flush() {
 	}
 }
 
-// send sends answers until there will be no more. It alone waits for the caller to
-// read them.
+// send sends answers until the last call has finished or the stream ends. It is the only goroutine
+// that waits for the caller to read.
 func (s *callServer) send(stream Stream) error {
 	for {
 		answers := s.collect()
@@ -201,8 +202,8 @@ func (s *callServer) send(stream Stream) error {
 	}
 }
 
-// collect waits until answers are due. It returns nil when no more will come, or when the
-// stream has ended: the answers of calls that were cancelled by that are nobody's.
+// collect waits for the next batch of answers. It returns nil after the last batch, or if the
+// stream has ended and the answers cannot be delivered.
 func (s *callServer) collect() []*participantv1.CallAnswer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,7 +228,7 @@ func (s *callServer) answersSent(n int) {
 	s.hasRoom.Signal()
 }
 
-// queue is first in, first out.
+// queue is a FIFO queue of calls.
 type queue struct {
 	calls []*call
 	head  int

@@ -6,26 +6,27 @@ import (
 	"time"
 )
 
-// callContext is the context of one call. To make a real one, with its timer, costs more
-// than the rest of a quick call, which never waits for its context to end. So this is only
-// a time, until somebody asks for what takes a real context.
+// callContext is a lazily created context for one call. A standard context and its timer cost more
+// than the rest of a fast call, which never waits on its context. callContext therefore stores only
+// the deadline, and creates the standard context on the first call to Done or Value.
 type callContext struct {
 	parent   context.Context
-	deadline time.Time // zero: none of its own
+	deadline time.Time // zero means no deadline
 
 	mu     sync.Mutex
-	ended  bool // cancel was called
+	ended  bool // end was called
 	real   context.Context
-	cancel context.CancelFunc // of real
+	cancel context.CancelFunc // cancels real
 }
 
-// Deadline implements context.Context. A stream has none.
+// Deadline implements context.Context. The stream itself has no deadline.
 func (c *callContext) Deadline() (time.Time, bool) { return c.deadline, !c.deadline.IsZero() }
 
 // Done implements context.Context.
 func (c *callContext) Done() <-chan struct{} { return c.realContext().Done() }
 
-// Value implements context.Context. Contexts find those they descend from by it.
+// Value implements context.Context. Derived contexts use it to find their cancelable parent, so it
+// must use the same context as Done.
 func (c *callContext) Value(key any) any { return c.realContext().Value(key) }
 
 // Err implements context.Context.
@@ -46,7 +47,7 @@ func (c *callContext) Err() error {
 	}
 }
 
-// end ends the context, if nothing has yet.
+// end cancels the context.
 func (c *callContext) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,7 +1,7 @@
 package callmany
 
-// These tests prove that a call's context behaves as one of the context package's
-// whenever it is asked, although it is made of one only when it has to be.
+// These tests check that callContext behaves like a standard context, both before and after it has
+// created one.
 
 import (
 	"context"
@@ -74,7 +74,7 @@ func TestCallContext(t *testing.T) {
 	}
 }
 
-// unasked is a handler that must not be asked.
+// unasked is a handler that fails the test if it is called.
 type unasked struct{ t *testing.T }
 
 func (u unasked) Prepare(context.Context, *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
@@ -90,7 +90,6 @@ func (u unasked) Abort(context.Context, *participantv1.AbortRequest) (*participa
 	return nil, nil
 }
 
-// A call whose caller has gone before its turn came is answered, and not carried out.
 func TestGoneBeforeItsTurn(t *testing.T) {
 	c := &call{
 		Call: &participantv1.Call{Sequence: 7, Prepare: &participantv1.PrepareRequest{}},
@@ -102,7 +101,6 @@ func TestGoneBeforeItsTurn(t *testing.T) {
 	}
 }
 
-// The queue keeps its order and its bounds whatever comes and goes.
 func TestQueue(t *testing.T) {
 	var q queue
 	in, out := uint64(0), uint64(0)

@@ -16,7 +16,7 @@ import (
 	"github.com/decree-tx/decree/transport/api/decree/window"
 )
 
-// minPing is how often a caller may ask whether the server lives.
+// minPing is the shortest interval at which a client may send keepalive pings.
 const minPing = 5 * time.Second
 
 // A Process runs a participant as a standalone gRPC server, with the health and reflection
@@ -33,7 +33,7 @@ type Process struct {
 func (p Process) Run(ctx context.Context, l net.Listener, service participantv1.ParticipantServer, opts ...grpc.ServerOption) error {
 	s := grpc.NewServer(append(append(window.Serve(),
 		grpc.MaxRecvMsgSize(p.MaxMessage),
-		grpc.MaxConcurrentStreams(Window), // a leader has one connection, and queues the calls beyond
+		grpc.MaxConcurrentStreams(Window), // A leader uses one connection and queues further calls.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.WaitForHandlers(true), // so that the service's data can be closed when Run returns
 	), opts...)...)
