@@ -129,10 +129,10 @@ func (c *client) Close() error {
 
 // listPrepared asks the service for its prepared branches. With waitForReady, it waits for a
 // connection instead of failing while the service is down.
-func (c *client) listPrepared(ctx context.Context, cluster string, patient bool) ([]participants.Branch, error) {
+func (c *client) listPrepared(ctx context.Context, cluster string, waitForReady bool) ([]participants.Branch, error) {
 	ctx, cancel := context.WithCancel(ctx) // Canceling frees the stream after an early return.
 	defer cancel()
-	stream, err := c.api.Recover(ctx, &participantv1.RecoverRequest{Cluster: cluster}, grpc.WaitForReady(patient))
+	stream, err := c.api.Recover(ctx, &participantv1.RecoverRequest{Cluster: cluster}, grpc.WaitForReady(waitForReady))
 	if err != nil {
 		return nil, recoverFailure(err)
 	}
@@ -178,7 +178,7 @@ func (c *client) Start(of participants.Call, to participants.Listener) (particip
 		kind: kindOf(of.Kind), branch: of.Branch, txid: of.TxID.String(), deadline: of.Deadline,
 		listener: to, stream: s,
 	}
-	if !s.join(started) {
+	if !s.enqueue(started) {
 		return nil, false
 	}
 	return started, true
@@ -196,7 +196,7 @@ func kindOf(k txn.WorkKind) kind {
 }
 
 // Cancel implements participants.Started.
-func (c *call) Cancel() bool { return c.stream.giveUp(c) }
+func (c *call) Cancel() bool { return c.stream.cancelCall(c) }
 
 // outcome converts r to the values that Prepare, Commit or Abort would have returned.
 func (c *call) outcome(r result) (participants.Vote, error) {

@@ -39,7 +39,7 @@ func openKnown(t *testing.T, target string) participants.Participant {
 }
 
 // A callMode is one way in which calls reach a service.
-type way struct {
+type callMode struct {
 	name  string
 	ready func(*testing.T, participants.Participant)              // waits until calls use this mode
 	wrap  func(participants.Participant) participants.Participant // returns the participant that the suite calls
@@ -55,7 +55,7 @@ type tally struct {
 	die                    func() bool // decides at random whether a stream breaks
 }
 
-func (c *tally) serverOptions(w way) []grpc.ServerOption {
+func (c *tally) serverOptions(w callMode) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.UnaryInterceptor(func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
 			// How many calls awaitStream makes depends on the machine, so they are not counted.
@@ -91,56 +91,56 @@ func (s counted) RecvMsg(m any) error {
 }
 
 // flakyStream breaks at random, both before and after calls have run.
-type brittle struct{ counted }
+type flakyStream struct{ counted }
 
-var errBrittle = status.Error(codes.Internal, "the stream breaks")
+var errStreamBroken = status.Error(codes.Internal, "the stream breaks")
 
-func (s brittle) RecvMsg(m any) error {
+func (s flakyStream) RecvMsg(m any) error {
 	if err := s.counted.RecvMsg(m); err != nil || !s.die() {
 		return err
 	}
 	s.broken.Add(1)
-	return errBrittle
+	return errStreamBroken
 }
 
-func (s brittle) SendMsg(m any) error {
+func (s flakyStream) SendMsg(m any) error {
 	if f, ok := m.(*participantv1.CallManyResponse); !ok || len(f.GetAnswers()) == 0 || !s.die() {
 		return s.counted.SendMsg(m)
 	}
 	s.broken.Add(1)
-	return errBrittle // The answers are lost.
+	return errStreamBroken // The answers are lost.
 }
 
 // retrying retries a call after its stream broke, as the coordinator does.
-type persistent struct {
+type retrying struct {
 	participants.Participant
 	participants.StatusReporter
 }
 
-func (p persistent) again(err error) bool {
+func (p retrying) retryable(err error) bool {
 	return status.Code(err) == codes.Unavailable && !errors.Is(err, participants.ErrStaleEpoch)
 }
 
-func (p persistent) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+func (p retrying) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 	for {
 		vote, err := p.Participant.Prepare(ctx, b)
-		if !p.again(err) {
+		if !p.retryable(err) {
 			return vote, err
 		}
 	}
 }
 
-func (p persistent) Commit(ctx context.Context, b participants.Branch) error {
+func (p retrying) Commit(ctx context.Context, b participants.Branch) error {
 	for {
-		if err := p.Participant.Commit(ctx, b); !p.again(err) {
+		if err := p.Participant.Commit(ctx, b); !p.retryable(err) {
 			return err
 		}
 	}
 }
 
-func (p persistent) Abort(ctx context.Context, b participants.Branch) error {
+func (p retrying) Abort(ctx context.Context, b participants.Branch) error {
 	for {
-		if err := p.Participant.Abort(ctx, b); !p.again(err) {
+		if err := p.Participant.Abort(ctx, b); !p.retryable(err) {
 			return err
 		}
 	}
@@ -149,16 +149,16 @@ func (p persistent) Abort(ctx context.Context, b participants.Branch) error {
 // awaitStream aborts a dummy branch until the driver has opened a stream.
 func awaitStream(t *testing.T, p participants.Participant) {
 	t.Helper()
-	nobody := newBranch("")
-	nobody.Cluster = "nobody"
+	dummy := newBranch("")
+	dummy.Cluster = "nobody"
 	poll.Until(t, "a stream", func() bool {
-		_ = p.Abort(bounded(t), nobody)
+		_ = p.Abort(bounded(t), dummy)
 		return grpcparticipant.Streams(p)
 	})
 }
 
 // The participant contract must hold in each of these modes.
-var ways = []way{
+var callModes = []callMode{
 	{
 		name:   "stream",
 		ready:  awaitStream,
@@ -173,7 +173,7 @@ var ways = []way{
 	{
 		name:   "started",
 		ready:  awaitStream,
-		wrap:   begins,
+		wrap:   newAsyncCaller,
 		stream: func(c *tally, s grpc.ServerStream) grpc.ServerStream { return counted{s, c} },
 		check: func(t *testing.T, c *tally) {
 			if c.streamed.Load() < c.rpcs.Load() {
@@ -185,9 +185,9 @@ var ways = []way{
 		name:  "started on a stream that breaks",
 		ready: awaitStream,
 		wrap: func(p participants.Participant) participants.Participant {
-			return persistent{begins(p), p.(participants.StatusReporter)}
+			return retrying{newAsyncCaller(p), p.(participants.StatusReporter)}
 		},
-		stream: func(c *tally, s grpc.ServerStream) grpc.ServerStream { return brittle{counted{s, c}} },
+		stream: func(c *tally, s grpc.ServerStream) grpc.ServerStream { return flakyStream{counted{s, c}} },
 		breaks: true,
 		check: func(t *testing.T, c *tally) {
 			if c.broken.Load() == 0 || c.streamed.Load() == 0 {
@@ -209,9 +209,9 @@ var ways = []way{
 		name:  "stream that breaks",
 		ready: awaitStream,
 		wrap: func(p participants.Participant) participants.Participant {
-			return persistent{p, p.(participants.StatusReporter)}
+			return retrying{p, p.(participants.StatusReporter)}
 		},
-		stream: func(c *tally, s grpc.ServerStream) grpc.ServerStream { return brittle{counted{s, c}} },
+		stream: func(c *tally, s grpc.ServerStream) grpc.ServerStream { return flakyStream{counted{s, c}} },
 		breaks: true,
 		check: func(t *testing.T, c *tally) {
 			if c.broken.Load() == 0 || c.streamed.Load() == 0 {
@@ -255,8 +255,8 @@ func (b *bank) start(t *testing.T) {
 	}
 }
 
-func TestStoreBehindTheWire(t *testing.T) {
-	for _, w := range ways {
+func TestKVStoreConformsOverGRPC(t *testing.T) {
+	for _, w := range callModes {
 		t.Run(w.name, func(t *testing.T) {
 			seed := rand.Uint64()
 			t.Logf("seed %d", seed)
@@ -276,7 +276,7 @@ func TestStoreBehindTheWire(t *testing.T) {
 }
 
 // conform runs the conformance suite against a kv store in one call mode.
-func conform(t *testing.T, w way, c *tally) {
+func conform(t *testing.T, w callMode, c *tally) {
 	excused := map[string]string{}
 	if w.breaks {
 		excused["PreparedOutlivesTheHorizon"] = "a commit that is repeated finds what is finished forgotten: the ways that do not break show it"
@@ -327,7 +327,7 @@ func conform(t *testing.T, w way, c *tally) {
 	}})
 }
 
-func TestSimulationBehindTheWire(t *testing.T) {
+func TestSimulatedParticipantConformsOverGRPC(t *testing.T) {
 	participanttest.Run(t, participanttest.Harness{Start: func(t *testing.T) *participanttest.Subject {
 		var mu sync.Mutex
 		counts := map[string]int{}

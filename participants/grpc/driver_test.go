@@ -169,17 +169,17 @@ func newBranch(payload string) participants.Branch {
 }
 
 // testTimeout is reached only if a test fails.
-const patience = poll.Timeout
+const testTimeout = poll.Timeout
 
 func bounded(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
 // The branch and every kind of vote pass through gRPC unchanged.
-func TestBranchAndVotesCrossTheWire(t *testing.T) {
+func TestBranchAndVotesRoundTrip(t *testing.T) {
 	sent := newBranch("debit 30")
 	votes := make(chan participants.Vote, 1)
 	arrived := make(chan participants.Branch, 1)
@@ -256,7 +256,7 @@ func TestReasonIsBounded(t *testing.T) {
 
 // A stale epoch is the only error that is a definite answer (R5, R8). The same code without
 // decree's domain and reason is an unknown outcome.
-func TestStaleEpochAndOnlyThat(t *testing.T) {
+func TestOnlyStaleEpochIsADefiniteError(t *testing.T) {
 	stale := fmt.Errorf("%w: got epoch 6, but the latest is 7", participants.ErrStaleEpoch)
 	ours := open(t, serve(t, &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
@@ -318,7 +318,7 @@ func mustBeAmbiguous(t *testing.T, what string, err error) {
 }
 
 // A heuristic outcome reaches the driver with its evidence (R9).
-func TestHeuristicsCrossTheWire(t *testing.T) {
+func TestHeuristicsRoundTrip(t *testing.T) {
 	commit := &participants.Heuristic{Receipt: txn.HeuristicAbort, Detail: "nothing shows a commit"}
 	abort := &participants.Heuristic{Receipt: txn.HeuristicHazard, Detail: "forgotten"}
 	p := open(t, serve(t, &scripted{
@@ -336,7 +336,7 @@ func TestHeuristicsCrossTheWire(t *testing.T) {
 
 // The invalid responses are a missing or unknown vote or receipt, a heuristic that agrees with the
 // decision, and an unknown status.
-func TestNonsenseIsNoAnswer(t *testing.T) {
+func TestInvalidResponseIsAmbiguous(t *testing.T) {
 	b := newBranch("")
 	for _, vote := range []participantv1.Vote{participantv1.Vote_VOTE_UNSPECIFIED, 99} {
 		l := listen(t, ports.ForTest(t))
@@ -411,7 +411,7 @@ func TestServerKilledInPrepare(t *testing.T) {
 	})
 }
 
-func TestConnectionCutUnderTheAnswer(t *testing.T) {
+func TestLostResponseIsAmbiguous(t *testing.T) {
 	arrived, cut := make(chan struct{}), make(chan struct{})
 	backend := serve(t, &scripted{prepare: func(context.Context, participants.Branch) (participants.Vote, error) {
 		close(arrived)

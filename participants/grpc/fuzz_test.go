@@ -24,12 +24,12 @@ import (
 
 // cannedService answers every call with the same bytes, as either the response or the details of an
 // error.
-type oracle struct {
+type cannedService struct {
 	code codes.Code // OK means that raw is the response
 	raw  []byte
 }
 
-func (o oracle) answer(into proto.Message) error {
+func (o cannedService) answer(into proto.Message) error {
 	if o.code == codes.OK {
 		if err := proto.Unmarshal(o.raw, into); err != nil {
 			return status.Error(codes.Internal, err.Error()) // grpc-go does the same.
@@ -47,7 +47,7 @@ func (o oracle) answer(into proto.Message) error {
 func ask[A any, M interface {
 	*A
 	proto.Message
-}](o oracle) (M, error) {
+}](o cannedService) (M, error) {
 	m := M(new(A))
 	if err := o.answer(m); err != nil {
 		return nil, err
@@ -55,34 +55,34 @@ func ask[A any, M interface {
 	return m, nil
 }
 
-func (o oracle) Prepare(context.Context, *participantv1.PrepareRequest, ...grpc.CallOption) (*participantv1.PrepareResponse, error) {
+func (o cannedService) Prepare(context.Context, *participantv1.PrepareRequest, ...grpc.CallOption) (*participantv1.PrepareResponse, error) {
 	return ask[participantv1.PrepareResponse](o)
 }
 
-func (o oracle) Commit(context.Context, *participantv1.CommitRequest, ...grpc.CallOption) (*participantv1.CommitResponse, error) {
+func (o cannedService) Commit(context.Context, *participantv1.CommitRequest, ...grpc.CallOption) (*participantv1.CommitResponse, error) {
 	return ask[participantv1.CommitResponse](o)
 }
 
-func (o oracle) Abort(context.Context, *participantv1.AbortRequest, ...grpc.CallOption) (*participantv1.AbortResponse, error) {
+func (o cannedService) Abort(context.Context, *participantv1.AbortRequest, ...grpc.CallOption) (*participantv1.AbortResponse, error) {
 	return ask[participantv1.AbortResponse](o)
 }
 
-func (o oracle) Status(context.Context, *participantv1.StatusRequest, ...grpc.CallOption) (*participantv1.StatusResponse, error) {
+func (o cannedService) Status(context.Context, *participantv1.StatusRequest, ...grpc.CallOption) (*participantv1.StatusResponse, error) {
 	return ask[participantv1.StatusResponse](o)
 }
 
-func (o oracle) Recover(context.Context, *participantv1.RecoverRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[participantv1.RecoverResponse], error) {
-	return &page{oracle: o}, nil
+func (o cannedService) Recover(context.Context, *participantv1.RecoverRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[participantv1.RecoverResponse], error) {
+	return &page{cannedService: o}, nil
 }
 
-func (o oracle) CallMany(context.Context, ...grpc.CallOption) (grpc.BidiStreamingClient[participantv1.CallManyRequest, participantv1.CallManyResponse], error) {
+func (o cannedService) CallMany(context.Context, ...grpc.CallOption) (grpc.BidiStreamingClient[participantv1.CallManyRequest, participantv1.CallManyResponse], error) {
 	return nil, status.Error(codes.Unimplemented, "only RPCs")
 }
 
 // page is a stream of one answer.
 type page struct {
 	grpc.ClientStream
-	oracle
+	cannedService
 	read bool
 }
 
@@ -91,7 +91,7 @@ func (p *page) Recv() (*participantv1.RecoverResponse, error) {
 		return nil, io.EOF
 	}
 	p.read = true
-	return ask[participantv1.RecoverResponse](p.oracle)
+	return ask[participantv1.RecoverResponse](p.cannedService)
 }
 
 // FuzzAnswer checks that any response leads to an outcome that the contract allows: a known vote,
@@ -124,7 +124,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Add(uint32(codes.DeadlineExceeded), []byte{})
 	f.Add(uint32(1<<31), []byte{0xff})
 	f.Fuzz(func(t *testing.T, code uint32, raw []byte) {
-		o := oracle{codes.Code(code), raw}
+		o := cannedService{codes.Code(code), raw}
 		c := &client{api: o}
 		b := participants.Branch{Cluster: "c1", TxID: txn.TxID{6: 0x70, 8: 0x80}, Number: 1, Epoch: 3}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -215,7 +215,7 @@ func FuzzAnswers(f *testing.F) {
 				receipts = receipts || a.GetCommit() != nil || a.GetAbort() != nil
 			}
 		}
-		c := &client{api: oracle{codes.Unavailable, nil}}
+		c := &client{api: cannedService{codes.Unavailable, nil}}
 		c.streams.calls.New = func() any { return &call{result: make(chan result, 1)} }
 		s := newStream(&oneMessage{raw: raw, asked: make(chan struct{})}, 0)
 		c.streams.current.Store(s)
@@ -235,8 +235,8 @@ func FuzzAnswers(f *testing.F) {
 		if !receipts {
 			code = codes.Unavailable
 		}
-		all.Go(func() { checkReceipt(t, oracle{code: code}, c.Commit(ctx, b), txn.HeuristicAbort) })
-		all.Go(func() { checkReceipt(t, oracle{code: code}, c.Abort(ctx, b), txn.HeuristicCommit) })
+		all.Go(func() { checkReceipt(t, cannedService{code: code}, c.Commit(ctx, b), txn.HeuristicAbort) })
+		all.Go(func() { checkReceipt(t, cannedService{code: code}, c.Abort(ctx, b), txn.HeuristicCommit) })
 		sending, stop := context.WithCancel(t.Context())
 		var sender sync.WaitGroup
 		sender.Go(func() { s.send(sending) })
@@ -247,7 +247,7 @@ func FuzzAnswers(f *testing.F) {
 	})
 }
 
-func checkReceipt(t *testing.T, o oracle, err error, against txn.Receipt) {
+func checkReceipt(t *testing.T, o cannedService, err error, against txn.Receipt) {
 	t.Helper()
 	var damage *participants.Heuristic
 	switch {

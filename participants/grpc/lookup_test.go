@@ -66,7 +66,7 @@ func resolveAs(t *testing.T, address *atomic.Pointer[net.IP]) {
 	}}
 }
 
-func TestServiceMovesBehindItsName(t *testing.T) {
+func TestReconnectResolvesNameAgain(t *testing.T) {
 	// The driver must not depend on gRPC's own resolver, which waits between two lookups. Here
 	// that resolver would never look again.
 	dns.SetMinResolutionInterval(24 * time.Hour)

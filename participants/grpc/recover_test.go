@@ -23,7 +23,7 @@ import (
 
 // Open does not wait for the service. Recovers is false until a background call to Recover has
 // succeeded (R4).
-func TestRecoversIsLearntInTheBackground(t *testing.T) {
+func TestRecoverSupportIsDetectedInBackground(t *testing.T) {
 	addr := ports.ForTest(t)
 	p := open(t, addr)
 	if p.Recovers() {
@@ -37,7 +37,7 @@ func TestRecoversIsLearntInTheBackground(t *testing.T) {
 
 // Recovers is false for a service without Recover, so the coordinator stages its transactions first
 // (R4).
-func TestServiceThatCannotList(t *testing.T) {
+func TestMissingRecoverIsUnsupported(t *testing.T) {
 	l := listen(t, "127.0.0.1:0")
 	serveRaw(t, l, &raw{})
 	p := open(t, l.Addr().String())
@@ -54,7 +54,7 @@ func TestServiceThatCannotList(t *testing.T) {
 }
 
 // NewServer does not pass on a list that may be incomplete (R4).
-func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
+func TestPossiblyIncompleteListIsUnsupported(t *testing.T) {
 	p := open(t, serve(t, &scripted{recovers: false}))
 	if _, err := p.Recover(bounded(t), "c1"); !errors.Is(err, errors.ErrUnsupported) || p.Recovers() {
 		t.Errorf("recover: %v, recovers %v", err, p.Recovers())
@@ -62,7 +62,7 @@ func TestParticipantThatIsNotKnownToListAll(t *testing.T) {
 }
 
 // An earlier successful Recover does not count once the service stops supporting it (R4).
-func TestRecoversIsUnlearnt(t *testing.T) {
+func TestLossOfRecoverSupportIsDetected(t *testing.T) {
 	var can atomic.Bool
 	can.Store(true)
 	s := &scripted{recovers: true, list: func(context.Context, string) ([]participants.Branch, error) {
@@ -80,7 +80,7 @@ func TestRecoversIsUnlearnt(t *testing.T) {
 }
 
 // Every prepared branch is listed, over as many messages as they need.
-func TestRecoverListsThemAll(t *testing.T) {
+func TestRecoverReturnsAllPages(t *testing.T) {
 	const many = 2500
 	want := make([]participants.Branch, many)
 	for i := range want {
@@ -106,7 +106,7 @@ func TestRecoverListsThemAll(t *testing.T) {
 
 // The whole list is rejected if it has another cluster's branch or an invalid ID, is too long, or
 // is truncated.
-func TestListsThatCannotBeTrusted(t *testing.T) {
+func TestInvalidRecoverListIsRejected(t *testing.T) {
 	good := uuid.Must(uuid.NewV7()).String()
 	endless := func(out grpc.ServerStreamingServer[participantv1.RecoverResponse]) error {
 		page := &participantv1.RecoverResponse{}

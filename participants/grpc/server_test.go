@@ -106,7 +106,7 @@ func TestBrokenParticipantIsAmbiguous(t *testing.T) {
 	}
 }
 
-func TestStatusCrossesTheWire(t *testing.T) {
+func TestStatusRoundTrips(t *testing.T) {
 	for _, want := range []participants.Status{
 		participants.StatusUnknown, participants.StatusPrepared, participants.StatusCommitted, participants.StatusAborted,
 	} {
@@ -120,7 +120,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	}
 }
 
-func TestPayloadPastTheBound(t *testing.T) {
+func TestOversizedPayloadFailsWithoutAVote(t *testing.T) {
 	p := open(t, serve(t, &scripted{
 		prepare: func(context.Context, participants.Branch) (participants.Vote, error) { return participants.Yes(), nil },
 	}))

@@ -11,13 +11,13 @@ import (
 
 // asyncCaller makes each call with Start, as the coordinator does. It cancels a call when its
 // context is done, and falls back to a blocking call if Start declines.
-type beginner struct {
+type asyncCaller struct {
 	participants.Participant
 	participants.StatusReporter
 }
 
-func begins(p participants.Participant) participants.Participant {
-	return beginner{p, p.(participants.StatusReporter)}
+func newAsyncCaller(p participants.Participant) participants.Participant {
+	return asyncCaller{p, p.(participants.StatusReporter)}
 }
 
 // ending is how a call ended.
@@ -30,7 +30,7 @@ type endings chan ending
 
 func (e endings) Ended(v participants.Vote, err error) { e <- ending{v, err} }
 
-func (s beginner) begin(ctx context.Context, kind txn.WorkKind, b participants.Branch) (ending, bool) {
+func (s asyncCaller) begin(ctx context.Context, kind txn.WorkKind, b participants.Branch) (ending, bool) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		deadline = time.Now().Add(time.Minute)
@@ -52,21 +52,21 @@ func (s beginner) begin(ctx context.Context, kind txn.WorkKind, b participants.B
 	return e, !errors.Is(e.err, participants.ErrNotStarted)
 }
 
-func (s beginner) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
+func (s asyncCaller) Prepare(ctx context.Context, b participants.Branch) (participants.Vote, error) {
 	if e, ok := s.begin(ctx, txn.PrepareBranch, b); ok {
 		return e.vote, e.err
 	}
 	return s.Participant.Prepare(ctx, b)
 }
 
-func (s beginner) Commit(ctx context.Context, b participants.Branch) error {
+func (s asyncCaller) Commit(ctx context.Context, b participants.Branch) error {
 	if e, ok := s.begin(ctx, txn.CommitBranch, b); ok {
 		return e.err
 	}
 	return s.Participant.Commit(ctx, b)
 }
 
-func (s beginner) Abort(ctx context.Context, b participants.Branch) error {
+func (s asyncCaller) Abort(ctx context.Context, b participants.Branch) error {
 	if e, ok := s.begin(ctx, txn.AbortBranch, b); ok {
 		return e.err
 	}

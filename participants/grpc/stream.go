@@ -105,14 +105,14 @@ func newStream(wire grpc.BidiStreamingClient[participantv1.CallManyRequest, part
 // do makes one call and waits for its result. It returns errNotSent if the stream is full or ends
 // before the call is sent.
 func (s *stream) do(ctx context.Context, c *call) (*participantv1.CallAnswer, error) {
-	if !s.join(c) {
+	if !s.enqueue(c) {
 		return nil, errNotSent
 	}
 	var r result
 	select {
 	case r = <-c.result:
 	case <-ctx.Done():
-		if s.giveUp(c) {
+		if s.cancelCall(c) {
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
 		r = <-c.result // The receiver is already delivering the result.
@@ -120,7 +120,7 @@ func (s *stream) do(ctx context.Context, c *call) (*participantv1.CallAnswer, er
 	return r.answer, r.err
 }
 
-func (s *stream) join(c *call) bool {
+func (s *stream) enqueue(c *call) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.retired || len(s.open) >= s.window || s.bytes+c.size() > maxWaiting {
@@ -140,7 +140,7 @@ func (s *stream) wakeSender() { async.Signal(s.wake) }
 // cancelCall cancels a call, and returns false if its result is already being delivered. An unsent
 // call is removed from the queue. A sent call counts against the window until it is answered,
 // because the service may still be working on it.
-func (s *stream) giveUp(c *call) bool {
+func (s *stream) cancelCall(c *call) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -170,10 +170,10 @@ func (s *stream) retire() {
 
 // retireIdle retires the stream if it has no open calls and has accepted none since the previous
 // check. It returns the latest sequence number, which the caller passes to the next check.
-func (s *stream) retireIdle(joined uint64) (now uint64, retired bool) {
+func (s *stream) retireIdle(lastSequence uint64) (now uint64, retired bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.open) == 0 && s.sequence == joined {
+	if len(s.open) == 0 && s.sequence == lastSequence {
 		s.retired = true
 		s.wakeSender()
 	}

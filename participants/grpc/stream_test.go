@@ -253,7 +253,7 @@ func prepareMany(ctx context.Context, c *client, n int, payload string) <-chan e
 
 // Calls beyond the service's window use unary RPCs. A canceled call counts against the window until
 // the service answers it (R14).
-func TestWindow(t *testing.T) {
+func TestCallsBeyondWindowUseUnaryRPCs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const window = 3
 		var p piped

@@ -31,7 +31,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		_ = c.Abort(t.Context(), branchOf(""))
 		synctest.Wait()
 		const many = 10
-		underWay := prepareMany(t.Context(), c, many, "")
+		inProgress := prepareMany(t.Context(), c, many, "")
 		synctest.Wait()
 		if len(g.arrived) != many || old.rpcs.Load() != 1 {
 			t.Fatalf("%d calls arrived, %d by RPC", len(g.arrived), old.rpcs.Load())
@@ -50,7 +50,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 		}
 		close(g.gate)
 		for range many {
-			if err := <-underWay; err != nil {
+			if err := <-inProgress; err != nil {
 				t.Errorf("a call under way at the stop: %v", err)
 			}
 		}
@@ -64,7 +64,7 @@ func TestServerThatStopsLosesNoCall(t *testing.T) {
 
 // A service that stops reading blocks only the sender. The queue is bounded, callers return at
 // their deadlines, and their calls are removed from the queue (R14).
-func TestServiceThatDoesNotRead(t *testing.T) {
+func TestQueueIsBoundedWhenServiceStopsReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
 		gone := make(chan struct{})
@@ -111,10 +111,10 @@ func TestServiceThatDoesNotRead(t *testing.T) {
 
 // A broken stream fails each of its calls once, and no others. While streams keep breaking, the
 // driver backs off, so that most calls succeed as unary RPCs.
-func TestStreamsThatBreak(t *testing.T) {
+func TestBrokenStreamsAreReopenedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 50
-		patience := many // calls until the stream breaks
+		limit := many // calls until the stream breaks
 		var p piped
 		p.start(&raw{
 			ParticipantServer: NewServer(yesParticipant{}),
@@ -122,14 +122,14 @@ func TestStreamsThatBreak(t *testing.T) {
 				if err := sendWindow(stream); err != nil {
 					return err
 				}
-				for n := 0; n < patience; {
+				for n := 0; n < limit; {
 					m, err := stream.Recv()
 					if err != nil {
 						return err
 					}
 					n += len(m.GetCalls())
 				}
-				patience = 1
+				limit = 1
 				// This status means a stale epoch for a single call, but not for a stream.
 				return statusError(participants.ErrStaleEpoch)
 			},
@@ -159,7 +159,7 @@ func TestStreamsThatBreak(t *testing.T) {
 }
 
 // When the connection is lost, each call on the stream fails once with an unknown outcome.
-func TestConnectionLostUnderTheStream(t *testing.T) {
+func TestLostConnectionFailsCallsOnStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
 		g := newGated()
@@ -190,7 +190,7 @@ func TestConnectionLostUnderTheStream(t *testing.T) {
 
 // A canceled call returns immediately, and its late answer is dropped. Both cancellations and
 // deadlines reach the service.
-func TestCallerGivesUp(t *testing.T) {
+func TestCancellationAndDeadlineReachService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
 		g := newGated()
@@ -216,13 +216,13 @@ func TestCallerGivesUp(t *testing.T) {
 			t.Errorf("the service's context: %v", theirs.Err())
 		}
 
-		const patience = idlePause + idlePause/2 // This avoids coinciding with an idle check.
-		ctx, cancel = context.WithTimeout(t.Context(), patience)
+		const limit = idlePause + idlePause/2 // This avoids coinciding with an idle check.
+		ctx, cancel = context.WithTimeout(t.Context(), limit)
 		defer cancel()
 		outcome = prepareMany(ctx, c, 1, "")
 		theirs = <-g.arrived
-		if at, ok := theirs.Deadline(); !ok || time.Until(at) != patience {
-			t.Errorf("the service has %s, %v; want %s", time.Until(at), ok, patience)
+		if at, ok := theirs.Deadline(); !ok || time.Until(at) != limit {
+			t.Errorf("the service has %s, %v; want %s", time.Until(at), ok, limit)
 		}
 		if err := <-outcome; !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%v, want the deadline in it", err)
@@ -239,7 +239,7 @@ func TestCallerGivesUp(t *testing.T) {
 
 // The driver ignores duplicate answers and unknown sequence numbers. An answer of the wrong kind is
 // an error.
-func TestAnswersToNobody(t *testing.T) {
+func TestUnmatchedAnswersAreIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p piped
 		no := func(sequence uint64) *participantv1.CallAnswer {
@@ -292,10 +292,10 @@ func TestAnswersToNobody(t *testing.T) {
 	})
 }
 
-func TestAnswerAheadOfItsCall(t *testing.T) {
+func TestAnswerToUnsentCallIsIgnored(t *testing.T) {
 	s := newStream(nil, 0)
 	c := &call{result: make(chan result, 1)}
-	if !s.join(c) {
+	if !s.enqueue(c) {
 		t.Fatal("no room")
 	}
 	ahead := []*participantv1.CallAnswer{{Sequence: c.sequence}}

@@ -197,11 +197,11 @@ func (o *streamOpener) open(ctx context.Context, cancel context.CancelFunc) (*st
 func (o *streamOpener) retireWhenDue(ctx context.Context, cut context.CancelFunc, s *stream, disconnected <-chan struct{}) {
 	idle := time.NewTicker(idlePause)
 	defer idle.Stop()
-	var joined uint64
+	var lastSequence uint64
 	for retired := false; !retired; {
 		select {
 		case <-idle.C:
-			joined, retired = s.retireIdle(joined)
+			lastSequence, retired = s.retireIdle(lastSequence)
 		case <-disconnected:
 			s.retire()
 			retired = true

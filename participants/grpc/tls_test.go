@@ -190,7 +190,7 @@ func TestConnectionsAreMutuallyAuthenticated(t *testing.T) {
 	}
 }
 
-func TestConfigOfCertificates(t *testing.T) {
+func TestTLSConfigIsValidated(t *testing.T) {
 	for name, tt := range map[string]struct{ config, want string }{
 		"all":                      {`{"target":"db:1","ca":"file:/a","certificate":"file:/b","key":"file:/c"}`, ""},
 		"loopback by an authority": {`{"target":"127.0.0.1:1","ca":"file:/a"}`, ""},

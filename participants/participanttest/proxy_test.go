@@ -44,7 +44,7 @@ func echo(t *testing.T, network string) (address string, heard <-chan string) {
 	return l.Addr().String(), lines
 }
 
-func TestWire(t *testing.T) {
+func TestProxyForwardsUntilCut(t *testing.T) {
 	for _, network := range []string{"unix", "tcp"} {
 		t.Run(network, func(t *testing.T) {
 			address, heard := echo(t, network)

@@ -18,7 +18,7 @@ import (
 // MaxOpen limits the open branches, and finishing one frees its slot (R14).
 func TestOpenBranchesAreBounded(t *testing.T) {
 	t.Run("local", func(t *testing.T) {
-		testOpenBranchesAreBounded(t, newLocal(t, newFile(t), &inFile{}, branch.Config{MaxOpen: 2}))
+		testOpenBranchesAreBounded(t, newLocal(t, newFile(t), &localScript{}, branch.Config{MaxOpen: 2}))
 	})
 	t.Run("foreign", func(t *testing.T) {
 		testOpenBranchesAreBounded(t, newForeign(t, &script{}, branch.Config{MaxOpen: 2}))
@@ -45,7 +45,7 @@ func testOpenBranchesAreBounded(t *testing.T, s *branch.Server) {
 
 // A cluster's state is never deleted, so the number of clusters is limited (R14).
 func TestClustersAreBounded(t *testing.T) {
-	s := newLocal(t, newFile(t), &inFile{}, branch.Config{})
+	s := newLocal(t, newFile(t), &localScript{}, branch.Config{})
 	for i := range 17 {
 		b := newBranch(1)
 		b.Cluster = fmt.Sprint("cluster", i)
@@ -61,9 +61,9 @@ func TestClustersAreBounded(t *testing.T) {
 
 // Finished records older than the horizon are deleted in bounded batches, and all others are kept
 // (R11).
-func TestHorizonForgets(t *testing.T) {
+func TestExpiredRecordsAreDeleted(t *testing.T) {
 	db := newFile(t)
-	s := newLocal(t, db, &inFile{}, branch.Config{})
+	s := newLocal(t, db, &localScript{}, branch.Config{})
 	const many = 100
 	for range many {
 		b := newBranch(1)

@@ -154,29 +154,29 @@ func (v Vote) Result() string { return v.result }
 // contrary to the decision, or that its outcome cannot be determined. It is final: the
 // server records it and calls no further methods for the branch.
 type Heuristic struct {
-	fate   State
-	detail string
+	outcome State
+	detail  string
 }
 
 // HeuristicCommit returns the error for Abort to return if the branch has irreversibly
 // taken effect.
 func HeuristicCommit(evidence string) *Heuristic {
-	return &Heuristic{fate: stateCommitted, detail: clip(evidence)}
+	return &Heuristic{outcome: stateCommitted, detail: clip(evidence)}
 }
 
 // HeuristicAbort returns the error for Commit to return if the branch can no longer take
 // effect.
 func HeuristicAbort(evidence string) *Heuristic {
-	return &Heuristic{fate: stateAborted, detail: clip(evidence)}
+	return &Heuristic{outcome: stateAborted, detail: clip(evidence)}
 }
 
 // HeuristicHazard returns the error for Commit or Abort to return if it is impossible to
 // determine whether the branch took effect.
 func HeuristicHazard(evidence string) *Heuristic {
-	return &Heuristic{fate: stateHazard, detail: clip(evidence)}
+	return &Heuristic{outcome: stateHazard, detail: clip(evidence)}
 }
 
-func (h *Heuristic) Error() string { return fmt.Sprintf("the branch is %s: %s", h.fate, h.detail) }
+func (h *Heuristic) Error() string { return fmt.Sprintf("the branch is %s: %s", h.outcome, h.detail) }
 
 // A Config sets a server's limits. The zero value is ready to use.
 type Config struct {

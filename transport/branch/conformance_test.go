@@ -27,7 +27,7 @@ import (
 )
 
 // testTimeout is reached only if a test fails.
-const patience = poll.Timeout
+const testTimeout = poll.Timeout
 
 // These payloads are special to the test services. Any other payload names a counter to increment.
 // With the prefix "number ", the vote has a unique number as its result.
@@ -103,9 +103,9 @@ func count(t *testing.T, db *bbolt.DB, name string) (n int) {
 
 // foreignTally is a Foreign service that keeps its counters in a separate file. It is idempotent on
 // the branch's name, as the package requires.
-type abroad struct{ db *bbolt.DB }
+type foreignTally struct{ db *bbolt.DB }
 
-func (a abroad) Prepare(_ context.Context, b branch.Branch) (vote branch.Vote, err error) {
+func (a foreignTally) Prepare(_ context.Context, b branch.Branch) (vote branch.Vote, err error) {
 	switch string(b.Payload) {
 	case refuse:
 		return branch.No("asked to"), nil
@@ -115,10 +115,10 @@ func (a abroad) Prepare(_ context.Context, b branch.Branch) (vote branch.Vote, e
 	err = a.db.Update(func(tx *bbolt.Tx) error {
 		w := worldOf(tx)
 		yes, counter := votedFor(b.Payload)
-		switch holder, fate := w.get("held", counter), w.get("fate", b.Name()); {
-		case fate == "aborted":
+		switch holder, outcome := w.get("held", counter), w.get("fate", b.Name()); {
+		case outcome == "aborted":
 			return errors.New("a prepare after its abort reached the foreign system")
-		case fate == "prepared":
+		case outcome == "prepared":
 			vote = yes
 		case holder != "":
 			vote = branch.Conflict("%s has it", holder)
@@ -132,21 +132,23 @@ func (a abroad) Prepare(_ context.Context, b branch.Branch) (vote branch.Vote, e
 	return vote, err
 }
 
-func (a abroad) Commit(_ context.Context, b branch.Branch) error { return a.end(b, "committed", 1) }
+func (a foreignTally) Commit(_ context.Context, b branch.Branch) error {
+	return a.end(b, "committed", 1)
+}
 
-func (a abroad) Abort(_ context.Context, b branch.Branch) error { return a.end(b, "aborted", 0) }
+func (a foreignTally) Abort(_ context.Context, b branch.Branch) error { return a.end(b, "aborted", 0) }
 
-func (a abroad) end(b branch.Branch, fate string, n int) error {
+func (a foreignTally) end(b branch.Branch, outcome string, n int) error {
 	return a.db.Update(func(tx *bbolt.Tx) error {
 		w := worldOf(tx)
 		_, counter := votedFor(b.Payload)
 		if w.get("held", counter) == b.Name() {
 			w.put("held", counter, "")
 		}
-		if w.get("fate", b.Name()) == fate {
+		if w.get("fate", b.Name()) == outcome {
 			return nil
 		}
-		w.put("fate", b.Name(), fate)
+		w.put("fate", b.Name(), outcome)
 		return add(tx, counter, n)
 	})
 }
@@ -201,7 +203,7 @@ func (p *process) start(t *testing.T, opts ...grpc.ServerOption) {
 
 func openFile(t *testing.T, path string) *bbolt.DB {
 	t.Helper()
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: patience})
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: testTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -270,7 +272,7 @@ func TestLocalKeepsTheContract(t *testing.T) {
 }
 
 func TestForeignKeepsTheContract(t *testing.T) {
-	world := abroad{openFile(t, filepath.Join(t.TempDir(), "world.db"))}
+	world := foreignTally{openFile(t, filepath.Join(t.TempDir(), "world.db"))}
 	t.Cleanup(func() { world.db.Close() })
 	conform(t,
 		func(db *bbolt.DB) (*branch.Server, error) { return branch.NewForeign(db, world, branch.Config{}) },

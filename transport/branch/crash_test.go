@@ -98,26 +98,26 @@ func (s crashingStream) here(point string, prepare, commit, abort bool) {
 }
 
 // crashingLocal is a Local service that can be killed inside its methods.
-type mortal struct {
+type crashingLocal struct {
 	tally
 	crash crash
 }
 
-func (m mortal) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
+func (m crashingLocal) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
 	m.crash.here("Prepare", begun)
 	vote, err := m.tally.Prepare(tx, b)
 	m.crash.here("Prepare", affected)
 	return vote, err
 }
 
-func (m mortal) Commit(tx *branch.Tx, b branch.Branch) error {
+func (m crashingLocal) Commit(tx *branch.Tx, b branch.Branch) error {
 	m.crash.here("Commit", begun)
 	err := m.tally.Commit(tx, b)
 	m.crash.here("Commit", affected)
 	return err
 }
 
-func (m mortal) Abort(tx *branch.Tx, b branch.Branch) error {
+func (m crashingLocal) Abort(tx *branch.Tx, b branch.Branch) error {
 	m.crash.here("Abort", begun)
 	err := m.tally.Abort(tx, b)
 	m.crash.here("Abort", affected)
@@ -125,28 +125,28 @@ func (m mortal) Abort(tx *branch.Tx, b branch.Branch) error {
 }
 
 // crashingForeign is a Foreign service that can be killed inside its methods.
-type mortalAbroad struct {
-	abroad
+type crashingForeign struct {
+	foreignTally
 	crash crash
 }
 
-func (m mortalAbroad) Prepare(ctx context.Context, b branch.Branch) (branch.Vote, error) {
+func (m crashingForeign) Prepare(ctx context.Context, b branch.Branch) (branch.Vote, error) {
 	m.crash.here("Prepare", begun)
-	vote, err := m.abroad.Prepare(ctx, b)
+	vote, err := m.foreignTally.Prepare(ctx, b)
 	m.crash.here("Prepare", affected)
 	return vote, err
 }
 
-func (m mortalAbroad) Commit(ctx context.Context, b branch.Branch) error {
+func (m crashingForeign) Commit(ctx context.Context, b branch.Branch) error {
 	m.crash.here("Commit", begun)
-	err := m.abroad.Commit(ctx, b)
+	err := m.foreignTally.Commit(ctx, b)
 	m.crash.here("Commit", affected)
 	return err
 }
 
-func (m mortalAbroad) Abort(ctx context.Context, b branch.Branch) error {
+func (m crashingForeign) Abort(ctx context.Context, b branch.Branch) error {
 	m.crash.here("Abort", begun)
-	err := m.abroad.Abort(ctx, b)
+	err := m.foreignTally.Abort(ctx, b)
 	m.crash.here("Abort", affected)
 	return err
 }
@@ -162,11 +162,11 @@ func (s site) open(t *testing.T, c crash) (server *branch.Server, db *bbolt.DB, 
 	db, shut = books, func() { books.Close() }
 	var err error
 	if s.kind == "local" {
-		server, err = branch.NewLocal(books, mortal{crash: c}, branch.Config{})
+		server, err = branch.NewLocal(books, crashingLocal{crash: c}, branch.Config{})
 	} else {
 		db = openFile(t, filepath.Join(s.dir, "world.db"))
 		shut = func() { books.Close(); db.Close() }
-		server, err = branch.NewForeign(books, mortalAbroad{abroad{db}, c}, branch.Config{})
+		server, err = branch.NewForeign(books, crashingForeign{foreignTally{db}, c}, branch.Config{})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -230,7 +230,7 @@ func TestKillNine(t *testing.T) {
 					t.Parallel()
 					committed, aborted := effect("committed"), effect("aborted")
 					k := kill{site{kind, t.TempDir()}, call, point}
-					k.strike(t, committed, aborted)
+					k.runUntilCrash(t, committed, aborted)
 					k.finish(t, committed, aborted)
 				})
 			}
@@ -238,7 +238,7 @@ func TestKillNine(t *testing.T) {
 				t.Parallel()
 				committed, aborted := effect("committed"), effect("aborted")
 				k := kill{site{kind, t.TempDir()}, "Prepare", point}
-				k.strike(t, aborted, committed)
+				k.runUntilCrash(t, aborted, committed)
 				k.finish(t, committed, aborted)
 			})
 		}
@@ -253,9 +253,9 @@ type kill struct {
 
 // runUntilCrash prepares two branches, commits the first and aborts the second, until the process
 // dies.
-func (k kill) strike(t *testing.T, first, second participants.Branch) {
+func (k kill) runUntilCrash(t *testing.T, first, second participants.Branch) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	target, dead := startChild(t, k.site, crashAt(k.call, k.point))
 	driver := openDriver(t, target)
@@ -278,7 +278,7 @@ func (k kill) strike(t *testing.T, first, second participants.Branch) {
 			t.Errorf("%s failed, the kill was meant for %s: %v", step.call, k.call, err)
 		}
 		dead()
-		k.lists(t, first, second)
+		k.checkRecover(t, first, second)
 		return
 	}
 	t.Fatal("nothing failed")
@@ -286,7 +286,7 @@ func (k kill) strike(t *testing.T, first, second participants.Branch) {
 
 // checkRecover checks that Recover lists every branch that may have left an effect, and none that
 // is recorded as finished.
-func (k kill) lists(t *testing.T, first, second participants.Branch) {
+func (k kill) checkRecover(t *testing.T, first, second participants.Branch) {
 	t.Helper()
 	want := map[string]bool{}
 	switch k.call {
@@ -329,7 +329,7 @@ func (k kill) revive(t *testing.T) (driver participants.Participant, shut func()
 // checks their effects and that nothing is left prepared or held.
 func (k kill) finish(t *testing.T, committed, aborted participants.Branch) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	driver, shut := k.revive(t)
 	again := func(b participants.Branch) participants.Branch { b.Epoch = 2; return b }

@@ -28,7 +28,7 @@ func (f *foreign) prepare(ctx context.Context, m message) (Vote, error) {
 		if known || e.record.State == stateIntent {
 			return nil
 		}
-		if failed = e.checkRoom(); failed != nil {
+		if failed = e.checkOpenLimit(); failed != nil {
 			return nil
 		}
 		return e.put(Record{State: stateIntent, Digest: m.digest, Payload: m.branch.Payload})
@@ -53,14 +53,14 @@ func (f *foreign) prepare(ctx context.Context, m message) (Vote, error) {
 }
 
 func (f *foreign) commit(ctx context.Context, m message) error {
-	return f.end(ctx, m, commitEnding(), f.service.Commit)
+	return f.end(ctx, m, commitDecision(), f.service.Commit)
 }
 
 func (f *foreign) abort(ctx context.Context, m message) error {
-	return f.end(ctx, m, abortEnding(), f.service.Abort)
+	return f.end(ctx, m, abortDecision(), f.service.Abort)
 }
 
-func (f *foreign) end(ctx context.Context, m message, how ending, run func(context.Context, Branch) error) error {
+func (f *foreign) end(ctx context.Context, m message, d decision, run func(context.Context, Branch) error) error {
 	unlock, err := f.locks.lock(ctx, m.branch.Name())
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func (f *foreign) end(ctx context.Context, m message, how ending, run func(conte
 	var answer error
 	err = f.recordStore.change(ctx, m, func(e *entry) (err error) {
 		was = e.record
-		answer, known, err = e.answer(how, m)
+		answer, known, err = e.answer(d, m)
 		return err
 	})
 	switch {
@@ -82,8 +82,8 @@ func (f *foreign) end(ctx context.Context, m message, how ending, run func(conte
 	}
 	// A crash after this point leaves the branch open. decree then delivers the decision again, and
 	// the method runs again.
-	answer = run(ctx, m.remembered(was))
-	next, err := how.record(was, answer)
+	answer = run(ctx, m.storedBranch(was))
+	next, err := d.record(was, answer)
 	if err != nil {
 		return err
 	}

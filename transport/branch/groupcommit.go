@@ -104,8 +104,8 @@ func (g *groupCommit) write() {
 }
 
 var (
-	errSpoilt  = errors.New("an operation in the batch failed after writing")
-	errNothing = errors.New("nothing was changed")
+	errUnitFailed = errors.New("an operation in the batch failed after writing")
+	errUnchanged  = errors.New("nothing was changed")
 )
 
 // commit runs the batch in one transaction. If a unit fails after writing, the whole transaction is
@@ -114,26 +114,26 @@ var (
 // a unit's error is stored in the unit.
 func (g *groupCommit) commit(batch []*unit) error {
 	for {
-		spoilt := -1
+		failedUnit := -1
 		err := g.db.Update(func(tx *bbolt.Tx) error {
 			dirty := false
 			for i, u := range batch {
 				var changed bool
 				if changed, u.err = u.run(tx); changed && u.err != nil {
-					spoilt = i
-					return errSpoilt
+					failedUnit = i
+					return errUnitFailed
 				}
 				dirty = dirty || changed
 			}
 			if !dirty {
-				return errNothing // Roll back to avoid an fsync.
+				return errUnchanged // Roll back to avoid an fsync.
 			}
 			return nil
 		})
 		switch {
-		case errors.Is(err, errSpoilt):
-			batch = replace(batch, spoilt)
-		case err != nil && !errors.Is(err, errNothing):
+		case errors.Is(err, errUnitFailed):
+			batch = replace(batch, failedUnit)
+		case err != nil && !errors.Is(err, errUnchanged):
 			return fmt.Errorf("commit to %s failed; its contents are unknown until it is reopened: %w", g.db.Path(), err)
 		default:
 			return nil
@@ -143,11 +143,11 @@ func (g *groupCommit) commit(batch []*unit) error {
 
 // replace switches the failed unit to its replacement work. If there is none, it removes the unit
 // from the batch, and the unit keeps its error.
-func replace(batch []*unit, spoilt int) []*unit {
+func replace(batch []*unit, failedUnit int) []*unit {
 	var other *undoAndRun
-	if errors.As(batch[spoilt].err, &other) {
-		batch[spoilt].work = other.work
+	if errors.As(batch[failedUnit].err, &other) {
+		batch[failedUnit].work = other.work
 		return batch
 	}
-	return append(append([]*unit(nil), batch[:spoilt]...), batch[spoilt+1:]...)
+	return append(append([]*unit(nil), batch[:failedUnit]...), batch[failedUnit+1:]...)
 }

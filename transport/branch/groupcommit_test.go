@@ -63,7 +63,7 @@ func writes(key string) work {
 
 // runBatch blocks the writer until all units are queued, so that they form one batch in the given
 // order. It returns their errors.
-func crowd(t *testing.T, g *groupCommit, units ...work) []error {
+func runBatch(t *testing.T, g *groupCommit, units ...work) []error {
 	t.Helper()
 	writing, release := make(chan struct{}), make(chan struct{})
 	var all sync.WaitGroup
@@ -106,7 +106,7 @@ func TestWaitersShareOneCommit(t *testing.T) {
 	for i := range maxGroup {
 		units = append(units, writes(fmt.Sprint(i)))
 	}
-	for i, err := range crowd(t, g, units...) {
+	for i, err := range runBatch(t, g, units...) {
 		if err != nil || !has(t, db, fmt.Sprint(i)) {
 			t.Errorf("unit %d: %v, written %v", i, err, has(t, db, fmt.Sprint(i)))
 		}
@@ -131,13 +131,13 @@ func TestNothingChangedIsNotCommitted(t *testing.T) {
 
 // A unit that fails after writing is rolled back. The other units commit, and their last run does
 // not see its writes.
-func TestFailureIsUndoneAndPrivate(t *testing.T) {
+func TestFailedUnitDoesNotAffectOthers(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
 	before := commits(t, db)
 	bad := errors.New("bad")
 	sawTraces := false
-	errs := crowd(t, g,
+	errs := runBatch(t, g,
 		writes("first"),
 		func(tx *bbolt.Tx) (bool, error) { return true, errors.Join(put(tx, "spoilt"), bad) },
 		func(tx *bbolt.Tx) (bool, error) {
@@ -157,10 +157,10 @@ func TestFailureIsUndoneAndPrivate(t *testing.T) {
 	}
 }
 
-func TestRetreatStandsInForWhatIsUndone(t *testing.T) {
+func TestUndoAndRunReplacesWrites(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
-	errs := crowd(t, g,
+	errs := runBatch(t, g,
 		func(tx *bbolt.Tx) (bool, error) {
 			return true, errors.Join(put(tx, "spoilt"), &undoAndRun{writes("instead")})
 		},
@@ -175,7 +175,7 @@ func TestRetreatStandsInForWhatIsUndone(t *testing.T) {
 }
 
 // A canceled caller returns immediately, and its queued work never runs.
-func TestCallerWhoLeft(t *testing.T) {
+func TestCanceledUnitDoesNotRun(t *testing.T) {
 	db := openDB(t, nil)
 	g := newGroupCommit(db)
 	writing, release, held := make(chan struct{}), make(chan struct{}), make(chan error, 1)
@@ -206,10 +206,10 @@ func TestCallerWhoLeft(t *testing.T) {
 
 // After a failed commit, the file's contents are unknown. Every unit gets the error, and nothing
 // more is written.
-func TestFailedCommitStopsTheFile(t *testing.T) {
+func TestFailedCommitStopsFurtherWrites(t *testing.T) {
 	db := openDB(t, &bbolt.Options{MaxSize: 64 << 10})
 	g := newGroupCommit(db)
-	errs := crowd(t, g,
+	errs := runBatch(t, g,
 		writes("neighbour"),
 		func(tx *bbolt.Tx) (bool, error) {
 			b, err := tx.CreateBucketIfNotExists([]byte("b"))
@@ -234,7 +234,7 @@ func TestFailedCommitStopsTheFile(t *testing.T) {
 }
 
 // Calls for one branch are serialized, and do not block calls for other branches.
-func TestTurns(t *testing.T) {
+func TestBranchLocksSerializeCalls(t *testing.T) {
 	turns := branchLocks{locked: map[string]chan struct{}{}}
 	leave, err := turns.lock(t.Context(), "a")
 	if err != nil {

@@ -66,7 +66,7 @@ func (l *local) prepare(ctx context.Context, m message) (Vote, error) {
 		if vote, known, failed = e.record.prepare(e.fence, m); known {
 			return nil
 		}
-		if failed = e.checkRoom(); failed != nil {
+		if failed = e.checkOpenLimit(); failed != nil {
 			return nil
 		}
 		e.changed = true
@@ -90,23 +90,23 @@ func (l *local) prepare(ctx context.Context, m message) (Vote, error) {
 }
 
 func (l *local) commit(ctx context.Context, m message) error {
-	return l.end(ctx, m, commitEnding(), l.service.Commit)
+	return l.end(ctx, m, commitDecision(), l.service.Commit)
 }
 
 func (l *local) abort(ctx context.Context, m message) error {
-	return l.end(ctx, m, abortEnding(), l.service.Abort)
+	return l.end(ctx, m, abortDecision(), l.service.Abort)
 }
 
-func (l *local) end(ctx context.Context, m message, how ending, run func(*Tx, Branch) error) error {
+func (l *local) end(ctx context.Context, m message, d decision, run func(*Tx, Branch) error) error {
 	var answer error
 	err := l.recordStore.change(ctx, m, func(e *entry) (err error) {
 		var known bool
-		if answer, known, err = e.answer(how, m); known || err != nil {
+		if answer, known, err = e.answer(d, m); known || err != nil {
 			return err
 		}
 		e.changed = true
-		answer = run(&Tx{Tx: e.tx}, m.remembered(e.record))
-		next, err := how.record(e.record, answer)
+		answer = run(&Tx{Tx: e.tx}, m.storedBranch(e.record))
+		next, err := d.record(e.record, answer)
 		switch {
 		case err != nil:
 			answer = err

@@ -155,7 +155,7 @@ func (v Vote) record(function string, m message, failed error) (Record, error) {
 }
 
 // A decision describes how a commit or an abort finishes an open branch.
-type ending struct {
+type decision struct {
 	name      string // the name of the service's method
 	state     State  // the branch's state if the method returns nil
 	against   State  // the branch's state if the method reports the opposite outcome
@@ -165,8 +165,8 @@ type ending struct {
 	fromRecord func(r Record, expired bool) (known bool, answer error)
 }
 
-func commitEnding() ending {
-	return ending{
+func commitDecision() decision {
+	return decision{
 		name:       "Commit",
 		state:      stateCommitted,
 		against:    stateAborted,
@@ -175,8 +175,8 @@ func commitEnding() ending {
 	}
 }
 
-func abortEnding() ending {
-	return ending{
+func abortDecision() decision {
+	return decision{
 		name:       "Abort",
 		state:      stateAborted,
 		against:    stateCommitted,
@@ -193,7 +193,7 @@ func (r Record) commit(expired bool) (known bool, answer error) {
 	case r.State == stateCommitted, r.State == stateReadOnly:
 		return true, nil
 	case r.State == stateAborted:
-		return true, HeuristicAbort(r.because("the branch was already aborted"))
+		return true, HeuristicAbort(r.reasonOr("the branch was already aborted"))
 	case r.State == stateHazard:
 		return true, HeuristicHazard(r.Reason)
 	case r.State == stateIntent:
@@ -211,7 +211,7 @@ func (r Record) abort(bool) (known bool, answer error) {
 	case statePrepared, stateIntent:
 		return false, nil
 	case stateCommitted:
-		return true, HeuristicCommit(r.because("the branch was already committed"))
+		return true, HeuristicCommit(r.reasonOr("the branch was already committed"))
 	case stateHazard:
 		return true, HeuristicHazard(r.Reason)
 	default:
@@ -219,7 +219,7 @@ func (r Record) abort(bool) (known bool, answer error) {
 	}
 }
 
-func (r Record) because(otherwise string) string {
+func (r Record) reasonOr(otherwise string) string {
 	if r.Reason != "" {
 		return r.Reason
 	}
@@ -230,28 +230,28 @@ func (r Record) because(otherwise string) string {
 // the caller must store it as a tombstone, so that a prepare still in flight is rejected (R8). This
 // applies to an unknown branch, and to a read-only branch that is aborted. An unknown branch older
 // than the horizon needs no tombstone, because its prepare is rejected anyway.
-func (how ending) answer(r Record, expired bool) (known bool, closing *Record, answer error) {
-	known, answer = how.fromRecord(r, expired)
-	if r.State == stateUnknown && !expired || r.State == stateReadOnly && how.state == stateAborted {
-		closing = &Record{State: stateAborted, Reason: how.tombstone}
+func (d decision) answer(r Record, expired bool) (known bool, closing *Record, answer error) {
+	known, answer = d.fromRecord(r, expired)
+	if r.State == stateUnknown && !expired || r.State == stateReadOnly && d.state == stateAborted {
+		closing = &Record{State: stateAborted, Reason: d.tombstone}
 	}
 	return known, closing, answer
 }
 
 // record returns the record to store after the service's method returned answer. It returns an
 // error if answer leaves the outcome unknown.
-func (how ending) record(was Record, answer error) (Record, error) {
+func (d decision) record(was Record, answer error) (Record, error) {
 	var h *Heuristic
 	switch {
 	case answer == nil:
-		return Record{State: how.state, Digest: was.Digest}, nil
+		return Record{State: d.state, Digest: was.Digest}, nil
 	case !errors.As(answer, &h):
-		return Record{}, &serviceError{how.name, answer}
-	case h.fate != how.against && h.fate != stateHazard:
+		return Record{}, &serviceError{d.name, answer}
+	case h.outcome != d.against && h.outcome != stateHazard:
 		// Do not wrap answer, or callers would find it with errors.As and accept the heuristic.
-		return Record{}, &serviceError{how.name, fmt.Errorf("returned a heuristic that does not apply to this call: %v", answer)}
+		return Record{}, &serviceError{d.name, fmt.Errorf("returned a heuristic that does not apply to this call: %v", answer)}
 	default:
-		return Record{State: h.fate, Digest: was.Digest, Reason: h.detail}, nil
+		return Record{State: h.outcome, Digest: was.Digest, Reason: h.detail}, nil
 	}
 }
 

@@ -187,7 +187,7 @@ func (e *entry) admit(m message) error {
 
 // checkOpenLimit rejects a new branch if too many are open (R14). It runs before the service is
 // called, so a rejection leaves nothing to undo.
-func (e *entry) checkRoom() error {
+func (e *entry) checkOpenLimit() error {
 	if e.record.State.Open() || e.cluster.Bucket(openName).Sequence() < uint64(e.maxOpen) {
 		return nil
 	}
@@ -226,8 +226,8 @@ func (e *entry) put(r Record) error {
 
 // answer answers a commit or an abort from the stored record, if possible, and writes a tombstone
 // if one is needed.
-func (e *entry) answer(how ending, m message) (answer error, known bool, err error) {
-	known, closing, answer := how.answer(e.record, e.fence.expired(m.id))
+func (e *entry) answer(d decision, m message) (answer error, known bool, err error) {
+	known, closing, answer := d.answer(e.record, e.fence.expired(m.id))
 	if closing != nil {
 		err = e.put(*closing)
 	}

@@ -214,20 +214,20 @@ func (r *sdkRules) answer(t *testing.T, step ruleStep) string {
 	if r.fence, err = r.fence.admit(m); errors.Is(err, errStaleEpoch) {
 		return "stale epoch"
 	}
-	var how ending
+	var d decision
 	switch step.call {
 	case "prepare":
 		return r.prepare(t, step, m)
 	case "commit":
-		how = commitEnding()
+		d = commitDecision()
 	case "abort":
-		how = abortEnding()
+		d = abortDecision()
 	default:
 		return "done"
 	}
-	known, closing, err := how.answer(r.record, r.fence.expired(m.id))
+	known, closing, err := d.answer(r.record, r.fence.expired(m.id))
 	if !known {
-		r.record, err = how.record(r.record, nil)
+		r.record, err = d.record(r.record, nil)
 	} else if closing != nil {
 		r.record = *closing
 	}
@@ -235,7 +235,7 @@ func (r *sdkRules) answer(t *testing.T, step ruleStep) string {
 	if errors.As(err, &h) {
 		return map[State]string{
 			stateAborted: "heuristic abort", stateCommitted: "heuristic commit", stateHazard: "heuristic hazard",
-		}[h.fate]
+		}[h.outcome]
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -126,7 +126,7 @@ func (s *Server) end(ctx context.Context, call string, w *participantv1.Branch, 
 	case err == nil:
 		return participantv1.Receipt_RECEIPT_DONE, "", nil
 	case errors.As(err, &h):
-		s.log(m).Error("damage", "call", call, "fate", h.fate.String(), "evidence", h.detail)
+		s.log(m).Error("damage", "call", call, "fate", h.outcome.String(), "evidence", h.detail)
 		return h.receipt(), h.detail, nil
 	default:
 		s.report(call, m, err)
@@ -135,7 +135,7 @@ func (s *Server) end(ctx context.Context, call string, w *participantv1.Branch, 
 }
 
 func (h *Heuristic) receipt() participantv1.Receipt {
-	switch h.fate {
+	switch h.outcome {
 	case stateCommitted:
 		return participantv1.Receipt_RECEIPT_HEURISTIC_COMMIT
 	case stateAborted:

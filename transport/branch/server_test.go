@@ -25,7 +25,7 @@ import (
 
 // The error for a malformed request lists every problem.
 func TestMalformedRequests(t *testing.T) {
-	s := newLocal(t, newFile(t), &inFile{}, branch.Config{MaxPayload: 10})
+	s := newLocal(t, newFile(t), &localScript{}, branch.Config{MaxPayload: 10})
 	for name, c := range map[string]struct {
 		spoil func(*participantv1.Branch)
 		says  string
@@ -60,8 +60,8 @@ func TestMalformedRequests(t *testing.T) {
 	}
 }
 
-func TestTxIDIsCaseless(t *testing.T) {
-	s := newLocal(t, newFile(t), &inFile{}, branch.Config{})
+func TestTxIDIsCaseInsensitive(t *testing.T) {
+	s := newLocal(t, newFile(t), &localScript{}, branch.Config{})
 	b := newBranch(1)
 	votes(t, s, b, "x", "COMMIT")
 	upper := proto.CloneOf(b)
@@ -71,7 +71,7 @@ func TestTxIDIsCaseless(t *testing.T) {
 }
 
 // A file with NoSync set or in an unknown format is rejected.
-func TestFilesThatAreRefused(t *testing.T) {
+func TestUnsafeFilesAreRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "service.db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoSync: true})
 	if err != nil {
@@ -156,7 +156,7 @@ func TestServeEndsWhenTheFileFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	s := newLocal(t, db, &inFile{}, branch.Config{})
+	s := newLocal(t, db, &localScript{}, branch.Config{})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -181,11 +181,11 @@ func TestServeEndsWhenTheFileFails(t *testing.T) {
 
 // The driver batches calls into messages of up to 48 KiB, which a server must accept regardless of
 // MaxPayload.
-func TestSmallPayloadsBearLargeMessages(t *testing.T) {
+func TestSmallPayloadLimitAllowsFullBatches(t *testing.T) {
 	s := newLocal(t, newFile(t), tally{}, branch.Config{MaxPayload: 1})
 	target, stop := serve(t, s)
 	defer stop()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	stream, err := participantv1.NewParticipantClient(dial(t, target)).CallMany(ctx)
 	if err != nil {

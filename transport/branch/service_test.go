@@ -50,27 +50,27 @@ func (s *script) Abort(ctx context.Context, b branch.Branch) error {
 }
 
 // localScript is like script, but is a Local service.
-type inFile struct {
+type localScript struct {
 	prepare func(*branch.Tx, branch.Branch) (branch.Vote, error)
 	commit  func(*branch.Tx, branch.Branch) error
 	abort   func(*branch.Tx, branch.Branch) error
 }
 
-func (s *inFile) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
+func (s *localScript) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
 	if s.prepare == nil {
 		return branch.Yes(), nil
 	}
 	return s.prepare(tx, b)
 }
 
-func (s *inFile) Commit(tx *branch.Tx, b branch.Branch) error {
+func (s *localScript) Commit(tx *branch.Tx, b branch.Branch) error {
 	if s.commit == nil {
 		return nil
 	}
 	return s.commit(tx, b)
 }
 
-func (s *inFile) Abort(tx *branch.Tx, b branch.Branch) error {
+func (s *localScript) Abort(tx *branch.Tx, b branch.Branch) error {
 	if s.abort == nil {
 		return nil
 	}
@@ -159,7 +159,7 @@ const (
 
 // Commit and Abort receive the name, payload and result of the prepare, although their requests
 // carry no payload.
-func TestPrepareIsRemembered(t *testing.T) {
+func TestCommitAndAbortReceivePayloadAndResult(t *testing.T) {
 	var seen []string
 	see := func(_ context.Context, b branch.Branch) error {
 		seen = append(seen, b.Name()+" "+string(b.Payload)+b.Result)
@@ -172,7 +172,7 @@ func TestPrepareIsRemembered(t *testing.T) {
 		commit: see,
 		abort:  see,
 	}, branch.Config{})
-	local := newLocal(t, newFile(t), &inFile{
+	local := newLocal(t, newFile(t), &localScript{
 		prepare: func(_ *branch.Tx, b branch.Branch) (branch.Vote, error) {
 			return branch.Yes().With(" booked"), see(t.Context(), b)
 		},
@@ -195,7 +195,7 @@ func TestPrepareIsRemembered(t *testing.T) {
 
 // An error from Prepare is not a vote (R8). Recover lists the branch, because Prepare may have had
 // an effect. An abort then calls Abort, and a repeated prepare calls Prepare again.
-func TestForeignPrepareThatFailed(t *testing.T) {
+func TestFailedForeignPrepareLeavesBranchOpen(t *testing.T) {
 	calls, fail := 0, errors.New("no answer from the bank")
 	var aborted []string
 	s := newForeign(t, &script{
@@ -264,7 +264,7 @@ func TestFunctionsAreNotCalledAgain(t *testing.T) {
 }
 
 // Commit and Abort are called until they have returned nil.
-func TestEndingIsRetried(t *testing.T) {
+func TestFailedCommitCanBeRetried(t *testing.T) {
 	left := 2
 	s := newForeign(t, &script{commit: func(context.Context, branch.Branch) error {
 		if left--; left >= 0 {
@@ -309,7 +309,7 @@ func TestHeuristicsAreFinal(t *testing.T) {
 						calls++
 						return errors.Join(add(tx.Tx, "ended", 1), answer)
 					}
-					s = newLocal(t, db, &inFile{commit: end, abort: end}, branch.Config{})
+					s = newLocal(t, db, &localScript{commit: end, abort: end}, branch.Config{})
 				}
 				b := newBranch(1)
 				votes(t, s, b, "x", "COMMIT")
@@ -353,7 +353,7 @@ func TestLocalKeepsNothingWithoutAYes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := newFile(t)
-			s := newLocal(t, db, &inFile{prepare: func(tx *branch.Tx, _ branch.Branch) (branch.Vote, error) {
+			s := newLocal(t, db, &localScript{prepare: func(tx *branch.Tx, _ branch.Branch) (branch.Vote, error) {
 				if err := errors.Join(tx.Hold("seat"), add(tx.Tx, "reserved", 1)); err != nil {
 					return branch.Vote{}, err
 				}
@@ -377,7 +377,7 @@ func TestLocalKeepsNothingWithoutAYes(t *testing.T) {
 
 // A repeated prepare returns the stored vote, result and retry flag, even if the service would vote
 // differently.
-func TestVotesAreRepeatedWhole(t *testing.T) {
+func TestRepeatedPrepareReturnsStoredVote(t *testing.T) {
 	for name, c := range map[string]struct {
 		vote branch.Vote
 		want string
@@ -402,7 +402,7 @@ func TestVotesAreRepeatedWhole(t *testing.T) {
 					prepare: func(context.Context, branch.Branch) (branch.Vote, error) { return answer(), nil },
 				}, branch.Config{})
 				if kind == "local" {
-					s = newLocal(t, newFile(t), &inFile{
+					s = newLocal(t, newFile(t), &localScript{
 						prepare: func(*branch.Tx, branch.Branch) (branch.Vote, error) { return answer(), nil },
 					}, branch.Config{})
 				}
@@ -426,7 +426,7 @@ func TestLongResultIsRefused(t *testing.T) {
 		abort:   func(context.Context, branch.Branch) error { aborted++; return nil },
 	}, branch.Config{})
 	db := newFile(t)
-	local := newLocal(t, db, &inFile{
+	local := newLocal(t, db, &localScript{
 		prepare: func(tx *branch.Tx, b branch.Branch) (branch.Vote, error) { return long(b), add(tx.Tx, "reserved", 1) },
 	}, branch.Config{})
 	for _, s := range []*branch.Server{foreign, local} {
@@ -444,7 +444,7 @@ func TestLongResultIsRefused(t *testing.T) {
 
 // A new leader's epoch is stored even if the service's method fails (R8).
 func TestFenceIsRaisedByAFailedCall(t *testing.T) {
-	s := newLocal(t, newFile(t), &inFile{prepare: func(*branch.Tx, branch.Branch) (branch.Vote, error) {
+	s := newLocal(t, newFile(t), &localScript{prepare: func(*branch.Tx, branch.Branch) (branch.Vote, error) {
 		return branch.Vote{}, errors.New("bug")
 	}}, branch.Config{})
 	_, err := prepare(t, s, newBranch(5), "x")
@@ -455,9 +455,9 @@ func TestFenceIsRaisedByAFailedCall(t *testing.T) {
 
 // A hold excludes every other branch, from any cluster, until its branch finishes. An invalid hold
 // is an error.
-func TestHold(t *testing.T) {
+func TestHoldExcludesOtherBranches(t *testing.T) {
 	var misuse error
-	s := newLocal(t, newFile(t), &inFile{
+	s := newLocal(t, newFile(t), &localScript{
 		prepare: func(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
 			for _, name := range strings.Fields(string(b.Payload)) {
 				if err := tx.Hold(name); err != nil {
@@ -494,7 +494,7 @@ func TestHold(t *testing.T) {
 
 // A canceled prepare that is still running blocks the abort of its own branch only. Abort never
 // runs before Prepare has returned.
-func TestAbortWaitsForThePrepareUnderWay(t *testing.T) {
+func TestAbortWaitsForRunningPrepare(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var order []string
 	s := newForeign(t, &script{

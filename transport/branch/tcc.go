@@ -141,7 +141,7 @@ func (t *tcc[Tx]) prepare(ctx context.Context, m message) (Vote, error) {
 		if vote, known, err = p.Record.prepare(fence, m); known {
 			return nil, err
 		}
-		if err := t.checkRoom(m.branch.Cluster); err != nil {
+		if err := t.checkOpenLimit(m.branch.Cluster); err != nil {
 			return nil, err
 		}
 		var failed error
@@ -165,18 +165,18 @@ func (t *tcc[Tx]) prepare(ctx context.Context, m message) (Vote, error) {
 }
 
 func (t *tcc[Tx]) commit(ctx context.Context, m message) error {
-	how := commitEnding()
-	how.name = "Confirm"
-	return t.end(ctx, m, how, t.service.Confirm)
+	d := commitDecision()
+	d.name = "Confirm"
+	return t.end(ctx, m, d, t.service.Confirm)
 }
 
 func (t *tcc[Tx]) abort(ctx context.Context, m message) error {
-	how := abortEnding()
-	how.name = "Cancel"
-	return t.end(ctx, m, how, t.service.Cancel)
+	d := abortDecision()
+	d.name = "Cancel"
+	return t.end(ctx, m, d, t.service.Cancel)
 }
 
-func (t *tcc[Tx]) end(ctx context.Context, m message, how ending, run func(context.Context, Tx, Branch) error) error {
+func (t *tcc[Tx]) end(ctx context.Context, m message, d decision, run func(context.Context, Tx, Branch) error) error {
 	if err := t.raiseFence(ctx, m); err != nil {
 		return err
 	}
@@ -190,11 +190,11 @@ func (t *tcc[Tx]) end(ctx context.Context, m message, how ending, run func(conte
 		var known bool
 		var closing *Record
 		ended = false
-		if known, closing, answer = how.answer(p.Record, fence.expired(m.id)); known {
+		if known, closing, answer = d.answer(p.Record, fence.expired(m.id)); known {
 			return closing, nil
 		}
-		answer = run(ctx, p.Tx, m.remembered(p.Record))
-		next, err := how.record(p.Record, answer)
+		answer = run(ctx, p.Tx, m.storedBranch(p.Record))
+		next, err := d.record(p.Record, answer)
 		if err == nil && answer != nil {
 			err = p.Undo(ctx) // A heuristic outcome discards the method's writes.
 		}
@@ -273,7 +273,7 @@ func (t *tcc[Tx]) count(ctx context.Context, cluster string) error {
 }
 
 // checkOpenLimit rejects a new branch if too many are open (R14).
-func (t *tcc[Tx]) checkRoom(cluster string) error {
+func (t *tcc[Tx]) checkOpenLimit(cluster string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.clusters[cluster].open >= t.maxOpen {

@@ -56,7 +56,7 @@ func (m message) key() (k branchKey) {
 }
 
 // storedBranch returns the branch with the payload and result that its prepare stored in r.
-func (m message) remembered(r Record) Branch {
+func (m message) storedBranch(r Record) Branch {
 	b := m.branch
 	b.Payload, b.Result = r.Payload, string(r.Result)
 	return b

@@ -167,9 +167,9 @@ func (a *Application[Tx]) Refuses(t *testing.T, work func(context.Context, Tx) e
 func (k Kit[Tx]) Application(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"a panic leaves nothing": k.panicLeavesNothing, "branches that must not begin": k.branchesThatMustNotBegin,
-		"an unregistered database": k.unregisteredDatabase, "cut at prepare": k.cutAtPrepare, "leaving at any time": k.leavingAtAnyTime,
-		"steps": k.steps, "reading": k.reading, "the driver ends what was prepared": k.driverEndsWhatWasPrepared,
-		"an abort at any time": k.abortAtAnyTime, "many at once": k.manyAtOnce, "the least rights": k.leastRights,
+		"an unregistered database": k.unregisteredDatabase, "cut at prepare": k.cutAtPrepare, "cancellation at any time": k.cancelAtAnyTime,
+		"rollback after prepare does nothing": k.rollbackAfterPrepare, "a read-only branch cannot write": k.readOnlyBranch, "the driver ends what was prepared": k.driverEndsWhatWasPrepared,
+		"an abort at any time": k.abortAtAnyTime, "concurrent branches": k.concurrentBranches, "minimal privileges": k.minimalPrivileges,
 	} {
 		t.Run(name, test)
 	}
@@ -280,7 +280,7 @@ func (k Kit[Tx]) cutAtPrepare(t *testing.T) {
 
 // A cancellation at any point leaves no transaction open. The branch can be prepared only if Run
 // returned a yes vote or ErrAmbiguous.
-func (k Kit[Tx]) leavingAtAnyTime(t *testing.T) {
+func (k Kit[Tx]) cancelAtAnyTime(t *testing.T) {
 	a := NewApplication(t, k)
 	told := map[marker.Branch]bool{}
 	for i := range 40 {
@@ -309,7 +309,7 @@ func (k Kit[Tx]) leavingAtAnyTime(t *testing.T) {
 }
 
 // Rollback does nothing after Prepare, so it is safe to defer.
-func (k Kit[Tx]) steps(t *testing.T) {
+func (k Kit[Tx]) rollbackAfterPrepare(t *testing.T) {
 	a := NewApplication(t, k)
 	b, name := Enlisted()
 	work, err := a.Pool.Begin(t.Context(), b)
@@ -344,7 +344,7 @@ func (k Kit[Tx]) steps(t *testing.T) {
 }
 
 // A read-only branch leaves nothing behind and cannot write.
-func (k Kit[Tx]) reading(t *testing.T) {
+func (k Kit[Tx]) readOnlyBranch(t *testing.T) {
 	a := NewApplication(t, k)
 	vote, err := a.Pool.Read(t.Context(), func(ctx context.Context, tx Tx) error { return k.Exec(ctx, tx, "SELECT * FROM item") })
 	if err != nil || vote != branch.ReadOnly() {
@@ -424,7 +424,7 @@ func (k Kit[Tx]) abortAtAnyTime(t *testing.T) {
 
 // Many branches run concurrently, and some are aborted while running. The data must match each
 // decision.
-func (k Kit[Tx]) manyAtOnce(t *testing.T) {
+func (k Kit[Tx]) concurrentBranches(t *testing.T) {
 	a := NewApplication(t, k)
 	const many = 36
 	var all sync.WaitGroup
@@ -465,7 +465,7 @@ func (k Kit[Tx]) manyAtOnce(t *testing.T) {
 }
 
 // The privileges that the package documentation lists are sufficient.
-func (k Kit[Tx]) leastRights(t *testing.T) {
+func (k Kit[Tx]) minimalPrivileges(t *testing.T) {
 	a := NewApplication(t, k)
 	account, open := k.Account(t, a.DSN, a.Pool, "INSERT, SELECT ON decree_branch", "SELECT ON decree_fence", "INSERT ON item")
 	poor := &Application[Tx]{&Database[Tx]{TB: t, Kit: k, DSN: a.DSN, Pool: open()}, a.Driver}

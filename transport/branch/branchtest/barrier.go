@@ -139,11 +139,11 @@ func fails(t *testing.T, what string, err error, code codes.Code, says string) {
 // R11, R14).
 func (k Kit[Tx]) Barrier(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
-		"each function counts once": k.eachFunctionCountsOnce, "unkept work is undone": k.unkeptWorkIsUndone,
-		"votes are repeated whole":        k.votesAreRepeatedWhole,
-		"a function ends its transaction": k.functionEndsItsTransaction, "a deadlock is run again": k.deadlockIsRunAgain,
-		"a lost commit is settled": k.lostCommitIsSettled, "open branches are bounded": k.openBranchesAreBounded,
-		"clusters are bounded": k.clustersAreBounded, "the horizon forgets": k.horizonForgets, "tables": k.barrierTables,
+		"each method takes effect once": k.methodsTakeEffectOnce, "failed work is rolled back": k.failedWorkIsRolledBack,
+		"a retry returns the stored vote": k.retryReturnsStoredVote,
+		"a function ends its transaction": k.functionEndsItsTransaction, "a deadlock is retried": k.deadlockIsRetried,
+		"a lost commit response is resolved": k.lostCommitResponse, "open branches are bounded": k.openBranchesAreBounded,
+		"clusters are bounded": k.clustersAreBounded, "expired records are deleted": k.expiredRecordsAreDeleted, "tables": k.barrierTables,
 	} {
 		t.Run(name, test)
 	}
@@ -151,7 +151,7 @@ func (k Kit[Tx]) Barrier(t *testing.T) {
 
 // The barrier filters out a repeated call, a cancel without a try, a try after its cancel, and the
 // second of a confirm and a cancel (R8).
-func (k Kit[Tx]) eachFunctionCountsOnce(t *testing.T) {
+func (k Kit[Tx]) methodsTakeEffectOnce(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	a, b, c := NewBranch(), NewBranch(), NewBranch()
 	for range 2 {
@@ -179,7 +179,7 @@ func (k Kit[Tx]) eachFunctionCountsOnce(t *testing.T) {
 
 // A method's writes are rolled back if it votes no or read-only, fails, or reports a heuristic
 // outcome.
-func (k Kit[Tx]) unkeptWorkIsUndone(t *testing.T) {
+func (k Kit[Tx]) failedWorkIsRolledBack(t *testing.T) {
 	service := &Script[Tx]{Kit: k}
 	s := NewService(t, k, service, branch.Config{})
 	answer := func(v branch.Vote, err error) func(context.Context, Tx, branch.Branch) (branch.Vote, error) {
@@ -233,7 +233,7 @@ func (k Kit[Tx]) unkeptWorkIsUndone(t *testing.T) {
 
 // A vote's result and retry flag are stored. Another process returns the same vote, Confirm
 // receives the result, and the row is deleted with the branch.
-func (k Kit[Tx]) votesAreRepeatedWhole(t *testing.T) {
+func (k Kit[Tx]) retryReturnsStoredVote(t *testing.T) {
 	service := &Script[Tx]{Kit: k}
 	s := NewService(t, k, service, branch.Config{})
 	next := *s
@@ -302,7 +302,7 @@ func (k Kit[Tx]) functionEndsItsTransaction(t *testing.T) {
 }
 
 // The victim of a deadlock is retried, so both calls succeed.
-func (k Kit[Tx]) deadlockIsRunAgain(t *testing.T) {
+func (k Kit[Tx]) deadlockIsRetried(t *testing.T) {
 	met := make(chan struct{})
 	var runs atomic.Int32
 	s := NewService(t, k, &Script[Tx]{Kit: k, OnTry: func(ctx context.Context, tx Tx, b branch.Branch) (branch.Vote, error) {
@@ -341,7 +341,7 @@ func (k Kit[Tx]) deadlockIsRunAgain(t *testing.T) {
 
 // If the response to COMMIT is lost, the same call reads the row again, and repeats the method only
 // if the commit did not happen.
-func (k Kit[Tx]) lostCommitIsSettled(t *testing.T) {
+func (k Kit[Tx]) lostCommitResponse(t *testing.T) {
 	for _, arrives := range []bool{false, true} {
 		var runs atomic.Int32
 		service := &Script[Tx]{Kit: k}
@@ -404,7 +404,7 @@ func (k Kit[Tx]) clustersAreBounded(t *testing.T) {
 
 // Finished records older than the horizon are deleted in bounded batches, and all others are kept
 // (R11).
-func (k Kit[Tx]) horizonForgets(t *testing.T) {
+func (k Kit[Tx]) expiredRecordsAreDeleted(t *testing.T) {
 	s := NewService(t, k, &Script[Tx]{Kit: k}, branch.Config{})
 	const many = 300
 	var old []string

@@ -50,7 +50,7 @@ var ErrNotYours = errors.New("do not call Commit or Rollback on a branch's trans
 // transaction and has not yet prepared. It is not safe for concurrent use.
 type Branch struct {
 	inner pgx.Tx
-	tx    *guarded
+	tx    *guardedTx
 	ended bool
 }
 
@@ -105,25 +105,25 @@ func (c Config) Begin(ctx context.Context, db DB, e branch.Enlistment) (*Branch,
 	if err != nil {
 		return nil, fmt.Errorf("begin the branch: %w", err)
 	}
-	b := &Branch{inner: inner, tx: &guarded{Tx: inner}}
+	b := &Branch{inner: inner, tx: &guardedTx{Tx: inner}}
 	if err = c.mark(ctx, inner, sql, name); err == nil {
 		return b, nil
 	}
 	b.abandon(ctx)
-	return nil, refusal(ctx, db, sql, name, err)
+	return nil, markerError(ctx, db, sql, name, err)
 }
 
 // waitForStandbys makes PREPARE TRANSACTION wait for any synchronous standbys, even if the role has
 // a weaker setting. The server always flushes a prepared transaction locally, but a failover could
 // otherwise lose it.
-const confirmed = `SELECT set_config('synchronous_commit', 'on', true)` +
+const waitForStandbys = `SELECT set_config('synchronous_commit', 'on', true)` +
 	` WHERE current_setting('synchronous_commit') IN ('off', 'local', 'remote_write')`
 
 // mark writes the branch's marker row and sets its lock timeout, in one round trip.
 func (c Config) mark(ctx context.Context, tx pgx.Tx, sql marker.Postgres, name marker.Branch) error {
 	batch := &pgx.Batch{}
 	batch.Queue(sql.Insert, name.PostgresArgs([32]byte{}, nil)...)
-	batch.Queue(confirmed)
+	batch.Queue(waitForStandbys)
 	if c.LockTimeout > 0 {
 		batch.Queue(`SELECT set_config('lock_timeout', $1, true)`, fmt.Sprint(max(c.LockTimeout.Milliseconds(), 1)))
 	}
@@ -155,7 +155,7 @@ func Read(ctx context.Context, db DB, f func(context.Context, pgx.Tx) error) (br
 	if err != nil {
 		return branch.Vote{}, fmt.Errorf("begin the branch: %w", err)
 	}
-	b := &Branch{inner: inner, tx: &guarded{Tx: inner}}
+	b := &Branch{inner: inner, tx: &guardedTx{Tx: inner}}
 	defer b.abandon(ctx)
 	if err := f(ctx, b.Tx()); err != nil {
 		return no(err.Error(), err), nil
@@ -247,7 +247,7 @@ func (b *Branch) abandon(ctx context.Context) {
 }
 
 // markerError determines why the marker row could not be inserted, and returns the matching error.
-func refusal(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch, refused error) error {
+func markerError(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch, refused error) error {
 	const undefinedTable, insufficientPrivilege, undefinedSchema = "42P01", "42501", "3F000"
 	var answer *pgconn.PgError
 	switch {
@@ -276,13 +276,13 @@ func refusal(ctx context.Context, db DB, sql marker.Postgres, name marker.Branch
 // guardedTx is the transaction that the application's function receives. Its Commit and Rollback
 // methods do not end the transaction, but after a call to Rollback the function's work is
 // discarded.
-type guarded struct {
+type guardedTx struct {
 	pgx.Tx
 	rolledBack bool
 	failure    error // the error of the last Exec, in case the function ignores it
 }
 
-func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+func (g *guardedTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
 	const alreadyFailed = "25P02"
 	tag, err := g.Tx.Exec(ctx, sql, args...)
 	if pgerr.Code(err) != alreadyFailed {
@@ -291,9 +291,9 @@ func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.Com
 	return tag, err
 }
 
-func (g *guarded) Commit(context.Context) error { return ErrNotYours }
+func (g *guardedTx) Commit(context.Context) error { return ErrNotYours }
 
-func (g *guarded) Rollback(context.Context) error {
+func (g *guardedTx) Rollback(context.Context) error {
 	g.rolledBack = true
 	return ErrNotYours
 }

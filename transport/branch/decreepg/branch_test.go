@@ -18,7 +18,7 @@ import (
 // These tests are specific to PostgreSQL. They cover the causes of a no vote, nested transactions,
 // a single connection and synchronous standbys (R7, R8).
 
-func TestNoLeavesNothing(t *testing.T) {
+func TestAbortVoteLeavesNothingBehind(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
 	s.Exec("CREATE TABLE part (item text REFERENCES item DEFERRABLE INITIALLY DEFERRED)")
@@ -62,7 +62,7 @@ func TestNoLeavesNothing(t *testing.T) {
 }
 
 // A COMMIT statement may have made changes permanent, so Run returns an error instead of a no vote.
-func TestStatementThatEndsTheTransaction(t *testing.T) {
+func TestCommitStatementIsAnError(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	for _, after := range []error{nil, errors.New("sold out")} {
 		b, name := branchtest.Enlisted()
@@ -97,7 +97,7 @@ func TestNestedTransactions(t *testing.T) {
 	}
 }
 
-func TestOneConnection(t *testing.T) {
+func TestRunLeavesSingleConnectionIdle(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	conn, err := pgx.Connect(t.Context(), s.DSN)
 	if err != nil {

@@ -24,7 +24,7 @@ func NewTCC(ctx context.Context, pool *pgxpool.Pool, service branch.TCC[pgx.Tx],
 	if err := migrate(ctx, pool); err != nil {
 		return nil, fmt.Errorf("set up the barrier tables: %w", err)
 	}
-	return branch.NewTCC(&books{pool}, service, c)
+	return branch.NewTCC(&barrier{pool}, service, c)
 }
 
 // The primary key orders a cluster's branches by age, because a txid starts with a timestamp and
@@ -92,8 +92,8 @@ func migrate(ctx context.Context, pool *pgxpool.Pool) error {
 
 // versionOf returns the version of the barrier tables, or 0 if they do not exist.
 func versionOf(ctx context.Context, tx pgx.Tx) (version int, err error) {
-	var there bool
-	if err := tx.QueryRow(ctx, "SELECT to_regclass('decree_tcc_schema') IS NOT NULL").Scan(&there); err != nil || !there {
+	var exists bool
+	if err := tx.QueryRow(ctx, "SELECT to_regclass('decree_tcc_schema') IS NOT NULL").Scan(&exists); err != nil || !exists {
 		return 0, err
 	}
 	err = tx.QueryRow(ctx, "SELECT version FROM decree_tcc_schema").Scan(&version)

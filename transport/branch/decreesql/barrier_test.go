@@ -20,7 +20,7 @@ import (
 
 // A server that could lose a commit, or that rolls back a transaction on a lock timeout, is
 // rejected. The error names the settings to change (R7).
-func TestUnfitServer(t *testing.T) {
+func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 	settings := map[string]string{"innodb_flush_log_at_trx_commit": "2", "innodb_rollback_on_timeout": "1", "log_bin": "binlog", "sync_binlog": "0"}
 	words := []string{"innodb_flush_log_at_trx_commit", "innodb_rollback_on_timeout", "sync_binlog"}
 	if kit.Engine == databases.MariaDB {
@@ -39,7 +39,7 @@ func TestUnfitServer(t *testing.T) {
 
 // If a method ignores a deadlock, its later statements are rejected, because they would autocommit.
 // Its vote is discarded and it runs again.
-func TestSwallowedDeadlock(t *testing.T) {
+func TestIgnoredDeadlockIsRetried(t *testing.T) {
 	met := make(chan struct{})
 	var runs, stopped atomic.Int32
 	service := &branchtest.Script[*sql.Tx]{Kit: kit}
@@ -96,7 +96,7 @@ func TestAutocommitOffIsRefused(t *testing.T) {
 
 // A cluster's first two calls conflict on its fence row. MariaDB 11.6.2 and later fail the second
 // with "record has changed", which must not reach the leader.
-func TestFirstCallsMeet(t *testing.T) {
+func TestConcurrentFirstCallsSucceed(t *testing.T) {
 	s := branchtest.NewService(t, kit, &branchtest.Script[*sql.Tx]{Kit: kit}, branch.Config{})
 	db := newDB(t, s.DSN, nil)
 	first, err := db.Begin()

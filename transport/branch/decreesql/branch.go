@@ -44,22 +44,22 @@ const (
 	// detachTimeout limits the wait for a session to end after its connection is closed, which
 	// normally takes a millisecond. After the timeout the branch still votes yes: it is prepared,
 	// and decree's driver ends the session before it finishes the branch.
-	detachPatience = 2 * time.Second
-	detachPause    = time.Millisecond
+	detachTimeout      = 2 * time.Second
+	detachPollInterval = time.Millisecond
 )
 
 // A Branch is an XA transaction that the application has begun as part of a decree
 // transaction and has not yet prepared. It is not safe for concurrent use.
 type Branch struct {
-	db      *sql.DB
-	conn    *sql.Conn
-	session *session
-	xid     string // the XA ID in SQL syntax
-	lock    string // a named lock that the session holds to show that it is alive
-	keeps   bool   // a prepared branch stays attached until the session ends
-	started bool   // XA START succeeded, so the XA ID belongs to this session
-	ended   bool
-	restore string // the statement that restores the session's lock timeouts, if they were changed
+	db            *sql.DB
+	conn          *sql.Conn
+	session       *session
+	xid           string // the XA ID in SQL syntax
+	lock          string // a named lock that the session holds to show that it is alive
+	staysAttached bool   // a prepared branch stays attached until the session ends
+	started       bool   // XA START succeeded, so the XA ID belongs to this session
+	ended         bool
+	restore       string // the statement that restores the session's lock timeouts, if they were changed
 }
 
 // Begin starts the XA transaction for an enlisted branch and inserts its marker row. The
@@ -149,15 +149,15 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 	if err != nil {
 		return fmt.Errorf("begin the branch: %w", err)
 	}
-	b.keeps, owner.Keeps = !detaches.Bool, detaches.Valid && !detaches.Bool
+	b.staysAttached, owner.Keeps = !detaches.Bool, detaches.Valid && !detaches.Bool
 	locks := isolation == "SERIALIZABLE"
 	if locks {
-		if err := b.checkFenceApart(ctx, text, name); err != nil {
+		if err := b.checkFenceSeparately(ctx, text, name); err != nil {
 			return err
 		}
 	}
 	if _, err := b.conn.ExecContext(ctx, "XA START "+b.xid); err != nil {
-		return refusal(err)
+		return markerError(err)
 	}
 	b.started = true
 	// Read the fence before the insert, so that the branch holds no lock on it; see
@@ -188,17 +188,17 @@ func (b *Branch) begin(ctx context.Context, c Config, text marker.MySQL, name ma
 // checkFenceSeparately checks the fence in its own transaction. In a SERIALIZABLE branch, the read
 // would lock the fence until the branch ends. A new leader raises the fence before it finishes any
 // branch, so it would wait forever.
-func (b *Branch) checkFenceApart(ctx context.Context, text marker.MySQL, name marker.Branch) error {
+func (b *Branch) checkFenceSeparately(ctx context.Context, text marker.MySQL, name marker.Branch) error {
 	tx, err := b.conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted, ReadOnly: true})
 	if err != nil {
-		return refusal(err)
+		return markerError(err)
 	}
 	defer tx.Rollback()
 	if err := checkFence(ctx, tx, text, name); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
-		return refusal(err)
+		return markerError(err)
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func checkFence(ctx context.Context, in interface {
 	var epoch, horizon uint64
 	err := in.QueryRowContext(ctx, text.Fence, name.Cluster).Scan(&epoch, &horizon)
 	if err != nil && !errors.Is(err, sql.ErrNoRows) {
-		return refusal(err)
+		return markerError(err)
 	}
 	if uint64(name.TxID.Time()) < horizon { // The time is never negative.
 		return fmt.Errorf("%w: its transaction is older than the retention horizon", ErrAborted)
@@ -222,7 +222,7 @@ func checkFence(ctx context.Context, in interface {
 // error.
 func (b *Branch) explainDuplicate(ctx context.Context, text marker.MySQL, name marker.Branch, refused error) error {
 	if !is(refused, duplicateEntry) {
-		return refusal(refused)
+		return markerError(refused)
 	}
 	var state string
 	err := b.conn.QueryRowContext(ctx, text.Look, name.GID()).Scan(&state, new(any), new(any), new(any))
@@ -237,7 +237,7 @@ func (b *Branch) explainDuplicate(ctx context.Context, text marker.MySQL, name m
 }
 
 // markerError maps an error from the statements that begin a branch to this package's errors.
-func refusal(err error) error {
+func markerError(err error) error {
 	switch {
 	case is(err, xaDuplicate, mysqlerr.LockWaitTimeout):
 		return ErrTaken
@@ -299,13 +299,13 @@ func (b *Branch) Prepare(ctx context.Context) (branch.Vote, error) {
 	if _, err := b.conn.ExecContext(ctx, "XA PREPARE "+b.xid); err != nil {
 		// Roll back only if the branch stays attached. Otherwise it may already be gone, and XA
 		// ROLLBACK could end a branch that another session has prepared with the same ID.
-		if b.keeps && b.rollback(ctx) == nil {
+		if b.staysAttached && b.rollback(ctx) == nil {
 			return no("the database refused to prepare: "+err.Error(), err), nil
 		}
 		b.discard()
 		return branch.Vote{}, fmt.Errorf("%w: %w", ErrAmbiguous, err)
 	}
-	if b.keeps {
+	if b.staysAttached {
 		b.discard()
 		b.awaitDetached(ctx)
 	} else if b.release(ctx) != nil {
@@ -333,9 +333,9 @@ func no(reason string, cause error) branch.Vote {
 // not have to kill it. The server detaches the branch slightly later, and the driver is responsible
 // for checking that.
 func (b *Branch) awaitDetached(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, detachPatience)
+	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
-	tick := time.NewTicker(detachPause)
+	tick := time.NewTicker(detachPollInterval)
 	defer tick.Stop()
 	for {
 		var owner sql.NullInt64

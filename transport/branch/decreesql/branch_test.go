@@ -76,7 +76,7 @@ func TestMultiplexingProxyIsRefused(t *testing.T) {
 
 // If XA PREPARE fails, here because of a backup's lock, the branch leaves nothing behind and can
 // run again.
-func TestRefusedPrepare(t *testing.T) {
+func TestFailedPrepareCanBeRetried(t *testing.T) {
 	server := databases.ForTest(t, kit.Engine, databases.Options{})
 	s := branchtest.NewApplicationAt(t, kit, server)
 	db := newDB(t, s.DSN+"?lock_wait_timeout=1", nil)
@@ -109,7 +109,7 @@ func TestRefusedPrepare(t *testing.T) {
 
 // On MySQL, the session returns to the pool unchanged. Its later work and the branch's commit or
 // abort do not affect each other.
-func TestSessionGoesOnAfterPrepare(t *testing.T) {
+func TestSessionIsReusableAfterPrepare(t *testing.T) {
 	if kit.Engine != databases.MySQL {
 		t.Skip("MariaDB keeps a prepared branch for its session, which is closed")
 	}
@@ -164,7 +164,7 @@ func TestSessionGoesOnAfterPrepare(t *testing.T) {
 
 // With xa_detach_on_prepare = OFF, MySQL behaves like MariaDB, so the session is closed. If the
 // application hangs before that, decree's driver kills the session.
-func TestSessionThatKeepsItsBranch(t *testing.T) {
+func TestSessionWithAttachedBranchIsClosed(t *testing.T) {
 	if kit.Engine != databases.MySQL {
 		t.Skip("every session of MariaDB does")
 	}
@@ -223,7 +223,7 @@ func (c *hangingConn) Write(b []byte) (n int, err error) {
 func (c *hangingConn) Close() error { return nil }
 
 // A pool of one connection is enough, because a prepared branch releases its connection.
-func TestPoolOfOne(t *testing.T) {
+func TestRunWorksWithPoolOfOne(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	one := newDB(t, s.DSN, nil)
 	one.SetMaxOpenConns(1)
@@ -239,7 +239,7 @@ func TestPoolOfOne(t *testing.T) {
 
 // At every isolation level, a new leader can raise the fence and finish the branch (R10). A branch
 // that locked the fence would deadlock with that leader.
-func TestNextLeaderEndsBranchesOfEveryLevel(t *testing.T) {
+func TestNextLeaderCommitsAtEveryIsolationLevel(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	epoch := uint64(1)
 	_, first := branchtest.Enlisted()

@@ -111,7 +111,7 @@ func (s *session) refused() error {
 // onStatement is onConn for a call that runs the statement in query.
 func (s *session) onStatement(query string, call func(driver.Conn) error) error {
 	if s.postgres && endsTransaction(query) {
-		_ = ending{s}.refuse(errEndStatement) // onConn returns it.
+		_ = guardedTx{s}.refuse(errEndStatement) // onConn returns it.
 	}
 	s.mu.Lock()
 	timedOut := s.timedOut
@@ -156,21 +156,21 @@ func (s *session) Driver() driver.Driver { return nil }
 func (s *session) Close() error          { return nil }
 
 // Begin is required by driver.Conn, but database/sql calls BeginTx.
-func (s *session) Begin() (driver.Tx, error) { return ending{s}, nil }
+func (s *session) Begin() (driver.Tx, error) { return guardedTx{s}, nil }
 
 func (s *session) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) {
-	return ending{s}, nil
+	return guardedTx{s}, nil
 }
 
 // guardedTx is the driver.Tx behind the function's *sql.Tx. Its Commit and Rollback methods send
 // nothing to the server, and mark an unfinished session as failed.
-type ending struct{ s *session }
+type guardedTx struct{ s *session }
 
-func (e ending) Commit() error { return e.refuse(errNotCommitted) }
+func (e guardedTx) Commit() error { return e.refuse(errNotCommitted) }
 
-func (e ending) Rollback() error { return e.refuse(errGivenUp) }
+func (e guardedTx) Rollback() error { return e.refuse(errRolledBack) }
 
-func (e ending) refuse(why error) error {
+func (e guardedTx) refuse(why error) error {
 	e.s.mu.Lock()
 	defer e.s.mu.Unlock()
 	if e.s.finished {
@@ -188,7 +188,7 @@ func (e ending) refuse(why error) error {
 var (
 	errNotCommitted = errors.New("do not call Commit on a branch's transaction; decree ends it")
 	errEndStatement = errors.New("do not run COMMIT or ROLLBACK in a branch's transaction; decree ends it")
-	errGivenUp      = errors.New("the function rolled its transaction back, or its context ended")
+	errRolledBack   = errors.New("the function rolled its transaction back, or its context ended")
 )
 
 func (s *session) CheckNamedValue(v *driver.NamedValue) error {

@@ -17,7 +17,7 @@ import (
 
 // A no vote has a reason and leaves nothing behind. The server itself would prepare each branch
 // here whose function ignores an error.
-func TestNoLeavesNothing(t *testing.T) {
+func TestAbortVoteLeavesNothingBehind(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("INSERT INTO item VALUES ('taken')")
 	swallowed := func(statements ...string) func(context.Context, *sql.Tx) error {
@@ -101,7 +101,7 @@ func failingRow(ctx context.Context, tx *sql.Tx) error {
 }
 
 // The function can use prepared statements, rows and column types as with the plain driver.
-func TestEverythingOfTheDriver(t *testing.T) {
+func TestSessionSupportsDriverFeatures(t *testing.T) {
 	s := branchtest.NewApplication(t, kit)
 	s.Exec("CREATE TABLE payment (payer VARCHAR(200) PRIMARY KEY, amount INT NOT NULL DEFAULT 1)")
 	b, name := branchtest.Enlisted()

@@ -22,7 +22,7 @@ func NewTCC(ctx context.Context, db *sql.DB, service branch.TCC[*sql.Tx], c bran
 	if err := migrate(ctx, db); err != nil {
 		return nil, fmt.Errorf("set up the barrier tables: %w", err)
 	}
-	return branch.NewTCC(&books{db}, service, c)
+	return branch.NewTCC(&barrier{db}, service, c)
 }
 
 // The cluster ID is VARBINARY so that it is compared bytewise; most text collations ignore trailing

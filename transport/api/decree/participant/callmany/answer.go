@@ -43,7 +43,7 @@ func (c *call) run(h Handler) *participantv1.CallAnswer {
 	answer := &participantv1.CallAnswer{Sequence: c.GetSequence()}
 	err := c.ctx.Err()
 	if err == nil {
-		err = c.ask(h, answer)
+		err = c.dispatch(h, answer)
 	}
 	if err != nil {
 		return &participantv1.CallAnswer{Sequence: c.GetSequence(), Error: errorOf(err)}
@@ -51,7 +51,7 @@ func (c *call) run(h Handler) *participantv1.CallAnswer {
 	return answer
 }
 
-func (c *call) ask(h Handler, answer *participantv1.CallAnswer) (err error) {
+func (c *call) dispatch(h Handler, answer *participantv1.CallAnswer) (err error) {
 	switch {
 	case c.GetPrepare() != nil:
 		answer.Prepare, err = h.Prepare(&c.ctx, c.GetPrepare())

@@ -246,7 +246,7 @@ func TestErrorsBecomeStatuses(t *testing.T) {
 }
 
 // All calls in a message run concurrently, and each is answered as soon as it finishes.
-func TestSlowCallHoldsNobodyUp(t *testing.T) {
+func TestSlowCallDoesNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 300
 		gates := map[uint64]chan struct{}{}
@@ -273,13 +273,13 @@ func TestSlowCallHoldsNobodyUp(t *testing.T) {
 
 // A call's context is done at its deadline, on cancellation, or when the stream ends. Serve waits
 // for the handlers to return.
-func TestContextsOfCalls(t *testing.T) {
+func TestCallContextEndsOnDeadlineCancelOrDisconnect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		contexts := make(chan context.Context, 3)
-		var underWay atomic.Int64
+		var inProgress atomic.Int64
 		s := serve(t, handler{prepare: func(ctx context.Context, _ *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
-			underWay.Add(1)
-			defer underWay.Add(-1)
+			inProgress.Add(1)
+			defer inProgress.Add(-1)
 			contexts <- ctx
 			<-ctx.Done()
 			time.Sleep(time.Second) // Simulate a slow cleanup.
@@ -311,15 +311,15 @@ func TestContextsOfCalls(t *testing.T) {
 		if err := <-s.ended; status.Code(err) != codes.Canceled {
 			t.Errorf("the stream ended with %v", err)
 		}
-		if ctx.Err() == nil || underWay.Load() != 0 {
-			t.Errorf("the stream ended before its calls: %d under way", underWay.Load())
+		if ctx.Err() == nil || inProgress.Load() != 0 {
+			t.Errorf("the stream ended before its calls: %d under way", inProgress.Load())
 		}
 	})
 }
 
 // The server stops reading from a caller that exceeds the window and reads no answers (R14). No
 // call is lost once the caller reads again.
-func TestCallerThatDoesNotHeedTheWindow(t *testing.T) {
+func TestServerStopsReadingAtWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var begun atomic.Int64
 		s := serve(t, handler{prepare: func(context.Context, *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
@@ -347,7 +347,7 @@ func TestCallerThatDoesNotHeedTheWindow(t *testing.T) {
 }
 
 // No goroutine leaks if a caller stops reading and then disconnects (R14).
-func TestCallerThatLeavesAFullStream(t *testing.T) {
+func TestDisconnectEndsFullStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serve(t, handler{prepare: func(context.Context, *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			return yes(), nil
@@ -366,7 +366,7 @@ func TestCallerThatLeavesAFullStream(t *testing.T) {
 }
 
 // A failed Send ends the stream, so that callers stop waiting, and cancels the calls in progress.
-func TestAnswerThatCannotBeSent(t *testing.T) {
+func TestFailedSendEndsStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := make(chan context.Context, 1)
 		s := serve(t, handler{
@@ -394,7 +394,7 @@ func TestAnswerThatCannotBeSent(t *testing.T) {
 }
 
 // The caller could not distinguish the answers to two open calls with the same sequence number.
-func TestSequenceInUse(t *testing.T) {
+func TestDuplicateSequenceEndsStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serve(t, handler{prepare: func(ctx context.Context, _ *participantv1.PrepareRequest) (*participantv1.PrepareResponse, error) {
 			<-ctx.Done()

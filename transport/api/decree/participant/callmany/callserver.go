@@ -44,9 +44,9 @@ type callServer struct {
 
 	mu sync.Mutex // guards the fields below
 
-	open       map[uint64]*call // queued and running calls, by sequence
-	unanswered int              // calls that were read and whose answer was not sent
-	hasRoom    sync.Cond        // signaled when unanswered falls or the stream ends
+	open        map[uint64]*call // queued and running calls, by sequence
+	unanswered  int              // calls that were read and whose answer was not sent
+	hasCapacity sync.Cond        // signaled when unanswered falls or the stream ends
 
 	queue       queue
 	idle        int       // the number of waiting workers
@@ -62,7 +62,7 @@ type callServer struct {
 
 func newCallServer(ctx context.Context, h Handler) *callServer {
 	s := &callServer{ctx: ctx, handler: h, open: map[uint64]*call{}}
-	s.hasRoom.L, s.hasWork.L, s.hasAnswers.L = &s.mu, &s.mu, &s.mu
+	s.hasCapacity.L, s.hasWork.L, s.hasAnswers.L = &s.mu, &s.mu, &s.mu
 	return s
 }
 
@@ -79,7 +79,7 @@ func (s *callServer) enqueue(frame *participantv1.CallManyRequest) error {
 	}
 	for _, w := range frame.GetCalls() {
 		for s.unanswered >= Window && s.ctx.Err() == nil {
-			s.hasRoom.Wait()
+			s.hasCapacity.Wait()
 		}
 		if err := s.streamError(); err != nil {
 			return err
@@ -89,8 +89,8 @@ func (s *callServer) enqueue(frame *participantv1.CallManyRequest) error {
 		}
 		fillBranches(w, frame)
 		c := &call{Call: w, ctx: callContext{parent: s.ctx}}
-		if patience := w.GetPatienceUs(); patience > 0 {
-			c.ctx.deadline = now.Add(microseconds(patience))
+		if timeout := w.GetPatienceUs(); timeout > 0 {
+			c.ctx.deadline = now.Add(microseconds(timeout))
 		}
 		s.open[w.GetSequence()] = c
 		s.unanswered++
@@ -112,7 +112,7 @@ func (s *callServer) streamError() error {
 func (s *callServer) wakeReader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hasRoom.Broadcast()
+	s.hasCapacity.Broadcast()
 }
 
 // callWorker wakes or starts a worker if calls are queued and no worker is already waking up. There
@@ -225,7 +225,7 @@ func (s *callServer) answersSent(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unanswered -= n
-	s.hasRoom.Signal()
+	s.hasCapacity.Signal()
 }
 
 // queue is a FIFO queue of calls.

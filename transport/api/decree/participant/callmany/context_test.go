@@ -19,9 +19,9 @@ type keyed struct{}
 
 func TestCallContext(t *testing.T) {
 	for name, c := range map[string]struct {
-		patience time.Duration
-		end      func(cut context.CancelFunc, c *callContext)
-		err      error
+		timeout time.Duration
+		end     func(cut context.CancelFunc, c *callContext)
+		err     error
 	}{
 		"deadline":       {time.Minute, func(context.CancelFunc, *callContext) { time.Sleep(time.Minute) }, context.DeadlineExceeded},
 		"cancelled":      {time.Minute, func(_ context.CancelFunc, c *callContext) { c.end() }, context.Canceled},
@@ -39,12 +39,12 @@ func TestCallContext(t *testing.T) {
 					stream, cut := context.WithCancel(context.WithValue(t.Context(), keyed{}, "value"))
 					defer cut()
 					ctx := &callContext{parent: stream}
-					if c.patience > 0 {
-						ctx.deadline = time.Now().Add(c.patience)
+					if c.timeout > 0 {
+						ctx.deadline = time.Now().Add(c.timeout)
 					}
 					defer ctx.end()
 					ask(ctx)
-					if at, ok := ctx.Deadline(); ok != (c.patience > 0) || ok && time.Until(at) != c.patience {
+					if at, ok := ctx.Deadline(); ok != (c.timeout > 0) || ok && time.Until(at) != c.timeout {
 						t.Errorf("deadline %s, %v", at, ok)
 					}
 					if err := ctx.Err(); err != nil {
@@ -90,7 +90,7 @@ func (u unasked) Abort(context.Context, *participantv1.AbortRequest) (*participa
 	return nil, nil
 }
 
-func TestGoneBeforeItsTurn(t *testing.T) {
+func TestCallCanceledInQueueDoesNotRun(t *testing.T) {
 	c := &call{
 		Call: &participantv1.Call{Sequence: 7, Prepare: &participantv1.PrepareRequest{}},
 		ctx:  callContext{parent: t.Context()},
@@ -101,7 +101,7 @@ func TestGoneBeforeItsTurn(t *testing.T) {
 	}
 }
 
-func TestQueue(t *testing.T) {
+func TestQueueKeepsOrderAndReusesMemory(t *testing.T) {
 	var q queue
 	in, out := uint64(0), uint64(0)
 	for round := range 1000 {

@@ -16,10 +16,10 @@ import (
 )
 
 // barrier implements branch.Books with tables in a PostgreSQL database.
-type books struct{ pool *pgxpool.Pool }
+type barrier struct{ pool *pgxpool.Pool }
 
 // Raise implements branch.Books.
-func (b *books) Raise(ctx context.Context, cluster string, heard branch.Fence, most int) (stored branch.Fence, err error) {
+func (b *barrier) Raise(ctx context.Context, cluster string, received branch.Fence, maxClusters int) (stored branch.Fence, err error) {
 	// Insert a new cluster's fence only below the cluster limit. Concurrent inserts can exceed the
 	// limit, which is acceptable because it only has to prevent unbounded growth.
 	const sql = `INSERT INTO decree_tcc_fence AS f (cluster, epoch, horizon)
@@ -30,8 +30,8 @@ RETURNING epoch, horizon`
 	err = b.onLiveConn(ctx, func() error {
 		return pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
 			batch := &pgx.Batch{}
-			batch.Queue(durable)
-			batch.Queue(sql, cluster, heard.Epoch, heard.Horizon, most).QueryRow(func(row pgx.Row) error {
+			batch.Queue(forceDurableCommit)
+			batch.Queue(sql, cluster, received.Epoch, received.Horizon, maxClusters).QueryRow(func(row pgx.Row) error {
 				return row.Scan(&stored.Epoch, &stored.Horizon)
 			})
 			return tx.SendBatch(ctx, batch).Close()
@@ -45,7 +45,7 @@ RETURNING epoch, horizon`
 
 // onLiveConn retries f, which must be idempotent, until it gets a working connection. After a
 // server restart, every connection in the pool is dead and fails once.
-func (b *books) onLiveConn(ctx context.Context, f func() error) (err error) {
+func (b *barrier) onLiveConn(ctx context.Context, f func() error) (err error) {
 	for range b.pool.Stat().MaxConns() + 1 {
 		if err = f(); err == nil || ctx.Err() != nil || !connectionLost(err) {
 			return err
@@ -65,26 +65,26 @@ func connectionLost(err error) bool {
 
 // forceDurableCommit makes the commit wait for the WAL flush even if the server or the role sets
 // synchronous_commit to off. It leaves stronger settings unchanged.
-const durable = `SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'`
+const forceDurableCommit = `SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'`
 
 // Change implements branch.Books.
-func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
-	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
+func (b *barrier) Change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
+	return sqlbranch.Retry(ctx, retryable, func() error { return b.change(ctx, name, f) })
 }
 
 // errRecordDeleted means that the branch's row was deleted between two statements.
-var errForgotten = errors.New("the branch's record was deleted concurrently")
+var errRecordDeleted = errors.New("the branch's record was deleted concurrently")
 
 // retryable reports whether a transaction should be retried: after a deadlock, a concurrent update
 // or a commit with an unknown outcome.
-func again(err error) bool {
+func retryable(err error) bool {
 	if code := pgerr.Code(err); code != "" {
 		return code == pgerr.SerializationFailure || code == pgerr.DeadlockDetected
 	}
-	return errors.Is(err, sqlbranch.ErrCommitUnknown) || errors.Is(err, errForgotten)
+	return errors.Is(err, sqlbranch.ErrCommitUnknown) || errors.Is(err, errRecordDeleted)
 }
 
-func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
+func (b *barrier) change(ctx context.Context, name branch.Branch, f func(branch.Page[pgx.Tx]) (*branch.Record, error)) error {
 	var tx pgx.Tx
 	err := b.onLiveConn(ctx, func() (err error) {
 		tx, err = b.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted, AccessMode: pgx.ReadWrite})
@@ -95,7 +95,7 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 	}
 	held := &Branch{inner: tx}
 	defer held.abandon(ctx)
-	work := &guarded{Tx: tx}
+	work := &guardedTx{Tx: tx}
 	page, err := open(ctx, work, name)
 	if err != nil {
 		return err
@@ -125,20 +125,20 @@ func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Pa
 // open inserts the branch's row if it is missing, locks it, and reads the record and the fence, in
 // one round trip. The fence must be read after the row is locked. That takes a separate statement,
 // because a statement sees only the data committed before it began.
-func open(ctx context.Context, tx *guarded, name branch.Branch) (branch.Page[pgx.Tx], error) {
+func open(ctx context.Context, tx *guardedTx, name branch.Branch) (branch.Page[pgx.Tx], error) {
 	page := branch.Page[pgx.Tx]{Tx: tx, Undo: func(ctx context.Context) error {
 		tx.rolledBack = false // This performs the rollback that the function asked for.
 		_, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT decree_tcc")
 		return err
 	}}
 	batch := &pgx.Batch{}
-	batch.Queue(durable)
+	batch.Queue(forceDurableCommit)
 	batch.Queue(`INSERT INTO decree_tcc (cluster, txid, branch) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING`,
 		name.Cluster, name.TxID, name.Number)
 	batch.Queue(selectRecord+` FOR UPDATE OF b`, name.Cluster, name.TxID, name.Number).QueryRow(func(row pgx.Row) error {
 		record, err := sqlbranch.ScanRecord(row)
 		if errors.Is(err, pgx.ErrNoRows) {
-			err = errForgotten
+			err = errRecordDeleted
 		}
 		page.Record = record
 		return err
@@ -180,7 +180,7 @@ func writeVote(ctx context.Context, tx pgx.Tx, name branch.Branch, r branch.Reco
 }
 
 // Look implements branch.Books.
-func (b *books) Look(ctx context.Context, name branch.Branch) (r branch.Record, err error) {
+func (b *barrier) Look(ctx context.Context, name branch.Branch) (r branch.Record, err error) {
 	err = b.onLiveConn(ctx, func() error {
 		r, err = sqlbranch.ScanRecord(b.pool.QueryRow(ctx, selectRecord, name.Cluster, name.TxID, name.Number))
 		return err
@@ -194,7 +194,7 @@ func (b *books) Look(ctx context.Context, name branch.Branch) (r branch.Record, 
 const openBranches = ` FROM decree_tcc WHERE cluster = $1 AND state = 'prepared' ORDER BY cluster, txid, branch LIMIT $2`
 
 // Open implements branch.Books.
-func (b *books) Open(ctx context.Context, cluster string, limit int) (open []branch.Branch, err error) {
+func (b *barrier) Open(ctx context.Context, cluster string, limit int) (open []branch.Branch, err error) {
 	err = b.onLiveConn(ctx, func() error {
 		rows, _ := b.pool.Query(ctx, `SELECT txid::text, branch`+openBranches, cluster, limit) // CollectRows returns the error.
 		open, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (branch.Branch, error) {
@@ -208,7 +208,7 @@ func (b *books) Open(ctx context.Context, cluster string, limit int) (open []bra
 }
 
 // Count implements branch.Books.
-func (b *books) Count(ctx context.Context, cluster string, limit int) (n int, err error) {
+func (b *barrier) Count(ctx context.Context, cluster string, limit int) (n int, err error) {
 	err = b.onLiveConn(ctx, func() error {
 		return b.pool.QueryRow(ctx, `SELECT count(*) FROM (SELECT 1`+openBranches+`) open`, cluster, limit).Scan(&n)
 	})
@@ -216,7 +216,7 @@ func (b *books) Count(ctx context.Context, cluster string, limit int) (n int, er
 }
 
 // Forget implements branch.Books.
-func (b *books) Forget(ctx context.Context, cluster, before string, limit int) error {
+func (b *barrier) Forget(ctx context.Context, cluster, before string, limit int) error {
 	_, err := b.pool.Exec(ctx, `DELETE FROM decree_tcc WHERE (cluster, txid, branch) IN (
 SELECT cluster, txid, branch FROM decree_tcc WHERE cluster = $1 AND txid < $2 AND state <> 'prepared'
 ORDER BY cluster, txid, branch LIMIT $3 FOR UPDATE SKIP LOCKED)`, cluster, before, limit)

@@ -12,10 +12,10 @@ import (
 )
 
 // barrier implements branch.Books with tables in a MariaDB or MySQL database.
-type books struct{ db *sql.DB }
+type barrier struct{ db *sql.DB }
 
 // Raise implements branch.Books.
-func (b *books) Raise(ctx context.Context, cluster string, heard branch.Fence, most int) (stored branch.Fence, err error) {
+func (b *barrier) Raise(ctx context.Context, cluster string, received branch.Fence, maxClusters int) (stored branch.Fence, err error) {
 	// Insert a new cluster's fence only below the cluster limit. Concurrent inserts can exceed the
 	// limit, which is acceptable because it only has to prevent unbounded growth. The horizon is
 	// assigned before the epoch because each assignment sees the results of earlier ones.
@@ -24,7 +24,7 @@ SELECT ?, ?, ? FROM DUAL WHERE EXISTS (SELECT 1 FROM decree_tcc_fence WHERE clus
 ON DUPLICATE KEY UPDATE
   horizon = IF(VALUES(epoch) >= decree_tcc_fence.epoch, GREATEST(decree_tcc_fence.horizon, VALUES(horizon)), decree_tcc_fence.horizon),
   epoch = GREATEST(decree_tcc_fence.epoch, VALUES(epoch))`
-	err = sqlbranch.Retry(ctx, again, func() error {
+	err = sqlbranch.Retry(ctx, retryable, func() error {
 		// At a higher isolation level, the subqueries would lock the table, and concurrent first
 		// calls would deadlock repeatedly.
 		tx, err := b.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
@@ -32,7 +32,7 @@ ON DUPLICATE KEY UPDATE
 			return err
 		}
 		defer tx.Rollback() // does nothing after a commit
-		if _, err := tx.ExecContext(ctx, raise, cluster, heard.Epoch, heard.Horizon, cluster, most); err != nil {
+		if _, err := tx.ExecContext(ctx, raise, cluster, received.Epoch, received.Horizon, cluster, maxClusters); err != nil {
 			return err
 		}
 		return tx.Commit()
@@ -49,17 +49,17 @@ ON DUPLICATE KEY UPDATE
 }
 
 // Change implements branch.Books.
-func (b *books) Change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
-	return sqlbranch.Retry(ctx, again, func() error { return b.change(ctx, name, f) })
+func (b *barrier) Change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
+	return sqlbranch.Retry(ctx, retryable, func() error { return b.change(ctx, name, f) })
 }
 
 // retryable reports whether a transaction should be retried: after an error that rolled it back,
 // such as a deadlock, or after a commit with an unknown outcome.
-func again(err error) bool {
+func retryable(err error) bool {
 	return mysqlerr.EndsTransaction(err) || errors.Is(err, sqlbranch.ErrCommitUnknown)
 }
 
-func (b *books) change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
+func (b *barrier) change(ctx context.Context, name branch.Branch, f func(branch.Page[*sql.Tx]) (*branch.Record, error)) error {
 	conn, err := b.db.Conn(ctx)
 	if err != nil {
 		return err
@@ -215,7 +215,7 @@ func (t *transaction) abandon(ctx context.Context) {
 const whereRecord = ` WHERE b.cluster = ? AND b.txid = ? AND b.branch = ?`
 
 // Look implements branch.Books.
-func (b *books) Look(ctx context.Context, name branch.Branch) (branch.Record, error) {
+func (b *barrier) Look(ctx context.Context, name branch.Branch) (branch.Record, error) {
 	r, err := sqlbranch.ScanRecord(b.db.QueryRowContext(ctx, sqlbranch.SelectRecord+sqlbranch.FromRecord+whereRecord,
 		name.Cluster, name.TxID, name.Number))
 	if errors.Is(err, sql.ErrNoRows) {
@@ -227,7 +227,7 @@ func (b *books) Look(ctx context.Context, name branch.Branch) (branch.Record, er
 const openBranches = ` FROM decree_tcc WHERE state = 'prepared' AND cluster = ? ORDER BY txid, branch LIMIT ?`
 
 // Open implements branch.Books.
-func (b *books) Open(ctx context.Context, cluster string, limit int) (open []branch.Branch, err error) {
+func (b *barrier) Open(ctx context.Context, cluster string, limit int) (open []branch.Branch, err error) {
 	rows, err := b.db.QueryContext(ctx, `SELECT txid, branch`+openBranches, cluster, limit)
 	if err != nil {
 		return nil, err
@@ -244,13 +244,13 @@ func (b *books) Open(ctx context.Context, cluster string, limit int) (open []bra
 }
 
 // Count implements branch.Books.
-func (b *books) Count(ctx context.Context, cluster string, limit int) (n int, err error) {
+func (b *barrier) Count(ctx context.Context, cluster string, limit int) (n int, err error) {
 	err = b.db.QueryRowContext(ctx, `SELECT COUNT(*) FROM (SELECT 1`+openBranches+`) open`, cluster, limit).Scan(&n)
 	return n, err
 }
 
 // Forget implements branch.Books.
-func (b *books) Forget(ctx context.Context, cluster, before string, limit int) error {
+func (b *barrier) Forget(ctx context.Context, cluster, before string, limit int) error {
 	// Select the keys first, so that the DELETE locks only the rows that it deletes. This is safe
 	// because a finished branch never becomes prepared again.
 	rows, err := b.db.QueryContext(ctx, `SELECT txid, branch FROM decree_tcc
