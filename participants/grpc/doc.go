@@ -26,6 +26,6 @@
 //
 // The driver falls back to a unary RPC if the stream is not open yet, has
 // broken or is at its limits, if the payload is large, or if the service does
-// not implement CallMany. Recover and Status are always unary. See DESIGN.md in
+// not implement CallMany. Recover and Status never use it. See DESIGN.md in
 // this directory for the reasons.
 package grpcparticipant

@@ -86,7 +86,7 @@ func Yes() Vote { return Vote{kind: voteYes} }
 // need the decision. Neither Commit nor Abort is called for it.
 func ReadOnly() Vote { return Vote{kind: voteReadOnly} }
 
-// With attaches a result, such as a generated ID or a new balance, to a Yes or ReadOnly
+// With attaches a result, such as a generated ID or a new balance, to a [Yes] or [ReadOnly]
 // vote. Other votes are returned unchanged. The result can be JSON or arbitrary bytes, and
 // the client receives it after the transaction commits. The limit is 4 KiB per branch and
 // 16 KiB per transaction; exceeding it aborts the transaction.

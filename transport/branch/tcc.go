@@ -47,7 +47,7 @@ type Books[Tx any] interface {
 	// take the number of clusters above most.
 	Raise(ctx context.Context, cluster string, heard Fence, most int) (Fence, error)
 	// Change runs f in a local transaction that has exclusive access to the branch's page:
-	// no other Change of that branch runs until the transaction ends. The page's Fence is
+	// no other Change of that branch runs until the transaction ends. [Page.Fence] is
 	// read after that access is acquired. The function f returns the new record, or nil to
 	// leave the record unchanged.
 	//
@@ -74,7 +74,7 @@ type Page[Tx any] struct {
 	Tx     Tx
 	Fence  Fence  // the fence of the branch's cluster
 	Record Record // the branch's current record
-	// Undo rolls back everything that was done through Tx. The page remains valid.
+	// Undo rolls back everything that was done through Tx. The [Page] remains valid.
 	Undo func(context.Context) error
 }
 

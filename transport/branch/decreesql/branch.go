@@ -80,7 +80,7 @@ func Begin(ctx context.Context, db *sql.DB, e branch.Enlistment) (*Branch, error
 //   - After a deadlock, a timeout (see [Config]), a serialization failure or a lack of
 //     server resources, the vote is a [branch.Conflict], so the transaction can be retried.
 //   - If Run returns an error, there is no vote. Abort the transaction, or commit it
-//     without this vote, which decree counts as a no.
+//     without this vote, which decree counts as a no vote.
 func Run(ctx context.Context, db *sql.DB, e branch.Enlistment, f func(context.Context, *sql.Tx) error) (branch.Vote, error) {
 	return Config{}.Run(ctx, db, e, f)
 }
@@ -352,7 +352,7 @@ func (b *Branch) awaitDetached(ctx context.Context) {
 }
 
 // Rollback rolls back the branch. There is no need to notify decree, because a branch
-// without a vote counts as a no. After Prepare, Rollback does nothing.
+// without a vote counts as a no vote. After Prepare, Rollback does nothing.
 func (b *Branch) Rollback(ctx context.Context) error {
 	if b.ended {
 		return nil
