@@ -42,7 +42,8 @@ var importRules = []importRule{
 	{"cluster", "cluster/internal/storage"},
 	// The service's end of a stream of calls, for every kind of server.
 	{"transport/api/decree/participant/callmany", "transport/api/decree/participant/v1 transport/api/decree/window"},
-	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/api/decree/unread"},
+	{"transport/api/decree/submitmany", "transport/api/decree/v1 transport/internal/grpcerr"},
+	{"transport/api/decree/unread", "transport/internal/grpcerr"}, // a deprecated alias
 	{"transport/api/...", ""},
 	{"fsm/internal/history", "fsm/txn fsm/failpoints fsm/filewatch"},
 	{"fsm", "fsm/txn fsm/failpoints fsm/group fsm/fsmpb fsm/internal/history"},
@@ -83,6 +84,7 @@ var importRules = []importRule{
 	{"transport", "coordinator cluster fsm fsm/txn participants participants/input participants/statements transport/api/... transport/certs transport/access participants/loopback transport/troubles transport/internal/... fsm/group"},
 	{"transport/internal/apijson", "transport/api/... participants/input"},
 	{"transport/internal/deadlock", "transport/api/... fsm/txn"},
+	{"transport/internal/grpcerr", ""},
 	{"transport/internal/portmux", ""},
 	{"transport/internal/requeststats", "transport/api/..."},
 	// What the page and the command line say alike.
@@ -90,10 +92,11 @@ var importRules = []importRule{
 	// Nodes and applications prove who they are alike.
 	{"transport/certs", "participants/input"},
 	{"transport/access", "transport/certs participants/input"},
-	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock fsm/group fsm/txn participants/input"},
+	{"transport/client", "transport/api/... transport/certs transport/internal/deadlock transport/internal/grpcerr fsm/group fsm/txn participants/input"},
 	{"transport/branch", "transport/api/..."},
-	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/api/... participants/marker"},
-	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/client transport/api/... participants/marker"},
+	{"transport/branch/internal/sqlbranch", "transport/branch"},
+	{"transport/branch/decreepg", "participants/postgres/pgerr transport/branch transport/branch/internal/sqlbranch transport/api/... participants/marker"},
+	{"transport/branch/decreesql", "participants/mysql/mysqlerr transport/branch transport/branch/internal/sqlbranch transport/client transport/api/... participants/marker"},
 	{"transport/branch/decreegorm", "transport/branch/decreesql transport/client"},
 	// The tests of what both promise.
 	{"transport/branch/branchtest", "transport/branch transport/api/... participants participants/grpc participants/marker participants/participanttest participants/participanttest/databases fsm/txn"},

@@ -44,7 +44,7 @@ func (w *wire) has(name string) bool {
 	return ok
 }
 
-// meaning is what a registration and the defaults in docs/build/http-services.md say about a response.
+// meaning is what a registration and the defaults in docs/reference/service-driver.md say about a response.
 type meaning string
 
 const (
