@@ -1,9 +1,9 @@
-// Package backup is the form of a file that holds a copy of a cluster's state.
+// Package backup reads and writes the file format for backups of a cluster's state.
 //
-// It owns the frame: a header that says whose state it is and of when, the state in
-// chunks with a checksum each, so that damage is told with its place, and an end with
-// size and digest, without which the file was cut. What is in the chunks is the state
-// machine's own, and opaque here.
+// A file has three parts. The header identifies the cluster and the time of the backup. The state
+// follows in chunks, each with a checksum, so that corruption can be reported with its offset. The
+// trailer holds the size and digest of the state, and a file without one is truncated. The content
+// of the chunks belongs to the state machine and is opaque to this package.
 package backup
 
 import (
@@ -21,7 +21,7 @@ import (
 	"time"
 )
 
-// The form, all numbers big-endian:
+// The file layout is as follows. All numbers are big-endian.
 //
 //	magic    8 bytes
 //	version  4
@@ -30,48 +30,48 @@ import (
 //	         a frame of no bytes
 //	end      a frame of JSON
 //
-// A frame is its length in 4 bytes, so many bytes, and the CRC-32C of both.
+// A frame consists of a 4-byte length, the data, and the CRC-32C of both.
 const (
 	magic   = "DECRSNAP"
 	version = 1
-	// maxFrame bounds a frame, so that a damaged length takes no memory.
+	// maxFrame bounds the size of a frame, so that a corrupt length cannot exhaust memory.
 	maxFrame = 4 << 20
-	// chunkBytes is what a Writer puts into a chunk.
+	// chunkBytes is the size of the chunks that a Writer writes.
 	chunkBytes = 1 << 20
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Header says what a file holds.
+// Header describes the state in a backup file.
 type Header struct {
 	Cluster string    `json:"cluster"`
 	Index   uint64    `json:"index"` // of the last log entry in the state
 	Epoch   uint64    `json:"epoch"`
 	Time    time.Time `json:"cluster_time"`
-	Node    string    `json:"node"`    // that took it
+	Node    string    `json:"node"`    // the node that took the snapshot
 	Version string    `json:"version"` // of that node's binary
-	Level   uint32    `json:"level"`   // what a binary must read to restore it
-	Saved   time.Time `json:"saved"`   // by the clock of who saved it
+	Level   uint32    `json:"level"`   // the format level needed to restore it
+	Saved   time.Time `json:"saved"`   // by the clock of the machine that saved it
 }
 
-// End is what the state came to.
+// End is the file's trailer. It holds the size and digest of the state.
 type End struct {
 	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256"`
 }
 
-// ErrNotASnapshot is a file that does not begin like one.
+// ErrNotASnapshot means that a file does not start with the magic bytes.
 var ErrNotASnapshot = errors.New("not a decree snapshot file")
 
-// DamageError is a file that is not as it was written.
+// DamageError means that a file is corrupt or truncated.
 type DamageError struct {
-	Offset int64  // of the byte behind which it is damaged, in the file
+	Offset int64  // the file offset after which the corruption lies
 	What   string // what is wrong there
 }
 
 func (e *DamageError) Error() string { return fmt.Sprintf("corrupt at byte %d: %s", e.Offset, e.What) }
 
-// Writer writes a file. Its first error stands.
+// Writer writes a backup file. It cannot be used after an error.
 type Writer struct {
 	to  *bufio.Writer
 	buf []byte
@@ -79,7 +79,7 @@ type Writer struct {
 	n   int64
 }
 
-// NewWriter writes what comes before the state.
+// NewWriter writes the header and returns a Writer for the state.
 func NewWriter(to io.Writer, h Header) (*Writer, error) {
 	w := &Writer{to: bufio.NewWriterSize(to, 64<<10), sum: sha256.New()}
 	if _, err := w.to.WriteString(magic); err != nil {
@@ -105,7 +105,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Close ends the file. It does not close what the file is written to.
+// Close writes the trailer. It does not close the underlying writer.
 func (w *Writer) Close() (End, error) {
 	if len(w.buf) > 0 {
 		if err := w.frame(w.buf); err != nil {
@@ -138,21 +138,21 @@ func (w *Writer) frame(p []byte) error {
 	return nil
 }
 
-// Reader reads a file's state. It hands out no byte whose checksum it has not verified,
-// and io.EOF only once the end agrees.
+// Reader reads the state from a backup file. It verifies each chunk's checksum before returning its
+// data, and returns io.EOF only if the state matches the trailer.
 type Reader struct {
 	Header Header
 
 	from *bufio.Reader
-	at   int64 // read from the file
+	at   int64 // bytes read from the file
 	rest []byte
 	sum  hash.Hash
 	n    int64
-	end  *End // once all is read
+	end  *End // nil until the whole state has been read
 }
 
-// NewReader reads what comes before the state. The errors are ErrNotASnapshot,
-// DamageErrors, and those of from.
+// NewReader reads the header. It returns ErrNotASnapshot, a DamageError, or an error from the
+// underlying reader.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: bufio.NewReaderSize(from, 64<<10), sum: sha256.New()}
 	start := make([]byte, len(magic)+4)
@@ -191,7 +191,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// End is what the file says at its end, once Read has answered io.EOF.
+// End returns the trailer. It is valid once Read has returned io.EOF.
 func (r *Reader) End() End {
 	if r.end == nil {
 		return End{}

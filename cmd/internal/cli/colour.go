@@ -74,8 +74,7 @@ func (t Colour) paint(s string) string {
 	return "\x1b[" + string(t) + "m" + s + "\x1b[0m"
 }
 
-// tints are the colours of known words, by column or field. Text from outside has no
-// colour.
+// tints maps known values to their colours, by column or field. Other text is not coloured.
 var tints = map[string]map[string]Colour{
 	"state":     {"committed": Green, "aborted": Faint, "active": Yellow, "preparing": Yellow, "committing": Yellow, "aborting": Yellow},
 	"outcome":   {"committed": Green, "aborted": Faint, "undecided": Yellow},

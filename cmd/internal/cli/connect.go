@@ -73,8 +73,9 @@ func (d *ConnectionFlags) RegisterSaved(cmd *cobra.Command) {
 	d.registerSecurity(cmd)
 }
 
-// registerSecurity adds the flags that say who the caller is. The flag for a token has no
-// default that would be printed, since all users of the machine see command lines.
+// registerSecurity adds the flags for the caller's credentials. The token flag has no default, so
+// that the help never prints a token. A file or variable is safer than that flag, because every
+// user of the machine can see command lines.
 func (d *ConnectionFlags) registerSecurity(cmd *cobra.Command) {
 	flags, s := cmd.PersistentFlags(), &d.Security
 	flags.StringVar(&s.CA, "ca", fileVariable(CAEnv), "PEM `file` or text with the cluster's CA certificates; enables TLS (env "+CAEnv+")")
@@ -89,10 +90,10 @@ func (d *ConnectionFlags) registerSecurity(cmd *cobra.Command) {
 	}
 }
 
-// fileVariable is a variable that names a file. A wrong path fails where the file is
-// opened.
+// fileVariable returns the path in an environment variable. An invalid path is returned unchanged,
+// and fails when the file is opened.
 func fileVariable(name string) string {
-	text := strings.TrimRight(os.Getenv(name), "\r\n") // of a file with Windows' line ends
+	text := strings.TrimRight(os.Getenv(name), "\r\n") // left by a file with Windows line endings
 	path, err := config.Path(text)
 	if err != nil {
 		return text
@@ -120,7 +121,7 @@ func (e *Env) WithClient(run ClientFunc) func(*cobra.Command, []string) error {
 	})
 }
 
-// WithTimeout calls run with a context that ends after patience, and shows progress meanwhile.
+// WithTimeout calls run with the given timeout, and shows progress while it runs.
 func (e *Env) WithTimeout(ctx context.Context, patience time.Duration, run func(context.Context) error) error {
 	if patience <= 0 {
 		return Usagef("--patience %s: the request timeout must be greater than zero", patience)
@@ -146,11 +147,11 @@ func (e *Env) WithClientNoTimeout(run ClientFunc) func(*cobra.Command, []string)
 	}
 }
 
-// namedParticipant finds the name in the words of ErrUnknownParticipant.
+// namedParticipant extracts the name from the message of ErrUnknownParticipant.
 var namedParticipant = regexp.MustCompile(`^.*unknown participant:? "?([\w.-]+)"?(?: \(|$)`)
 
-// nearParticipant says which participant was probably meant; empty where none is near, or the
-// caller may not list them.
+// nearParticipant returns a "did you mean" hint for an unknown participant. It returns "" if no
+// name is similar or the caller may not list participants.
 func nearParticipant(ctx context.Context, c *client.Client, unknown error) string {
 	typed := namedParticipant.FindStringSubmatch(unknown.Error())
 	if typed == nil {

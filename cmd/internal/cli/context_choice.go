@@ -16,7 +16,7 @@ const (
 	ContextEnv = "DECREE_CONTEXT"
 )
 
-// contextChoice is which saved connection a command uses.
+// contextChoice records which saved connection a command uses.
 type contextChoice struct {
 	ContextName     string // the context in use, or "" if there is none
 	ContextFromFlag bool   // whether --context named it, so that it overrides environment variables
@@ -89,7 +89,8 @@ func (d *ConnectionFlags) applyDefaultTo(flags *pflag.FlagSet, endpoints []strin
 	return c
 }
 
-// said reports whether a flag or, unless a context is named, its variable is set.
+// said reports whether the user set a flag or its environment variable. The variable is ignored if
+// --context is given.
 func (d *ConnectionFlags) said(flags *pflag.FlagSet, flag, variable string) bool {
 	return flags.Changed(flag) || !d.ContextFromFlag && os.Getenv(variable) != ""
 }
@@ -104,7 +105,7 @@ func (d *ConnectionFlags) fill(flags *pflag.FlagSet, c config.Context) {
 	}
 	cert, token := d.said(flags, "cert", CertEnv), d.said(flags, "token", TokenEnv)
 	tokenFile := d.said(flags, "token-file", TokenFileEnv)
-	if cert || token || tokenFile { // whoever says who they are is nobody else besides
+	if cert || token || tokenFile { // Explicit credentials replace all those of the context.
 		c.Cert, c.Key, c.TokenFile = "", "", ""
 	}
 	if !cert {
@@ -126,7 +127,7 @@ func DefaultContext() (string, error) {
 	}
 	contexts, err := config.OpenContexts()
 	if err != nil {
-		return "", nil // there is no home where one could have been chosen
+		return "", nil // Without a home directory there is no default.
 	}
 	return contexts.Default()
 }
@@ -152,6 +153,6 @@ func CompleteContext(*cobra.Command, []string, string) ([]string, cobra.ShellCom
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	names, _ := contexts.Names() // a shell has no place for errors
+	names, _ := contexts.Names() // Shell completion cannot show errors.
 	return names, cobra.ShellCompDirectiveNoFileComp
 }

@@ -45,7 +45,7 @@ func (e *Env) RegisterGlobalFlags(root *cobra.Command) {
 	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.PersistentFlags().Var(&e.Out.colour, "color", "when to use color: auto (on a terminal, unless NO_COLOR is set), always or never")
 	_ = root.RegisterFlagCompletionFunc("color", cobra.FixedCompletions(colourings, cobra.ShellCompDirectiveNoFileComp))
-	e.Conn.registerContext(root.Flags()) // before the command is where people type it
+	e.Conn.registerContext(root.Flags()) // Users type --context before the subcommand.
 	_ = root.RegisterFlagCompletionFunc(contextFlag, CompleteContext)
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if err := e.Out.check(); err != nil {
@@ -78,8 +78,8 @@ func (e *Env) Execute(ctx context.Context, root *cobra.Command) int {
 	return e.report(err)
 }
 
-// markStart notes when a command begins. What cobra finds wrong before that is a mistake in
-// the command line.
+// markStart makes each command record that it has started. Any error that cobra returns before then
+// is a usage error.
 func (e *Env) markStart(cmd *cobra.Command) {
 	if begin := cmd.RunE; begin != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

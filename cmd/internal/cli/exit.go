@@ -50,7 +50,7 @@ func Usagef(format string, args ...any) error {
 	return &usageError{fmt.Errorf(format, args...)}
 }
 
-// exitCode maps what a command returned.
+// exitCode returns the exit code for a command's error.
 func exitCode(err error) int {
 	var usage *usageError
 	var program programExit
@@ -79,13 +79,13 @@ func exitCode(err error) int {
 	}
 }
 
-// damaged reports an abort that a branch went against, or may have.
+// damaged reports whether err is an abort that a branch contradicted, or may have contradicted.
 func damaged(err error) bool {
 	var aborted *client.AbortedError
 	return errors.As(err, &aborted) && aborted.Damage != client.NoDamage
 }
 
-// stoppedWords are those with which a client tells once more that it was stopped.
+// stoppedWords matches the parts of a client error that only repeat that it was cancelled.
 var stoppedWords = regexp.MustCompile(`(: decree)?: context canceled \(canceled\)| \(context canceled(: stopped by a signal)?\)`)
 
 // report writes every problem to stderr, a line each, and returns the exit code. It does
@@ -120,7 +120,7 @@ func (e *Env) report(err error) int {
 	return code
 }
 
-// reportJSON is report for programs: one object on stderr.
+// reportJSON writes the error to stderr as one JSON object.
 func (e *Env) reportJSON(err error, exit int) {
 	report := struct {
 		Error        string   `json:"error"`
@@ -151,13 +151,13 @@ func (e *Env) reportJSON(err error, exit int) {
 	}
 	encoder := json.NewEncoder(e.Stderr)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(report) // stderr is the last resort
+	_ = encoder.Encode(report) // There is nowhere to report a failure.
 }
 
 // Warn writes a message to standard error without ending the command.
 func (e *Env) Warn(text string) {
 	if e.Out.IsJSON() {
-		_ = json.NewEncoder(e.Stderr).Encode(map[string]string{"warning": text}) // stderr is the last resort
+		_ = json.NewEncoder(e.Stderr).Encode(map[string]string{"warning": text}) // There is nowhere to report a failure.
 		return
 	}
 	fmt.Fprintf(e.Stderr, "decree: %s\n", EscapeLines(text, "  "))
@@ -166,7 +166,7 @@ func (e *Env) Warn(text string) {
 // WarnAll prints the warnings that a server returned.
 func (e *Env) WarnAll(warnings []string) {
 	for _, warning := range warnings {
-		if !e.Out.IsJSON() { // where it has a name
+		if !e.Out.IsJSON() { // In JSON, the field name is the label.
 			warning = "warning: " + warning
 		}
 		e.Warn(warning)
@@ -184,13 +184,13 @@ func (e *Env) AddHint(target error, text string) {
 	e.hints = append(e.hints, errorHint{target, text})
 }
 
-// hint says what to do next, where that is known.
+// hint returns the advice to print after err, or "" if there is none.
 func (e *Env) hint(err error) string {
 	if e.Advice != "" {
 		return e.Advice
 	}
 	if _, unknown := errors.AsType[*client.UnknownError](err); errors.Is(err, ErrStopped) && !unknown {
-		return "" // whoever stopped it knows why
+		return "" // The user stopped the command and needs no advice.
 	}
 	if errors.Is(err, client.ErrUnavailable) && e.Conn.notApplied != "" {
 		return e.Conn.notApplied + "\n  for another cluster, name its context with --context, or pass its --ca and your credentials"
@@ -209,7 +209,7 @@ func (e *Env) hint(err error) string {
 	return usageHint(e.mistaken)
 }
 
-// hintFor says what to do next, where that is known.
+// hintFor returns the advice that depends only on the error, or "" if there is none.
 func hintFor(err error) string {
 	var unknown *client.UnknownError
 	switch {
@@ -255,7 +255,7 @@ func hintFor(err error) string {
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "it speaks TLS"):
 		return "pass the cluster's CA with --ca, and authenticate with --cert and --key, or with --token-file (DECREE_CA, DECREE_CERT, ...)"
 	case errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), "gRPC has another"):
-		return "" // the error says it all
+		return "" // The error already has the advice.
 	case strings.Contains(err.Error(), `received unexpected content-type "application/json"`):
 		return "this is an HTTP port that does not serve gRPC; use the node's grpc_addr, whose port is 7101 by default"
 	case errors.Is(err, client.ErrUnavailable):
@@ -265,7 +265,7 @@ func hintFor(err error) string {
 	}
 }
 
-// flatten returns the problems in an error one by one. What a server said is one problem,
+// flatten splits an error into its separate problems. A server's message counts as one problem,
 // even if it has several lines.
 func flatten(err error) []string {
 	if usage, ok := err.(*usageError); ok {
@@ -281,7 +281,7 @@ func flatten(err error) []string {
 	message := strings.TrimPrefix(err.Error(), "decree: ")
 	var refusal *client.Error
 	if !errors.As(err, &refusal) {
-		lines := strings.Split(message, "\n") // of joined errors, further down
+		lines := strings.Split(message, "\n") // A wrapped errors.Join has one line for each error.
 		for i, line := range lines {
 			lines[i] = strings.TrimPrefix(line, "decree: ")
 		}
@@ -289,18 +289,19 @@ func flatten(err error) []string {
 	}
 	switch {
 	case err == error(refusal) && strings.Contains(refusal.Message, "\n"):
-		return []string{refusal.Message} // it may end in what is to be pasted: nothing follows
+		return []string{refusal.Message} // It may end in a command to paste, so append nothing.
 	case len(refusal.Violations) < 2:
 		return []string{message}
 	}
-	var all []string // the message names the first of them only
+	var all []string // The message names only the first problem.
 	for _, v := range refusal.Violations {
 		all = append(all, v.Field+": "+v.Description)
 	}
 	return all
 }
 
-// isJoined tells an error of errors.Join from one that wraps several errors in a sentence.
+// isJoined reports whether err comes from errors.Join, as opposed to wrapping several errors in one
+// message.
 func isJoined(err error, parts []error) bool {
 	texts := make([]string, len(parts))
 	for i, e := range parts {

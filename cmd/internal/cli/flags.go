@@ -16,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// parseFlagsLikeConfig makes the flags of cmd and of all below it accept durations and
-// paths as a configuration does, and refuse text that a cluster would store differently.
+// parseFlagsLikeConfig makes the flags of cmd and its subcommands parse durations and paths as the
+// configuration does, and reject text that the cluster could not store unchanged.
 func parseFlagsLikeConfig(cmd *cobra.Command) {
 	for _, flags := range []*pflag.FlagSet{cmd.LocalNonPersistentFlags(), cmd.PersistentFlags()} {
 		flags.VisitAll(func(f *pflag.Flag) {
@@ -26,7 +26,7 @@ func parseFlagsLikeConfig(cmd *cobra.Command) {
 			case config.Reads(f):
 			case f.Value.Type() == "duration":
 				f.Value = durationFlag{f.Value}
-				f.DefValue = strings.TrimPrefix(f.DefValue, "0s") // which pflag would print
+				f.DefValue = strings.TrimPrefix(f.DefValue, "0s") // Keep a zero default out of the help.
 			case f.Value.Type() == "string" && (named == "file" || named == "directory"):
 				f.Value = pathFlag{f.Value}
 			case f.Value.Type() == "string":
@@ -39,7 +39,7 @@ func parseFlagsLikeConfig(cmd *cobra.Command) {
 	}
 }
 
-// durationFlag is one of pflag's durations.
+// durationFlag wraps a duration flag to parse it with input.ParseDuration.
 type durationFlag struct{ pflag.Value }
 
 func (f durationFlag) Set(s string) error {
@@ -61,7 +61,7 @@ func (f pathFlag) Set(s string) error {
 	return f.Value.Set(path)
 }
 
-// textFlag is a string for people to read.
+// textFlag is a string flag that holds human-readable text.
 type textFlag struct{ pflag.Value }
 
 func (f textFlag) Set(s string) error {
@@ -72,8 +72,7 @@ func (f textFlag) Set(s string) error {
 	return f.Value.Set(string(text))
 }
 
-// explainMistakes makes cmd and all below it say in plain words what is wrong on a command
-// line.
+// explainMistakes gives cmd and its subcommands clearer usage errors than cobra's.
 func explainMistakes(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(flagMistake)
 	if accepts := cmd.Args; accepts != nil && !cmd.HasSubCommands() {
@@ -89,15 +88,15 @@ func explainMistakes(cmd *cobra.Command) {
 	}
 }
 
-// tornJSON reports a word that is left of JSON without quotes: a shell splits it at spaces, and at
-// commas between braces.
+// tornJSON reports whether word looks like a fragment of unquoted JSON. A shell splits such JSON at
+// spaces, and at commas between braces.
 func tornJSON(word string) bool {
 	_, value, _ := strings.Cut(word, "=")
 	return strings.HasPrefix(value, "{") || strings.HasSuffix(word, "}") || strings.HasSuffix(word, "]") || strings.HasSuffix(word, "},")
 }
 
-// argumentMistake names the missing argument as the line of usage does, or the first one
-// too many.
+// argumentMistake returns an error that names the first extra argument, or the missing one as it
+// appears in the usage line.
 func argumentMistake(cmd *cobra.Command, args []string, err error) error {
 	named := strings.Fields(cmd.Use)[1:]
 	if torn := slices.IndexFunc(args, tornJSON); torn >= 0 {
@@ -120,13 +119,13 @@ func argumentMistake(cmd *cobra.Command, args []string, err error) error {
 	}
 }
 
-// flagMistake words pflag's errors like all other mistakes.
+// flagMistake rewrites a pflag error in the style of the other usage errors.
 func flagMistake(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError
 	var noValue *pflag.ValueRequiredError
 	var bad *pflag.InvalidValueError
 	switch {
-	case cmd.HasSubCommands() && cmd.Flags().NArg() > 0: // the flags are those of a command that is not there
+	case cmd.HasSubCommands() && cmd.Flags().NArg() > 0: // The flags belong to an unknown subcommand.
 		return unknownCommand(cmd, cmd.Flags().Arg(0))
 	case errors.As(err, &unknown):
 		return unknownFlag(cmd, unknown)
@@ -139,13 +138,13 @@ func flagMistake(cmd *cobra.Command, err error) error {
 	}
 }
 
-// Of flags of which one is needed, or only one may be.
+// These match cobra's errors for required and mutually exclusive flag groups.
 var (
 	oneNeeded = regexp.MustCompile(`^at least one of the flags in the group \[(.*)\] is required$`)
 	oneAtMost = regexp.MustCompile(`^if any flags in the group \[.*\] are set none of the others can be; \[(.*)\] were all set$`)
 )
 
-// groupMistake words what cobra says of flags that belong together.
+// groupMistake rewrites cobra's errors about flag groups and required flags.
 func groupMistake(err error) error {
 	named := func(flags string) []string { return strings.Split("--"+strings.ReplaceAll(flags, " ", " --"), " ") }
 	if needed := oneNeeded.FindStringSubmatch(err.Error()); needed != nil {
@@ -177,7 +176,8 @@ func unknownFlag(cmd *cobra.Command, unknown *pflag.NotExistError) error {
 	return fmt.Errorf("unknown flag --%s", name)
 }
 
-// wanted says what a flag takes, by its type. Our own flag types say it themselves.
+// wanted describes the values that a flag's type accepts. Our own flag types include that in their
+// errors.
 func wanted(bad *pflag.InvalidValueError) string {
 	switch bad.GetFlag().Value.Type() {
 	case "int", "int64", "uint", "uint32", "uint64":

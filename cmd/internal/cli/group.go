@@ -11,7 +11,7 @@ import (
 // AsGroup turns a command into one that only holds subcommands, and returns it. Without arguments
 // it prints its help, and it rejects an unknown subcommand.
 func AsGroup(group *cobra.Command) *cobra.Command {
-	group.SuggestionsMinimumDistance = 2 // cobra's own for the root
+	group.SuggestionsMinimumDistance = 2 // cobra's default for the root command
 	group.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return nil
@@ -30,8 +30,8 @@ func unknownCommand(group *cobra.Command, word string) error {
 	return fmt.Errorf("%s (%s --help lists the commands)", message, group.CommandPath())
 }
 
-// meant are the commands that somebody may have meant by a word that group does not know: one
-// that other programs call so, one of that name elsewhere, or one that is spelt like it.
+// meant returns suggestions for an unknown subcommand of group: commands that list word in
+// SuggestFor, commands with that name in another group, or commands with a similar spelling.
 func meant(group *cobra.Command, word string) []string {
 	var known []string
 	for _, cmd := range group.Commands() {
@@ -51,10 +51,10 @@ func meant(group *cobra.Command, word string) []string {
 	return find(group, func(cmd *cobra.Command) bool { return slices.Contains(cmd.SuggestFor, word) })
 }
 
-// shortWord is one that is spelt like too many others.
+// shortWord is the length at which a word resembles too many commands for useful suggestions.
 const shortWord = 2
 
-// find returns the commands below cmd that are as wanted.
+// find returns the paths of the commands below cmd for which wanted returns true.
 func find(cmd *cobra.Command, wanted func(*cobra.Command) bool) (paths []string) {
 	for _, sub := range cmd.Commands() {
 		if sub.IsAvailableCommand() && wanted(sub) {

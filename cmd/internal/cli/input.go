@@ -30,7 +30,7 @@ func (e *Env) ReadArgument(argument string) ([]byte, error) {
 func (e *Env) ReadFile(path string) ([]byte, error) {
 	in := e.Stdin
 	if path != "-" {
-		path, err := config.Path(path) // no shell looks behind an @
+		path, err := config.Path(path) // Shells do not expand a ~ that follows an @.
 		if err != nil {
 			return nil, err
 		}
@@ -60,7 +60,7 @@ func ExplainQuotes(err error, text, prefix string) error {
 	return fmt.Errorf("%w: the shell removed the double quotes; use single quotes, as in '%s{...}', or read the JSON from a file with %s@FILE", err, prefix, prefix)
 }
 
-// unquoted reports JSON whose double quotes are all gone, as after a shell has read them.
+// unquoted reports whether text looks like JSON from which a shell has removed the double quotes.
 func unquoted(text string) bool {
 	return (strings.HasPrefix(text, "{") || strings.HasPrefix(text, "[")) && !strings.ContainsAny(text, "\"'“”„«»")
 }
@@ -90,7 +90,7 @@ func (e *Env) Confirm(yes bool, word string) error {
 		return nil
 	}
 	fmt.Fprintf(e.Stderr, "Type %s to continue: ", Escape(word))
-	line, _ := bufio.NewReader(e.Stdin).ReadString('\n') // an input that ends has not said the word
+	line, _ := bufio.NewReader(e.Stdin).ReadString('\n') // After an error, the check below decides.
 	if strings.TrimSpace(line) != word {
 		return Usagef("nothing was changed because you did not type %q (--yes skips the confirmation)", word)
 	}

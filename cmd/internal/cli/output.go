@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// format is how results are written.
+// format is the output format.
 type format string
 
 const (
@@ -102,7 +102,7 @@ func (p *Printer) Object(v any) {
 	p.Print(b.Bytes())
 }
 
-// emptyCell stands where a cell is empty.
+// emptyCell is printed for an empty cell.
 const emptyCell = "-"
 
 // Table writes rows in columns under a header. Cells are escaped.
@@ -152,7 +152,7 @@ func (p *Printer) RenderFields(pairs ...string) []byte {
 		b.WriteString(name + strings.Repeat(" ", width-DisplayWidth(name)) + ColumnGap)
 		first, _, _ := strings.Cut(value, " (")
 		shown := Escape(value)
-		if name == "error" { // in decree's words
+		if name == "error" { // decree's own message
 			shown = EscapeLines(value, strings.Repeat(" ", width)+ColumnGap)
 		}
 		b.WriteString(p.Paint(ColourOf(name, first), shown) + "\n")
@@ -201,7 +201,8 @@ func EscapeLines(s, indent string) string {
 	return strings.Join(lines, "\n"+indent)
 }
 
-// unprintable accepts all kinds of spaces, since people write them.
+// unprintable reports whether r must be escaped. Unicode spaces occur in normal text and are
+// allowed.
 func unprintable(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Zs, r) }
 
 // FormatTime formats t in local time to the millisecond, in a form that --since accepts. It returns

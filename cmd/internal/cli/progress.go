@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// progressAfter is when people begin to wonder.
+	// progressAfter is how long a command runs before it shows progress.
 	progressAfter = time.Second
-	// progressEvery is how often a terminal is told: often enough to look alive.
+	// progressEvery is the interval at which a terminal's progress line is redrawn.
 	progressEvery = 250 * time.Millisecond
 )
 
@@ -24,7 +24,7 @@ func (e *Env) Progress(what string) (done func()) {
 		return func() {}
 	}
 	done = sync.OnceFunc(tellProgress(e.Stderr, terminal, what))
-	e.Out.first = done // what is written must not stand in that line
+	e.Out.first = done // Clear the progress line before writing a result.
 	return done
 }
 
@@ -64,7 +64,7 @@ func redrawProgress(w io.Writer, what string, ended <-chan struct{}) {
 	}
 }
 
-// clearLine goes to the line's begin and clears it.
+// clearLine moves the cursor to the start of the line and clears the line.
 const clearLine = "\r\x1b[K"
 
 func logProgress(w io.Writer, what string, ended <-chan struct{}) {
@@ -75,7 +75,7 @@ func logProgress(w io.Writer, what string, ended <-chan struct{}) {
 			return
 		case <-time.After(wait):
 			fmt.Fprintf(w, "decree: %s (%s so far)\n", what, time.Since(start).Truncate(time.Second))
-			wait = time.Since(start) // each line after twice the time of the last
+			wait = time.Since(start) // The elapsed time doubles between lines.
 		}
 	}
 }

@@ -20,7 +20,7 @@ func EnumName(e protoreflect.Enum) string {
 		return ""
 	}
 	if value == nil {
-		return strconv.Itoa(int(e.Number())) // of a newer server
+		return strconv.Itoa(int(e.Number())) // a value from a newer server
 	}
 	// Every value begins with the enum's name: ABORT_CODE_VOTE, of AbortCode.
 	zero := string(e.Descriptor().Values().ByNumber(0).Name())
@@ -67,7 +67,7 @@ func Plural(n int, thing string) string {
 	return strconv.Itoa(n) + " " + thing + "s"
 }
 
-// plainWord needs no quotes in a shell.
+// plainWord matches a word that needs no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9_@%+=:,./-]+$`)
 
 // ShellQuote quotes s for a POSIX shell if that is necessary.

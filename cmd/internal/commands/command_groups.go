@@ -6,7 +6,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// The groups in which help lists the commands, by what somebody wants to do.
+// groups sorts the commands by task for the help.
 var groups = []struct {
 	id, title string
 	commands  []string
@@ -29,7 +29,7 @@ func groupCommands(env *cli.Env, root *cobra.Command) {
 	for _, cmd := range root.Commands() {
 		cmd.GroupID = of[cmd.Name()]
 	}
-	root.SetOut(env.Out.Writer) // cobra's completion command writes to what is set by now
+	root.SetOut(env.Out.Writer) // cobra's completion command captures the writer when it is created.
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {

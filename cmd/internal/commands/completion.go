@@ -17,19 +17,18 @@ import (
 )
 
 const (
-	// completionPatience is how long a shell may wait for names before it is better
-	// without them.
+	// completionPatience bounds how long shell completion waits for the cluster.
 	completionPatience = 700 * time.Millisecond
 	// completionLimit keeps the list of txids on a screen.
 	completionLimit = 30
 )
 
-// naming returns the names that a word may stand for, each with a description behind a tab.
-// Errors are not shown: a shell has no place for them.
+// naming returns completion candidates, each followed by a tab and a description. Errors are
+// dropped, because shell completion cannot show them.
 type naming func(ctx context.Context, c *client.Client) ([]string, error)
 
-// complete adds completion to cmd and all below it, for words that name something in the
-// cluster. The line of usage says what they name.
+// complete adds shell completion to cmd and its subcommands for arguments that name something in
+// the cluster. It takes the kind of each argument from the usage line.
 func complete(env *cli.Env, cmd *cobra.Command) {
 	if words := strings.Fields(cmd.Use)[1:]; len(words) > 0 && cmd.ValidArgsFunction == nil && !cmd.HasSubCommands() {
 		cmd.ValidArgsFunction = completeArguments(env, cmd, words)
@@ -48,8 +47,8 @@ func complete(env *cli.Env, cmd *cobra.Command) {
 	}
 }
 
-// completeArguments completes the arguments in a usage line, one after the other. FILE and DIR use
-// the shell's own completion, and words that name nothing in the cluster have none.
+// completeArguments completes the arguments of a usage line by position. FILE and DIR use the
+// shell's own completion. Arguments that name nothing in the cluster are not completed.
 func completeArguments(env *cli.Env, cmd *cobra.Command, words []string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= len(words) {
@@ -67,7 +66,7 @@ func completeArguments(env *cli.Env, cmd *cobra.Command, words []string) cobra.C
 	}
 }
 
-// sourceOf returns where the names for a word come from; nil for a word that names nothing.
+// sourceOf returns the source of candidates for a word in the usage line, or nil if it has none.
 func sourceOf(cmd *cobra.Command, word string) naming {
 	group := cmd.Parent().Name()
 	switch {
@@ -88,7 +87,7 @@ func completeFlag(env *cli.Env, cmd *cobra.Command, flag string, from naming) {
 	})
 }
 
-// ask gets the names from the cluster, or nothing.
+// ask fetches candidates from the cluster. It returns none if that fails.
 func ask(env *cli.Env, cmd *cobra.Command, from naming) ([]string, cobra.ShellCompDirective) {
 	const directive = cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
 	if from == nil {
@@ -109,13 +108,13 @@ func ask(env *cli.Env, cmd *cobra.Command, from naming) ([]string, cobra.ShellCo
 	return names, directive
 }
 
-// described is a name with its description.
+// described formats a candidate with its description.
 func described(name string, about ...string) string {
 	return cli.Escape(name) + "\t" + cli.Escape(strings.Join(about, " "))
 }
 
-// txids are those that a command may be for: the youngest, and for commands that go on with
-// a transaction or end it, only unfinished ones.
+// txids completes the most recent txids. For commands that continue or end a transaction, it offers
+// only unfinished ones.
 func txids(command string) naming {
 	filter := client.Filter{}
 	switch command {

@@ -52,7 +52,7 @@ An error is one object on stderr: {error, problems?, hint?, reason?, txid?, exit
 the API's reason code (see docs/reference/errors.md), and exit is the exit code. A warning is
 printed on stderr as {warning}.`
 
-// outputTopic is help that belongs to no command.
+// outputTopic returns the help topic about JSON output.
 func outputTopic() *cobra.Command {
 	return &cobra.Command{Use: "output", Short: "the JSON that each command prints with -o json", Long: outputHelp}
 }

@@ -30,7 +30,7 @@ func manCommand() *cobra.Command {
 	}
 }
 
-// writeManuals writes a page for cmd, and one for each command below it that is shown.
+// writeManuals writes man pages for cmd and its visible subcommands.
 func writeManuals(cmd *cobra.Command, dir string) error {
 	if cmd.Hidden || cmd.Name() == "help" {
 		return nil
@@ -49,7 +49,7 @@ func writeManuals(cmd *cobra.Command, dir string) error {
 
 func pageName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
 
-// manualPage is the page of a command, in the language of man(7).
+// manualPage renders a command's help in man(7) format.
 func manualPage(cmd *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"decree\"\n", strings.ToUpper(pageName(cmd)), "decree "+cli.ReadBuildInfo().Version)
@@ -118,7 +118,7 @@ func optionsSection(title string, flags *pflag.FlagSet) string {
 	return ".SH " + title + "\n" + b.String()
 }
 
-// telling reports a default that is worth printing.
+// telling reports whether a flag's default is worth printing.
 func telling(f *pflag.Flag) bool {
 	switch f.DefValue {
 	case "", "0", "0s", "false", "[]":
@@ -147,7 +147,7 @@ func seeAlso(cmd *cobra.Command) string {
 	return ".SH SEE ALSO\n" + strings.Join(pages, ",\n") + "\n"
 }
 
-// prose sets paragraphs; lines that are indented stay as they are.
+// prose formats paragraphs, keeping indented lines verbatim.
 func prose(text string) string {
 	var b strings.Builder
 	for paragraph := range strings.SplitSeq(strings.Trim(text, "\n"), "\n\n") {
@@ -177,7 +177,7 @@ func prose(text string) string {
 	return b.String()
 }
 
-// verbatim sets lines as they are.
+// verbatim formats lines as a preformatted block.
 func verbatim(lines []string) string {
 	escaped := make([]string, len(lines))
 	for i, line := range lines {
@@ -188,7 +188,7 @@ func verbatim(lines []string) string {
 
 var roffEscapes = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, "^", `\(ha`, "~", `\(ti`)
 
-// roff escapes a line: what the language of man(7) would take for its own.
+// roff escapes the characters that are special in man(7).
 func roff(line string) string {
 	line = roffEscapes.Replace(line)
 	if strings.HasPrefix(line, ".") {

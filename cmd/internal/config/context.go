@@ -15,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// Context is a connection that has a name: where a cluster is, and by what it knows the caller.
-// It holds no secret, only the files that do.
+// Context is a named connection: a cluster's addresses and the caller's credentials. It holds the
+// paths of secret files, never the secrets themselves.
 type Context struct {
 	Endpoints                []string // as in client.Config
 	CA, Cert, Key, TokenFile string   // files
@@ -56,14 +56,14 @@ var endpointURL = regexp.MustCompile(`(?i)^https?://`)
 
 var errWantEndpoints = errors.New("expected the nodes' addresses, such as 10.0.0.1:7101,10.0.0.2:7101")
 
-// Contexts are those of one person: a YAML file for each, contexts/NAME.yaml, and the name of
-// the default in the file context.
+// Contexts stores one user's contexts. Each is in contexts/NAME.yaml, and the file "context" holds
+// the name of the default.
 type Contexts struct{ dir string }
 
-// OpenContexts finds them below XDG_CONFIG_HOME, or else ~/.config. Nothing need be there.
+// OpenContexts returns the store under XDG_CONFIG_HOME or ~/.config. The directory need not exist.
 func OpenContexts() (Contexts, error) {
 	base := os.Getenv("XDG_CONFIG_HOME")
-	if !filepath.IsAbs(base) { // the specification has such a one ignored
+	if !filepath.IsAbs(base) { // The XDG specification says to ignore a relative path.
 		home, err := os.UserHomeDir()
 		if err != nil {
 			return Contexts{}, errors.New("cannot find the contexts file because HOME is not set")
@@ -75,20 +75,20 @@ func OpenContexts() (Contexts, error) {
 
 const contextSuffix = ".yaml"
 
-// Path is the file of a context.
+// Path returns the path of a context's file.
 func (s Contexts) Path(name string) string {
 	return filepath.Join(s.dir, "contexts", name+contextSuffix)
 }
 
 func (s Contexts) defaultPath() string { return filepath.Join(s.dir, "context") }
 
-// contextName makes a file of that name in every system.
+// contextName restricts context names to portable file names.
 var contextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
-// ErrNoContext is wrapped where a name has no context.
+// ErrNoContext means that no context has the given name.
 var ErrNoContext = errors.New("unknown context")
 
-// Names lists them, sorted.
+// Names returns the sorted names of all contexts.
 func (s Contexts) Names() (names []string, err error) {
 	entries, err := os.ReadDir(filepath.Dir(s.Path("")))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -102,8 +102,8 @@ func (s Contexts) Names() (names []string, err error) {
 	return names, nil
 }
 
-// Read returns a context with whole paths. The error wraps ErrNoContext, or has every mistake
-// with its line.
+// Read returns a context with its paths resolved. The error either wraps ErrNoContext or lists
+// every problem with its line number.
 func (s Contexts) Read(name string) (Context, error) {
 	var c Context
 	file := s.Path(name)
@@ -141,7 +141,7 @@ const (
 	othersRead  fs.FileMode = 0o004
 )
 
-// Exposed are the files that say who the caller is, and that everybody on the machine may read.
+// Exposed returns the context's secret files that are world-readable.
 func (c Context) Exposed() (files []string) {
 	for _, f := range []string{c.Key, c.TokenFile} {
 		if found, err := os.Stat(f); err == nil && found.Mode()&othersRead != 0 {
@@ -152,7 +152,7 @@ func (c Context) Exposed() (files []string) {
 }
 
 func (s Contexts) missing(name string) error {
-	known, _ := s.Names() // it is missing either way
+	known, _ := s.Names() // The names only improve the error message.
 	switch near := input.Near(name, known); {
 	case near != "":
 		return fmt.Errorf("%w %q; did you mean %s?", ErrNoContext, name, near)
@@ -163,7 +163,7 @@ func (s Contexts) missing(name string) error {
 	}
 }
 
-// Write makes a context, or replaces it at once.
+// Write creates a context or replaces it atomically.
 func (s Contexts) Write(name string, c Context) error {
 	if !contextName.MatchString(name) {
 		return fmt.Errorf("invalid context name %q: use letters, digits, dots and dashes, and start with a letter or digit", name)
@@ -177,24 +177,24 @@ func (s Contexts) Write(name string, c Context) error {
 	return s.replace(s.Path(name), b.String())
 }
 
-// plainYAML needs no quotes.
+// plainYAML matches strings that need no quotes in YAML.
 var plainYAML = regexp.MustCompile(`^[A-Za-z0-9/][A-Za-z0-9_./,:@+-]*$`)
 
-// yamlText quotes what is not plain, as JSON does: YAML reads that.
+// yamlText quotes s if necessary. It uses JSON quoting, which YAML accepts.
 func yamlText(s string) string {
 	if plainYAML.MatchString(s) {
 		return s
 	}
-	quoted, _ := json.Marshal(s) // a string always can
+	quoted, _ := json.Marshal(s) // Encoding a string cannot fail.
 	return string(quoted)
 }
 
-// replace leaves the old file or the new one, whatever happens.
+// replace writes a file atomically.
 func (s Contexts) replace(file, text string) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err
 	}
-	fresh, err := os.CreateTemp(filepath.Dir(file), ".new-*") // which only its owner may read
+	fresh, err := os.CreateTemp(filepath.Dir(file), ".new-*") // readable only by its owner
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func (s Contexts) replace(file, text string) error {
 	return nil
 }
 
-// Delete removes a context, which is then no default either.
+// Delete removes a context. If it was the default, the default is cleared.
 func (s Contexts) Delete(name string) error {
 	known, err := s.Names()
 	if err != nil {
@@ -226,8 +226,8 @@ func (s Contexts) Delete(name string) error {
 	return os.Remove(s.Path(name))
 }
 
-// Default is the name that was chosen; empty where none is, or none that this user may read, as
-// under sudo with another's HOME.
+// Default returns the name of the default context. It returns "" if none is set or the file is
+// unreadable, as under sudo with another user's HOME.
 func (s Contexts) Default() (string, error) {
 	content, err := os.ReadFile(s.defaultPath())
 	if err != nil {
@@ -237,7 +237,7 @@ func (s Contexts) Default() (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// Use chooses the default; none where the name is empty.
+// Use sets the default context. An empty name clears it.
 func (s Contexts) Use(name string) error {
 	if name == "" {
 		if err := os.Remove(s.defaultPath()); !errors.Is(err, fs.ErrNotExist) {

@@ -12,10 +12,10 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// Source is where a value comes from, in words.
+// Source names where a value comes from.
 type Source string
 
-// The sources, the strongest first.
+// The sources, in descending order of precedence.
 const (
 	FromFlag    Source = "flag"
 	FromEnv     Source = "env"
@@ -23,7 +23,7 @@ const (
 	FromDefault Source = "default"
 )
 
-// Setting is one setting as it stands, for people to look at.
+// Setting describes the effective value of one setting, for display.
 type Setting struct {
 	Name   string `json:"name"`  // as a flag
 	Value  string `json:"value"` // without the password of a URL
@@ -34,11 +34,10 @@ type Setting struct {
 
 // Problem is one mistake in a configuration.
 type Problem struct {
-	// Setting is what the mistake is in, as its place spells it; empty where it is in
-	// none.
+	// Setting is the setting's name as its source spells it. It is empty if the problem is not
+	// specific to one setting.
 	Setting string `json:"setting,omitempty"`
-	// Place is where it stands: a flag, a variable, a file or a line of one; empty where
-	// nothing is set.
+	// Place is the flag, variable, file or line with the problem. It is empty for an unset setting.
 	Place string `json:"place,omitempty"`
 	Text  string `json:"problem"`
 }
@@ -46,7 +45,7 @@ type Problem struct {
 func (p *Problem) Error() string {
 	parts := []string{p.Place, p.Setting, p.Text}
 	if strings.HasPrefix(p.Place, "--") || strings.HasPrefix(p.Place, envPrefix) {
-		parts[1] = "" // the place says it
+		parts[1] = "" // The place already names the setting.
 	}
 	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), ": ")
 }
@@ -58,7 +57,7 @@ type origin struct {
 	name   string // as it is spelt there
 }
 
-// reading is a configuration while it is put together.
+// reading holds a configuration while it is being loaded.
 type reading struct {
 	config   Server
 	settings []setting // of config
@@ -67,9 +66,8 @@ type reading struct {
 	rejected []string // the settings whose values could not be read
 }
 
-// Explain is Load, and also returns where each value comes from, and each mistake by
-// itself. What Validate finds is placed where the setting was set. Passwords in URLs are
-// redacted.
+// Explain is like Load, but also returns the source of each value, and returns the problems as a
+// list. A validation error refers to the place that set the value. Passwords in URLs are redacted.
 func Explain(flags *pflag.FlagSet, environ, ignored []string) (Server, []Setting, []*Problem) {
 	r := &reading{config: Default(), origins: map[string]origin{}}
 	r.settings = r.config.settings()
@@ -83,7 +81,8 @@ func Explain(flags *pflag.FlagSet, environ, ignored []string) (Server, []Setting
 	return r.config, r.explain(), r.problems
 }
 
-// CheckFile checks a file by itself. What it leaves to flags and variables is no mistake.
+// CheckFile validates a file in isolation. It does not report missing settings, which flags or
+// variables may supply.
 func CheckFile(path string) (Server, []*Problem) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	Register(flags)
@@ -98,7 +97,7 @@ func (r *reading) complain(at origin, err error) {
 	r.problems = append(r.problems, &Problem{Setting: at.name, Place: at.place, Text: err.Error()})
 }
 
-// set gives a setting a value, from somewhere.
+// set assigns a value to a setting and records its origin.
 func (r *reading) set(s setting, text string, at origin) {
 	if err := s.value.set(text); err != nil {
 		r.complain(at, err)
@@ -108,7 +107,7 @@ func (r *reading) set(s setting, text string, at origin) {
 	r.origins[s.name] = at
 }
 
-// validate places what Validate finds.
+// validate runs Validate and adds the setting's origin to each problem.
 func (r *reading) validate() {
 	for _, err := range flatten(r.config.Validate()) {
 		var p *Problem

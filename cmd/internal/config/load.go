@@ -45,9 +45,9 @@ func Reads(f *pflag.Flag) bool {
 	return raw
 }
 
-// Load reads flags that Register added, the environment (as os.Environ gives it), and the
-// file that they name. The error has every mistake of every source, and those that Validate
-// finds. A DECREE_ variable that no setting has is a mistake too, unless ignored has it.
+// Load reads the flags that Register added, the environment (in os.Environ format), and the file
+// that they name. The error lists all parsing and validation problems. An unknown DECREE_ variable
+// is an error unless it is in ignored.
 func Load(flags *pflag.FlagSet, environ, ignored []string) (Server, error) {
 	c, _, problems := Explain(flags, environ, ignored)
 	errs := make([]error, len(problems))
@@ -129,7 +129,7 @@ func (r *reading) fromFile(path string) {
 	}
 }
 
-// setFromYAML sets what one key of the file says.
+// setFromYAML applies one key of the file.
 func (r *reading) setFromYAML(node *yaml.Node, at origin) {
 	var known []string
 	for _, s := range r.settings {

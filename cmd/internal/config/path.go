@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Path expands ~/ to the home directory: no shell does that in a file, or behind an = or an
-// @. It refuses ~user, $HOME and the like, unless there is a file of that very name. It
-// also refuses ~/x while data lies in a directory that is really called ~, and none at
-// home.
+// Path expands ~/ to the home directory, which a shell does not do inside a file or after = or @.
+// It rejects prefixes such as ~user and $HOME unless a file with that literal name exists. It also
+// rejects ~/x if there is data under a directory literally named ~ and none under the home
+// directory.
 func Path(path string) (string, error) {
 	first, rest, _ := strings.Cut(path, "/")
 	if !strings.HasPrefix(first, "~") && !strings.HasPrefix(first, "$") {
@@ -36,7 +36,7 @@ func Path(path string) (string, error) {
 	return expanded, nil
 }
 
-// holds reports whether there is a file, or a directory that is not empty.
+// holds reports whether path is a file or a non-empty directory.
 func holds(path string) bool {
 	entries, err := os.ReadDir(path)
 	if err == nil {

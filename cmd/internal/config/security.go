@@ -6,7 +6,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback"
 )
 
-// Loopback reports whether nobody but this machine reaches an address.
+// Loopback reports whether an address is reachable only from this machine.
 func Loopback(address string) bool {
 	host, err := splitAddress(address)
 	if err != nil {
@@ -15,7 +15,7 @@ func Loopback(address string) bool {
 	return loopback.Only(host)
 }
 
-// Secured reports whether the node speaks TLS, and knows its callers.
+// Secured reports whether the node uses TLS and authenticates its callers.
 func (c Server) Secured() bool { return c.TLSCert != "" || c.TLSKey != "" || c.TLSCA != "" }
 
 func (c Server) validateSecurity(p *problems) {

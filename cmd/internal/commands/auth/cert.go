@@ -30,8 +30,8 @@ certificate files while they run, so you can replace the files without a restart
 const (
 	authorityFile = "ca"
 	day           = 24 * time.Hour
-	// authorityLifetime is long, since every member has to learn of a new authority.
-	// certificateLifetime is short enough for renewals to be practised.
+	// authorityLifetime is long because replacing the CA affects every member. certificateLifetime
+	// is short enough that operators practise renewal.
 	authorityLifetime   = 10 * 365 * day
 	certificateLifetime = 365 * day
 )
@@ -142,7 +142,7 @@ one's hosts unless you list others, and running processes reload it automaticall
 	return cmd
 }
 
-// localHosts are the names of this machine for itself.
+// localHosts are the loopback names and addresses.
 var localHosts = []string{"localhost", "127.0.0.1", "::1"}
 
 func certRequests(role certs.Role, names []string, lifetime time.Duration) ([]certs.Request, error) {
@@ -178,10 +178,11 @@ func hostsOf(c *x509.Certificate) []string {
 	return hosts
 }
 
-// replacePair writes a pair beside another and then over it, each file at once.
+// replacePair writes a certificate and key to temporary files and renames them over the existing
+// ones. Each file is replaced atomically.
 func replacePair(pair certs.Pair, certificate, key string) error {
 	const fresh = ".new"
-	for _, left := range []string{certificate, key} { // of a run that was cut short
+	for _, left := range []string{certificate, key} { // Remove the leftovers of an interrupted run.
 		if err := os.Remove(left + fresh); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -192,7 +193,7 @@ func replacePair(pair certs.Pair, certificate, key string) error {
 	return errors.Join(os.Rename(key+fresh, key), os.Rename(certificate+fresh, certificate))
 }
 
-// writePair writes NAME.pem and NAME.key, and says so.
+// writePair writes NAME.pem and NAME.key and reports the result.
 func writePair(env *cli.Env, pair certs.Pair, dir, name string, hosts []string, replace bool) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err

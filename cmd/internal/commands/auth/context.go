@@ -103,7 +103,7 @@ exists, only the settings that you pass as flags are changed.`,
 	return cmd
 }
 
-// saveContext writes a context with which a client can be made.
+// saveContext checks that a client can be created from a context, and saves it.
 func saveContext(env *cli.Env, contexts config.Contexts, name string, c config.Context) error {
 	usable, err := client.New(client.Config{Endpoints: c.Endpoints, Security: client.Security{
 		CA: c.CA, Certificate: c.Cert, Key: c.Key, TokenFile: c.TokenFile,
@@ -124,7 +124,7 @@ func saveContext(env *cli.Env, contexts config.Contexts, name string, c config.C
 	return nil
 }
 
-// savedContext is a context as it is shown.
+// savedContext is the displayed form of a context.
 type savedContext struct {
 	Name      string   `json:"name"`
 	Default   bool     `json:"default"`
@@ -139,7 +139,7 @@ type savedContext struct {
 
 func contextNamed(contexts config.Contexts, name string) (savedContext, error) {
 	c, err := contexts.Read(name)
-	chosen, _ := cli.DefaultContext() // a broken choice chooses none
+	chosen, _ := cli.DefaultContext() // An unreadable default counts as no default.
 	return savedContext{name, name == chosen, contexts.Path(name), c.Endpoints, c.CA, c.Cert, c.Key, c.TokenFile, ""}, err
 }
 

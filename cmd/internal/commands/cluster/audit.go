@@ -23,9 +23,9 @@ An action that takes effect outside the replicated state, such as a membership c
 recorded before it is attempted. If it fails, a second record says so.`
 
 const (
-	// auditPage is how many records are asked for at a time.
+	// auditPage is the number of records in one request.
 	auditPage = 1000
-	// followPause is how often a followed trail is asked for what is new.
+	// followPause is the polling interval for following the audit log.
 	followPause = time.Second
 )
 
@@ -65,8 +65,8 @@ func auditCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// lastRecords are the last of those with a number above after, at most limit unless that
-// is 0, the oldest first.
+// lastRecords returns the most recent records with a number above after, oldest first. It returns
+// at most limit records, unless limit is 0.
 func lastRecords(ctx context.Context, c *client.Client, after uint64, limit int) ([]*decreev1.AuditRecord, error) {
 	var records []*decreev1.AuditRecord
 	before := uint64(0)
@@ -88,7 +88,7 @@ func lastRecords(ctx context.Context, c *client.Client, after uint64, limit int)
 	}
 }
 
-// followAudit shows the last records and then what is new.
+// followAudit prints the most recent records, and then new ones as they appear.
 func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int) error {
 	last := uint64(0)
 	for {
@@ -96,7 +96,7 @@ func followAudit(ctx context.Context, env *cli.Env, c *client.Client, limit int)
 		records, err := lastRecords(bounded, c, last, limit)
 		cancel()
 		if ctx.Err() != nil {
-			return nil // stopped, as was asked for
+			return nil // The user stopped the command.
 		}
 		if err != nil {
 			return err

@@ -26,14 +26,14 @@ import (
 type nodeView struct {
 	endpoint string
 	status   *decreev1.StatusResponse
-	live     *decreev1.View // where it was looked at
+	live     *decreev1.View // nil unless the live view was requested
 	err      error
 }
 
 var errNoLeader = errors.New("no leader is known")
 
 const (
-	// A node under load is always some milliseconds behind, and has caught up all the same.
+	// A node under load always lags by a few milliseconds, which still counts as caught up.
 	caughtUpWithin = 500 * time.Millisecond
 	caughtUpPoll   = 50 * time.Millisecond
 )
@@ -94,7 +94,7 @@ func clusterStatus(ctx context.Context, env *cli.Env, c *client.Client, quiet bo
 	return nil
 }
 
-// askAll asks all nodes at the same time: one that hangs must not hide the others.
+// askAll queries all endpoints concurrently, so that one that hangs does not hide the others.
 func askAll(ctx context.Context, env *cli.Env, c *client.Client) []nodeView {
 	views := make([]nodeView, len(env.Conn.Endpoints))
 	var asked sync.WaitGroup
@@ -108,8 +108,7 @@ func askAll(ctx context.Context, env *cli.Env, c *client.Client) []nodeView {
 	return views
 }
 
-// askAgain asks those that have applied less than the leader had, until they have caught up or
-// half a second has passed.
+// askAgain polls the nodes that are behind best until they catch up or caughtUpWithin has passed.
 func askAgain(ctx context.Context, c *client.Client, best *decreev1.StatusResponse, views []nodeView) {
 	ctx, cancel := context.WithTimeout(ctx, caughtUpWithin)
 	defer cancel()
@@ -130,7 +129,7 @@ func askAgain(ctx context.Context, c *client.Client, best *decreev1.StatusRespon
 	asked.Wait()
 }
 
-// behind is how many entries a node lacks that the leader had applied.
+// behind returns the number of entries that best has applied and v has not.
 func behind(best *decreev1.StatusResponse, v nodeView) uint64 {
 	if v.err != nil {
 		return 0
@@ -138,8 +137,8 @@ func behind(best *decreev1.StatusResponse, v nodeView) uint64 {
 	return max(best.GetAppliedIndex(), v.status.GetAppliedIndex()) - v.status.GetAppliedIndex()
 }
 
-// bestView is the answer of the node that should know best: one that believes to lead, in
-// the latest epoch, else the one that has applied most. It is nil when none answered.
+// bestView returns the most authoritative status, or nil if no node responded. It prefers the
+// latest epoch, then a node that claims to be the leader, then the highest applied index.
 func bestView(views []nodeView) *decreev1.StatusResponse {
 	var best *decreev1.StatusResponse
 	rank := func(s *decreev1.StatusResponse) (epoch uint64, leads bool, applied uint64) {
@@ -162,7 +161,8 @@ func bestView(views []nodeView) *decreev1.StatusResponse {
 	return best
 }
 
-// noLeader is why status fails: every endpoint's error, if none answered at all.
+// noLeader returns the error for a cluster without a leader. If no endpoint responded, it contains
+// the error of each one.
 func noLeader(views []nodeView) error {
 	for _, v := range views {
 		if v.err == nil {
@@ -194,8 +194,7 @@ func statusTables(env *cli.Env, best *decreev1.StatusResponse, views []nodeView)
 	env.Out.Table([]string{"NODE", "ROLE", "RAFT ADDRESS", "ENDPOINT", "APPLIED", "ENTRIES", "DISK FREE", "VERSION", "ERROR"}, nodeRows(best, views))
 }
 
-// nodeRows has a row for each member, and one for each endpoint that did not say which node
-// it is.
+// nodeRows returns a row for each member and for each endpoint that did not identify itself.
 func nodeRows(best *decreev1.StatusResponse, views []nodeView) [][]string {
 	byNode := map[string]nodeView{}
 	for _, v := range views {
@@ -240,7 +239,7 @@ func answeredCells(v nodeView) []string {
 	}
 }
 
-// diskRoom is what is left on a node's disk, empty where it does not know.
+// diskRoom formats a node's free disk space. It returns "" if that is unknown.
 func diskRoom(s *decreev1.StatusResponse) string {
 	free := s.GetDiskFree()
 	room := troubles.Room(free)
@@ -288,7 +287,7 @@ func statusJSON(env *cli.Env, best *decreev1.StatusResponse, views []nodeView) e
 		}
 		if v.err == nil && v.live != nil {
 			without := proto.CloneOf(v.live)
-			without.Status = nil // it stands beside it
+			without.Status = nil // The status has its own field.
 			live, err := transport.WriteJSON(without)
 			if err != nil {
 				return err
@@ -301,7 +300,7 @@ func statusJSON(env *cli.Env, best *decreev1.StatusResponse, views []nodeView) e
 	return nil
 }
 
-// groupLine is empty where a cluster takes every txid.
+// groupLine formats the cluster's group. It returns "" if the cluster accepts every txid.
 func groupLine(g *decreev1.Group) string {
 	if g == nil {
 		return ""

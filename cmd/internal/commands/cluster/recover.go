@@ -18,7 +18,7 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// lostHelp says what a restore and a recovery cost: both go on from an older state.
+// lostHelp describes what a restore or a recovery loses. Both resume from an older state.
 const lostHelp = `What is lost:
 
   - Every decision that is missing from the recovered state is LOST, even though clients
@@ -53,7 +53,7 @@ transactions are treated as undecided, and an operator must decide them too.
 // maxAge bounds --age, because cluster time moves forward by it permanently.
 const maxAge = 366 * 24 * time.Hour
 
-// recoveryFlags are those of "snapshot restore" and "cluster recover".
+// recoveryFlags holds the flags that "snapshot restore" and "cluster recover" share.
 type recoveryFlags struct {
 	dir, advertise string
 	skew, age      time.Duration
@@ -80,12 +80,12 @@ func (r *recoveryFlags) check() error {
 	return nil
 }
 
-// restored says how a state goes on. The epoch is the time in milliseconds: no cluster
-// elects so often, so that it is above all epochs that were ever seen, also after other
-// restores from the same file.
+// restored returns the epoch and the range of lost txids with which a state resumes. The epoch is
+// at least the current time in milliseconds. No cluster holds elections that often, so it exceeds
+// every earlier epoch, even after other restores from the same file.
 //
-// The lost txids end at the time that the old cluster can have reached. That is the present, unless
-// its time was ahead. Then it is the state's time plus its age.
+// The lost txids end at the latest time that the old cluster can have reached. That is the current
+// time or, if the cluster's time was ahead, the state's time plus its age.
 func (r *recoveryFlags) restored(state txn.Cluster, seen uint64, now time.Time) (txn.Restored, error) {
 	epoch := max(uint64(now.UnixMilli()), state.Epoch+1, seen+1, r.epoch+1)
 	reached := txn.Time(now.UnixNano())
@@ -110,7 +110,7 @@ func ageIfAhead(state, saved, now time.Time) time.Duration {
 	return 0
 }
 
-// warnOfLoss says what is about to happen.
+// warnOfLoss prints what the operation will lose.
 func warnOfLoss(env *cli.Env, m *fsm.Machine, r txn.Restored, skew time.Duration) {
 	stats := m.Stats()
 	fmt.Fprintf(env.Stderr, `The state is from %s, cluster %s, epoch %d: %d transactions, %d of them unfinished.
@@ -124,7 +124,7 @@ epoch %d with only this node.
 	}
 }
 
-// showRecovered says what was made, and what to do next.
+// showRecovered describes the new data directory and the next steps.
 func showRecovered(env *cli.Env, id, address, dir, replaced string, r txn.Restored) {
 	if env.Out.IsJSON() {
 		env.Out.Object(struct {
@@ -238,7 +238,7 @@ func quietLogger(env *cli.Env) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Name: "decree", Level: hclog.Warn, Output: env.Stderr})
 }
 
-// addressOf is the Raft address that the other nodes had for a survivor.
+// addressOf returns the survivor's Raft address in the old membership.
 func addressOf(s *cluster.Survivor) string {
 	for _, m := range s.Members {
 		if m.ID == s.ID {

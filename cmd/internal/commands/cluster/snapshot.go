@@ -68,7 +68,7 @@ func saveCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// snapshotSave is one save.
+// snapshotSave holds the state of one "snapshot save" command.
 type snapshotSave struct {
 	save   func(begin func(*decreev1.SnapshotHeader) (io.Writer, error)) error
 	header backup.Header
@@ -106,7 +106,7 @@ func seekStart(f *os.File) error {
 	return err
 }
 
-// writeFile writes a file as a whole or not at all.
+// writeFile writes the backup to path atomically.
 func (s *snapshotSave) writeFile(path string, force bool) (err error) {
 	if _, err := os.Lstat(path); err == nil && !force {
 		return cli.Usagef("%s already exists; use --force to overwrite it", path)
@@ -194,7 +194,7 @@ func inspectCommand(env *cli.Env) *cobra.Command {
 	}
 }
 
-// inspection is what a file holds, for people and programs.
+// inspection summarizes a backup file, for text and JSON output.
 type inspection struct {
 	backup.Header
 	backup.End
@@ -203,12 +203,12 @@ type inspection struct {
 	Damaged      int            `json:"damaged"`
 	States       map[string]int `json:"states"`
 	Participants []string       `json:"participants"`
-	// Oldest is the unfinished transaction with the least id.
+	// Oldest is the unfinished transaction with the lowest txid.
 	Oldest      string     `json:"oldest_unfinished,omitempty"`
 	OldestSince *time.Time `json:"oldest_unfinished_since,omitempty"`
 	// Restored is the time up to which outcomes were lost by an earlier restore.
 	Restored *time.Time `json:"restored_until,omitempty"`
-	// Group is the cluster's, of several; empty where it takes every txid.
+	// Group is the cluster's group. It is empty if the cluster accepts every txid.
 	Group   string           `json:"group,omitempty"`
 	History fsm.HistoryCheck `json:"history"`
 }
@@ -315,7 +315,7 @@ func restoreCommand(env *cli.Env) *cobra.Command {
 func restore(env *cli.Env, file, id string, log cluster.LogStore, r recoveryFlags) error {
 	var restored txn.Restored
 	err := cluster.RestoreWith(r.dir, func(historyDir string, write func(cluster.SingleNode) error) (err error) {
-		m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore answers with the error
+		m := fsm.New(fsm.Options{Halt: func(error) {}}) // Restore returns the error.
 		if err := m.OpenHistory(fsm.HistoryOptions{Dir: historyDir}); err != nil {
 			return err
 		}

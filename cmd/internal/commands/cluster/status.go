@@ -39,12 +39,11 @@ const (
 	// settleTime is how long status waits for a leader and for pending checks. An election takes about a
 	// second, and a node that stops replicating fails its check after about four.
 	settleTime = 5 * time.Second
-	// checkTime is how long a participant may take to answer. A transaction has no use for a
-	// slower one.
+	// checkTime bounds the check of one participant. A slower one is unusable for transactions.
 	checkTime = 3 * time.Second
-	// checksAtOnce keeps status from being a load.
+	// checksAtOnce bounds concurrent checks, to limit the load that status causes.
 	checksAtOnce = 16
-	// mostRead bounds the transactions that are read to learn what waits, or hangs.
+	// mostRead bounds the number of transactions read when looking for waiting or stuck ones.
 	mostRead = 500
 )
 
@@ -66,7 +65,7 @@ func statusCommand(env *cli.Env) *cobra.Command {
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if expired := expiredCertificate(env.Conn.Security.Certificate, time.Now()); expired != nil {
-			return judge(env, sighting{expired: expired}) // no client is made with it
+			return judge(env, sighting{expired: expired}) // A client cannot be created with an expired certificate.
 		}
 		return ask(cmd, args)
 	}
@@ -82,10 +81,10 @@ func judge(env *cli.Env, seen sighting) error {
 	return nil
 }
 
-// sighting is all that status judges by.
+// sighting holds everything that the status command has observed about the cluster.
 type sighting struct {
 	frame
-	expired      *x509.Certificate // the caller's own; nil where it is good
+	expired      *x509.Certificate // the caller's certificate, if it has expired
 	participants []participantView
 	hidden       bool // the caller may not list the participants
 	damaged      []*decreev1.Transaction
@@ -93,18 +92,18 @@ type sighting struct {
 	refused      []troubles.Refusal
 }
 
-// participantView is a participant, and how it answers.
+// participantView is a participant and the result of checking it.
 type participantView struct {
 	*decreev1.Participant
-	failure string // why it does not; empty where it does, or could not be asked
+	failure string // empty if it responded or could not be checked
 	since   time.Time
-	holders []string // who keeps locks there, each with what to do in a second sentence
+	holders []string // the lock holders, each followed by a sentence of advice
 	// reconnected says that recent transactions could not connect to it, but the check could.
 	reconnected bool
 }
 
-// look gathers what can be learned. It fails where the nodes can't be asked for a reason that
-// is not theirs.
+// look collects the state of the cluster. It returns an error only for failures that are not the
+// nodes' fault.
 func look(ctx context.Context, env *cli.Env, c *client.Client) (sighting, error) {
 	s := sighting{frame: observe(ctx, env, c)}
 	wait := settleTime
@@ -142,9 +141,8 @@ func alike(a, b nodeView) bool {
 	return strings.ReplaceAll(a.err.Error(), a.endpoint, "") == strings.ReplaceAll(b.err.Error(), b.endpoint, "")
 }
 
-// settled reports whether there is nothing to wait for. After a failure it takes a moment: for
-// followers to miss their leader and elect another, and for a leader without a majority to
-// notice that.
+// settled reports whether leadership is stable enough to report. After a failure, followers need
+// time to elect a new leader, and a leader needs time to notice that it has lost its majority.
 func (s sighting) settled() bool {
 	members, failed, leader := len(s.best.GetNodes()), len(s.views)-s.answered(), s.best.GetLeader()
 	if members > 0 {
@@ -169,8 +167,8 @@ func (f frame) unansweredMembers() []*decreev1.Node {
 	})
 }
 
-// observe asks every endpoint, and then asks one node about the members that have not answered.
-// A caller whose role does not allow that, or who asks an older node, does without.
+// observe queries every endpoint, and then asks one node about the members that have not responded.
+// It skips the second step if the caller's role forbids it or the node is too old.
 func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	f := askAllLive(ctx, env, c, cli.NodeTimeout)
 	someFailed := f.answered() < len(f.views)
@@ -201,7 +199,7 @@ func observe(ctx context.Context, env *cli.Env, c *client.Client) frame {
 	return f
 }
 
-// checkParticipants has the leader ask each of them, some at a time.
+// checkParticipants has the leader check each participant, up to checksAtOnce at a time.
 func checkParticipants(ctx context.Context, c *client.Client, registered []*decreev1.Participant, loads []*decreev1.Load) []participantView {
 	load := map[string]*decreev1.Load{}
 	for _, l := range loads {
@@ -227,7 +225,7 @@ func checkParticipants(ctx context.Context, c *client.Client, registered []*decr
 	return views
 }
 
-// examine has a participant asked why it does not answer, or who keeps locks there.
+// examine checks one participant for failures and lock holders.
 func examine(ctx context.Context, c *client.Client, p *decreev1.Participant, load *decreev1.Load) participantView {
 	checking, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
@@ -244,17 +242,17 @@ func examine(ctx context.Context, c *client.Client, p *decreev1.Participant, loa
 	case ctx.Err() != nil:
 	case checking.Err() != nil:
 		v.failure = "no answer within " + checkTime.String()
-	case troubles.Down(load): // only operators may have it asked
+	case troubles.Down(load): // Only operators may run the check.
 		v.failure = cmp.Or(load.GetLastError(), "deliveries to it fail")
 	}
 	return v
 }
 
-// waitingSince is when the oldest decision was made that a participant has not heard yet.
+// waitingSince returns the time of the oldest decision that a participant has not acknowledged.
 func waitingSince(ctx context.Context, c *client.Client, name string) (since time.Time) {
 	waiting, err := readSome(ctx, c, client.Filter{Participant: name, States: cli.DeliveringStates})
 	if err != nil {
-		return time.Time{} // it is told without
+		return time.Time{} // The problem is reported without a time.
 	}
 	for _, t := range waiting {
 		if at := cli.AsTime(t.GetDecided().GetTime()); since.IsZero() || at.Before(since) {
@@ -264,7 +262,7 @@ func waitingSince(ctx context.Context, c *client.Client, name string) (since tim
 	return since
 }
 
-// readSome lists transactions, youngest first, and mostRead of them at most.
+// readSome lists at most mostRead transactions, newest first.
 func readSome(ctx context.Context, c *client.Client, f client.Filter) (found []*decreev1.Transaction, err error) {
 	for t, err := range c.List(ctx, f) {
 		if err != nil {
@@ -279,7 +277,7 @@ func readSome(ctx context.Context, c *client.Client, f client.Filter) (found []*
 
 var errTrouble = errors.New("the cluster needs attention")
 
-// showStatus writes the verdict first, then what else is wrong, then who is there.
+// showStatus prints the overall result, then any other problems, then the nodes and participants.
 func showStatus(env *cli.Env, s sighting, found []trouble) {
 	health := s.health()
 	notes := troubles.Notes(health, s.leading().GetLoads())

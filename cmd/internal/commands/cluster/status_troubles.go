@@ -15,13 +15,13 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// trouble is something that a person has to see to, and what it means for the exit code.
+// trouble is a problem that needs an operator, with the error that determines the exit code.
 type trouble struct {
 	troubles.Trouble
 	err error
 }
 
-// troubles are all that were seen, the worst first.
+// troubles returns all observed problems, the most severe first.
 func (s sighting) troubles() []trouble {
 	if s.expired != nil {
 		return []trouble{{troubles.Trouble{
@@ -105,8 +105,9 @@ func (s sighting) singleLocalNode() bool {
 	return len(s.best.GetNodes()) == 1 && strings.Join(endpoints, ",") == cli.DefaultEndpoints
 }
 
-// silentNodes are the members that have not answered, with their addresses. Where the caller
-// names only some endpoints, the others were not asked: they count only while nobody leads.
+// silentNodes returns the members that have not responded, with their addresses. If the user gave
+// only some endpoints, the other members were not queried, so they count only while there is no
+// leader.
 func (s sighting) silentNodes() []string {
 	expired := len(s.expiredNodes())
 	var silent []string
@@ -130,7 +131,7 @@ func (s sighting) failedEndpoints() []string {
 	return failed
 }
 
-// sharedCause is why no endpoint answers, where it is the same for all.
+// sharedCause returns the reason why the endpoints failed, or "" if their reasons differ.
 func (s sighting) sharedCause() (cause string) {
 	for _, v := range s.views {
 		_, why, _ := strings.Cut(v.err.Error(), v.endpoint+": ")
@@ -142,8 +143,8 @@ func (s sighting) sharedCause() (cause string) {
 	return ": " + troubles.Cause(cause)
 }
 
-// allDown reports whether nobody listens at any endpoint, or takes too long. Where something
-// answers in another way, the caller has to change what it says.
+// allDown reports whether every endpoint refused the connection or timed out. Any other failure,
+// such as a TLS error, means that the user's connection settings are wrong.
 func (s sighting) allDown() bool {
 	return !slices.ContainsFunc(s.views, func(v nodeView) bool {
 		return v.err == nil || !errors.Is(v.err, client.ErrUnavailable) || strings.Contains(strings.ToLower(v.err.Error()), "tls") ||
@@ -151,7 +152,7 @@ func (s sighting) allDown() bool {
 	})
 }
 
-// expiredNodes are the endpoints whose certificate has expired.
+// expiredNodes returns the endpoints whose certificate has expired.
 func (s sighting) expiredNodes() []string {
 	var expired []string
 	for _, v := range s.views {
@@ -162,8 +163,8 @@ func (s sighting) expiredNodes() []string {
 	return expired
 }
 
-// expiredCertificate is the one in a file, where it has expired. What else is wrong with it the
-// connection tells.
+// expiredCertificate returns the certificate at path if it has expired, and nil otherwise. Other
+// problems with it are reported when the client connects.
 func expiredCertificate(path string, now time.Time) *x509.Certificate {
 	leaf := cli.ReadCertificate(path)
 	if leaf == nil || now.Before(leaf.NotAfter) {
@@ -172,7 +173,7 @@ func expiredCertificate(path string, now time.Time) *x509.Certificate {
 	return leaf
 }
 
-// reissue is the command that replaces a certificate, for somebody who has the authority's key.
+// reissue returns the command that replaces a certificate. The command needs the CA's key.
 func reissue(c *x509.Certificate) string {
 	who := "ROLE NAME"
 	if len(c.URIs) > 0 {
@@ -254,7 +255,7 @@ func (s sighting) stuckTroubles() []trouble {
 	return found
 }
 
-// lockRefusals are the participants where the last transaction failed at a lock.
+// lockRefusals returns the participants whose most recent transaction failed because of a lock.
 func lockRefusals(ctx context.Context, c *client.Client, now time.Time) (locked []troubles.Refusal, err error) {
 	recent, err := readSome(ctx, c, client.Filter{States: cli.DecidedStates})
 	refused := troubles.Refusals(slices.Values(recent), now, func(txid string) *decreev1.Transaction {

@@ -47,7 +47,7 @@ func versionCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// nodeVersion is what one endpoint runs.
+// nodeVersion is the version that one endpoint runs.
 type nodeVersion struct {
 	Endpoint string `json:"endpoint"`
 	Node     string `json:"node,omitempty"`

@@ -20,12 +20,12 @@ import (
 
 const (
 	defaultWatchInterval = time.Second
-	// minWatchInterval keeps a watcher from being a load.
+	// minWatchInterval limits the load that watching puts on the cluster.
 	minWatchInterval = 100 * time.Millisecond
 )
 
-// How a terminal is drawn on: the alternate screen, without a cursor and without wrapping;
-// and back.
+// Terminal escape sequences. enterScreen switches to the alternate screen, hides the cursor and
+// disables line wrapping, and leaveScreen undoes that.
 const (
 	enterScreen = "\x1b[?1049h\x1b[?25l\x1b[?7l"
 	leaveScreen = "\x1b[?7h\x1b[?25h\x1b[?1049l"
@@ -34,8 +34,8 @@ const (
 	clearBelow  = "\x1b[J"
 )
 
-// watchCluster shows the cluster in every interval until ctx ends. A terminal is redrawn;
-// anything else gets another line or object.
+// watchCluster prints the cluster's state at each interval until ctx ends. It redraws a terminal,
+// and appends a line or JSON object to any other output.
 func watchCluster(ctx context.Context, env *cli.Env, c *client.Client, interval time.Duration) error {
 	if interval < minWatchInterval {
 		return cli.Usagef("--interval %s: must be at least %s", interval, minWatchInterval)
@@ -48,7 +48,7 @@ func watchCluster(ctx context.Context, env *cli.Env, c *client.Client, interval 
 	for ctx.Err() == nil && env.Out.Err == nil {
 		now := askAllLive(ctx, env, c, max(interval, cli.NodeTimeout))
 		if ctx.Err() != nil {
-			return nil // stopped, as it was meant to be
+			return nil // The user stopped the command.
 		}
 		if err := show(now, before); err != nil {
 			return err
@@ -83,7 +83,7 @@ func askAllLive(ctx context.Context, env *cli.Env, c *client.Client, bound time.
 	return frame{at: time.Now(), views: views, best: bestView(views)}
 }
 
-// askLive asks one node for its live view, or one of an older version for its status.
+// askLive requests a node's live view, and falls back to its status if the node is too old.
 func askLive(ctx context.Context, c *client.Client, endpoint string) nodeView {
 	live, err := c.Look(ctx, endpoint)
 	if cli.IsUnsupported(err) {
@@ -93,7 +93,7 @@ func askLive(ctx context.Context, c *client.Client, endpoint string) nodeView {
 	return nodeView{endpoint, live.GetStatus(), live, err}
 }
 
-// framePrinter returns how frames are shown, and a function that ends that.
+// framePrinter returns a function that prints a frame and one that restores the terminal.
 func framePrinter(env *cli.Env) (show func(now, before frame) error, leave func()) {
 	switch {
 	case env.Out.IsJSON():
@@ -122,14 +122,14 @@ func screenRows(w any) int {
 	return usual
 }
 
-// onScreen draws as much of a text as has room over what is on the screen.
+// onScreen returns the output that overwrites the screen with as much of text as fits.
 func onScreen(text []byte, rows int) []byte {
 	lines := strings.Split(strings.TrimRight(string(text), "\n"), "\n")
 	lines = lines[:min(len(lines), rows)]
 	return []byte(homeCursor + strings.Join(lines, clearRight+"\n") + clearRight + clearBelow)
 }
 
-// leading is the view of the leader; nil while none is seen.
+// leading returns the leader's view, or nil if no leader responded.
 func (f frame) leading() *decreev1.View {
 	for _, v := range f.views {
 		if v.err == nil && v.live.GetLeading() {
@@ -139,7 +139,7 @@ func (f frame) leading() *decreev1.View {
 	return nil
 }
 
-// oldest is how long ago the oldest unfinished transaction was staged, and which it is.
+// oldest returns the oldest unfinished transaction and the time since it was staged.
 func (f frame) oldest() (age time.Duration, txid string) {
 	for _, v := range f.views {
 		if at := v.live.GetOldest(); v.err == nil && at != nil {
@@ -161,7 +161,7 @@ func (f frame) answered() int {
 	return n
 }
 
-// lag is how many entries a node is behind what is committed.
+// lag returns the number of committed entries that a node has not applied.
 func lag(best, of *decreev1.StatusResponse) uint64 {
 	return max(best.GetCommitIndex(), of.GetAppliedIndex()) - of.GetAppliedIndex()
 }
@@ -176,8 +176,7 @@ func (f frame) worstLag() uint64 {
 	return worst
 }
 
-// pulseText is the rate of decisions and how long they took; empty where no leader reports
-// it.
+// pulseText formats the rate and latency of decisions. It returns "" if no leader reports them.
 func pulseText(p *decreev1.Pulse) string {
 	if p == nil {
 		return ""
@@ -190,7 +189,7 @@ func pulseText(p *decreev1.Pulse) string {
 	return s
 }
 
-// line is a frame in one line, for output that is not redrawn.
+// line formats the frame as one line, for output that is not redrawn.
 func (f frame) line() string {
 	parts := []string{
 		cli.FormatTime(f.at), "leader " + cmp.Or(f.best.GetLeader(), "none"),
@@ -208,8 +207,7 @@ func (f frame) line() string {
 	return strings.Join(parts, cli.ColumnGap)
 }
 
-// drawFrame is a frame as text: the cluster, its nodes, and the work that waits for each
-// participant.
+// drawFrame renders the cluster, its nodes and each participant's pending work.
 func drawFrame(env *cli.Env, now, before frame) []byte {
 	unfinished := strconv.FormatUint(now.best.GetUnfinished(), 10)
 	if age, txid := now.oldest(); age > 0 {

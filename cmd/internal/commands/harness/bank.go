@@ -103,8 +103,8 @@ func runBank(ctx context.Context, env *cli.Env, cfg banktest.Config) (err error)
 	return err
 }
 
-// progressOut is where a command that takes long tells people how it goes: with -o json,
-// standard output is for programs.
+// progressOut returns the writer for progress messages. With -o json that is stderr, so that stdout
+// contains only JSON.
 func progressOut(env *cli.Env) io.Writer {
 	if env.Out.IsJSON() {
 		return env.Stderr
@@ -112,7 +112,7 @@ func progressOut(env *cli.Env) io.Writer {
 	return env.Out.Writer
 }
 
-// serveWalletCommand is the bank's gRPC service, in a process of its own.
+// serveWalletCommand runs the bank's gRPC service as a separate process.
 func serveWalletCommand(env *cli.Env) *cobra.Command {
 	var flags participantserver.Flags
 	var path string

@@ -65,7 +65,7 @@ const benchExamples = `  decree bench
   decree bench --history 10000000 --abort 1% --dir /var/tmp/bench
   decree bench --endpoints 10.0.0.1:7101,10.0.0.2:7101 --participant bank-a='{"ops": [{"op": "add", "key": "k{n}", "amount": 1}]}'`
 
-// benchFlags are those of a bench.
+// benchFlags holds the flags of "decree bench".
 type benchFlags struct {
 	cfg                   benchmark.Config
 	wait                  cli.WaitFlag
@@ -150,7 +150,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&c.Dir, "dir", "", "keep the nodes' data and logs under this `directory` (default: a temporary one, removed afterwards)")
 }
 
-// config reads the flags; every mistake is in the error.
+// config builds the configuration from the flags. The error lists every problem.
 func (f *benchFlags) config() (benchmark.Config, error) {
 	cfg := f.cfg
 	cfg.Wait = client.Wait(f.wait)
@@ -185,7 +185,7 @@ func (f *benchFlags) config() (benchmark.Config, error) {
 	return cfg, errors.Join(append(errs, cfg.Validate())...)
 }
 
-// steps are the loads: one, or those of a ramp.
+// steps returns the load levels to run. There are several only with --ramp.
 func (f *benchFlags) steps() ([]benchmark.Step, error) {
 	if f.ramp == "" {
 		if f.given("rate") && !(f.rate > 0) {
@@ -210,8 +210,7 @@ func (f *benchFlags) steps() ([]benchmark.Step, error) {
 	return steps, nil
 }
 
-// validSteps stand in for those that could not be read, so that what else is wrong is
-// told as well.
+// validSteps returns a substitute for invalid steps, so that other problems are still reported.
 func (f *benchFlags) validSteps() []benchmark.Step { return benchmark.Defaults().Steps }
 
 // parseStep reads a number of clients, or a rate: 500/s.
@@ -244,7 +243,7 @@ func parseShare(name, text string) (float64, error) {
 	return share, nil
 }
 
-// benchBinary finds the program under load, and what the report calls it.
+// benchBinary returns the path of the binary to benchmark and its label in the report.
 func benchBinary(flag, named string) (path, version string, err error) {
 	if named == "" {
 		path, err = os.Executable()

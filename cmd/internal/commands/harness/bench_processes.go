@@ -36,7 +36,7 @@ func NewTrivialCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// serveBareCommand is a node that runs only Raft, in a process of its own.
+// serveBareCommand runs a Raft-only node as a separate process.
 func serveBareCommand(env *cli.Env) *cobra.Command {
 	var cfg bare.Config
 	var peers, logStore, logLevel string

@@ -35,7 +35,7 @@ func benchSuiteCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// parseBench reads the flags of a bench, as the command does.
+// parseBench parses the flags of "decree bench".
 func parseBench(args []string) (benchmark.Config, error) {
 	var f benchFlags
 	cmd := &cobra.Command{}

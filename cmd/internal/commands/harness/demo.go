@@ -12,7 +12,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// demoCommand is behind `make demo`.
+// demoCommand implements `make demo`.
 func demoCommand(env *cli.Env) *cobra.Command {
 	cfg := demo.Config{Out: env.Out.Writer}
 	cmd := &cobra.Command{

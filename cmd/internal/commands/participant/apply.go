@@ -83,7 +83,7 @@ schema, the command restores them.`,
 	return cli.WithReason(cmd)
 }
 
-// participantsFile reads a file of participants. The error names every mistake.
+// participantsFile reads a file of participants. The error lists every problem.
 func participantsFile(env *cli.Env, path string) ([]*decreev1.Participant, error) {
 	document, err := readYAML(env, path)
 	if err != nil {
@@ -108,10 +108,11 @@ func participantsFile(env *cli.Env, path string) ([]*decreev1.Participant, error
 	return all, nil
 }
 
-// placeInJSON is where a driver finds a mistake in what it is given, which is no place in the file.
+// placeInJSON matches the position in a driver's error. It refers to the generated JSON, not to the
+// user's file.
 var placeInJSON = regexp.MustCompile(`line 1, column \d+: `)
 
-// participantFrom makes a registration of a driver's name and its configuration's fields.
+// participantFrom builds a registration from a driver name and its configuration fields.
 func participantFrom(name string, value any) (*decreev1.Participant, error) {
 	fields, ok := value.(map[string]any)
 	if !ok {
@@ -145,7 +146,7 @@ type applyStep struct {
 	changes []string
 }
 
-// plan compares what a file wants with what is registered.
+// plan compares the participants in a file with the registered ones.
 func plan(wanted, registered []*decreev1.Participant, prune bool) (steps []applyStep) {
 	has := make(map[string]*decreev1.Participant, len(registered))
 	for _, r := range registered {

@@ -26,10 +26,10 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// counterPlace is where an author's payloads and commands have the name of a counter.
+// counterPlace is the placeholder for a counter's name in the user's payloads and commands.
 const counterPlace = "{{counter}}"
 
-// testedFields are the flags that say what a participanttest.Service is.
+// testedFields maps the fields of participanttest.Service to their flags.
 var testedFields = map[string]string{
 	"Effect":     "effect",
 	"WithResult": "with-result",
@@ -40,7 +40,7 @@ var testedFields = map[string]string{
 	"Only":       "only",
 }
 
-// testFlags are what an author says of a service.
+// testFlags holds the flags that describe the service under test.
 type testFlags struct {
 	effect, withResult, refused, readOnly string // payloads
 	count, crash                          string // commands
@@ -107,7 +107,7 @@ Run it against a test instance, because it leaves counters and finished branches
 	return cmd
 }
 
-// fillFlags sets the flags that a file has and the command line has not.
+// fillFlags sets flags from a file, except those given on the command line.
 func fillFlags(env *cli.Env, flags *pflag.FlagSet, path string) error {
 	document, err := readYAML(env, path)
 	if err != nil {
@@ -136,7 +136,7 @@ func fillFlags(env *cli.Env, flags *pflag.FlagSet, path string) error {
 	return nil
 }
 
-// flagText is a value of a file as the command line has it.
+// flagText converts a value from the file to its command-line form.
 func flagText(value any) (string, error) {
 	if text, ok := value.(string); ok {
 		return text, nil
@@ -145,7 +145,7 @@ func flagText(value any) (string, error) {
 	return string(text), err
 }
 
-// testedService reads what the flags say. The error has every mistake.
+// testedService builds the service description from the flags. The error lists every problem.
 func testedService(env *cli.Env, url string, f testFlags) (participanttest.Service, error) {
 	s := participanttest.Service{Only: f.only}
 	var errs []error
@@ -191,7 +191,7 @@ func testedService(env *cli.Env, url string, f testFlags) (participanttest.Servi
 	return s, nil
 }
 
-// openerOf opens the service at a URL as a node would that has it registered.
+// openerOf returns a function that opens the service at url in the same way as a node does.
 func openerOf(env *cli.Env, url, config string) (func(context.Context) (participants.Participant, error), error) {
 	f := registrationFlags{config: config}
 	if strings.HasPrefix(url, "http://") || strings.HasPrefix(url, "https://") {
@@ -227,7 +227,7 @@ func payload(env *cli.Env, flag string) ([]byte, error) {
 	return input.Canonical(text)
 }
 
-// payloadFor makes payloads for counters.
+// payloadFor returns a function that substitutes a counter's name into a payload template.
 func payloadFor(env *cli.Env, flag string) (func(counter string) []byte, error) {
 	text, err := payload(env, flag)
 	if err == nil && !bytes.Contains(text, []byte(counterPlace)) {
@@ -238,10 +238,10 @@ func payloadFor(env *cli.Env, flag string) (func(counter string) []byte, error) 
 	}, err
 }
 
-// wholeNumber finds numbers that stand alone, and not those in a name.
+// wholeNumber matches an integer that is not part of a name.
 var wholeNumber = regexp.MustCompile(`(?:^|[^\w.-])(-?\d+)(?:$|[^\w.])`)
 
-// countBy has a command print a counter.
+// countBy runs the user's command to read a counter.
 func countBy(ctx context.Context, command, counter string) (int, error) {
 	command = strings.ReplaceAll(command, counterPlace, counter)
 	out, err := shell(ctx, command)
@@ -258,11 +258,11 @@ func countBy(ctx context.Context, command, counter string) (int, error) {
 	return strconv.Atoi(numbers[0][1])
 }
 
-// maxCommand bounds one command of the author's: a service has to start in it.
+// maxCommand bounds each of the user's commands. It must be long enough for a service to start.
 const maxCommand = time.Minute
 
-// shell runs a command and returns what it prints. What it leaves running in the background
-// keeps its output, so that a service that was started again does not end with a closed pipe.
+// shell runs a command and returns its output. The output goes to files instead of pipes, so that a
+// service that the command restarts in the background does not die from a closed pipe.
 func shell(ctx context.Context, command string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxCommand)
 	defer cancel()
@@ -293,13 +293,12 @@ func shell(ctx context.Context, command string) (string, error) {
 	return said[0], nil
 }
 
-// maxSaid is how much is read of what a command prints.
+// maxSaid bounds how many bytes of a command's output are read.
 const maxSaid = 4 << 10
 
-// errPromisesBroken is why the command fails.
 var errPromisesBroken = errors.New("the service violates the participant contract")
 
-// testReport is the result for programs.
+// testReport is the JSON form of the result.
 type testReport struct {
 	Kept      int                       `json:"kept"`
 	InPart    int                       `json:"kept_in_part"`
@@ -359,10 +358,10 @@ func testParticipant(ctx context.Context, env *cli.Env, url string, s participan
 	return nil
 }
 
-// showPromise writes one line, and below it what explains a broken promise.
+// showPromise prints one line for a finding, followed by the details if the check failed.
 func showPromise(env *cli.Env, f participanttest.Finding) {
 	line := fmt.Sprintf("%-12s  %s", f.State, f.Promise)
-	if why := f.Reason + f.Missing; why != "" { // there is one of them
+	if why := f.Reason + f.Missing; why != "" { // At most one of them is set.
 		line += "  (" + why + ")"
 	}
 	env.Out.Linef("%s", line)
@@ -379,7 +378,7 @@ func showPromise(env *cli.Env, f participanttest.Finding) {
 	}
 }
 
-// about is what was sent, as far as a person needs it.
+// about summarizes the request of an exchange.
 func about(e participanttest.Exchange) string {
 	if e.TxID == "" {
 		return e.Cluster + e.Payload

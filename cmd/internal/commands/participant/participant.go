@@ -115,8 +115,8 @@ string: env:NAME for an environment variable of the server process, or file:/PAT
 	return cmd
 }
 
-// replaceAdvice is the command that replaces a resource for which transactions still wait,
-// as it is to be typed.
+// replaceAdvice returns a hint with the command that replaces a resource for which transactions are
+// still waiting.
 func replaceAdvice(env *cli.Env, name string) string {
 	command := "decree"
 	for _, arg := range env.Args {
@@ -130,15 +130,15 @@ func replaceAdvice(env *cli.Env, name string) string {
 		"  Otherwise, bring the old resource back. decree tx list --unfinished --participant " + cli.ShellQuote(name) + " shows the transactions that are waiting for it."
 }
 
-// deleteAdvice is how to get rid of a participant that is owed something.
+// deleteAdvice explains how to delete a participant that has undelivered decisions.
 func deleteAdvice(name string) string {
 	return "if its address is wrong, correct it and the pending decisions are delivered automatically: decree participant put " + name + " --target HOST:PORT\n" +
 		"  if the participant never existed, resolve each transaction in decree tx list --unfinished --participant " + name + ":\n" +
 		"  decree tx resolve TXID --branch N --as aborted --reason \"wrong address\""
 }
 
-// buildRegistrationFlags describe a participant: a driver with its whole configuration, or short
-// forms for the usual ones.
+// registrationFlags describes a participant, either as a driver with its full configuration or with
+// shorthand flags for the common drivers.
 type registrationFlags struct {
 	driver, config string
 	target, url    string // imply their driver
@@ -164,7 +164,7 @@ func (f *registrationFlags) register(cmd *cobra.Command) {
 	cmd.MarkFlagsOneRequired("target", "url", "driver")
 }
 
-// fields are what the short forms add to the configuration.
+// fields returns the configuration fields that the shorthand flags set.
 func fields(env *cli.Env, f registrationFlags) (map[string]*structpb.Value, error) {
 	fields := map[string]*structpb.Value{}
 	for name, value := range map[string]string{"target": f.target, "url": f.url, "dsn": f.dsn} {
@@ -277,7 +277,7 @@ func participantTable(env *cli.Env, all []*decreev1.Participant) error {
 	return nil
 }
 
-// configText is a configuration as a person reads it: SQL keeps its < and >.
+// configText formats a configuration for display. It does not escape the < and > in SQL.
 func configText(p *decreev1.Participant, indent string) (string, error) {
 	var b strings.Builder
 	encoder := json.NewEncoder(&b)
@@ -332,7 +332,6 @@ func participantShowCommand(env *cli.Env) *cobra.Command {
 	}
 }
 
-// errUnreachable is why check fails.
 var errUnreachable = errors.New("the participant is unreachable")
 
 func participantCheckCommand(env *cli.Env) *cobra.Command {
@@ -356,7 +355,7 @@ missing from the database; decree participant apply restores them.`,
 			} else {
 				prepared := strconv.Itoa(int(found.GetPrepared()))
 				if !found.GetRecovers() && found.GetPrepared() == 0 {
-					prepared = "" // nobody can tell
+					prepared = "" // The number is unknown.
 				}
 				env.Out.Fields(
 					"participant", args[0],

@@ -54,8 +54,7 @@ volume causes an error instead of an empty store.`,
 	return cmd
 }
 
-// simFlags are the flags of a simulated service by their names in its
-// configuration.
+// simFlags holds the flags of a simulated service, keyed by configuration field.
 type simFlags struct {
 	rates  map[string]*float64
 	delays map[string]*time.Duration

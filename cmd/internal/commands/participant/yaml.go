@@ -15,15 +15,15 @@ import (
 	"github.com/decree-tx/decree/participants/input"
 )
 
-// readYAML reads a file of YAML or JSON whose values go on as JSON. It is nil where the file
-// says nothing.
+// readYAML reads a YAML or JSON file into a value that can be encoded as JSON. It returns nil for
+// an empty file.
 func readYAML(env *cli.Env, path string) (value any, err error) {
 	content, err := env.ReadFile(path)
 	if err == nil {
 		content, err = input.Text(content)
 	}
 	if err == nil && json.Valid(content) {
-		return readJSONValue(content) // it has escapes that the library for YAML does not know
+		return readJSONValue(content) // JSON has escapes that the YAML library rejects.
 	}
 	if err != nil {
 		return nil, err
@@ -89,8 +89,8 @@ func unquotedPlaceholder(content []byte) error {
 	return nil
 }
 
-// pasted matches what editors and web pages leave in YAML: a tab that indents, a special space
-// beside a name, the fence of a block of code.
+// pasted matches common copy-and-paste errors in YAML: indentation with a tab, a non-ASCII space
+// next to a key, and a Markdown code fence.
 var pasted = regexp.MustCompile(`(?m)(?:^ *(\t|\x60{3})|(?:^ *|:)([\x{A0}\x{202F}\x{3000}]))`)
 
 // explainYAML adds to a syntax error a likely cause that is hard to see.
@@ -109,7 +109,7 @@ func explainYAML(content []byte, err error) error {
 	return fmt.Errorf("%w; line %d contains %+q where only plain spaces are allowed", err, line, content[max(at[2], at[4]):at[1]])
 }
 
-// readJSONValue keeps every digit, and refuses a name that stands twice.
+// readJSONValue decodes JSON without rounding numbers, and rejects duplicate keys.
 func readJSONValue(content []byte) (value any, err error) {
 	if content, err = input.Canonical(content); err != nil {
 		return nil, err
@@ -120,10 +120,11 @@ func readJSONValue(content []byte) (value any, err error) {
 	return value, err
 }
 
-// leadingZero matches what YAML takes for an octal number, and people for a postal code.
+// leadingZero matches values such as postal codes, which YAML would read as octal numbers.
 var leadingZero = regexp.MustCompile(`^[-+]?0\d`)
 
-// keepAsWritten has dates and names read as text, and refuses numbers that would become others.
+// keepAsWritten makes dates and keys decode as strings, and rejects numbers that decoding would
+// change.
 func keepAsWritten(n *yaml.Node) error {
 	switch n.Tag {
 	case "!!timestamp":

@@ -72,7 +72,7 @@ func settingsTable(env *cli.Env, settings []config.Setting) {
 	env.Out.Table([]string{"SETTING", "VALUE", "FROM"}, rows)
 }
 
-// asMistake joins problems to one usageError; nil if there are none.
+// asMistake joins problems into one usage error. It returns nil if there are none.
 func asMistake(problems []*config.Problem) error {
 	if len(problems) == 0 {
 		return nil

@@ -26,10 +26,10 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// devNodes is how many nodes dev runs: the fewest that survive one.
+// devNodes is the smallest cluster size that survives the failure of one node.
 const devNodes = 3
 
-// devFlags are what dev can be told.
+// devFlags holds the flags of "decree dev".
 type devFlags struct {
 	dir      string
 	port     int
@@ -70,7 +70,7 @@ exits immediately.`,
 	return cmd
 }
 
-// maxBasePort leaves room for the ports that are counted from it.
+// maxBasePort keeps the ports that are derived from the base port in range.
 const maxBasePort = 65000
 
 func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
@@ -91,7 +91,7 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 	daemons, err := openDev(ctx, env, flags, dir, security)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil // it was stopped while it started
+			return nil // The user stopped it during startup.
 		}
 		return err
 	}
@@ -119,8 +119,8 @@ func dev(ctx context.Context, env *cli.Env, flags devFlags) (err error) {
 // devPatience bounds how long dev delivers to participants that answer slowly.
 const devPatience = 5 * time.Second
 
-// finishDev ends the transactions under way: nobody else would, for the cluster ends with
-// this process.
+// finishDev ends the transactions in progress. The whole cluster stops with this process, so no
+// other node could finish them.
 func finishDev(env *cli.Env, daemons []*daemon.Daemon) {
 	ctx, cancel := context.WithTimeout(context.Background(), devPatience)
 	defer cancel()
@@ -129,7 +129,7 @@ func finishDev(env *cli.Env, daemons []*daemon.Daemon) {
 	}
 }
 
-// devDirectory is the data directory, and what becomes of it at the end.
+// devDirectory returns the data directory and a function that removes it if it is temporary.
 func devDirectory(asked string) (dir string, cleanup func() error, err error) {
 	if asked == "" {
 		dir, err = os.MkdirTemp("", "decree-dev-")
@@ -141,7 +141,7 @@ func devDirectory(asked string) (dir string, cleanup func() error, err error) {
 	return dir, func() error { return nil }, os.MkdirAll(dir, 0o755)
 }
 
-// devSecurity is by what nodes and people know each other; all of it is empty in plain text.
+// devSecurity holds the credentials of nodes and users. It is empty without TLS.
 type devSecurity struct {
 	*testcerts.Certificates
 	accessFile string
@@ -207,7 +207,8 @@ func openDev(ctx context.Context, env *cli.Env, flags devFlags, dir string, secu
 	return daemons, nil
 }
 
-// firstCause drops the errors of nodes that were only told to stop waiting for another.
+// firstCause returns the startup errors, omitting those of nodes that were cancelled because
+// another node failed.
 func firstCause(failures []error) error {
 	var causes []error
 	for _, err := range failures {
@@ -264,7 +265,7 @@ func devConfigs(flags devFlags, dir string, security devSecurity) ([]config.Serv
 	return configs, nil
 }
 
-// announce registers the participants and prints what to do with all this.
+// announce registers the participants and prints instructions for using the cluster.
 func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir string, security devSecurity) error {
 	var endpoints []string
 	for _, d := range daemons {
@@ -292,7 +293,7 @@ func announce(ctx context.Context, env *cli.Env, daemons []*daemon.Daemon, dir s
 	return nil
 }
 
-// devReport is announce for programs.
+// devReport returns the JSON form of announce's output.
 func devReport(daemons []*daemon.Daemon, dir string, security devSecurity) any {
 	type node struct {
 		ID   string `json:"id"`
@@ -303,10 +304,10 @@ func devReport(daemons []*daemon.Daemon, dir string, security devSecurity) any {
 		Nodes        []node   `json:"nodes"`
 		Participants []string `json:"participants"`
 		Data         string   `json:"data"`
-		CA           string   `json:"ca,omitempty"` // with the two that follow, what clients say who they are by
+		CA           string   `json:"ca,omitempty"` // this and the next two fields are the client's TLS files
 		Certificate  string   `json:"certificate,omitempty"`
 		Key          string   `json:"key,omitempty"`
-		Token        string   `json:"token,omitempty"` // with which a browser signs in
+		Token        string   `json:"token,omitempty"` // for signing in to the web UI
 	}{Token: security.token, Data: dir, CA: security.Operator().CA, Certificate: security.Operator().Certificate, Key: security.Operator().Key}
 	for i, d := range daemons {
 		report.Nodes = append(report.Nodes, node{fmt.Sprintf("n%d", i+1), d.GRPC.String(), d.HTTP.String()})
@@ -359,8 +360,8 @@ func introduction(daemons []*daemon.Daemon, endpoints []string, dir string, secu
 	return b.String()
 }
 
-// devExamples give alice money, move some of it, try to move too much, and do the
-// same by HTTP, at any node. The words in capitals are replaced.
+// devExamples are commands that fund an account, make a transfer, attempt an overdraft, and do the
+// same over HTTP on any node. The words in capitals are placeholders.
 const devExamples = `  DECREE tx submit --branch bank-a='{"ops":[{"op":"add","key":"alice","amount":100}]}'
   DECREE tx submit --branch bank-a='{"ops":[{"op":"add","key":"alice","amount":-30,"min":0}]}' \
                    --branch bank-b='{"ops":[{"op":"add","key":"bob","amount":30}]}'

@@ -74,8 +74,8 @@ func doctorCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// networkOf is how the node reaches its peers' Raft addresses; nil is plain TCP. It is also
-// used where the certificates are of no use, which has a check of its own.
+// networkOf returns the network over which the node reaches its peers' Raft addresses, or nil for
+// plain TCP. It also returns nil if the certificates are unusable, which a separate check reports.
 func networkOf(cfg config.Server) cluster.Network {
 	if !cfg.Secured() {
 		return nil
@@ -88,8 +88,8 @@ func networkOf(cfg config.Server) cluster.Network {
 	return certs.Network{Source: source}
 }
 
-// doctorSecurity says who doctor is to the API: whom the environment names, as for other
-// commands, else the node itself.
+// doctorSecurity returns the credentials for doctor's API calls. It takes them from the environment
+// like other commands, and falls back to the node's own certificate.
 func doctorSecurity(cfg config.Server) client.Security {
 	var named cli.ConnectionFlags
 	named.Register(&cobra.Command{})
@@ -99,7 +99,7 @@ func doctorSecurity(cfg config.Server) client.Security {
 	return client.Security{CA: cfg.TLSCA, Certificate: cfg.TLSCert, Key: cfg.TLSKey}
 }
 
-// doctorReport is what doctor prints for programs.
+// doctorReport is doctor's JSON output.
 type doctorReport struct {
 	OK     bool             `json:"ok"`
 	Checks []doctor.Finding `json:"checks"`

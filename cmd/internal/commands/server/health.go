@@ -32,7 +32,7 @@ A node that is shutting down still responds but reports that it is not serving, 
 balancers stop using it. A node without a leader still counts as healthy. To check for a
 leader, use /readyz in the HTTP API or "decree cluster status".`
 
-// nodeHealth is what the command shows of a node.
+// nodeHealth is the command's output for one node.
 type nodeHealth struct {
 	Endpoint string `json:"endpoint"`
 	Serving  bool   `json:"serving"`
@@ -76,12 +76,12 @@ func healthCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// askSelf asks the node whose environment this process shares.
+// askSelf checks the health of the node that this process's environment configures.
 func askSelf(ctx context.Context, env *cli.Env) error {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	config.Register(flags)
-	cfg, _, _ := config.Explain(flags, os.Environ(), foreignVariables()) // mistakes are the node's to tell
-	// The dialer speaks TLS where the node does, so that gRPC need not.
+	cfg, _, _ := config.Explain(flags, os.Environ(), foreignVariables()) // The node reports configuration errors.
+	// The dialer handles TLS, so gRPC is configured without it.
 	conn, err := grpc.NewClient("passthrough:///"+cfg.GRPCAddr,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dialEither))
 	if err != nil {
@@ -101,9 +101,8 @@ func askSelf(ctx context.Context, env *cli.Env) error {
 	return nil
 }
 
-// dialEither connects in TLS, and in plain text where the other end knows no TLS. It asks
-// for no proof of who that is, as the kubelet does not: it is for questions that anybody
-// may hear.
+// dialEither connects with TLS, and falls back to plaintext if the server does not support it. Like
+// the kubelet, it does not verify the server, so use it only for requests that contain no secrets.
 func dialEither(ctx context.Context, address string) (net.Conn, error) {
 	secured := tls.Dialer{Config: &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"},

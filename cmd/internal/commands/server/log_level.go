@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// defaultOperator is where the first node of `decree dev` and scripts/cluster.sh
-	// serves operators.
+	// defaultOperator is the operator address of the first node of `decree dev` and
+	// scripts/cluster.sh.
 	defaultOperator = "127.0.0.1:7501"
 	// operatorPatience is plenty for a process that answers from memory.
 	operatorPatience = 5 * time.Second
-	// maxOperatorAnswer bounds what is read of an answer.
+	// maxOperatorAnswer bounds the size of a response.
 	maxOperatorAnswer = 1 << 20
 )
 
@@ -57,7 +57,7 @@ started with --operator-addr. A restart resets the levels to its --log-level.`,
 	return cmd
 }
 
-// logLevels asks a process for its levels. Where level is given it changes one first.
+// logLevels returns a process's log levels. If level is not empty, it first sets it for logger.
 func logLevels(ctx context.Context, address, logger, level string) (all []logs.Level, err error) {
 	method, target := http.MethodGet, url.URL{Scheme: "http", Host: address, Path: "/log-level"}
 	if level != "" {

@@ -62,7 +62,7 @@ func serverCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// foreignVariables are DECREE_ variables that are not the server's.
+// foreignVariables returns the DECREE_ variables that are not server settings.
 func foreignVariables() []string {
 	return append(append([]string{}, cli.ClientVariables...), testVariables...)
 }
@@ -109,10 +109,10 @@ func serve(ctx context.Context, env *cli.Env, cfg config.Server, reread func() (
 	return d.Run(ctx)
 }
 
-// tracesPatience bounds how long the last traces may take to leave.
+// tracesPatience bounds the time for flushing traces at shutdown.
 const tracesPatience = 2 * time.Second
 
-// openTracer returns nil where nobody wants traces.
+// openTracer returns a nil tracer if tracing is not configured.
 func openTracer(ctx context.Context, cfg config.Server, logger hclog.Logger) (coordinator.Tracer, func(), error) {
 	if cfg.OTLPEndpoint == "" && !traces.Wanted(os.LookupEnv) {
 		return nil, func() {}, nil
@@ -126,7 +126,7 @@ func openTracer(ctx context.Context, cfg config.Server, logger hclog.Logger) (co
 	return t, func() {
 		ctx, cancel := context.WithTimeout(context.Background(), tracesPatience)
 		defer cancel()
-		t.Close(ctx) // what a collector does not take is lost
+		t.Close(ctx) // Spans that the collector does not accept are dropped.
 	}, nil
 }
 
@@ -145,19 +145,20 @@ func onHangup(f func()) (stop func()) {
 	}
 }
 
-// A node's memory is what it keeps, mostly the history's caches, and what the garbage collector
-// lets it waste before it collects. By default that is as much again: too much where much is kept,
-// and far too little where little is, at some hundred megabytes of garbage a second.
+// A node's memory consists of the live heap, mostly the history's caches, and the garbage that
+// accumulates between collections. By default Go allows as much garbage as live heap. That wastes
+// memory with a large heap. With a small heap it collects far too often, because a node allocates
+// hundreds of megabytes per second.
 const (
-	// collectAt is the waste in percent of what is kept and of the ballast.
+	// collectAt is the GOGC percentage. It applies to the live heap plus the ballast.
 	collectAt = 50
-	// ballast is memory that nobody touches, so that it takes none; only the collector
-	// counts it. Half of it may always be wasted.
+	// ballast is the size of an allocation that is never touched and so uses no physical memory.
+	// The collector counts it as live, which always allows half its size in garbage.
 	ballast = 128 << 20
 )
 
-// tuneCollector sets the garbage collector's pace, unless the environment does. release
-// gives the ballast back.
+// tuneCollector configures the garbage collector unless GOGC or GOMEMLIMIT is set. Calling release
+// frees the ballast.
 func tuneCollector(lookup func(string) (string, bool)) (release func()) {
 	for _, own := range []string{"GOGC", "GOMEMLIMIT"} {
 		if _, ok := lookup(own); ok {
@@ -172,7 +173,7 @@ func tuneCollector(lookup func(string) (string, bool)) (release func()) {
 	}
 }
 
-// metricsBuild is what monitoring is told of the binary.
+// metricsBuild returns the build information to export as a metric.
 func metricsBuild() metrics.Build {
 	b := cli.ReadBuildInfo()
 	return metrics.Build{Version: b.Version, Revision: b.Revision, Go: b.Go}

@@ -18,7 +18,7 @@ type branchFlags struct {
 	json, bytes []string
 }
 
-// branches reads them. The error has every mistake.
+// branches parses the branch flags. The error lists every problem.
 func branches(env *cli.Env, f branchFlags) ([]client.Branch, error) {
 	var branches []client.Branch
 	var errs []error

@@ -275,7 +275,7 @@ func abortCommand(env *cli.Env) *cobra.Command {
 			if r.Damage != client.NoDamage {
 				return cli.AlreadyShown(r.Err())
 			}
-			return nil // aborted is what was asked for
+			return nil // The user asked for the abort.
 		}),
 	}
 	target.register(env, cmd)

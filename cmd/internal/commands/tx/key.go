@@ -14,11 +14,11 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// certKeyFlag is the file of a certificate's key in all commands. Without a certificate that was
-// always a mistake, and so the flag can name a request there, too.
+// certKeyFlag names the certificate's private key in all commands. That is meaningless without a
+// certificate, so in that case the flag can give an idempotency key instead.
 const certKeyFlag = "key"
 
-// registerKey adds the flags that name a request to a command, whose flags of its own they are.
+// registerKey adds the idempotency key flags to cmd as local flags.
 func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 	var either string
 	flags := cmd.Flags()
@@ -31,7 +31,7 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 		case !flags.Changed(certKeyFlag):
 		case certs.IsPEM(either): // A private key must never be sent or quoted as an idempotency key.
 			env.Conn.Security.Key = either
-		case !named && env.Conn.ContextKeyFile != "": // the certificate's is known from a context
+		case !named && env.Conn.ContextKeyFile != "": // The context supplies the private key.
 			*key, named = either, true
 			env.Conn.Security.Key = env.Conn.ContextKeyFile
 		case named || env.Conn.Security.Certificate != "":
@@ -42,7 +42,7 @@ func registerKey(env *cli.Env, cmd *cobra.Command, key *string, usage string) {
 			*key, named = either, true
 			env.Conn.Security.Key = ""
 		}
-		if named && txn.CheckKey(*key) != nil { // an empty one would be none
+		if named && txn.CheckKey(*key) != nil { // An empty key would be treated as no key.
 			return cli.Usagef("--%s %q: %w", cli.IdempotencyKeyFlag, *key, txn.ErrInvalidKey)
 		}
 		return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// listFlags choose transactions on a command line.
+// listFlags holds the flags that filter transactions.
 type listFlags struct {
 	states        []string
 	unfinished    bool
@@ -42,7 +42,7 @@ func (f *listFlags) register(cmd *cobra.Command) {
 	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(stateNames(), cobra.ShellCompDirectiveNoFileComp))
 }
 
-// resolve reads the flags. The error has every mistake.
+// resolve builds the filter from the flags. The error lists every problem.
 func (f *listFlags) resolve() (err error) {
 	if f.filter.States, err = parseStates(f.states); err != nil {
 		return err
@@ -65,8 +65,8 @@ func (f *listFlags) match(t *decreev1.Transaction) bool {
 	return !f.stuck || time.Since(cli.AsTime(t.GetDecided().GetTime())) >= troubles.StuckAfter
 }
 
-// madeAt is when a txid was made: a UUIDv7 begins with its time, in milliseconds
-// (RFC 9562, section 5.7).
+// madeAt returns the creation time of a txid. A UUIDv7 starts with a timestamp in milliseconds (RFC
+// 9562, section 5.7).
 func madeAt(txid string) (time.Time, bool) {
 	id, err := uuid.Parse(txid)
 	if err != nil || id.Version() != 7 {
@@ -79,13 +79,13 @@ func madeAt(txid string) (time.Time, bool) {
 	return time.UnixMilli(ms), true
 }
 
-// moment is a point in time as a flag: a duration back from now, or the time itself.
+// moment is a time flag. It accepts an absolute time or a duration before the current time.
 type moment struct {
 	time.Time
 	text string
 }
 
-// momentLayouts are those of the command line, of logs, and of people.
+// momentLayouts are the time formats that the CLI and logs print, and shorter ones for typing.
 var momentLayouts = []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02"}
 
 func (m *moment) String() string { return m.text }
@@ -195,7 +195,7 @@ func list(ctx context.Context, env *cli.Env, c *client.Client, f *listFlags, lim
 	return cutShort
 }
 
-// warnOfUnregistered says of an empty list that nothing else was to be expected.
+// warnOfUnregistered explains an empty list if the participant is not registered.
 func warnOfUnregistered(ctx context.Context, env *cli.Env, c *client.Client, participant string) {
 	near, known := cli.SuggestParticipant(ctx, c, participant)
 	if known {

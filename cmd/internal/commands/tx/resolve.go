@@ -31,7 +31,7 @@ undecided transaction, use decree tx abort instead. To resolve many branches at 
 decree delivery resolve. Resolving discards a damaged request to a service; to send it again
 instead, use decree delivery resend.`
 
-// resolution is what an operator says about a branch.
+// resolution holds the flags with which an operator resolves a branch.
 type resolution struct {
 	branch uint32
 	as     string
@@ -73,7 +73,7 @@ func resolveCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// outcome is what the operator said, Undecided where nothing was.
+// outcome returns the outcome that the operator gave, or Undecided if there is none.
 func (w resolution) outcome() (client.Outcome, error) {
 	switch {
 	case w.as == "" && w.reason == "":
@@ -89,8 +89,8 @@ func (w resolution) outcome() (client.Outcome, error) {
 	}
 }
 
-// resolve shows the evidence, asks, and resolves. The user's patience bounds each call to
-// the cluster, and not the person's answer.
+// resolve shows the evidence, asks for confirmation and resolves the branch. The request timeout
+// applies to each call to the cluster, but not to the prompt.
 func resolve(ctx context.Context, env *cli.Env, c *client.Client, txid string, w resolution, as client.Outcome) error {
 	ref := &decreev1.DeliveryRef{Txid: txid, Branch: w.branch}
 	delivery, err := pinVersion(ctx, env, c, ref) // first, so that the evidence is at least as recent
@@ -174,7 +174,7 @@ func showBranch(env *cli.Env, found *decreev1.ExamineBranchResponse, b *decreev1
 	)
 }
 
-// decisionText is the decision that a state holds.
+// decisionText returns the decision that a transaction's state implies.
 func decisionText(t *decreev1.Transaction) string {
 	switch t.GetState() {
 	case decreev1.State_STATE_COMMITTING, decreev1.State_STATE_COMMITTED:
@@ -197,7 +197,7 @@ func resolvedText(o decreev1.Outcome) string {
 	}
 }
 
-// showConsequence says what the operator's word will mean, and what speaks against it.
+// showConsequence prints the effect of the resolution and any evidence that contradicts it.
 func showConsequence(env *cli.Env, found *decreev1.ExamineBranchResponse, b *decreev1.Branch, as client.Outcome) {
 	fate, opposite := "committed", decreev1.BranchFate_BRANCH_FATE_ABORTED
 	if as == client.Aborted {

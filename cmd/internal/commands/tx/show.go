@@ -69,14 +69,13 @@ to the short form that the web UI shows.`,
 	return cmd
 }
 
-// shortened is a txid as the page shows it, 01a2a84b…13cf1c, or its beginning.
+// shortened matches a txid prefix, or a txid as the web UI abbreviates it: 01a2a84b…13cf1c.
 var shortened = regexp.MustCompile(`^([0-9a-f]{8}[0-9a-f-]{0,27})(?:(?:…|\.\.\.)([0-9a-f]{1,12}))?$`)
 
-// mostSearched bounds the transactions among which a shortened txid is looked for.
+// mostSearched bounds the number of transactions searched for an abbreviated txid.
 const mostSearched = 10_000
 
-// unshortened finds the txid that somebody has copied from the page. What it can't find stays as
-// it is.
+// unshortened expands an abbreviated txid. It returns typed unchanged if nothing matches.
 func unshortened(ctx context.Context, c *client.Client, typed string) (string, error) {
 	parts := shortened.FindStringSubmatch(typed)
 	if parts == nil {
@@ -88,7 +87,7 @@ func unshortened(ctx context.Context, c *client.Client, typed string) (string, e
 			return "", err
 		}
 		txid := t.GetTxid()
-		if read++; read > mostSearched || txid < parts[1] { // the youngest come first
+		if read++; read > mostSearched || txid < parts[1] { // The list is sorted newest first.
 			break
 		}
 		if strings.HasPrefix(txid, parts[1]) && strings.HasSuffix(txid, parts[2]) {
@@ -105,7 +104,7 @@ func unshortened(ctx context.Context, c *client.Client, typed string) (string, e
 	}
 }
 
-// lastRun finds the youngest transaction that was submitted with a key.
+// lastRun finds the most recent transaction that was submitted with a key.
 func lastRun(ctx context.Context, c *client.Client, key string) (txid string, err error) {
 	for t, err := range c.List(ctx, client.Filter{Key: key}) {
 		return t.GetTxid(), err
@@ -163,7 +162,7 @@ func showTransaction(env *cli.Env, t *decreev1.Transaction) {
 	env.Out.Table([]string{"BRANCH", "PARTICIPANT", "VOTE", "RECEIPT", "ATTEMPTS", "NEXT", "LAST ERROR"}, rows)
 }
 
-// endText is how phase two ended in a branch, by its participant or an operator.
+// endText describes how a branch ended: the participant's receipt and any operator's resolution.
 func endText(b *decreev1.Branch) string {
 	if r := resolvedText(b.GetResolved()); r != "" {
 		return strings.TrimPrefix(cli.EnumName(b.GetReceipt())+", resolved "+r, ", ")

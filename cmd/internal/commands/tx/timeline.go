@@ -19,8 +19,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// timelineOf asks for a transaction's timeline, or only for the transaction, where the
-// cluster does not offer timelines to the caller.
+// timelineOf fetches a transaction's timeline. If timelines are not available to the caller, it
+// fetches only the transaction.
 func timelineOf(ctx context.Context, c *client.Client, txid string) (*decreev1.GetTimelineResponse, error) {
 	told, err := c.Timeline(ctx, txid)
 	if !cli.IsUnsupported(err) {
@@ -30,7 +30,7 @@ func timelineOf(ctx context.Context, c *client.Client, txid string) (*decreev1.G
 	return &decreev1.GetTimelineResponse{Transaction: t}, err
 }
 
-// timelineJSON is a Transaction with the recordings of its timeline.
+// timelineJSON encodes a Transaction together with the recordings of its timeline.
 func timelineJSON(told *decreev1.GetTimelineResponse) (json.RawMessage, error) {
 	whole, err := transport.WriteJSON(told.GetTransaction())
 	recordings := []json.RawMessage{}
@@ -46,7 +46,7 @@ func timelineJSON(told *decreev1.GetTimelineResponse) (json.RawMessage, error) {
 	return append(append(whole, list...), '}'), nil
 }
 
-// event is one thing that happened to a transaction, or is to happen.
+// event is a past or scheduled event in a transaction.
 type event struct {
 	at   time.Time
 	who  string
@@ -54,7 +54,7 @@ type event struct {
 	bad  bool
 }
 
-// span is a time during which somebody was waited for.
+// span is an interval spent waiting for the log or a participant.
 type span struct {
 	from, to time.Time
 	kind     spanKind
@@ -69,14 +69,14 @@ const (
 	delivering
 )
 
-// timelineRow is one row of the picture: the log, or a branch.
+// timelineRow is one row of the chart, for the log or for a branch.
 type timelineRow struct {
 	name   string
 	spans  []span
 	failed []time.Time
 }
 
-// timeline is what is drawn of a transaction.
+// timeline holds a transaction's events and chart rows.
 type timeline struct {
 	events []event
 	rows   []timelineRow
@@ -120,7 +120,7 @@ func (s *timeline) add(at *timestamppb.Timestamp, bad bool, who, format string, 
 	}
 }
 
-// logEntries are the events in the replicated log.
+// logEntries adds the events that the replicated log records.
 func (s *timeline) logEntries(t *decreev1.Transaction) {
 	entry := func(stamp *decreev1.Stamp, what string) {
 		if stamp.GetIndex() > 0 {
@@ -168,7 +168,7 @@ func (s *timeline) branch(who string, b *decreev1.RecordedBranch) {
 	s.add(b.GetAcknowledged(), b.GetReceipt() > decreev1.Receipt_RECEIPT_DONE, who, "acknowledged: %s", receipt)
 }
 
-// times says that something was sent more than once.
+// times returns a note with the number of attempts, or "" if there was only one.
 func times(n uint32) string {
 	if n < 2 {
 		return ""
@@ -176,7 +176,7 @@ func times(n uint32) string {
 	return fmt.Sprintf(" (first of %d attempts)", n)
 }
 
-// add adds a span. Where to is nil it has not ended, and goes up to asOf.
+// add appends a span. If to is nil, the span is still open and extends to asOf.
 func (l *timelineRow) add(kind spanKind, from, to, asOf *timestamppb.Timestamp) {
 	if from == nil {
 		return
@@ -196,11 +196,10 @@ func (l *timelineRow) recorded(b *decreev1.RecordedBranch, asOf *timestamppb.Tim
 	}
 }
 
-// The picture of a timeline.
+// The width and symbols of the timeline chart.
 const (
 	pictureWidth = 60
-	// The marks fill a third, two thirds and the whole of a place, so that they differ
-	// without colours.
+	// The marks have different shades, so that they are distinguishable without colour.
 	logMark, prepareMark, deliverMark = '▒', '░', '█'
 	openMark, failedMark              = '›', '✗'
 )
@@ -209,7 +208,7 @@ var marks = map[spanKind]rune{logging: logMark, preparing: prepareMark, deliveri
 
 const legend = "▒ log  ░ prepare  █ delivery  ✗ failed attempt  › in progress"
 
-// bounds are the first and the last moment of a timeline.
+// bounds returns the start and end of the timeline.
 func (s timeline) bounds() (first, last time.Time) {
 	moments := []time.Time{}
 	for _, e := range s.events {
@@ -226,8 +225,7 @@ func (s timeline) bounds() (first, last time.Time) {
 	return slices.MinFunc(moments, time.Time.Compare), slices.MaxFunc(moments, time.Time.Compare)
 }
 
-// picture draws each row over the whole time. It is empty where nobody has recorded
-// anything.
+// picture draws all rows on a common time axis. It returns "" if no spans were recorded.
 func (s timeline) picture() string {
 	first, last := s.bounds()
 	whole := last.Sub(first)
@@ -268,7 +266,7 @@ func (l timelineRow) draw(place func(time.Time) int) string {
 	return string(row)
 }
 
-// showTimeline draws the picture, and lists each event with the time since the first.
+// showTimeline prints the chart, and lists each event with its offset from the first.
 func showTimeline(env *cli.Env, told *decreev1.GetTimelineResponse) {
 	s := newTimeline(told)
 	if len(s.events) == 0 {

@@ -110,7 +110,7 @@ func submitCommand(env *cli.Env) *cobra.Command {
 			return errKeyAndTxID()
 		}
 		patience := env.Conn.Patience
-		if !flags.Changed("patience") { // the transaction has its time, and the answer some more
+		if !flags.Changed("patience") { // Allow for the transaction's timeout plus time for the response.
 			patience += t.Timeout
 		}
 		if !flags.Changed("patience") {
@@ -129,7 +129,7 @@ func submitCommand(env *cli.Env) *cobra.Command {
 	return cmd
 }
 
-// overlay takes from the flags what was set there, and all else from the file.
+// overlay returns the transaction from the file, overridden by the flags that were set.
 func overlay(file, flags client.Transaction, set func(string) bool) client.Transaction {
 	if flags.Key != "" {
 		file.Key = flags.Key
@@ -228,7 +228,7 @@ func retryText(retry, noRerun bool) string {
 	return cli.YesNo(retry)
 }
 
-// resultLine is what a branch has answered, as a field.
+// resultLine returns a branch's result as a field name and value.
 func resultLine(participant string, answer []byte) []string {
 	if len(answer) == 0 {
 		return nil
@@ -266,8 +266,8 @@ func resultMessage(r client.Result) *decreev1.Result {
 	return m
 }
 
-// somebodyListens fails where no endpoint can be connected to. One that can is enough: the
-// cluster is there then, and its next leader is worth waiting for.
+// somebodyListens returns an error if no endpoint accepts a connection. One reachable node shows
+// that the cluster exists, so it is worth waiting for a leader.
 func somebodyListens(ctx context.Context, env *cli.Env, c *client.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	answers := make(chan error, len(env.Conn.Endpoints))
@@ -282,7 +282,7 @@ func somebodyListens(ctx context.Context, env *cli.Env, c *client.Client) error 
 		var refusal *client.Error
 		err = <-answers
 		if !errors.As(err, &refusal) || refusal.Reason != client.ErrUnavailable || refusal.Code != codes.OK {
-			return nil // a node that answers has a code, whatever it says
+			return nil // Any status code from the node shows that it is reachable.
 		}
 	}
 	return err

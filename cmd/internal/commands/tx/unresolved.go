@@ -80,7 +80,7 @@ func showUnresolved(env *cli.Env, list *decreev1.ListUnresolvedResponse, quiet b
 	}
 }
 
-// knownAs is what the cluster knows of a transaction.
+// knownAs returns the state that the cluster has for a transaction, or "nothing".
 func knownAs(u *decreev1.UnresolvedTransaction) string {
 	if u.GetTransaction() == nil {
 		return "nothing"
@@ -179,7 +179,8 @@ func checkDecide(as, reason string, all bool, args []string) error {
 	return nil
 }
 
-// confirmDecide shows the evidence of one transaction, or the number of many, and asks.
+// confirmDecide asks for confirmation. It shows the evidence for a single transaction, or the count
+// for several.
 func confirmDecide(ctx context.Context, env *cli.Env, c *client.Client, as string, txids []string) error {
 	word := as
 	if len(txids) == 1 {
@@ -194,10 +195,10 @@ func confirmDecide(ctx context.Context, env *cli.Env, c *client.Client, as strin
 	return env.Confirm(false, word)
 }
 
-// decision is one transaction's end, for programs.
+// decision is the JSON output for one transaction.
 type decision struct {
 	TxID    string `json:"txid"`
-	Outcome string `json:"outcome"` // empty where it was left alone
+	Outcome string `json:"outcome"` // empty if it was skipped
 }
 
 func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason string, txids []string) error {
@@ -237,7 +238,7 @@ func decide(ctx context.Context, env *cli.Env, c *client.Client, as, reason stri
 	return nil
 }
 
-// outcomeFor is what a transaction is to be decided as; Undecided leaves it alone.
+// outcomeFor returns the outcome to give a transaction, or Undecided to skip it.
 func outcomeFor(ctx context.Context, c *client.Client, as, txid string) (client.Outcome, error) {
 	switch as {
 	case "committed":

@@ -14,9 +14,9 @@ import (
 	"github.com/decree-tx/decree/transport/troubles"
 )
 
-// verdict says of a transaction that waits, or is damaged, what is wrong, whether anything is
-// lost, and what to do, as the page does (transport/web/static/verdict.js). Its problem is empty
-// where there is nothing to say.
+// verdict diagnoses a waiting or damaged transaction: what is wrong, whether anything is lost, and
+// what to do. It mirrors the web UI (transport/web/static/verdict.js). Problem is empty if nothing
+// is wrong.
 func verdict(t *decreev1.Transaction, now time.Time) troubles.Trouble {
 	for _, damage := range troubles.Damage(t) {
 		return damage
@@ -49,7 +49,7 @@ func undecided(what string, t *decreev1.Transaction, now time.Time) troubles.Tro
 	}
 }
 
-// undelivered names the participants that did not take a decision when they were told.
+// undelivered reports the participants to which delivery of the decision has failed.
 func undelivered(t *decreev1.Transaction, now time.Time, what, done string) troubles.Trouble {
 	failing := namesOf(t, retried)
 	if len(failing) == 0 {
@@ -85,14 +85,14 @@ func overdue(t *decreev1.Transaction, now time.Time) bool {
 	return t.GetDecided() != nil && now.Sub(cli.AsTime(t.GetDecided().GetTime())) > confirmTime
 }
 
-// unconfirmed is the verdict where no failure is known: a call hangs, or a follower tells, which
-// may not know who has acknowledged.
+// unconfirmed returns the diagnosis for when no failure is known. Either a call is hanging, or the
+// response came from a follower, which may not know which participants have acknowledged.
 func unconfirmed(t *decreev1.Transaction, now time.Time, what string) troubles.Trouble {
 	owed := namesOf(t, func(b *decreev1.Branch) bool {
 		return b.GetReceipt() == decreev1.Receipt_RECEIPT_UNSPECIFIED && b.GetResolved() == 0 && b.GetVote() != decreev1.Vote_VOTE_READ_ONLY
 	})
 	if len(owed) == 0 || !overdue(t, now) {
-		return troubles.Trouble{} // it is on its way
+		return troubles.Trouble{} // Delivery is in progress.
 	}
 	return troubles.Trouble{
 		Problem: strings.Join(owed, " or ") + " has not confirmed the " + what + " decided " + lasted(now.Sub(cli.AsTime(t.GetDecided().GetTime()))) + " ago.",
@@ -100,7 +100,7 @@ func unconfirmed(t *decreev1.Transaction, now time.Time, what string) troubles.T
 	}
 }
 
-// retried reports a branch whose delivery has failed, and is tried again.
+// retried reports whether a branch's delivery has failed and is being retried.
 func retried(b *decreev1.Branch) bool {
 	return b.GetReceipt() == decreev1.Receipt_RECEIPT_UNSPECIFIED && b.GetResolved() == 0 && (b.GetLastError() != "" || b.GetNextAttempt() != nil)
 }
@@ -116,13 +116,14 @@ func namesOf(t *decreev1.Transaction, wanted func(*decreev1.Branch) bool) (names
 
 var emptyUnits = regexp.MustCompile(`([hm])0[ms](0s)?$`)
 
-// lasted is a time as people say it: 8m, and not 8m0s.
+// lasted formats a duration without trailing zero units: 8m instead of 8m0s.
 func lasted(d time.Duration) string {
 	return emptyUnits.ReplaceAllString(max(d, time.Second).Round(time.Second).String(), "$1")
 }
 
-// addFailures completes a list with what the leader knows, since any node may have told it: of
-// participants that fail, the branches that they still owe an answer. Who may not ask does without.
+// addFailures annotates the unacknowledged branches of failing participants with information from
+// the leader, because the list may have come from a follower. It does nothing if the caller lacks
+// permission.
 func addFailures(ctx context.Context, c *client.Client, listed []*decreev1.Transaction) {
 	late := func(t *decreev1.Transaction) bool {
 		return slices.Contains(cli.DeliveringStates, t.GetState()) && time.Since(cli.AsTime(t.GetDecided().GetTime())) > time.Second
@@ -153,7 +154,8 @@ func addFailures(ctx context.Context, c *client.Client, listed []*decreev1.Trans
 	}
 }
 
-// listedVerdict is what a list has room for; empty of what waits for no participant.
+// listedVerdict returns a short diagnosis for a list row, or "" if the transaction is not waiting
+// for a participant.
 func listedVerdict(t *decreev1.Transaction, now time.Time) string {
 	if t.GetDecided() == nil || t.GetFinished() != nil {
 		return ""

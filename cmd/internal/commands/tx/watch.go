@@ -39,22 +39,22 @@ changes in between and prints a warning on stderr. Use decree tx list for the cu
 	}
 }
 
-// watchPause is the time between a stream that broke off and the next.
+// watchPause is the delay before reopening an interrupted stream.
 const watchPause = 250 * time.Millisecond
 
-// watch shows changes until ctx or the transaction ends. A watch of all transactions that
-// breaks off is repeated, until that has failed for the user's patience.
+// watch prints changes until ctx or the transaction ends. When watching all transactions, it
+// reopens an interrupted stream, and gives up after failing for the length of the request timeout.
 func watch(ctx context.Context, env *cli.Env, c *client.Client, txid string) error {
-	told := false // that changes were missed
+	told := false // whether the user was warned of missed changes
 	for lost := time.Now(); ; {
 		began := time.Now()
 		err := watchOnce(ctx, env, c, txid)
 		if time.Since(began) > watchPause {
-			lost, told = time.Now(), false // it had stood
+			lost, told = time.Now(), false // The stream had been established.
 		}
 		switch {
 		case err == nil || ctx.Err() != nil || env.Out.Err != nil:
-			return nil // it is over, it was stopped, or nobody reads any more, which Run reports
+			return nil // The watch ended, was stopped, or hit a write error, which Run reports.
 		case txid != "" || !brokeOff(err) || time.Since(lost) > env.Conn.Patience:
 			return err
 		case !told:
@@ -65,7 +65,7 @@ func watch(ctx context.Context, env *cli.Env, c *client.Client, txid string) err
 	}
 }
 
-// brokeOff tells a stream that ended from a refusal.
+// brokeOff reports whether a stream was interrupted, as opposed to rejected.
 func brokeOff(err error) bool {
 	for _, reason := range []client.Reason{
 		client.ErrUnavailable, client.ErrShuttingDown, client.ErrInternal, client.ErrCanceled, client.ErrNotLeader, client.ErrWatchLagged,
@@ -97,7 +97,7 @@ func watchOnce(ctx context.Context, env *cli.Env, c *client.Client, txid string)
 	return nil
 }
 
-// lastStamp is when the transaction came into its present state, if that is known.
+// lastStamp returns when the transaction entered its current state, or the zero time if unknown.
 func lastStamp(t *decreev1.Transaction) time.Time {
 	for _, s := range []*decreev1.Stamp{t.GetFinished(), t.GetDecided(), t.GetStaged()} {
 		if s.GetTime() != nil {
