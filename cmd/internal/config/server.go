@@ -1,9 +1,8 @@
-// Package config gathers what `decree server` is told: by flags, before DECREE_*
-// variables, before a YAML file, before the defaults.
+// Package config loads the configuration of `decree server`. Flags override DECREE_* variables,
+// which override the YAML file, which overrides the defaults.
 //
-// It owns the names of the settings and the rules between them, and reports all
-// mistakes of all sources at once. It refuses to guess: an unknown name is a
-// mistake wherever it stands.
+// The package defines the settings and the constraints between them, and reports the problems in
+// all sources at once. An unknown name is an error in every source.
 package config
 
 import (
@@ -29,91 +28,91 @@ import (
 // flag (--grpc-addr), its variable (DECREE_GRPC_ADDR) and its YAML key
 // (grpc_addr).
 type Server struct {
-	// NodeID names the node in the cluster, for good: letters, digits, '.', '_'
-	// and '-', at most 64, a letter or digit first.
+	// NodeID is the node's permanent name in the cluster. It consists of at most 64 letters,
+	// digits, '.', '_' and '-', and starts with a letter or digit.
 	NodeID string
-	// DataDir holds the node's log and snapshots. It belongs to one node for ever.
+	// DataDir holds the node's log and snapshots. It belongs to one node permanently.
 	DataDir string
-	// LogStore holds the log in DataDir: boltdb, or wal. One that boltdb held is moved
-	// when the node starts with wal, and there is no way back. Empty leaves a log as it is,
-	// and selects boltdb in an empty directory.
+	// LogStore selects the log store in DataDir: boltdb or wal. Starting with wal migrates a boltdb
+	// log irreversibly. An empty value keeps the existing store, or selects boltdb in an empty
+	// directory.
 	LogStore string
 
-	// RaftAddr is where the node listens to its peers; RaftAdvertise is what they
-	// dial, by default the node's address in Peers, else RaftAddr.
+	// RaftAddr is the listen address for Raft traffic. RaftAdvertise is the address that peers
+	// dial. It defaults to the node's entry in Peers, and then to RaftAddr.
 	RaftAddr      string
 	RaftAdvertise string
 	// GRPCAddr serves clients and forwarding followers; GRPCAdvertise is what
 	// followers dial, by default GRPCAddr.
 	GRPCAddr      string
 	GRPCAdvertise string
-	// HTTPAddr serves JSON over HTTP. Empty means not at all.
+	// HTTPAddr serves JSON over HTTP. An empty value disables it.
 	HTTPAddr string
-	// OperatorAddr serves metrics, health, profiles (net/http/pprof) and the levels of
-	// the log. Empty means not at all. It is loopback's unless OperatorPublic is set: it
-	// asks nobody who he is, and profiles show what is in memory.
+	// OperatorAddr serves metrics, health checks, profiles (net/http/pprof) and log levels. An
+	// empty value disables it. It must be a loopback address unless OperatorPublic is set, because
+	// it has no authentication and profiles can expose memory contents.
 	OperatorAddr   string
 	OperatorPublic bool
 
-	// TLSCert, TLSKey and TLSCA are PEM files: the node's certificate, which names it
-	// decree:///node/<name>, its key, and the authorities that everybody's certificates
-	// are verified against. With them all three addresses speak TLS 1.3, Raft's to nodes
-	// only, and every call needs an identity. They are read again while the node runs.
+	// TLSCert, TLSKey and TLSCA are PEM files with the node's certificate (for the identity
+	// decree:///node/<name>), its key, and the CAs that verify all other certificates. When they
+	// are set, the Raft, gRPC and HTTP addresses use TLS 1.3, Raft accepts only nodes, and every
+	// call must be authenticated. The files are reloaded while the node runs.
 	TLSCert string
 	TLSKey  string
 	TLSCA   string
-	// AccessFile holds hashed tokens, and limits of single identities (transport/access).
+	// AccessFile holds hashed tokens and per-identity limits (see transport/access).
 	AccessFile string
-	// LimitRate, in calls a second, and LimitInFlight bound what one identity asks of
-	// this node where the access file says nothing of it. 0 is no bound.
+	// LimitRate (calls per second) and LimitInFlight limit each identity's calls to this node,
+	// unless the access file sets limits for it. Zero means no limit.
 	LimitRate     int
 	LimitInFlight int
-	// Insecure lets addresses other than loopback serve plain text to everybody.
+	// Insecure allows unauthenticated plaintext on addresses other than loopback.
 	Insecure bool
 
-	// Peers are the first members of a new cluster, this node among them, the
-	// same on each. A node that has started once no longer reads them.
+	// Peers lists the initial members of a new cluster, including this node. It must be the same on
+	// every node, and is ignored after the first start.
 	Peers Peers
 	// Join makes an empty node wait until a running cluster admits it.
 	Join bool
 
 	LogLevel  string // trace, debug, info, warn, error or off
 	LogFormat string // text or json
-	// SlowTransaction is how long a transaction takes that is told of in the log with
-	// its phases and branches; 0 for none.
+	// SlowTransaction is the threshold for logging a transaction with its phases and branches. Zero
+	// disables that.
 	SlowTransaction time.Duration
-	// OTLPEndpoint is the URL of an OpenTelemetry collector that takes traces over HTTP.
-	// Empty means none, unless OTEL_EXPORTER_OTLP_ENDPOINT is set. TraceShare is which
-	// share of the transactions is traced whose client has no span of its own, 0 to 1.
+	// OTLPEndpoint is the HTTP URL of an OpenTelemetry collector. If it is empty, tracing is off
+	// unless OTEL_EXPORTER_OTLP_ENDPOINT is set. TraceShare is the sampling rate, from 0 to 1, for
+	// transactions whose client sends no span.
 	OTLPEndpoint string
 	TraceShare   float64
 
-	// Raft's clocks. A leader that is cut off stops within LeaderLease, and
-	// another stands for election after HeartbeatTimeout.
+	// The Raft timeouts. A partitioned leader steps down within LeaderLease, and a follower starts
+	// an election after HeartbeatTimeout.
 	HeartbeatTimeout time.Duration
 	ElectionTimeout  time.Duration
 	LeaderLease      time.Duration
-	// StoreTimeout bounds one write of the log to disk. A node whose disk hangs for
-	// so long ends, so that another leads.
+	// StoreTimeout bounds one log write. A node exits if its disk hangs for this long, so that
+	// another node can lead.
 	StoreTimeout time.Duration
 
-	// DefaultTimeout is a transaction's when it names none; MaxTimeout bounds what
-	// a one-shot transaction may ask for.
+	// DefaultTimeout applies to transactions that set no timeout. MaxTimeout is the longest timeout
+	// that a one-shot transaction may request.
 	DefaultTimeout time.Duration
 	MaxTimeout     time.Duration
-	// PrepareTimeout bounds one prepare call, beside its transaction's time; 0 does not.
-	// DeliveryTimeout bounds one commit or abort.
+	// PrepareTimeout bounds one prepare call. If it is 0, only the transaction's timeout applies.
+	// DeliveryTimeout bounds one commit or abort call.
 	PrepareTimeout  time.Duration
 	DeliveryTimeout time.Duration
 
-	// MaxUnfinished bounds the transactions under way, and
-	// MaxUnfinishedPerParticipant those that touch one participant.
+	// MaxUnfinished bounds the number of transactions in progress, and MaxUnfinishedPerParticipant
+	// the number that involve any one participant.
 	MaxUnfinished               int
 	MaxUnfinishedPerParticipant int
 	// MaxPayload bounds one branch's payload in bytes.
 	MaxPayload int
-	// ParticipantNetworks are those in which services that take part may be, whatever a
-	// registration says; none are any.
+	// ParticipantNetworks restricts the networks in which participant services may be, regardless
+	// of their registrations. An empty value allows all networks.
 	ParticipantNetworks remote.Networks
 
 	// Retention is how long a finished transaction and its idempotency key are kept.
@@ -121,21 +120,21 @@ type Server struct {
 	Retention   time.Duration
 	MaxRetained int
 
-	// DiskHeadroom is the free bytes in DataDir below which a leader admits no new
-	// transactions, and DiskReserve what the node's log can grow by even where somebody
-	// else fills the disk.
+	// DiskHeadroom is the free space in DataDir, in bytes, below which a leader rejects new
+	// transactions. DiskReserve is how much the log can still grow if something else fills the
+	// disk.
 	DiskHeadroom int
 	DiskReserve  int
 
-	// StopTimeout bounds a graceful stop, in which leadership is handed over and
-	// calls under way are answered. For DrainDelay of it the node goes on as before,
-	// but for its health, which load balancers have to notice.
+	// StopTimeout bounds a graceful stop, which transfers leadership and completes the calls in
+	// flight. For the first DrainDelay of that time the node serves normally but fails its health
+	// checks, so that load balancers can react.
 	StopTimeout time.Duration
 	DrainDelay  time.Duration
 }
 
-// Default is what holds where nothing is said. Its addresses are loopback: to be
-// reached from elsewhere is a decision.
+// Default returns the default configuration. It listens only on loopback, so exposing a node is an
+// explicit choice.
 func Default() Server {
 	return Server{
 		RaftAddr:                    "127.0.0.1:7301",
@@ -162,7 +161,7 @@ func Default() Server {
 	}
 }
 
-// settings is the one list of names. Each row reads and writes its field of c.
+// settings returns the table of all settings. Each row is bound to its field in c.
 func (c *Server) settings() []setting {
 	return []setting{
 		{"node-id", text(&c.NodeID), "permanent `id` of this node in the cluster"},
@@ -210,11 +209,11 @@ func (c *Server) settings() []setting {
 	}
 }
 
-// leastClock is the shortest of Raft's clocks that does not take a busy scheduler
-// for a dead leader.
+// leastClock is the minimum Raft timeout. Below it, a scheduling delay would look like a dead
+// leader.
 const leastClock = 10 * time.Millisecond
 
-// id is what names a node. Ids appear in logs, addresses of tools and file names.
+// id matches a valid node ID. IDs appear in logs, addresses and file names.
 var id = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 // Validate reports every problem at once, each under its setting's name.
@@ -378,7 +377,7 @@ func (c Server) AdvertisedRaft() string {
 // AdvertisedGRPC is the address at which followers forward to this node.
 func (c Server) AdvertisedGRPC() string { return cmp.Or(c.GRPCAdvertise, c.GRPCAddr) }
 
-// problems collects what is wrong.
+// problems collects validation errors.
 type problems []error
 
 func (p *problems) add(name, format string, args ...any) {
@@ -404,7 +403,7 @@ func (p *problems) address(name, value string) {
 func (p *problems) dialable(name, value, listen string) {
 	host, err := splitAddress(value)
 	if err != nil {
-		if value != listen { // else reported there
+		if value != listen { // Otherwise the listen address has already been reported.
 			p.add(name, "%q: expected host:port", value)
 		}
 		return

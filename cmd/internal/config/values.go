@@ -55,12 +55,12 @@ func text(p *string) value {
 	return field(p, "text", func(s string) (string, error) { return s, nil }, same)
 }
 
-// word is one of a few known words, in any case.
+// word returns a value for a case-insensitive keyword.
 func word(p *string) value {
 	return field(p, "text", func(s string) (string, error) { return strings.ToLower(strings.TrimSpace(s)), nil }, strings.Clone)
 }
 
-// path names a file or a directory.
+// path returns a value for the name of a file or directory.
 func path(p *string) value {
 	return field(p, "text", Path, strings.Clone)
 }
@@ -120,7 +120,7 @@ var sizeUnits = []struct {
 	bytes  int
 }{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}, {"", 1}}
 
-// decimalUnit is a unit with two meanings: powers of 1000, or of 1024.
+// decimalUnit matches sizes such as 10MB, whose unit could mean a power of 1000 or of 1024.
 var decimalUnit = regexp.MustCompile(`(?i)^([0-9]{1,10})\s*([KMG])B?$`)
 
 func size(p *int) value {
@@ -163,10 +163,10 @@ func cutSuffixFold(s, suffix string) (before string, found bool) {
 	return s[:at], true
 }
 
-// Peer is a first member of a cluster and its Raft address.
+// Peer is an initial member of a cluster, with its Raft address.
 type Peer struct{ ID, Addr string }
 
-// Peers are the first members, sorted by id.
+// Peers lists the initial members, sorted by ID.
 type Peers []Peer
 
 func (p Peers) String() string {
@@ -208,8 +208,8 @@ func parsePeers(s string) (Peers, error) {
 	return list, nil
 }
 
-// nodeText is the text of a YAML value. A list or a mapping becomes its members, joined by
-// commas: the members of a cluster read best so.
+// nodeText converts a YAML value to text. It joins the elements of a list or mapping with commas,
+// so that the peers can be written in those more readable forms.
 func nodeText(n *yaml.Node) (string, error) {
 	switch n.Kind {
 	case yaml.ScalarNode:

@@ -19,17 +19,17 @@ import (
 const (
 	// maxFile bounds the YAML file: a whole configuration is below 4 KiB.
 	maxFile = 1 << 20
-	// maxEntries bounds how many entries are looked through for the line of a mistake:
-	// there are some fifty settings.
+	// maxEntries bounds the search for the line of a syntax error. There are only about fifty
+	// settings.
 	maxEntries = 1000
 )
 
-// readYAML returns the top mapping of a file with one document; nil when it is empty. An
-// *input.Mistake has the line.
+// readYAML returns the top-level mapping of a single-document file, or nil if the file is empty. A
+// syntax error is an *input.Mistake with the line number.
 func readYAML(path string) (*yaml.Node, error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return nil, errors.Unwrap(err) // the path is named by the caller
+		return nil, errors.Unwrap(err) // The caller adds the path.
 	}
 	defer file.Close()
 	content, err := io.ReadAll(io.LimitReader(file, maxFile+1))
@@ -65,11 +65,11 @@ func readYAML(path string) (*yaml.Node, error) {
 	return root, nil
 }
 
-// foreignSpace is a special space behind a key, as in text that was copied from a web page.
+// foreignSpace matches a non-ASCII space after a key, as in text copied from a web page.
 var foreignSpace = regexp.MustCompile(`(?m)^([ \t]*[\w.-]+:)[\x{A0}\x{202F}\x{3000}]+`)
 
-// bareIPv6 is an address such as [::1]:7101 without quotes, which YAML takes for a list
-// with something behind it.
+// bareIPv6 matches an unquoted address such as [::1]:7101, which YAML reads as a list followed by
+// stray text.
 var bareIPv6 = regexp.MustCompile(`(?m)^(\s*(?:-|[\w.-]+:)[ \t]+)(\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\]:\d+)([ \t\r]*(?:[ \t]#.*)?)$`)
 
 var (
@@ -78,8 +78,8 @@ var (
 	parserError = regexp.MustCompile(`did not find expected (',' or|'-' indicator|<|key|node content)`)
 )
 
-// misplaced finds the line of a syntax error. The library often names the line where the
-// whole mapping begins, so each entry is parsed by itself until one fails.
+// misplaced finds the line of a syntax error. The library often reports the first line of the whole
+// mapping, so this parses each entry separately until one fails.
 func misplaced(text []byte, whole error) error {
 	first, entry, count := 0, []byte(nil), 0
 	problem := whole

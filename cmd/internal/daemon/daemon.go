@@ -1,6 +1,5 @@
-// Package daemon runs one coordinator node with its servers, as a process does:
-// it opens everything in an order in which mistakes show early, and closes it in
-// one in which clients notice little.
+// Package daemon runs one coordinator node and its servers. The startup order exposes configuration
+// errors early, and the shutdown order minimizes disruption to clients.
 package daemon
 
 import (
@@ -27,58 +26,58 @@ import (
 	"github.com/decree-tx/decree/transport/web"
 )
 
-// leastTransaction is how large a transaction's payloads may be in all, even
-// where a single one is bounded lower.
+// leastTransaction is the minimum limit on the total size of a transaction's payloads, even if the
+// limit for a single payload is lower.
 const leastTransaction = 1 << 20
 
-// Options are what does not come from an operator.
+// Options holds the dependencies that the program supplies, as opposed to the operator's settings.
 type Options struct {
 	Drivers participants.Drivers
 	Logger  hclog.Logger
 	Version string
-	// Metrics count what the node does; nil for none that anybody reads.
+	// Metrics receives the node's metrics. If it is nil, Open creates one.
 	Metrics *metrics.Metrics
-	// Tracer makes traces of transactions; nil for none.
+	// Tracer traces transactions. It may be nil.
 	Tracer coordinator.Tracer
-	// Levels are Logger's, for operators to change; nil where they may not.
+	// Levels lets operators change Logger's levels. If it is nil, they cannot.
 	Levels *logs.Levels
 	// RereadConfig returns the settings that a restart would use. It is nil if they cannot change.
 	RereadConfig func() (config.Server, error)
-	// Serves is called when clients are answered from now on; nil for nobody.
+	// Serves is called when the node starts serving clients. It may be nil.
 	Serves func()
-	// Exit ends the process at once and does not return. It is called when going
-	// on could break a promise, such as after a failed fsync.
+	// Exit ends the process immediately and does not return. It is called when continuing could
+	// violate a guarantee, for example after a failed fsync.
 	Exit func(error)
 }
 
-// ErrPortInUse is wrapped where another process listens at a node's address.
+// ErrPortInUse means that another process is listening on one of the node's addresses.
 var ErrPortInUse = errors.New("port in use")
 
-// Daemon is one node that serves.
+// Daemon is a node together with its servers.
 type Daemon struct {
-	// GRPC, HTTP and Operator are where it listens; nil where that is off.
+	// GRPC, HTTP and Operator are the listen addresses. A disabled server's address is nil.
 	GRPC, HTTP, Operator net.Addr
 
 	// set once by Open
 	cfg       config.Server
 	logger    hclog.Logger
 	metrics   *metrics.Metrics
-	serves    func() // nil for nobody
+	serves    func() // may be nil
 	listeners listeners
-	security  *security // nil where the node speaks plain text
+	security  *security // nil without TLS
 	node      *node.Node
 	health    *health.Monitor
 	server    *transport.Server
-	operators *operator.Server // nil where they are not served
+	operators *operator.Server // nil if the operator port is disabled
 
 	readiness readiness
 }
 
-// Open starts the node. It blocks until the node may take part in its cluster: on
-// a first start that is once every configured peer has been heard, or a leader
-// has admitted it. ctx bounds that. After an error nothing is left running.
+// Open starts the node. It blocks until the node can take part in its cluster or ctx ends. On a
+// first start, that requires a response from every configured peer, or admission by a leader. After
+// an error nothing is left running.
 //
-// The ports come first, for a port in use is the likeliest mistake.
+// Open binds the ports before it opens the node, because a port in use is the most likely error.
 func Open(ctx context.Context, cfg config.Server, o Options) (*Daemon, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -108,7 +107,7 @@ func Open(ctx context.Context, cfg config.Server, o Options) (*Daemon, error) {
 	return d, nil
 }
 
-// openNode starts the node and makes its server, which serves when Run says so.
+// openNode starts the node and creates its server. Run starts serving.
 func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	cfg := d.cfg
 	var err error
@@ -137,8 +136,8 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 		LeaderTimeout:  max(transport.DefaultLeaderTimeout, 2*(cfg.HeartbeatTimeout+cfg.ElectionTimeout)),
 		DefaultTimeout: cfg.DefaultTimeout,
 		MaxTimeout:     cfg.MaxTimeout,
-		// Room for JSON's quoting and base64, so that it is the bound on payloads
-		// that answers.
+		// Allow for JSON quoting and base64, so that an oversized payload gets the payload limit's
+		// error.
 		MaxRequestBytes: 4 * max(cfg.MaxPayload, leastTransaction),
 	})
 	if err == nil {
@@ -159,7 +158,7 @@ func (d *Daemon) openNode(ctx context.Context, o Options) error {
 	return nil
 }
 
-// advertisedAPI is where followers forward to.
+// advertisedAPI returns the address to which followers forward requests.
 func (d *Daemon) advertisedAPI() string {
 	if d.cfg.GRPCAdvertise != "" {
 		return d.cfg.GRPCAdvertise
@@ -218,7 +217,7 @@ func nodeConfig(cfg config.Server, o Options, api string, s *security) node.Conf
 	}
 }
 
-// orOff tells where a listener is, if it is.
+// orOff formats a listen address, or returns "off" for nil.
 func orOff(a net.Addr) string {
 	if a == nil {
 		return "off"
@@ -226,8 +225,8 @@ func orOff(a net.Addr) string {
 	return a.String()
 }
 
-// Run serves until ctx ends and then stops gracefully, within the configured
-// time, and returns nil; or until a listener fails. It releases everything.
+// Run serves until ctx ends or a listener fails. When ctx ends, it stops gracefully within
+// StopTimeout and returns nil. It always releases all resources.
 func (d *Daemon) Run(ctx context.Context) error {
 	defer d.security.watch()()
 	counting, stopCounting := context.WithCancel(context.Background())
@@ -238,7 +237,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	defer counts.Wait()
 	defer stopCounting()
 
-	defer d.closeOperators() // last: they watch the others stop
+	defer d.closeOperators() // last, so that operators can monitor the shutdown
 	served := make(chan error, 1)
 	go func() { served <- d.serve() }()
 
@@ -260,7 +259,7 @@ func (d *Daemon) serve() error {
 	d.readiness.serves()
 	d.logger.Info("node is serving", "node", d.cfg.NodeID, "grpc", d.GRPC, "http", orOff(d.HTTP))
 	if d.serves != nil {
-		d.serves() // the ports are open: who connects before the next line waits for it
+		d.serves() // The ports are bound, so early connections wait for Serve.
 	}
 	return d.server.Serve(d.listeners.grpc, d.listeners.http)
 }
@@ -310,7 +309,7 @@ func listenOn(name, address string) (net.Listener, error) {
 	return l, nil
 }
 
-// nameSetting names the setting behind an error of the cluster.
+// nameSetting adds the name of the responsible setting to an error from package cluster.
 func nameSetting(err error, cfg config.Server) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("raft-addr: %w: another process is listening on %s", ErrPortInUse, cfg.RaftAddr)
@@ -318,7 +317,7 @@ func nameSetting(err error, cfg config.Server) error {
 	return err
 }
 
-// noListener is the listener of a server that is off: nobody ever connects.
+// noListener stands in for the listener of a disabled server. It never accepts a connection.
 type noListener struct {
 	closed    chan struct{}
 	closeOnce sync.Once

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/coordinator/node"
 )
 
-// serveOperators comes before the node, which may wait long for its peers: that is what
-// its health tells then.
+// serveOperators starts the operator server. It runs before the node opens, so that health checks
+// can report a node that is still waiting for its peers.
 func (d *Daemon) serveOperators(levels *logs.Levels) error {
 	if d.cfg.OperatorAddr == "" {
 		return nil
@@ -34,7 +34,7 @@ func (d *Daemon) closeOperators() {
 	}
 }
 
-// readiness is whether clients are served here, or better off elsewhere.
+// readiness tracks whether this node should receive client traffic.
 type readiness struct {
 	mu                sync.Mutex
 	node              *node.Node // nil before it has opened
@@ -57,7 +57,8 @@ var (
 	errStopping = errors.New("the node is shutting down")
 )
 
-// check says why clients should go elsewhere; nil where this node serves them, and has caught up.
+// check returns nil if this node is serving and has caught up, and otherwise the reason why it is
+// not ready.
 func (r *readiness) check() error {
 	node, err := r.open()
 	if err != nil {
@@ -79,7 +80,7 @@ func (r *readiness) open() (*node.Node, error) {
 	return r.node, nil
 }
 
-// expiry tells monitoring of the certificates in use.
+// expiry returns the expiry times of the certificates in use, for metrics.
 func (s *security) expiry() (all []metrics.Certificate) {
 	if s == nil {
 		return nil

@@ -15,14 +15,14 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// security is what a node proves itself with, and knows its callers by. A nil one is of
-// a node that speaks plain text.
+// security holds a node's certificates and the data for authenticating callers. A nil *security
+// means that TLS is disabled.
 type security struct {
 	certificates *certs.Source
-	access       *access.File // nil for none
+	access       *access.File // nil without an access file
 }
 
-// openSecurity reads the files. What is wrong with them is told at once.
+// openSecurity reads the certificates and the access file, and fails if they are invalid.
 func openSecurity(cfg config.Server, log hclog.Logger) (*security, error) {
 	if !cfg.Secured() {
 		if cfg.Insecure {
@@ -61,7 +61,7 @@ func openAccess(cfg config.Server, log hclog.Logger) (*access.File, error) {
 	return access.Open(cfg.AccessFile, log)
 }
 
-// ofAPI is the security of the API.
+// ofAPI returns the security settings for the API servers.
 func (s *security) ofAPI(cfg config.Server) transport.Security {
 	if s == nil {
 		return transport.Security{}
@@ -73,7 +73,7 @@ func (s *security) ofAPI(cfg config.Server) transport.Security {
 	}
 }
 
-// network is how the node reaches its peers; nil is plain TCP.
+// network returns the network for Raft traffic, or nil for plain TCP.
 func (s *security) network() cluster.Network {
 	if s == nil {
 		return nil
@@ -81,8 +81,7 @@ func (s *security) network() cluster.Network {
 	return certs.Network{Source: s.certificates}
 }
 
-// watch reads the files again every few seconds, until the function that it returns is
-// called.
+// watch reloads the files every few seconds until stop is called.
 func (s *security) watch() (stop func()) {
 	if s == nil {
 		return func() {}
@@ -99,8 +98,8 @@ func (s *security) watch() (stop func()) {
 	}
 }
 
-// Reload reads certificates and access file again, now. What can't be read stays as it
-// was, and is logged.
+// Reload reloads the certificates and the access file immediately. If a file cannot be read, it
+// logs the error and keeps the previous contents.
 func (d *Daemon) Reload() {
 	if d.security == nil {
 		return
@@ -112,8 +111,7 @@ func (d *Daemon) Reload() {
 	}
 }
 
-// Certificates are what the node proves itself with, for those who look at when they
-// expire; nil where it speaks plain text.
+// Certificates returns the node's certificates, or nil if TLS is disabled.
 func (d *Daemon) Certificates() *certs.Source {
 	if d.security == nil {
 		return nil

@@ -10,9 +10,10 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// stop ends the node so that clients notice little: new ones look elsewhere, then
-// another node leads, to which calls under way are forwarded, or, where there is none,
-// what is under way is finished; and what is left is answered before the connections close.
+// stop shuts the node down with as little disruption as possible. It first directs new clients
+// elsewhere. It then transfers leadership and forwards the calls in flight to the new leader or, if
+// no node takes over, finishes the transactions in progress. Finally it answers the remaining calls
+// and closes the connections.
 func (d *Daemon) stop(ctx context.Context) {
 	d.logger.Info("stopping node", "node", d.cfg.NodeID)
 	d.readiness.stops()
@@ -33,11 +34,13 @@ func (d *Daemon) stop(ctx context.Context) {
 	}
 }
 
-// handOver has another node lead, where this one does and there is another: the one
-// whose log is furthest, and where that one is down, any that is not. A busy one may
-// miss its time, and is asked a second time. Only where this node leads on has it to end
-// what is under way: the coordinator hears of a new leader a moment after Raft does, and
-// must forward calls meanwhile instead of refusing them.
+// handOver transfers leadership if this node is the leader and there is another voter. It tries the
+// node with the most complete log first, and then each of the others twice, because a busy node may
+// miss the deadline.
+//
+// It reports whether this node is still the leader. Only then must the caller end the transactions
+// in progress. The coordinator learns of a new leader slightly later than Raft does, and in between
+// it must forward calls instead of rejecting them.
 func (d *Daemon) handOver(ctx context.Context) (leads bool, err error) {
 	var others []string
 	for _, m := range d.node.Cluster.Status().Members {
@@ -66,13 +69,12 @@ func (d *Daemon) handOver(ctx context.Context) (leads bool, err error) {
 	return true, errors.Join(errs...)
 }
 
-// leaderPause is how long to wait for nodes to choose a leader before they are asked
-// again.
+// leaderPause is the polling interval while waiting for an election.
 const leaderPause = 10 * time.Millisecond
 
-// Finish has the nodes of a cluster that ends as a whole end what is under way, whichever
-// of them leads: see coordinator.Coordinator.Finish. Each is to be stopped after that. ctx
-// bounds it.
+// Finish ends the transactions in progress before a whole cluster shuts down. It calls
+// coordinator.Coordinator.Finish on whichever node is the leader, and gives up when ctx ends. The
+// caller must stop every node afterwards.
 func Finish(ctx context.Context, cluster []*Daemon) error {
 	for _, d := range cluster {
 		d.node.Coordinator.Retire()
@@ -88,8 +90,8 @@ func Finish(ctx context.Context, cluster []*Daemon) error {
 	return context.Cause(ctx)
 }
 
-// finish ends what is under way where nobody took the leadership over: this node is
-// alone, or the last. Calls under way have half of the time left to be answered.
+// finish ends the transactions in progress when no other node has taken over, because this node is
+// the only or the last one. It leaves half of StopTimeout for answering the calls in flight.
 func (d *Daemon) finish(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, d.cfg.StopTimeout/2)
 	defer cancel()

@@ -13,14 +13,13 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// renewal is how long before a certificate expires doctor warns: time for a weekend, and
-// for a change that has to be agreed on.
+// renewal is how long before a certificate's expiry doctor starts to warn. It allows for a weekend
+// and for approval of the change.
 const renewal = 14 * 24 * time.Hour
 
 const issue = "issue a new certificate: decree cert issue node %s=HOST,..."
 
-// certificates checks what the node proves itself with: the key, the signature, the name,
-// the hosts, and the dates.
+// certificates checks the key, signature, identity, hosts and validity of the node's certificate.
 func (e *checker) certificates(now time.Time) {
 	c := e.Config
 	if !c.Secured() {
@@ -55,8 +54,7 @@ func (e *checker) certificates(now time.Time) {
 	e.certificateName(pair.Leaf)
 }
 
-// certificateChain checks that an authority has signed the certificate, and until when the
-// whole chain is valid.
+// certificateChain checks that a trusted CA signed the certificate, and when the chain expires.
 func (e *checker) certificateChain(pair tls.Certificate, pool *x509.CertPool, now time.Time) {
 	between := x509.NewCertPool()
 	for _, der := range pair.Certificate[1:] {

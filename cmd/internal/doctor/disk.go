@@ -17,16 +17,17 @@ import (
 const (
 	// syncedBytes is the size of a small entry's write, and one page of most disks.
 	syncedBytes = 4096
-	// syncs and syncTime bound the measurement: enough for a p99, and no wait.
+	// syncs and syncTime bound the measurement. They allow enough samples for a p99 without a long
+	// wait.
 	syncs    = 200
 	syncTime = 2 * time.Second
-	// A decision waits for one sync, or for two in a row where boltdb holds the log. etcd
-	// asks of its disks the same 10 ms at p99.
+	// A decision waits for one sync, or for two with a boltdb log. etcd recommends the same limit
+	// of 10 ms at p99.
 	slowSync = 10 * time.Millisecond
-	// At badSync a decision takes a tenth of a second or two and queues form: a node that is
-	// behind by an election timeout is as good as gone.
+	// At badSync a decision takes 100 to 200 ms and queues build up. A node that falls behind by an
+	// election timeout is effectively down.
 	badSync = 100 * time.Millisecond
-	// No disk confirms a write in less than fakeSync: something keeps it in memory.
+	// No disk syncs faster than fakeSync, so a faster write was only cached in memory.
 	fakeSync = 10 * time.Microsecond
 	// leastInodes is far above the few files that a node has.
 	leastInodes = 1000
@@ -109,7 +110,7 @@ func (e *checker) owner(dir string) {
 	}
 }
 
-// existing is the nearest directory above a path that exists.
+// existing returns the nearest existing ancestor of path.
 func existing(path string) string {
 	for {
 		parent := filepath.Dir(path)
@@ -124,7 +125,7 @@ func existing(path string) string {
 func writable(dir string) error {
 	f, err := os.CreateTemp(dir, ".decree-doctor-")
 	if err != nil {
-		return errors.Unwrap(err) // the path is named beside it
+		return errors.Unwrap(err) // The caller reports the path.
 	}
 	return errors.Join(f.Close(), os.Remove(f.Name()))
 }
@@ -147,7 +148,7 @@ func (e *checker) space(dir string) {
 	}
 }
 
-// bytes is a size as people read it.
+// bytes formats a size for display.
 func bytes(n uint64) string {
 	switch {
 	case n >= 10<<30:
@@ -175,7 +176,7 @@ func (e *checker) fileSystem(dir string) {
 	}
 }
 
-// systemKind is what a file system is good for.
+// systemKind classifies file systems by their suitability for the log.
 type systemKind int
 
 const (
@@ -213,7 +214,7 @@ func rateSyncs(took []time.Duration) (Result, string) {
 	}
 }
 
-// timeSyncs appends and syncs, and gives how long each took, sorted.
+// timeSyncs repeatedly appends to a file and syncs it. It returns the sorted durations.
 func timeSyncs(dir string, sync func(*os.File) error) (took []time.Duration, err error) {
 	f, err := os.CreateTemp(dir, ".decree-doctor-")
 	if err != nil {
@@ -236,12 +237,12 @@ func timeSyncs(dir string, sync func(*os.File) error) (took []time.Duration, err
 	return took, nil
 }
 
-// percentile is the nearest rank of sorted values.
+// percentile returns the nearest-rank percentile of sorted values.
 func percentile(sorted []time.Duration, percent int) time.Duration {
 	return sorted[(len(sorted)*percent+99)/100-1]
 }
 
-// short is a duration with three digits or so.
+// short formats a duration with about three significant digits.
 func short(d time.Duration) string {
 	switch {
 	case d >= time.Second:

@@ -1,9 +1,9 @@
-// Package doctor looks at everything that a coordinator node needs, before it runs and
-// while it does, from the machine that it runs on: its configuration, its disk, the
-// machine, its peers and their clocks, and the participants.
+// Package doctor checks a coordinator node's environment: its configuration, disk and machine, its
+// peers and their clocks, and the participants. It runs on the node's machine, whether or not the
+// node is running.
 //
-// It owns what is looked at, what is good enough and what to do where it is not. It
-// repairs nothing, and writes nothing but a file in the data directory, which it removes.
+// The package defines the checks, their thresholds and their remedies. It repairs nothing, and
+// writes only temporary files in the data directory.
 package doctor
 
 import (
@@ -20,44 +20,44 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Result is what a check came to.
+// Result is the outcome of a check.
 type Result string
 
 // The results.
 const (
 	OK   Result = "ok"
-	Warn Result = "warn" // works, and should be mended
-	Fail Result = "fail" // does not work, or would lose what was promised
-	Skip Result = "skip" // could not be looked at
+	Warn Result = "warn" // works, but should be fixed
+	Fail Result = "fail" // does not work, or risks data loss
+	Skip Result = "skip" // could not be checked
 )
 
-// Finding is what one check found of one subject.
+// Finding is the result of one check for one subject.
 type Finding struct {
 	Check    string `json:"check"`
-	Subject  string `json:"subject,omitempty"` // where a check has several
+	Subject  string `json:"subject,omitempty"` // set if the check has several subjects
 	Result   Result `json:"result"`
 	Measured string `json:"measured"`
-	Remedy   string `json:"remedy,omitempty"` // what to do; empty where nothing is to be done
+	Remedy   string `json:"remedy,omitempty"` // empty if no action is needed
 }
 
-// Target is the node to look at.
+// Target describes the node to check.
 type Target struct {
 	Config   config.Server
-	Problems []*config.Problem // with the configuration
+	Problems []*config.Problem // configuration errors
 	Drivers  participants.Drivers
 	Version  string          // of this binary
 	Network  cluster.Network // to its peers' Raft addresses; nil is TCP
-	// Connect makes a client of the nodes with these gRPC addresses.
+	// Connect returns a client for the given gRPC addresses.
 	Connect func(endpoints []string) (*client.Client, error)
-	Logger  hclog.Logger // of drivers
+	Logger  hclog.Logger // for the drivers
 }
 
-// callTimeout bounds one question to a peer or a participant: what takes longer is of no
-// use to a transaction.
+// callTimeout bounds one request to a peer or participant. A slower one is unusable for
+// transactions.
 const callTimeout = 5 * time.Second
 
-// Run does every check and tells each finding as it is made, from one goroutine. It
-// blocks until all are done or ctx ends.
+// Run performs all checks and passes each finding to the callback as soon as it is made, always
+// from the same goroutine. It blocks until the checks are done or ctx ends.
 func Run(ctx context.Context, p Target, tell func(Finding)) {
 	e := &checker{Target: p, tell: tell, began: time.Now()}
 	e.adoptRunningNode(ctx)
@@ -73,19 +73,19 @@ func Run(ctx context.Context, p Target, tell func(Finding)) {
 	e.participants(ctx)
 }
 
-// checker is one run. One goroutine owns it.
+// checker holds the state of one run. It is owned by one goroutine.
 type checker struct {
 	Target
 	tell  func(Finding)
 	began time.Time // with the monotonic clock
 
-	adopted bool              // no node was configured: this is the one that runs here
+	adopted bool              // no node was configured, so the local one is checked
 	fresh   bool              // the data directory was never used
 	running bool              // this node answers at its Raft address
-	nodes   []nodeInfo        // with peers, in the order of their ids
-	client  *client.Client    // of the nodes that answer; nil where none does
+	nodes   []nodeInfo        // includes the peers; sorted by ID
+	client  *client.Client    // for the reachable nodes; nil if there are none
 	apis    map[string]string // gRPC addresses by node id
-	cluster string            // its id, as the nodes tell it
+	cluster string            // the cluster ID that the nodes report
 }
 
 func (e *checker) report(check, subject string, r Result, remedy, format string, args ...any) {
@@ -95,8 +95,8 @@ func (e *checker) report(check, subject string, r Result, remedy, format string,
 	e.tell(Finding{check, subject, r, fmt.Sprintf(format, args...), remedy})
 }
 
-// adoptRunningNode looks at the node that runs here, such as one of decree dev's, where no
-// node was configured at all.
+// adoptRunningNode selects the node that is running locally, for example under decree dev, if no
+// node was configured.
 func (e *checker) adoptRunningNode(ctx context.Context) {
 	c := &e.Config
 	if c.NodeID != "" || c.DataDir != "" || len(c.Peers) > 0 || c.Join {
@@ -108,7 +108,7 @@ func (e *checker) adoptRunningNode(ctx context.Context) {
 	}
 	e.adopted = true
 	c.NodeID, c.GRPCAddr, c.HTTPAddr, c.OperatorAddr = g.ID, g.APIAddress, "", ""
-	e.Problems = slices.DeleteFunc(e.Problems, func(p *config.Problem) bool { return p.Place == "" }) // what is not set
+	e.Problems = slices.DeleteFunc(e.Problems, func(p *config.Problem) bool { return p.Place == "" }) // Ignore missing settings.
 }
 
 func (e *checker) configuration() {

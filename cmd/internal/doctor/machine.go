@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// A node holds at most 512 connections of peers, one for each client and each
-	// participant, and some ten files: below leastFiles it may run out under load.
+	// A node uses up to 512 peer connections, one connection for each client and participant, and
+	// about ten files. With a limit below leastFiles it may run out under load.
 	leastFiles = 4096
-	// Below fewFiles it runs out without.
+	// With a limit below fewFiles it runs out even without load.
 	fewFiles = 768
 )
 
@@ -31,7 +31,7 @@ func (e *checker) openFiles() {
 	}
 }
 
-// ownNode finds out whether this node runs: it then answers at its own Raft address.
+// ownNode detects whether this node is running by querying its Raft address.
 func (e *checker) ownNode(ctx context.Context) {
 	address := e.Config.AdvertisedRaft()
 	if address == "" {
@@ -52,7 +52,7 @@ func (e *checker) ownNode(ctx context.Context) {
 	}
 }
 
-// ports must be free while the node does not run, and answer while it does.
+// ports checks that the node's ports are free if it is stopped, and respond if it is running.
 func (e *checker) ports(ctx context.Context) {
 	for _, l := range []struct{ setting, address string }{
 		{"raft-addr", e.Config.RaftAddr}, {"grpc-addr", e.Config.GRPCAddr},

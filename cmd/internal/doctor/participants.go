@@ -56,7 +56,7 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 	e.report("participant", name, OK, "", "%s", seen)
 	checked, err := e.client.CheckParticipant(ctx, name)
 	if err != nil {
-		return // the leader's matter, and no other node's
+		return // Only the leader uses an embedded participant.
 	}
 	for _, warning := range checked.GetWarnings() {
 		result, remedy := Warn, "contact the operator of that cluster"
@@ -72,8 +72,7 @@ func (e *checker) participant(ctx context.Context, p *decreev1.Participant) {
 	}
 }
 
-// reach checks the resource itself where the driver can do that, and otherwise asks what it
-// holds prepared.
+// reach probes the resource if the driver supports that, and otherwise lists its prepared branches.
 func (e *checker) reach(ctx context.Context, p *decreev1.Participant) (seen string, err error) {
 	config, err := json.Marshal(p.GetConfig().AsMap())
 	if err != nil {
@@ -95,13 +94,13 @@ func (e *checker) reach(ctx context.Context, p *decreev1.Participant) (seen stri
 	return fmt.Sprintf("reachable; prepared branches: %d", len(prepared)), errors.Join(err, open.Close())
 }
 
-// problemsOf puts what a driver found on one line.
+// problemsOf formats a driver's error as one line.
 func problemsOf(err error) string {
 	return strings.ReplaceAll(err.Error(), "\n", "; ")
 }
 
-// remedyOf says what to do about a participant. A driver that finds its resource unfit
-// names the remedy itself.
+// remedyOf returns advice for a participant's error. If a driver finds its resource misconfigured,
+// its error already includes the advice.
 func remedyOf(err error) string {
 	switch {
 	case errors.Is(err, participants.ErrUnknownDriver):

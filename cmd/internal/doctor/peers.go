@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// clockReadings is how often a node is asked for its clock.
+	// clockReadings is the number of samples taken of each node's clock.
 	clockReadings = 3
-	// A new leader goes on with its own clock, by which cluster time jumps: from
-	// offClock on it shows.
+	// Cluster time follows the leader's clock, so it jumps at a failover. offClock is the skew at
+	// which the jump becomes noticeable.
 	offClock = time.Second
-	// badClock leaves clients little of the five minutes that a txid may be ahead of
-	// cluster time (rule R11).
+	// A txid may be at most five minutes ahead of cluster time (R11). A skew of badClock uses up
+	// much of that margin.
 	badClock = 2 * time.Minute
-	// clockJump is more than a clock is slewed by while doctor runs.
+	// clockJump exceeds any gradual clock adjustment during a doctor run.
 	clockJump = 250 * time.Millisecond
 )
 
@@ -35,7 +35,8 @@ type nodeInfo struct {
 	err error
 }
 
-// askNode asks a node who it is, a few times: the fastest answer tells its clock best.
+// askNode queries a node several times and returns the fastest response, which gives the most
+// accurate reading of its clock.
 func (e *checker) askNode(ctx context.Context, address string) (best cluster.PeerInfo, err error) {
 	for range clockReadings {
 		g, err := cluster.AskPeer(ctx, e.Network, address)
@@ -49,7 +50,7 @@ func (e *checker) askNode(ctx context.Context, address string) (best cluster.Pee
 	return best, nil
 }
 
-// describe is what a node says of itself, in words.
+// describe formats the state that a node reports.
 func describe(g cluster.PeerInfo) string {
 	role := g.Phase
 	switch {
@@ -85,8 +86,8 @@ func (e *checker) peers(ctx context.Context) {
 	e.nodes = append(e.nodes, found...)
 }
 
-// members are the other nodes' Raft addresses: the configured ones, or those that Raft
-// knows.
+// members returns the other nodes' Raft addresses, from the Raft membership if it is known and
+// otherwise from the configuration.
 func (e *checker) members() map[string]string {
 	others := map[string]string{}
 	for _, p := range e.Config.Peers {
@@ -123,7 +124,7 @@ func (e *checker) checkPeer(m nodeInfo, alone bool) {
 	}
 }
 
-// cause is the innermost error, which is what people look for.
+// cause returns the innermost part of an error message, which is usually the most useful.
 func cause(err error) string {
 	text := err.Error()
 	if i := strings.LastIndex(text, ": "); i >= 0 {
@@ -132,7 +133,7 @@ func cause(err error) string {
 	return text
 }
 
-// clocks compares this machine's clock with its peers', and with itself.
+// clocks compares this machine's clock with those of its peers, and checks that it has not jumped.
 func (e *checker) clocks() {
 	for _, m := range e.nodes {
 		if m.err != nil || m.self {
@@ -149,7 +150,7 @@ func (e *checker) clocks() {
 	e.clockSteady(time.Now())
 }
 
-// rateClock rates how far a peer's clock is ahead of this machine, give or take some time.
+// rateClock rates a peer's clock offset. give is the uncertainty of the measurement.
 func rateClock(ahead, give time.Duration) (Result, string) {
 	certain := ahead.Abs() - give
 	remedy := "synchronise both machines' clocks (chrony, systemd-timesyncd)"
@@ -183,7 +184,7 @@ func (e *checker) compareClocks(wall, monotonic time.Duration) {
 	e.report("clock", "", OK, "", "steady for %s", short(monotonic))
 }
 
-// api asks every node that answers for its status: is it one cluster, and one version?
+// api checks that all reachable nodes belong to the same cluster and run the same version.
 func (e *checker) api(ctx context.Context) {
 	e.apis = map[string]string{}
 	for _, m := range e.nodes {
@@ -213,7 +214,7 @@ func (e *checker) api(ctx context.Context) {
 	e.versions(answers)
 }
 
-// checkAPI checks that the node behind a gRPC address is the one that was meant.
+// checkAPI checks that the expected node is behind a gRPC address.
 func (e *checker) checkAPI(id string, s *decreev1.StatusResponse, err error, before []*decreev1.StatusResponse) bool {
 	address := e.apis[id]
 	switch {

@@ -40,7 +40,7 @@ func fileSystemOf(dir string) (string, systemKind) {
 	return fmt.Sprintf("type %#x", st.Type), unknownSystem
 }
 
-// room is the free bytes of a directory's disk, and how many files can still be made.
+// room returns the free bytes and free inodes of a directory's file system.
 func room(dir string) (free, files uint64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -48,13 +48,12 @@ func room(dir string) (free, files uint64, err error) {
 	}
 	files = st.Ffree
 	if st.Files == 0 {
-		files = 1 << 62 // it makes them as they are needed, as btrfs does
+		files = 1 << 62 // Inodes are allocated on demand, as in btrfs.
 	}
 	return st.Bavail * uint64(st.Bsize), files, nil
 }
 
-// fileLimit is how many files and connections the process may have open. The Go runtime
-// raises the soft limit to the hard one, so that it is the hard one that counts.
+// fileLimit returns the hard limit on open files. The Go runtime raises the soft limit to it.
 func fileLimit() (uint64, bool) {
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {

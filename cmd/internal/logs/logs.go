@@ -1,8 +1,8 @@
-// Package logs makes a process's logger, whose levels can be changed while it runs: of
-// the whole, and of each named part.
+// Package logs creates a logger whose levels can be changed at run time, both for the root and for
+// each named sub-logger.
 //
-// It owns the tree of names. A part without a level of its own has that of the part
-// above it. It refuses to know who may change them.
+// The names form a tree, in which a logger without its own level inherits that of its parent.
+// Callers are responsible for authorizing changes.
 package logs
 
 import (
@@ -16,40 +16,40 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// root is the name of the whole.
+// root is the name of the root logger.
 const root = "decree"
 
-// Levels are those of a process's loggers. Its methods may be called concurrently.
+// Levels holds the levels of a process's loggers. Its methods may be called concurrently.
 type Levels struct {
 	mu    sync.Mutex
-	parts map[string]*part // guarded by mu: by name; they are as many as the code names
+	parts map[string]*part // by name; guarded by mu; bounded by the names in the code
 }
 
-// part is one named part.
+// part holds the level of one named logger.
 type part struct {
-	level atomic.Int32 // in force
-	own   hclog.Level  // guarded by Levels.mu: NoLevel where it has that of the part above
+	level atomic.Int32 // the effective level
+	own   hclog.Level  // NoLevel if inherited; guarded by Levels.mu
 }
 
-// New makes a logger that writes to w, as JSON lines or as text, and its levels.
+// New returns a logger that writes JSON lines or text to w, and the handle for its levels.
 func New(w io.Writer, level hclog.Level, json bool) (hclog.Logger, *Levels) {
 	ls := &Levels{parts: map[string]*part{}}
 	p := &part{own: level}
 	p.level.Store(int32(level))
 	ls.parts[root] = p
-	// Everything passes the inner logger: it is the parts that say what does not.
+	// The wrapper filters by level, so the inner logger accepts everything.
 	inner := hclog.New(&hclog.LoggerOptions{Name: root, Level: hclog.Trace, Output: w, JSONFormat: json})
 	return &logger{Logger: inner, levels: ls, part: p}, ls
 }
 
-// Level is the level of one part.
+// Level is the level of one named logger.
 type Level struct {
 	Logger string `json:"logger"`
 	Level  string `json:"level"`
-	Own    bool   `json:"own"` // and not that of the part above
+	Own    bool   `json:"own"` // false if inherited
 }
 
-// All tells the levels in force, by name.
+// All returns the effective levels, sorted by logger name.
 func (ls *Levels) All() []Level {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -61,12 +61,11 @@ func (ls *Levels) All() []Level {
 	return all
 }
 
-// inherit asks for the level of the part above.
+// inherit selects the parent logger's level.
 const inherit = "inherit"
 
-// Set changes the level of a part, of the whole where name is empty: trace, debug, info,
-// warn, error or off; or inherit, for that of the part above. A part may be named
-// without the whole's "decree." before it.
+// Set changes the level of a logger, or of the root if name is empty. The level is trace, debug,
+// info, warn, error, off or inherit. The name may omit the "decree." prefix.
 func (ls *Levels) Set(name, level string) error {
 	l := hclog.LevelFromString(level)
 	level = strings.ToLower(strings.TrimSpace(level))
@@ -98,7 +97,7 @@ func fullName(name string) string {
 	}
 }
 
-// names lists the parts; mu is held.
+// names returns the sorted logger names. The caller must hold mu.
 func (ls *Levels) names() []string {
 	var names []string
 	for name := range ls.parts {
@@ -108,15 +107,16 @@ func (ls *Levels) names() []string {
 	return names
 }
 
-// settle gives every part the level in force; mu is held.
+// settle recomputes every logger's effective level. The caller must hold mu.
 func (ls *Levels) settle() {
-	for _, name := range ls.names() { // what is above comes first
+	for _, name := range ls.names() { // Parents come first.
 		p := ls.parts[name]
 		p.level.Store(int32(ls.inForce(name, p)))
 	}
 }
 
-// inForce is a part's own level, or that of the nearest part above; mu is held.
+// inForce returns a logger's own level, or that of the nearest ancestor that has one. The caller
+// must hold mu.
 func (ls *Levels) inForce(name string, p *part) hclog.Level {
 	for p.own == hclog.NoLevel {
 		name = name[:strings.LastIndexByte(name, '.')]
@@ -127,7 +127,7 @@ func (ls *Levels) inForce(name string, p *part) hclog.Level {
 	return p.own
 }
 
-// find returns the part of a name, which is made at its first logger.
+// find returns the entry for a name, creating it on first use.
 func (ls *Levels) find(name string) *part {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -142,7 +142,7 @@ func (ls *Levels) find(name string) *part {
 
 func (p *part) current() hclog.Level { return hclog.Level(p.level.Load()) }
 
-// logger is an hclog.Logger of one part.
+// logger is an hclog.Logger that filters by the level for its name.
 type logger struct {
 	hclog.Logger // lets everything through
 	levels       *Levels

@@ -6,16 +6,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Certificate is one that a node uses, or trusts.
+// Certificate describes a certificate that a node uses or trusts.
 type Certificate struct {
 	Use     string // certificate or ca
 	Subject string
 	Until   time.Time
 }
 
-// ObserveCertificates shows until when the certificates in use are good; it is called
-// once. The function is asked at every scrape, because they are replaced while the node
-// runs.
+// ObserveCertificates exports the expiry times of the certificates in use. It is called once. The
+// function runs at every scrape, because certificates are replaced while the node runs.
 func (m *Metrics) ObserveCertificates(all func() []Certificate) error {
 	return m.registry.Register(certificates{all})
 }
@@ -27,8 +26,8 @@ var expires = newDesc("certificate_expiry_timestamp_seconds", "Expiry time of a 
 // Describe implements prometheus.Collector.
 func (c certificates) Describe(out chan<- *prometheus.Desc) { out <- expires }
 
-// Collect implements prometheus.Collector. Of several with one name, such as
-// authorities that are being replaced, the first to expire is told.
+// Collect implements prometheus.Collector. If several certificates share a name, as during a CA
+// rotation, it reports the earliest expiry.
 func (c certificates) Collect(out chan<- prometheus.Metric) {
 	first := map[[2]string]time.Time{}
 	for _, x := range c.all() {

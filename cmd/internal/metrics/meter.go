@@ -12,13 +12,13 @@ import (
 	"github.com/decree-tx/decree/fsm/txn"
 )
 
-// meter implements coordinator.Meter. All label values of its hot paths are resolved
-// beforehand, so that counting is some atomic additions.
+// meter implements coordinator.Meter. The labels for hot paths are resolved in advance, so
+// recording costs only a few atomic additions.
 type meter struct {
 	committed timing
 	aborted   timing
 	phases    struct{ prepare, decision, delivery timing }
-	outcomes  [txn.ReasonRefused + 1]prometheus.Counter // by reason; none is a commit
+	outcomes  [txn.ReasonRefused + 1]prometheus.Counter // by abort reason; ReasonNone counts commits
 	refused   *prometheus.CounterVec
 
 	inOrder, lockWaits, deadlocks prometheus.Counter
@@ -30,10 +30,10 @@ type meter struct {
 	participants map[string]*participantMeter // guarded by mu
 }
 
-// timing is a histogram that keeps an example now and then.
+// timing is a histogram that periodically records an exemplar.
 type timing struct {
 	prometheus.Histogram
-	wantsExample *atomic.Bool // for an example
+	wantsExample *atomic.Bool // whether the next observation becomes an exemplar
 }
 
 func newTiming(h prometheus.Observer) timing {
@@ -49,7 +49,7 @@ func (t timing) observe(id txn.TxID, took time.Duration) {
 }
 
 func (t timing) example(id txn.TxID, took time.Duration) {
-	t.Histogram.(prometheus.ExemplarObserver).ObserveWithExemplar( // every histogram is one
+	t.Histogram.(prometheus.ExemplarObserver).ObserveWithExemplar( // Every histogram implements this.
 		took.Seconds(), prometheus.Labels{"txid": id.String()})
 }
 
@@ -112,7 +112,7 @@ func newMeter(r prometheus.Registerer) *meter {
 	return m
 }
 
-// timings are all that keep examples.
+// timings returns all histograms that record exemplars.
 func (m *meter) timings() []timing {
 	return []timing{m.committed, m.aborted, m.phases.prepare, m.phases.decision, m.phases.delivery}
 }
@@ -136,7 +136,7 @@ func (m *meter) Decided(d coordinator.Decided) {
 		m.deadlocks.Inc()
 	}
 	if d.Tombstone {
-		return // there was nothing to take time
+		return // There is no duration to record.
 	}
 	whole.observe(d.TxID, d.Preparing+d.Deciding)
 	m.phases.prepare.observe(d.TxID, d.Preparing)
@@ -146,7 +146,7 @@ func (m *meter) Decided(d coordinator.Decided) {
 // Delivered implements coordinator.Meter.
 func (m *meter) Delivered(id txn.TxID, took time.Duration) { m.phases.delivery.observe(id, took) }
 
-// refusals name the errors of an admission, the first that matches.
+// refusals maps admission errors to labels. The first match wins.
 var refusals = []struct {
 	err   error
 	label string

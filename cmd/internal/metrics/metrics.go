@@ -1,9 +1,9 @@
-// Package metrics counts what a node does, in a Prometheus registry of its own.
+// Package metrics records a node's activity in a dedicated Prometheus registry.
 //
-// It owns the names and labels of the series, and the figures of the last seconds that
-// a page shows, which it reads from the same histograms. A label never takes a txid or
-// a client's name: participants are registered by operators, and all else is one of a
-// few words. It refuses to know the wire: who serves it decides who may read.
+// It defines the names and labels of the series, and derives the web UI's recent figures from the
+// same histograms. Cardinality is bounded: a label holds either the name of a registered
+// participant or one of a few fixed values, never a txid or client name. The server that exposes
+// the metrics is responsible for access control.
 package metrics
 
 import (
@@ -17,13 +17,13 @@ import (
 	"github.com/decree-tx/decree/coordinator"
 )
 
-// namespace begins the names of all that is decree's own.
+// namespace is the prefix of decree's own metrics.
 const namespace = "decree"
 
-// Build is what is told of the binary.
+// Build describes the binary.
 type Build struct{ Version, Revision, Go string }
 
-// Metrics are one node's. Its methods may be called concurrently.
+// Metrics holds one node's metrics. Its methods may be called concurrently.
 type Metrics struct {
 	registry *prometheus.Registry
 	meter    *meter
@@ -63,23 +63,22 @@ func New(b Build) *Metrics {
 // Meter counts what the node's coordinator does.
 func (m *Metrics) Meter() coordinator.Meter { return m.meter }
 
-// Damaged counts one branch that ended against the decision: a
-// coordinator.Config.OnDamage.
+// Damaged counts a branch that contradicted the decision. Use it as coordinator.Config.OnDamage.
 func (m *Metrics) Damaged(d coordinator.Damage) {
 	m.damage.WithLabelValues(d.Participant, d.Receipt.String()).Inc()
 }
 
-// LogWritten counts one append to the node's log: a cluster.Config.OnLogWrite.
+// LogWritten records one append to the node's log. Use it as cluster.Config.OnLogWrite.
 func (m *Metrics) LogWritten(took time.Duration) { m.writes.Observe(took.Seconds()) }
 
-// Handler serves the metrics in Prometheus' text format, or as OpenMetrics, with
-// exemplars, to whoever asks for that.
+// Handler serves the metrics in Prometheus text format or, if the client asks for it, as
+// OpenMetrics with exemplars.
 func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{EnableOpenMetrics: true})
 }
 
-// The buckets' bounds in seconds. The fine ones are what a page's percentiles come
-// from; the coarse ones, which each participant has, cover the same range.
+// The bucket bounds, in seconds. The web UI's percentiles come from the fine buckets. The coarse
+// ones cover the same range and are used for each participant.
 var (
 	fine = []float64{
 		.00025, .0005, .00075, .001, .0015, .002, .003, .004, .006, .008, .012, .016, .024, .032, .048, .064,

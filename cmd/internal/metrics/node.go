@@ -11,13 +11,13 @@ import (
 	"github.com/decree-tx/decree/fsm"
 )
 
-// Observe shows the state of a node that has opened; it is called once.
+// Observe exports the state of an open node. It is called once.
 func (m *Metrics) Observe(n *node.Node) error { return m.registry.Register(nodeCollector{n}) }
 
-// nodeCollector reads a node when somebody asks.
+// nodeCollector reads a node's state at each scrape.
 type nodeCollector struct{ node *node.Node }
 
-// A reading is one series of a node's own.
+// nodeMetric is one series that is derived from a node's state.
 type nodeMetric struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
@@ -96,7 +96,8 @@ var nodeMetrics = []nodeMetric{
 		func(m *nodeState) float64 { return float64(m.status.Disk.History) }),
 }
 
-// What is told of each participant: unfinished by every node, the rest by the leader.
+// The per-participant series. Every node reports unfinished transactions, and only the leader
+// reports the others.
 var (
 	unfinishedAt = newDesc("participant_unfinished_transactions", "Unfinished transactions with a branch at a participant.", "participant")
 	pendingAt    = newDesc("participant_deliveries_pending", "Deliveries to a participant that are in flight or queued.", "participant")
@@ -147,7 +148,8 @@ func collectLoad(out chan<- prometheus.Metric, l coordinator.Load) {
 	}
 }
 
-// age is by wall time: cluster time stands still where nothing is written.
+// age returns the age of the oldest unfinished transaction in seconds. It uses the wall clock,
+// because cluster time advances only with log writes.
 func age(s fsm.Stats, now time.Time) float64 {
 	if s.Unfinished == 0 {
 		return 0

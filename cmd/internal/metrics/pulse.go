@@ -18,22 +18,22 @@ const (
 	samplesKept = 10
 )
 
-// pulse is the last seconds of the histograms that Prometheus scrapes, so that a page
-// and a dashboard cannot disagree.
+// pulse keeps recent samples of the histograms that Prometheus scrapes, so that the web UI and
+// dashboards cannot disagree.
 type pulse struct {
 	meter *meter // set once
 
 	mu      sync.Mutex
-	samples []sample // guarded by mu: the last ones, oldest first, samplesKept+1 at most
+	samples []sample // at most samplesKept+1, oldest first; guarded by mu
 }
 
-// sample is what the histograms held at a moment.
+// sample is a snapshot of the histograms.
 type sample struct {
 	at                 time.Time
 	committed, aborted counts
 }
 
-// counts are a histogram's: how many were at most each of its bounds, and all.
+// counts holds a histogram's cumulative bucket counts and its total.
 type counts struct {
 	upTo []uint64
 	all  uint64
@@ -45,8 +45,7 @@ func newPulse(m *meter) *pulse {
 	return p
 }
 
-// Run keeps the figures of the last seconds, and has the histograms look for new
-// examples, until ctx ends.
+// Run periodically samples the histograms and requests new exemplars, until ctx ends.
 func (m *Metrics) Run(ctx context.Context) {
 	every := time.NewTicker(sampleInterval)
 	defer every.Stop()
@@ -63,8 +62,8 @@ func (m *Metrics) Run(ctx context.Context) {
 	}
 }
 
-// Pulse tells the rate and latency of what this node decided as leader in the last ten
-// seconds, or since it started where that is less. It does not block.
+// Pulse returns the rate and latency of this node's decisions over the last ten seconds, or since
+// startup if that is more recent. It does not block.
 func (m *Metrics) Pulse() transport.Pulse { return m.pulse.read() }
 
 func (p *pulse) take(now time.Time) {
@@ -126,8 +125,8 @@ func (c counts) plus(d counts) counts {
 	return out
 }
 
-// quantile estimates as Prometheus' histogram_quantile does: what is in a bucket lies
-// evenly between its bounds, and what is past the last one counts as that.
+// quantile estimates a quantile like Prometheus's histogram_quantile. It interpolates linearly
+// within a bucket, and caps the result at the highest bound.
 func (c counts) quantile(q float64) time.Duration {
 	rank := q * float64(c.all)
 	var below uint64

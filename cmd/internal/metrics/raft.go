@@ -12,23 +12,22 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ObserveRaft takes in what Raft and its log stores count, under the names that they
-// give it: raft_commitTime, in milliseconds, for one. Those libraries count in one place
-// of the process, whichever node they work for, so that it is called once, in a process
-// that runs one node.
+// ObserveRaft exports the metrics of the Raft library and its log stores under their own names,
+// such as raft_commitTime (in milliseconds). Those libraries share one process-wide sink, so call
+// it once, and only in a process that runs a single node.
 func (m *Metrics) ObserveRaft() error {
 	s := &sink{series: make(map[string]*series)}
 	conf := gometrics.DefaultConfig("")
 	conf.EnableHostname = false
-	conf.EnableRuntimeMetrics = false // the Go collector tells more
+	conf.EnableRuntimeMetrics = false // The Go collector is more complete.
 	if _, err := gometrics.NewGlobal(conf, s); err != nil {
 		return err
 	}
 	return m.registry.Register(s)
 }
 
-// maxSeries bounds what the libraries may count: they have some eighty names, a few of
-// them for each peer.
+// maxSeries bounds the series that the libraries can create. They use about eighty names, a few of
+// them once for each peer.
 const maxSeries = 2048
 
 // sink implements go-metrics' MetricSink, and prometheus.Collector.
@@ -37,13 +36,13 @@ type sink struct {
 	series map[string]*series // guarded by mu: by name and labels
 }
 
-// series is one thing that is counted.
+// series is one metric with one set of labels.
 type series struct {
 	kind   prometheus.ValueType // Untyped for a sample
 	name   string
 	labels []gometrics.Label
 
-	sum   atomicFloat // of a gauge, its value
+	sum   atomicFloat // for a gauge, the current value
 	count atomic.Uint64
 }
 
@@ -89,10 +88,10 @@ func (s *sink) AddSampleWithLabels(key []string, v float32, labels []gometrics.L
 
 func (s *sink) EmitKey([]string, float32) {}
 
-// find returns the series of a name and labels, nil where there are too many, or where
-// the name is of another kind.
+// find returns the series for a name and labels. It returns nil if there are too many series or the
+// name is used for another metric type.
 func (s *sink) find(kind prometheus.ValueType, key []string, labels []gometrics.Label) *series {
-	var room [128]byte // enough for nearly all, so that counting allocates nothing
+	var room [128]byte // avoids an allocation for nearly all keys
 	id := appendIdentity(room[:0], key, labels)
 	s.mu.RLock()
 	x, ok := s.series[string(id)]
@@ -131,7 +130,7 @@ func (s *sink) add(kind prometheus.ValueType, id string, key []string, labels []
 	return x
 }
 
-// seriesName joins a key as Prometheus' own sink of go-metrics does.
+// seriesName joins a key in the same way as the Prometheus sink of go-metrics.
 func seriesName(key []string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
@@ -143,7 +142,7 @@ func seriesName(key []string) string {
 	}, strings.Join(key, "_"))
 }
 
-// Describe implements prometheus.Collector, as one whose series come by and by.
+// Describe implements prometheus.Collector. It sends nothing, because series appear dynamically.
 func (s *sink) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -1,9 +1,9 @@
-// Package operator serves those who run a process: what it counts, whether it is well,
-// its profiles (net/http/pprof), and the levels of its log.
+// Package operator serves a process's operator port: metrics, health checks, profiles
+// (net/http/pprof) and log levels.
 //
-// It owns who may reach them: nobody has to say who he is, profiles show what the
-// process holds in memory, and taking one costs time, so that they are loopback's alone
-// unless somebody says otherwise. It refuses to serve anything that clients need.
+// The port has no authentication, and profiles are expensive and can expose memory contents. It is
+// therefore restricted to loopback unless configured otherwise. Nothing that clients need is served
+// here.
 package operator
 
 import (
@@ -22,11 +22,11 @@ import (
 	"github.com/decree-tx/decree/participants/loopback"
 )
 
-// headerTimeout bounds how long a caller may take over its request's header.
+// headerTimeout bounds the time for reading a request's headers.
 const headerTimeout = 5 * time.Second
 
-// Check reports what is wrong with an address to serve operators at, host:port. A host
-// that is not loopback is wrong unless public is set.
+// Check validates the host:port of an operator port. The host must be a loopback address unless
+// public is set.
 func Check(address string, public bool) error {
 	host, port, err := net.SplitHostPort(address)
 	if err == nil {
@@ -41,10 +41,10 @@ func Check(address string, public bool) error {
 	return nil
 }
 
-// Config is what there is to be served. Any of it may be nil.
+// Config selects what to serve. Any field may be nil.
 type Config struct {
 	Metrics http.Handler
-	// Ready says why the process cannot serve clients now; nil where it can.
+	// Ready returns nil if the process can serve clients, and otherwise the reason.
 	Ready  func() error
 	Levels *logs.Levels
 }
@@ -53,10 +53,10 @@ type Config struct {
 type Server struct {
 	http  *http.Server
 	addr  net.Addr
-	ended chan struct{} // closed when nothing serves any more
+	ended chan struct{} // closed when the server has stopped
 }
 
-// Listen serves at an address that Check has passed. Close the server.
+// Listen starts serving on an address that Check has accepted. The caller must close the server.
 func Listen(address string, cfg Config) (*Server, error) {
 	l, err := net.Listen("tcp", address)
 	switch {
@@ -72,13 +72,13 @@ func Listen(address string, cfg Config) (*Server, error) {
 	}
 	go func() {
 		defer close(s.ended)
-		s.http.Serve(l) // it ends when it is closed; nothing depends on it
+		s.http.Serve(l) // Returns after Close; nothing depends on the error.
 	}()
 	return s, nil
 }
 
-// handler is the operators' own: the default mux would show profiles wherever else
-// somebody serves that.
+// handler uses its own mux, because any other server of the default mux would expose the profiles
+// too.
 func handler(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index) // and heap, goroutine, allocs, block, mutex below it
@@ -113,7 +113,7 @@ func (c Config) showLevels(w http.ResponseWriter, _ *http.Request) {
 	json.NewEncoder(w).Encode(c.Levels.All())
 }
 
-// setLevel answers with the levels as they are then.
+// setLevel changes a log level and responds with the resulting levels.
 func (c Config) setLevel(w http.ResponseWriter, r *http.Request) {
 	if err := c.Levels.Set(r.URL.Query().Get("logger"), r.URL.Query().Get("level")); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -122,10 +122,10 @@ func (c Config) setLevel(w http.ResponseWriter, r *http.Request) {
 	c.showLevels(w, r)
 }
 
-// Addr is where it listens.
+// Addr returns the listen address.
 func (s *Server) Addr() net.Addr { return s.addr }
 
-// Close cuts whoever is taking a profile.
+// Close stops the server and interrupts any profile in progress.
 func (s *Server) Close() error {
 	err := s.http.Close()
 	<-s.ended

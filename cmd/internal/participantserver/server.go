@@ -61,7 +61,7 @@ func (s *Flags) check() error {
 	return nil
 }
 
-// credentials make the server speak TLS and accept nodes only.
+// credentials returns the options that enable TLS and accept only nodes.
 func (s *Flags) credentials(ctx context.Context, log hclog.Logger) ([]grpc.ServerOption, error) {
 	if s.files == (certs.Files{}) {
 		return nil, nil

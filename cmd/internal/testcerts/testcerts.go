@@ -1,11 +1,11 @@
-// Package testcerts makes the certificates of a run on this machine: an authority of its
-// own, and certificates for nodes, for services that take part and for whoever drives the
-// run, each in files and with the settings by which its holder finds them.
+// Package testcerts creates the certificates for a local run: a CA, and certificates for the nodes,
+// participant services and clients. It writes them to files and returns the settings that refer to
+// them.
 //
-// It owns the files, and replaces them while they are used, as an operator's cron does:
-// a pair is written anew at half of its life, each file by a rename, and nobody is told.
-// It starts no process and makes no connection. A nil *Certificates is a run in plain
-// text, so that its users do the same with and without.
+// It renews the certificates while they are in use, as an operator's cron job would. At half of a
+// pair's lifetime it renames new files over the old ones, without notifying the holder. It starts
+// no processes and opens no connections. A nil *Certificates means plaintext, so callers use the
+// same code with and without TLS.
 package testcerts
 
 import (
@@ -28,25 +28,24 @@ import (
 )
 
 const (
-	// LongLife is longer than any measurement: such certificates are not replaced while
-	// something is measured.
+	// LongLife is long enough that no certificate is renewed during a benchmark.
 	LongLife = 4 * 24 * time.Hour
-	// ShortLife ends many times in a run. A new certificate is in use two seconds after it
-	// was written, and the old one is good for ten.
+	// ShortLife makes certificates expire many times during a run. A new certificate is in use two
+	// seconds after it is written, while the old one remains valid for ten.
 	ShortLife = 20 * time.Second
-	// authorityLife is past the end of whatever runs.
+	// authorityLife is longer than any run.
 	authorityLife = 10 * 365 * 24 * time.Hour
 )
 
-// Those who drive a run: the operator administers and audits, the client has the
-// traffic, and the caller calls services as nodes do.
+// The identities that drive a run. The operator administers and audits, the client runs
+// transactions, and the caller calls services in the role of a node.
 var (
 	operator = certs.Identity{Role: certs.Operator, Name: "run"}
 	user     = certs.Identity{Role: certs.Client, Name: "run"}
 	caller   = certs.Identity{Role: certs.Node, Name: "calls"}
 )
 
-// Certificates are those of one run. Its methods may be called concurrently.
+// Certificates holds the certificates of one run. Its methods may be called concurrently.
 type Certificates struct {
 	// set once by New
 	dir       string
@@ -58,13 +57,13 @@ type Certificates struct {
 
 	mu      sync.Mutex
 	holders []certs.Identity // whose certificates are renewed; guarded by mu
-	caller  tls.Certificate  // the caller's present one; guarded by mu
-	ends    []time.Time      // of every certificate that was issued; guarded by mu
-	failure error            // that ended the renewal; guarded by mu
+	caller  tls.Certificate  // the caller's current certificate; guarded by mu
+	ends    []time.Time      // the expiry of every issued certificate; guarded by mu
+	failure error            // the error that stopped renewal; guarded by mu
 }
 
-// New makes the authority in a directory, which it makes too, and renews every
-// certificate at half of its life, a few seconds at least, until Close.
+// New creates dir and a CA in it. Until Close, it renews every certificate at half of life, which
+// must be at least a few seconds.
 func New(dir string, life time.Duration) (_ *Certificates, err error) {
 	c := &Certificates{dir: dir, life: life, pool: x509.NewCertPool()}
 	if c.authority, err = certs.NewAuthority("run", authorityLife); err != nil {
@@ -86,8 +85,8 @@ func New(dir string, life time.Duration) (_ *Certificates, err error) {
 	return c, nil
 }
 
-// keepRenewing ends after a failure: what expires then is found by the run, and Close
-// says why.
+// keepRenewing stops at the first failure. The run then fails on expired certificates, and Close
+// returns the cause.
 func (c *Certificates) keepRenewing(ctx context.Context) {
 	tick := time.NewTicker(c.life / 2)
 	defer tick.Stop()
@@ -106,7 +105,7 @@ func (c *Certificates) keepRenewing(ctx context.Context) {
 	}
 }
 
-// Renew replaces every certificate, and its key, now.
+// Renew replaces every certificate and key immediately.
 func (c *Certificates) Renew() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +116,7 @@ func (c *Certificates) Renew() error {
 	return errors.Join(errs...)
 }
 
-// add issues somebody's first certificate; where there is one, it does nothing.
+// add issues a certificate for an identity, unless it already has one.
 func (c *Certificates) add(who certs.Identity) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,7 +127,7 @@ func (c *Certificates) add(who certs.Identity) error {
 	return c.issue(who)
 }
 
-// issue wants mu.
+// issue writes a new certificate and key. The caller must hold mu.
 func (c *Certificates) issue(who certs.Identity) error {
 	request := certs.Request{Identity: who, Lifetime: c.life}
 	if who.Role == certs.Node || who.Role == certs.Participant {
@@ -152,7 +151,7 @@ func (c *Certificates) issue(who certs.Identity) error {
 	return nil
 }
 
-// replace writes a pair over another, each file at once.
+// replace overwrites a certificate and key. Each file is replaced atomically.
 func replace(to certs.Files, pair certs.Pair) error {
 	const suffix = ".new"
 	if err := pair.Write(to.Certificate+suffix, to.Key+suffix); err != nil {
@@ -168,12 +167,12 @@ func (c *Certificates) files(who certs.Identity) certs.Files {
 	return certs.Files{CA: c.path("ca.pem"), Certificate: c.path(name + ".pem"), Key: c.path(name + ".key")}
 }
 
-// Node is where a node's files are, which are made at its first call; none in plain text.
+// Node returns the paths of a node's files, creating them on first use. They are empty without TLS.
 func (c *Certificates) Node(id string) (certs.Files, error) {
 	return c.of(certs.Identity{Role: certs.Node, Name: id})
 }
 
-// Service is Node for a service that takes part.
+// Service is like Node, for a participant service.
 func (c *Certificates) Service(name string) (certs.Files, error) {
 	return c.of(certs.Identity{Role: certs.Participant, Name: name})
 }
@@ -185,9 +184,9 @@ func (c *Certificates) of(who certs.Identity) (certs.Files, error) {
 	return c.files(who), c.add(who)
 }
 
-// Registration is the configuration with which a service at an address is registered:
-// where nodes find the certificate by which they call it. They share one, for all of them
-// are on this machine.
+// Registration returns the participant configuration for the service at address, including the
+// client certificate for calling it. All nodes share that certificate, because they run on one
+// machine.
 func (c *Certificates) Registration(address string) map[string]any {
 	fields := map[string]any{"target": address}
 	if c != nil {
@@ -197,7 +196,7 @@ func (c *Certificates) Registration(address string) map[string]any {
 	return fields
 }
 
-// Caller are the credentials of one who calls a service as nodes do.
+// Caller returns credentials for calling a service in the role of a node.
 func (c *Certificates) Caller() credentials.TransportCredentials {
 	if c == nil {
 		return insecure.NewCredentials()
@@ -214,10 +213,10 @@ func (c *Certificates) Caller() credentials.TransportCredentials {
 	})
 }
 
-// Operator is the security of clients that administer and audit.
+// Operator returns the credentials for clients that administer and audit.
 func (c *Certificates) Operator() client.Security { return c.security(operator) }
 
-// Client is the security of clients that run transactions.
+// Client returns the credentials for clients that run transactions.
 func (c *Certificates) Client() client.Security { return c.security(user) }
 
 func (c *Certificates) security(who certs.Identity) client.Security {
@@ -228,7 +227,7 @@ func (c *Certificates) security(who certs.Identity) client.Security {
 	return client.Security{CA: f.CA, Certificate: f.Certificate, Key: f.Key}
 }
 
-// OperatorEnv are the environment variables by which a person's commands administer.
+// OperatorEnv returns the environment variables that give the CLI the operator's credentials.
 func (c *Certificates) OperatorEnv() []string {
 	if c == nil {
 		return nil
@@ -237,7 +236,7 @@ func (c *Certificates) OperatorEnv() []string {
 	return []string{"DECREE_CA=" + f.CA, "DECREE_CERT=" + f.Certificate, "DECREE_KEY=" + f.Key}
 }
 
-// Expired is how many certificates have been issued whose life is over.
+// Expired returns the number of issued certificates that have expired.
 func (c *Certificates) Expired() int {
 	if c == nil {
 		return 0
@@ -253,7 +252,7 @@ func (c *Certificates) Expired() int {
 	return n
 }
 
-// Told is what a person is told of how a run's processes spoke with each other.
+// Told describes a run's use of TLS for its report.
 func Told(tls bool, expired int) string {
 	if tls {
 		return fmt.Sprintf("over mutual TLS; %d certificates expired and were replaced", expired)
@@ -261,7 +260,7 @@ func Told(tls bool, expired int) string {
 	return "without TLS"
 }
 
-// Close ends the renewal. Its error is of what could not be renewed.
+// Close stops renewal and returns any renewal error.
 func (c *Certificates) Close() error {
 	if c == nil {
 		return nil

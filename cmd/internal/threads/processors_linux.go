@@ -15,20 +15,19 @@ func WakeFewer() {
 	}
 }
 
-// A goroutine that makes another one ready wakes an idle processor's thread for it. Where
-// one processor does, that thread only takes over what the first would have done next, and
-// both compete for the machine with the other processes.
+// When a goroutine makes another one runnable, the runtime wakes the thread of an idle processor.
+// If one processor is enough for the load, that thread only takes work that the first would have
+// done next, and both compete with the machine's other processes.
 const (
-	// loadInterval is how often the load is looked at.
+	// loadInterval is the interval between load measurements.
 	loadInterval = 200 * time.Millisecond
-	// busy is the share of one processor past which a process gets all of them, and quiet
-	// the one below which it has one again. The same work takes more on all of them, so
-	// that no load has the process change back and forth.
+	// The process switches to all processors when its load exceeds busy, and back to one when it
+	// falls below quiet. Both are fractions of one processor. The same work costs more on several
+	// processors, so a steady load cannot make it oscillate.
 	busy, quiet = 0.7, 0.4
 )
 
-// followLoad gives the process one processor, or all while one would not do. It ends with the
-// process.
+// followLoad switches between one processor and all of them as the load changes. It never returns.
 func followLoad() {
 	runtime.GOMAXPROCS(1)
 	for all, used, at := false, processorTime(), time.Now(); ; {
@@ -37,7 +36,7 @@ func followLoad() {
 		needed := needsAll(all, float64(nowUsed-used)/float64(now.Sub(at)))
 		switch {
 		case needed && !all:
-			runtime.SetDefaultGOMAXPROCS() // what the machine, or the container, has by now
+			runtime.SetDefaultGOMAXPROCS() // Use the current limit of the machine or container.
 		case !needed && all:
 			runtime.GOMAXPROCS(1)
 		}
@@ -45,8 +44,8 @@ func followLoad() {
 	}
 }
 
-// needsAll decides for a process that has all processors or one, by the load of the last
-// interval in processors.
+// needsAll reports whether to use all processors. has is the current choice, and load is the usage
+// in the last interval, in processors.
 func needsAll(has bool, load float64) bool {
 	if has {
 		return load >= quiet
@@ -54,7 +53,7 @@ func needsAll(has bool, load float64) bool {
 	return load > busy
 }
 
-// processorTime is what the process has used.
+// processorTime returns the CPU time that the process has used.
 func processorTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // it can't fail

@@ -1,6 +1,6 @@
-// Package threads keeps a process that serves from waking threads that have nothing to do.
-// On the way of one transaction Go's runtime otherwise wakes more of its own threads than
-// the work needs, and waking one costs more than most of the work.
+// Package threads keeps a server process from waking threads that have nothing to do. Without it,
+// the Go runtime wakes more threads for a transaction than the work needs, and each wakeup costs
+// more than most of that work.
 //
-// It belongs to programs and not to libraries: it changes the whole process.
+// It affects the whole process, so libraries must not use it.
 package threads

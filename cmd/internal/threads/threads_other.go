@@ -2,5 +2,5 @@
 
 package threads
 
-// WakeFewer does nothing: what it saves was measured on Linux alone.
+// WakeFewer does nothing here, because its benefit was measured only on Linux.
 func WakeFewer() {}

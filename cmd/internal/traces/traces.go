@@ -1,11 +1,10 @@
-// Package traces tells OpenTelemetry what became of transactions: a span of each, and
-// below it the prepare and the delivery of every branch, and the decision, with its
-// place in the log.
+// Package traces exports transactions to OpenTelemetry. A transaction's span has child spans for
+// each branch's prepare and delivery, and for the decision with its log position.
 //
-// It owns which transactions are traced: those whose client's span is sampled, and a
-// share of those without one. Spans are made of a transaction's timeline once it is over,
-// so that one that is not traced costs nothing. It refuses to hold up a transaction:
-// what the collector does not take in time is dropped.
+// A transaction is traced if its client's span is sampled. Transactions without a client span are
+// sampled at a configured rate. Spans are built from the timeline after the transaction ends, so
+// untraced transactions cost nothing. Tracing never delays a transaction: spans that the collector
+// does not accept in time are dropped.
 package traces
 
 import (
@@ -36,18 +35,18 @@ import (
 
 // Config says where traces go.
 type Config struct {
-	// Endpoint of an OTLP collector, http://host:4318; where it is empty, that of
-	// OTEL_EXPORTER_OTLP_ENDPOINT. Other such variables say the rest: the protocol, headers,
-	// certificates, compression, the service's name.
+	// Endpoint is the URL of an OTLP collector, such as http://host:4318. It defaults to
+	// OTEL_EXPORTER_OTLP_ENDPOINT. Other OTEL_ variables set the protocol, headers, certificates,
+	// compression and service name.
 	Endpoint string
-	// Share of the transactions without a client's span that are traced, 0 to 1.
+	// Share is the sampling rate, from 0 to 1, for transactions without a client span.
 	Share float64
-	// Node and Version are told with every span.
+	// Node and Version are attached to every span.
 	Node, Version string
-	Logger        hclog.Logger // of what can't be sent
+	Logger        hclog.Logger // for export errors
 }
 
-// Tracer implements coordinator.Tracer. Close it.
+// Tracer implements coordinator.Tracer. It must be closed.
 type Tracer struct {
 	share    float64
 	node     string
@@ -55,10 +54,10 @@ type Tracer struct {
 	tracer   trace.Tracer
 }
 
-// tracesPath is where a collector takes traces (OpenTelemetry Protocol, OTLP/HTTP).
+// tracesPath is the URL path for traces in OTLP/HTTP.
 const tracesPath = "/v1/traces"
 
-// Wanted reports whether the environment names a collector, as OpenTelemetry has it.
+// Wanted reports whether the standard OpenTelemetry variables name a collector.
 func Wanted(lookup func(string) (string, bool)) bool {
 	for _, name := range []string{"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"} {
 		if v, ok := lookup(name); ok && v != "" {
@@ -68,8 +67,7 @@ func Wanted(lookup func(string) (string, bool)) bool {
 	return false
 }
 
-// Open makes a tracer. It does not wait for the collector, and reaches it when there is
-// something to tell.
+// Open returns a tracer. It connects to the collector only when it has spans to send.
 func Open(ctx context.Context, c Config) (*Tracer, error) {
 	exporter, err := newExporter(ctx, c.Endpoint)
 	if err != nil {
@@ -78,21 +76,22 @@ func Open(ctx context.Context, c Config) (*Tracer, error) {
 	about, err := resource.New(ctx, resource.WithAttributes(
 		attribute.String("service.name", "decree"), attribute.String("service.version", c.Version),
 		attribute.String("service.instance.id", c.Node),
-	), resource.WithFromEnv()) // OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES have the last word
+	), resource.WithFromEnv()) // OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES take precedence.
 	if err != nil {
 		return nil, fmt.Errorf("OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
-	// The SDK has one handler in a process, which else writes to stderr in a form of its own.
+	// The SDK has one process-wide error handler, which by default writes to stderr in its own
+	// format.
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { c.Logger.Warn("cannot export traces", "error", err) }))
 	provider := sdktrace.NewTracerProvider(
 		sdktrace.WithBatcher(exporter), sdktrace.WithResource(about),
-		sdktrace.WithSampler(sdktrace.AlwaysSample()), // Begin has chosen
+		sdktrace.WithSampler(sdktrace.AlwaysSample()), // Begin makes the sampling decision.
 		sdktrace.WithIDGenerator(presetIDs{}),
 	)
 	return &Tracer{share: c.Share, node: c.Node, provider: provider, tracer: provider.Tracer("github.com/decree-tx/decree")}, nil
 }
 
-// newExporter speaks what OTEL_EXPORTER_OTLP_PROTOCOL says, protobuf over HTTP by default.
+// newExporter uses the protocol in OTEL_EXPORTER_OTLP_PROTOCOL, or protobuf over HTTP by default.
 func newExporter(ctx context.Context, endpoint string) (exporter sdktrace.SpanExporter, err error) {
 	switch protocol := cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), os.Getenv("OTEL_EXPORTER_OTLP_PROTOCOL"), "http/protobuf"); protocol {
 	case "http/protobuf":
@@ -116,7 +115,7 @@ func newExporter(ctx context.Context, endpoint string) (exporter sdktrace.SpanEx
 	return exporter, nil
 }
 
-// Close sends what is left, until ctx ends.
+// Close flushes the remaining spans. It gives up when ctx ends.
 func (t *Tracer) Close(ctx context.Context) error { return t.provider.Shutdown(ctx) }
 
 // Begin implements coordinator.Tracer.
@@ -147,13 +146,13 @@ func parse(traceparent string) trace.SpanContext {
 type transaction struct {
 	*Tracer
 	id     txn.TxID
-	parent trace.SpanContext // the client's; invalid where there is none
+	parent trace.SpanContext // the client's span; invalid if there is none
 	trace  trace.TraceID
-	span   uint64 // the transaction's; those below it are counted from there
+	span   uint64 // the transaction's span ID, from which child IDs are derived
 }
 
-// spanID is that of the calls of a kind to a branch; branch 0 stands for none. Calls
-// leave before their span is made, so that its id is known beforehand.
+// spanID returns the span ID for one kind of call to a branch. Branch 0 means no branch. The ID is
+// derived, because a call must carry it before the span is created.
 func (x *transaction) spanID(kind txn.WorkKind, branch int) (id trace.SpanID) {
 	binary.BigEndian.PutUint64(id[:], x.span+uint64(branch)<<8+uint64(kind))
 	return id
@@ -200,8 +199,8 @@ func decisionOf(tx *txn.Transaction) txn.WorkKind {
 	return txn.AbortBranch
 }
 
-// branch tells of the prepare of a branch, and of its delivery, whose attempts that
-// failed are events.
+// branch creates the spans for a branch's prepare and delivery. Failed delivery attempts become
+// span events.
 func (x *transaction) branch(ctx context.Context, tl coordinator.Timeline, b coordinator.BranchTimeline, participant string, delivery txn.WorkKind) {
 	about := trace.WithAttributes(attribute.String("decree.participant", participant), attribute.Int("decree.branch", b.Branch))
 	if b.Prepared != 0 {
@@ -231,7 +230,7 @@ func (x *transaction) start(ctx context.Context, name string, kind txn.WorkKind,
 	return x.tracer.Start(ctx, name, append(options, trace.WithTimestamp(toTime(at)))...)
 }
 
-// end ends a span when it ended, or now where it has not.
+// end ends a span at the given time. If that is zero, it marks the span as unfinished and uses now.
 func end(s trace.Span, at, now txn.Time) {
 	if at == 0 {
 		at = now
@@ -242,10 +241,10 @@ func end(s trace.Span, at, now txn.Time) {
 
 func toTime(t txn.Time) time.Time { return time.Unix(0, int64(t)) }
 
-// presetIDs is the generator of ids that were given out before their spans are made.
+// presetIDs is an ID generator that returns the IDs chosen before a span was created.
 type presetIDs struct{}
 
-type idsKey struct{} // of the context that has them
+type idsKey struct{} // the context key for ids
 
 type ids struct {
 	trace trace.TraceID
