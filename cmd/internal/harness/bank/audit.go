@@ -11,13 +11,13 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// NodeView is what one node tells of every transaction that it knows.
+// NodeView holds all transactions that one node reports.
 type NodeView struct {
 	Node         string
 	Transactions map[string]*decreev1.Transaction
 }
 
-// readNode lists what a node has applied. It answers from its own state.
+// readNode lists the transactions in a node's own applied state.
 func readNode(ctx context.Context, c *testcluster.Cluster, n *testcluster.Node) (NodeView, error) {
 	one, err := c.DialNode(n)
 	if err != nil {
@@ -34,18 +34,17 @@ func readNode(ctx context.Context, c *testcluster.Cluster, n *testcluster.Node) 
 	return view, nil
 }
 
-// Audit is what an audit of a bank at rest found, by what it looked at.
+// Audit holds the findings from auditing an idle bank, by category.
 type Audit struct {
-	Answers  Findings // what clients were told
-	Nodes    Findings // what nodes tell of every transaction
-	Damage   Findings // branches that went against their decisions, as nodes tell
-	Branches Findings // what participants hold of every transaction
-	Prepared Findings // what participants still hold prepared
+	Answers  Findings // responses to clients
+	Nodes    Findings // each node's transactions
+	Damage   Findings // branches that contradicted their decisions, according to the nodes
+	Branches Findings // each participant's branches
+	Prepared Findings // branches that are still prepared
 	Money    Findings // every account, and the sum
 }
 
-// Audit holds everything against everything else. Refusals are what a ledger tells of
-// those.
+// Audit cross-checks all the evidence. Pass the result of Ledger.Refusals as refusals.
 func (e Evidence) Audit(refusals []string) Audit {
 	answers := auditAnswers(e.Entries)
 	answers.Add(auditRefusals(refusals))
@@ -55,7 +54,7 @@ func (e Evidence) Audit(refusals []string) Audit {
 	}
 }
 
-// All is everything that was found.
+// All returns the findings of all categories.
 func (a Audit) All() (all Findings) {
 	for _, found := range []Findings{a.Answers, a.Nodes, a.Damage, a.Branches, a.Prepared, a.Money} {
 		all.Add(found)
@@ -63,7 +62,7 @@ func (a Audit) All() (all Findings) {
 	return all
 }
 
-// auditAnswers holds the answers against what had to come.
+// auditAnswers compares each response with its order's expectation.
 func auditAnswers(entries []Entry) Findings {
 	var f Findings
 	for _, e := range entries {
@@ -74,8 +73,7 @@ func auditAnswers(entries []Entry) Findings {
 	return f
 }
 
-// auditRefusals finds every refusal to a client who interfered with an order: nobody may
-// be refused.
+// auditRefusals reports every rejected call of an interfering client. None may be rejected.
 func auditRefusals(refusals []string) Findings {
 	var f Findings
 	for _, text := range refusals {
@@ -84,9 +82,8 @@ func auditRefusals(refusals []string) Findings {
 	return f
 }
 
-// auditNodes holds every node's view against the ledger and against the first
-// node's: the same transactions, all finished, each with the outcome that the
-// client was told (rule R1).
+// auditNodes compares each node's view with the ledger and with the first node's view. All must
+// have the same transactions, finished with the outcomes that clients received (R1).
 func auditNodes(entries []Entry, views []NodeView) Findings {
 	var f Findings
 	ordered := map[string]bool{}
@@ -125,8 +122,7 @@ func auditTransaction(f *Findings, node string, e Entry, t *decreev1.Transaction
 	}
 }
 
-// auditDamage holds that no branch went against its decision, as each node tells
-// of every transaction (rules R7 and R9).
+// auditDamage checks that no node reports a branch that contradicted its decision (R7, R9).
 func auditDamage(views []NodeView) Findings {
 	var f Findings
 	for _, view := range views {
@@ -139,10 +135,9 @@ func auditDamage(views []NodeView) Findings {
 	return f
 }
 
-// auditBranches holds what the resources themselves show against the log, as one
-// node tells it: each branch committed where its transaction is, and nowhere else;
-// none left prepared; and nothing there that the log does not know (rules R1, R2,
-// R7 and R9).
+// auditBranches compares the participants' own data with one node's log. A branch must be committed
+// exactly if its transaction is. No branch may be left prepared or be unknown to the log (R1, R2,
+// R7, R9).
 func auditBranches(log NodeView, contents []Contents) Findings {
 	var f Findings
 	for _, c := range contents {
@@ -168,7 +163,7 @@ func auditBranch(f *Findings, c Contents, t *decreev1.Transaction, branch *decre
 	case status == participants.StatusPrepared:
 		f.Note("%s still holds %s prepared", c.Participant, t.GetTxid())
 	case branch.GetVote() == decreev1.Vote_VOTE_READ_ONLY:
-		// It changed nothing and was told nothing.
+		// The branch changed nothing and received no decision.
 	case committed && status != participants.StatusCommitted:
 		f.Note("%s has %s as %s, which is committed", c.Participant, t.GetTxid(), status)
 	case !committed && status == participants.StatusCommitted:
@@ -176,8 +171,8 @@ func auditBranch(f *Findings, c Contents, t *decreev1.Transaction, branch *decre
 	}
 }
 
-// auditUnknown looks for branches that the log does not have. The tombstone of an
-// aborted transaction may be one: it was fenced before its branches were known.
+// auditUnknown reports branches that are not in the log. It allows the tombstones of an aborted
+// transaction, which may have been fenced before its branches were known.
 func auditUnknown(f *Findings, c Contents, log NodeView) {
 	for branch, status := range c.Branches {
 		t := log.Transactions[branch.TxID]
@@ -191,8 +186,7 @@ func auditUnknown(f *Findings, c Contents, log NodeView) {
 	}
 }
 
-// auditPrepared holds that a resource at rest holds nothing prepared, by what its
-// Office.Prepared answered.
+// auditPrepared checks the result of AccountStore.Prepared, which must be empty for an idle bank.
 func auditPrepared(participant string, held []Branch, err error) Findings {
 	var f Findings
 	if err != nil {
@@ -204,9 +198,8 @@ func auditPrepared(participant string, held []Branch, err error) Findings {
 	return f
 }
 
-// auditMoney holds every account against what the committed orders make it, and
-// the whole against what there was at first. Of an order that its client knows no
-// outcome of, the log tells.
+// auditMoney compares each balance with the sum of the committed orders, and the total with the
+// initial total. If a client received no outcome for an order, the outcome comes from the log.
 func auditMoney(entries []Entry, log NodeView, contents []Contents, total int64) Findings {
 	var f Findings
 	want := map[Account]int64{}
@@ -247,11 +240,12 @@ func auditMoney(entries []Entry, log NodeView, contents []Contents, total int64)
 	return f
 }
 
-// AuditPosted holds what an office shows while transfers run against itself and against
-// the answers: every account is what the branches posted there make it, what a client was
-// told to be aborted is not posted, and what it was told to be delivered before the office
-// was read is. before are the entries before that, and after and running what the ledger
-// had after it.
+// AuditPosted checks a snapshot of a store that was taken while transfers were running. Each
+// balance must match the branches that are committed in the snapshot. An order reported as aborted
+// must be absent, and one reported as delivered before the snapshot must be present.
+//
+// before holds the ledger's entries from before the snapshot. after and running are read from the
+// ledger afterwards.
 func AuditPosted(before, after []Entry, running []Order, c Contents) Findings {
 	var f Findings
 	orders := map[string]Order{}

@@ -1,11 +1,10 @@
-// Package bank is traffic whose result can be checked to the last coin: it moves money
-// between accounts at several participants of a test cluster, keeps a ledger of what
-// clients were told, and audits nodes and participants against that ledger.
+// Package bank is a workload whose result can be checked exactly. It transfers money between
+// accounts at several participants of a test cluster, records every response in a ledger, and
+// audits the nodes and participants against that ledger.
 //
-// It owns the transfers, the ledger, the offices and the audit. An [Office] is a
-// participant that keeps accounts: it knows what to ask decree for, and how to read the
-// resource itself, behind decree's back. The cluster is reached only through
-// transport/client, as a user would.
+// An [AccountStore] represents a participant that holds accounts. It builds the payloads for that
+// participant and reads its data directly, bypassing decree. The package reaches the cluster only
+// through transport/client, as a user would.
 package bank
 
 import (
@@ -18,25 +17,24 @@ import (
 	"github.com/decree-tx/decree/coordinator/linearizability"
 )
 
-// Bank is accounts at several participants of a cluster, and those who move money between
-// them.
+// Bank holds accounts at several participants of a cluster and runs transfers between them.
 type Bank struct {
 	Cluster  *testcluster.Cluster
 	Offices  []Office                 // at least two
-	Accounts int                      // in each office
+	Accounts int                      // in each store
 	Hot      float64                  // the share of transfers, from 0 to 1, that use the first account of each SQL database
-	Balance  int64                    // of each account at first
+	Balance  int64                    // the initial balance of each account
 	Reserved []Account                // further accounts, which Transfer does not touch
 	Sim      *testcluster.Participant // a simulated service that takes part in some transfers; nil for none
 	Timeout  time.Duration            // of a call: how long a client waits for its outcome
 	Ledger   *Ledger
-	History  *linearizability.Recorder // of every call and its answer; nil keeps none
+	History  *linearizability.Recorder // records every call and response; may be nil
 
-	id   string // the cluster's, under which participants know it; set by Open
-	next int    // number of the next transfer; Run's, of which there is one at a time
+	id   string // the cluster ID; set by Open
+	next int    // the next transfer's number; owned by Run, which is not called concurrently
 }
 
-// office finds one by its name; nil where it has none.
+// office returns the account store with the given name, or nil.
 func (b *Bank) office(name string) Office {
 	for _, o := range b.Offices {
 		if o.Name() == name {
@@ -46,22 +44,22 @@ func (b *Bank) office(name string) Office {
 	return nil
 }
 
-// Account is the n-th of an office.
+// Account returns the n-th account of a store.
 func (b *Bank) Account(office string, n int) Account {
 	return Account{office, fmt.Sprintf("account-%02d", n)}
 }
 
-// Total is the money that there is.
+// Total returns the sum of all balances, which transfers must preserve.
 func (b *Bank) Total() int64 {
 	return int64(len(b.Offices)*b.Accounts+len(b.Reserved)) * b.Balance
 }
 
-// openAtOnce is how many accounts of each office one transaction opens: it bounds
-// the work of a branch, and the locks that it holds.
+// openAtOnce is the number of accounts that one transaction opens in each store. It bounds a
+// branch's work and locks.
 const openAtOnce = 100
 
-// Open registers all participants, waits until the cluster reaches them, and gives every
-// account its first balance, by transactions over all offices.
+// Open registers all participants and waits until the cluster reaches them. It then funds the
+// accounts, using transactions that span all stores.
 func (b *Bank) Open(ctx context.Context) (err error) {
 	if err := b.register(ctx); err != nil {
 		return err
@@ -107,11 +105,11 @@ func (b *Bank) register(ctx context.Context) error {
 	return b.Cluster.Register(ctx, b.Sim.Registration())
 }
 
-// ClusterID is the cluster's, under which participants know it.
+// ClusterID returns the ID by which participants know the cluster.
 func (b *Bank) ClusterID() string { return b.id }
 
-// Unsettled names one thing that is still under way; it is empty where every node has
-// finished everything and no participant holds anything prepared.
+// Unsettled describes one piece of unfinished work. It returns "" if every node has finished all
+// transactions and no participant has a prepared branch.
 func (b *Bank) Unsettled(ctx context.Context) string {
 	if open := b.Cluster.Unsettled(ctx); open != "" {
 		return open
@@ -138,13 +136,12 @@ func (b *Bank) Unsettled(ctx context.Context) string {
 	return ""
 }
 
-// AwaitSettled waits until nothing is under way, or ctx ends, and names what is then;
-// nothing where all is settled. It tells waiting of what it waits for, each time it looks;
-// nil is nobody.
+// AwaitSettled waits until all work is finished and returns "". If ctx ends first, it describes
+// what is unfinished. If waiting is not nil, it receives that description after each poll.
 func (b *Bank) AwaitSettled(ctx context.Context, waiting func(open string)) (open string) {
 	err := testcluster.Await(ctx, "everything to be delivered", func(call context.Context) (bool, error) {
-		// What a look finds that time cuts short says nothing of what is under way. A node
-		// may tell that the time is over a moment before that is so here.
+		// A poll that timed out says nothing about the remaining work. A node may report the
+		// deadline slightly before it expires here.
 		now := b.Unsettled(call)
 		if cut := testcluster.Ended(call) || strings.Contains(now, context.DeadlineExceeded.Error()); now == "" || !cut {
 			open = now
@@ -160,7 +157,7 @@ func (b *Bank) AwaitSettled(ctx context.Context, waiting func(open string)) (ope
 	return open
 }
 
-// AwaitAnswer waits until a client is answered after a moment, and tells when that was.
+// AwaitAnswer waits for the first response after the given time, and returns when it arrived.
 func (b *Bank) AwaitAnswer(ctx context.Context, after time.Time) (first time.Time, err error) {
 	err = testcluster.Await(ctx, "an answer after the kill", func(context.Context) (found bool, err error) {
 		first, found = b.Ledger.FirstAnswer(after)
@@ -169,17 +166,17 @@ func (b *Bank) AwaitAnswer(ctx context.Context, after time.Time) (first time.Tim
 	return first, err
 }
 
-// Evidence is what is known of a bank at rest: what clients were told, what every node
-// tells, and what every participant holds.
+// Evidence is the state of an idle bank: the responses to clients, each node's transactions, and
+// each participant's data.
 type Evidence struct {
 	Entries  []Entry
 	Nodes    []NodeView
 	Contents []Contents
 	Prepared Findings // what participants still hold prepared
-	Total    int64    // the money that there has to be
+	Total    int64    // the expected sum of all balances
 }
 
-// NodeNames are those of the nodes that were read, for people.
+// NodeNames returns the names of the nodes that were read, for display.
 func (e Evidence) NodeNames() string {
 	var names []string
 	for _, view := range e.Nodes {
@@ -188,7 +185,7 @@ func (e Evidence) NodeNames() string {
 	return strings.Join(names, ", ")
 }
 
-// Collect reads everything: every node, and every resource behind decree's back.
+// Collect reads every node, and reads every participant directly, bypassing decree.
 func (b *Bank) Collect(ctx context.Context) (Evidence, error) {
 	e := Evidence{Entries: b.Ledger.Entries(), Total: b.Total()}
 	for _, n := range b.Cluster.Nodes {

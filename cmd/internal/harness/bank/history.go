@@ -16,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// record writes a call that is about to be made into the history, if one is kept; the
-// function takes what came of it.
+// record adds the start of a call to the history, if there is one. The returned function records
+// the result.
 func (b *Bank) record(number int, kind linearizability.Kind, txid string) (ended func(client.Result, error)) {
 	if b.History == nil {
 		return func(client.Result, error) {}
@@ -43,27 +43,27 @@ func answer(o client.Outcome) linearizability.Answer {
 	}
 }
 
-// interference is what another client does about an order while the first one waits.
+// interference is a call that a second client makes for an order while the first client waits.
 type interference uint8
 
 const (
-	repeat  interference = iota // submits the same: it joins or learns the answer, and runs nothing twice (rule R11)
-	inquire                     // asks for an outcome that will stand, and so may end what is not known yet (rule R6)
+	repeat  interference = iota // resubmits the order, which must not run twice (R11)
+	inquire                     // asks for a final outcome, which may abort a txid that is not known yet (R6)
 	observe                     // reads the transaction
 	interferences
 )
 
-// latestInterference bounds the moment at which it does: most orders are answered
-// within that time, so that it comes before, between and after all that happens.
+// latestInterference bounds the delay before an interfering call. Most orders finish within this
+// time, so the calls land before, during and after every step.
 const latestInterference = 40 * time.Millisecond
 
-// interference is that with the n-th transfer, by the seed.
+// interference derives the interfering call for the n-th transfer from the seed.
 func (r Traffic) interference(n int) (what interference, after time.Duration) {
 	chance := rand.New(rand.NewPCG(^r.Seed, uint64(n)))
 	return interference(chance.IntN(int(interferences))), time.Duration(chance.Int64N(int64(latestInterference)))
 }
 
-// interfere is the other client's call.
+// interfere makes the second client's call.
 func (b *Bank) interfere(ctx context.Context, number int, what interference, after time.Duration, o Order) {
 	if !async.Sleep(ctx, after) {
 		return
@@ -85,13 +85,13 @@ func (b *Bank) interfere(ctx context.Context, number int, what interference, aft
 		ended := b.record(number, linearizability.Observe, o.TxID)
 		seen, err := b.Cluster.Client.Get(ctx, o.TxID)
 		if errors.Is(err, client.ErrNotFound) {
-			err = nil // which promises nothing, and neither does Undecided here
+			err = nil // Like Undecided, this result guarantees nothing.
 		}
 		ended(client.Result{Outcome: outcome(seen.GetState())}, err)
 	}
 }
 
-// outcome is the decision that a state shows.
+// outcome returns the decision that a state implies.
 func outcome(s decreev1.State) client.Outcome {
 	switch s {
 	case decreev1.State_STATE_COMMITTING, decreev1.State_STATE_COMMITTED:
@@ -103,7 +103,7 @@ func outcome(s decreev1.State) client.Outcome {
 	}
 }
 
-// noAnswer tells the error of a call whose time was over from a refusal.
+// noAnswer reports whether a call ended without a result, as opposed to being rejected.
 func noAnswer(err error) bool {
 	return slices.ContainsFunc([]error{
 		client.ErrOutcomeUnknown, client.ErrUnavailable, client.ErrNotLeader, client.ErrBusy, client.ErrShuttingDown,
@@ -111,9 +111,9 @@ func noAnswer(err error) bool {
 	}, func(reason error) bool { return errors.Is(err, reason) })
 }
 
-// Resolve asks for the outcome of every order that got none in time, and writes it
-// down: unknown is an outcome, but no lasting one (rule R5). An order that was
-// refused, or has no outcome even now, keeps its error.
+// Resolve inquires about every order that timed out and records its outcome, because an unknown
+// outcome must be only temporary (R5). An order that was rejected, or still has no outcome, keeps
+// its error.
 func (b *Bank) Resolve(ctx context.Context) {
 	for n, e := range b.Ledger.Entries() {
 		if e.Err == nil || !noAnswer(e.Err) {
@@ -130,9 +130,9 @@ func (b *Bank) Resolve(ctx context.Context) {
 	}
 }
 
-// AuditHistory adds what nodes and participants show in the end to a history, for the
-// transactions that it tells of, and has it judged: whether all that was told and found of
-// each can be true of one decision, made once (rule R1).
+// AuditHistory adds the final state of the nodes and participants to a history, for the
+// transactions in it. It then checks that all observations of each transaction are consistent with
+// a single decision (R1).
 func (e Evidence) AuditHistory(h *linearizability.Recorder) (found Findings, violations []linearizability.Violation) {
 	told, observer := map[string]bool{}, 0
 	for _, op := range h.Ops() {

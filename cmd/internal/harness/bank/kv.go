@@ -13,16 +13,16 @@ import (
 // kvOffice keeps its accounts in package kv's store, served over gRPC.
 type kvOffice struct{ *service }
 
-// NewKV is the office of a `decree participant kv` whose file is at path.
+// NewKV returns the account store for a `decree participant kv` whose file is at path.
 func NewKV(p *testcluster.Participant, path string) Office { return &kvOffice{&service{p, path}} }
 
-// StartKV starts one.
+// StartKV starts a kv participant and returns its account store.
 func StartKV(c *testcluster.Cluster, name, path string) (Office, error) {
 	p, err := c.StartParticipant(name, "participant", "kv", "--path", path)
 	return NewKV(p, path), err
 }
 
-// operation is one of package kv's.
+// operation is one operation in a kv payload.
 type operation struct {
 	Op     string `json:"op"`
 	Key    string `json:"key"`

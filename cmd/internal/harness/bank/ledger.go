@@ -10,18 +10,17 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Ledger keeps every order, from before it is submitted, and its answer. It holds
-// all of them in memory: some five hundred bytes for each. It is safe for
-// concurrent use.
+// Ledger records every order before it is submitted, and later its response. It keeps about 500
+// bytes in memory for each order. It is safe for concurrent use.
 type Ledger struct {
 	mu      sync.Mutex
 	entries []Entry          // answered, in the order of the answers; guarded by mu
 	running map[string]Order // not answered yet; guarded by mu
-	refused []string         // calls of those who interfere, which nobody may refuse; guarded by mu
+	refused []string         // rejected calls of interfering clients; guarded by mu
 }
 
-// begin writes an order down before it is submitted, so that whoever finds it at a
-// participant finds it here too.
+// begin records an order before it is submitted, so that any order found at a participant is also
+// in the ledger.
 func (l *Ledger) begin(o Order) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -38,7 +37,7 @@ func (l *Ledger) add(e Entry) {
 	l.entries = append(l.entries, e)
 }
 
-// resolve writes down the outcome of the n-th entry, which had none.
+// resolve records the outcome of the n-th entry, which had none.
 func (l *Ledger) resolve(n int, r client.Result) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,7 +45,7 @@ func (l *Ledger) resolve(n int, r client.Result) {
 	e.Result, e.Err, e.Resolved = r, nil, true
 }
 
-// noteRefusal writes down that one who interfered with an order was refused.
+// noteRefusal records err if it is the rejection of an interfering call.
 func (l *Ledger) noteRefusal(what, txid string, err error) {
 	if err == nil || noAnswer(err) {
 		return
@@ -56,14 +55,14 @@ func (l *Ledger) noteRefusal(what, txid string, err error) {
 	l.refused = append(l.refused, fmt.Sprintf("%s (%s) was rejected: %v", txid, what, err))
 }
 
-// Refusals are those of clients who interfered with orders.
+// Refusals returns the rejections that interfering clients received.
 func (l *Ledger) Refusals() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.refused)
 }
 
-// Entries are a copy, in the order of the answers.
+// Entries returns a copy of the entries, in response order.
 func (l *Ledger) Entries() []Entry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,15 +76,15 @@ func (l *Ledger) after(n int) (entries []Entry, total int) {
 	return slices.Clone(l.entries[min(n, len(l.entries)):]), len(l.entries)
 }
 
-// Running are the orders that have no answer yet.
+// Running returns the orders that have no response yet.
 func (l *Ledger) Running() []Order {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Collect(maps.Values(l.running))
 }
 
-// FirstAnswer is when the first order was answered after a moment; false while
-// none was.
+// FirstAnswer returns the time of the first response after the given time, or false if there is
+// none.
 func (l *Ledger) FirstAnswer(after time.Time) (time.Time, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,27 +17,25 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// Office is a participant that keeps accounts, seen from both sides: what decree
-// is asked to do there, and what the resource itself shows to one who goes round
-// decree. Its methods may be called from many goroutines.
+// Office is a participant that holds accounts. It builds the payloads that decree sends to the
+// participant, and reads the participant's data directly for audits. Its methods may be called
+// concurrently.
 type Office interface {
-	// Name is that under which it is registered.
+	// Name returns the participant's registered name.
 	Name() string
-	// Registration is what a cluster is told of it.
+	// Registration returns the participant's configuration for the cluster.
 	Registration() *decreev1.Participant
-	// Payload is the content of a branch that makes the moves, all of them or
-	// none; where they are opening the accounts do not exist yet. A move that takes
-	// is refused where there is less.
+	// Payload returns the payload of a branch that applies the moves atomically. If opening is set,
+	// the accounts do not exist yet. The participant rejects a withdrawal that exceeds the balance.
 	Payload(moves []Move, opening bool) any
-	// Prepared lists what the resource holds prepared for the cluster, and never
-	// asks decree. Names that are not the cluster's are in the error.
+	// Prepared lists the cluster's prepared branches without asking decree. It returns an error for
+	// a prepared branch that does not belong to the cluster.
 	Prepared(ctx context.Context, cluster string) ([]Branch, error)
-	// Read reads everything, balances and branches, as they are at one moment.
+	// Read returns all balances and branches as of one moment.
 	Read(ctx context.Context, cluster string) (Contents, error)
 }
 
-// Live is implemented by offices that can be read, without holding anything up, while
-// transfers run.
+// Live is implemented by stores that can be read during transfers without blocking them.
 type Live interface {
 	// Posted reads the balances and the finished branches in one snapshot. Branches
 	// that are prepared do not show in either.
@@ -52,19 +50,19 @@ type Branch struct {
 
 func (b Branch) String() string { return fmt.Sprintf("%s/%d", b.TxID, b.Number) }
 
-// Contents are what one participant holds.
+// Contents holds one participant's data.
 type Contents struct {
 	Participant string
-	Balances    map[string]int64 // by account; nil where it keeps none
+	Balances    map[string]int64 // by account; nil if it has no accounts
 	Branches    map[Branch]participants.Status
-	Foreign     []string // what stands among the branches and is none of the cluster's
+	Foreign     []string // branch names that do not belong to the cluster
 }
 
 func newContents(participant string) Contents {
 	return Contents{Participant: participant, Balances: map[string]int64{}, Branches: map[Branch]participants.Status{}}
 }
 
-// registration makes a participant of a name, a driver and its configuration.
+// registration builds a participant from a name, a driver and its configuration.
 func registration(name, driver string, config any) *decreev1.Participant {
 	text, err := json.Marshal(config)
 	fields := &structpb.Struct{}
@@ -72,7 +70,7 @@ func registration(name, driver string, config any) *decreev1.Participant {
 		err = fields.UnmarshalJSON(text)
 	}
 	if err != nil {
-		panic(fmt.Sprintf("bank: the configuration of %s: %v", name, err)) // all of it is written here
+		panic(fmt.Sprintf("bank: the configuration of %s: %v", name, err)) // This package defines every configuration.
 	}
 	return &decreev1.Participant{Name: name, Driver: driver, Config: fields}
 }
@@ -104,8 +102,8 @@ func (s *service) Prepared(ctx context.Context, cluster string) ([]Branch, error
 	}
 }
 
-// copyFile copies the service's file, which belongs to its process, to be read: while that
-// one is paused, so that the copy is what a crash at that moment would leave.
+// copyFile copies the service's file, which its process owns, so that it can be read. It pauses the
+// process meanwhile, so the copy is what a crash at that moment would leave.
 func (s *service) copyFile() (path string, err error) {
 	path = s.path + ".copy"
 	if s.Process != nil {
@@ -128,8 +126,8 @@ func (s *service) copyFile() (path string, err error) {
 	return path, errors.Join(err, target.Close())
 }
 
-// readSim asks the simulated service for every branch that the entries have there: it
-// keeps everything in memory.
+// readSim queries the simulated service for each of its branches in entries. The service has no
+// file to read.
 func (b *Bank) readSim(ctx context.Context, entries []Entry) (Contents, error) {
 	c := Contents{Participant: b.Sim.Name(), Branches: map[Branch]participants.Status{}}
 	status, err := b.Cluster.Admin.Status(ctx)

@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Account is one that an office keeps.
+// Account identifies an account by its store and name.
 type Account struct{ Bank, Name string }
 
 func (a Account) String() string { return a.Bank + "/" + a.Name }
@@ -17,17 +17,17 @@ func (a Account) String() string { return a.Bank + "/" + a.Name }
 // Move changes one account.
 type Move struct {
 	Account Account
-	Amount  int64 // negative takes, and is refused where there is less
+	Amount  int64 // negative for a withdrawal, which must not exceed the balance
 }
 
-// Expectation is what must become of an order.
+// Expectation is the outcome that an order must have.
 type Expectation uint8
 
 // The expectations.
 const (
-	Either     Expectation = iota // it may meet an account that another holds
-	MustCommit                    // nothing stands against it
-	MustAbort                     // a participant has to say no
+	Either     Expectation = iota // it may conflict with another order
+	MustCommit                    // nothing should prevent the commit
+	MustAbort                     // a participant must vote no
 )
 
 // Order is one transaction: some moves, and perhaps a branch at a simulated service.
@@ -41,7 +41,7 @@ type Order struct {
 	Wait    client.Wait
 }
 
-// SimBranch is a branch at a simulated service, with what it is to do.
+// SimBranch describes the behaviour of a branch at a simulated service.
 type SimBranch struct {
 	Participant string
 	Vote        string // "abort" makes it vote no
@@ -70,8 +70,7 @@ func durationText(d time.Duration) string {
 	return d.String()
 }
 
-// Participants are those that have a branch, in the order of the branches'
-// numbers, which begin at 1.
+// Participants returns the order's participants in branch order. Branch numbers start at 1.
 func (o Order) Participants() []string {
 	var names []string
 	for _, m := range o.Moves {
@@ -85,7 +84,7 @@ func (o Order) Participants() []string {
 	return names
 }
 
-// at are the order's moves at one office.
+// at returns the order's moves at one store.
 func (o Order) at(bank string) []Move {
 	var moves []Move
 	for _, m := range o.Moves {
@@ -96,7 +95,7 @@ func (o Order) at(bank string) []Move {
 	return moves
 }
 
-// Transaction is the order as the SDK takes it.
+// Transaction converts an order to an SDK transaction.
 func (b *Bank) Transaction(o Order) client.Transaction {
 	t := client.Transaction{TxID: o.TxID, Key: o.Key, Wait: o.Wait}
 	for _, name := range o.Participants() {
@@ -109,20 +108,20 @@ func (b *Bank) Transaction(o Order) client.Transaction {
 	return t
 }
 
-// Entry is an order and what the client was told of it.
+// Entry is an order and the response that its client received.
 type Entry struct {
 	Order
 	Result    client.Result
-	Err       error // no outcome, or none that is known
-	Resolved  bool  // it was not known in time, and asked for later
+	Err       error // set if the order was rejected or its outcome is unknown
+	Resolved  bool  // the call timed out, and the outcome was requested later
 	Submitted time.Time
 	Answered  time.Time
 }
 
-// Committed reports that the client was told so.
+// Committed reports whether the client received a commit.
 func (e Entry) Committed() bool { return e.Err == nil && e.Result.Outcome == client.Committed }
 
-// Check says what is wrong with the answer; empty when nothing is.
+// Check describes what is wrong with the response, or returns "".
 func (e Entry) Check() string {
 	switch {
 	case e.Err != nil:

@@ -19,29 +19,28 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// auditConnections bounds what an office opens to a database for itself: it only
-// looks, and the database has work to do.
+// auditConnections bounds the audit's own connections to a database, to limit its load.
 const auditConnections = 2
 
-// AccountTable is how an office's accounts are kept.
+// AccountTable creates the table that holds a store's accounts.
 const AccountTable = `CREATE TABLE account (id varchar(64) PRIMARY KEY, balance bigint NOT NULL)`
 
 // dialect is what differs between the databases.
 type dialect struct {
-	driver   string // decree's
+	driver   string // the name of decree's driver
 	numbered bool   // parameters are $1, $2 and so on, and not ?
 	prepared func(ctx context.Context, db *sql.DB) (names []branchName, err error)
 }
 
-// branchName is a branch as a database names it; ok is false where decree did not.
+// branchName is a branch's name in a database. ok is false if the name is not in decree's format.
 type branchName struct {
 	branch marker.Branch
 	ok     bool
 	text   string
 }
 
-// postgres lists the prepared transactions of its own database only: gids are the
-// server's, and another database's are none of its business.
+// postgres returns the PostgreSQL dialect. GIDs are server-wide, so it filters prepared
+// transactions by the current database.
 func postgres() dialect {
 	return dialect{driver: "postgres", numbered: true, prepared: func(ctx context.Context, db *sql.DB) ([]branchName, error) {
 		const list = `SELECT gid FROM pg_prepared_xacts WHERE database = current_database()`
@@ -53,8 +52,8 @@ func postgres() dialect {
 	}}
 }
 
-// mysql is that of MariaDB too. It lists the prepared transactions of the whole server: XA
-// knows no databases.
+// mysql returns the dialect for MySQL and MariaDB. It lists the prepared transactions of the whole
+// server, because XA transactions are not tied to a database.
 func mysql() dialect {
 	return dialect{driver: "mysql", prepared: func(ctx context.Context, db *sql.DB) ([]branchName, error) {
 		return query(ctx, db, `XA RECOVER`, func(row *sql.Rows) (n branchName, err error) {
@@ -70,7 +69,7 @@ func mysql() dialect {
 	}}
 }
 
-// catalogue is the statements that branches name.
+// catalogue returns the named statements that branches use.
 func (d dialect) catalogue() map[string]statements.Entry {
 	entry := func(text string, params ...string) statements.Entry {
 		for n := range params {
@@ -115,12 +114,12 @@ type sqlOffice struct {
 	db        *sql.DB
 }
 
-// SQLDatabase is the name of an office's database on its server.
+// SQLDatabase is the name of a store's database on its server.
 const SQLDatabase = "bank"
 
-// OpenSQL is the office in a new database on a server, which no other office shares. Nodes
-// reach the server at an address, or where that is empty by its socket, and find the data
-// source name in a file, as they would a secret.
+// OpenSQL creates an account store in a new database on a server that no other store uses. Nodes
+// connect to address, or to the server's socket if address is empty. They read the DSN from a file,
+// as they would a secret.
 func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *databases.Server, address string) (Office, error) {
 	if err := server.Create(ctx, SQLDatabase); err != nil {
 		return nil, err
@@ -132,8 +131,9 @@ func OpenSQL(ctx context.Context, c *testcluster.Cluster, name string, server *d
 	return openSQL(ctx, c, name, server.Engine(), own, server.DSNAt(address, SQLDatabase))
 }
 
-// AttachSQL is an office in a database that already has an [AccountTable]. The nodes read their DSN
-// from dsnFile and the audit reads db, so a test can move the two separately. The caller closes db.
+// AttachSQL returns an account store for a database that already has an [AccountTable]. The nodes
+// read their DSN from dsnFile and the audit reads db, so a test can move the two separately. The
+// caller closes db.
 func AttachSQL(name string, engine databases.Engine, dsnFile string, db *sql.DB) Office {
 	if engine == databases.Postgres {
 		return &sqlOffice{postgres(), name, "file:" + dsnFile, db}
@@ -164,21 +164,21 @@ func newSQLOffice(ctx context.Context, engine databases.Engine, dsn, name, refer
 		return nil, err
 	}
 	db.SetMaxOpenConns(auditConnections)
-	db.SetMaxIdleConns(-1) // one from before a crash of the server would be of no use
+	db.SetMaxIdleConns(-1) // An idle connection would not survive a server crash.
 	if _, err := db.ExecContext(ctx, AccountTable); err != nil {
 		return nil, errors.Join(fmt.Errorf("create the accounts of %s: %w", name, err), db.Close())
 	}
 	return &sqlOffice{d, name, reference, db}, nil
 }
 
-// Registration has a catalogue: requests carry no SQL.
+// Registration includes a catalogue, so that requests carry no SQL.
 func (o *sqlOffice) Registration() *decreev1.Participant {
 	return registration(o.name, o.driver, map[string]any{
 		"dsn": o.reference, "catalogue": o.catalogue(),
 	})
 }
 
-// statement is one of the payload, by its name in the catalogue.
+// statement refers to a catalogue entry in a payload.
 type statement struct {
 	Name string        `json:"name"`
 	Args statementArgs `json:"args"`
@@ -189,7 +189,7 @@ type statementArgs struct {
 	Amount  int64  `json:"amount"`
 }
 
-// Name is that under which it is registered.
+// Name returns the participant's registered name.
 func (o *sqlOffice) Name() string { return o.name }
 
 // Payload names one statement of the catalogue for each move.
@@ -224,7 +224,7 @@ func (o *sqlOffice) Prepared(ctx context.Context, cluster string) ([]Branch, err
 	return held, nil
 }
 
-// Read reads what is posted, and what is prepared beside that.
+// Read returns the result of Posted together with the prepared branches.
 func (o *sqlOffice) Read(ctx context.Context, cluster string) (Contents, error) {
 	c, err := o.Posted(ctx, cluster)
 	if err != nil {
@@ -276,7 +276,7 @@ func (o *sqlOffice) Posted(ctx context.Context, cluster string) (Contents, error
 	return c, err
 }
 
-// enterMarker writes a branch down under the name that package marker gave it.
+// enterMarker records a branch whose name is in package marker's format.
 func (c *Contents) enterMarker(n branchName, cluster string, status participants.Status) {
 	if !n.ok || n.branch.Cluster != cluster {
 		c.Foreign = append(c.Foreign, n.text)

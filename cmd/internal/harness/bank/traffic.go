@@ -12,13 +12,13 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Submit runs one order, under a new txid unless it has one, and writes it down
-// with its answer.
+// Submit runs one order and records it with its response. It generates a txid if the order has
+// none.
 func (b *Bank) Submit(ctx context.Context, o Order) (Entry, error) {
 	return b.submit(ctx, 0, o)
 }
 
-// submit is Submit by a client that has a number in the history.
+// submit is Submit with the client's number for the history.
 func (b *Bank) submit(ctx context.Context, number int, o Order) (Entry, error) {
 	if o.TxID == "" {
 		txid, err := client.NewTxID()
@@ -39,9 +39,9 @@ func (b *Bank) submit(ctx context.Context, number int, o Order) (Entry, error) {
 	return e, nil
 }
 
-// Every so many transfers, one must abort because it asks for too much, one
-// because the simulated service says no, one has that service do its part, one is
-// answered at its decision, one pays two and one pays everybody.
+// The intervals between special transfers: an overdraft, one that the simulated service rejects,
+// one that it accepts, one that returns at the decision, one with two payees, and one that involves
+// every store.
 const (
 	overdraftEvery = 10
 	refusedEvery   = 15
@@ -51,8 +51,8 @@ const (
 	allEvery       = 23
 )
 
-// Transfer is the n-th of a run of transfers that repeats itself with its seed:
-// an account at one office pays accounts at others.
+// Transfer returns the n-th transfer of the sequence that seed determines. An account at one store
+// pays accounts at other stores.
 func (b *Bank) Transfer(seed uint64, n int) Order {
 	chance := rand.New(rand.NewPCG(seed, uint64(n)))
 	offices := chance.Perm(len(b.Offices))[:min(len(b.Offices), officesOf(n, len(b.Offices)))]
@@ -81,7 +81,7 @@ func (b *Bank) Transfer(seed uint64, n int) Order {
 	case n%simEvery == simEvery-1:
 		o.Sim = &SimBranch{Participant: b.Sim.Name()}
 	}
-	// Whoever pays is the first branch no more often than any other.
+	// Give the payer's branch a random position.
 	chance.Shuffle(len(o.Moves), func(i, j int) { o.Moves[i], o.Moves[j] = o.Moves[j], o.Moves[i] })
 	if chance.Float64() < b.Hot {
 		b.useHotAccounts(o.Moves)
@@ -99,7 +99,7 @@ func (b *Bank) useHotAccounts(moves []Move) {
 	}
 }
 
-// officesOf is how many offices the n-th transfer has to do with.
+// officesOf returns the number of stores that the n-th transfer involves.
 func officesOf(n, all int) int {
 	switch {
 	case n%allEvery == allEvery-1:
@@ -111,8 +111,8 @@ func officesOf(n, all int) int {
 	}
 }
 
-// Run submits transfers as run says, beginning where the last Run ended, and calls progress
-// after each answer, from several goroutines.
+// Run submits the transfers that run describes, continuing the sequence of the previous call. It
+// calls progress after each response, from several goroutines.
 func (b *Bank) Run(ctx context.Context, run Traffic, progress func(Entry)) error {
 	numbers := make(chan int)
 	failures := make(chan error, run.Workers)
@@ -135,8 +135,8 @@ func (b *Bank) Run(ctx context.Context, run Traffic, progress func(Entry)) error
 	return err
 }
 
-// RunDuring runs transfers while an event happens, and waits for the answers to those that
-// are under way at its end. Where no more transfers can be run, the event is told to end.
+// RunDuring runs transfers until event returns, and then waits for those in flight. If the
+// transfers cannot continue, it cancels event's context.
 func (b *Bank) RunDuring(ctx context.Context, run Traffic, progress func(Entry), event func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -155,8 +155,7 @@ func (b *Bank) RunDuring(ctx context.Context, run Traffic, progress func(Entry),
 	return errors.Join(err, <-ended)
 }
 
-// runTransfer runs the n-th transfer, and lets another client interfere with it where it
-// is its turn.
+// runTransfer runs the n-th transfer, with an interfering call if InterfereEvery selects it.
 func (b *Bank) runTransfer(ctx context.Context, run Traffic, worker, n int) (Entry, error) {
 	o := b.Transfer(run.Seed, n)
 	if run.ShortTimeout != 0 && n%2 == 1 {
@@ -179,18 +178,17 @@ func (b *Bank) runTransfer(ctx context.Context, run Traffic, worker, n int) (Ent
 	return b.submit(ctx, worker, o)
 }
 
-// Traffic says how much of it Run makes.
+// Traffic describes the load that Run generates.
 type Traffic struct {
 	Seed    uint64
 	AtLeast int
-	Stop    <-chan struct{} // closed, no more are begun after AtLeast; nil is closed
+	Stop    <-chan struct{} // once closed, ends the run after AtLeast transfers; nil counts as closed
 	Workers int
-	Pace    time.Duration // 0 is as fast as the workers are
-	// InterfereEvery has another client interfere with one in so many transfers; 0 is
-	// none. In the history its number is the worker's and Workers.
+	Pace    time.Duration // the interval between transfers; 0 for no limit
+	// InterfereEvery makes a second client interfere with every n-th transfer. Zero disables that.
+	// In the history, that client's number is the worker's number plus Workers.
 	InterfereEvery int
-	// ShortTimeout is that of every other client, where it is shorter than the bank's; 0
-	// leaves all alike.
+	// ShortTimeout, if not 0, shortens the timeout of every second transfer.
 	ShortTimeout time.Duration
 }
 
@@ -214,7 +212,7 @@ func (b *Bank) feed(ctx context.Context, run Traffic, numbers chan<- int, failur
 	return nil
 }
 
-// ticks is when the next transfer may begin: always, without a pace.
+// ticks returns a channel that paces the transfers. It is always ready if Pace is 0.
 func (r Traffic) ticks() (ticks <-chan time.Time, stop func()) {
 	if r.Pace == 0 {
 		always := make(chan time.Time)

@@ -18,13 +18,12 @@ import (
 	"github.com/decree-tx/decree/transport/branch"
 )
 
-// wallet is a service such as its users write: it keeps accounts in a bbolt file
-// of its own and takes part through transport/branch. Beside the accounts it keeps
-// a journal of its own, so that what it did can be read without the help of the
-// package that is tried here.
+// wallet is a typical user-written service. It keeps accounts in a bbolt file and participates
+// through transport/branch. It also keeps its own journal, so that the audit does not depend on the
+// package under test.
 type wallet struct{}
 
-// walletMoves is its payload: accounts and what each gains or loses.
+// walletMoves is the wallet's payload: the change to each account.
 type walletMoves struct {
 	Moves []walletMove `json:"moves"`
 }
@@ -34,14 +33,14 @@ type walletMove struct {
 	Amount  int64  `json:"amount"`
 }
 
-// The buckets of its file, beside the SDK's "decree".
+// The wallet's buckets. The file also has the SDK's "decree" bucket.
 var (
 	walletAccounts = []byte("accounts")
 	walletJournal  = []byte("journal")  // branches that were committed, by name
 	walletReserved = []byte("reserved") // branches that are prepared, by name
 )
 
-// fileWait is how long a file may be held by the process that has it.
+// fileWait bounds the wait for another process's lock on the file.
 const fileWait = 5 * time.Second
 
 // ServeWallet serves a wallet whose file is at path, until ctx ends. opts add to the
@@ -69,7 +68,7 @@ func ServeWallet(ctx context.Context, l net.Listener, path string, opts ...grpc.
 	return errors.Join(server.Serve(ctx, l, opts...), db.Close())
 }
 
-// Prepare keeps others off the accounts and checks that each has enough.
+// Prepare locks the accounts and checks their balances.
 func (wallet) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
 	var p walletMoves
 	if err := json.Unmarshal(b.Payload, &p); err != nil {
@@ -90,7 +89,7 @@ func (wallet) Prepare(tx *branch.Tx, b branch.Branch) (branch.Vote, error) {
 	return branch.Yes(), tx.Bucket(walletReserved).Put([]byte(b.Name()), nil)
 }
 
-// Commit moves the money and writes it down.
+// Commit updates the balances and the journal.
 func (wallet) Commit(tx *branch.Tx, b branch.Branch) error {
 	var p walletMoves
 	if err := json.Unmarshal(b.Payload, &p); err != nil {
@@ -109,7 +108,7 @@ func (wallet) Commit(tx *branch.Tx, b branch.Branch) error {
 	return errors.Join(tx.Bucket(walletReserved).Delete(name), tx.Bucket(walletJournal).Put(name, nil))
 }
 
-// Abort has nothing to give back: the accounts are released by themselves.
+// Abort only deletes the reservation. The locks are released automatically.
 func (wallet) Abort(tx *branch.Tx, b branch.Branch) error {
 	return tx.Bucket(walletReserved).Delete([]byte(b.Name()))
 }
@@ -122,21 +121,21 @@ func walletBalance(tx *bbolt.Tx, account string) (int64, error) {
 	return strconv.ParseInt(string(value), 10, 64)
 }
 
-// walletOffice is the office whose service ServeWallet is.
+// walletOffice is the account store for the service that ServeWallet runs.
 type walletOffice struct{ *service }
 
-// NewWallet is the office of a wallet whose file is at path.
+// NewWallet returns the account store for a wallet whose file is at path.
 func NewWallet(p *testcluster.Participant, path string) Office {
 	return &walletOffice{&service{p, path}}
 }
 
-// StartWallet starts one.
+// StartWallet starts a wallet service and returns its account store.
 func StartWallet(c *testcluster.Cluster, name, path string) (Office, error) {
 	p, err := c.StartParticipant(name, "bank", "wallet", "--path", path)
 	return NewWallet(p, path), err
 }
 
-// Payload is what the wallet reads; an account that is not there has 0.
+// Payload returns a wallet payload. A missing account has a balance of 0.
 func (o *walletOffice) Payload(moves []Move, _ bool) any {
 	var p walletMoves
 	for _, m := range moves {
@@ -178,8 +177,7 @@ func (o *walletOffice) Read(_ context.Context, cluster string) (Contents, error)
 	return c, err
 }
 
-// enter writes a branch down under the name that transport/branch gave it:
-// cluster/txid/number.
+// enter records a branch whose name is in transport/branch's format, cluster/txid/number.
 func (c *Contents) enter(name, cluster string, status participants.Status) {
 	parts := strings.Split(name, "/")
 	if len(parts) == 3 && parts[0] == cluster {

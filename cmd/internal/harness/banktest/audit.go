@@ -19,21 +19,19 @@ import (
 )
 
 const (
-	// livePause is how long databases are left alone at least between two live audits, and
-	// livePauses how many times longer than an audit took: one reads all there is, and must
-	// not become the load.
+	// The pause between live audits is at least livePause, and at least livePauses times the
+	// duration of the last audit. An audit reads all data and must not dominate the load.
 	livePause  = 2 * time.Second
 	livePauses = 10
 )
 
-// liveAudit is what was found while transfers ran.
+// liveAudit holds the results of the audits that ran during the transfers.
 type liveAudit struct {
 	count int
 	found bank.Findings
 }
 
-// auditLive audits the databases, one after the other, until ctx ends. One that a fault
-// has hit may not answer.
+// auditLive audits the databases in turn until ctx ends. A database may not respond during a fault.
 func (r *run) auditLive(ctx context.Context) error {
 	for {
 		start := time.Now()
@@ -58,7 +56,7 @@ func (r *run) auditOffice(ctx context.Context, office bank.Live) error {
 	if err != nil {
 		return err
 	}
-	running := r.bank.Ledger.Running() // first, so that no order is between the two
+	running := r.bank.Ledger.Running() // Read first, so that an order that finishes meanwhile is not missed.
 	found := bank.AuditPosted(before, r.bank.Ledger.Entries(), running, contents)
 	for _, text := range found.Texts {
 		r.out.Say("WRONG: %s", text)
@@ -68,9 +66,8 @@ func (r *run) auditOffice(ctx context.Context, office bank.Live) error {
 	return nil
 }
 
-// evidence is all that the audit was made of. The databases are gone when the test is
-// over, and who has to find out what went wrong asks for the story of one transaction or
-// one account.
+// evidence holds the audit's inputs and results. The databases are deleted after the test, so it is
+// the only way to trace a transaction or an account after a failure.
 type evidence struct {
 	bank.Evidence
 	audit      bank.Audit
@@ -79,8 +76,7 @@ type evidence struct {
 	violations []linearizability.Violation
 }
 
-// audit reads everything, every node, and every resource behind decree's back, and holds it
-// against what clients were told.
+// audit reads every node and participant and compares them with the responses to clients.
 func (r *run) audit(ctx context.Context) ([]bank.Check, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout()+r.out.Elapsed()) // after a long test there is much to read
 	defer cancel()
@@ -94,7 +90,7 @@ func (r *run) audit(ctx context.Context) ([]bank.Check, error) {
 	return append(checks, bank.NewCheck("status", text, r.status.Found)), nil
 }
 
-// checks are the audit of what was read.
+// checks audits the collected evidence.
 func (r *run) checks(read bank.Evidence) []bank.Check {
 	r.evidence.Evidence = read
 	r.evidence.judged, r.evidence.violations = read.AuditHistory(r.bank.History)
@@ -134,7 +130,7 @@ func (r *run) checks(read bank.Evidence) []bank.Check {
 	return all
 }
 
-// checkFailovers holds that there were as many as were asked for.
+// checkFailovers checks that the requested number of failovers happened.
 func (r *run) checkFailovers() bank.Check {
 	seen := r.epochs.failovers()
 	var found bank.Findings
@@ -144,8 +140,8 @@ func (r *run) checkFailovers() bank.Check {
 	return bank.NewCheck("failovers", fmt.Sprintf("%d (%d requested)", seen, r.cfg.Failovers), found)
 }
 
-// save writes a line for every single thing, so that grep tells the story, and the
-// history with its violations and the command of a test like this one.
+// save writes the evidence with one record on each line, for grep. It also saves the history, its
+// violations and the command that repeats the test.
 func (e evidence) save(dir, command string) (path string, err error) {
 	if err := linearizability.Save(filepath.Join(dir, "history"), command, e.history, e.violations); err != nil {
 		return "", err

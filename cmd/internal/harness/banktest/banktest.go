@@ -1,13 +1,11 @@
-// Package banktest moves money between real resources for a while and audits them:
-// accounts in two PostgreSQL servers, a MariaDB server, a MySQL server where there is one,
-// a kv store and a wallet service, three coordinator nodes, and workers who submit
-// transfers.
+// Package banktest transfers money between real resources and audits the result. It runs three
+// coordinator nodes and keeps accounts in two PostgreSQL servers, a MariaDB server, a MySQL server
+// if one is installed, a kv store and a wallet service.
 //
-// It owns the order of the test: start everything, open the accounts, move money
-// while a person watches and faults happen, wait until all is settled, audit, and leave
-// nothing behind. The traffic and the audit are package bank's, the processes package
-// testcluster's, the servers package databases', and how a fault is carried out package
-// faults'; which comes when is a plan here, made from the seed.
+// A test starts all processes, opens the accounts, runs transfers while injecting faults, waits for
+// them to finish, audits, and cleans up. This package derives the fault schedule from the seed. It
+// uses package bank for the workload and audit, testcluster for the processes, databases for the
+// servers, and faults to inject the faults.
 package banktest
 
 import (
@@ -30,57 +28,54 @@ import (
 
 // Bounds of a test.
 const (
-	// maxWorkers keeps the connections to each server within what the throwaway
-	// servers take.
+	// maxWorkers keeps within the connection limit of the temporary servers.
 	maxWorkers = 256
-	// maxAccounts bounds the opening, which reaches every account.
+	// maxAccounts bounds the work of opening the accounts.
 	maxAccounts = 10_000
 	// MaxFor bounds the ledger, which is in memory.
 	MaxFor = 2 * time.Hour
-	// minBetweenKills lets a killed node come back before the next one goes: with
-	// two of three away nobody leads.
+	// minBetweenKills lets a killed node return before the next kill, to preserve the majority.
 	minBetweenKills = 5 * time.Second
 	// minFaultEvery keeps the queues of faults from being full all the time.
 	minFaultEvery = 500 * time.Millisecond
-	// maxPace bounds how slow the traffic may be: past it, next to none is under way
-	// when a fault happens.
+	// maxPace bounds the interval between transfers. With a longer one, most faults would find no
+	// transfer in flight.
 	maxPace = time.Second
 )
 
 const (
-	// balance is what every account has at first: transfers are up to a tenth of
-	// it, so that some accounts run dry.
+	// balance is the initial balance of each account. A transfer moves up to a tenth of it, so some
+	// accounts run out.
 	balance = 1000
-	// timeout bounds every single step, how long an order waits for its outcome where no
-	// faults happen, and after how long nothing may be left prepared. A failover takes
-	// about a second.
+	// timeout bounds each step of the test, an order's wait for its outcome when there are no
+	// faults, and how long a branch may stay prepared. A failover takes about a second.
 	timeout = 30 * time.Second
 )
 
-// Config of a test.
+// Config configures a test.
 type Config struct {
-	Binary   string        // path of the decree binary that plays all the parts
+	Binary   string        // the decree binary, which runs the nodes and services
 	Dir      string        // keeps the nodes' data and logs; temporary when empty
-	For      time.Duration // that money is moved
+	For      time.Duration // how long transfers run
 	Workers  int
-	Accounts int  // of each office
-	MySQL    bool // is an office too: see WithMySQL
+	Accounts int  // in each store
+	MySQL    bool // adds a MySQL store; see WithMySQL
 	Seed     uint64
 	// Hot is the share of transfers, from 0 to 1, that use the hot account of each database.
 	Hot float64
-	// KillLeaderEvery kills the leader (kill -9) again and again; 0 never does.
+	// KillLeaderEvery is the interval at which the leader gets SIGKILL. Zero disables that.
 	KillLeaderEvery time.Duration
-	Faults          []Kind        // that happen; none where it is empty
+	Faults          []Kind        // the kinds of fault to inject
 	FaultEvery      time.Duration // one in each such interval
-	// Failovers ends the test early once so many were seen, and makes it a failure
-	// to see fewer; 0 is no matter.
+	// Failovers, if not 0, ends the test after this many failovers, and fails it if there are
+	// fewer.
 	Failovers int
-	Pace      time.Duration // between two orders at least; 0 is none
-	// TLS has nodes, services and clients speak mutual TLS, with certificates that expire
-	// and are replaced all the while. Database servers are reached as ever.
+	Pace      time.Duration // the minimum interval between orders
+	// TLS enables mutual TLS between nodes, services and clients, with certificates that keep
+	// expiring and being renewed. It does not affect database connections.
 	TLS  bool
 	Port int       // of the cluster: see testcluster.Config
-	Out  io.Writer // for people
+	Out  io.Writer // receives human-readable output
 
 	// recovery is how long the cluster may take to recover from a fault, and to settle in
 	// the end; 0 is stepTimeout.
@@ -91,8 +86,8 @@ type Config struct {
 	minTransfers int
 }
 
-// WithMySQL reports whether MySQL can be an office beside MariaDB here: its programs are
-// there, and it does not stand in for MariaDB anyway.
+// WithMySQL reports whether the test can use MySQL in addition to MariaDB. That requires that MySQL
+// is installed and is not already substituting for MariaDB.
 func WithMySQL() bool {
 	return databases.MySQLOrMariaDB() == databases.MariaDB && databases.Installed(databases.MySQL)
 }
@@ -133,8 +128,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// command is the command line of a test like this one: it has the same orders, and
-// the same faults at the same times.
+// command returns the command line that repeats this test with the same orders and fault schedule.
 func (c Config) command() string {
 	s := fmt.Sprintf("decree bank --seed %d --for %s --workers %d --accounts %d --mysql=%t", c.Seed, c.For, c.Workers, c.Accounts, c.MySQL)
 	if c.Hot > 0 {
@@ -158,7 +152,7 @@ func (c Config) command() string {
 	return s
 }
 
-// ErrWrong says that the audit found something.
+// ErrWrong means that the audit found a violation.
 var ErrWrong = errors.New("the audit failed")
 
 // run is one test.
@@ -167,12 +161,12 @@ type run struct {
 	out        *testcluster.Console
 	supervisor *testcluster.Supervisor
 	cluster    *testcluster.Cluster
-	links      *faults.Links           // nil where no faults happen
-	certs      *testcerts.Certificates // nil is plain text
+	links      *faults.Links           // nil without faults
+	certs      *testcerts.Certificates // nil without TLS
 	bank       *bank.Bank
 
-	mu      sync.Mutex                   // while servers start
-	servers map[string]*databases.Server // by office; guarded by mu until all have started
+	mu      sync.Mutex                   // needed while the servers start
+	servers map[string]*databases.Server // by store name; guarded by mu until all have started
 
 	stopTraffic func() // ends it early; set by traffic
 	phases      []phase
@@ -186,10 +180,9 @@ type run struct {
 	evidence    evidence // what the audit read
 }
 
-// Run runs a test. The end of ctx ends the traffic early; everything is audited all the
-// same. An error that wraps ErrWrong is the audit's, and the Result tells what it found;
-// with any other error there is none. Nothing is left running, and of files only
-// Config.Dir, or the directory of a test that went wrong.
+// Run runs a test. Cancelling ctx ends the transfers early, but the audit still runs. If the audit
+// fails, the error wraps ErrWrong and the Result has the findings. Any other error comes without a
+// Result. Run stops all processes, and keeps files only if Config.Dir is set or the test failed.
 func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	if err := cfg.Validate(); err != nil {
 		return Result{}, err
@@ -203,7 +196,7 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 		return Result{}, err
 	}
 	r.status = bank.StatusCheck{Ledger: r.bank.Ledger, AllIsWell: bank.AskStatus(cfg.Binary, r.cluster, r.certs.OperatorEnv())}
-	// From here on the end of ctx is no reason to leave without an audit.
+	// From here on, the audit runs even if ctx ends.
 	if err := r.traffic(ctx); err != nil {
 		return Result{}, err
 	}
@@ -228,8 +221,7 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	return result, nil
 }
 
-// close ends everything, and keeps the files only for those who have to find out what
-// went wrong.
+// close stops all processes. It keeps their files for debugging if the test failed.
 func (r *run) close(ctx context.Context, err error) error {
 	if err != nil && (ctx.Err() == nil || errors.Is(err, ErrWrong)) {
 		r.supervisor.Keep()
@@ -239,8 +231,8 @@ func (r *run) close(ctx context.Context, err error) error {
 	return errors.Join(err, r.supervisor.Close())
 }
 
-// keepLogs leaves the databases' logs beside those of the nodes: their own directories
-// go.
+// keepLogs copies the database logs next to the node logs, because the databases' directories are
+// deleted.
 func (r *run) keepLogs() {
 	for name, server := range r.servers {
 		text, err := os.ReadFile(filepath.Join(server.Dir(), "log"))

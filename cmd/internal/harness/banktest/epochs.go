@@ -8,20 +8,18 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// epochPause is how often a node is asked in which epoch it is. An epoch takes a second to
-// come about after the one before, so that none is missed; and one that were missed would
-// only not be counted.
+// epochPause is the interval for polling a node's epoch. Epochs are about a second apart, so
+// polling should see them all. Missing one would only lower the count.
 const epochPause = 100 * time.Millisecond
 
-// epochs are those that were seen: each is a term of Raft whose leader has passed its
-// barrier and written the entry that begins its work. The zero epochs are ready; they are
-// safe for concurrent use.
+// epochs is the set of observed epochs. An epoch is a Raft term whose leader has passed its barrier
+// and logged its first entry. The zero value is ready to use, and is safe for concurrent use.
 type epochs struct {
 	mu   sync.Mutex
 	seen map[uint64]bool // guarded by mu
 }
 
-// see notes an epoch and tells how many failovers there were.
+// see records an epoch and returns the number of failovers so far.
 func (e *epochs) see(epoch uint64) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -34,7 +32,7 @@ func (e *epochs) see(epoch uint64) int {
 	return max(0, len(e.seen)-1)
 }
 
-// failovers is how many there were.
+// failovers returns the number of failovers so far.
 func (e *epochs) failovers() int { return e.see(0) }
 
 // watchEpochs asks every node for its epoch until ctx ends, and calls end when there were

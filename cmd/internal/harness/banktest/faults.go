@@ -14,12 +14,12 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// queued is how many faults may wait at a target for the one before to be over: a
-// few, so that a crowded one does not hold up the others, and the plan is not far
-// behind.
+// queued is the number of faults that may wait for one target. A short queue keeps a busy target
+// from delaying the others without falling far behind the plan.
 const queued = 3
 
-// faultLog is which faults happened. The zero log is ready; it is safe for concurrent use.
+// faultLog records the injected faults. The zero value is ready to use, and is safe for concurrent
+// use.
 type faultLog struct {
 	mu    sync.Mutex
 	count map[Kind]int  // guarded by mu
@@ -35,7 +35,7 @@ func (l *faultLog) add(k Kind) {
 	l.count[k]++
 }
 
-// counts is how many there were, by kind.
+// counts returns the number of faults of each kind.
 func (l *faultLog) counts() map[Kind]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,12 +50,12 @@ func (l *faultLog) addFinding(err error) {
 	l.found.Note("%v", err)
 }
 
-// errNotRecovered says that the cluster did not recover. It is for the audit to tell.
+// errNotRecovered means that the cluster did not recover from a fault. The audit reports it.
 var errNotRecovered = errors.New("the cluster has not recovered")
 
-// injectFaults carries the plan out until ctx ends, and returns when every fault is taken
-// back; the next phase goes on in the plan. The traffic ends early when the cluster does
-// not recover from one.
+// injectFaults follows the plan until ctx ends, and returns once every fault is undone. The next
+// phase continues the same plan. The transfers end early if the cluster does not recover from a
+// fault.
 func (r *run) injectFaults(ctx context.Context) error {
 	if len(r.cfg.Faults) == 0 {
 		return nil
@@ -87,7 +87,7 @@ func (r *run) injectFaults(ctx context.Context) error {
 	return nil
 }
 
-// runQueue has the faults of one target happen, one after the other.
+// runQueue runs the faults for one target sequentially.
 func (r *run) runQueue(ctx context.Context, queue <-chan fault) error {
 	for {
 		select {
@@ -107,8 +107,8 @@ func (r *run) runQueue(ctx context.Context, queue <-chan fault) error {
 	}
 }
 
-// runFault has a fault happen, last, and be over. Whatever ends the test, a fault that
-// happened is taken back.
+// runFault injects a fault, waits for its duration and undoes it. It undoes the fault even if the
+// test ends early.
 func (r *run) runFault(ctx context.Context, f fault) error {
 	undo, hit, err := r.inject(ctx, f)
 	switch {
@@ -133,13 +133,12 @@ func (r *run) runFault(ctx context.Context, f fault) error {
 	return nil
 }
 
-// inject carries a fault out. It tells which node is hit where the fault only says
-// in which part.
+// inject starts a fault. If the fault targets a role, hit names the node that had the role.
 func (r *run) inject(ctx context.Context, f fault) (undo faults.Undo, hit string, err error) {
 	server := r.servers[f.victim]
 	switch f.kind {
 	case KillDatabase:
-		return func() error { return server.Restart(context.Background()) }, "", server.Kill() // which bounds itself
+		return func() error { return server.Restart(context.Background()) }, "", server.Kill() // Restart has its own timeout.
 	case HangDatabase:
 		return server.Resume, "", server.Suspend()
 	case KillService:

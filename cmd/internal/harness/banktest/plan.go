@@ -16,35 +16,35 @@ const (
 	KillLeader   Kind = "leader"    // kill -9 of the leading node, which comes back later
 	KillFollower Kind = "follower"  // the same to a node that does not lead
 	PauseLeader  Kind = "pause"     // SIGSTOP of the leading node: it wakes up deposed
-	Partition    Kind = "partition" // the leading node and the others don't hear each other, or one side only
+	Partition    Kind = "partition" // a one-way or two-way partition between the leader and the other nodes
 	KillDatabase Kind = "database"  // kill -9 of a whole database server, which recovers later
 	HangDatabase Kind = "hang"      // SIGSTOP of a whole database server
 	KillService  Kind = "service"   // kill -9 of the kv store or the wallet
 	CutLink      Kind = "link"      // bytes between nodes and a participant are held back
 )
 
-// All stands for all kinds where kinds are named.
+// All selects every kind in a list of faults.
 const All = "all"
 
-// profile is what is known of a kind before it happens.
+// profile describes how faults of one kind are scheduled.
 type profile struct {
 	kind   Kind
-	weight int // how often it comes, beside the others
-	// A fault lasts between least and most, more often nearer to least. Where a
-	// resource stays silent, most is longer than the time that nodes give a delivery (5s)
-	// and a transaction (15s): a short and a long silence have their own ways out.
+	weight int // relative frequency
+	// A fault lasts between least and most, with a bias towards least. For faults that make a
+	// resource unresponsive, most exceeds the delivery timeout (5s) and the transaction timeout
+	// (15s), because short and long outages take different recovery paths.
 	least, most time.Duration
-	victims     []string // participants, savings where it is one; none where it hits the cluster
+	victims     []string // candidate participants (savings only with MySQL); empty for cluster faults
 }
 
-// The participants. Databases can be killed and made to hang, services be killed. Savings
-// are at MySQL, which is not everywhere.
+// The participant names. Databases can be killed or suspended, and services can be killed. savings
+// exists only in tests with MySQL.
 const (
 	ledgerA, ledgerB, cards, savings, vault, wallet = "ledger-a", "ledger-b", "cards", "savings", "vault", "wallet"
 )
 
-// profiles is every kind. Half of the faults hit the cluster, and most of those make
-// a failover.
+// profiles lists every kind. Half of the faults hit the cluster, and most of those cause a
+// failover.
 var profiles = []profile{
 	{KillLeader, 6, 300 * time.Millisecond, 3 * time.Second, nil},
 	{PauseLeader, 4, 700 * time.Millisecond, 5 * time.Second, nil},
@@ -76,7 +76,7 @@ func ParseFaults(text string) ([]Kind, error) {
 	return slices.DeleteFunc(AllKinds(), func(k Kind) bool { return !slices.Contains(kinds, k) }), nil
 }
 
-// faultsText is what ParseFaults reads.
+// faultsText is the inverse of ParseFaults.
 func faultsText(kinds []Kind) string {
 	if slices.Equal(kinds, AllKinds()) {
 		return All
@@ -88,7 +88,7 @@ func faultsText(kinds []Kind) string {
 	return strings.Join(names, ",")
 }
 
-// AllKinds are all kinds, as they are listed above.
+// AllKinds returns every kind, in the order of profiles.
 func AllKinds() []Kind {
 	var kinds []Kind
 	for _, t := range profiles {
@@ -97,7 +97,7 @@ func AllKinds() []Kind {
 	return kinds
 }
 
-// way is which direction of a link is cut, or of which nodes.
+// way selects the links and directions that a fault cuts.
 type way uint8
 
 const (
@@ -111,20 +111,20 @@ const (
 // fault is one fault of a plan.
 type fault struct {
 	number int           // from 1
-	at     time.Duration // from the beginning
+	at     time.Duration // since the start
 	kind   Kind
-	victim string // a participant; empty where it hits the cluster
-	second bool   // of the two followers, the second
-	way    way    // where something is cut
+	victim string // a participant; empty for a cluster fault
+	second bool   // selects the second of the two followers
+	way    way    // for faults that cut links
 	lasts  time.Duration
 }
 
 // clusterTarget is the target of faults that hit nodes.
 const clusterTarget = "cluster"
 
-// target is what the fault hits, the cluster or a participant: no target has two faults at
-// once. Of three nodes one may be away, and a participant that is away can't also be cut
-// off.
+// target returns the cluster or the participant that the fault hits. A target has only one fault at
+// a time, because three nodes tolerate one failure and a participant that is down cannot also be
+// partitioned.
 func (f fault) target() string {
 	if f.victim == "" {
 		return clusterTarget
@@ -132,7 +132,6 @@ func (f fault) target() string {
 	return f.victim
 }
 
-// targets are all of them.
 var targets = []string{clusterTarget, ledgerA, ledgerB, cards, savings, vault, wallet}
 
 func (f fault) String() string {
@@ -165,12 +164,12 @@ func (f fault) String() string {
 	}
 }
 
-// longest bounds how long a fault lasts, in intervals: at a fast pace faults are
-// short, or each target would have a queue of them.
+// longest bounds a fault's duration, in fault intervals. Frequent faults must be short, or they
+// would queue up at every target.
 const longest = 4
 
-// plan is a schedule of faults without end. It depends on its seed, kinds, victims and
-// pace, and on nothing that happens.
+// plan is an endless schedule of faults. It depends only on the seed, kinds, victims and interval,
+// never on events in the test.
 type plan struct {
 	chance   *rand.Rand
 	profiles []profile
@@ -195,7 +194,7 @@ func newPlan(cfg Config) *plan {
 // reached is the end of the interval of the last fault.
 func (p *plan) reached() time.Duration { return time.Duration(p.last) * p.every }
 
-// next is the fault that comes next: one in each interval, at any moment of it.
+// next returns the next fault. Each interval has one, at a random time.
 func (p *plan) next() fault {
 	t := p.draw()
 	f := fault{
@@ -209,7 +208,7 @@ func (p *plan) next() fault {
 		f.victim = t.victims[p.chance.IntN(len(t.victims))]
 	}
 	if f.kind == Partition && f.way == everyone {
-		f.way = bothWays // the others are everyone
+		f.way = bothWays // All the other nodes are everyone here.
 	}
 	long := p.chance.Float64()
 	f.lasts = t.least + time.Duration(long*long*float64(min(t.most, longest*p.every)-t.least))
@@ -217,7 +216,7 @@ func (p *plan) next() fault {
 	return f
 }
 
-// draw takes a kind by its weight.
+// draw picks a random kind according to the weights.
 func (p *plan) draw() profile {
 	sum := 0
 	for _, t := range p.profiles {

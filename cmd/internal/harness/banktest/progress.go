@@ -11,19 +11,19 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// progressEvery is how often a person is told how it goes.
+// progressEvery is the interval between progress lines.
 const progressEvery = time.Second
 
-// answers counts answers as they come. The zero answers are ready; they are safe for
+// answers counts responses as they arrive. The zero value is ready to use, and is safe for
 // concurrent use.
 type answers struct {
 	mu     sync.Mutex
-	counts counts          // of all; guarded by mu
+	counts counts          // totals; guarded by mu
 	recent []time.Duration // since the last line; guarded by mu
-	wrong  int             // answers that should not be; guarded by mu
+	wrong  int             // unexpected responses; guarded by mu
 }
 
-// counts are answers by what they said.
+// counts holds the number of responses by outcome.
 type counts struct{ committed, aborted, unknown int }
 
 func (c *counts) add(e bank.Entry) {
@@ -44,7 +44,7 @@ func (a *answers) add(e bank.Entry) {
 	a.recent = append(a.recent, e.Answered.Sub(e.Submitted))
 }
 
-// addWrong counts one more wrong answer and tells how many there are.
+// addWrong counts an unexpected response and returns the new total.
 func (a *answers) addWrong() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -52,7 +52,7 @@ func (a *answers) addWrong() int {
 	return a.wrong
 }
 
-// take gives what came since the last call.
+// take returns the totals, and the latencies since the previous call.
 func (a *answers) take() (counts, []time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -84,7 +84,7 @@ func (r *run) progress(ctx context.Context) {
 	}
 }
 
-// unfinished is how many transactions the leader has under way, as text.
+// unfinished formats the number of transactions in progress.
 func (r *run) unfinished(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, progressEvery/2)
 	defer cancel()
@@ -95,10 +95,10 @@ func (r *run) unfinished(ctx context.Context) string {
 	return fmt.Sprint(status.GetUnfinished())
 }
 
-// latencies are quantiles of the answers' times.
+// latencies holds quantiles of the response time.
 type latencies struct{ p50, p99, worst time.Duration }
 
-// quantiles sorts what it is given.
+// quantiles sorts took in place and returns its quantiles.
 func quantiles(took []time.Duration) latencies {
 	if len(took) == 0 {
 		return latencies{}

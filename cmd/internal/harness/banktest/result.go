@@ -12,14 +12,14 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Result is what a test came to, for programs.
+// Result is the machine-readable result of a test.
 type Result struct {
 	Passed       bool           `json:"passed"`
 	Findings     int            `json:"findings"`
 	Seed         uint64         `json:"seed"`
 	Workers      int            `json:"workers"`
-	Seconds      float64        `json:"seconds"` // that money was moved
-	Orders       int            `json:"orders"`  // the opening of the accounts not counted
+	Seconds      float64        `json:"seconds"` // duration of the transfers
+	Orders       int            `json:"orders"`  // excludes opening the accounts
 	Committed    int            `json:"committed"`
 	Aborted      int            `json:"aborted"`
 	Unknown      int            `json:"unknown"`
@@ -30,12 +30,12 @@ type Result struct {
 	AbortReasons map[string]int `json:"abort_reasons"`
 	FailoversMS  []float64      `json:"failovers_ms"` // from each kill to the next answer
 	Failovers    int            `json:"failovers"`    // changes of epoch that were seen
-	Faults       map[Kind]int   `json:"faults"`       // that struck
+	Faults       map[Kind]int   `json:"faults"`       // injected faults
 	WorstOutage  float64        `json:"outage_ms"`    // the longest time without an answer
 	RestMS       []float64      `json:"rest_ms"`      // from the end of each phase until every transaction had finished
-	TLS          bool           `json:"tls"`          // or plain text
-	Expired      int            `json:"expired"`      // certificates, while they were replaced
-	Replay       string         `json:"replay"`       // the command of a test like this one
+	TLS          bool           `json:"tls"`
+	Expired      int            `json:"expired"`      // certificates that expired during the test
+	Replay       string         `json:"replay"`       // the command that repeats the test
 	Wall         float64        `json:"wall_seconds"` // from the start of everything to the end of the audit
 	Checks       []bank.Check   `json:"checks"`
 }
@@ -94,8 +94,7 @@ func outage(p phase, entries []bank.Entry) (worst time.Duration) {
 	return max(worst, p.ended.Sub(last))
 }
 
-// The reasons for an abort that are told apart, in the order in which they are
-// told.
+// The categories of abort reason, in the order in which they are printed.
 const (
 	askedTooMuch = "insufficient funds"
 	refused      = "rejected by a participant" // too little in the account, or a lock
@@ -124,10 +123,10 @@ func reason(e bank.Entry) string {
 	}
 }
 
-// nameWidth is that of the checks' names.
+// nameWidth is the column width for check names.
 const nameWidth = 10
 
-// print tells it to a person.
+// print writes the result in human-readable form.
 func (r Result) print(out *testcluster.Console) {
 	out.Line("\n%d orders in %.1fs, %.0f per second: %d committed, %d aborted (%s), %d unknown",
 		r.Orders, r.Seconds, r.PerSecond, r.Committed, r.Aborted, r.reasonsText(), r.Unknown)
@@ -147,7 +146,7 @@ func (r Result) print(out *testcluster.Console) {
 	}
 }
 
-// printFaults tells what struck, and how to have it strike again.
+// printFaults prints the injected faults and how to reproduce them.
 func (r Result) printFaults(out *testcluster.Console) {
 	if len(r.Faults) == 0 {
 		return

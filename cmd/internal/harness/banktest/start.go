@@ -62,7 +62,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// openOffices starts what keeps the accounts, side by side.
+// openOffices starts all account stores concurrently.
 func (r *run) openOffices(ctx context.Context) error {
 	openings := []func() (bank.Office, error){
 		func() (bank.Office, error) { return r.openDatabase(ctx, ledgerA, databases.Postgres) },
@@ -87,14 +87,14 @@ func (r *run) openOffices(ctx context.Context) error {
 	opening.Wait()
 	for _, err := range errs {
 		if err != nil {
-			return err // the others say the same
+			return err // The other errors would repeat this one.
 		}
 	}
 	return nil
 }
 
-// openDatabase starts a server with an office. Where faults happen, nodes reach it by TCP,
-// over a link that can be cut; the office itself always has the socket.
+// openDatabase starts a database server and creates an account store in it. With faults enabled,
+// nodes connect over a TCP link that can be cut. The audit always uses the socket.
 func (r *run) openDatabase(ctx context.Context, name string, engine databases.Engine) (bank.Office, error) {
 	var options databases.Options
 	var address string
@@ -103,7 +103,7 @@ func (r *run) openDatabase(ctx context.Context, name string, engine databases.En
 		if err != nil {
 			return nil, err
 		}
-		_, port, _ := net.SplitHostPort(free[0]) // it is one
+		_, port, _ := net.SplitHostPort(free[0]) // The address is valid.
 		options.Port, _ = strconv.Atoi(port)
 		if address, err = r.links.Proxy(name, free[0]); err != nil {
 			return nil, err

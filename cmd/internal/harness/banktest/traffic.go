@@ -13,30 +13,29 @@ import (
 )
 
 const (
-	// interfereEvery is how often another client interferes with an order, where faults
-	// happen: one in so many.
+	// interfereEvery is bank.Traffic.InterfereEvery for tests with faults.
 	interfereEvery = 8
-	// Where faults happen, clients wait for an answer for longTimeout, or every other one
-	// for shortTimeout, before they give up and leave their orders to be asked about in the
-	// end. Many faults last longer, or the workers would all stand at what hangs.
+	// With faults enabled, calls alternate between longTimeout and shortTimeout. The outcomes of
+	// orders that time out are requested at the end. The timeouts are shorter than many faults,
+	// because otherwise all workers would block on whatever is hanging.
 	longTimeout  = 10 * time.Second
 	shortTimeout = 1500 * time.Millisecond
-	// maxComplaints bounds the wrong answers that are told as they come; the audit
-	// counts them all.
+	// maxComplaints bounds how many unexpected responses are printed immediately. The audit counts
+	// them all.
 	maxComplaints = 10
-	// lateAnswer is how long an answer that a leader gave before it died may take to
-	// arrive; the first one after that is another leader's.
+	// lateAnswer is how long a response from a killed leader may still take to arrive. Any later
+	// response comes from a new leader.
 	lateAnswer = 50 * time.Millisecond
 )
 
-// phase is a part of the test: money moves, and then everything has to settle.
+// phase is one period of transfers, after which all work must finish.
 type phase struct {
 	began, ended time.Time // the traffic
 	settling     settling
 }
 
-// failoversPerPhase is how many a phase has: to settle is promised at every moment, and
-// the end of a long test is only one.
+// failoversPerPhase is the length of a phase. The cluster must be able to settle at any point, so
+// checking only at the end of a long test is not enough.
 const failoversPerPhase = 25
 
 // traffic moves money until the time is over or ctx ends, in phases.
@@ -82,12 +81,12 @@ func (r *run) goal() int {
 	return goal
 }
 
-// phase moves money until there were enough failovers or open ends, and meanwhile watches,
-// audits what can be read, and has faults happen.
+// phase runs transfers until the failover goal is reached or open ends. Meanwhile it reports
+// progress, runs live audits and injects faults.
 func (r *run) phase(open context.Context, goal int) error {
 	phaseOpen, end := context.WithCancel(open)
 	defer end()
-	// The orders under way at the end are answered: open only stops new ones.
+	// Orders in flight at the end run to completion. open only stops new ones.
 	running, stop := context.WithCancel(context.WithoutCancel(open))
 	defer stop()
 	tasks := []func(context.Context) error{r.auditLive, r.killLeaders, r.injectFaults}
@@ -100,7 +99,7 @@ func (r *run) phase(open context.Context, goal int) error {
 		meanwhile.Go(func() {
 			err := task(running)
 			if err != nil {
-				stop() // nothing that follows would mean anything
+				stop() // Further results would be meaningless.
 			}
 			failures <- err
 		})
@@ -122,11 +121,11 @@ func (r *run) phase(open context.Context, goal int) error {
 	return err
 }
 
-// answered looks at an answer as it comes.
+// answered counts and checks a response.
 func (r *run) answered(e bank.Entry) {
 	r.answers.add(e)
 	if e.Err != nil && len(r.cfg.Faults) > 0 {
-		return // it is asked about in the end
+		return // Its outcome is requested at the end.
 	}
 	if complaint := e.Check(); complaint != "" && r.answers.addWrong() <= maxComplaints {
 		r.out.Say("WRONG: %s", complaint)
@@ -149,7 +148,7 @@ func (r *run) killLeaders(ctx context.Context) error {
 		}
 		if err := r.killLeader(ctx); err != nil {
 			if testcluster.Ended(ctx) {
-				return nil // the phase is over; what has not come back is started to settle
+				return nil // The phase is over. settle restarts any node that is down.
 			}
 			return fmt.Errorf("kill a leader: %w", err)
 		}
@@ -176,13 +175,13 @@ func (r *run) killLeader(ctx context.Context) error {
 	return nil
 }
 
-// settling is how the traffic of a phase came to its end.
+// settling is the result of waiting for a phase's work to finish.
 type settling struct {
 	took time.Duration
-	open string // what was still under way when the time was over; empty for nothing
+	open string // what was unfinished at the timeout, if anything
 }
 
-// findings are of what did not settle.
+// findings reports the work that did not finish.
 func (s settling) findings() (f bank.Findings) {
 	if s.open != "" {
 		f.Note("%s after the load stopped, %s", s.took.Round(time.Millisecond), s.open)
@@ -190,9 +189,9 @@ func (s settling) findings() (f bank.Findings) {
 	return f
 }
 
-// settle waits until nothing is under way: all nodes run, every transaction is
-// finished, and no resource holds anything prepared. Every fault is over. What does
-// not settle in time is a finding, also if it does before it is audited.
+// settle waits until all nodes are running, all transactions are finished and no branch is
+// prepared. All faults must have been undone. A timeout is a finding, even if the work finishes
+// before the audit.
 func (r *run) settle(ctx context.Context) settling {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, r.recoveryTimeout())
@@ -210,8 +209,8 @@ func (r *run) settle(ctx context.Context) settling {
 	return settling{time.Since(start), open}
 }
 
-// awaitRecovery waits until every node follows one leader. A node that ended by itself, as
-// one does whose disk seems to hang, is started again, as who runs it in earnest would.
+// awaitRecovery waits until all nodes follow the same leader. Like a production supervisor, it
+// restarts a node that has exited, for example because its disk seemed to hang.
 func (r *run) awaitRecovery(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.recoveryTimeout())
 	defer cancel()
