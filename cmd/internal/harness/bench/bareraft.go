@@ -17,14 +17,14 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// bareNode begins the names of the nodes that run only Raft.
+// bareNode is the name prefix of the Raft-only nodes.
 const bareNode = "bare-"
 
-// bareRaft is the cluster that decree is compared with: as many processes, on the same
-// disk, with nothing but Raft in them.
+// bareRaft is the baseline cluster. It has as many processes as decree's cluster and uses the same
+// disk, but runs only Raft.
 type bareRaft struct {
 	controls   []string // addresses, by node
-	entryBytes int      // of what they propose
+	entryBytes int      // the size of each proposed entry
 }
 
 // startBare starts the bare nodes beside the others, and waits until one leads.
@@ -54,7 +54,7 @@ func (c *cluster) startBare(ctx context.Context, cfg Config) (*bareRaft, error) 
 	return b, err
 }
 
-// leader waits until a bare node leads and gives where it takes requests.
+// leader waits until a bare node leads and returns its control address.
 func (b *bareRaft) leader(ctx context.Context) (control string, err error) {
 	err = testcluster.Await(ctx, "a bare node to lead", func(ctx context.Context) (bool, error) {
 		for _, control = range b.controls {
@@ -62,7 +62,7 @@ func (b *bareRaft) leader(ctx context.Context) (control string, err error) {
 			if err != nil {
 				continue // it is starting
 			}
-			answer.Body.Close() // the status said it
+			answer.Body.Close() // Only the status matters.
 			if answer.StatusCode == http.StatusOK {
 				return true, nil
 			}
@@ -72,7 +72,7 @@ func (b *bareRaft) leader(ctx context.Context) (control string, err error) {
 	return control, err
 }
 
-// measure has callers propose entries of a size.
+// measure runs one measurement with the given number of callers.
 func (b *bareRaft) measure(ctx context.Context, cfg Config, callers int) (Bare, error) {
 	control, err := b.leader(ctx)
 	if err != nil {

@@ -1,9 +1,9 @@
-// Package bench measures a decree cluster as its users see it, and what a transaction
-// costs the machine.
+// Package bench measures a decree cluster's latency and throughput as clients see them, and the
+// resources that a transaction uses.
 //
-// It owns the load and its clocks, and the processes of a cluster of its own. It
-// reaches the cluster through transport/client only, as a user would. It refuses to
-// measure inside a node: what a node counts about itself it asks for over the API.
+// It generates and times the load, and can start its own cluster. It reaches the cluster through
+// transport/client, as a user would. It does not instrument the nodes, and reads their counters
+// over the API.
 package bench
 
 import (
@@ -48,8 +48,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	return b.report, err
 }
 
-// onEachCluster runs every round on a cluster of its own, for each leaves one behind that
-// is no longer what it was.
+// onEachCluster runs each round on a new cluster, for rounds that leave the cluster changed.
 func (b *bench) onEachCluster(ctx context.Context, round func(context.Context) error) error {
 	for range b.cfg.Rounds {
 		if err := b.onCluster(ctx, round); err != nil {
@@ -59,7 +58,7 @@ func (b *bench) onEachCluster(ctx context.Context, round func(context.Context) e
 	return nil
 }
 
-// onCluster starts a cluster, has something measured there, and ends it.
+// onCluster starts a cluster, calls measure, and stops the cluster.
 func (b *bench) onCluster(ctx context.Context, measure func(context.Context) error) (err error) {
 	if len(b.cfg.Endpoints) == 0 {
 		b.say("starting %d nodes and %d %s participants", b.cfg.Groups*b.cfg.Nodes, b.cfg.ParticipantsCount, b.cfg.Participants)
@@ -82,7 +81,7 @@ func (b *bench) onCluster(ctx context.Context, measure func(context.Context) err
 	return nil
 }
 
-// describe writes down where the run takes place.
+// describe records the machine's description in the report.
 func (b *bench) describe(ctx context.Context) error {
 	dir := os.TempDir()
 	if b.cluster.supervisor != nil {
@@ -185,11 +184,11 @@ func (b *bench) ramp(ctx context.Context) error {
 	return nil
 }
 
-// samples are enough transactions to tell what one takes in the log.
+// samples is the number of transactions used to estimate their size in the log.
 const samples = 50
 
-// entryBytes is how large a bare entry is: what was asked for, or what one transaction
-// after the other takes in the log.
+// entryBytes returns the entry size for bare Raft. Unless it is configured, it is the log space
+// that a transaction uses when transactions run sequentially.
 func (b *bench) entryBytes(ctx context.Context) (int, error) {
 	if b.cfg.EntryBytes > 0 {
 		return b.cfg.EntryBytes, nil
@@ -211,7 +210,7 @@ func (b *bench) entryBytes(ctx context.Context) (int, error) {
 	return max(int(after.GetEntryBytes()-before.GetEntryBytes())/samples, 1), nil
 }
 
-// round is the n-th measurement of a step.
+// round takes the n-th measurement of a step.
 func (b *bench) round(ctx context.Context, step Step, raft *bareRaft, n int) (r Round, err error) {
 	of := ""
 	if b.cfg.Rounds > 1 {
@@ -239,7 +238,7 @@ func (b *bench) round(ctx context.Context, step Step, raft *bareRaft, n int) (r 
 	return r, err
 }
 
-// profileDir is where a round's profiles go; empty for nowhere.
+// profileDir returns the directory for a round's profiles, or "" if profiling is off.
 func (b *bench) profileDir(step Step, n int) string {
 	dir := b.cfg.Profile
 	if dir != "" && len(b.cfg.Steps)*b.cfg.Rounds > 1 {
@@ -291,7 +290,7 @@ func (b *bench) profile(ctx context.Context, dir string) error {
 	return b.cluster.profile(ctx, dir, b.cfg.Duration)
 }
 
-// watch writes a line a second for so long, and returns what was counted.
+// watch prints a progress line every second for d, and returns the counts for that time.
 func (b *bench) watch(ctx context.Context, l *load, d time.Duration, note string) *counted {
 	all := newCounted()
 	start := time.Now()

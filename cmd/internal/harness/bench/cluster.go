@@ -16,23 +16,22 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// participantProcesses is how many processes serve the participants that a bench starts,
-// however many are registered: two, as the figures to compare with have, and more
-// would only share the same cores.
+// participantProcesses is the number of processes that serve all of the benchmark's participants.
+// Two matches the reference figures, and more would only share the same cores.
 const participantProcesses = 2
 
-// timeout bounds every single step of the start.
+// timeout bounds each step of the startup.
 const timeout = 30 * time.Second
 
-// cluster is what is under load: the nodes, of one group or several, and their
-// participants. Of a cluster that somebody else runs it has clients only.
+// cluster is the system under test: one or more groups of nodes, and their participants. For an
+// external cluster it holds only the clients.
 type cluster struct {
-	supervisor  *testcluster.Supervisor // nil where the cluster is somebody else's
+	supervisor  *testcluster.Supervisor // nil for an external cluster
 	groups      []*testcluster.Cluster
-	participant string           // the address of one, to measure a call to it
+	participant string           // one participant's address, for measuring a round trip
 	ledgers     *ledgers         // nil unless the participants are databases
-	clients     []submitter      // of the load
-	admins      []*client.Client // one of each group, for what is not the load's
+	clients     []submitter      // for the load
+	admins      []*client.Client // one for each group, for all other calls
 	security    client.Security  // of all clients
 }
 
@@ -42,8 +41,8 @@ type submitter interface {
 	Close() error
 }
 
-// startCluster starts nodes and participants, registers these, and waits until the leader
-// reaches them. Close what it returns, with an error too.
+// startCluster starts the nodes and participants, registers the participants, and waits until the
+// leader reaches them. The caller must close the cluster even after an error.
 func startCluster(ctx context.Context, cfg Config) (*cluster, error) {
 	c := &cluster{}
 	if len(cfg.Endpoints) > 0 {
@@ -98,8 +97,8 @@ func (c *cluster) awaitNewestLevel(ctx context.Context) error {
 	})
 }
 
-// newDirectory is a new directory below one that the user named, for a cluster must not
-// find another's data; empty where none was named.
+// newDirectory creates a new subdirectory of below, so that a cluster never finds another's data.
+// It returns "" if below is empty.
 func newDirectory(below string) (string, error) {
 	if below == "" {
 		return "", nil
@@ -110,7 +109,7 @@ func newDirectory(below string) (string, error) {
 	return os.MkdirTemp(below, "bench-")
 }
 
-// startNodes starts those of all groups, and makes the SDK clients.
+// startNodes starts the nodes of all groups and creates the SDK clients.
 func (c *cluster) startNodes(cfg Config) (err error) {
 	var certs *testcerts.Certificates
 	if cfg.TLS {
@@ -156,7 +155,7 @@ func newSubmitter(groups []client.Config) (submitter, error) {
 	return client.NewGroups(client.GroupsConfig{Clusters: groups})
 }
 
-// tellGroups tells several clusters which groups they are, before their participants.
+// tellGroups assigns each cluster its group number. It must run before participants are registered.
 func (c *cluster) tellGroups(ctx context.Context) error {
 	if len(c.admins) == 1 {
 		return nil
@@ -206,11 +205,11 @@ func (c *cluster) startParticipants(ctx context.Context, cfg Config) error {
 	return nil
 }
 
-// explain adds what the processes logged to an error of the start.
+// explain adds the processes' logs to a startup error.
 func (c *cluster) explain(err error) error { return fmt.Errorf("%w\n%s", err, c.supervisor.Logs()) }
 
-// leader is the view of the node that leads the first group. While none leads, as in an
-// election on a machine that is too busy, it waits for one.
+// leader returns the status of the first group's leader. It waits if there is none, as during an
+// election on an overloaded machine.
 func (c *cluster) leader(ctx context.Context) (*decreev1.StatusResponse, error) {
 	return leaderOf(ctx, c.admins[0])
 }
@@ -225,7 +224,7 @@ func leaderOf(ctx context.Context, admin *client.Client) (view *decreev1.StatusR
 	return view, err
 }
 
-// reading is what had been used at a moment.
+// reading is a snapshot of resource usage and counters.
 type reading struct {
 	at      time.Time
 	leaders []*decreev1.StatusResponse // of the groups
@@ -233,10 +232,10 @@ type reading struct {
 	inOrder float64                    // transactions prepared in order; read only if the participants are databases
 }
 
-// own is the name of this process among the others.
+// own is this process's name in a reading.
 const own = "bench"
 
-// read looks at every process, and at the leaders' counters.
+// read samples every process and the leaders' counters.
 func (c *cluster) read(ctx context.Context) (reading, error) {
 	r := reading{process: map[string]usage{}}
 	for _, admin := range c.admins {
@@ -270,7 +269,7 @@ func (c *cluster) read(ctx context.Context) (reading, error) {
 	return r, nil
 }
 
-// roleOf is a process's part, while nodes lead.
+// roleOf returns a process's role, given the current leaders.
 func (c *cluster) roleOf(name string, leaders []string) role {
 	isNode := slices.ContainsFunc(c.groups, func(g *testcluster.Cluster) bool {
 		return slices.ContainsFunc(g.Nodes, func(n *testcluster.Node) bool { return n.Name() == name })

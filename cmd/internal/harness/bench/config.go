@@ -12,7 +12,7 @@ import (
 
 // The kinds of participants that a bench starts itself.
 const (
-	Trivial = "trivial" // keeps nothing, agrees at once
+	Trivial = "trivial" // stateless, and votes yes immediately
 	KV      = "kv"      // decree's durable key-value store
 
 	// These kinds are two throwaway database servers, between which the load makes transfers.
@@ -21,8 +21,8 @@ const (
 	PostgresMySQL   = "postgres+mysql"
 )
 
-// Bounds of a configuration: past them a figure would be the load generator's, or the
-// run would not end within a working day.
+// Configuration limits. Beyond them the load generator would be the bottleneck, or the run would
+// take more than a working day.
 const (
 	maxClients      = 100_000
 	maxRate         = 1_000_000
@@ -43,33 +43,32 @@ const (
 // defaultRows is enough rows that uniformly chosen transfers almost never wait for each other.
 const defaultRows = 100_000
 
-// Config says what is measured. Defaults gives one that works.
+// Config describes a benchmark. Defaults returns a valid one.
 type Config struct {
-	// Binary is the decree binary that plays the nodes and the participants.
+	// Binary is the decree binary that runs the nodes and the participants.
 	Binary string
-	// Dir keeps the processes' data and logs, in a new directory of every cluster; empty
-	// is a temporary directory, which goes with the run.
+	// Dir keeps the data and logs, in a new subdirectory for each cluster. If it is empty, a
+	// temporary directory is used and removed afterwards.
 	Dir string
-	// Out gets a line a second, and what there is to say, for people.
+	// Out receives human-readable progress, about one line per second.
 	Out io.Writer
-	// Version is that of the binary, for the report.
+	// Version is the binary's version, for the report.
 	Version string
 
-	// Endpoints are those of a cluster that runs already, and Targets its participants
-	// with the payload that each gets. Without Endpoints the bench starts Nodes nodes
-	// and the participants itself.
+	// Endpoints selects an existing cluster, and Targets lists its participants and their payloads.
+	// Without Endpoints, the benchmark starts Nodes nodes and its own participants.
 	Endpoints []string
 	Targets   []Target
 	Nodes     int
 	// Security has the credentials for the cluster at Endpoints.
 	Security client.Security
-	// Groups is how many clusters of so many nodes share out the transactions by their
-	// txids, all with the same participants.
+	// Groups is the number of clusters, each with Nodes nodes and the same participants.
+	// Transactions are sharded among them by txid.
 	Groups int
 	// LogStore is the nodes' --log-store; empty is their default.
 	LogStore string
-	// TLS has the nodes and the bench speak TLS, with certificates made for the run, and
-	// every caller known. Participants speak plain text as before.
+	// TLS enables TLS and authentication between the nodes and clients, with certificates created
+	// for the run. Participants still use plaintext.
 	TLS bool
 	// ServerArgs are further arguments of every node.
 	ServerArgs []string
@@ -87,35 +86,35 @@ type Config struct {
 	// AgainstNoLog measures a hand-written client that keeps no log before each round.
 	AgainstNoLog bool
 
-	// Steps are the loads, one after the other.
+	// Steps are the load levels, which run in order.
 	Steps []Step
-	// InFlight bounds the transactions under way in an open loop; what is due past it
-	// is shed, and counted.
+	// InFlight bounds the concurrent transactions in an open loop. Any beyond that are shed and
+	// counted.
 	InFlight int
 	// Connections is how many SDK clients the load shares.
 	Connections int
 
-	// Branches of a transaction, each at another participant while there are enough;
-	// Payload bytes each.
+	// Branches is the number of branches in a transaction, at different participants if there are
+	// enough. Payload is the size of each in bytes.
 	Branches, Payload int
 	Wait              client.Wait
-	// Abort and ReadOnly are the shares, from 0 to 1, of transactions in which one
-	// branch votes no, and in which all have nothing to do.
+	// Abort is the share of transactions, from 0 to 1, in which one branch votes no. ReadOnly is
+	// the share in which all branches are read-only.
 	Abort, ReadOnly float64
 	// Keys puts a distinct idempotency key on every transaction.
 	Keys bool
 
-	// Duration is measured, after Warmup, which is not.
+	// Duration is the length of the measurement, which starts after Warmup.
 	Duration, Warmup time.Duration
 	// Rounds is how often each step is measured; the report has the medians.
 	Rounds int
 	// AgainstRaft measures bare Raft before each round: three further processes that
 	// propose entries of EntryBytes, as many at once as there are clients.
 	AgainstRaft bool
-	EntryBytes  int // 0: what a transaction takes in the log, which is found out before
+	EntryBytes  int // if 0, the measured size of a transaction in the log
 
-	// KillLeaderAt and TransferLeaderAt are moments, counted from the warm-up's end, at
-	// which the leader is killed or told to hand over; 0 is never.
+	// KillLeaderAt and TransferLeaderAt are the times after the warm-up at which the leader is
+	// killed or transfers leadership. Zero means never.
 	KillLeaderAt, TransferLeaderAt time.Duration
 	// Stuck is how many transactions wait, in a second measurement, at a participant
 	// that never answers and at one that answers late.
@@ -128,9 +127,8 @@ type Config struct {
 	Profile string
 }
 
-// Step is one load: Clients in a closed loop, each with one transaction at a time, or
-// Rate transactions a second in an open one, whether the earlier ones are answered or
-// not.
+// Step is one load level. In a closed loop, each of Clients runs one transaction at a time. In an
+// open loop, Rate transactions start per second, whether or not earlier ones have finished.
 type Step struct {
 	Clients int     `json:"clients,omitempty"`
 	Rate    float64 `json:"rate,omitempty"`
@@ -148,11 +146,11 @@ func (s Step) String() string {
 
 func (s Step) open() bool { return s.Rate > 0 }
 
-// Target is a registered participant, and the payload of every branch there. In it,
-// {n} stands for the transaction's number, so that transactions need not meet.
+// Target is a registered participant and the payload for its branches. {n} in the payload is
+// replaced with the transaction's number, so that transactions can avoid conflicts.
 type Target struct{ Participant, Payload string }
 
-// Defaults is what `decree bench` measures when nothing is said.
+// Defaults returns the configuration of `decree bench` without flags.
 func Defaults() Config {
 	return Config{
 		Nodes: 3, Groups: 1, Participants: Trivial, ParticipantsCount: 2, Rows: defaultRows,
@@ -216,7 +214,7 @@ func (c Config) validateMix(p *problems) {
 	}
 }
 
-// validateKind refuses what cannot be measured together.
+// validateKind rejects incompatible options.
 func (c Config) validateKind(p *problems) {
 	if (len(c.Endpoints) > 0) != (len(c.Targets) > 0) {
 		p.add("endpoints", "and --participant must be set together")
@@ -307,7 +305,7 @@ func (c Config) validateDatabases(p *problems) {
 	}
 }
 
-// serverArgs are the arguments of a node beside those that it needs.
+// serverArgs returns the additional arguments for each node.
 func (c Config) serverArgs() []string {
 	if c.LogStore == "" {
 		return c.ServerArgs
@@ -315,7 +313,7 @@ func (c Config) serverArgs() []string {
 	return append([]string{"--log-store", c.LogStore}, c.ServerArgs...)
 }
 
-// problems collects what is wrong.
+// problems collects validation errors.
 type problems []error
 
 func (p *problems) add(name, format string, args ...any) {

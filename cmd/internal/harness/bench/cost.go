@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// tick is the unit of CPU time in /proc: 1/100 s on every Linux, whatever its kernel
-// counts in.
+// tick is the unit of CPU time in /proc. On Linux it is 1/100 s, regardless of the kernel's tick
+// rate.
 const tick = 10 * time.Millisecond
 
 // usage is what a process has used since it began.
 type usage struct {
 	cpu      time.Duration // in user and system mode
-	switches int64         // how often a thread gave up its processor to wait
+	switches int64         // voluntary context switches
 	written  int64         // bytes that it caused to be written to disk
 	rss      int64         // bytes resident now
 }
@@ -31,22 +31,22 @@ func usageOf(pid int) (usage, error) {
 	if u.cpu, u.rss, err = parseStat(stat); err != nil {
 		return u, fmt.Errorf("process %d: %w", pid, err)
 	}
-	// Those of threads that have ended are lost; Go's hardly ever end.
+	// This misses threads that have exited, which is rare in Go.
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid)) // the pattern is well formed
 	for _, path := range threads {
 		if status, err := os.ReadFile(path); err == nil {
 			u.switches += parseCount(status, "voluntary_ctxt_switches:")
 		}
 	}
-	// Only its owner may read this one; without it, the bytes are not known.
+	// Only the process's owner may read this file. Otherwise the count stays 0.
 	if io, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)); err == nil {
 		u.written = parseCount(io, "write_bytes:")
 	}
 	return u, nil
 }
 
-// parseStat reads CPU time and resident memory out of /proc/PID/stat. The command's
-// name, in parentheses, may hold anything; fields are counted behind it (proc(5)).
+// parseStat extracts CPU time and resident memory from /proc/PID/stat. The command name in
+// parentheses may contain any character, so fields are counted from its end (see proc(5)).
 func parseStat(stat []byte) (cpu time.Duration, rss int64, err error) {
 	const (
 		utime = 14 - 3
@@ -67,7 +67,8 @@ func parseStat(stat []byte) (cpu time.Duration, rss int64, err error) {
 	return time.Duration(n[utime]+n[stime]) * tick, n[pages] * int64(os.Getpagesize()), nil
 }
 
-// parseCount reads a number behind its name, as in /proc/PID/io; 0 where it is not told.
+// parseCount returns the number that follows name in a file such as /proc/PID/io, or 0 if it is
+// absent.
 func parseCount(lines []byte, name string) int64 {
 	for line := range bytes.Lines(lines) {
 		if digits, ok := bytes.CutPrefix(line, []byte(name)); ok {
@@ -78,7 +79,7 @@ func parseCount(lines []byte, name string) int64 {
 	return 0
 }
 
-// role is a process's part in the cost of a transaction.
+// role is the category to which a process's cost is attributed.
 type role string
 
 const (
@@ -86,5 +87,5 @@ const (
 	following     role = "followers"
 	participating role = "participants"
 	asking        role = "clients"   // this process
-	idling        role = "bystander" // not of the cluster: bare Raft, while decree is measured
+	idling        role = "bystander" // a bare Raft node while decree is being measured
 )

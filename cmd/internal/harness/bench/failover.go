@@ -8,39 +8,39 @@ import (
 	"time"
 )
 
-// Failover is what clients felt when the leader fell, or handed over, under load. Times
-// are in seconds after that moment.
+// Failover describes the effect on clients when the leader is killed or transfers leadership under
+// load. Times are in seconds after that event.
 type Failover struct {
-	Graceful  bool   `json:"graceful"` // told to hand over, not killed
-	Leader    string `json:"leader"`   // that fell
+	Graceful  bool   `json:"graceful"` // a leadership transfer instead of a kill
+	Leader    string `json:"leader"`   // the old leader
 	NewLeader string `json:"new_leader"`
 
 	RateBefore float64 `json:"tx_per_s_before"`
-	// FirstDecision is when a client first learnt an outcome that the fallen leader
-	// cannot have given.
+	// FirstDecision is when a client first received an outcome that cannot have come from the old
+	// leader.
 	FirstDecision float64 `json:"first_decision_s"`
-	// Recovered is from when on there were 90 % as many as before, over half a second;
-	// -1 where there never were.
+	// Recovered is when throughput over half a second first reached 90% of the earlier rate, or -1
+	// if it never did.
 	Recovered float64 `json:"recovered_s"`
-	// LongestGap is the longest time without any outcome from that moment on.
+	// LongestGap is the longest time without any outcome after the event.
 	LongestGap float64 `json:"longest_gap_s"`
 	Failed     uint64  `json:"failed"` // transactions whose clients gave up
 }
 
 const (
-	// lateAnswer is how long an answer that the leader gave before it fell may take to
-	// arrive. What comes later is another's.
+	// lateAnswer is how long a response from the old leader may still take to arrive. Any later
+	// response comes from the new one.
 	lateAnswer = 50 * time.Millisecond
-	// recoveredRate of the rate before, over recoveredSpan, is recovery. The span is long
-	// enough to count some hundred transactions, and short beside what a user waits.
+	// The cluster has recovered when it reaches recoveredRate of its earlier rate over
+	// recoveredSpan. The span is long enough to count a few hundred transactions, but short
+	// compared with a user's wait.
 	recoveredRate = 0.9
 	recoveredSpan = 500 * time.Millisecond
-	// recoveredStep is how fine the moment of recovery is looked for.
+	// recoveredStep is the resolution of the search for the recovery time.
 	recoveredStep = 10 * time.Millisecond
 )
 
-// failover puts the cluster under load, has the leader fall, and looks at what clients
-// learnt around that moment.
+// failover removes the leader under load and measures the responses around that event.
 func (b *bench) failover(ctx context.Context) error {
 	l := newLoad(b.traffic().run)
 	l.spans = &spanLog{}
@@ -78,7 +78,7 @@ func (b *bench) measureFailover(ctx context.Context, l *load) (Failover, error) 
 	return f, f.judge(l.spans.read(), moment, time.Now())
 }
 
-// deposeLeader kills the leader, or has it hand over, and tells when.
+// deposeLeader kills the leader or transfers leadership, and returns when it did so.
 func (b *bench) deposeLeader(ctx context.Context, graceful bool) (moment time.Time, leader string, err error) {
 	view, err := b.cluster.leader(ctx)
 	if err != nil {
@@ -92,8 +92,7 @@ func (b *bench) deposeLeader(ctx context.Context, graceful bool) (moment time.Ti
 	return moment, leader, b.cluster.supervisor.Process(leader).Kill()
 }
 
-// judge reads when transactions were answered around the moment of the fall, and until
-// the end.
+// judge computes the failover's figures from the response times up to end.
 func (f *Failover) judge(spans []span, fall, end time.Time) error {
 	slices.SortFunc(spans, func(a, b span) int { return a.answered.Compare(b.answered) })
 	first := slices.IndexFunc(spans, func(s span) bool {
@@ -112,8 +111,7 @@ func (f *Failover) judge(spans []span, fall, end time.Time) error {
 	return nil
 }
 
-// longestGap is the longest time between two answers of which the later came after the
-// fall.
+// longestGap returns the longest interval between consecutive responses that ends after fall.
 func longestGap(spans []span, fall time.Time) time.Duration {
 	var longest time.Duration
 	for i := 1; i < len(spans); i++ {
@@ -124,7 +122,7 @@ func longestGap(spans []span, fall time.Time) time.Duration {
 	return longest
 }
 
-// recovered is the first moment, not before from, from which on the rate was back.
+// recovered returns the first time, not before from, at which the rate had recovered.
 func (f *Failover) recovered(spans []span, fall, from, end time.Time) float64 {
 	enough := recoveredRate * f.RateBefore * recoveredSpan.Seconds()
 	place := func(at time.Time) int {

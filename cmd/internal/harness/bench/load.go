@@ -9,11 +9,11 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// load runs transactions until it is stopped, and tallies what comes of them.
+// load runs transactions until it is stopped, and counts their results.
 type load struct {
 	run   func(ctx context.Context, n uint64) (answer, error) // the n-th transaction
 	tally *tally
-	spans *spanLog // nil where nobody reads it
+	spans *spanLog // nil unless individual times are needed
 
 	next     atomic.Uint64 // number of the next transaction
 	inFlight atomic.Int64
@@ -34,8 +34,7 @@ func (l *load) start(ctx context.Context, s Step, inFlight int) {
 	l.closed(ctx, s.Clients)
 }
 
-// one runs the next transaction; its latency counts from the moment at which it was
-// meant to begin.
+// one runs the next transaction. Its latency is measured from its scheduled start.
 func (l *load) one(ctx context.Context, meant time.Time) {
 	a, err := l.run(ctx, l.next.Add(1))
 	if err != nil {
@@ -49,7 +48,7 @@ func (l *load) one(ctx context.Context, meant time.Time) {
 	}
 }
 
-// closed starts clients of which each begins a transaction when its last has ended.
+// closed starts a closed loop, in which each client runs one transaction at a time.
 func (l *load) closed(ctx context.Context, clients int) {
 	for range clients {
 		l.work.Go(func() {
@@ -62,10 +61,9 @@ func (l *load) closed(ctx context.Context, clients int) {
 	}
 }
 
-// open begins rate transactions a second, evenly, and never waits for one: users come
-// when they come. A transaction's latency counts from the moment at which it was due,
-// so that one which had to begin late, since this process was, shows that (no
-// coordinated omission). While more than most are under way, what is due is shed.
+// open runs an open loop. It starts rate transactions per second at even intervals and never waits
+// for a response. Latency is measured from the scheduled start, which avoids coordinated omission
+// when this process runs late. A transaction is shed if most are already in flight.
 func (l *load) open(ctx context.Context, rate float64, most int64) {
 	start := time.Now()
 	for due := 0; ; due++ {
@@ -85,21 +83,20 @@ func (l *load) open(ctx context.Context, rate float64, most int64) {
 	}
 }
 
-// until waits for a moment; false when the load is to end before. A moment that has
-// passed is not waited for.
+// until sleeps until at, if that is in the future. It returns false if the load is stopped first.
 func (l *load) until(ctx context.Context, at time.Time) bool {
 	return async.SleepOrWake(ctx, time.Until(at), l.quit) && !l.stopped()
 }
 
 func (l *load) stopped() bool { return async.IsClosed(l.quit) }
 
-// stop begins no more transactions, and waits for those under way.
+// stop stops starting transactions and waits for those in flight.
 func (l *load) stop() {
 	close(l.quit)
 	l.work.Wait()
 }
 
-// spanLog keeps when each transaction began and was answered, for who looks for gaps.
+// spanLog records the start and response time of each transaction, for finding gaps.
 type spanLog struct {
 	mu    sync.Mutex
 	spans []span // guarded by mu
@@ -114,7 +111,7 @@ func (s *spanLog) add(began, answered time.Time) {
 	s.spans = append(s.spans, span{began, answered})
 }
 
-// read gives what was written so far, in the order of the answers.
+// read returns a copy of the spans, in response order.
 func (s *spanLog) read() []span {
 	s.mu.Lock()
 	defer s.mu.Unlock()

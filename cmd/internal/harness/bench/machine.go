@@ -14,7 +14,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// Machine is where the run took place; figures mean little without it.
+// Machine describes the hardware and system, without which the figures mean little.
 type Machine struct {
 	Cores      int    `json:"cores"`
 	Processor  string `json:"processor"`
@@ -23,8 +23,8 @@ type Machine struct {
 	Go         string `json:"go"`
 	// SyncMicros is the median of a 4 KiB write and its fsync there.
 	SyncMicros int64 `json:"fsync_us"`
-	// RoundTripMicros is the median of a unary gRPC call to a participant's process, one
-	// at a time; 0 where the participants are somebody else's.
+	// RoundTripMicros is the median latency of sequential unary gRPC calls to a participant's
+	// process. It is 0 for external participants.
 	RoundTripMicros int64 `json:"round_trip_us,omitempty"`
 }
 
@@ -40,7 +40,7 @@ func describeMachine(dir string) (Machine, error) {
 	return m, err
 }
 
-// readText is a file's content, empty where there is no such file.
+// readText returns a file's content, or "" if it cannot be read.
 func readText(path string) string {
 	content, _ := os.ReadFile(path)
 	return string(content)
@@ -56,8 +56,7 @@ func processor(cpuinfo string) string {
 	return ""
 }
 
-// fileSystem is the type of the one that holds dir, by the longest mount point above
-// it.
+// fileSystem returns the file system type of the longest mount point that contains dir.
 func fileSystem(dir, mounts string) string {
 	var kind, longest string
 	for line := range strings.Lines(mounts) {

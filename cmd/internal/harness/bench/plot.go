@@ -9,23 +9,23 @@ import (
 	"strings"
 )
 
-// The picture's measures, in pixels of its own.
+// The plot's dimensions, in SVG units.
 const (
 	plotWidth  = 800
 	plotHeight = 576
-	plotLeft   = 76  // of both panels: room for their scales
-	plotRight  = 640 // beside it stand the lines' names
+	plotLeft   = 76  // the margin for both panels' axis labels
+	plotRight  = 640 // the line labels are to the right of this
 	latencyTop = 90
 	latencyEnd = 346
 	rateTop    = 402
 	rateEnd    = 512
 	stepLabels = rateEnd + 18
 	barWidth   = 44
-	labelGap   = 15 // between two names
+	labelGap   = 15 // between two labels
 )
 
-// plotStyle makes the picture read well on light and on dark ground. It brings its own
-// ground: where it is shown, the page's may be either.
+// plotStyle supports light and dark themes. The plot has its own background, because the
+// surrounding document may use either.
 const plotStyle = `
   .ground { fill: #ffffff } .frame { stroke: #c9ced6; fill: none } .grid { stroke: #e6e9ee }
   text { fill: #1c2128; font: 13px system-ui, sans-serif } .title { font-size: 16px; font-weight: 600 }
@@ -43,8 +43,8 @@ const plotStyle = `
   }
 `
 
-// Plot draws the steps: latencies on a logarithmic scale above, the rate below. With
-// several rounds it shows medians, and the spread as upright strokes.
+// Plot draws the steps, with latency on a logarithmic scale above and throughput below. With
+// several rounds it shows medians, and ranges as vertical bars.
 func (r *Report) Plot() []byte {
 	p := &picture{steps: r.Steps}
 	p.scale()
@@ -62,7 +62,7 @@ func (r *Report) Plot() []byte {
 	return p.out.Bytes()
 }
 
-// picture is a plot in the making.
+// picture is a plot that is being drawn.
 type picture struct {
 	steps []StepReport
 	out   bytes.Buffer
@@ -89,7 +89,7 @@ func (p *picture) series() []series {
 	return all
 }
 
-// scale finds what the panels have to hold.
+// scale computes the ranges of the axes.
 func (p *picture) scale() {
 	p.low, p.high = math.Inf(1), 1
 	for _, step := range p.steps {
@@ -99,7 +99,7 @@ func (p *picture) scale() {
 		}
 		p.most = max(p.most, step.Summary.Throughput.Most)
 	}
-	p.low = min(p.low, p.high/2) // a line that lies flat has room around it
+	p.low = min(p.low, p.high/2) // Leave space around a flat line.
 	p.low, p.high = p.low/1.2, p.high*1.2
 }
 
@@ -111,12 +111,12 @@ func (p *picture) text(class string, x, y float64, text string) {
 	p.put(`<text class="%s" x="%.1f" y="%.1f">%s</text>`, class, x, y, escaped.String())
 }
 
-// across is the middle of a step's column.
+// across returns the x coordinate of the centre of a step's column.
 func (p *picture) across(step int) float64 {
 	return plotLeft + (float64(step)+0.5)*(plotRight-plotLeft)/float64(max(len(p.steps), 1))
 }
 
-// down is the height of a latency.
+// down returns the y coordinate of a latency.
 func (p *picture) down(us float64) float64 {
 	share := math.Log(max(us, 1)/p.low) / math.Log(p.high/p.low)
 	return latencyEnd - share*(latencyEnd-latencyTop)
@@ -159,8 +159,8 @@ type label struct {
 	y           float64
 }
 
-// apart moves labels that would cover one another, the lower ones down, and the lot up
-// where it would leave the panel.
+// apart separates overlapping labels by moving the lower ones down. It moves them back up if they
+// would leave the panel.
 func apart(labels []label) []label {
 	slices.SortStableFunc(labels, func(a, b label) int { return int(math.Copysign(1, a.y-b.y)) })
 	for i := 1; i < len(labels); i++ {
@@ -218,8 +218,7 @@ func logTicks(low, high float64) []float64 {
 	return ticks
 }
 
-// niceCeiling is a round number that is not far above n, and of which the half is round
-// too.
+// niceCeiling rounds n up to a round number whose half is also round.
 func niceCeiling(n float64) float64 {
 	power := math.Pow(10, math.Floor(math.Log10(max(n, 1))))
 	for _, m := range []float64{1, 1.2, 1.6, 2, 3, 4, 5, 6, 8} {

@@ -16,9 +16,8 @@ import (
 	"github.com/decree-tx/decree/fsm/async"
 )
 
-// profile takes a CPU profile of every process for some time, and writes them to a
-// directory: those of the nodes and the services as name.pprof, this one's as
-// bench.pprof. The leader's name is told by the report.
+// profile takes a CPU profile of every process for d, and writes it to dir as NAME.pprof. This
+// process is called bench. The report says which node was the leader.
 func (c *cluster) profile(ctx context.Context, dir string, d time.Duration) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -42,7 +41,7 @@ func (c *cluster) profile(ctx context.Context, dir string, d time.Duration) erro
 }
 
 func fetchProfile(ctx context.Context, address, path string, d time.Duration) error {
-	seconds := strconv.Itoa(max(int(d.Seconds()), 1)) // what the endpoint counts in
+	seconds := strconv.Itoa(max(int(d.Seconds()), 1)) // The endpoint takes whole seconds.
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/debug/pprof/profile?seconds="+seconds, nil)
 	if err != nil {
 		return err

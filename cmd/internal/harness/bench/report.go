@@ -7,8 +7,8 @@ import (
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// Report is what a run measured: what -o json prints, as one object. Latencies are in
-// microseconds, shares from 0 to 1.
+// Report holds a run's results and is the output of -o json. Latencies are in microseconds, and
+// shares range from 0 to 1.
 type Report struct {
 	Version string    `json:"version"` // of the binary under load
 	Started time.Time `json:"started"`
@@ -17,9 +17,9 @@ type Report struct {
 
 	// Steps are the loads in the order of the ramp, each with all of its rounds.
 	Steps []StepReport `json:"steps,omitempty"`
-	// Failovers are what became of the load when the leader fell, a round each.
+	// Failovers has one result for each round of a failover run.
 	Failovers []Failover `json:"failovers,omitempty"`
-	// Stuck is what others feel of transactions that wait, a round each.
+	// Stuck has one result for each round of a run with stuck transactions.
 	Stuck []Stuck `json:"stuck,omitempty"`
 	// Bursts are the rounds of a run in which contention starts and then stops.
 	Bursts []Burst `json:"bursts,omitempty"`
@@ -27,11 +27,11 @@ type Report struct {
 	History *History `json:"history,omitempty"`
 }
 
-// Setting is what was asked for.
+// Setting records the run's configuration.
 type Setting struct {
 	Own               bool    `json:"own_cluster"` // started for the run, on this machine
 	Nodes             int     `json:"nodes,omitempty"`
-	Groups            int     `json:"groups,omitempty"` // clusters of so many nodes; absent for one
+	Groups            int     `json:"groups,omitempty"` // the number of clusters; absent for one
 	ServerArgs        string  `json:"server_args,omitempty"`
 	Participants      string  `json:"participants"` // a kind, such as trivial or postgres, or the names of others
 	ParticipantsCount int     `json:"participants_count"`
@@ -52,7 +52,7 @@ type Setting struct {
 	Transactions      uint64  `json:"transactions,omitempty"` // of a history run, which has no duration
 }
 
-// StepReport is one load.
+// StepReport holds the results for one load level.
 type StepReport struct {
 	Step
 	Rounds  []Round `json:"rounds"`
@@ -66,8 +66,7 @@ type Round struct {
 	Decree Measured  `json:"decree"`
 }
 
-// Bare is what Raft does with nothing around it, for as many callers in the leader's
-// own process.
+// Bare holds the results for Raft alone, with the same number of callers in the leader's process.
 type Bare struct {
 	Callers    int     `json:"callers"`
 	EntryBytes int     `json:"entry_bytes"`
@@ -76,7 +75,7 @@ type Bare struct {
 	Latency    Latency `json:"latency_us"`
 }
 
-// Measured is what was seen in one span of time.
+// Measured holds the results for one measured interval.
 type Measured struct {
 	Seconds    float64 `json:"seconds"`
 	Throughput float64 `json:"tx_per_s"` // transactions that got an outcome
@@ -91,16 +90,15 @@ type Measured struct {
 	InOrder float64 `json:"prepared_in_order,omitempty"`
 
 	Latency Latency `json:"latency_us"`
-	// CPU is in microseconds a transaction; absent where the cluster is somebody
-	// else's.
+	// CPU is in microseconds per transaction. It is absent for an external cluster.
 	CPU *ByRole `json:"cpu_us_per_tx,omitempty"`
-	// Switches is how often a thread gave up its processor to wait, a transaction; absent
-	// as CPU is.
+	// Switches counts voluntary context switches per transaction. It is absent for an external
+	// cluster.
 	Switches *ByRole `json:"switches_per_tx,omitempty"`
 	Log      Log     `json:"log"`
 
-	// Leader led at the span's end, after so many elections in it; of several groups, the
-	// leader of each.
+	// Leader names the leader of each group at the end of the interval. Elections counts the
+	// elections during it.
 	Leader    string `json:"leader"`
 	Elections uint64 `json:"elections"`
 }
@@ -131,17 +129,16 @@ type ByRole struct {
 	Clients      float64 `json:"clients"`
 }
 
-// Log is what a transaction costs in the replicated log, as the leader counts it.
-// Entries are raft.Log entries with commands, Bytes what is in them. DiskBytes are what the leader caused to
-// be written to its disk: entries, the log store's pages around them, and snapshots.
+// Log is a transaction's cost in the replicated log, as the leader counts it. Entries counts
+// raft.Log entries with commands, and Bytes is their size. DiskBytes is everything that the leader
+// wrote to disk, including log store pages and snapshots.
 type Log struct {
 	Entries   float64 `json:"entries_per_tx"`
 	Bytes     float64 `json:"bytes_per_tx"`
 	DiskBytes float64 `json:"disk_bytes_per_tx"`
 }
 
-// measured makes the figures of a span out of what clients counted and of readings at
-// its ends.
+// measured computes an interval's results from the clients' counts and the readings at both ends.
 func (c *cluster) measured(load *counted, from, to reading) Measured {
 	span := to.at.Sub(from.at)
 	done := load.done()
@@ -168,7 +165,7 @@ func (c *cluster) measured(load *counted, from, to reading) Measured {
 	}
 	each := func(n float64) float64 { return n / float64(done) }
 	m.InOrder = min(max(each(to.inOrder-from.inOrder), 0), 1) // reruns count twice, and a dead node not at all
-	if m.Elections == 0 {                                     // another node counts from its own start
+	if m.Elections == 0 {                                     // Counters of different leaders are not comparable.
 		m.Log.Entries, m.Log.Bytes = each(float64(entries)), each(float64(bytes))
 	}
 	if c.supervisor == nil {

@@ -16,15 +16,15 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Stuck is what transactions that wait at participants which do not answer, or answer
-// late, cost the others, and the leader's memory.
+// Stuck measures how transactions that wait for slow or unresponsive participants affect other
+// transactions and the leader's memory.
 type Stuck struct {
 	Without  Measured `json:"without"` // the load alone
 	With     Measured `json:"with"`    // the same load while others wait
 	P99Ratio float64  `json:"p99_ratio"`
 	Waiting  uint64   `json:"waiting"` // unfinished when the second measurement began
-	// HeapEach and ResidentEach are what the leader's live heap and its resident memory
-	// grew by, in bytes, for each that waits.
+	// HeapEach and ResidentEach are the growth of the leader's live heap and resident memory, in
+	// bytes per waiting transaction.
 	HeapEach     float64 `json:"heap_bytes_each"`
 	ResidentEach float64 `json:"resident_bytes_each"`
 }
@@ -36,19 +36,20 @@ const (
 )
 
 const (
-	// lateness is how long the late one takes over a prepare.
+	// lateness is the duration of a prepare at the slow participant.
 	lateness = 5 * time.Second
-	// lateShare of the waiting transactions are at the late one. They begin anew each
-	// time, which is load of its own, 20 a second for each 10,000; the others wait for good.
+	// lateShare is the share of waiting transactions that use the slow participant. They are
+	// resubmitted when they finish, which adds 20 transactions per second for every 10,000 waiting.
+	// The others wait indefinitely.
 	lateShare = 0.01
-	// callsPerClient is how many calls that wait go over one SDK client: fewer than a
-	// server takes on one connection.
+	// callsPerClient is the number of waiting calls on one SDK client. It is below a server's limit
+	// for one connection.
 	callsPerClient = 500
-	// arrival is for the last of the waiting transactions, and for what their coming in a
-	// crowd has cost, before anything is measured.
+	// arrival is a pause before measuring. It lets the last waiting transactions arrive and the
+	// effects of that burst fade.
 	arrival = 3 * time.Second
-	// silentTimeout is the transactions' own. A transaction at the silent one is
-	// undecided until its prepare times out, and then owed an abort for ever.
+	// silentTimeout is the timeout of the waiting transactions. One at the unresponsive participant
+	// is undecided until its prepare times out, and its abort is then never acknowledged.
 	silentTimeout = time.Minute
 )
 
@@ -95,10 +96,9 @@ func (b *bench) stuck(ctx context.Context) (err error) {
 // collectLimit is the memory that this process may fill before it collects garbage.
 const collectLimit = 1 << 30
 
-// collectNothing has this process collect no garbage, until the limit, before what it
-// returns is called. The calls that wait are in the process that measures the others: to
-// look through ten thousand of them takes long enough to be seen in the others' p99, and
-// is not decree's doing.
+// collectNothing disables garbage collection below collectLimit until collectAgain is called. The
+// waiting calls live in the measuring process, and scanning ten thousand of them would add pauses
+// to the p99 that are not caused by decree.
 func collectNothing() (collectAgain func()) {
 	limit, percent := debug.SetMemoryLimit(collectLimit), debug.SetGCPercent(-1)
 	return func() {
@@ -127,14 +127,14 @@ func (b *bench) startHolding(ctx context.Context) error {
 	return err
 }
 
-// holding are the transactions that wait.
+// holding tracks the waiting transactions.
 type holding struct {
 	clients []*client.Client
 	cancel  context.CancelFunc
 	calls   sync.WaitGroup
 }
 
-// release gives the waiting calls up; the transactions stay.
+// release cancels the waiting calls. Their transactions remain.
 func (h *holding) release() error {
 	h.cancel()
 	h.calls.Wait()
@@ -164,7 +164,7 @@ func (b *bench) hold(ctx context.Context) (*holding, error) {
 		}
 		c := h.clients[len(h.clients)-1]
 		h.calls.Go(func() { b.wait(ctx, c, at, again) })
-		if again { // clients that know nothing of each other: no herd that begins anew at once
+		if again { // Spread the starts, so that these clients do not all resubmit at once.
 			async.Sleep(ctx, lateness/time.Duration(atLate))
 		}
 	}
@@ -176,7 +176,8 @@ func (b *bench) hold(ctx context.Context) (*holding, error) {
 	return h, nil
 }
 
-// settle waits until all transactions are finished, or until at least so many are not.
+// settle waits until at least the given number of transactions are unfinished or, if that is 0,
+// until none is.
 func (b *bench) settle(ctx context.Context, unfinished uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -190,7 +191,7 @@ func (b *bench) settle(ctx context.Context, unfinished uint64) error {
 	})
 }
 
-// wait submits one transaction that will not end soon, and again when it has.
+// wait submits a long-running transaction. If again is set, it submits another whenever one ends.
 func (b *bench) wait(ctx context.Context, c *client.Client, at string, again bool) {
 	payload := []byte(strings.Repeat("y", b.cfg.Payload))
 	for first := true; ctx.Err() == nil && (first || again); first = false {
@@ -198,17 +199,17 @@ func (b *bench) wait(ctx context.Context, c *client.Client, at string, again boo
 			Wait: client.WaitDecision, Timeout: silentTimeout,
 			Branches: []client.Branch{client.Bytes(at, payload), client.Bytes(names(1)[0], payload)},
 		}
-		c.Submit(ctx, tx) // that it takes long is the point
+		c.Submit(ctx, tx) // The result does not matter.
 	}
 }
 
-// memory is the leader's at a moment.
+// memory is a sample of the leader's memory usage.
 type memory struct {
 	heap, resident int64
 	unfinished     uint64
 }
 
-// leaderMemory has the leader collect its garbage, and reads what is left.
+// leaderMemory forces a garbage collection on the leader and reads its memory usage.
 func (b *bench) leaderMemory(ctx context.Context) (memory, error) {
 	view, err := b.cluster.leader(ctx)
 	if err != nil {

@@ -2,14 +2,14 @@ package bench
 
 import "slices"
 
-// Figure is a value over several rounds: the median, and how far they lie apart.
+// Figure is the median and range of a value over several rounds.
 type Figure struct {
 	Median float64 `json:"median"`
 	Least  float64 `json:"least"`
 	Most   float64 `json:"most"`
 }
 
-// figureOf is the figure of some values, 0 of none.
+// figureOf summarizes values. It returns the zero Figure if there are none.
 func figureOf(values []float64) Figure {
 	if len(values) == 0 {
 		return Figure{}
@@ -23,7 +23,7 @@ func figureOf(values []float64) Figure {
 	return f
 }
 
-// FigureOver is the figure of what of returns for each of all.
+// FigureOver summarizes one value from each element of all.
 func FigureOver[T any](all []T, of func(T) float64) Figure {
 	values := make([]float64, len(all))
 	for i, one := range all {
@@ -32,7 +32,7 @@ func FigureOver[T any](all []T, of func(T) float64) Figure {
 	return figureOf(values)
 }
 
-// Summary is a step over its rounds.
+// Summary aggregates the rounds of a step.
 type Summary struct {
 	Throughput Figure        `json:"tx_per_s"`
 	CommitRate Figure        `json:"commits_per_s"`
@@ -44,7 +44,7 @@ type Summary struct {
 	Entries    Figure        `json:"entries_per_tx"`
 	Bytes      Figure        `json:"bytes_per_tx"` // of the entries
 	DiskBytes  Figure        `json:"disk_bytes_per_tx"`
-	Committed  uint64        `json:"committed"` // in all rounds, as those below
+	Committed  uint64        `json:"committed"` // this and the following counts are totals of all rounds
 	Aborted    uint64        `json:"aborted"`
 	Failed     uint64        `json:"failed"`
 	Shed       uint64        `json:"shed"`
@@ -70,8 +70,8 @@ type LatencyFigure struct {
 	Max  Figure `json:"max"`
 }
 
-// BareSummary is bare Raft over the same rounds, and decree beside it. A ratio is of
-// two measurements of one round, so that what the machine does meanwhile meets both.
+// BareSummary aggregates bare Raft's rounds and compares decree with them. Each ratio uses two
+// measurements from the same round, so that background load affects both.
 type BareSummary struct {
 	Throughput Figure        `json:"entries_per_s"`
 	Latency    LatencyFigure `json:"latency_us"`
@@ -84,7 +84,7 @@ func summarize(rounds []Round) Summary {
 	of := func(get func(Measured) float64) Figure {
 		return FigureOver(rounds, func(r Round) float64 { return get(r.Decree) })
 	}
-	var stable []Round // rounds in which one node led: only these know what the log took
+	var stable []Round // Only rounds without an election have log figures.
 	for _, r := range rounds {
 		if r.Decree.Elections == 0 {
 			stable = append(stable, r)
@@ -174,7 +174,7 @@ func latencies(rounds []Round, get func(Round) Latency) LatencyFigure {
 	}
 }
 
-// ratio is 0 where there is nothing to compare with: JSON knows no infinity.
+// ratio returns a/b, or 0 if b is 0, because JSON cannot represent infinity.
 func ratio(a, b float64) float64 {
 	if b == 0 {
 		return 0

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// liveLine tells what happened in the last second or so.
+// liveLine formats the progress line for the latest interval.
 func liveLine(at, span time.Duration, c *counted, inFlight int64, note string) string {
 	l := latencyOf(c.latency)
 	line := fmt.Sprintf("%6s  %9s tx/s  p50 %s  p99 %s  max %s  in flight %d", at.Round(100*time.Millisecond),
@@ -59,7 +59,7 @@ func Thousands(n float64) string {
 	return b.String()
 }
 
-// Write shows a report to people.
+// Write prints the report in human-readable form.
 func (r *Report) Write(w io.Writer) error {
 	t := &sheet{table: tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)}
 	t.row("machine", "%s", r.Machine)
@@ -83,7 +83,7 @@ func (r *Report) Write(w io.Writer) error {
 	return t.table.Flush()
 }
 
-// String is the machine on one line.
+// String describes the machine on one line.
 func (m Machine) String() string {
 	s := fmt.Sprintf("%d x %s, Linux %s, %s, fsync %s", m.Cores, m.Processor, m.Kernel, m.FileSystem, Micros(m.SyncMicros))
 	if m.RoundTripMicros > 0 {
@@ -137,7 +137,7 @@ func (s Setting) describe() string {
 	return b.String()
 }
 
-// sheet is a table of names and what there is to say under them.
+// sheet is a two-column table of labels and values.
 type sheet struct{ table *tabwriter.Writer }
 
 func (t *sheet) row(name, format string, args ...any) {

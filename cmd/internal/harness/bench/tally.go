@@ -8,8 +8,8 @@ import (
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// Latencies are kept in microseconds, to three digits, up to ten minutes: a call's
-// patience ends long before.
+// Latencies are recorded in microseconds with three significant digits, up to ten minutes. Calls
+// time out long before that.
 const (
 	longestLatency = int64(10 * time.Minute / time.Microsecond)
 	latencyDigits  = 3
@@ -17,7 +17,7 @@ const (
 
 func newHistogram() *hdr.Histogram { return hdr.New(1, longestLatency, latencyDigits) }
 
-// answer is what a client learnt of one transaction.
+// answer is the result that a client received for one transaction.
 type answer uint8
 
 const (
@@ -27,17 +27,17 @@ const (
 	answers
 )
 
-// counted is what came of the load in some span of time.
+// counted holds the load's results for one interval.
 type counted struct {
 	answers [answers]uint64
-	shed    uint64         // never begun: too many were under way
+	shed    uint64         // not started because too many were in flight
 	latency *hdr.Histogram // of committed and aborted ones
-	fault   error          // of the latest that failed
+	fault   error          // the most recent failure
 }
 
 func newCounted() *counted { return &counted{latency: newHistogram()} }
 
-// add puts another span's beside this one's.
+// add merges the counts of another interval.
 func (c *counted) add(other *counted) {
 	for i, n := range other.answers {
 		c.answers[i] += n
@@ -54,13 +54,13 @@ func (c *counted) reset() {
 	c.latency.Reset()
 }
 
-// done is how many had an outcome.
+// done returns the number of transactions with an outcome.
 func (c *counted) done() uint64 { return c.answers[committed] + c.answers[aborted] }
 
 // shards keep clients from waiting for one another when they record.
 const shards = 16
 
-// tally counts what clients learn. It is safe for concurrent use.
+// tally counts the clients' results. It is safe for concurrent use.
 type tally struct {
 	next   atomic.Uint64 // which shard
 	shards [shards]shard
@@ -80,7 +80,7 @@ func newTally() *tally {
 	return t
 }
 
-// record counts an outcome that took so long.
+// record counts an outcome and its latency.
 func (t *tally) record(a answer, took time.Duration) {
 	s := &t.shards[t.next.Add(1)%shards]
 	s.mu.Lock()

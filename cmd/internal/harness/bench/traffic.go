@@ -15,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// callPatience bounds one transaction. A failover takes about a second; a call that
-// takes this long has failed in any user's eyes.
+// callPatience bounds one transaction. A failover takes about a second, so any user would consider
+// a call this slow to have failed.
 const callPatience = 30 * time.Second
 
 // traffic makes transactions and hands them to the cluster, as a user's program
@@ -33,11 +33,11 @@ type traffic struct {
 	ledgers         *ledgers // if not nil, transactions are transfers between these databases
 }
 
-// payloads makes the payload of a branch of the n-th transaction, which is at the
-// participant of that place among the names, for a vote.
+// payloads returns the payload that makes a branch of the n-th transaction vote v. participant is
+// an index into the participant names.
 type payloads func(n uint64, branch, participant int, v vote) []byte
 
-// vote is what a branch is to say.
+// vote is the vote that a payload requests.
 type vote uint8
 
 const (
@@ -66,7 +66,7 @@ func newTraffic(cfg Config, clients []submitter) *traffic {
 	return t
 }
 
-// run is the n-th transaction.
+// run runs the n-th transaction.
 func (t *traffic) run(ctx context.Context, n uint64) (answer, error) {
 	r, err := t.submit(ctx, t.client(n), n)
 	switch {
@@ -91,8 +91,8 @@ func (t *traffic) submit(ctx context.Context, via submitter, n uint64) (client.R
 	return via.Submit(ctx, t.transaction(n))
 }
 
-// transaction is the n-th. Its branches lie at participants next to one another,
-// beginning at another one each time.
+// transaction returns the n-th transaction. Its branches use consecutive participants, and the
+// first participant rotates.
 func (t *traffic) transaction(n uint64) client.Transaction {
 	tx := client.Transaction{Wait: t.wait, Branches: make([]client.Branch, t.branches)}
 	if t.keys {
@@ -108,7 +108,7 @@ func (t *traffic) transaction(n uint64) client.Transaction {
 		place := int((first + uint64(i)) % uint64(len(t.names)))
 		v := kind
 		if kind == no && i < t.branches-1 {
-			v = yes // one no is enough, and the others have to be undone
+			v = yes // One no vote is enough, and the other branches must be rolled back.
 		}
 		tx.Branches[i] = client.Bytes(t.names[place], t.payload(n, i, place, v))
 	}
@@ -125,8 +125,8 @@ func (t *traffic) key(n uint64) string {
 	return id.String()
 }
 
-// kind is how the n-th transaction ends: chance by its number, so that every run has
-// the same ones.
+// kind returns the intended vote of the n-th transaction. It is a pseudo-random function of n, so
+// all runs agree.
 func (t *traffic) kind(n uint64) vote {
 	switch chance := fraction(n); {
 	case chance < t.abort:
@@ -149,19 +149,20 @@ func scramble(n uint64) uint64 {
 	return n ^ n>>31
 }
 
-// trivialPayloads are bytes of no meaning but the first, which is agree for a yes vote.
+// trivialPayloads returns payloads whose first byte selects the vote, followed by padding. agree is
+// the byte for a yes vote.
 func trivialPayloads(size int, agree byte) payloads {
 	of := func(first byte) []byte { return append([]byte{first}, strings.Repeat(".", size-1)...) }
 	all := [...][]byte{yes: of(agree), no: of(trivial.VoteNo), readOnly: of(trivial.VoteReadOnly)}
 	return func(_ uint64, _, _ int, v vote) []byte { return all[v] }
 }
 
-// kvKeys is how many keys the kv traffic writes: so many that no two transactions
-// under way meet, and few enough that a store stays small.
+// kvKeys is the number of keys in the kv workload. It is large enough to avoid conflicts between
+// concurrent transactions, and small enough to keep the store small.
 const kvKeys = 1_000_000
 
-// kvPayloads put a value of its own under a key of its own. A check of a key that is
-// never written is the no, or has nothing to do.
+// kvPayloads returns payloads that each write a separate key. For a no vote or a read-only vote,
+// they check a key that is never written.
 func kvPayloads(size int) payloads {
 	const form = `{"ops":[{"op":"put","key":"k%06d-%02d","value":"%s"}]}`
 	value := strings.Repeat("v", max(size-len(fmt.Sprintf(form, 0, 0, "")), 0))
@@ -177,14 +178,14 @@ func kvPayloads(size int) payloads {
 	}
 }
 
-// targetPayloads are those that the user gave.
+// targetPayloads returns the user's payloads.
 func targetPayloads(targets []Target) payloads {
 	return func(n uint64, _, participant int, _ vote) []byte {
 		return []byte(strings.ReplaceAll(targets[participant].Payload, "{n}", strconv.FormatUint(n, 10)))
 	}
 }
 
-// names are those of the participants that the bench registers.
+// names returns the names of the participants that the benchmark registers.
 func names(count int) []string {
 	all := make([]string, count)
 	for i := range all {

@@ -1,9 +1,9 @@
-// Package bare is the figure that a benchmark compares with: a node that runs only
-// Raft, by the settings of package cluster, under a state machine that does nothing,
-// and callers in its own process that propose entries and wait.
+// Package bare is the benchmark's baseline: a node that runs only Raft, with package cluster's
+// settings and a no-op state machine. Callers in the same process propose entries and wait for
+// them.
 //
-// It owns the machine's limit: no client, no message, no transaction. What decree
-// takes beside it is decree's. It refuses to be of use for anything else.
+// With no clients, API calls or transactions, it measures the limit of the machine. Any cost beyond
+// that is decree's overhead. It has no other use.
 package bare
 
 import (
@@ -26,19 +26,19 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-// Config of one node.
+// Config configures one node.
 type Config struct {
 	Cluster cluster.Config // FSM is filled in here
 	Control string         // host:port at which it takes requests
 }
 
-// The paths of a node's requests.
+// The HTTP paths that a node serves.
 const (
-	LeadsPath = "/leads" // 200 where this node leads, 503 where it does not
+	LeadsPath = "/leads" // 200 on the leader, otherwise 503
 	ApplyPath = "/apply" // runs a Request and answers a Result
 )
 
-// Request has callers propose entries, each one when its last is applied.
+// Request starts callers that propose entries in a closed loop.
 type Request struct {
 	Callers  int           `json:"callers"`
 	Bytes    int           `json:"bytes"` // of an entry
@@ -46,12 +46,12 @@ type Request struct {
 	Duration time.Duration `json:"duration_ns"`
 }
 
-// Result is what came of a request, without its warm-up.
+// Result holds the measurements for a request, excluding the warm-up.
 type Result struct {
 	Entries uint64        `json:"entries"`
 	Failed  uint64        `json:"failed"`
 	Span    time.Duration `json:"span_ns"`
-	// Latency is of applied entries, in microseconds: an HDR snapshot.
+	// Latency is an HDR histogram of the time to apply an entry, in microseconds.
 	Latency *hdr.Snapshot `json:"latency"`
 }
 
@@ -61,7 +61,7 @@ const (
 	digits  = 3
 )
 
-// headerTimeout bounds how long a caller may take over its request's header.
+// headerTimeout bounds the time for reading a request's headers.
 const headerTimeout = 5 * time.Second
 
 // Serve runs a node until ctx ends.
@@ -137,7 +137,7 @@ func (n *node) serveApply(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	json.NewEncoder(w).Encode(result) // the one who asked has gone
+	json.NewEncoder(w).Encode(result) // An error means that the client has disconnected.
 }
 
 // run carries out a request.
@@ -158,19 +158,19 @@ func run(ctx context.Context, member *cluster.Node, req Request) (Result, error)
 	}, ctx.Err()
 }
 
-// callers propose entries, each one after the other.
+// callers is the shared state of goroutines that each propose one entry at a time.
 type callers struct {
 	// set once by run
 	member     *cluster.Node
 	entry      []byte
-	begin, end time.Time // of what is measured
+	begin, end time.Time // the measured interval
 
 	mu      sync.Mutex // guards what follows
 	failed  uint64
 	latency *hdr.Histogram
 }
 
-// call is one caller.
+// call runs one caller.
 func (c *callers) call(ctx context.Context) {
 	for ctx.Err() == nil {
 		start := time.Now()
@@ -209,7 +209,7 @@ func (nothing) Persist(sink raft.SnapshotSink) error { return sink.Close() }
 
 func (nothing) Release() {}
 
-// Peers are those of the nodes id=raft-address, in cluster's words.
+// Peers parses a comma-separated list of id=raft-address.
 func Peers(list string) ([]cluster.Peer, error) {
 	var peers []cluster.Peer
 	for member := range strings.SplitSeq(list, ",") {

@@ -8,7 +8,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bench"
 )
 
-// goal is a line of the table: what is wanted, and what was measured.
+// goal is one row of the table of performance goals.
 type goal struct {
 	what   string
 	wanted string
@@ -16,14 +16,14 @@ type goal struct {
 	judge  func(r *Results) verdict
 }
 
-// verdict is what a goal came to.
+// verdict is the result for one goal.
 type verdict struct {
 	measured string
 	met      bool
 }
 
-// goals are what decree's speed is held against. The absolute ones are for a quiet machine of
-// two cores.
+// goals returns decree's performance goals. The absolute ones assume an idle machine with two
+// cores.
 func goals() []goal {
 	return []goal{
 		{"p50 at one client, answered at the decision", "at most 1.8 bare `raft.Apply`", "decision", func(r *Results) verdict {
@@ -78,7 +78,7 @@ func goals() []goal {
 	}
 }
 
-// flatEnough is the share of a rate that is still called flat.
+// flatEnough is the fraction of a rate above which throughput counts as flat.
 const flatEnough = 0.5
 
 func flat(rate, of float64) verdict {
@@ -122,13 +122,13 @@ func within(r *Results, run string, of func(bench.Failover) float64, most time.D
 	return verdict{text, f.Median < most.Seconds()}
 }
 
-// report is a run's, which must be there.
+// report returns the report of a run, which must exist.
 func (r *Results) report(run string) *bench.Report { return r.reports[run] }
 
-// step is what a run's n-th load came to. The run must be there.
+// step returns the summary of a run's n-th load level. The run must exist.
 func (r *Results) step(run string, n int) bench.Summary { return r.reports[run].Steps[n].Summary }
 
-// ruling judges a goal; false where a run that it needs failed.
+// ruling evaluates a goal. It returns false if a run that the goal needs has failed.
 func (r *Results) ruling(g goal) (verdict, bool) {
 	for run := range strings.SplitSeq(g.needs, ",") {
 		if r.reports[run] == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bench"
 )
 
-// Picture is the name of the file beside the page with the ramp's plot.
+// Picture is the file name of the ramp's plot, which is stored next to the report.
 const Picture = "ramp.svg"
 
 // Page returns the results of Run in Markdown.
@@ -40,7 +40,7 @@ func (r *Results) provenance(b *bytes.Buffer) {
 	}
 }
 
-// machine is where the runs took place, as the first that was measured tells.
+// machine returns the machine description from the first successful run.
 func (r *Results) machine() string {
 	for _, one := range r.runs {
 		if report := r.reports[one.name]; report != nil {
@@ -65,7 +65,7 @@ func (r *Results) goals(b *bytes.Buffer, title string, all []goal) {
 	}
 }
 
-// figures has a line for every load. Failovers and what waits show in the goals alone.
+// figures writes a row for every load level. Failover and stuck runs appear only under the goals.
 func (r *Results) figures(b *bytes.Buffer) {
 	b.WriteString("\n## Figures\n\n| run | load | tx/s | p50 | p99 | CPU µs/tx | entries/tx | log bytes/tx |\n" +
 		"|---|---|--:|--:|--:|--:|--:|--:|\n")
@@ -85,7 +85,7 @@ func (r *Results) figures(b *bytes.Buffer) {
 	}
 }
 
-// commands has what measures each run again, and why one could not be measured.
+// commands writes the command that repeats each run, and the errors of failed runs.
 func (r *Results) commands(b *bytes.Buffer, usualFlags string) {
 	b.WriteString("\n## Commands\n\nThese commands repeat the runs. Where one has no duration, add `" + strings.TrimSpace(usualFlags) + "`.\n\n| run | decree bench |\n|---|---|\n")
 	for _, one := range r.runs {

@@ -1,9 +1,8 @@
-// Package suite is what `make bench` measures: the table of goals that decree's speed
-// is held against, each with the command that measures it, on one machine in one go.
+// Package suite implements `make bench`. It measures all of decree's performance goals on one
+// machine and writes a report.
 //
-// It owns the list and the page that is written about it. It refuses to measure by
-// itself: every figure comes from a run of package bench, by flags that anybody can
-// type.
+// It takes no measurements of its own. Every figure comes from a run of package bench with ordinary
+// flags, so anyone can reproduce it.
 package suite
 
 import (
@@ -16,23 +15,23 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bench"
 )
 
-// Config of a suite.
+// Config configures a suite.
 type Config struct {
 	// Parse reads the flags of `decree bench`.
 	Parse func(args []string) (bench.Config, error)
-	// Run measures; bench.Run but in tests.
+	// Run runs one benchmark. It is bench.Run except in tests.
 	Run func(ctx context.Context, cfg bench.Config) (*bench.Report, error)
-	// Binary, Version and Out are those of every run.
+	// Binary, Version and Out are passed to every run.
 	Binary, Version string
 	Out             io.Writer
 	// Baseline is the binary of an earlier release that RunDatabases compares with, or empty.
-	// BaselineVersion is its name on the page.
+	// BaselineVersion is its name in the report.
 	Baseline, BaselineVersion string
-	// Quick measures everything for an instant: to see that it works.
+	// Quick makes every run very short, as a smoke test.
 	Quick bool
 }
 
-// run is one `decree bench`. Its name is that by which goals and the page's tables find it.
+// run is one invocation of `decree bench`. Goals and tables refer to it by name.
 type run struct {
 	name  string
 	flags string // separated by spaces
@@ -78,7 +77,7 @@ func runs() []run {
 	}
 }
 
-// quickly shortens a run's flags: each is measured for an instant.
+// quickly rewrites a run's flags to make it very short.
 func quickly(flags string) string {
 	shorter := strings.NewReplacer(
 		short, " --duration 300ms --warmup 100ms", kill, " --kill-leader-at 300ms --duration 4s --warmup 100ms",
@@ -150,7 +149,7 @@ func (c Config) one(ctx context.Context, flags string) (*bench.Report, error) {
 	return c.Run(ctx, cfg)
 }
 
-// Err is nil where every run was measured.
+// Err returns an error if any run failed.
 func (r *Results) Err() error {
 	if len(r.failures) > 0 {
 		return fmt.Errorf("%d runs failed; see the report for details", len(r.failures))
@@ -158,8 +157,8 @@ func (r *Results) Err() error {
 	return nil
 }
 
-// pictured is the run whose steps are worth a picture.
+// pictured is the run that is plotted.
 const pictured = "trivial"
 
-// Ramp is that run's report; nil where it failed.
+// Ramp returns the report of the plotted run, or nil if it failed.
 func (r *Results) Ramp() *bench.Report { return r.reports[pictured] }

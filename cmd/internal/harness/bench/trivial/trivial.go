@@ -1,9 +1,8 @@
-// Package trivial is the participant that a benchmark measures the rest against: it
-// keeps nothing and agrees at once, so that what is left is decree's own cost.
+// Package trivial is a stateless participant for benchmarks. It votes immediately, so a benchmark
+// measures only decree's own cost.
 //
-// It owns no promise. It forgets what it has voted, and so breaks on purpose most of
-// what participants.Participant asks for; it is served by a hidden command, for load
-// that nobody will miss.
+// It forgets its votes, and so deliberately violates most of the participants.Participant contract.
+// Only a hidden command serves it, and it must not be used for real transactions.
 package trivial
 
 import (
@@ -14,7 +13,7 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// The first byte of a payload says how the branch votes. Any other is a yes.
+// The first byte of a payload selects the vote. Any other byte means a yes vote.
 const (
 	VoteNo       = 'n'
 	VoteReadOnly = 'r'
@@ -22,7 +21,7 @@ const (
 	VoteWithResult = 'a'
 )
 
-// Participant answers every call at once, or as late as it is told to.
+// Participant answers every call immediately, unless a delay is configured.
 type Participant struct {
 	// PrepareDelay is how long a prepare takes.
 	PrepareDelay time.Duration
@@ -56,13 +55,13 @@ func (p Participant) Commit(ctx context.Context, _ participants.Branch) error { 
 // Abort implements participants.Participant.
 func (p Participant) Abort(ctx context.Context, _ participants.Branch) error { return p.wait(ctx, 0) }
 
-// Recover implements participants.Participant. It lists nothing, for nothing is kept.
+// Recover implements participants.Participant. There is no state, so it lists nothing.
 func (p Participant) Recover(context.Context, string) ([]participants.Branch, error) {
 	return nil, nil
 }
 
-// Recovers implements participants.Participant. It lets prepares run beside staging,
-// as with any participant that keeps its promises.
+// Recovers implements participants.Participant. It returns true so that prepares overlap with
+// staging, as they do for a conforming participant.
 func (p Participant) Recovers() bool { return true }
 
 // Close implements participants.Participant.
