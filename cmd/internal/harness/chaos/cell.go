@@ -10,8 +10,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/faults"
 )
 
-// Cell is one field of the matrix: the leader is held at a step of the protocol
-// while a fault hits a victim.
+// Cell is one case in the matrix. The leader is held at a step of the protocol while a fault hits a
+// victim.
 type Cell struct {
 	Step   string `json:"step"`
 	Fault  string `json:"fault"`
@@ -29,13 +29,13 @@ const (
 
 var victims = []string{Leader, Follower, Participant}
 
-// step is one of the protocol, named as package coordinator names its failpoints.
+// step is a step of the protocol, named after its failpoint in package coordinator.
 type step struct {
 	name string
 	// voted says that every vote is in: whatever happens to a participant from here
 	// on, the transaction commits.
 	voted bool
-	// told says that a participant may have been told the decision.
+	// told means that a participant may have received the decision.
 	told bool
 	// history says that the step belongs to the history store, not to a transaction.
 	history bool
@@ -50,7 +50,7 @@ var steps = []step{
 	{name: "after-prepare"},
 	{name: "after-votes", voted: true},
 	{name: "after-decision", voted: true},
-	{name: "before-delivery", voted: true, told: true}, // the other branch's is on its way
+	{name: "before-delivery", voted: true, told: true}, // The other branch's delivery is in flight.
 	{name: "between-deliveries", voted: true, told: true},
 	{name: "before-receipts", voted: true, told: true},
 	{name: "after-receipts", voted: true, told: true},
@@ -62,18 +62,18 @@ func allSteps() []step { return slices.Concat(steps, historySteps) }
 // fault is what can happen to a victim.
 type fault struct {
 	name string
-	// deposes says that another node leads after it has hit the leader, and
-	// ends that a node which it has hit has to end by itself.
+	// deposes means that the fault causes a failover if it hits the leader. ends means that an
+	// affected node must exit on its own.
 	deposes, ends bool
-	// lives says that a node which it has hit must not end.
+	// lives means that an affected node must keep running.
 	lives bool
-	// unnoticed says that a leader which it has hit lives on without knowing what
-	// happened. It may go on at its step at once, or when another leads.
+	// unnoticed means that an affected leader keeps running without knowing of the fault. It can be
+	// released from its step either immediately or after the failover.
 	unnoticed bool
-	// answers is how many clients are answered while the cluster lives with the
-	// fault, beside the probe's; 0 stands for usualAnswers. A disk fills slowly.
+	// answers is the number of responses to wait for during the fault, not counting the probe's.
+	// Zero means usualAnswers. Disk faults need more, because a disk fills slowly.
 	answers int
-	// needs is what the machine has to support for the fault, nil where that is nothing.
+	// needs returns an error if the machine does not support the fault. It may be nil.
 	needs  func(faults.Support) error
 	inject func(r *cellRun) (faults.Undo, error)
 	// script replaces inject for a fault with several stages. It releases the leader and undoes the fault.
@@ -84,7 +84,7 @@ type fault struct {
 	twoClusters bool
 }
 
-// How many clients are answered while a cluster lives with a fault.
+// The numbers of responses to wait for during a fault.
 const (
 	usualAnswers = 10
 	manyAnswers  = 60
@@ -139,14 +139,13 @@ func columns() []column {
 	return all
 }
 
-// redundant are the columns that say nothing of their own, and why.
+// redundant lists the columns that add no coverage, with the reason.
 var redundant = map[column]string{
 	{"pair", Follower}:   "the link between leader and follower is covered by pair/leader",
 	{"low", Participant}: "a participant has no disk reserve; see full/participant",
 }
 
-// Cells are all fields of the matrix that say something, those of one slice after
-// those of another: see slice.
+// Cells returns all cells that are not redundant, ordered by slice.
 func Cells() []Cell {
 	var all []Cell
 	for k := range steps {
@@ -155,9 +154,9 @@ func Cells() []Cell {
 	return all
 }
 
-// slice is the k-th part of the matrix. Each has every fault with every victim
-// once, and every step several times; together they are the whole. Its share of the
-// history cells comes first, so that a time budget does not cut them off.
+// slice returns the k-th part of the matrix. Each part has every pair of fault and victim once, and
+// every step several times. Its share of the history cells comes first, so that a time budget does
+// not cut them off.
 func slice(k int) []Cell {
 	var cells []Cell
 	for i, c := range historyCells() {
@@ -204,7 +203,7 @@ func names[T any](all []T, name func(T) string) []string {
 	return texts
 }
 
-// step and fault find what the cell names.
+// step returns the definition of the cell's step.
 func (c Cell) step() step {
 	all := allSteps()
 	return all[slices.IndexFunc(all, func(s step) bool { return s.name == c.Step })]
@@ -218,7 +217,7 @@ func (c Cell) fault() fault {
 // deposes reports whether another node has to lead afterwards.
 func (c Cell) deposes() bool { return c.Victim == Leader && c.fault().deposes }
 
-// skip says why a machine with such support can't run the cell, nil where it can.
+// skip returns the reason why the machine cannot run the cell, or nil.
 func (c Cell) skip(s faults.Support) error {
 	if needs := c.fault().needs; needs != nil {
 		return needs(s)
@@ -226,8 +225,8 @@ func (c Cell) skip(s faults.Support) error {
 	return nil
 }
 
-// number counts cells in rows, so that neighbours can differ in what they leave
-// open.
+// number returns the sum of the cell's row and column, so that neighbouring cells can make
+// different choices.
 func (c Cell) number() int {
 	row := slices.IndexFunc(allSteps(), func(s step) bool { return s.name == c.Step })
 	return row + slices.Index(columns(), column{c.Fault, c.Victim})

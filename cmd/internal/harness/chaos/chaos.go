@@ -1,26 +1,23 @@
-// Package chaos runs the matrix of faults on real processes: at every step of the
-// protocol, every fault that can happen to a machine, on leader, follower and
-// participant. The cells are enumerated, not drawn.
+// Package chaos runs a matrix of faults against real processes. It combines every step of the
+// protocol with every machine fault, on the leader, a follower and a participant. The cells are
+// enumerated, not sampled.
 //
-// It owns the matrix, the run of a cell and the verdict. The faults are package
-// faults', the traffic and the audits package bank's, the processes package
-// testcluster's, and the judgement of histories package history's. It needs a binary with
-// the failpoints by which it holds a leader at a step, which a release has not. It
-// reaches the cluster through transport/client, as a user would, and the
-// participants' own files behind its back.
+// It uses package faults to inject faults, bank for the workload and audits, testcluster for the
+// processes, and linearizability to check histories. It holds the leader at a step with failpoints,
+// which release builds lack. It reaches the cluster through transport/client, as a user would, and
+// reads the participants' files directly.
 //
-// For every cell it holds that the probe, which was held at the step, has the
-// outcome that the fault allows, the same on all nodes (rule R1); that nothing was
-// committed at a participant while that was undecided or told to nobody (R2); that
-// what was said to all clients can be true of one decision a transaction; that
-// nothing is left prepared (R7, R10), no branch went against its decision (R9), and
-// the participants hold what the log says, to the last coin.
+// The transaction that is held at the step is called the probe. Each cell checks that:
+//   - the probe has an outcome that the fault allows, and all nodes agree on it (R1);
+//   - no participant committed before the decision was made and sent (R2);
+//   - all responses to clients are consistent with one decision per transaction;
+//   - nothing is left prepared (R7, R10), and no branch contradicted its decision (R9);
+//   - the participants' balances match the log exactly.
 //
-// The history cells hold a node in a flush, a snapshot or a transfer of the transaction
-// history instead. They also check that every node answers every idempotency key with its
-// first response.
+// The history cells hold a node in a flush, a snapshot or a transfer of the transaction history
+// instead. They also check that every node answers every idempotency key with its first response.
 //
-// The faults in identity.go lead Raft connections to the wrong process.
+// The faults in identity.go route Raft connections to the wrong process.
 package chaos
 
 import (
@@ -41,45 +38,43 @@ import (
 )
 
 const (
-	// cellsPerCluster bounds what is known of one cluster, of which every cell audits
-	// all.
+	// cellsPerCluster bounds a cluster's history, all of which is audited after every cell.
 	cellsPerCluster = 30
-	// maxFailed ends a run: each failed cell keeps a directory, and more of them tell
-	// little.
+	// maxFailed is the number of failed cells that ends a run. Each keeps a directory, and more
+	// would add little.
 	maxFailed = 5
 	// maxFailovers bounds a run to about a day.
 	maxFailovers = 50_000
 )
 
-// Config says what of the matrix is run.
+// Config selects the cells to run and how to run them.
 type Config struct {
 	Binary string // path of a decree binary with failpoints
 	// Only runs the cells that the pattern names, such as "after-votes/*/leader";
 	// empty is the whole matrix.
 	Only string
-	// Slice begins with that part of the matrix. Every part has each fault with each
-	// victim once.
+	// Slice is the first part of the matrix to run. Every part has each fault with each victim
+	// once.
 	Slice int
 	// Parts is how many parts are run; 0 is all.
 	Parts int
-	// Failovers runs the cells in which leaders fall again and again until so many
-	// have.
+	// Failovers repeats the cells that cause a failover until this many have happened.
 	Failovers int
-	// Round is the number of the first round. What a cell leaves open, such as which
-	// follower, changes with it.
+	// Round is the number of the first round. It determines a cell's free choices, such as which
+	// follower to hit.
 	Round int
-	// Budget begins no cell after this time; 0 is none.
+	// Budget is the time after which no more cells start. Zero means no limit.
 	Budget time.Duration
-	// Require takes a cell that this machine can't run for a failed one.
+	// Require treats a cell that this machine cannot run as a failure.
 	Require bool
 	// LogStore is what the nodes keep their log in, boltdb or wal; empty gives each
 	// cluster nodes of both kinds.
 	LogStore string
-	// TLS has all processes and clients speak mutual TLS, with certificates that expire
-	// and are replaced all the while.
+	// TLS enables mutual TLS for all processes and clients, with certificates that keep expiring
+	// and being renewed.
 	TLS  bool
 	Seed uint64    // of the traffic
-	Out  io.Writer // for people
+	Out  io.Writer // receives human-readable output
 }
 
 // Validate reports everything that is wrong.
@@ -110,7 +105,7 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// cells are those of the first round, in the order in which they are run.
+// cells returns the cells of the first round, in order.
 func (c Config) cells() []Cell {
 	parts := c.Parts
 	if parts == 0 {
@@ -133,7 +128,7 @@ func (c Config) cells() []Cell {
 // ErrWrong says that a cell failed, or that one was skipped which was required.
 var ErrWrong = errors.New("the chaos run failed")
 
-// CellResult is what came of one run of a cell.
+// CellResult is the result of one run of a cell.
 type CellResult struct {
 	Cell         Cell     `json:"cell"`
 	Round        int      `json:"round"`
@@ -143,7 +138,7 @@ type CellResult struct {
 	Committed    int      `json:"committed"`
 	Aborted      int      `json:"aborted"`
 	Wrong        []string `json:"wrong,omitempty"`    // what was found
-	Evidence     string   `json:"evidence,omitempty"` // the directory with all that is known of a wrong one
+	Evidence     string   `json:"evidence,omitempty"` // the directory with a failed cell's data and logs
 
 	found      bank.Findings
 	violations []linearizability.Violation
@@ -166,14 +161,13 @@ type run struct {
 	cfg     Config
 	support faults.Support
 	out     *testcluster.Console
-	cluster *cluster // that runs the next cell; nil where a new one has to
+	cluster *cluster // for the next cell; nil if a new one must be started
 	result  *Result
 }
 
-// Run runs the matrix. Where a cell fails, or one is skipped that is required, the
-// error wraps ErrWrong, and the result tells which; with any other error it tells
-// what there was until then. Nothing is left running or mounted, and of files only
-// the directories of failed cells.
+// Run runs the matrix. If a cell fails or a required one is skipped, the error wraps ErrWrong and
+// the result identifies the cell. After any other error the result is partial. Run leaves nothing
+// running or mounted, and keeps only the directories of failed cells.
 func Run(ctx context.Context, cfg Config) (_ *Result, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -192,8 +186,8 @@ func Run(ctx context.Context, cfg Config) (_ *Result, err error) {
 	return r.result, err
 }
 
-// rounds runs all cells once, and then those in which leaders fall until enough
-// have.
+// rounds runs all cells once, and then repeats those that cause a failover until there have been
+// enough.
 func (r *run) rounds(ctx context.Context) error {
 	cells := r.cfg.cells()
 	for round := r.cfg.Round; len(cells) > 0; round++ {
@@ -228,13 +222,13 @@ func deposing(cells []Cell) []Cell {
 	return kept
 }
 
-// over reports that no cell is begun any more.
+// over reports whether the run should stop starting cells.
 func (r *run) over() bool {
 	return r.result.Failed >= maxFailed || r.cfg.Budget > 0 && r.out.Elapsed() > r.cfg.Budget
 }
 
-// runCell runs one cell, on a cluster that has not run too many. One on which a cell
-// failed is closed: the next one would only fail on what that left.
+// runCell runs one cell, reusing a cluster for up to cellsPerCluster cells. It closes the cluster
+// after a failure, because the next cell would fail on the leftover state.
 func (r *run) runCell(ctx context.Context, c Cell, round int) (err error) {
 	if r.cluster == nil {
 		if r.cluster, err = startCluster(ctx, r.cfg, r.support, nil); err != nil {
@@ -270,7 +264,7 @@ func (r *run) closeCluster() error {
 	return err
 }
 
-// again is the command that runs a cell again as it was.
+// again returns the command that reproduces a cell.
 func (r *run) again(c CellResult) string {
 	text := fmt.Sprintf("scripts/chaos.sh --only '%s' --round %d --seed %d", c.Cell, c.Round, r.cfg.Seed)
 	if r.cfg.LogStore != "" {
@@ -282,8 +276,8 @@ func (r *run) again(c CellResult) string {
 	return text
 }
 
-// keep leaves all that is known of a failed cell in its cluster's directory: logs,
-// the images of the disks, what was found, and the history.
+// keep preserves a failed cell's logs, disk images, findings and history in its cluster's
+// directory.
 func (r *run) keep(c *CellResult) {
 	r.cluster.Keep()
 	dir := r.cluster.Dir()
@@ -298,7 +292,7 @@ func (r *run) keep(c *CellResult) {
 	}
 }
 
-// tell tells a person about a cell that was run.
+// tell prints the result of a cell.
 func (r *run) tell(c CellResult) {
 	word := "ok"
 	if len(c.Wrong) > 0 {

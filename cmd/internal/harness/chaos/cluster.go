@@ -16,19 +16,16 @@ import (
 )
 
 const (
-	// timeout bounds every wait for an event, and how long a client waits for its
-	// outcome. It only has to be longer than a machine that is busy with other things
-	// takes; nothing is measured by it.
+	// timeout bounds every wait for an event or an outcome. It measures nothing, and only has to be
+	// long enough for a busy machine.
 	timeout = 60 * time.Second
-	// diskSize has room for what a cluster writes in its whole life, some megabytes,
-	// and for the sixteen by which the nodes' log files grow, or a file of their wal
-	// with a spare one.
+	// diskSize fits the few megabytes that a cluster ever writes, plus either the 16 MiB by which a
+	// log file grows or a wal segment and its spare.
 	diskSize = 96 << 20
 )
 
-// What the nodes are told beyond the usual. A step is held for as long as it takes,
-// which is no test of a transaction's time; and nobody should wait ten seconds for
-// what hangs on purpose.
+// nodeArgs are the additional server flags. The transaction timeout is long, so that holding a step
+// does not trigger it. The other timeouts are short, so that deliberate hangs do not slow the run.
 var nodeArgs = []string{
 	"--default-timeout", timeout.String(), "--prepare-timeout", "3s", "--delivery-timeout", "1s", "--store-timeout", "2s",
 	"--disk-headroom", "8MiB", "--disk-reserve", "8MiB", // the disks are small
@@ -38,7 +35,7 @@ var nodeArgs = []string{
 // second, so that every fault can interrupt that too.
 const frequentSnapshots = "DECREE_FAILPOINT_SNAPSHOT_ENTRIES=64"
 
-// The bank that the clients use: few accounts, so that transfers meet.
+// The bank has few accounts, so that transfers conflict.
 const (
 	accounts = 8
 	balance  = 1000
@@ -48,24 +45,24 @@ const (
 // second.
 var bankNames = []string{"bank-a", "bank-b"}
 
-// probeAccount is the account of the probe at each of them, which no other transfer
-// touches: nothing but a fault stands against the probe.
+// probeAccount is the probe's account at each participant. No other transfer uses it, so only a
+// fault can abort the probe.
 const probeAccount = "probe"
 
-// cluster is one with its participants, made so that every fault can hit it. It runs cells
-// one after the other.
+// cluster is a test cluster and its participants, set up to support every fault. It runs one cell
+// at a time.
 type cluster struct {
 	*testcluster.Cluster
 	cfg          Config
 	support      faults.Support
 	links        *faults.Links
-	disks        map[string]*faults.Disk // by process; empty where this machine has none
+	disks        map[string]*faults.Disk // by process; empty if the machine cannot mount disks
 	participants []*testcluster.Participant
-	certs        *testcerts.Certificates // nil is plain text
+	certs        *testcerts.Certificates // nil without TLS
 	bank         *bank.Bank
 	allIsWell    func(context.Context) (bool, error) // runs decree status
 	epoch        uint64                              // the last that was seen
-	cells        int                                 // that it has run
+	cells        int                                 // the number of cells run so far
 }
 
 // startCluster starts a cluster with its participants and opens the accounts. With TLS, it creates
@@ -137,7 +134,7 @@ func (c *cluster) openBank(ctx context.Context) error {
 	return c.bank.Open(ctx)
 }
 
-// makeDisk gives a process the best disk that this machine can make.
+// makeDisk gives a process the kind of disk that supports the most faults on this machine.
 func (c *cluster) makeDisk(name string) (err error) {
 	switch {
 	case c.support.Power == nil:
@@ -158,12 +155,12 @@ func (c *cluster) disk(name string) string {
 	return filepath.Join(c.Dir(), "data", name)
 }
 
-// failpoints is the directory of a node's: see package failpoints.
+// failpoints returns a node's failpoint directory. See package failpoints.
 func (c *cluster) failpoints(id string) string { return filepath.Join(c.Dir(), "failpoints", id) }
 
-// awaitReady waits until the leader reaches every participant and has nothing under way:
-// receipts of what was answered are written some moments later, and would be held in the
-// probe's place.
+// awaitReady waits until the leader reaches every participant and has no unfinished transactions.
+// Receipts are logged shortly after the response, so an earlier transaction could otherwise hit the
+// failpoint instead of the probe.
 func (c *cluster) awaitReady(ctx context.Context, leader *testcluster.Node) error {
 	for _, name := range bankNames {
 		if err := c.AwaitReachable(ctx, name); err != nil {
@@ -183,7 +180,7 @@ func (c *cluster) awaitLeader(ctx context.Context, after uint64, except *testclu
 	return err
 }
 
-// awaitSettled waits until nothing is under way, and somebody leads.
+// awaitSettled waits until all work is finished and there is a leader.
 func (c *cluster) awaitSettled(ctx context.Context) error {
 	if open := c.bank.AwaitSettled(ctx, nil); open != "" {
 		return fmt.Errorf("some decisions are not delivered: %s", open)

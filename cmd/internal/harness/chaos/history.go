@@ -40,8 +40,8 @@ func historyCells() []Cell {
 }
 
 // snapshotsToFallBehind is how many snapshots a leader begins before its log certainly lacks an
-// entry that a stopped follower needs. The first may have been under way, the second keeps the
-// entries since the first, and the fourth proves that the third has compacted the log.
+// entry that a stopped follower needs. The first may already have been in progress, the second
+// keeps the entries since the first, and the fourth proves that the third has compacted the log.
 const snapshotsToFallBehind = 4
 
 // crashAtHistoryStep holds a node at the cell's step, crashes the victim and restarts it. It needs

@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/testcerts"
 )
 
-// Result is what came of a run.
+// Result is the result of a run.
 type Result struct {
 	Passed       bool         `json:"passed"`
 	Seed         uint64       `json:"seed"`
@@ -19,22 +19,22 @@ type Result struct {
 	Transactions int          `json:"transactions"`
 	Committed    int          `json:"committed"`
 	Aborted      int          `json:"aborted"`
-	Cells        int          `json:"cells"`   // different ones that were run
+	Cells        int          `json:"cells"`   // distinct cells that ran
 	Played       int          `json:"played"`  // times a cell was run
 	Failed       int          `json:"failed"`  // times one failed
 	Skipped      int          `json:"skipped"` // cells that this machine can't run
-	TLS          bool         `json:"tls"`     // or plain text
-	Expired      int          `json:"expired"` // certificates, while they were replaced
+	TLS          bool         `json:"tls"`
+	Expired      int          `json:"expired"` // certificates that expired during the run
 	Findings     int          `json:"findings"`
 	Matrix       []Field      `json:"matrix"`
 	Wrong        []CellResult `json:"wrong,omitempty"` // the failed ones
 
-	required bool // what was skipped
+	required bool // whether skipped cells count as failures
 	wanted   int  // failovers
 	fields   map[Cell]*Field
 }
 
-// The words for what became of a cell.
+// The states of a cell in the report.
 const (
 	OK        = "ok"
 	Failed    = "FAILED"
@@ -43,11 +43,11 @@ const (
 	NotPlayed = "-"
 )
 
-// Field is one cell of the matrix and what became of it.
+// Field is one cell of the matrix with its result.
 type Field struct {
 	Cell
 	State  string `json:"state"`
-	Times  int    `json:"times"` // that it was run
+	Times  int    `json:"times"` // the number of runs
 	Reason string `json:"reason,omitempty"`
 }
 
@@ -107,7 +107,7 @@ func (r *Result) end(took time.Duration) {
 	r.Passed = r.Failed == 0 && r.Played+r.Skipped > 0 && r.Failovers >= r.wanted && (r.Skipped == 0 || !r.required)
 }
 
-// verdict is the whole in one line.
+// verdict summarizes the result in one line.
 func (r *Result) verdict() string {
 	switch {
 	case r.Played+r.Skipped == 0:
@@ -125,8 +125,8 @@ func (r *Result) verdict() string {
 	}
 }
 
-// print shows the matrix to a person: a table for each victim, a row for each step,
-// a column for each fault.
+// print writes the matrix, with a table for each victim, a row for each step and a column for each
+// fault.
 func (r *Result) print(out *testcluster.Console) {
 	var text strings.Builder
 	t := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
@@ -153,8 +153,8 @@ func (r *Result) print(out *testcluster.Console) {
 	out.Line("%s, %s", r.verdict(), testcerts.Told(r.TLS, r.Expired))
 }
 
-// word is a field in the table: how often a good one was run says how much it is
-// worth.
+// word returns the text of a table cell. It includes the number of runs if the cell passed more
+// than once.
 func (f *Field) word() string {
 	if f == nil {
 		return Redundant // a history step is only combined with crashes
@@ -165,8 +165,7 @@ func (f *Field) word() string {
 	return f.State
 }
 
-// printReasons says once for each fault and victim why cells were skipped or say
-// nothing.
+// printReasons explains skipped and redundant cells, once for each fault and victim.
 func (r *Result) printReasons(out *testcluster.Console) {
 	told := map[string]bool{}
 	for _, f := range r.Matrix {

@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// clients transfer money side by side while a cell runs, each at most once every
-	// pace: enough that every fault meets transactions at other steps, few enough that
-	// what is kept of them stays small.
+	// clients is the number of concurrent clients during a cell, and pace limits their rate. The
+	// load is high enough that each fault hits transactions at other steps too, and low enough to
+	// keep the history small.
 	clients = 4
 	pace    = 10 * time.Millisecond
-	// transfers is how many there are at least, so that some meet the end of a fault.
+	// transfers is the minimum number of transfers, so that some overlap the end of a fault.
 	transfers = 20
-	// interfereEvery has another client interfere with one transfer in so many.
+	// interfereEvery is the value for bank.Traffic.InterfereEvery.
 	interfereEvery = 4
 )
 
@@ -46,9 +46,9 @@ type cellRun struct {
 	probe  chan bank.Entry // its answer; nil in history cells, which have no probe
 }
 
-// run runs a cell: it holds the leader at the step, with the probe transaction, has the
-// fault hit the victim among the traffic of other clients, takes it back, and audits. The
-// error says what did not happen in time; what is wrong is in the findings.
+// run runs a cell. It holds the leader at the probe's step, injects the fault while other clients
+// are active, undoes it, and audits. A timeout is returned as an error, and violations are in the
+// findings.
 func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (result CellResult, err error) {
 	r := &cellRun{cluster: c, cell: cell, round: round}
 	r.traffic = bank.Traffic{Seed: seed, AtLeast: transfers, Workers: clients, Pace: pace, InterfereEvery: interfereEvery}
@@ -103,8 +103,8 @@ func (c *cluster) run(ctx context.Context, cell Cell, round int, seed uint64) (r
 	return result, err
 }
 
-// holdTries is how often the leader is tried to be held: between being found and
-// being held it may cease to lead.
+// holdTries bounds the attempts to hold the leader, which may lose leadership before it reaches the
+// step.
 const holdTries = 5
 
 // hold submits the probe and waits until the leader is held at the step.
@@ -150,13 +150,13 @@ func (r *cellRun) tryHold(ctx context.Context) (held bool, err error) {
 // afterAnswer is how long after its answer the probe's last steps may take.
 const afterAnswer = 2 * time.Second
 
-// failpoint is the file that arms the step at the held node, and with the suffix .hit
-// the one that holds it there: see package failpoints.
+// failpoint returns the path of the file that arms the step on the held node. With the suffix .hit,
+// it is the file that keeps the node there. See package failpoints.
 func (r *cellRun) failpoint(suffix string) string {
 	return filepath.Join(r.failpoints(r.held.Name()), r.cell.Step+suffix)
 }
 
-// release lets the held node go on at its step, if it lives.
+// release lets the held node continue, if it is still running.
 func (r *cellRun) release() error { return remove(r.failpoint(".hit")) }
 
 func remove(path string) error {
@@ -166,8 +166,7 @@ func remove(path string) error {
 	return nil
 }
 
-// submit sends the probe. Nothing but the fault stands against it, so that it
-// commits, unless the fault keeps a participant from voting.
+// submit sends the probe. It must commit unless the fault keeps a participant from voting.
 func (r *cellRun) submit(ctx context.Context) (err error) {
 	if r.txid, err = client.NewTxID(); err != nil {
 		return err
@@ -198,8 +197,8 @@ func probeOrder() bank.Order {
 	return o
 }
 
-// choice changes from one round to the next, and from one cell to its neighbour: by it
-// each follower and each participant is hit in turn.
+// choice alternates between rounds and between neighbouring cells, so that each follower and
+// participant is hit in turn.
 func (r *cellRun) choice() int { return (r.cell.number() + r.round) % 2 }
 
 func (r *cellRun) chooseVictim() *testcluster.Process {
@@ -213,8 +212,8 @@ func (r *cellRun) chooseVictim() *testcluster.Process {
 	}
 }
 
-// peer is whom the leader is cut off from when it loses one link: the victim, or
-// where it is the victim itself, a follower.
+// peer returns the other end of the single link that the leader loses. That is the victim, or a
+// follower if the leader is the victim.
 func (r *cellRun) peer() string {
 	if r.cell.Victim == Leader {
 		return r.Others(r.leader)[r.choice()].Name()
@@ -222,8 +221,8 @@ func (r *cellRun) peer() string {
 	return r.victim.Name()
 }
 
-// failSync has a participant started anew when it is over: after a failed fsync it
-// answers nothing any more, as it should. A node ends by itself.
+// failSync makes the victim's fsyncs fail. For a participant, the undo also restarts it, because it
+// correctly stops answering after a failed fsync. A node exits on its own.
 func (r *cellRun) failSync() (faults.Undo, error) {
 	undo, err := faults.FailSync(r.victim)
 	if err != nil || r.cell.Victim != Participant {
@@ -232,8 +231,7 @@ func (r *cellRun) failSync() (faults.Undo, error) {
 	return faults.All(r.victim.Restart, undo), nil
 }
 
-// applyFault has the fault hit the victim, waits until the transaction has survived it,
-// and takes it back.
+// applyFault injects the fault, waits until the transaction has survived it, and undoes it.
 func (r *cellRun) applyFault(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -251,9 +249,9 @@ func (r *cellRun) applyFault(ctx context.Context) error {
 	return errors.Join(err, r.awaitSurvival(ctx), r.release(), undo(), r.awaitGone(ctx))
 }
 
-// releasesLate reports whether the leader stays at its step until another leads. One that
-// goes on at once has not noticed anything yet; one that wakes up late acts on what
-// was true long ago. Of a leader that can do both, every other round does either.
+// releasesLate reports whether the leader stays held until after the failover. A leader that is
+// released immediately has not noticed the fault yet, and one that is released late acts on stale
+// state. If a fault allows both, rounds alternate between them.
 func (r *cellRun) releasesLate() bool {
 	if r.cell.Victim != Leader {
 		return false
@@ -262,9 +260,9 @@ func (r *cellRun) releasesLate() bool {
 	return f.deposes && !f.ends && (!f.unnoticed || r.round%2 == 0)
 }
 
-// awaitSurvival waits until all has happened that has to in spite of the fault: another
-// node leads, a broken node has ended, and the probe's client and others have their
-// answers. Where a participant can't hear it, the probe's decision is made at least.
+// awaitSurvival waits for everything that must happen despite the fault: a failover, the exit of a
+// broken node, and responses to the probe and other clients. If a participant is unreachable, the
+// probe only has to be decided.
 func (r *cellRun) awaitSurvival(ctx context.Context) error {
 	if r.cell.deposes() {
 		if err := r.awaitLeader(ctx, r.epoch, r.leader); err != nil {
@@ -292,7 +290,7 @@ func (r *cellRun) awaitSurvival(ctx context.Context) error {
 	return err
 }
 
-// ends reports whether the victim has to end by itself.
+// ends reports whether the victim must exit on its own.
 func (r *cellRun) ends() bool { return r.cell.fault().ends && r.cell.Victim != Participant }
 
 // awaitGone waits until a node that has ended is gone, and can be started again.
@@ -314,15 +312,15 @@ func (r *cellRun) awaitAnswer(ctx context.Context) error {
 	}
 	select {
 	case e := <-r.probe:
-		r.probe <- e // for whoever else waits
+		r.probe <- e // Put it back for other waiters.
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("gave up waiting for the probe's response: %w", ctx.Err())
 	}
 }
 
-// awaitOthers waits until some clients more are answered: a cluster of which less
-// than half is broken serves.
+// awaitOthers waits for more responses to other clients. A cluster with a healthy majority must
+// keep serving.
 func (r *cellRun) awaitOthers(ctx context.Context) error {
 	want := r.cell.fault().answers
 	if want == 0 {
@@ -334,15 +332,15 @@ func (r *cellRun) awaitOthers(ctx context.Context) error {
 	})
 }
 
-// awaitSettled waits for the probe's answer and until nothing is under way.
+// awaitSettled waits for the probe's response and for all work to finish.
 func (r *cellRun) awaitSettled(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return errors.Join(r.awaitAnswer(ctx), r.cluster.awaitSettled(ctx))
 }
 
-// auditUndecided asks the participants themselves, while the leader is held: none
-// may have committed what is not decided, or was told to nobody (rule R2).
+// auditUndecided queries the participants while the leader is held. None may have committed before
+// the decision was made and sent (R2).
 func (r *cellRun) auditUndecided(ctx context.Context) (found bank.Findings) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -360,8 +358,7 @@ func (r *cellRun) auditUndecided(ctx context.Context) (found bank.Findings) {
 	return found
 }
 
-// audit holds everything against everything else: all that the cluster has ever run, and
-// the history of this cell.
+// audit cross-checks all transactions that the cluster has run, and this cell's history.
 func (c *cluster) audit(ctx context.Context, result *CellResult, status *bank.StatusCheck) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -10,7 +10,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// audit waits until nothing is under way, reads everything and prints what it finds.
+// audit waits for all work to finish, audits the bank and prints the results.
 func (d *demo) audit(ctx context.Context) error {
 	d.out.Say("waiting until every decision is delivered")
 	settling, cancel := context.WithTimeout(ctx, timeout)
@@ -48,7 +48,7 @@ func (d *demo) audit(ctx context.Context) error {
 	return nil
 }
 
-// nameWidth is that of the checks' names.
+// nameWidth is the column width for check names.
 const nameWidth = 13
 
 // tally counts the answers, and the reasons of those that aborted.

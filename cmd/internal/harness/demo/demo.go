@@ -1,6 +1,6 @@
-// Package demo tells decree's story with real processes: three nodes and three
-// participants move money while leaders die at the worst moments, and an audit
-// then holds every node and every participant against what clients were told.
+// Package demo demonstrates decree with real processes. Three nodes and three participants transfer
+// money while leaders are killed at the worst moments. An audit then compares every node and
+// participant with the responses that clients received.
 package demo
 
 import (
@@ -20,13 +20,12 @@ import (
 )
 
 const (
-	// The size of the bank: enough accounts that transfers rarely meet.
+	// The bank has enough accounts that transfers rarely conflict.
 	accounts = 40
 	balance  = 1000
 	workers  = 8
-	// chapter is how many transfers there are at least before and beside each
-	// event of the story, and pace how far they are apart: slow enough that a few
-	// hundred cover the whole of it.
+	// chapter is the minimum number of transfers in each part of the demo. pace is the interval
+	// between them, chosen so that a few hundred span the whole demo.
 	chapter = 100
 	pace    = 20 * time.Millisecond
 
@@ -35,26 +34,26 @@ const (
 	// A busy machine can miss the gap; the act is then repeated with twice the gap, up to
 	// maxGap, which is below a transaction's default timeout.
 	gap, maxGap = 3 * time.Second, 12 * time.Second
-	// lateAnswer is how long an answer that the leader gave before it died may take
-	// to arrive; the first one after that is another leader's.
+	// lateAnswer is how long a response from a killed leader may still take to arrive. Any later
+	// response comes from a new leader.
 	lateAnswer = 50 * time.Millisecond
-	// maxComplaints bounds the wrong answers that are told as they come; the audit
-	// counts them all.
+	// maxComplaints bounds how many unexpected responses are printed immediately. The audit counts
+	// them all.
 	maxComplaints = 10
 	// timeout bounds every single step. A failover takes about a second.
 	timeout = 30 * time.Second
 )
 
-// Config of a run.
+// Config configures a run.
 type Config struct {
-	Binary string // path of the decree binary that plays all the parts
+	Binary string // the decree binary, which runs the nodes and participants
 	Dir    string // keeps data and logs here; a temporary directory when empty
 	Seed   uint64 // of the transfers
 	Port   int    // of the cluster: see testcluster.Config
 	Out    io.Writer
 }
 
-// ErrWrong says that the audit found something.
+// ErrWrong means that the audit found a violation.
 var ErrWrong = errors.New("the audit failed")
 
 // errTooLate reports that a transfer had moved on before the leader could be killed.
@@ -68,13 +67,13 @@ type demo struct {
 	bank    *bank.Bank
 
 	answered  atomic.Int64
-	wrong     atomic.Int64    // answers that should not be
+	wrong     atomic.Int64    // unexpected responses
 	failovers []time.Duration // from each kill to the next answer that a client got
 }
 
-// Run tells the story. It leaves nothing running, and its directory only where
-// something went wrong or one was given. An error that wraps ErrWrong is the
-// audit's; it has been printed.
+// Run runs the demo. It stops all processes, and keeps its directory only after a failure or if
+// Config.Dir is set. An error that wraps ErrWrong means that the audit failed, and its findings
+// have been printed.
 func Run(ctx context.Context, cfg Config) (err error) {
 	s, err := testcluster.New(cfg.Binary, cfg.Dir)
 	if err != nil {
@@ -140,13 +139,13 @@ func (d *demo) start(ctx context.Context, s *testcluster.Supervisor) (err error)
 	return nil
 }
 
-// quiet is the first chapter: transfers while nothing fails.
+// quiet runs the first part of the demo, which has no faults.
 func (d *demo) quiet(ctx context.Context) error {
 	d.out.Say("starting transfers, %d at a time; some exceed the balance, and the courier rejects some", workers)
 	return d.during(ctx, func(context.Context) error { return nil })
 }
 
-// during has an event happen while transfers run, a chapter's at least.
+// during calls event while at least chapter transfers run.
 func (d *demo) during(ctx context.Context, event func(context.Context) error) error {
 	traffic := bank.Traffic{Seed: d.cfg.Seed, AtLeast: chapter, Workers: workers, Pace: pace}
 	return d.bank.RunDuring(ctx, traffic, func(e bank.Entry) {
@@ -206,14 +205,14 @@ func (d *demo) killBetweenDecisionAndDelivery(ctx context.Context, gap time.Dura
 	})
 }
 
-// alice and bob have accounts that only the story touches.
+// alice and bob are accounts that the background transfers do not use.
 var (
 	alice = bank.Account{Bank: "bank-a", Name: "alice"}
 	bob   = bank.Account{Bank: "bank-b", Name: "bob"}
 )
 
-// submit sends a transfer from alice to bob, for which nobody can say no, and gives its
-// entry when it is answered.
+// submit starts a transfer from alice to bob that no participant will reject. The channel receives
+// its entry when the response arrives.
 func (d *demo) submit(ctx context.Context, courier bank.SimBranch, wait client.Wait) (txid string, answer <-chan bank.Entry, err error) {
 	if txid, err = client.NewTxID(); err != nil {
 		return "", nil, err

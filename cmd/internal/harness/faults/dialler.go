@@ -16,9 +16,9 @@ import (
 // errHungUp says that a connection's other end is closed already.
 var errHungUp = errors.New("the dialler has hung up")
 
-// dialler finds the process at the other end of a connection on loopback: the
-// kernel's table of sockets has its inode, and the supervisor's process that has
-// that among its open files is it. The name is outside where none of them has.
+// dialler returns the name of the process at the other end of a loopback connection. It finds the
+// socket's inode in the kernel's socket table, and looks for it among the open files of the
+// supervised processes. It returns outside if none has it.
 func (l *Links) dialler(c *net.TCPConn) (string, error) {
 	inode, err := l.sockets.inode(c.RemoteAddr().(*net.TCPAddr), c.LocalAddr().(*net.TCPAddr), time.Now())
 	if err != nil {
@@ -76,13 +76,13 @@ func (t *socketTable) readAfter(since time.Time) ([]byte, error) {
 	return t.text, nil
 }
 
-// kernelAddress writes an address as the table does: the four bytes as a number in
-// this machine's order, and the port, in hexadecimal.
+// kernelAddress formats an address as in the socket table: the IP address in native byte order and
+// the port, both in hexadecimal.
 func kernelAddress(a *net.TCPAddr) string {
 	return fmt.Sprintf("%08X:%04X", binary.NativeEndian.Uint32(a.IP.To4()), a.Port)
 }
 
-// holds reports whether a process has a file open whose link reads so.
+// holds reports whether one of a process's file descriptors links to file.
 func holds(pid int, file string) bool {
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
 	open, err := os.ReadDir(dir)

@@ -15,18 +15,17 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// Disk is a small file system for the data of one process. A disk in memory can be
-// filled; one on an image can also lose its power.
+// Disk is a small file system for one process's data. An in-memory disk can be filled up. An
+// image-backed disk can also simulate a power failure.
 type Disk struct {
 	point string // where it is mounted
-	image string // the file that stands for the device; empty for memory
+	image string // the backing file; empty for an in-memory disk
 }
 
-// commandTimeout bounds mount and its kin: none takes longer on a machine that
-// still works.
+// commandTimeout bounds mount and similar commands. It is only reached on a broken machine.
 const commandTimeout = 30 * time.Second
 
-// run runs a program and puts what it said into its error.
+// run runs a program and includes its output in the error.
 func run(name string, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
@@ -46,7 +45,7 @@ func point(s *testcluster.Supervisor, name string) (string, error) {
 	return dir, os.MkdirAll(dir, 0o755)
 }
 
-// MemoryDisk mounts a disk of so many bytes in memory. It needs root.
+// MemoryDisk mounts an in-memory disk of size bytes. It needs root.
 func MemoryDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error) {
 	at, err := point(s, name)
 	if err != nil {
@@ -55,9 +54,8 @@ func MemoryDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, erro
 	return &Disk{point: at}, run("mount", "-t", "tmpfs", "-o", fmt.Sprintf("size=%d,mode=755", size), "decree-"+name, at)
 }
 
-// ImageDisk mounts a disk of so many bytes that is an ext4 file system on an image,
-// through a loop device. It needs root and such devices. Below 16 MiB there is no
-// room for the journal.
+// ImageDisk mounts an ext4 image of size bytes. It needs root and loop devices. The size must be at
+// least 16 MiB, to fit the journal.
 func ImageDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error) {
 	at, err := point(s, name)
 	if err != nil {
@@ -71,7 +69,7 @@ func ImageDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error
 	if err := errors.Join(image.Truncate(size), image.Close()); err != nil {
 		return nil, err
 	}
-	// No blocks are kept for root, who would never find the disk full.
+	// Reserve no blocks for root, which would otherwise never see a full disk.
 	if err := run("mkfs.ext4", "-q", "-F", "-m", "0", "-J", "size=4", d.image); err != nil {
 		return nil, err
 	}
@@ -81,13 +79,13 @@ func ImageDisk(s *testcluster.Supervisor, name string, size int64) (*Disk, error
 // mount attaches the image. The loop device frees itself when it is unmounted.
 func (d *Disk) mount() error { return run("mount", "-o", "loop,noatime", d.image, d.point) }
 
-// Dir is where the disk's files are.
+// Dir returns the mount point.
 func (d *Disk) Dir() string { return d.point }
 
 // ballast is the file that fills a disk.
 const ballast = "ballast"
 
-// Fill leaves no byte free. Undone, what was free is free again.
+// Fill uses up all free space. The undo frees it again.
 func (d *Disk) Fill() (Undo, error) {
 	path := filepath.Join(d.point, ballast)
 	if err := fill(path); err != nil {
@@ -96,7 +94,7 @@ func (d *Disk) Fill() (Undo, error) {
 	return undoOnce(func() error { return os.Remove(path) }), nil
 }
 
-// KeepFull is Fill, and takes what becomes free too, until it is undone.
+// KeepFull is like Fill, but also takes any space that becomes free until it is undone.
 func (d *Disk) KeepFull() (Undo, error) {
 	undo, err := d.Fill()
 	if err != nil {
@@ -112,7 +110,7 @@ func (d *Disk) KeepFull() (Undo, error) {
 			case <-enough:
 				return
 			case <-tick.C:
-				fill(filepath.Join(d.point, ballast)) // again in a moment
+				fill(filepath.Join(d.point, ballast)) // The next tick retries.
 			}
 		}
 	})
@@ -123,7 +121,7 @@ func (d *Disk) KeepFull() (Undo, error) {
 	}), nil
 }
 
-// refill is how often what has become free is taken.
+// refill is the interval at which KeepFull fills the disk again.
 const refill = 5 * time.Millisecond
 
 // fill writes, in ever smaller pieces, until nothing fits.
@@ -144,14 +142,12 @@ func fill(path string) error {
 	return nil
 }
 
-// errNoPower says why a disk can't lose its power.
 var errNoPower = errors.New("cannot simulate a power failure on an in-memory disk")
 
-// LosePower ends the process and the file system under it at one moment: what the
-// file system has not handed to its device by then, its journal included, is gone.
-// (What a real device keeps in a volatile cache and was not told to flush is not.)
-// Undone, the file system is mounted again, which replays its journal, and the
-// process runs.
+// LosePower stops the process and its file system together. Everything that the file system has not
+// yet sent to the device is lost, including journal entries. It does not simulate losing a device's
+// volatile cache. The undo remounts the file system, which replays the journal, and restarts the
+// process.
 func (d *Disk) LosePower(p *testcluster.Process) (Undo, error) {
 	if d.image == "" {
 		return nil, errNoPower
@@ -170,5 +166,5 @@ func (d *Disk) LosePower(p *testcluster.Process) (Undo, error) {
 	}), nil
 }
 
-// Close unmounts the disk. Without it the supervisor does.
+// Close unmounts the disk. If it is not called, the supervisor unmounts it.
 func (d *Disk) Close() error { return run("umount", d.point) }

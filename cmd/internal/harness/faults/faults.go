@@ -1,15 +1,12 @@
-// Package faults does to real processes what happens to machines: they crash, hang,
-// lose their links, fill their disks, have fsyncs that fail or never end, and lose
-// power.
+// Package faults injects machine faults into real processes: crashes, hangs, network partitions,
+// full disks, failing or hanging fsyncs, and power loss.
 //
-// It owns the faults and how each is taken back. It refuses to know what the
-// processes are for, and when a fault should come. Every fault returns an [Undo],
-// or none and an error when it did not take effect. What a fault leaves on the
-// machine belongs to the supervisor of the process that it hits: tracers work in the
-// process's directory, file systems are mounted among the supervisor's mounts, links live
-// in this process. So nothing stays behind, however this process ends.
+// The caller decides which process to hit and when. Each fault returns an [Undo], or an error if it
+// did not take effect. A fault's resources belong to the victim's supervisor: tracers run in the
+// victim's directory, file systems are mounted under the supervisor's mount directory, and links
+// live in this process. Nothing is therefore left behind, however this process ends.
 //
-// What a machine does not allow is told by [Probe], before it is needed.
+// [Probe] reports in advance which faults the machine supports.
 package faults
 
 import (
@@ -19,14 +16,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// Undo takes a fault back. A second call does nothing and returns what the first
-// did.
+// Undo reverts a fault. Further calls do nothing and return the first call's result.
 type Undo func() error
 
-// undoOnce makes an undo of what may be done once.
 func undoOnce(undo func() error) Undo { return sync.OnceValue(undo) }
 
-// All takes several back, the last fault first, whatever becomes of each.
+// All combines undos into one that runs them in reverse order, even if some fail.
 func All(undos ...Undo) Undo {
 	return undoOnce(func() error {
 		var errs []error
@@ -37,12 +32,12 @@ func All(undos ...Undo) Undo {
 	})
 }
 
-// Kill is kill -9, and returns when the process is gone. Undone, it runs again.
+// Kill sends SIGKILL and waits for the process to exit. The undo restarts it.
 func Kill(p *testcluster.Process) (Undo, error) {
 	return undoOnce(p.StartEnded), p.Kill()
 }
 
-// Pause is SIGSTOP. Undone, the process goes on where it was, if it still lives.
+// Pause sends SIGSTOP. The undo resumes the process if it is still alive.
 func Pause(p *testcluster.Process) (Undo, error) {
 	return undoOnce(p.Resume), p.Pause()
 }

@@ -16,25 +16,25 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// FailSync makes every fsync and fdatasync of a process fail with EIO. Undone, they
-// work, for whoever still dares; it starts nothing that has ended.
+// FailSync makes every fsync and fdatasync of a process fail with EIO. The undo lets them succeed
+// again, but does not restart a process that has exited.
 func FailSync(p *testcluster.Process) (Undo, error) { return inject(p, "error=EIO") }
 
-// HangSync makes every fsync and fdatasync of a process hang. Undone, they go on;
-// it starts nothing that has ended. A process that exits meanwhile is not gone until
-// then, for its hanging thread is not, and keeps connections and ports: so it is with
-// a thread that hangs in the kernel. See [Exited].
+// HangSync makes every fsync and fdatasync of a process hang. The undo lets them continue, but does
+// not restart a process that has exited. If the process exits meanwhile, its hanging thread keeps
+// its connections and ports open until the undo, as a thread stuck in the kernel would. See
+// [Exited].
 func HangSync(p *testcluster.Process) (Undo, error) {
 	return inject(p, fmt.Sprintf("delay_enter=%ds", int(hangs.Seconds())))
 }
 
 const (
-	// hangs is for ever, for those who wait.
+	// hangs is a delay that outlasts any test.
 	hangs = time.Hour
-	// detachTimeout is how long a tracer may take to let go before it is killed,
-	// which lets go too: one whose process exits in a hang does not heed signals.
+	// detachTimeout is how long a tracer may take to detach before it is killed, which also
+	// detaches it. A tracer ignores signals if its process exits during a hang.
 	detachTimeout = time.Second
-	// attachTimeout is how long it may take to get hold of every thread.
+	// attachTimeout is how long a tracer may take to attach to every thread.
 	attachTimeout = 15 * time.Second
 )
 
@@ -70,8 +70,8 @@ func Exited(p *testcluster.Process) bool {
 // do: Go calls the kernel directly.
 func inject(p *testcluster.Process, what string) (Undo, error) {
 	cmd := exec.Command("strace", "-f", "-p", fmt.Sprint(p.PID()), "-o", "/dev/null",
-		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) // a number of ours
-	cmd.Dir = p.Dir() // by which it ends if we die
+		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+what) // The arguments are not user input.
+	cmd.Dir = p.Dir() // The reaper finds it by this directory if we die.
 	testcluster.Detach(cmd)
 	said, err := cmd.StderrPipe()
 	if err != nil {
@@ -99,7 +99,7 @@ func inject(p *testcluster.Process, what string) (Undo, error) {
 	}), nil
 }
 
-// attached reads what a tracer says until it has got hold of the process.
+// attached reads a tracer's output until it reports that it has attached.
 func attached(said io.ReadCloser) error {
 	timeout := time.AfterFunc(attachTimeout, func() { said.Close() })
 	defer timeout.Stop()

@@ -10,13 +10,12 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// Links are the network between processes: a proxy in front of each address, which
-// finds out who dialled and holds back what must not get through.
+// Links simulates the network between processes. A proxy in front of each address identifies the
+// dialling process and holds back the traffic on links that are cut.
 //
-// A link that is cut behaves as one whose packets are lost: bytes stay where they
-// are, nothing is reset, and a new connection hangs. When the link heals, what was
-// held back arrives, late. What goes to or from processes that the supervisor did
-// not start, such as this one, is never cut.
+// A cut link behaves like total packet loss: data is delayed, nothing is reset, and new connections
+// hang. When the link heals, the delayed data arrives. Traffic to or from processes that the
+// supervisor did not start, such as this one, is never cut.
 type Links struct {
 	// set once by NewLinks
 	supervisor *testcluster.Supervisor
@@ -28,7 +27,7 @@ type Links struct {
 	mu     sync.Mutex
 	owners map[string]bool // of proxies; guarded by mu
 	cuts   map[link]int    // how many cuts hold a link back; guarded by mu
-	healed chan struct{}   // closed when a cut is taken back, and replaced; guarded by mu
+	healed chan struct{}   // closed and replaced when a cut is undone; guarded by mu
 
 	redirects map[Route]Route    // guarded by mu: the wrong route that replaces a usual one
 	routed    map[net.Conn]Route // guarded by mu: the open connections
@@ -38,7 +37,7 @@ type Links struct {
 // link is one direction.
 type link struct{ from, to string }
 
-// outside is who dialled when the supervisor did not start it.
+// outside is the name of any process that the supervisor did not start.
 const outside = ""
 
 // NewLinks makes the links of a supervisor's processes, which last as long as it does.
@@ -51,8 +50,8 @@ func NewLinks(s *testcluster.Supervisor) *Links {
 	return l
 }
 
-// Proxy listens at a free port of loopback for what is meant for an owner's
-// address, and returns its own. Whoever is to be cut off must dial that one.
+// Proxy starts a proxy for an owner's address on a free loopback port, and returns the proxy's
+// address. Only connections through the proxy can be cut.
 func (l *Links) Proxy(owner, address string) (string, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -98,7 +97,7 @@ func (l *Links) connect(near *net.TCPConn, owner, address string) {
 	defer l.forget(near)
 	c, err := l.dialFor(near, dialler, address)
 	if err != nil {
-		near.SetLinger(0) // the dialler sees a reset, or at worst an end
+		near.SetLinger(0) // The dialler sees a reset, or at worst EOF.
 		return
 	}
 	far := c.(*net.TCPConn)
@@ -114,7 +113,7 @@ func (l *Links) connect(near *net.TCPConn, owner, address string) {
 // the sender's and receiver's buffers.
 const chunk = 32 << 10
 
-// carry takes bytes one way while the link is up, and at their end the end.
+// carry copies data and the final EOF in one direction, pausing while the link is cut.
 func (l *Links) carry(from, to *net.TCPConn, way link) {
 	buffer := make([]byte, chunk)
 	for {
@@ -124,7 +123,7 @@ func (l *Links) carry(from, to *net.TCPConn, way link) {
 		}
 		if n > 0 {
 			if _, failed := to.Write(buffer[:n]); failed != nil {
-				from.CloseRead() // nobody is there to receive
+				from.CloseRead() // The receiver is gone.
 				from.SetLinger(0)
 				from.Close()
 				return
@@ -142,7 +141,7 @@ func (l *Links) carry(from, to *net.TCPConn, way link) {
 	}
 }
 
-// await returns once the link is up; false when all links are closed.
+// await blocks until the link is up. It returns false if Links has been closed.
 func (l *Links) await(way link) bool {
 	for {
 		l.mu.Lock()
@@ -159,28 +158,28 @@ func (l *Links) await(way link) bool {
 	}
 }
 
-// Cut holds back what one sends to the other, and lets through what comes back.
+// Cut blocks the traffic in one direction only.
 func (l *Links) Cut(from, to string) Undo { return l.cut(link{from, to}) }
 
-// CutPair cuts two off from one another.
+// CutPair blocks the traffic between two processes in both directions.
 func (l *Links) CutPair(a, b string) Undo { return l.cut(link{a, b}, link{b, a}) }
 
-// Isolate cuts a process off from the others: all of them where none are named.
+// Isolate cuts a process off from the named processes, or from all if none is named.
 func (l *Links) Isolate(name string, others ...string) Undo {
 	return l.cut(append(l.ways(name, others, true), l.ways(name, others, false)...)...)
 }
 
-// Mute lets a process hear the others, and none of them hear it.
+// Mute blocks a process's outgoing traffic to the others.
 func (l *Links) Mute(name string, others ...string) Undo {
 	return l.cut(l.ways(name, others, true)...)
 }
 
-// Deafen lets the others hear a process, and it none of them.
+// Deafen blocks a process's incoming traffic from the others.
 func (l *Links) Deafen(name string, others ...string) Undo {
 	return l.cut(l.ways(name, others, false)...)
 }
 
-// ways are the links from a process to others, or back.
+// ways returns a process's outgoing or incoming links.
 func (l *Links) ways(name string, others []string, out bool) []link {
 	if len(others) == 0 {
 		others = l.everybody()
@@ -198,7 +197,7 @@ func (l *Links) ways(name string, others []string, out bool) []link {
 	return all
 }
 
-// everybody is whoever can be at an end of a link.
+// everybody returns the names of all possible link endpoints.
 func (l *Links) everybody() []string {
 	names := map[string]bool{}
 	for _, p := range l.supervisor.Processes() {

@@ -11,20 +11,19 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// Support is which faults this machine allows. Each is nil where it does, and says why
-// where it does not.
+// Support describes which faults this machine supports. Each field is nil if the fault is
+// supported, and otherwise holds the reason.
 type Support struct {
-	Links error // telling who dialled
-	Fill  error // a small disk of its own
-	Power error // a file system that can be shut down and comes back
+	Links error // identifying the dialling process
+	Fill  error // mounting a small disk
+	Power error // shutting down and remounting a file system
 	Sync  error // tampering with a process's syncs
 }
 
 // probeDisk is the size of the disks that Probe tries.
 const probeDisk = 16 << 20
 
-// Probe tries each once, on throwaway processes and disks. It takes about a
-// second.
+// Probe tries each kind of fault on temporary processes and disks. It takes about a second.
 func Probe() (Support, error) {
 	sleep, err := exec.LookPath("sleep")
 	if err != nil {
@@ -51,8 +50,8 @@ func probeFill(s *testcluster.Supervisor) error {
 	return d.Close()
 }
 
-// probePower has a sleeper lose its power. What was synced must be there
-// afterwards, and what was not must not, or the fault is none.
+// probePower simulates a power failure for a sleep process. The fault works only if synced data
+// survives and unsynced data does not.
 func probePower(s *testcluster.Supervisor) error {
 	d, err := ImageDisk(s, "power", probeDisk)
 	if err != nil {
@@ -91,8 +90,7 @@ func writeSynced(path string) error {
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// probeSync tampers with a sleeper's syncs, of which it makes none, and with those
-// of a program that makes one.
+// probeSync checks that strace can attach to a running process, and that it can make an fsync fail.
 func probeSync(s *testcluster.Supervisor) error {
 	p, err := s.Start("sync", "infinity")
 	if err != nil {

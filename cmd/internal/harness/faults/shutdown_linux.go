@@ -14,8 +14,8 @@ const (
 	noLogFlush uint32 = 2
 )
 
-// shutDown makes a mounted file system forget whatever is not on its device, and
-// fail from now on.
+// shutDown makes a mounted file system drop all data that has not reached its device, and fail all
+// further operations.
 func shutDown(point string) error {
 	dir, err := os.Open(point)
 	if err != nil {

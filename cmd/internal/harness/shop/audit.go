@@ -17,13 +17,13 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// book is how often each order stands in the books of a participant.
+// book counts how often each order appears in a participant's records.
 type book struct {
 	name string
 	has  map[string]int
 }
 
-// audit compares the books of all four with what clients were told, order by order.
+// audit compares the records of all four participants with the clients' responses, order by order.
 func (s *shop) audit(ctx context.Context) error {
 	orders, err := read(ctx, "pgx", s.postgres.DSN("shop"), "SELECT number FROM orders")
 	if err != nil {
@@ -76,7 +76,7 @@ func (s *shop) audit(ctx context.Context) error {
 	return nil
 }
 
-// read counts the numbers that a query gives.
+// read counts the occurrences of each order number in a query's result.
 func read(ctx context.Context, driver, dsn, query string) (map[string]int, error) {
 	db, err := sql.Open(driver, dsn)
 	if err != nil {
@@ -99,7 +99,7 @@ func read(ctx context.Context, driver, dsn, query string) (map[string]int, error
 	return has, rows.Err()
 }
 
-// paid asks the provider for its books: by state, how often it has a payment for each order.
+// paid returns the provider's payment counts by state and order.
 func (s *shop) paid(ctx context.Context) (map[string]map[string]int, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.payments, nil)
 	if err != nil {
@@ -148,7 +148,7 @@ func (s *shop) withBroker(use func(jetstream.JetStream) error) error {
 	return use(js)
 }
 
-// messages counts what the warehouse is told of each order.
+// messages counts the warehouse's messages for each order.
 func (s *shop) messages(ctx context.Context) (map[string]int, error) {
 	has := map[string]int{}
 	return has, s.withBroker(func(js jetstream.JetStream) error {

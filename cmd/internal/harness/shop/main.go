@@ -1,6 +1,6 @@
-// Shop checks out orders over two databases, a payment provider and a broker, while leaders and all of
-// these are killed, and then compares the books of all four, order by order: see
-// `make shop`. What is to be copied stands in transport/examples/shop; this starts and kills it.
+// Shop implements `make shop`. It checks out orders across two databases, a payment provider and a
+// broker while killing these and the leader, and then compares the records of all four. The example
+// code is in transport/examples/shop. This program only runs it and injects the faults.
 package main
 
 import (
@@ -27,7 +27,7 @@ import (
 const (
 	clerks = 4 // programs that check out at the same time
 	items  = 20
-	// timeout bounds the whole story for the usual number of orders.
+	// timeout bounds a run with the default number of orders.
 	timeout = 10 * time.Minute
 )
 
@@ -61,7 +61,7 @@ type shop struct {
 	answered            chan struct{}     // holds a token for each answer
 
 	mu   sync.Mutex
-	told map[string]string // what became of each order, as its clients were told
+	told map[string]string // the outcome that clients received for each order
 }
 
 func (s *shop) run(ctx context.Context) (err error) {
@@ -177,7 +177,7 @@ func (s *shop) openCluster(ctx context.Context, nodes *testcluster.Supervisor) (
 	return err
 }
 
-// sell has the orders checked out, while one process after the other is killed.
+// sell checks out the orders while processes are killed one at a time.
 func (s *shop) sell(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -213,7 +213,7 @@ func (s *shop) sell(ctx context.Context) error {
 	return <-killed
 }
 
-// clerk has one program check out orders.
+// clerk runs one client program and feeds it orders.
 func (s *shop) clerk(ctx context.Context, numbers <-chan int, language, client string) error {
 	command := exec.CommandContext(ctx, language, filepath.Join(s.example, client))
 	for _, i := range rand.Perm(len(s.cluster.Nodes)) {
@@ -247,7 +247,7 @@ func (s *shop) clerk(ctx context.Context, numbers <-chan int, language, client s
 	return errors.Join(in.Close(), command.Wait())
 }
 
-// note keeps what a client was told of an order, which must be the same each time.
+// note records an order's outcome. Repeated requests must return the same one.
 func (s *shop) note(line string) error {
 	number, told, _ := strings.Cut(line, " ")
 	s.mu.Lock()
@@ -260,7 +260,7 @@ func (s *shop) note(line string) error {
 	return nil
 }
 
-// kill kills one process after the other, spread over the orders, and starts each again.
+// kill kills and restarts one process at a time, evenly spread over the orders.
 func (s *shop) kill(ctx context.Context) error {
 	for n := range s.kills {
 		for range s.orders / (s.kills + 1) {
@@ -310,7 +310,7 @@ func (s *shop) killLeader(ctx context.Context) error {
 	return leader.Start()
 }
 
-// settle waits until every participant has heard of every decision.
+// settle waits until every decision has been delivered.
 func (s *shop) settle(ctx context.Context) error {
 	return testcluster.Await(ctx, "every decision to be delivered", func(ctx context.Context) (bool, error) {
 		return s.cluster.Unsettled(ctx) == "", nil

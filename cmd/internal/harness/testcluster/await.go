@@ -10,21 +10,21 @@ import (
 )
 
 const (
-	// pollTimeout bounds one look, which may be at something that hangs.
+	// pollTimeout bounds one poll, whose target may hang.
 	pollTimeout = 5 * time.Second
-	// statusTimeout bounds the question to one node how it is.
+	// statusTimeout bounds a status request to one node.
 	statusTimeout = 500 * time.Millisecond
 )
 
-// Ended reports whether ctx has ended, or is due to. A socket that was given its deadline
-// may fail before ctx.Err tells of it.
+// Ended reports whether ctx is done or its deadline has passed. A socket with the same deadline can
+// fail before ctx.Err is set.
 func Ended(ctx context.Context) bool {
 	deadline, has := ctx.Deadline()
 	return ctx.Err() != nil || has && !time.Now().Before(deadline)
 }
 
-// Await calls holds until it is true, or fails, or ctx ends. Each call has a few seconds;
-// what fails because they are over is tried again.
+// Await polls holds until it returns true or an error, or ctx ends. A call that exceeds pollTimeout
+// is retried.
 func Await(ctx context.Context, what string, holds func(context.Context) (bool, error)) error {
 	return poll.Wait(ctx, what, func() (bool, error) {
 		call, cancel := context.WithTimeout(ctx, pollTimeout)
@@ -37,7 +37,7 @@ func Await(ctx context.Context, what string, holds func(context.Context) (bool, 
 	})
 }
 
-// Status is what a node says of itself, if it says anything soon.
+// Status requests a node's status with a short timeout.
 func (c *Cluster) Status(ctx context.Context, n *Node) (*decreev1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -75,8 +75,8 @@ func (c *Cluster) MakeLeader(ctx context.Context, n *Node) error {
 	})
 }
 
-// Unsettled names one thing that is still under way; it is empty where every node runs,
-// follows a leader, has finished every transaction and has applied the same.
+// Unsettled describes one piece of unfinished work. It returns "" if all nodes are running, know a
+// leader, have finished every transaction and have the same applied index.
 func (c *Cluster) Unsettled(ctx context.Context) string {
 	var index uint64
 	for _, n := range c.Nodes {
