@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// What is proven here: a file gives back what was put into it, whatever the sizes, and no
-// byte of it can be changed, left out or added without being told, with its place.
+// These tests check that states of any size round-trip, and that any changed, missing or added byte
+// is detected and reported with its offset.
 
 func saved(t *testing.T, size int) (file, state []byte, h Header) {
 	t.Helper()
@@ -69,7 +69,7 @@ func TestEveryDamageIsFound(t *testing.T) {
 	checkDamage(t, append(bytes.Clone(file), 0), len(file))
 }
 
-// checkDamage holds that damage at a byte is told, at a place not behind it.
+// checkDamage checks that corruption is reported at or before the given offset.
 func checkDamage(t *testing.T, file []byte, at int) {
 	t.Helper()
 	_, _, err := read(file)
@@ -86,6 +86,6 @@ func checkDamage(t *testing.T, file []byte, at int) {
 func FuzzReader(f *testing.F) {
 	f.Add([]byte(magic + "\x00\x00\x00\x01\x00\x00\x00\x02{}"))
 	f.Fuzz(func(_ *testing.T, b []byte) {
-		_, _, _ = read(b) // neither panics nor takes memory that is not there
+		_, _, _ = read(b) // It must not panic or exhaust memory.
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// TestStoppedOnce has the words that a client puts around an interrupt.
+// The client wraps an interrupt in several messages, but the user must see it only once.
 func TestStoppedOnce(t *testing.T) {
 	ended := fmt.Errorf("%w: %w", context.Canceled, ErrStopped)
 	for _, tt := range []struct {
@@ -28,7 +28,7 @@ func TestStoppedOnce(t *testing.T) {
 	}
 }
 
-// quiet is an error that is there, and says nothing.
+// quiet wraps an error and has an empty message.
 type quiet struct{ error }
 
 func (quiet) Error() string { return "" }

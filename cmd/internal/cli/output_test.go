@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// What is proven here: columns stand under one another on a terminal whatever is in
-// them, colours take no room, and nothing from outside chooses a colour.
+// These tests check that columns align for any content, that colours do not affect widths, and that
+// untrusted text cannot select a colour.
 
 func TestTable(t *testing.T) {
 	rows := [][]string{

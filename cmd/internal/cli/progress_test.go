@@ -8,8 +8,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 )
 
-// What is proven here: whoever waits for more than a second is told what for, and
-// nobody else is told anything.
+// Progress is shown only for commands that take longer than a second.
 
 func TestProgress(t *testing.T) {
 	tests := []struct {

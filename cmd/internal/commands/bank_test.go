@@ -9,7 +9,7 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// What is proven here: the bank's command line. What the bank does is shown in
+// These tests cover the bank's command line. Its behaviour is tested in
 // cmd/internal/harness/banktest.
 
 func TestBankRefusesWhatItCannotRun(t *testing.T) {

@@ -22,8 +22,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: what a person or a script sees of the commands that talk
-// to a cluster (text, JSON and exit codes), and what those commands send.
+// These tests check the requests that client commands send, and their text output, JSON output and
+// exit codes.
 
 const someTxID = "01890a5d-ac96-774b-bcce-b302099a8057"
 
@@ -43,7 +43,7 @@ func TestOutcomes(t *testing.T) {
 		name string
 		node *fakeNode
 		args []string
-		want ran // stderr by what is in it
+		want ran // stderr is matched as a substring
 	}{
 		{
 			"committed", &fakeNode{result: committed}, submit,
@@ -124,8 +124,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// TestUsage holds that what is wrong on a command line is told before anything is
-// sent: there is no cluster here.
+// Usage errors must be reported before any request is sent, so this test has no cluster.
 func TestUsage(t *testing.T) {
 	tests := []struct {
 		args []string
@@ -195,9 +194,8 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestSameTransactionEitherWay holds that a branch on the command line, one in a
-// file, and one in a transaction file reach the cluster as the same bytes, the
-// ones that the HTTP API makes: sorted keys, numbers as written.
+// A branch must reach the cluster as the same bytes whether it comes from a flag, a payload file or
+// a transaction file. As in the HTTP API, keys are sorted and numbers are unchanged.
 func TestSameTransactionEitherWay(t *testing.T) {
 	const messy = `{ "b": 12345678901234567890, "a": "<x>" }`
 	const want = `{"a":"<x>","b":12345678901234567890}`
@@ -270,8 +268,8 @@ func TestTextFromOutsideIsEscaped(t *testing.T) {
 	}
 }
 
-// SQL that a server tells is pasted from the terminal as it stands, without a line of it
-// that could pass for decree's; in JSON it is one string.
+// SQL in a server's error must be printed so that it can be pasted, but none of its lines may look
+// like decree's own output. In JSON it is one string.
 func TestLinesOfErrorsStay(t *testing.T) {
 	const sql = "run this: CREATE TABLE t (\n\tn int\x1b[2J\n)"
 	node := &fakeNode{refusal: refuse(codes.FailedPrecondition, "PARTICIPANT_UNFIT", sql)}
@@ -286,7 +284,6 @@ func TestLinesOfErrorsStay(t *testing.T) {
 	}
 }
 
-// Who has not acknowledged is named.
 func TestOwed(t *testing.T) {
 	pending := &decreev1.Result{Txid: someTxID, Outcome: decreev1.Outcome_OUTCOME_ABORTED, Owed: &decreev1.Owed{Participants: []string{"bank-a", "money"}}}
 	if got := run(t, &fakeNode{result: pending}, "", "tx", "inquire", someTxID); !strings.Contains(got.stdout, "delivered  not to bank-a, money yet") {
@@ -361,8 +358,8 @@ func TestListAndWatch(t *testing.T) {
 	}
 }
 
-// TestWatchGoesOn breaks every stream off: what was missed is told once, and after the
-// user's patience the watch ends.
+// Every stream is interrupted. The command must warn once about missed changes, and give up after
+// the request timeout.
 func TestWatchGoesOn(t *testing.T) {
 	node := &fakeNode{events: []*decreev1.Transaction{someTransaction()}, refusal: refuse(codes.Unavailable, "SHUTTING_DOWN", "the node stops")}
 	// The command takes a slow attempt for a stream that worked, and then rightly warns again. Only a
@@ -417,7 +414,7 @@ func TestClusterStatus(t *testing.T) {
 	both := "--endpoints=" + node.serve(t) + "," + down
 
 	got := run(t, nil, "", "cluster", "status", both)
-	columns := strings.Join(strings.Fields(got.stdout), " ") // whose widths follow the ports
+	columns := strings.Join(strings.Fields(got.stdout), " ") // Column widths depend on the ports.
 	for _, want := range []string{"leader n1", "n1 leader 127.0.0.1:7301", "n2 follower 127.0.0.1:7302", down + " - - - - cannot connect"} {
 		if got.exit != cli.ExitOK || !strings.Contains(columns, want) {
 			t.Errorf("exit %d, %q is not in:\n%s", got.exit, want, got.stdout)
@@ -451,8 +448,7 @@ func TestClusterStatus(t *testing.T) {
 	}
 }
 
-// TestEveryViolationOnce sends something that the server finds several mistakes
-// in; its message names the first.
+// The server reports several violations, and its message repeats the first.
 func TestEveryViolationOnce(t *testing.T) {
 	st, err := status.New(codes.InvalidArgument, "branches: at least one").WithDetails(
 		&errdetails.ErrorInfo{Domain: "decree", Reason: "EMPTY_TRANSACTION"},
@@ -470,7 +466,6 @@ func TestEveryViolationOnce(t *testing.T) {
 	}
 }
 
-// TestFullDisk holds that output that could not be written is not success.
 func TestFullDisk(t *testing.T) {
 	var stderr strings.Builder
 	exit := Run(t.Context(), []string{"version"}, nil, fullDisk{}, &stderr)

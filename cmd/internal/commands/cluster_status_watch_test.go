@@ -11,8 +11,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: a watcher sees what goes on, on a terminal and in a file, and goes
-// on through nodes that do not answer.
+// These tests check the output of watching a cluster, and that it continues when nodes do not
+// respond.
 
 type fakeLive struct {
 	decreev1.UnimplementedLiveServer

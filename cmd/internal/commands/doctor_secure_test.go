@@ -7,8 +7,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// TestDoctorLooksAtCertificates gives a node certificates that are wrong, one way each,
-// and then good ones, with which it greets a peer by mutual TLS.
+// Each case gives a node a certificate with one defect. Valid certificates must then allow a mutual
+// TLS connection to a peer.
 func TestDoctorLooksAtCertificates(t *testing.T) {
 	dir, foreign := filepath.Join(t.TempDir(), "certs"), filepath.Join(t.TempDir(), "foreign")
 	for _, args := range [][]string{
@@ -54,7 +54,7 @@ func TestDoctorLooksAtCertificates(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) { diagnose(t, tt.args...).expect(t, tt.what, tt.result, tt.in) })
 	}
 
-	// While it runs: its peers' ports are opened by its certificate.
+	// With the node running, doctor uses its certificate to connect to Raft ports.
 	secured := []string{"--tls-cert", filepath.Join(dir, "node-n1.pem"), "--tls-key", filepath.Join(dir, "node-n1.key"), "--tls-ca", ca}
 	r := start(t, node.args(secured...)...)
 	operator := []string{

@@ -16,8 +16,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/databases"
 )
 
-// What is proven here: doctor finds what was broken, each time for real, says what to do,
-// and finds nothing where all is well.
+// These tests create real faults, and check that doctor reports each with a remedy and reports
+// nothing for a healthy node.
 
 // diagnosed is what doctor found, by check and subject.
 type diagnosed struct {
@@ -53,7 +53,7 @@ func diagnose(t *testing.T, args ...string) diagnosed {
 	return d
 }
 
-// expect holds a finding's result and what is in its measure and remedy.
+// expect checks a finding's result, and that its measurement or remedy contains the given text.
 func (d diagnosed) expect(t *testing.T, what, result, in string) {
 	t.Helper()
 	f, found := d.findings[what]
@@ -94,7 +94,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 	while.expect(t, "participant dice", "skip", "embedded in the nodes")
 	while.expect(t, "participant mail", "fail", "refused")
 	while.expect(t, "clock", "ok", "steady")
-	unnamed := diagnose(t, "--raft-addr", node.raft) // as somebody who tries decree dev types it
+	unnamed := diagnose(t, "--raft-addr", node.raft) // no node ID or directory, as with decree dev
 	unnamed.expect(t, "config", "ok", "checking node n1, which is running")
 	unnamed.expect(t, "node n1", "ok", "running: leader")
 	if left, _ := filepath.Glob(filepath.Join(node.dir, ".decree-doctor-*")); len(left) > 0 {
@@ -173,8 +173,7 @@ func TestDoctorFindsAMachineUnfit(t *testing.T) {
 	}
 }
 
-// TestDoctorFindsADatabaseUnfit turns prepared transactions off under a participant that
-// is registered.
+// The test disables prepared transactions in the database of a registered participant.
 func TestDoctorFindsADatabaseUnfit(t *testing.T) {
 	databases.Require(t, databases.Postgres)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})

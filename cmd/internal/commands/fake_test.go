@@ -26,21 +26,21 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// fakeNode scripts what a cluster answers, and keeps what it was asked. Set the
-// answers before it serves; read the requests after the command has ended.
+// fakeNode returns scripted responses and records the requests. Set the responses before it serves,
+// and read the requests after the command has ended.
 type fakeNode struct {
 	endlessHistory bool // List always has another page
 
 	result      *decreev1.Result // of submit, commit, abort and inquire
 	refusal     error            // of every call, if set
 	transaction *decreev1.Transaction
-	timeline    *decreev1.GetTimelineResponse // nil: of a version without
+	timeline    *decreev1.GetTimelineResponse // nil simulates an older version
 	list        []*decreev1.Transaction
 	events      []*decreev1.Transaction
 	status      *decreev1.StatusResponse
-	live        *decreev1.View // nil: of a version without
+	live        *decreev1.View // nil simulates an older version
 	check       *decreev1.CheckResponse
-	reads       decreev1.ReadsServer // nil: of a version without
+	reads       decreev1.ReadsServer // nil simulates an older version
 
 	mu       sync.Mutex
 	requests []any // guarded by mu
@@ -53,7 +53,7 @@ func (f *fakeNode) heard(request any) error {
 	return f.refusal
 }
 
-// asked gives the last request of a type.
+// asked returns the last request of type R.
 func asked[R any](t *testing.T, f *fakeNode) R {
 	t.Helper()
 	f.mu.Lock()
@@ -213,8 +213,8 @@ func refuse(code codes.Code, reason, message string) error {
 	return st.Err()
 }
 
-// forAnHour adds to a refusal when to come back. So no attempt is under way, with an unknown
-// outcome, when the client's patience ends.
+// forAnHour adds a retry delay of one hour to an error. The client then times out while waiting,
+// not during an attempt whose outcome would be unknown.
 func forAnHour(refusal error) error {
 	st, err := status.Convert(refusal).WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Hour)})
 	if err != nil {
@@ -227,7 +227,7 @@ func forAnHour(refusal error) error {
 // from stderr, because they depend on the speed of the machine.
 func run(t *testing.T, f *fakeNode, stdin string, args ...string) ran {
 	t.Helper()
-	endpoint := "127.0.0.1:1" // nobody is there
+	endpoint := "127.0.0.1:1" // nothing listens there
 	if f != nil {
 		endpoint = f.serve(t)
 	}

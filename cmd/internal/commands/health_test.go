@@ -8,9 +8,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// What is proven here: the health check of containers ends with 0 for a node that
-// serves and for no other, and needs nothing but an address; for the node beside it, not
-// even that, whatever that node's security.
+// These tests check that the container health check exits with 0 only for a serving node. It needs
+// only an address, and for the local node not even that, with or without TLS.
 
 func TestHealth(t *testing.T) {
 	node := newLone(t)
@@ -34,7 +33,7 @@ func TestHealth(t *testing.T) {
 
 func TestHealthOfTheNodeBesideIt(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
-	// The certificate is for no address at which the node asks itself.
+	// The certificate does not cover the address that the check dials.
 	for _, args := range [][]string{{"cert", "ca", "--dir", dir}, {"cert", "issue", "node", "n1=n1.example", "--dir", dir}} {
 		if made := run(t, nil, "", args...); made.exit != cli.ExitOK {
 			t.Fatalf("%v: %s", args, made.stderr)

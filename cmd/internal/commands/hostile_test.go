@@ -15,13 +15,13 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: whatever a cluster answers, no command lets it drive the terminal
-// or fake a line.
+// These tests check that no response from a cluster can control the terminal or forge an output
+// line.
 
 // evil clears a terminal, fakes a line, and turns the direction of writing.
 const evil = "\x1b[2J\r\nFAKE\u202e"
 
-// poison puts evil into every text of a message, and one into every list.
+// poison sets every string in a message to evil, and adds one element to every list.
 func poison(m protoreflect.Message, depth int) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)

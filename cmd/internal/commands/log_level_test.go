@@ -14,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// What is proven here: a running process's log levels are seen and changed from the
-// command line, and what is wrong is said.
+// This test reads and changes a running process's log levels from the command line, and checks the
+// error messages.
 
 func TestLogLevel(t *testing.T) {
 	log, levels := logs.New(io.Discard, hclog.Info, false)

@@ -10,8 +10,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/clitest"
 )
 
-// What is proven here: --log-store moves a node from bbolt to a wal with all that it
-// knows, and refuses the way back in words. Without the flag a log stays what it is.
+// --log-store must migrate a node from bbolt to a wal without losing state, and reject the reverse
+// with a clear error. Without the flag, the store does not change.
 
 func TestServerMovesItsLog(t *testing.T) {
 	node := newLone(t)

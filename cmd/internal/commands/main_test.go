@@ -12,7 +12,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(clitest.Suite{M: m}.Run()) }
 
-// patience bounds a wait for an event. It only detects a hang.
+// waitTimeout bounds a wait for an event. It only detects a hang.
 const patience = poll.Timeout
 
 // ran is the result of a command.

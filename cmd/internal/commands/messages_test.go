@@ -1,7 +1,7 @@
 package commands
 
-// What is proven here: a message belongs to its transaction. Its broker gets it once for a commit,
-// also after it was dead, and never for an abort; and a payload that no broker takes is refused.
+// A broker must receive a message once if its transaction commits, even after an outage, and never
+// if it aborts. A payload that no broker would accept is rejected.
 
 import (
 	"encoding/json"
@@ -94,7 +94,8 @@ func TestMessagesFollowTheCommit(t *testing.T) {
 		t.Errorf("no messages for %v", committed)
 	}
 
-	// A subject without a stream: what is missing is told, and then the message comes.
+	// For a subject without a stream, decree reports the missing stream and delivers the message
+	// later.
 	r.await("a commit", func() bool {
 		return strings.Contains(submit(`{"destination": "news.today", "body": 1}`), "OUTCOME_COMMITTED")
 	})

@@ -11,8 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants/loopback/ports"
 )
 
-// What is proven here: the mistakes of somebody's first hour are told as what they are, with
-// the way out.
+// These tests check that common beginner errors get an accurate message and a remedy.
 
 func TestMistakesOfTheFirstHour(t *testing.T) {
 	node := newLone(t)
@@ -62,7 +61,8 @@ func TestMistakesOfTheFirstHour(t *testing.T) {
 		}
 	}
 
-	// A participant whose address is wrong is owed an abort, and both ways out work.
+	// A participant with a wrong address has an undelivered abort. Both suggested remedies must
+	// work.
 	try(cli.ExitOK, "is registered", "participant", "put", "mail", "--target", ports.ForTest(t))
 	txid := mustTxID(t)
 	try(cli.ExitAborted, "unavailable", "tx", "submit", "--txid", txid, "--wait", "decision", "--branch", "mail={}")

@@ -10,8 +10,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// What is proven here: an init system that waits for a node (systemd, Type=notify) is told
-// when clients are answered, and not before; and that the node stops.
+// An init system (systemd with Type=notify) must be notified when the node starts serving and no
+// earlier, and again when it stops.
 
 func TestInitSystemIsTold(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")

@@ -24,12 +24,11 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest"
 )
 
-// What is proven here: decree participant test finds no fault with a service that keeps the
-// contract, names the promise that a faulty one breaks, and says at once what is wrong with
-// its own command line.
+// These tests check that "decree participant test" passes a conforming service, names the rule that
+// a faulty one violates, and reports usage errors immediately.
 
-// testedShop is a service behind HTTP: a kv store, with a page for each counter and one that
-// kills it.
+// testedShop is an HTTP service backed by a kv store, with endpoints to read a counter and to
+// simulate a crash.
 type testedShop struct {
 	t     *testing.T
 	path  string
@@ -38,7 +37,7 @@ type testedShop struct {
 
 	payloads sync.Map // by branch
 
-	mu     sync.RWMutex // held by whoever uses the store
+	mu     sync.RWMutex // held while the store is in use
 	store  *kv.Store
 	latest map[string]participants.Branch // of each cluster
 }
@@ -83,7 +82,8 @@ func (s *testedShop) count(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"counter": %q, "value": %s}`, r.PathValue("name"), cmp.Or(value, "0"))
 }
 
-// crash ends the store, and with one of the faults all that is prepared in it.
+// crash simulates a crash of the store. With one of the faults, it also loses all prepared
+// branches.
 func (s *testedShop) crash(http.ResponseWriter, *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,7 +105,7 @@ func (s *testedShop) crash(http.ResponseWriter, *http.Request) {
 	s.open()
 }
 
-// use is for one call of a branch. The caller unlocks mu.
+// use starts a call for a branch. The caller must unlock mu.
 func (s *testedShop) use(b participants.Branch) {
 	s.mu.Lock()
 	if b.Epoch >= s.latest[b.Cluster].Epoch {
@@ -177,7 +177,7 @@ func (s *testedShop) Close() error   { return nil }
 
 const addOne = `{"ops": [{"op": "add", "key": "{{counter}}", "amount": 1}]}`
 
-// arguments are the command line with all that its author can say.
+// arguments returns a command line that describes the service completely.
 func (s *testedShop) arguments(more ...string) []string {
 	return append([]string{
 		"participant", "test", s.url, "--effect", addOne,
@@ -218,7 +218,7 @@ func TestParticipantTestFindsNoFault(t *testing.T) {
 	}
 }
 
-// left counts what is prepared still.
+// left counts the branches that are still prepared.
 func (s *testedShop) left() (n int) {
 	for cluster := range s.latest {
 		list, err := s.store.Recover(s.t.Context(), cluster)
@@ -262,7 +262,7 @@ func TestParticipantTestNamesTheFault(t *testing.T) {
 	}
 }
 
-// What is not said is not tested, and the flag that would is named.
+// A check that lacks a flag is skipped, and the output names the flag.
 func TestParticipantTestNamesMissingFlags(t *testing.T) {
 	s := newTestedShop(t, "")
 	for words, want := range map[string]string{
@@ -280,7 +280,7 @@ func TestParticipantTestNamesMissingFlags(t *testing.T) {
 	}
 }
 
-// A file says what flags say; where both do, the command line counts.
+// A file can supply the flags, and the command line overrides it.
 func TestParticipantTestReadsAFile(t *testing.T) {
 	s := newTestedShop(t, "")
 	file := `
@@ -298,7 +298,8 @@ only: nothing has these words
 	}
 }
 
-// silentAddress is one at which nobody listens, nor can begin to: a connection has it.
+// silentAddress returns an address that refuses connections. An open connection holds the port, so
+// nothing else can listen on it.
 func silentAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -22,12 +22,11 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// What is proven here: a node and a development cluster as an operator meets
-// them, in this process. They start, answer, stop when told to and leave their
-// ports and directories free; and each mistake that keeps a node from starting is
-// told clearly.
+// These tests run "decree server" and "decree dev" in this process. They check that both start,
+// serve, stop on request and release their ports and directories, and that startup errors are
+// clear.
 
-// running is a command that goes on until it is stopped.
+// running is a command that runs until it is stopped.
 type running struct {
 	t      *testing.T
 	stop   context.CancelFunc
@@ -51,7 +50,7 @@ func (r *running) end() int {
 	r.stop()
 	select {
 	case code := <-r.ended:
-		r.ended <- code // for those who ask again
+		r.ended <- code // for later calls
 		return code
 	case <-time.After(patience):
 		r.t.Fatalf("it does not stop; stderr:\n%s", r.stderr.String())
@@ -210,8 +209,7 @@ func TestServerMistakes(t *testing.T) {
 	}
 }
 
-// TestConfigMistakesAreAllTold is the config with three mistakes, one in
-// each source.
+// The configuration has one error in each of its three sources.
 func TestConfigMistakesAreAllTold(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "decree.yaml")
 	mustWrite(t, path, "node_id: n1\ndata_dir: d\npeers: {n1: \"127.0.0.1:1\"}\nmax_payload: lots\n")
@@ -241,11 +239,11 @@ func TestStopWhileWaitingForPeers(t *testing.T) {
 	clitest.CheckPortsFree(t, node.raft, node.grpc, node.http)
 }
 
-// TestDev runs the development cluster and types what it says.
+// The test runs the commands that the development cluster prints.
 func TestDev(t *testing.T) {
 	t.Run("in plain text", func(t *testing.T) { testDev(t, http.DefaultClient) })
 	t.Run("over TLS", func(t *testing.T) {
-		var secured http.Client // as curl is, by what was exported
+		var secured http.Client // configured from the exported variables, as curl would be
 		secured.Transport = &http.Transport{DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			files := certs.Files{CA: os.Getenv(cli.CAEnv), Certificate: os.Getenv(cli.CertEnv), Key: os.Getenv(cli.KeyEnv)}
 			source, err := certs.Open(files, nil)
@@ -259,8 +257,8 @@ func TestDev(t *testing.T) {
 	})
 }
 
-// signsIn types the token that dev prints into the page: it has no certificate, and its browser
-// does not know the authority.
+// signsIn signs in to the web UI with the token that dev prints. Like a browser, it has no client
+// certificate and does not know the CA.
 func signsIn(t *testing.T, said, url string) {
 	t.Helper()
 	_, token, found := strings.Cut(said, "Sign in with this token: ")
@@ -372,7 +370,6 @@ func TestDevKeepsItsData(t *testing.T) {
 	}
 }
 
-// TestDevMistakes tells what is wrong before anything starts.
 func TestDevMistakes(t *testing.T) {
 	for _, tt := range []struct {
 		args []string

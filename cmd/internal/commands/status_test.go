@@ -22,9 +22,9 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: the first line of decree status says whether all is well, and of each
-// way in which a cluster can be in trouble what is wrong, whether anything is lost, and what to
-// do. A full disk and damage have it in their own tests (disk_full_test.go, damage_test.go).
+// These tests check the first line of decree status. For each kind of problem it must say what is
+// wrong, whether anything is lost, and what to do. Full disks and damage are covered in
+// disk_full_test.go and damage_test.go.
 
 func TestStatusOfExpiredCertificates(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -94,7 +94,7 @@ func TestStatusOfAParticipantThatIsDown(t *testing.T) {
 	}
 }
 
-// TestStatusOfAParticipantThatAnswersAndDoesNotCommit has one that passes every check.
+// The participant passes every check, but its commits fail.
 func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 	billing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -127,15 +127,15 @@ func TestStatusOfAParticipantThatAnswersAndDoesNotCommit(t *testing.T) {
 	poll.Until(t, "all to be well", func() bool { return strings.HasPrefix(decree("status"), "All is well.") })
 }
 
-// TestStatusOfALockThatASessionHolds has somebody forget a transaction in a terminal, in each
-// kind of database: they are named, and what status says to type there frees the row.
+// A session leaves a transaction open in each kind of database. Status must identify the session,
+// and the statement that it suggests must release the lock.
 func TestStatusOfALockThatASessionHolds(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts database servers")
 	}
 	engines := []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()}
 	t.Setenv("DECREE_TEST_ENGINE", "")
-	os.Unsetenv("DECREE_TEST_ENGINE") // no setting of a node's
+	os.Unsetenv("DECREE_TEST_ENGINE") // a node rejects unknown settings
 	node := newLone(t)
 	node.startAndLead(t)
 	for _, engine := range engines {

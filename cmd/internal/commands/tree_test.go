@@ -20,11 +20,10 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: the whole tree of commands reads as one hand: each says what it
-// is for and how it is called, flags of one name are of one kind everywhere, JSON is JSON
-// whatever happens, and every command has a page that man takes.
+// These tests check that the command tree is consistent. Every command has a description, usage and
+// a valid man page, flags with the same name have the same type, and -o json always produces JSON.
 
-// tree is every command that people are shown.
+// tree returns all visible commands.
 func tree(t *testing.T) []*cobra.Command {
 	t.Helper()
 	var all []*cobra.Command
@@ -42,7 +41,7 @@ func tree(t *testing.T) []*cobra.Command {
 	return all
 }
 
-// topic tells help that belongs to no command.
+// topic reports whether cmd is only a help topic.
 func topic(cmd *cobra.Command) bool { return !cmd.Runnable() && !cmd.HasSubCommands() }
 
 var commandName = regexp.MustCompile(`^[a-z]+(-[a-z]+)*$`)
@@ -115,14 +114,14 @@ func TestEveryFlagExplainsItself(t *testing.T) {
 	}
 }
 
-// forever are the commands that go on, or start processes: their JSON is tested where
-// they are.
+// forever lists the commands that run indefinitely or start processes. Their own tests cover their
+// JSON output.
 var forever = map[string]bool{
 	"decree dev": true, "decree bank": true, "decree bench": true, "decree participant sim": true,
 	"decree participant kv": true, "decree server": true, "decree completion": true,
 }
 
-// arguments fit the words of lines of usage.
+// arguments has a valid value for each placeholder in the usage lines.
 var arguments = map[string]string{
 	"TXID": someTxID, "NAME": "orders", "ID": "n2", "RAFT-ADDRESS": "127.0.0.1:1", "FILE": "nowhere", "ROLE": "client",
 	"LEVEL": "debug", "DIR": "",
@@ -147,9 +146,8 @@ func argumentsFor(cmd *cobra.Command) []string {
 	return args
 }
 
-// TestJSONWhateverHappens runs every command with arguments that fit, against a node that
-// answers and one that refuses: what comes out is JSON, line by line, on stdout and on
-// stderr.
+// Every command runs against a node that accepts requests and one that rejects them. Each line on
+// stdout and stderr must be JSON.
 func TestJSONWhateverHappens(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, cmd := range tree(t) {
@@ -189,7 +187,7 @@ func TestJSONWhateverHappens(t *testing.T) {
 	}
 }
 
-// TestManualPages writes them, and has groff read them where it is installed.
+// The test generates the man pages, and checks them with groff if it is installed.
 func TestManualPages(t *testing.T) {
 	dir := t.TempDir()
 	if got := run(t, nil, "", "man", dir); got.exit != cli.ExitOK {

@@ -12,10 +12,9 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: the choices of tx list that the command makes itself, by the
-// time in a txid.
+// These tests cover the filters that tx list applies itself, using the time in a txid.
 
-// txidAt is a txid of a time.
+// txidAt returns a txid with the given timestamp.
 func txidAt(t time.Time, n int) string {
 	ms := fmt.Sprintf("%012x", t.UnixMilli())
 	return fmt.Sprintf("%s-%s-7000-8000-%012x", ms[:8], ms[8:], n)
@@ -62,7 +61,7 @@ func TestListUnfinished(t *testing.T) {
 	}
 }
 
-// TestListOfAStuckTransaction is told by a follower, which knows of no attempt.
+// The list comes from a follower, which knows nothing about delivery attempts.
 func TestListOfAStuckTransaction(t *testing.T) {
 	decided := time.Now().Add(-8 * time.Minute)
 	node := &fakeNode{list: []*decreev1.Transaction{{

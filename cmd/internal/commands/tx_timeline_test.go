@@ -13,8 +13,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: a timeline is drawn as it happened, one that spans leaders, fails
-// and goes on as well as one that nobody remembers.
+// These tests check how timelines are drawn, including ones with several leaders, failures and
+// unfinished work, and ones that no node has recorded.
 
 type fakeTimelines struct {
 	decreev1.UnimplementedTimelinesServer
@@ -28,7 +28,7 @@ func (f fakeTimelines) GetTimeline(_ context.Context, r *decreev1.GetTimelineReq
 	return f.timeline, f.heard(r)
 }
 
-// after is a moment of a timeline that began at a round time.
+// after returns the time d after the fixed start of the test timelines.
 func after(d time.Duration) *timestamppb.Timestamp {
 	return timestamppb.New(time.Unix(1_700_000_000, 0).Add(d))
 }
@@ -108,7 +108,7 @@ func TestShowListsLockWaitsAndOrderedPrepares(t *testing.T) {
 	}
 }
 
-// TestShowOfWhatNobodyRemembers has the log only, and a node that knows no timelines.
+// One node has only the log entries, and the other is too old to support timelines.
 func TestShowOfWhatNobodyRemembers(t *testing.T) {
 	forgotten := someTimeline()
 	forgotten.Recordings, forgotten.Leading = nil, false

@@ -8,7 +8,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestMixedVersions asks nodes of two versions: people are warned, programs are told.
+// With nodes of two versions, the text output has a warning and the JSON output reports the
+// difference.
 func TestMixedVersions(t *testing.T) {
 	endpoint := func(node, version string) string {
 		return (&fakeNode{status: &decreev1.StatusResponse{Node: node, Version: version}}).serve(t)

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// What is proven here: which source wins, that every mistake of every source is
-// told at once, and that a name nobody knows is a mistake and not a silence.
+// These tests check the precedence of sources, that all errors are reported at once, and that
+// unknown names are errors.
 
 // load runs Load on flags, variables and the content of a file; no file when it
 // is empty.
@@ -32,7 +32,7 @@ func load(t *testing.T, args, environ []string, file string) (Server, error) {
 	return Load(flags, environ, []string{"DECREE_ENDPOINTS"})
 }
 
-// enough are the settings without a default.
+// enough has the required settings.
 var enough = []string{"--node-id", "n1", "--data-dir", "d", "--peers", "n1=127.0.0.1:7301"}
 
 func TestPrecedence(t *testing.T) {
@@ -117,8 +117,7 @@ func TestEmptyFilesSetNothing(t *testing.T) {
 	}
 }
 
-// TestEveryMistakeAtOnce is the operator's case: three mistakes, one in each
-// source, and one more between settings. All are told.
+// There is an error in each of the three sources, and a conflict between two settings.
 func TestEveryMistakeAtOnce(t *testing.T) {
 	_, err := load(t, append(enough, "--heartbeat-timeout", "soon", "--leader-lease", "2s"),
 		[]string{"DECREE_GRPC_ADDR=7101", "DECREE_GRCP_ADDR=x"},
@@ -217,8 +216,7 @@ func TestMissingFile(t *testing.T) {
 	}
 }
 
-// TestDefaultsAreShownAndValid holds what help prints, and that a node needs no
-// more than an id, a directory and its peers.
+// The test checks the defaults in the help, and that only the ID, directory and peers are required.
 func TestDefaultsAreShownAndValid(t *testing.T) {
 	flags := pflag.NewFlagSet("server", pflag.ContinueOnError)
 	Register(flags)
@@ -234,7 +232,6 @@ func TestDefaultsAreShownAndValid(t *testing.T) {
 	}
 }
 
-// TestShownValuesAreRead holds that what a setting shows, it reads.
 func TestShownValuesAreRead(t *testing.T) {
 	c := Default()
 	c.Peers = Peers{{"n1", "[::1]:1"}, {"n2", "b:2"}}

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// What is proven here: a context reads as it was written, by decree or in an editor, and what
-// is wrong with one is told with its place.
+// These tests check that contexts are read correctly whether decree or an editor wrote them, and
+// that errors include their position.
 
 func contextsForTest(t *testing.T) Contexts {
 	t.Helper()

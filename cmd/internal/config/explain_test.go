@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// What is proven here: an operator is told where each value comes from and where each
-// mistake stands, and never a secret.
+// These tests check that Explain reports the source of each value and error, and never reveals a
+// secret.
 
 func explained(t *testing.T, args, environ []string, file string) (map[string]Setting, []*Problem) {
 	t.Helper()

@@ -30,9 +30,9 @@ func bomb(levels int) string {
 	return text
 }
 
-// FuzzLoad holds that no file, variable or flag makes Load panic, or take memory out
-// of proportion to its input: not the aliases of YAML, nor its nesting; and that what
-// is accepted is valid, and is read again as the same from what its settings show.
+// FuzzLoad checks that no file, variable or flag makes Load panic or allocate disproportionately,
+// even with YAML aliases or deep nesting. An accepted configuration must be valid and must
+// round-trip through its displayed values.
 func FuzzLoad(f *testing.F) {
 	const variables = "DECREE_NODE_ID=n1\nDECREE_DATA_DIR=d\nDECREE_PEERS=n1=127.0.0.1:7301"
 	for _, seed := range [][3]string{

@@ -11,9 +11,9 @@ import (
 	"github.com/decree-tx/decree/cluster"
 )
 
-// What is proven here: settings mean what their writer meant, in a file, a variable and a
-// flag alike, or the mistake is told with its line and the right form; and data is never
-// passed by.
+// These tests cover the variations that people write in files, variables and flags. Each must
+// either be understood, or be rejected with its line and the correct form. Existing data must never
+// be ignored.
 
 func TestAsPeopleWrite(t *testing.T) {
 	check := func(t *testing.T, got Server, err error) {
@@ -97,7 +97,7 @@ func TestHome(t *testing.T) {
 	if got, err := dataDir(); err != nil || got != filepath.Join(home, "decree") {
 		t.Errorf("the home directory: %s, %v", got, err)
 	}
-	// What lies in a directory that is called ~ is not left behind.
+	// Data in a directory literally named ~ must not be ignored.
 	if err := os.MkdirAll("~/decree/wal", 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -23,11 +23,10 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: a node that is told to stop hands its work over. A client
-// whose transaction is being prepared by the leader that stops gets its outcome
-// (rules R5 and R13), from the next leader, and the node gives its ports free.
+// These tests check that a stopping leader hands over its work and releases its ports. A client
+// whose transaction was being prepared gets the outcome from the next leader (R5, R13).
 
-// patience bounds every wait. It only has to be longer than a busy machine takes.
+// waitTimeout bounds every wait. It only has to be long enough for a busy machine.
 const patience = poll.Timeout
 
 // member is one node that runs.
@@ -47,7 +46,7 @@ func startCluster(t *testing.T) (members []*member, c *client.Client) {
 	return members, connect(t, members, client.Security{})
 }
 
-// startMembers runs three nodes, each as configure has it, until the test ends.
+// startMembers runs three nodes until the test ends. configure adjusts each node's settings.
 func startMembers(t *testing.T, configure func(*config.Server, *Options)) (members []*member) {
 	t.Helper()
 	var peers config.Peers
@@ -115,7 +114,7 @@ func (m *member) end(t *testing.T) error {
 	m.stop()
 	select {
 	case err := <-m.ended:
-		m.ended <- err // for those who ask again
+		m.ended <- err // for later calls
 		return err
 	case <-time.After(patience):
 		t.Fatalf("%s does not stop", m.id)

@@ -18,15 +18,15 @@ import (
 	"github.com/decree-tx/decree/participants/sim"
 )
 
-// What is proven here: operators see a node from before it has opened until it has
-// stopped: alive all the while, and ready only while it serves.
+// The operator port must report a node as live from before it opens until it has stopped, and as
+// ready only while it serves.
 
 func TestOperatorsSeeANodeStartAndStop(t *testing.T) {
 	addresses := freeAddresses(t, 5)
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir = "n1", filepath.Join(t.TempDir(), "n1")
 	cfg.RaftAddr, cfg.GRPCAddr, cfg.HTTPAddr, cfg.OperatorAddr = addresses[0], addresses[1], addresses[2], addresses[3]
-	cfg.Peers = config.Peers{{ID: "n1", Addr: addresses[0]}, {ID: "n2", Addr: addresses[4]}} // nobody answers there
+	cfg.Peers = config.Peers{{ID: "n1", Addr: addresses[0]}, {ID: "n2", Addr: addresses[4]}} // n2 is not running
 	options := Options{
 		Drivers: participants.Drivers{"sim": &sim.Driver{}}, Logger: hclog.NewNullLogger(), Exit: func(err error) { panic(err) },
 	}

@@ -25,10 +25,9 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// These tests prove, over three whole nodes with TLS on every connection: that certificates
-// and the authority are replaced under load without one failed transaction, that Raft is
-// for nodes, that a client sees and ends what it began and nothing else, and that no log
-// tells what a branch carries or what proves somebody's identity.
+// These tests run three nodes with TLS on every connection. They check that certificates and the CA
+// rotate under load without a failed transaction, that only nodes can use Raft, that a client can
+// see and end only its own transactions, and that logs contain no payloads or credentials.
 
 // secureCluster is a cluster with an authority, in one directory.
 type secureCluster struct {
@@ -39,7 +38,7 @@ type secureCluster struct {
 	log     safeBuffer
 }
 
-// safeBuffer is a log of many writers.
+// safeBuffer is a log buffer that is safe for concurrent use.
 type safeBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -73,7 +72,7 @@ func startSecureCluster(t *testing.T) *secureCluster {
 
 func (f *secureCluster) path(name string) string { return filepath.Join(f.dir, name) }
 
-// addAuthority makes a new one, which issues from now on; the old ones are still trusted.
+// addAuthority creates a CA that issues all further certificates. The old CAs remain trusted.
 func (f *secureCluster) addAuthority() {
 	f.t.Helper()
 	pair, err := certs.NewAuthority(fmt.Sprintf("authority %d", len(f.bundle)+1), time.Hour)
@@ -94,7 +93,7 @@ func (f *secureCluster) trust(bundle []certs.Pair) {
 	f.put("ca.pem", all)
 }
 
-// put replaces a file at once, as those who rotate certificates should.
+// put replaces a file atomically, as a rotation tool should.
 func (f *secureCluster) put(name string, content []byte) {
 	f.t.Helper()
 	if err := os.WriteFile(f.path(name+".new"), content, 0o600); err != nil {
@@ -105,7 +104,7 @@ func (f *secureCluster) put(name string, content []byte) {
 	}
 }
 
-// files has a certificate issued anew.
+// files issues a new certificate for an identity and returns its paths.
 func (f *secureCluster) files(who string) certs.Files {
 	f.t.Helper()
 	id, err := certs.Parse(who)
@@ -126,14 +125,14 @@ func (f *secureCluster) files(who string) certs.Files {
 	return certs.Files{CA: f.path("ca.pem"), Certificate: f.path(name + ".pem"), Key: f.path(name + ".key")}
 }
 
-// reload is SIGHUP at all nodes.
+// reload does on every node what SIGHUP does.
 func (f *secureCluster) reload() {
 	for _, m := range f.members {
 		m.daemon.Reload()
 	}
 }
 
-// client is an SDK client of somebody's.
+// client returns an SDK client with the given identity.
 func (f *secureCluster) client(who string) *client.Client {
 	f.t.Helper()
 	files := f.files(who)
@@ -180,12 +179,12 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 			}
 		})
 	}
-	goOn := func() { // some transactions with what is in use now
+	goOn := func() { // waits for transactions with the current certificates
 		t.Helper()
 		target := done.Load() + 20
 		poll.Until(t, "more transactions", func() bool { return done.Load() >= target || failed.Load() > 0 })
 	}
-	newLeader := func() { // so that connections are made anew, Raft's as well
+	newLeader := func() { // forces new connections, including Raft's
 		t.Helper()
 		makeLeader(ctx, t, ada, another(f.members, awaitLeader(t, f.members, nil).id))
 		goOn()
@@ -209,7 +208,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	f.trust(f.bundle[1:]) // and then the old one goes
 	f.reload()
 	newLeader()
-	for _, m := range f.members { // a whole stop and a change of who leads, on the new one alone
+	for _, m := range f.members { // a full stop and a leader change, with only the new CA
 		for _, e := range m.daemon.Certificates().Expiry() {
 			if strings.Contains(e.Subject, "authority 1") {
 				t.Errorf("%s still trusts the old authority", m.id)
@@ -220,7 +219,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	if failed.Load() > 0 {
 		t.Errorf("%d of %d transactions failed", failed.Load(), done.Load())
 	}
-	// What the old authority signs is worth nothing now.
+	// Certificates from the old CA must be rejected.
 	f.bundle = []certs.Pair{old}
 	late := f.files("operator/late")
 	source, err := certs.Open(late, nil)
@@ -229,7 +228,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	}
 	cfg := source.Client("127.0.0.1")
 	cfg.NextProtos = []string{"h2"}
-	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // though nobody asks for it
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // Send it although the server does not list its CA.
 		return &cfg.Certificates[0], nil
 	}
 	if err := handshake(f.members[0].cfg.GRPCAddr, cfg); err == nil {
@@ -237,7 +236,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	}
 }
 
-// handshake connects and waits for the server's word.
+// handshake connects and waits for the server to accept or reject the connection.
 func handshake(address string, cfg *tls.Config) error {
 	conn, err := tls.Dial("tcp", address, cfg)
 	if err != nil {
@@ -295,7 +294,7 @@ func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
 	}
 }
 
-// TestAClientSeesAndEndsWhatItBegan, and nothing of another's, at every node.
+// The restriction must apply on every node.
 func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
@@ -398,7 +397,7 @@ func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
 	}
 }
 
-// TestLogsTellNoSecrets, at the level that says most.
+// The nodes log at the most verbose level.
 func TestLogsTellNoSecrets(t *testing.T) {
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -1,8 +1,8 @@
 package daemon
 
-// What is proven here: a node that stops says so to load balancers before it turns
-// anybody away, finds a node to lead in its place where the first choice is down, and ends
-// what is under way where there is no other node, or will be none.
+// These tests check a graceful stop. The node fails its health check before it rejects requests,
+// picks another successor if its first choice is down, and finishes the transactions in progress if
+// no node can take over.
 
 import (
 	"context"
@@ -80,7 +80,7 @@ func submitAnew(ctx context.Context, t *testing.T, endpoint, when string) {
 	}
 }
 
-// awaitUnhealthy returns once the node's own health is off.
+// awaitUnhealthy waits until the node's health check fails.
 func awaitUnhealthy(ctx context.Context, t *testing.T, endpoint string) {
 	t.Helper()
 	conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -112,8 +112,8 @@ func readyCode(t *testing.T, address string) int {
 	return answer.StatusCode
 }
 
-// Raft hands over to the node whose log is furthest. Where nothing is written that may
-// be one that has just gone.
+// Raft transfers leadership to the node with the most complete log. In an idle cluster, that may be
+// a node that has just stopped.
 func TestStoppingLeaderPassesOverANodeThatIsDown(t *testing.T) {
 	members, c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -1,8 +1,7 @@
 package daemon
 
-// What is proven here: one trace holds what a client, the coordinator's nodes and a
-// participant did about a transaction, also where its leader was replaced on the way;
-// and without a client's span, or a share, nobody is traced.
+// These tests check that one trace covers the client, the nodes and the participant, even across a
+// failover, and that nothing is traced without a client span or a sampling rate.
 
 import (
 	"context"
@@ -66,7 +65,7 @@ func startCollector(t *testing.T) *collector {
 	return c
 }
 
-// named are the spans of a name in a trace.
+// named returns the spans of a trace that have the given name.
 func (c *collector) named(trace, name string) (found []*tracev1.Span) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -123,7 +122,7 @@ func TestOneTraceOverAFailover(t *testing.T) {
 	}
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter))
 
-	// Without a span nobody is traced.
+	// A transaction without a client span is not traced.
 	untraced, err := c.Submit(ctx, client.Transaction{Branches: []client.Branch{client.JSON("a", "untraced")}})
 	if err != nil {
 		t.Fatal(err)
@@ -226,7 +225,7 @@ func number(s *tracev1.Span, key string) int64 {
 	return 0
 }
 
-// watched tells when its node begins to trace a transaction.
+// watched is a tracer that reports when its node starts tracing a transaction.
 type watched struct {
 	coordinator.Tracer
 	node  string
@@ -241,7 +240,7 @@ func (w watched) Begin(id txn.TxID, traceparent string) coordinator.Trace {
 	return x
 }
 
-// startTraced runs three nodes that tell a collector of their traces.
+// startTraced runs three nodes that export traces to a collector.
 func startTraced(ctx context.Context, t *testing.T, to *collector, service shared, begun chan<- string) ([]*member, *client.Client, map[string]*traces.Tracer) {
 	t.Helper()
 	tracers := map[string]*traces.Tracer{}

@@ -14,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/config"
 )
 
-// What is proven here: what is judged by a threshold is judged so on either side of it,
-// and a peer's clock is measured over its Raft port.
+// These tests check both sides of each threshold, and that a peer's clock is measured over its Raft
+// port.
 
 func TestJudgeSyncs(t *testing.T) {
 	even := func(d time.Duration) []time.Duration {
@@ -95,7 +95,7 @@ func TestJudgeClock(t *testing.T) {
 	}
 }
 
-// TestClockOfAPeer greets a peer whose clock is ten minutes ahead, over TCP.
+// The peer's clock is ten minutes ahead.
 func TestClockOfAPeer(t *testing.T) {
 	const ahead = 10 * time.Minute
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -136,7 +136,6 @@ func TestClockOfAPeer(t *testing.T) {
 	}
 }
 
-// TestClockThatIsSet looks at a clock that was set while it was looked at.
 func TestClockThatIsSet(t *testing.T) {
 	const looked = 3 * time.Second
 	for moved, want := range map[time.Duration]Result{0: OK, time.Second: Warn, -time.Second: Warn} {

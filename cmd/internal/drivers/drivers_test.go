@@ -2,9 +2,8 @@ package drivers
 
 import "testing"
 
-// FuzzDriverConfig holds that no configuration of a participant makes a driver panic
-// as it checks it, and that a check is a function of the configuration alone: every
-// node that is asked says the same.
+// FuzzDriverConfig checks that no participant configuration makes a driver's validation panic, and
+// that validation is deterministic, so that all nodes agree.
 func FuzzDriverConfig(f *testing.F) {
 	for _, s := range []string{
 		``, `{}`, `null`, `{"target":"127.0.0.1:7401"}`, `{"url":"https://user:pass@[::1]:1/x?y#z","token":"env:TOKEN"}`,

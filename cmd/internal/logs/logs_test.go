@@ -8,8 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// What is proven here: a level that changes holds at once, for loggers that are there
-// already and for those that come, and for what lies below in the tree of names.
+// A level change must apply immediately to existing loggers, new loggers and their descendants.
 
 func TestLevelsChangeWhileLoggersAreInUse(t *testing.T) {
 	var out bytes.Buffer

@@ -23,8 +23,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a node's metrics say what it did and how it stands, in both of
-// Prometheus' formats, and its page's figures are those of the same histograms.
+// These tests check a node's metrics in both Prometheus formats, and that the web UI's figures come
+// from the same histograms.
 
 // start runs a node alone in its cluster, with one participant, and its metrics.
 func start(t *testing.T) (*node.Node, *Metrics) {
@@ -83,8 +83,8 @@ func scrape(t *testing.T, m *Metrics, accept string) string {
 	return w.Body.String()
 }
 
-// awaitMetrics scrapes until the page contains every text, and returns that page. Some metrics
-// are updated after the client has its answer.
+// awaitMetrics scrapes until the output contains every text, and returns that output. Some metrics
+// are updated after the client has its response.
 func awaitMetrics(t *testing.T, m *Metrics, texts ...string) (page string) {
 	t.Helper()
 	poll.NoError(t, "the metrics", func() error {
@@ -140,14 +140,14 @@ func TestANodeTellsWhatItDid(t *testing.T) {
 	}
 }
 
-// An example is a txid that a log and a trace know too; nothing else may be a label.
+// An exemplar carries only the txid, which links it to logs and traces.
 func TestExamplesNameATransaction(t *testing.T) {
 	_, m := start(t)
 	id := txn.TxID(uuid.Must(uuid.NewV7()))
 	for _, timing := range m.meter.timings() {
 		timing.wantsExample.Store(true)
 	}
-	for range 2 { // the second is no example
+	for range 2 { // The second observation is not an exemplar.
 		m.Meter().Decided(coordinator.Decided{TxID: id, Decision: txn.Commit, Preparing: time.Second, Deciding: time.Millisecond})
 	}
 	got := scrape(t, m, "application/openmetrics-text")
@@ -215,7 +215,7 @@ func TestPulse(t *testing.T) {
 	}
 }
 
-// What Raft counts arrives under the names that it gives.
+// Raft's metrics keep their own names.
 func TestRaftIsObserved(t *testing.T) {
 	m := New(Build{})
 	if err := m.ObserveRaft(); err != nil {
@@ -231,7 +231,7 @@ func TestRaftIsObserved(t *testing.T) {
 	)
 }
 
-// Counting allocates nothing: it comes with every transaction.
+// Recording runs for every transaction, so it must not allocate.
 func TestCountingAllocatesNothing(t *testing.T) {
 	m := New(Build{}).Meter()
 	p := m.Participant("a")
@@ -247,7 +247,7 @@ func TestCountingAllocatesNothing(t *testing.T) {
 	}
 }
 
-// BenchmarkMeter is what counting one transaction of two branches takes.
+// BenchmarkMeter measures the cost of recording a transaction with two branches.
 func BenchmarkMeter(b *testing.B) {
 	m := New(Build{}).Meter()
 	p := m.Participant("a")

@@ -12,14 +12,14 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/logs"
 )
 
-// What is proven here: profiles are served where they were asked for, and nobody
-// puts them on a network by omission.
+// These tests check that profiles are served at the configured address, and are never exposed to a
+// network by default.
 
 func TestCheck(t *testing.T) {
 	for _, tt := range []struct {
 		address string
 		public  bool
-		want    string // in the complaint; empty for none
+		want    string // part of the error; empty for no error
 	}{
 		{"127.0.0.1:6060", false, ""},
 		{"[::1]:6060", false, ""},
@@ -71,8 +71,7 @@ func TestProfilesAreServed(t *testing.T) {
 	}
 }
 
-// A load balancer and a person with a question: what they ask is told, and a level that
-// somebody changes holds.
+// The health endpoints must report the current state, and a level change must take effect.
 func TestHealthAndLevels(t *testing.T) {
 	log, levels := logs.New(io.Discard, hclog.Info, false)
 	raft := log.Named("raft")
@@ -120,7 +119,7 @@ func TestHealthAndLevels(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page.Host = "evil.example" // whose name leads here
+	page.Host = "evil.example" // a foreign name that resolves to this address
 	answer, err := http.DefaultClient.Do(page)
 	if err != nil {
 		t.Fatal(err)

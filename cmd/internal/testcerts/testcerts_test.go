@@ -1,8 +1,8 @@
 package testcerts_test
 
-// What is proven here: every holder of a run's certificates is let in by the others and a
-// stranger is not; what is replaced is in use for new connections while open ones go on;
-// and without certificates everything is plain text.
+// These tests check that a run's certificates are accepted and foreign ones are not, that renewal
+// applies to new connections without breaking open ones, and that a nil *Certificates means
+// plaintext.
 
 import (
 	"crypto/tls"
@@ -86,7 +86,7 @@ func TestServicesAreForNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := client.Peer("h2")
-	cfg.VerifyConnection = func(tls.ConnectionState) error { return nil } // it is the service that is to refuse
+	cfg.VerifyConnection = func(tls.ConnectionState) error { return nil } // The rejection must come from the service.
 	if err := call(t, address, credentials.NewTLS(cfg)); err == nil {
 		t.Error("a client calls a service")
 	}
@@ -107,8 +107,8 @@ func TestServicesAreForNodes(t *testing.T) {
 	}
 }
 
-// TestRenewal lets ten minutes pass: a certificate is always good for half of its life,
-// and many have expired.
+// Over ten minutes, the current certificate must always have half of its lifetime left, and many
+// must expire.
 func TestRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCertificates(t, testcerts.ShortLife)
@@ -145,7 +145,7 @@ func expiry(t *testing.T, files certs.Files) time.Time {
 	return pair.Leaf.NotAfter
 }
 
-// TestFailureIsTold takes the directory away.
+// Removing the directory makes renewal fail.
 func TestFailureIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCertificates(t, testcerts.ShortLife)

@@ -11,8 +11,7 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a load that one processor can't carry gets all, a quiet one does not
-// keep them, and nothing changes between the two.
+// A high load gets all processors and a low load gets one. Between the thresholds nothing changes.
 func TestNeedsAll(t *testing.T) {
 	for _, story := range []struct {
 		has  bool

@@ -11,7 +11,6 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestStatusOfAParticipantsExpiredCertificate has what a node says of one.
 func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
 	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "mail"}, failure: "authentication handshake failed: " +
 		"x509: certificate has expired or is not yet valid: current time 2026-12-24T14:04:43Z is after 2026-12-24T14:04:37Z"}}}
@@ -23,7 +22,7 @@ func TestStatusOfAParticipantsExpiredCertificate(t *testing.T) {
 	}
 }
 
-// TestStatusOfAStuckTransaction has a participant that takes every commit but one.
+// The participant accepts every commit except one.
 func TestStatusOfAStuckTransaction(t *testing.T) {
 	s := sighting{participants: []participantView{{Participant: &decreev1.Participant{Name: "billing"}}}}
 	s.best, s.at = &decreev1.StatusResponse{Leader: "n1"}, time.Now()

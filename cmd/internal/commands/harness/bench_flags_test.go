@@ -1,7 +1,7 @@
 package harness
 
-// What is proven here: the bench's flags mean what they say, and all that is wrong
-// with them is told at once, before anything starts.
+// These tests check that the benchmark's flags are parsed correctly, and that all errors are
+// reported before anything starts.
 
 import (
 	"bytes"

@@ -8,8 +8,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/cli"
 )
 
-// The way out that a refused registration names is what was typed, for a shell to read
-// again, with what was missing.
+// The advice for a rejected registration must be the user's command, quoted for a shell, plus the
+// missing flags.
 func TestReplaceAdviceCanBeTyped(t *testing.T) {
 	typed := []string{"participant", "put", "orders", "--driver", "postgres", "--config", `{"raw_sql": true, "note": "ann's $HOME"}`}
 	for _, tt := range []struct{ more, want []string }{

@@ -6,8 +6,8 @@ import (
 	"runtime/metrics"
 )
 
-// TestTheCollectorsPace holds R14: a node sets a pace for its garbage collector, gives
-// it back, and leaves one alone that the environment has set.
+// A node tunes the garbage collector and later restores it, unless the environment configures it
+// (R14).
 func TestTheCollectorsPace(t *testing.T) {
 	pace := func() uint64 {
 		s := []metrics.Sample{{Name: "/gc/gogc:percent"}}

@@ -24,8 +24,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: the dashboard and the alerts ask for what a node really counts,
-// and nobody is woken by an alert that the operations guide does not explain.
+// These tests check that the dashboard and alerts use only metrics that a node exports, and that
+// the operations guide explains every alert.
 
 const monitoring = "../../../../scripts/monitoring"
 
@@ -62,8 +62,7 @@ func readMonitoring(t *testing.T, name string) []byte {
 	return raw
 }
 
-// expressions are all that the dashboard asks for: each field named expr, and the query
-// of a variable.
+// expressions returns the dashboard's queries: every expr field, and the queries of variables.
 func expressions(t *testing.T) (all []string) {
 	t.Helper()
 	var dashboard any

@@ -11,9 +11,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// FuzzTransactionFile holds that a file for `tx submit -f` is either refused or a
-// transaction with the branches that stand there, in their order, each with exactly
-// one content: JSON in its canonical form, or the bytes.
+// FuzzTransactionFile checks that a file for `tx submit -f` is either rejected or yields its
+// branches in order, each with exactly one payload: canonical JSON or raw bytes.
 func FuzzTransactionFile(f *testing.F) {
 	for _, s := range []string{
 		`{"txid":"01890a5d-ac96-774b-bcce-b302099a8057","branches":[{"participant":"bank-a","json":{"b":1.10,"a":[9007199254740993]}}],"timeout":"5s","wait":"decision"}`,
@@ -30,7 +29,7 @@ func FuzzTransactionFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		// encoding/json is another reader: what passes is the same to both.
+		// Accepted input must mean the same to encoding/json.
 		var file struct {
 			TxID     string
 			Branches []struct {
@@ -57,9 +56,9 @@ func FuzzTransactionFile(f *testing.F) {
 	})
 }
 
-// FuzzBranchFlags holds that --branch, --branch-bytes and --vote are either refused
-// as wrong use, or give one branch or vote each, with the names and bytes that stand
-// there. What begins with an @ names a file, and is left out.
+// FuzzBranchFlags checks that --branch, --branch-bytes and --vote either cause a usage error or
+// yield one branch or vote with the given name and bytes. It skips values that start with @, which
+// name files.
 func FuzzBranchFlags(f *testing.F) {
 	for _, s := range []string{`bank-a={"a":1}`, `bank-a={`, `=1`, `a==`, `2=commit`, `0=abort`, `1=`, `65536=read-only`, ``, `a=@-`} {
 		f.Add(s)

@@ -8,8 +8,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestListedState has a transaction that its caller was told of as delivered, and that the log
-// still has as committing.
+// The log can still show a transaction as committing after its client has seen it delivered.
 func TestListedState(t *testing.T) {
 	for _, tt := range []struct {
 		state  decreev1.State

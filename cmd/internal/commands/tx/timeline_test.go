@@ -11,7 +11,6 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// TestTimelinesWithoutTime holds that no timeline makes the picture fail.
 func TestTimelinesWithoutTime(t *testing.T) {
 	after := func(d time.Duration) *timestamppb.Timestamp {
 		return timestamppb.New(time.Unix(1_700_000_000, 0).Add(d))

@@ -10,8 +10,8 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// What is proven here: of a transaction that is stuck, tx show says first who is waited for and
-// since when, whether anything is lost, and what to do, and tx list says who.
+// For a stuck transaction, tx show must first say which participant it waits for and since when,
+// whether anything is lost, and what to do. tx list must name the participant.
 
 func TestVerdict(t *testing.T) {
 	at := func(ago time.Duration) *decreev1.Stamp {

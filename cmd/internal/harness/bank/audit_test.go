@@ -11,23 +11,21 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: the audit is not blind. A world in which all is well has no
-// findings, and each single thing that can go wrong in it is found (rules R1, R2,
-// R5, R7 and R9 as an outsider can see them).
+// These tests check the audit itself. A correct state has no findings, and each externally visible
+// violation of R1, R2, R5, R7 and R9 is detected.
 
 var (
 	alice = Account{"bank-a", "alice"}
 	bob   = Account{"bank-b", "bob"}
 )
 
-// world is what is known after some orders.
+// world is the evidence after a few orders.
 type world struct {
 	Evidence
 	running []Order
 }
 
-// newWorld is one in which all is well: a deposit, a transfer, and a transfer
-// that was aborted.
+// newWorld returns a correct state with a deposit, a committed transfer and an aborted one.
 func newWorld() *world {
 	entry := func(txid string, committed bool, expect Expectation, moves ...Move) Entry {
 		e := Entry{Order: Order{TxID: txid, Moves: moves, Expect: expect}}
@@ -60,7 +58,7 @@ func newWorld() *world {
 	return w
 }
 
-// logged is a transaction as a node tells it.
+// logged returns a transaction as a node reports it.
 func logged(txid string, state decreev1.State, banks ...string) *decreev1.Transaction {
 	t := &decreev1.Transaction{Txid: txid, State: state}
 	for i, bank := range banks {
@@ -69,8 +67,7 @@ func logged(txid string, state decreev1.State, banks ...string) *decreev1.Transa
 	return t
 }
 
-// audit is that of the world at rest, and that of each office while transfers
-// run.
+// audit runs the final audit and the live audit of each store.
 func (w *world) audit() string {
 	texts := w.Audit(nil).All().Texts
 	for _, c := range w.Contents {
@@ -148,9 +145,8 @@ func TestAuditFindsWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestUnknownOutcomesAreTheLogs holds that an order whose client learnt no outcome
-// is judged by the log (rule R5: unknown is an outcome), also by what it did to
-// the money, and that what is under way is not taken for damage.
+// If a client received no outcome (R5), the log decides the expected balances. Orders in flight
+// must not be reported as violations.
 func TestUnknownOutcomesAreTheLogs(t *testing.T) {
 	w := newWorld()
 	w.Entries[1].Err, w.Entries[1].Result = errors.New("lost"), client.Result{}
@@ -166,7 +162,7 @@ func TestUnknownOutcomesAreTheLogs(t *testing.T) {
 	}
 }
 
-// TestReadOnlyBranchesNeedNoRecord: they changed nothing and were told nothing.
+// A read-only branch changes nothing and receives no decision.
 func TestReadOnlyBranchesNeedNoRecord(t *testing.T) {
 	w := newWorld()
 	for _, v := range w.Nodes {
@@ -178,8 +174,7 @@ func TestReadOnlyBranchesNeedNoRecord(t *testing.T) {
 	}
 }
 
-// TestAbortedBranchesNeedNoRecord holds that a participant which was never
-// reached, or has forgotten an abort, is not accused.
+// A participant may never have been reached, or may have forgotten an abort.
 func TestAbortedBranchesNeedNoRecord(t *testing.T) {
 	w := newWorld()
 	delete(w.Contents[0].Branches, Branch{"overdraft", 2})
@@ -188,8 +183,7 @@ func TestAbortedBranchesNeedNoRecord(t *testing.T) {
 	}
 }
 
-// TestFencedBeforeItsBranchesWereKnown holds that a tombstone is no stranger where
-// the log aborted the transaction before it knew its branches.
+// A tombstone is expected if the transaction was aborted before its branches were logged.
 func TestFencedBeforeItsBranchesWereKnown(t *testing.T) {
 	w := newWorld()
 	w.Entries = append(w.Entries, Entry{Order: Order{TxID: "orphan"}, Result: client.Result{Outcome: client.Aborted}})

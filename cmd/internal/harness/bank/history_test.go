@@ -22,11 +22,10 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: the history holds what clients were told and what nodes and
-// resources show, a decision that flipped or was lost is found in it (rules
-// R1 and R5), and an outcome that was not learnt in time is learnt later.
+// These tests check that the history records the clients' responses and the final state, that a
+// changed or lost decision is detected (R1, R5), and that unknown outcomes are resolved later.
 
-// judge makes a history of a world's orders and has it judged.
+// judge builds a history from the orders and checks it.
 func (w *world) judge() (Findings, []linearizability.Violation) {
 	h := linearizability.NewRecorder()
 	b := &Bank{History: h}
@@ -41,7 +40,7 @@ func TestHistoryOfAGoodWorld(t *testing.T) {
 	if f, _ := w.judge(); f.Count != 0 {
 		t.Errorf("found: %s", f.Texts)
 	}
-	w.Entries[1].Err = errors.New("lost") // unknown is an outcome, whatever became of it
+	w.Entries[1].Err = errors.New("lost") // An unknown result is consistent with either outcome.
 	w.Contents[0].Branches[Branch{"transfer", 1}] = participants.StatusPrepared
 	if f, _ := w.judge(); f.Count != 0 {
 		t.Errorf("found where an outcome is unknown: %s", f.Texts)
@@ -74,7 +73,7 @@ func TestHistoryOfAFlip(t *testing.T) {
 	}
 }
 
-// scripted is a node that answers as it is told.
+// scripted is a fake node with scripted responses.
 type scripted struct {
 	decreev1.UnimplementedTransactionsServer
 	submit  func(ctx context.Context, txid string) (*decreev1.Result, error)
@@ -97,7 +96,7 @@ func (s *scripted) Get(context.Context, *decreev1.GetRequest) (*decreev1.GetResp
 	return &decreev1.GetResponse{Transaction: seen}, err
 }
 
-// refusal is a node's own word, which gRPC's code alone would not be.
+// refusal has the error details that mark it as a node's rejection. A gRPC code alone would not.
 var refusal = func() error {
 	st, err := status.New(codes.FailedPrecondition, "other content").WithDetails(
 		&errdetails.ErrorInfo{Domain: "decree", Reason: string(client.ErrReused)})
@@ -133,9 +132,8 @@ func bankAt(t *testing.T, node *scripted) *Bank {
 	return b
 }
 
-// TestUnknownIsResolved: an order whose client waited in vain gets the outcome that
-// stands, and is remembered as one that was asked for; one that was refused is not
-// asked about.
+// An order that timed out gets its final outcome and is marked as resolved. A rejected order is not
+// inquired about.
 func TestUnknownIsResolved(t *testing.T) { synctest.Test(t, unknownIsResolved) }
 
 func unknownIsResolved(t *testing.T) {
@@ -175,8 +173,8 @@ func unknownIsResolved(t *testing.T) {
 	}
 }
 
-// TestInterference: another client interferes with the order under the same txid, its
-// answers stand in the history, and a refusal is a finding.
+// A second client uses the order's txid. Its responses must appear in the history, and a rejection
+// is a finding.
 func TestInterference(t *testing.T) {
 	b := bankAt(t, &scripted{
 		submit: func(_ context.Context, txid string) (*decreev1.Result, error) {

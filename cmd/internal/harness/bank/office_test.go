@@ -30,9 +30,8 @@ import (
 	"github.com/decree-tx/decree/transport/certs"
 )
 
-// What is proven here: every office reads from its resource what is there, and
-// asks for what it was told to ask for. The resources are real: database servers,
-// and services with their files.
+// These tests check that each account store builds correct payloads and reads its participant's
+// data correctly. They use real database servers and services.
 
 func TestMain(m *testing.M) { os.Exit(databases.Run(m)) }
 
@@ -58,7 +57,7 @@ func branchOf(t *testing.T, payload any) participants.Branch {
 
 func nameOf(b participants.Branch) Branch { return Branch{b.TxID.String(), b.Number} }
 
-// checkContents holds the balances, and what became of the branches.
+// checkContents checks the balances and the states of the branches.
 func checkContents(t *testing.T, got Contents, balances map[string]int64, branches map[Branch]participants.Status) {
 	t.Helper()
 	if !maps.Equal(got.Balances, balances) {
@@ -69,8 +68,8 @@ func checkContents(t *testing.T, got Contents, balances map[string]int64, branch
 	}
 }
 
-// scenario opens two accounts, commits a move, leaves one prepared, and has one
-// refused. It is played to any participant that serves an office.
+// scenario drives a store's participant. It opens two accounts, commits one move, leaves one
+// prepared, and gets one rejected.
 func scenario(t *testing.T, o Office, p participants.Participant) (branches map[Branch]participants.Status) {
 	t.Helper()
 	ctx := t.Context()
@@ -101,7 +100,7 @@ func scenario(t *testing.T, o Office, p participants.Participant) (branches map[
 	}
 }
 
-// withoutRefusals drops what a participant remembers of its own noes.
+// withoutRefusals removes a participant's records of its own no votes.
 func withoutRefusals(c Contents) Contents {
 	maps.DeleteFunc(c.Branches, func(_ Branch, s participants.Status) bool { return s == participants.StatusAborted })
 	return c
@@ -130,7 +129,7 @@ func serve(t *testing.T, run func(ctx context.Context) error) (stop func()) {
 	}
 }
 
-// driven is the office's service as decree's gRPC driver sees it.
+// driven opens the store's service with decree's gRPC driver.
 func driven(t *testing.T, o Office) participants.Participant {
 	t.Helper()
 	p := o.Registration()
@@ -158,7 +157,7 @@ func TestServicesAsOffices(t *testing.T) {
 	}
 }
 
-// credentialsOf are those of the service, as its process makes them.
+// credentialsOf returns the server credentials that the service's process would use.
 func credentialsOf(t *testing.T, c *testcerts.Certificates) []grpc.ServerOption {
 	t.Helper()
 	if c == nil {
@@ -175,7 +174,7 @@ func credentialsOf(t *testing.T, c *testcerts.Certificates) []grpc.ServerOption 
 	return []grpc.ServerOption{grpc.Creds(credentials.NewTLS(source.ServerForNodes("h2")))}
 }
 
-// connect is the participant that listens at an address, as a test's office has it.
+// connect returns a Participant for the service at address.
 func connect(t *testing.T, address string, c *testcerts.Certificates) *testcluster.Participant {
 	t.Helper()
 	p, err := testcluster.ConnectParticipant("b", address, c)
@@ -222,7 +221,7 @@ func testServicesAsOffices(t *testing.T, c *testcerts.Certificates) {
 	}
 }
 
-// database is an office's, with what a driver would write into it.
+// database is a store's database, in which the test writes what a driver would.
 type database struct {
 	t      *testing.T
 	server *databases.Server
@@ -301,8 +300,7 @@ func TestDatabasesAsOffices(t *testing.T) {
 	}
 }
 
-// TestStatementsAsTheDriverTakesThem holds the payload against the catalogue, and
-// the catalogue's SQL against a real server.
+// The payloads must match the catalogue, and the catalogue's SQL must run on a real server.
 func TestStatementsAsTheDriverTakesThem(t *testing.T) {
 	for _, e := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(e.String(), func(t *testing.T) {
@@ -321,7 +319,7 @@ func TestStatementsAsTheDriverTakesThem(t *testing.T) {
 			for _, step := range []struct {
 				moves   []Move
 				opening bool
-				want    string // rows touched, one after the other
+				want    string // the rows affected by each statement
 			}{
 				{[]Move{{alice, 100}, {bob, 0}}, true, "1 1"},
 				{[]Move{{alice, -30}, {bob, 30}}, false, "1 1"},
@@ -363,8 +361,7 @@ func TestStatementsAsTheDriverTakesThem(t *testing.T) {
 	}
 }
 
-// TestWalletGivesBack holds that a wallet shows nothing of what is only
-// prepared, and gives it back when it is aborted.
+// A prepared move must be invisible, and an abort must release it.
 func TestWalletGivesBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "wallet.db")
 	l := listen(t)

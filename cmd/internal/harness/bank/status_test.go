@@ -22,7 +22,7 @@ func TestStatusCheckFindsAMisleadingStatus(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		during       Entry         // what clients get at first; later they get commits
-		lasts        time.Duration // for so long
+		lasts        time.Duration // how long clients get it
 		wellFrom     time.Duration // when status begins to say that all is well
 		asked, wrong bool
 	}{

@@ -11,10 +11,9 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// What is proven here: the traffic asks for what its ledger says, so that an
-// audit by that ledger means something.
+// These tests check that the requests match the ledger, on which the audit depends.
 
-// participant is one that nobody runs.
+// participant returns a Participant without a running service.
 func participant(t *testing.T, name string) *testcluster.Participant {
 	t.Helper()
 	p, err := testcluster.ConnectParticipant(name, "127.0.0.1:1", nil)
@@ -105,8 +104,7 @@ func TestTransfersRepeatWithTheirSeed(t *testing.T) {
 	}
 }
 
-// TestOrdersAsPayloads holds that only taking has a floor, and that the branches
-// stand in the order in which Participants names them.
+// Only withdrawals have a minimum balance, and the branches follow the order of Participants.
 func TestOrdersAsPayloads(t *testing.T) {
 	o := Order{
 		Moves: []Move{{bob, -30}, {alice, 10}, {Account{"bank-a", "carol"}, 20}},
@@ -138,8 +136,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 
 var errAny = errors.New("any")
 
-// TestLedgerKnowsWhatIsUnderWay holds that an order stands in the ledger before it
-// leaves, and in one list only.
+// An order must be in the ledger before it is sent, and in exactly one of its lists.
 func TestLedgerKnowsWhatIsUnderWay(t *testing.T) {
 	l := &Ledger{}
 	l.begin(Order{TxID: "a"})

@@ -24,26 +24,25 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a test over real database servers, nodes and services ends with
-// every coin accounted for, also where leaders are killed
-// meanwhile, and where nodes, databases, services and links fail (rules R1, R2, R5,
-// R7, R8, R9, R10, R11 and R13, as one can see them who reads the databases); an
-// audit that should fail does; and nothing is left behind however the test ends.
+// These tests run the bank on real databases, nodes and services. The audit must pass despite
+// killed leaders and failing nodes, databases, services and links, which checks R1, R2, R5, R7, R8,
+// R9, R10, R11 and R13 as far as the databases show them. They also check that the audit detects
+// violations, and that nothing is left behind however a run ends.
 
-// binary is the released one: without cgo, race detector and failpoints.
+// binary is a release build, without cgo, the race detector or failpoints.
 var binary string
 
 func TestMain(m *testing.M) {
 	os.Exit(testcluster.Main(&binary, func() int { return databases.Run(m) }))
 }
 
-// short is a test of a few seconds.
+// short returns the configuration for a run of a few seconds.
 func short(t *testing.T, out *testcluster.Transcript) Config {
 	t.Helper()
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	return Config{
 		Binary: binary, Dir: t.TempDir(), For: 3 * time.Second, Workers: 8, Accounts: 20, Seed: 1, Out: out,
-		// Other tests run beside this one: that 30s are enough is shown by make bank-chaos.
+		// Other tests share the machine. make bank-chaos checks the default of 30s.
 		stepTimeout: poll.Timeout,
 	}
 }
@@ -147,8 +146,7 @@ func TestBankWithFaults(t *testing.T) {
 	}
 }
 
-// TestBankClosesAfterFailovers holds that the number of failovers ends the test, that
-// it is a failure to see too few, and that partitions make some.
+// Partitions must cause failovers. Reaching the requested number ends the run, and too few fail it.
 func TestBankClosesAfterFailovers(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
@@ -166,8 +164,8 @@ func TestBankClosesAfterFailovers(t *testing.T) {
 	}
 }
 
-// TestCutLinksAreFelt cuts a participant off from all nodes for longer than impatient
-// clients wait: some of them learn no outcome, and learn it in the end.
+// A participant is cut off from all nodes for longer than the short client timeout. Some clients
+// must get no outcome until the end of the run.
 func TestCutLinksAreFelt(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
@@ -182,8 +180,8 @@ func TestCutLinksAreFelt(t *testing.T) {
 	}
 }
 
-// TestAuditFindsWhatIsLeftPrepared leaves something prepared in a database when the
-// traffic is over, which nobody finishes.
+// After the transfers, the test leaves a prepared transaction in a database that nothing will
+// finish.
 func TestAuditFindsWhatIsLeftPrepared(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
@@ -235,8 +233,8 @@ func execute(ctx context.Context, dir, office string, statements ...string) erro
 	return nil
 }
 
-// TestForgedAnswerIsFound forges what the history says: an order that was committed
-// was told to be aborted too. It is found, and can be looked at.
+// The history has both a commit and an abort for one order. The violation must be detected and
+// saved.
 func TestForgedAnswerIsFound(t *testing.T) {
 	h := linearizability.NewRecorder()
 	h.Begin(0, linearizability.Run, "t1")(linearizability.Committed, "", "")
@@ -306,7 +304,7 @@ func TestStopped(t *testing.T) {
 			}}
 			cfg := short(t, out)
 			cfg.For = time.Hour
-			if moment == "fault 1: " { // which is taken back, long before its time
+			if moment == "fault 1: " { // The fault must be undone early.
 				cfg.Faults, cfg.FaultEvery = []Kind{HangDatabase}, minFaultEvery
 			}
 			result, err := Run(ctx, cfg)

@@ -20,9 +20,9 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// movingBank is a bank whose office ledger-a moves between database servers and may lose commits on
-// the way. Its other office is a kv store. The test alone decides which server is the primary, and
-// the audit reads that server whatever decree believes.
+// movingBank is a bank whose store ledger-a moves between database servers and may lose commits on
+// the way. Its other accounts are in a kv store. The test alone decides which server is the
+// primary, and the audit reads that server whatever decree believes.
 type movingBank struct {
 	*testBank
 	engine  databases.Engine

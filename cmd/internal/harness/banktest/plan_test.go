@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// What is proven here: a plan of faults follows from its seed and from nothing else,
-// has every kind at every victim, and keeps its pace.
+// These tests check that a fault plan depends only on its seed, covers every kind and victim, and
+// keeps to its interval.
 
-// drawn are the first faults of a plan.
+// drawn returns the first n faults of a plan.
 func drawn(n int, seed uint64, kinds []Kind, every time.Duration) []fault {
 	p := newPlan(Config{Seed: seed, Faults: kinds, FaultEvery: every, MySQL: true})
 	var all []fault
@@ -47,8 +47,8 @@ func TestPlanHasEverything(t *testing.T) {
 			t.Fatalf("%s for %s, want %s to %s", f, f.lasts, profile.least, profile.most)
 		}
 	}
-	// Two of nodes that crash and one that hangs, three partitions, four databases
-	// that crash or hang, two services, and six participants in four ways.
+	// Two node crashes and one pause, three partitions, a crash and a hang for each of four
+	// databases, two services, and four kinds of cut for each of six participants.
 	if want := 3 + 3 + 2*4 + 2 + 6*4; len(seen) != want {
 		t.Errorf("%d different faults, want %d: %v", len(seen), want, seen)
 	}
@@ -57,7 +57,7 @@ func TestPlanHasEverything(t *testing.T) {
 	}
 }
 
-// TestPlanWithoutMySQL holds that nothing strikes who is not there, and everybody else.
+// Without MySQL, the plan must hit every target except savings.
 func TestPlanWithoutMySQL(t *testing.T) {
 	p := newPlan(Config{Faults: AllKinds(), FaultEvery: time.Second})
 	targeted := map[string]bool{}
@@ -69,7 +69,7 @@ func TestPlanWithoutMySQL(t *testing.T) {
 	}
 }
 
-// TestFastPlansHaveShortFaults: else there would be a queue at every target.
+// Long faults would queue up at every target.
 func TestFastPlansHaveShortFaults(t *testing.T) {
 	for _, f := range drawn(1000, 1, AllKinds(), minFaultEvery) {
 		if f.lasts < 0 || f.lasts > longest*minFaultEvery {

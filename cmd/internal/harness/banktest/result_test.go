@@ -14,8 +14,8 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// What is proven here: what a test tells of itself is what happened, and a
-// configuration that cannot be run is refused whole.
+// These tests check that results are reported accurately, and that all configuration errors are
+// reported at once.
 
 func TestConfigTellsAllThatIsWrong(t *testing.T) {
 	good := Config{For: time.Minute, Workers: 1, Accounts: 1}
@@ -100,7 +100,6 @@ func TestOutage(t *testing.T) {
 	}
 }
 
-// TestReplay holds that the command of a test is one that makes such a test.
 func TestReplay(t *testing.T) {
 	cfg := Config{
 		Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, Hot: 0.25, Pace: time.Millisecond,

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// What is proven here: what cannot be measured is refused, all of it at once, before
-// anything starts.
+// These tests check that all configuration errors are reported at once, before anything starts.
 
 func TestDefaultsAreValid(t *testing.T) {
 	if err := Defaults().Validate(); err != nil {

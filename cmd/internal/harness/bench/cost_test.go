@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// What is proven here: the cost of a process is read as the kernel tells it.
+// These tests check the parsing of resource usage from /proc.
 
 func TestParseStat(t *testing.T) {
 	// A command may be called anything, a closing parenthesis included.

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// What is proven here: a failover is judged by what clients learnt: the last answers of
-// the fallen leader are not the first of the next, and the rate is back when it is.
+// These tests check the failover figures. The old leader's last responses must not count as the new
+// leader's first, and the recovery time must be accurate.
 
-// spansOf has an answer every interval from one moment to another, each of a
-// transaction that began ten milliseconds before.
+// spansOf returns one response per interval in the given range, each with a latency of ten
+// milliseconds.
 func spansOf(start time.Time, from, to, interval time.Duration) []span {
 	var all []span
 	for at := from; at < to; at += interval {
@@ -25,7 +25,7 @@ func TestJudgeAKill(t *testing.T) {
 	start := time.Now()
 	fall := start.Add(time.Second)
 	spans := spansOf(start, 0, 1005*time.Millisecond, 5*time.Millisecond) // one answer was on its way
-	// Its clients wait: what they began before the fall is answered by the next leader.
+	// The new leader answers a request that began before the kill.
 	spans = append(spans, span{fall.Add(-5 * time.Millisecond), fall.Add(800 * time.Millisecond)})
 	spans = append(spans, spansOf(start, 1900*time.Millisecond, 3*time.Second, 10*time.Millisecond)...) // half the rate
 	spans = append(spans, spansOf(start, 3*time.Second, 5*time.Second, 5*time.Millisecond)...)
@@ -36,8 +36,7 @@ func TestJudgeAKill(t *testing.T) {
 	if !close2(f.FirstDecision, 0.8) || !close2(f.LongestGap, 0.8) {
 		t.Errorf("first decision after %gs, want 0.8; longest gap %gs, want 0.8", f.FirstDecision, f.LongestGap)
 	}
-	// From 2.9s after the start on, half a second holds 90 %: 10 at half the rate, 80 at
-	// the whole.
+	// The half second from 2.9s on reaches 90%: 10 responses at half rate and 80 at full rate.
 	if !close2(f.Recovered, 1.9) {
 		t.Errorf("recovered after %gs, want 1.9", f.Recovered)
 	}

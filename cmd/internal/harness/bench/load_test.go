@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// What is proven here: an open loop begins what is due whatever becomes of the rest,
-// and counts latency from the moment at which a transaction was due; what it sheds it
-// counts; a closed loop never has more under way than it has clients.
+// These tests check that an open loop starts transactions on schedule, measures latency from the
+// scheduled start and counts what it sheds, and that a closed loop has at most one transaction in
+// flight per client.
 
 // TestOpenLoopCountsFromTheIntendedStart has a cluster that stalls for a second. A
 // generator that waits for answers would see one slow transaction; users would have
@@ -48,8 +48,7 @@ func TestOpenLoopCountsFromTheIntendedStart(t *testing.T) {
 	})
 }
 
-// TestOpenLoopThatBeginsLate has a generator that gets no processor for a while: what
-// was due meanwhile begins late, and counts from when it was due.
+// The generator gets no CPU for a while. Latency must still count from the scheduled start.
 func TestOpenLoopThatBeginsLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLoad(func(context.Context, uint64) (answer, error) { return committed, nil })
@@ -65,7 +64,7 @@ func TestOpenLoopThatBeginsLate(t *testing.T) {
 func TestOpenLoopSheds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLoad(func(ctx context.Context, _ uint64) (answer, error) {
-			time.Sleep(10 * time.Second) // nobody answers in time
+			time.Sleep(10 * time.Second) // No response arrives in time.
 			return committed, nil
 		})
 		l.start(t.Context(), Step{Rate: 100}, 30)

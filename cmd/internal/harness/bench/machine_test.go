@@ -2,7 +2,7 @@ package bench
 
 import "testing"
 
-// What is proven here: the report names the disk under the data, not another.
+// The report must name the file system that holds the data.
 
 func TestFileSystem(t *testing.T) {
 	const mounts = "/dev/vda / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\n/dev/vdb /tmp/disk xfs rw 0 0\nbroken\n"

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// What is proven here: the plot is well-formed, stays within its frame, names every
-// step and every line, and no name covers another.
+// These tests check that the plot is well-formed, stays within its frame, and labels every step and
+// line without overlap.
 
 // elements reads a picture's elements by their names.
 func elements(t *testing.T, picture []byte) map[string][]xml.StartElement {

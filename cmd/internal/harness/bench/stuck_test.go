@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// What is proven here: the live heap is read out of a real profile.
+// This test parses a real heap profile.
 
 func TestHeapAlloc(t *testing.T) {
 	var profile bytes.Buffer

@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// What is proven here: medians are medians, a ratio is of one round, and what people
-// read is what was measured.
+// These tests check medians, per-round ratios and the printed report.
 
 func TestFigure(t *testing.T) {
 	for _, tt := range []struct {
@@ -64,8 +63,7 @@ func TestSummarize(t *testing.T) {
 	}
 }
 
-// TestAnElectionHidesTheLog holds that a round in which the leader changed says nothing
-// about the log: another node counts from its own start.
+// The log counters of different leaders are not comparable.
 func TestAnElectionHidesTheLog(t *testing.T) {
 	rounds := exampleRounds()
 	rounds[0].Decree.Elections, rounds[0].Decree.Log.Entries = 1, 0
@@ -129,7 +127,6 @@ func TestWrite(t *testing.T) {
 	}
 }
 
-// TestReportIsJSON holds that the whole report goes through JSON: programs read it.
 func TestReportIsJSON(t *testing.T) {
 	r := exampleReport(Step{Clients: 64})
 	text, err := json.Marshal(r)

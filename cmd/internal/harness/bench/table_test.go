@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// What is proven here: people read figures to the digits that mean something.
+// These tests check the rounding and formatting of figures.
 
 func TestMicros(t *testing.T) {
 	for us, want := range map[int64]string{

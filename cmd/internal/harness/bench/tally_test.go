@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// What is proven here: whatever many clients record is counted once, in one cut or the
-// next, and a failure has no latency.
+// These tests check that concurrent results are counted exactly once across cuts, and that failures
+// record no latency.
 
 func TestTallyCountsOnce(t *testing.T) {
 	const clients, each = 32, 500

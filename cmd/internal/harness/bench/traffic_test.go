@@ -7,8 +7,8 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bench/trivial"
 )
 
-// What is proven here: the mix has the shares that were asked for, an aborted
-// transaction has one no among its branches, and no two transactions share a key.
+// These tests check that the workload has the configured mix, that an aborted transaction has
+// exactly one no vote, and that keys are unique.
 
 func TestMix(t *testing.T) {
 	cfg := Defaults()
@@ -41,8 +41,8 @@ func TestOneNoAmongTheBranches(t *testing.T) {
 	}
 }
 
-// TestParticipantsTakeTurns holds that branches of one transaction lie at different
-// participants while there are enough, and that all participants get the same load.
+// A transaction's branches must use different participants if there are enough, and all
+// participants must get the same load.
 func TestParticipantsTakeTurns(t *testing.T) {
 	cfg := Defaults()
 	cfg.Branches, cfg.ParticipantsCount = 3, 7

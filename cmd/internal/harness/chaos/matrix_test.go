@@ -17,10 +17,9 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// What is proven here: the matrix is whole, its parts are what they are said to be,
-// and its rows are the failpoints that the coordinator has; what a run found is
-// shown, and a run that found something, or played nothing, does not pass. That
-// cells do what they say is proven with real processes, in package e2e.
+// These tests check that the matrix and its slices are complete, that its rows match the failpoints
+// in the code, and that a run fails if it has findings or ran no cells. Package e2e runs the cells
+// on real processes.
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
@@ -41,7 +40,7 @@ func TestCellsAreTheWholeMatrix(t *testing.T) {
 	}
 }
 
-// TestEachSliceHasEveryFaultAndStep holds what CI relies on, which plays one.
+// CI runs only one slice, and relies on this property.
 func TestEachSliceHasEveryFaultAndStep(t *testing.T) {
 	for k := range steps {
 		columnsSeen, stepsSeen := map[column]int{}, map[string]int{}
@@ -67,8 +66,8 @@ func TestEachSliceHasEveryFaultAndStep(t *testing.T) {
 	}
 }
 
-// TestStepsAreTheFailpoints reads the code: a step that is renamed there
-// would be waited for in vain here, and a new one forgotten.
+// The test scans the source code. Otherwise a cell would wait in vain for a renamed failpoint, and
+// a new failpoint would go untested.
 func TestStepsAreTheFailpoints(t *testing.T) {
 	var files []string
 	for _, dir := range []string{"coordinator", "fsm", "fsm/internal/history"} {
@@ -130,8 +129,7 @@ func TestEveryMistakeAtOnce(t *testing.T) {
 	}
 }
 
-// TestProtocolIsTold holds that the last line says by what the processes spoke, and that a cell is
-// played again by the same.
+// The summary line must say whether TLS was used, and the command to repeat a cell must match.
 func TestProtocolIsTold(t *testing.T) {
 	for _, tt := range []struct {
 		tls   bool
@@ -154,8 +152,7 @@ func TestProtocolIsTold(t *testing.T) {
 	}
 }
 
-// TestWhatIsMissingIsSkipped holds that a fault which needs nothing is never
-// skipped, and one that needs something is where that is missing.
+// A fault must be skipped exactly if the machine lacks something that it needs.
 func TestWhatIsMissingIsSkipped(t *testing.T) {
 	none := errors.New("not here")
 	poor := faults.Support{Links: none, Fill: none, Power: none, Sync: none}
@@ -170,7 +167,7 @@ func TestWhatIsMissingIsSkipped(t *testing.T) {
 	}
 }
 
-// someResult is one in which there is something of everything.
+// someResult returns a result with cells in every state.
 func someResult(require bool) *Result {
 	r := newResult(Config{Seed: 7, Require: require})
 	for _, c := range slice(0) {

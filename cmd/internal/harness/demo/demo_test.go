@@ -10,10 +10,9 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/testcluster"
 )
 
-// What is proven here: `make demo` ends well, and leaves nothing running whatever
-// happens to it.
+// These tests check that `make demo` succeeds, and leaves nothing running however it ends.
 
-// binary is the released one: without cgo, race detector and failpoints.
+// binary is a release build, without cgo, the race detector or failpoints.
 var binary string
 
 func TestMain(m *testing.M) { os.Exit(testcluster.Main(&binary, m.Run)) }

@@ -21,13 +21,12 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: each fault does to a small process what it says, ends when
-// it is undone, may be undone twice, and leaves nothing on the machine, not even
-// when the process that made it is killed.
+// These tests apply each fault to a small child process. The fault must take effect, end when it is
+// undone, tolerate a second undo, and leave nothing behind even if its owner is killed.
 //
-// The small process is this test binary again: see part.
+// The child process is this test binary. See part.
 
-// TestMain plays a part where it is told to, and runs the tests else.
+// TestMain acts as a child process if its first argument is "part", and otherwise runs the tests.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "part" {
 		if err := part(os.Args[2:]); err != nil {
@@ -100,7 +99,7 @@ func serve(address string, answer func(string) (string, error)) error {
 	}
 }
 
-// writePause keeps a writer from filling its disk by itself.
+// writePause keeps a writer from filling its own disk.
 const writePause = 5 * time.Millisecond
 
 func write(path string) error {
@@ -168,13 +167,13 @@ func undoTwice(t *testing.T, undo Undo) {
 	}
 }
 
-// writer is a process that appends to a file, syncs and says so, again and again.
+// writer is a process that repeatedly appends to a file, syncs it and logs that.
 type writer struct {
 	*testcluster.Process
 	t *testing.T
 }
 
-// startWriter starts one that writes in a directory, and waits until it has.
+// startWriter starts a writer in dir and waits for its first write.
 func startWriter(t *testing.T, s *testcluster.Supervisor, dir string) *writer {
 	t.Helper()
 	w := &writer{start(t, s, "writer", "write", filepath.Join(dir, "lines")), t}
@@ -182,7 +181,7 @@ func startWriter(t *testing.T, s *testcluster.Supervisor, dir string) *writer {
 	return w
 }
 
-// synced is how many lines it says that it has synced in all of its runs.
+// synced returns the number of syncs that the writer has logged in all of its runs.
 func (w *writer) synced() int {
 	log, _ := w.Log() // there may be none yet
 	return strings.Count(log, "synced")
@@ -195,7 +194,7 @@ func (w *writer) awaitMore() {
 	poll.Until(w.t, "a write", func() bool { return w.synced() > before })
 }
 
-// awaitEnd waits until it has ended, for a reason that it tells.
+// awaitEnd waits until the writer has exited, and checks the reason that it logged.
 func (w *writer) awaitEnd(why string) {
 	w.t.Helper()
 	poll.Until(w.t, "its end", func() bool { return !w.Alive() })
@@ -297,7 +296,7 @@ func TestFill(t *testing.T) {
 	}
 }
 
-// TestKeepFull holds that what somebody gives up does not help either.
+// Space that is freed during the fault must be filled again.
 func TestKeepFull(t *testing.T) {
 	m := support(t)
 	needs(t, "a disk to fill", m.Fill)
@@ -324,8 +323,7 @@ func TestKeepFull(t *testing.T) {
 	}
 }
 
-// TestLosePower holds that what was synced is there afterwards, and that writers go
-// on. That what was not synced is gone is what Probe looks for.
+// Synced data must survive, and the writer must resume. Probe checks that unsynced data is lost.
 func TestLosePower(t *testing.T) {
 	needs(t, "power", support(t).Power)
 	s := supervise(t)
@@ -419,8 +417,8 @@ func heldSyncs(pid int) (held int) {
 	return held
 }
 
-// own makes every fault that leaves something on the machine, tells of it, and
-// waits to be killed.
+// own injects every fault that holds machine resources, prints their details, and waits to be
+// killed.
 func own() error {
 	s, err := testcluster.New(os.Args[0], "")
 	if err != nil {
@@ -487,7 +485,7 @@ func TestNothingOutlivesUs(t *testing.T) {
 	poll.Until(t, "the end of its loop device", func() bool { return !looped(dir) })
 }
 
-// tracing reports whether a strace is at a process.
+// tracing reports whether strace is attached to a process.
 func tracing(pid int) bool {
 	lines, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is well formed
 	for _, path := range lines {

@@ -12,8 +12,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// pair is two processes with a proxy between them, and a connection to the one that
-// asks the other. What is said to it comes back only through the proxy.
+// pair is a forwarding process and an echo process with a proxy between them, and a connection to
+// the former. A line comes back only if it passes through the proxy.
 type pair struct {
 	links *Links
 	c     net.Conn
@@ -47,7 +47,7 @@ func startPair(t *testing.T) *pair {
 	return p
 }
 
-// addresses are two free ones.
+// addresses returns two free addresses.
 func addresses(t *testing.T, s *testcluster.Supervisor) (one, other string) {
 	t.Helper()
 	free, err := ports.Free(2)
@@ -85,8 +85,7 @@ func (p *pair) hear(t *testing.T, want string) {
 	}
 }
 
-// quiet is how long nothing is heard over a link that is cut. Where the cut did not
-// work, an answer takes far less.
+// quiet is how long a cut link must stay silent. A response over a working link takes far less.
 const quiet = 300 * time.Millisecond
 
 func (p *pair) hearNothing(t *testing.T) {
@@ -98,8 +97,7 @@ func (p *pair) hearNothing(t *testing.T) {
 	}
 }
 
-// TestLinks holds that each kind of cut keeps bytes and delivers them late, on the
-// connection that was there before.
+// Each kind of cut must hold data back, and deliver it later on the same connection.
 func TestLinks(t *testing.T) {
 	needs(t, "links", support(t).Links)
 	for name, cut := range map[string]func(l *Links) Undo{
@@ -126,8 +124,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestOverlappingCuts holds that a link heals with the last of its cuts, and that a
-// cut elsewhere is none here.
+// A link heals only when its last cut is undone, and cuts of other links do not affect it.
 func TestOverlappingCuts(t *testing.T) {
 	needs(t, "links", support(t).Links)
 	p := startPair(t)
@@ -143,9 +140,8 @@ func TestOverlappingCuts(t *testing.T) {
 	undoTwice(t, elsewhere)
 }
 
-// TestNewConnectionHangs holds that one which is opened over a cut link is neither
-// refused nor lost: it is served when the link heals. One from elsewhere is
-// served at once.
+// A new connection over a cut link must be served when the link heals. One from another process is
+// served immediately.
 func TestNewConnectionHangs(t *testing.T) {
 	needs(t, "links", support(t).Links)
 	s := supervise(t)

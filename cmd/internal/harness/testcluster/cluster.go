@@ -14,44 +14,42 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-// Config is what a cluster differs in from the usual one: three nodes with free ports,
-// in plain text. The zero Config is the usual one.
+// Config configures a cluster. The zero value gives three nodes on free ports, without TLS.
 type Config struct {
-	Nodes  int      // how many; 0 stands for 3, the fewest that survive the loss of one
-	Port   int      // serve at the ports that belong to it, if they are free: see UsualPort
-	Prefix string   // of the nodes' ids, where there are several clusters
-	Binary string   // of the nodes, where it is not the supervisor's
-	Args   []string // further ones of every node
-	// Env are further environment variables of a node, NAME=value; nil for none.
+	Nodes  int      // 0 means 3, the fewest that survive the loss of one
+	Port   int      // the base port to use if its ports are free; see UsualPort
+	Prefix string   // for node IDs, to distinguish several clusters
+	Binary string   // overrides the supervisor's binary for the nodes
+	Args   []string // additional arguments for every node
+	// Env returns a node's additional environment variables as NAME=value. It may be nil.
 	Env func(id string) []string
-	// DataDir is where a node keeps its data; nil is a directory of its name.
+	// DataDir returns a node's data directory. If it is nil, the directory is named after the node.
 	DataDir func(id string) string
-	// Proxy gives the address by which the others reach a node or a participant, in place
-	// of its own; nil leaves them alone. Of a node it is asked twice: for Raft, and for
-	// what followers forward.
+	// Proxy returns the address that others dial to reach a node or participant. If it is nil, they
+	// connect directly. It is called twice for a node: for Raft and for forwarded requests.
 	Proxy func(name, address string) (string, error)
-	// Profiles has nodes and participants serve theirs: see Process.Profiles.
+	// Profiles makes nodes and participants serve profiles. See Process.Profiles.
 	Profiles bool
-	// Certs has nodes, participants and clients speak mutual TLS; nil is plain text.
+	// Certs enables mutual TLS for nodes, participants and clients. It may be nil.
 	Certs *testcerts.Certificates
 	// Access has the lines of the nodes' access file, such as a token's. Tokens require TLS, so
 	// StartCluster creates certificates if Certs is nil.
 	Access []string
-	// PlainParticipants leaves participants in plain text all the same.
+	// PlainParticipants disables TLS for participants even if Certs is set.
 	PlainParticipants bool
 }
 
-// UsualPort is where commands look for a cluster when they are told of none, so that a
-// person can look in without saying where: gRPC is at the ports from UsualPort+1, HTTP
-// 100 above, and Raft 200.
+// UsualPort is the base of the CLI's default endpoints, so a cluster there can be inspected without
+// flags. The gRPC ports start at UsualPort+1. The HTTP ports are 100 higher, and the Raft ports 200
+// higher.
 const UsualPort = 7100
 
-// Cluster is nodes that know each other, and clients of theirs.
+// Cluster is a set of nodes and the clients connected to them.
 type Cluster struct {
 	*Supervisor
 	Nodes  []*Node
-	Admin  *client.Client // an operator's
-	Client *client.Client // of those who run transactions
+	Admin  *client.Client // has the operator role
+	Client *client.Client // for running transactions
 	cfg    Config
 }
 
@@ -59,7 +57,7 @@ type Cluster struct {
 type Node struct {
 	*Process
 	Endpoint string // its gRPC address
-	HTTP     string // that of its gateway
+	HTTP     string // its HTTP address
 	Raft     string
 }
 
@@ -205,7 +203,7 @@ func (c *Cluster) startNode(id string, at Node, args ...string) error {
 	return nil
 }
 
-// startProfiled starts a process that serves its profiles, where that is asked for.
+// startProfiled starts a process, with an operator port if Config.Profiles is set.
 func (c *Cluster) startProfiled(p *Process) (*Process, error) {
 	if c.cfg.Profiles {
 		free, err := ports.Free(1)
@@ -218,7 +216,7 @@ func (c *Cluster) startProfiled(p *Process) (*Process, error) {
 	return c.start(p)
 }
 
-// proxied is the address by which others reach somebody.
+// proxied returns the address that others dial to reach the named process.
 func (c *Cluster) proxied(name, address string) (string, error) {
 	if c.cfg.Proxy == nil {
 		return address, nil
@@ -226,7 +224,7 @@ func (c *Cluster) proxied(name, address string) (string, error) {
 	return c.cfg.Proxy(name, address)
 }
 
-// ClientConfig is that of a client of all nodes.
+// ClientConfig returns the configuration for a client of all nodes.
 func (c *Cluster) ClientConfig(as client.Security) client.Config {
 	return client.Config{Endpoints: c.Endpoints(), Security: as}
 }
@@ -240,7 +238,7 @@ func (c *Cluster) Dial(as client.Security) (*client.Client, error) {
 	return made, err
 }
 
-// DialNode makes an operator's client that knows one node only. Its user closes it.
+// DialNode returns an operator client for a single node. The caller must close it.
 func (c *Cluster) DialNode(n *Node) (*client.Client, error) {
 	return client.New(client.Config{Endpoints: []string{n.Endpoint}, Security: c.cfg.Certs.Operator()})
 }
@@ -254,7 +252,7 @@ func (c *Cluster) Endpoints() []string {
 	return all
 }
 
-// Others are the nodes beside one, in their order.
+// Others returns all nodes except the given one, in order.
 func (c *Cluster) Others(than *Node) []*Node {
 	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n == than })
 }

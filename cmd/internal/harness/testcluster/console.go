@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// Console tells a person who watches how it goes, a line at a time. It is safe for
-// concurrent use.
+// Console prints progress lines for a user. It is safe for concurrent use.
 type Console struct {
 	began time.Time
 	width int // of the time in a line
@@ -16,7 +15,8 @@ type Console struct {
 	out   io.Writer // guarded by mu
 }
 
-// NewConsole begins to count the time, which has a column of a width.
+// NewConsole returns a console whose clock starts at the call. width is the width of the time
+// column.
 func NewConsole(out io.Writer, width int) *Console {
 	return &Console{began: time.Now(), width: width, out: out}
 }

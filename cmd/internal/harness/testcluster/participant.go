@@ -15,18 +15,17 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-// Participant is a service that takes part over gRPC, and a connection to it beside the
-// cluster's.
+// Participant is a gRPC participant service, with a direct connection that bypasses the cluster.
 type Participant struct {
-	*Process // nil where somebody else runs it
+	*Process // nil unless the supervisor started it
 	API      participantv1.ParticipantClient
 
 	conn          *grpc.ClientConn
 	name, address string
-	certs         *testcerts.Certificates // nil is plain text
+	certs         *testcerts.Certificates // nil without TLS
 }
 
-// ConnectParticipant is the one that listens at an address.
+// ConnectParticipant returns a Participant for the service at address.
 func ConnectParticipant(name, address string, certs *testcerts.Certificates) (*Participant, error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(certs.Caller()), reconnectQuickly())
 	if err != nil {
@@ -36,8 +35,7 @@ func ConnectParticipant(name, address string, certs *testcerts.Certificates) (*P
 }
 
 func reconnectQuickly() grpc.DialOption {
-	// A fault may swallow what a connection begins with, or refuse many in a row: the next
-	// attempt comes soon all the same.
+	// A fault may drop a handshake or refuse many connections in a row. Retry quickly even then.
 	const timeout, pause = 3 * time.Second, time.Second
 	retry := backoff.DefaultConfig
 	retry.BaseDelay, retry.MaxDelay = pause/20, pause
@@ -47,17 +45,17 @@ func reconnectQuickly() grpc.DialOption {
 // Close ends the connection. The supervisor does so for participants that it started.
 func (p *Participant) Close() error { return p.conn.Close() }
 
-// Name is that under which it is registered.
+// Name returns the participant's registered name.
 func (p *Participant) Name() string { return p.name }
 
 // Address is where nodes reach it.
 func (p *Participant) Address() string { return p.address }
 
-// Registration is what a cluster is told of it.
+// Registration returns the participant's configuration for the cluster.
 func (p *Participant) Registration() *decreev1.Participant {
 	config, err := structpb.NewStruct(p.certs.Registration(p.address))
 	if err != nil {
-		panic(fmt.Sprintf("testcluster: the registration of %s: %v", p.name, err)) // it is all text
+		panic(fmt.Sprintf("testcluster: the registration of %s: %v", p.name, err)) // All values are strings.
 	}
 	return &decreev1.Participant{Name: p.name, Driver: "grpc", Config: config}
 }
@@ -101,7 +99,7 @@ func (c *Cluster) StartParticipant(name string, command ...string) (*Participant
 	return p, nil
 }
 
-// Register tells the cluster of participants, and waits until its leader reaches them.
+// Register registers participants and waits until the leader reaches them.
 func (c *Cluster) Register(ctx context.Context, participants ...*decreev1.Participant) error {
 	for _, p := range participants {
 		if _, err := c.Admin.PutParticipant(ctx, p); err != nil {

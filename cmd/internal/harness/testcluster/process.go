@@ -16,18 +16,18 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// stopTimeout is how long a process may take to end when it is told to: a leader hands
-// over and finishes what clients wait for.
+// stopTimeout bounds a graceful stop, in which a leader transfers leadership and finishes pending
+// requests.
 const stopTimeout = 20 * time.Second
 
-// Process is a child that can be killed and started again. Its methods may be called from
-// many goroutines; they wait for one another.
+// Process is a child process that can be killed and restarted. Its methods may be called
+// concurrently, and are serialized.
 type Process struct {
 	// set once
 	supervisor *Supervisor
 	name       string
 	args       []string
-	env        []string // beside our own
+	env        []string // added to this process's environment
 	profiles   string
 	listen     string // the address that it opens last when it starts; empty if unknown
 
@@ -55,10 +55,10 @@ func (r *run) alive() bool {
 // Name is the process's name, and that of its log file.
 func (p *Process) Name() string { return p.name }
 
-// Dir is the process's working directory, which it has for itself.
+// Dir returns the process's private working directory.
 func (p *Process) Dir() string { return filepath.Join(p.supervisor.work(), p.name) }
 
-// Log is what it has written so far, in all of its runs.
+// Log returns the output of all runs of the process so far.
 func (p *Process) Log() (string, error) {
 	text, err := os.ReadFile(p.logPath())
 	return string(text), err
@@ -66,8 +66,8 @@ func (p *Process) Log() (string, error) {
 
 func (p *Process) logPath() string { return p.supervisor.Path(p.name + ".log") }
 
-// Profiles is the address at which it serves its profiles (net/http/pprof); empty where
-// Config.Profiles did not ask for them.
+// Profiles returns the address of the process's net/http/pprof server, or "" unless Config.Profiles
+// is set.
 func (p *Process) Profiles() string { return p.profiles }
 
 // PID is the process's id, in its present or last run.
@@ -84,7 +84,7 @@ func (p *Process) Alive() bool {
 	return p.run != nil && p.run.alive()
 }
 
-// Use has the next start run another binary.
+// Use selects the binary for the next start.
 func (p *Process) Use(binary string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,7 +141,7 @@ func (p *Process) awaitListening(r *run) error {
 	})
 }
 
-// Restart kills a process that runs, and starts it in any case.
+// Restart kills the process if it is running, and then starts it.
 func (p *Process) Restart() error {
 	if err := p.Kill(); err != nil {
 		return err
@@ -149,7 +149,7 @@ func (p *Process) Restart() error {
 	return p.Start()
 }
 
-// launch wants mu.
+// launch starts a new run. The caller must hold mu.
 func (p *Process) launch() error {
 	log, err := os.OpenFile(p.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -195,21 +195,21 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Pause stops the process in its tracks (SIGSTOP), as when a virtual machine is frozen:
-// connections stay up, and nothing is answered.
+// Pause sends SIGSTOP, which resembles a frozen virtual machine: connections stay open but get no
+// response.
 func (p *Process) Pause() error { return p.Signal(pauseSignal) }
 
-// Resume lets a paused process go on where it was, if it still lives.
+// Resume continues a paused process if it is still alive.
 func (p *Process) Resume() error { return p.Signal(resumeSignal) }
 
-// Signal sends a signal to a process that runs. One that has ended is no error.
+// Signal sends a signal to the process. It does nothing if the process has exited.
 func (p *Process) Signal(s os.Signal) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.signal(s)
 }
 
-// signal wants mu.
+// signal is Signal for callers that hold mu.
 func (p *Process) signal(s os.Signal) error {
 	if err := p.run.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("signal %s to %s: %w", s, p.name, err)
@@ -224,7 +224,7 @@ func (p *Process) Ended() <-chan struct{} {
 	return p.run.ended
 }
 
-// Err is how the last run ended: nil for exit code 0. It is known once Ended is closed.
+// Err waits for the current run to end and returns its error, or nil for exit code 0.
 func (p *Process) Err() error {
 	<-p.Ended()
 	p.mu.Lock()
@@ -232,8 +232,8 @@ func (p *Process) Err() error {
 	return p.run.err
 }
 
-// Stop ends the process gracefully, or after a while at once, and waits for its end. One
-// that has ended before is no error.
+// Stop sends SIGTERM and waits for the process to exit, killing it after stopTimeout. It does
+// nothing if the process has already exited.
 func (p *Process) Stop() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -13,9 +13,9 @@ import (
 //go:embed reaper.sh
 var reaperScript string
 
-// reaper is a process that waits for the end of its input, and then kills the
-// supervisor's processes, unmounts what is mounted, and removes the directory. It is how
-// Close works, and what happens when this process dies in whatever way: one path for both.
+// reaper is a child process that waits for EOF on its input. It then kills the supervisor's
+// processes, unmounts its file systems and removes its directory. Close and a crash of this process
+// therefore share one cleanup path.
 type reaper struct {
 	mu    sync.Mutex // guards what follows
 	cmd   *exec.Cmd  // nil once it has ended
@@ -49,7 +49,7 @@ func (r *reaper) keepDirectory() {
 	}
 }
 
-// run has it do its work, once, and waits for that.
+// run triggers the cleanup and waits for it. Further calls do nothing.
 func (r *reaper) run() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,12 +7,12 @@ import (
 	"syscall"
 )
 
-// The signals that stop a process in its tracks, and let it go on.
+// The signals that suspend and resume a process.
 const (
 	pauseSignal  = syscall.SIGSTOP
 	resumeSignal = syscall.SIGCONT
 )
 
-// Detach keeps a terminal's interrupt away from a child: it is for us alone, who then
-// stop everything in order.
+// Detach shields a child from the terminal's interrupt, so that this process can stop its children
+// in order.
 func Detach(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} }

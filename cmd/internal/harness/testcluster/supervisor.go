@@ -1,8 +1,7 @@
-// Package testcluster runs clusters of real processes on this machine, for the commands
-// and tests that try decree out: nodes and services that take part, each with a log file
-// and able to be killed, paused and started again.
+// Package testcluster runs local clusters of real processes for tests, benchmarks and demos. Each
+// node and participant service has a log file, and can be killed, paused and restarted.
 //
-// A test's story reads like this:
+// A typical test looks like this:
 //
 //	s, err := testcluster.New("bin/decree", "") // a directory, and a reaper over it
 //	c, err := s.StartCluster(testcluster.Config{})
@@ -12,9 +11,9 @@
 //	err = leader.Kill()
 //	err = s.Close()
 //
-// It owns the directory in which the processes work and their whole life: nothing
-// outlives the process that started it, however that one ends. It reaches the nodes by
-// transport/client, as a user would, and knows nothing of what transactions are about.
+// The package manages the processes and their directory. No child outlives the process that started
+// it, however that process ends. The package reaches the nodes through transport/client, as a user
+// would, and is independent of the workload.
 package testcluster
 
 import (
@@ -43,9 +42,9 @@ type Supervisor struct {
 	closers   []func() error // guarded by mu
 }
 
-// New makes the directory, which stays. An empty one stands for a temporary directory,
-// which goes with the supervisor unless Keep is called. The binary is that of most of the
-// processes. Close the supervisor.
+// New returns a supervisor, which the caller must close. It creates dir and keeps it after Close.
+// If dir is empty, it uses a temporary directory that Close removes unless Keep was called. binary
+// is the default program for the processes.
 func New(binary, dir string) (*Supervisor, error) {
 	binary, err := filepath.Abs(binary)
 	if err != nil {
@@ -67,15 +66,15 @@ func New(binary, dir string) (*Supervisor, error) {
 	return s, nil
 }
 
-// makeDirectory makes one that other accounts can reach: a database server may have to
-// run as one.
+// makeDirectory creates a directory that other users can enter, because a database server may run
+// as another user.
 func makeDirectory(asked string) (string, error) {
 	if asked == "" {
 		dir, err := os.MkdirTemp("", "decree-")
 		if err != nil {
 			return "", err
 		}
-		return dir, os.Chmod(dir, 0o711) // it can be passed, not listed
+		return dir, os.Chmod(dir, 0o711) // Others can enter it but not list it.
 	}
 	dir, err := filepath.Abs(asked)
 	if err != nil {
@@ -84,11 +83,10 @@ func makeDirectory(asked string) (string, error) {
 	return dir, os.MkdirAll(dir, 0o755)
 }
 
-// work is the directory below which each process has its working directory. The reaper
-// knows them by that.
+// work returns the parent of all working directories. The reaper identifies the processes by it.
 func (s *Supervisor) work() string { return s.Path("run") }
 
-// Path is that of a file in the supervisor's directory.
+// Path returns the path of a file in the supervisor's directory.
 func (s *Supervisor) Path(name string) string { return filepath.Join(s.dir, name) }
 
 // Dir is the supervisor's directory.
@@ -97,18 +95,17 @@ func (s *Supervisor) Dir() string { return s.dir }
 // Mounts is the directory for file systems that others mount. Close unmounts them.
 func (s *Supervisor) Mounts() string { return s.Path("mnt") }
 
-// Keep leaves the directory where it is after Close: somebody has to find out what went
-// wrong.
+// Keep preserves the directory after Close, for debugging.
 func (s *Supervisor) Keep() { s.reaper.keepDirectory() }
 
-// Processes are all that were started, in that order.
+// Processes returns all processes in the order in which they were started.
 func (s *Supervisor) Processes() []*Process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.processes)
 }
 
-// Process finds a process by its name; nil where there is none.
+// Process returns the process with the given name, or nil.
 func (s *Supervisor) Process(name string) *Process {
 	for _, p := range s.Processes() {
 		if p.Name() == name {
@@ -118,8 +115,8 @@ func (s *Supervisor) Process(name string) *Process {
 	return nil
 }
 
-// NewCertificates makes those of a cluster that speaks TLS, each good for so long. They
-// are renewed until Close.
+// NewCertificates creates a cluster's certificates with the given lifetime, and renews them until
+// Close.
 func (s *Supervisor) NewCertificates(life time.Duration) (*testcerts.Certificates, error) {
 	certs, err := testcerts.New(s.Path("certs"), life)
 	if err == nil {
@@ -128,8 +125,7 @@ func (s *Supervisor) NewCertificates(life time.Duration) (*testcerts.Certificate
 	return certs, err
 }
 
-// Start runs the binary under a name with arguments, and its output in a log file of that
-// name.
+// Start runs the binary with args. name identifies the process and its log file.
 func (s *Supervisor) Start(name string, args ...string) (*Process, error) {
 	return s.start(&Process{name: name, args: args})
 }
@@ -142,7 +138,8 @@ func (s *Supervisor) start(p *Process) (*Process, error) {
 	if err := os.MkdirAll(p.Dir(), 0o755); err != nil {
 		return nil, err
 	}
-	// Whoever the process dials at once finds it among the processes.
+	// Hold the lock during the launch, so that a proxy that the process dials immediately finds it
+	// in the list.
 	s.mu.Lock()
 	r, started, err := p.ensureRunning()
 	if started {
@@ -164,7 +161,7 @@ func (s *Supervisor) StartEnded() error {
 	return errors.Join(errs...)
 }
 
-// Stop ends all processes gracefully, side by side, and tells which did not end so.
+// Stop stops all processes concurrently, and reports those that did not stop gracefully.
 func (s *Supervisor) Stop() error {
 	processes := s.Processes()
 	errs := make([]error, len(processes))
@@ -176,8 +173,8 @@ func (s *Supervisor) Stop() error {
 	return errors.Join(errs...)
 }
 
-// OnClose has something closed by Close, after the processes were killed and before
-// their directory goes. What is added last is closed first.
+// OnClose registers a function that Close calls after killing the processes and before removing
+// their directory. The functions run in reverse order.
 func (s *Supervisor) OnClose(close func() error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,7 +198,7 @@ func (s *Supervisor) Close() error {
 	}
 	errs = append(errs, s.reaper.run())
 	for _, p := range processes {
-		errs = append(errs, p.Kill()) // returns when it is gone, also where a tracer held it until now
+		errs = append(errs, p.Kill()) // Waits for the exit, which a tracer may have delayed.
 	}
 	return errors.Join(errs...)
 }
@@ -209,10 +206,10 @@ func (s *Supervisor) Close() error {
 // logTail is how much of each log Logs shows, in bytes.
 const logTail = 4096
 
-// Logs is the end of every log file, for people.
+// Logs returns the tail of every log file, for display.
 func (s *Supervisor) Logs() string { return Logs(s.dir) }
 
-// Logs is that of a supervisor's directory.
+// Logs returns the tail of every log file in a supervisor's directory.
 func Logs(dir string) string {
 	var all strings.Builder
 	names, _ := fs.Glob(os.DirFS(dir), "*.log") // The pattern is well formed, and dir is not part of it.

@@ -19,9 +19,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a supervisor's processes can be killed and started again, and
-// nothing of it outlives the process that started it, not even one that is killed. What
-// clusters do is shown by the commands and tests that use them.
+// These tests check that supervised processes can be killed and restarted, and never outlive their
+// parent, even if it is killed. Clusters are covered by the commands and tests that use them.
 
 // sleeper stands in for the decree binary: it says that it runs and sleeps.
 func sleeper(t *testing.T) string {
@@ -154,8 +153,7 @@ func TestKeep(t *testing.T) {
 	}
 }
 
-// TestCloseWithoutDirectory holds that processes end although the reaper can no longer
-// tell which they are.
+// The processes must end even though the reaper can no longer identify them by their directory.
 func TestCloseWithoutDirectory(t *testing.T) {
 	s := supervise(t, "")
 	p := start(t, s)
@@ -241,7 +239,6 @@ func TestUsualPortsAreUsedOnlyIfFreeAndUnclaimed(t *testing.T) {
 	}
 }
 
-// TestAwaitTellsWhatItWaitedFor holds that a wait which fails says for what.
 func TestAwaitTellsWhatItWaitedFor(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"sync"
 )
 
-// TB is what tests give of testing.TB: commands use this package, and do without that one.
+// TB is a subset of testing.TB. Commands use this package too, and must not import testing.
 type TB interface {
 	Helper()
 	Fatal(args ...any)
@@ -36,8 +36,8 @@ func Build(dir string, flags ...string) (string, error) {
 	return path, nil
 }
 
-// Main builds the binary of a package's tests as a release is, runs them, and returns their
-// exit code. Under -short there are none.
+// Main builds a release binary, runs the package's tests and returns their exit code. It skips all
+// of them under -short.
 func Main(binary *string, run func() int) int {
 	if flag.Parse(); flag.Lookup("test.short").Value.String() == "true" {
 		fmt.Println("nothing here is short")
@@ -55,7 +55,7 @@ func Main(binary *string, run func() int) int {
 	return run()
 }
 
-// Transcript is what a command tells a person. It is safe for concurrent use.
+// Transcript records a command's output. It is safe for concurrent use.
 type Transcript struct {
 	Told func(text string) // called with each write, unless it is nil
 
@@ -79,7 +79,7 @@ func (t *Transcript) String() string {
 	return t.text.String()
 }
 
-// MustBeOver holds that no process is left whose command line names a directory.
+// MustBeOver fails the test if the command line of any running process contains dir.
 func MustBeOver(t TB, dir string) {
 	t.Helper()
 	processes, err := exec.Command("ps", "-e", "-o", "args=").Output()

@@ -15,8 +15,8 @@ import (
 	"github.com/decree-tx/decree/participants/participanttest/poll"
 )
 
-// What is proven here: a bare node applies what its callers propose and counts each
-// entry once, and refuses what is no order.
+// These tests check that a bare node applies and counts each proposed entry once, and rejects
+// invalid requests.
 
 func TestServe(t *testing.T) {
 	control := ports.ForTest(t)

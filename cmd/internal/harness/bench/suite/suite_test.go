@@ -10,10 +10,10 @@ import (
 	"github.com/decree-tx/decree/cmd/internal/harness/bench"
 )
 
-// What is proven here: the page tells what was measured, a goal that is missed is told
-// as that, and a run that failed costs its own lines and no others.
+// These tests check that the report shows the measurements and any missed goals, and that a failed
+// run affects only its own rows.
 
-// fake stands for the command: it measures what it is told to, and remembers the flags.
+// fake replaces the benchmark. It returns scripted reports and records the flags.
 type fake struct {
 	flags []string
 	run   func(flags string) (*bench.Report, error)
@@ -126,8 +126,7 @@ func TestSuiteEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// TestNames holds that every run has a name of its own, and that goals and picture are
-// of runs that there are.
+// Run names must be unique, and the goals and the plot must refer to existing runs.
 func TestNames(t *testing.T) {
 	names := map[string]bool{}
 	for _, one := range runs() {
@@ -148,7 +147,6 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestQuick holds that nothing of a quick suite takes long.
 func TestQuick(t *testing.T) {
 	f := &fake{run: goodReport}
 	cfg := f.config()

@@ -11,8 +11,8 @@ import (
 	"github.com/decree-tx/decree/participants"
 )
 
-// What is proven here: the payload's first byte is the vote, and lateness and silence
-// end with the caller's patience.
+// These tests check that the payload's first byte selects the vote, and that delayed and silent
+// calls return when the caller times out.
 
 func TestVotes(t *testing.T) {
 	for payload, want := range map[string]txn.Vote{
