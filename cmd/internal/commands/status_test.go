@@ -23,8 +23,7 @@ import (
 )
 
 // These tests check the first line of decree status. For each kind of problem it must say what is
-// wrong, whether anything is lost, and what to do. Full disks and damage are covered in
-// disk_full_test.go and damage_test.go.
+// wrong, whether anything is lost, and what to do. The e2e tests cover full disks and damage.
 
 func TestStatusOfExpiredCertificates(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")

@@ -208,7 +208,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	f.trust(f.bundle[1:]) // and then the old one goes
 	f.reload()
 	newLeader()
-	for _, m := range f.members { // a full stop and a leader change, with only the new CA
+	for _, m := range f.members {
 		for _, e := range m.daemon.Certificates().Expiry() {
 			if strings.Contains(e.Subject, "authority 1") {
 				t.Errorf("%s still trusts the old authority", m.id)
@@ -228,7 +228,7 @@ func TestCertificatesAreReplacedUnderLoad(t *testing.T) {
 	}
 	cfg := source.Client("127.0.0.1")
 	cfg.NextProtos = []string{"h2"}
-	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // Send it although the server does not list its CA.
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // Send it regardless of its CA.
 		return &cfg.Certificates[0], nil
 	}
 	if err := handshake(f.members[0].cfg.GRPCAddr, cfg); err == nil {
@@ -397,7 +397,7 @@ func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
 	}
 }
 
-// The nodes log at the most verbose level.
+// The nodes use their highest log verbosity.
 func TestLogsTellNoSecrets(t *testing.T) {
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
