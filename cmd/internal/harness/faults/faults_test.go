@@ -38,12 +38,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// part is what the small processes do:
+// part runs a child process in one of these modes:
 //
-//	part echo ADDRESS        answers every line with itself
-//	part ask ADDRESS LISTEN  serves lines at LISTEN with what ADDRESS answers to them
-//	part write FILE...       appends a line to each FILE, syncs and says so, again and again
-//	part own                 owns faults, and tells of them: see TestNothingOutlivesUs
+//	part echo ADDRESS        echoes every line
+//	part ask ADDRESS LISTEN  forwards lines from LISTEN to ADDRESS and returns the replies
+//	part write FILE...       repeatedly appends a line to each FILE, syncs it and logs that
+//	part own                 injects faults; see TestNothingOutlivesUs
 func part(args []string) error {
 	switch args[0] {
 	case "echo":

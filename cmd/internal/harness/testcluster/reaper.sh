@@ -1,7 +1,7 @@
 #!/bin/sh
 # The reaper of a supervisor. When its standard input ends, because the supervisor closed
 # it or is dead, it kills every process that works in a directory directly below WORK,
-# whoever its parent is by now, unmounts what is mounted below MOUNTS, and removes
+# whatever its current parent, unmounts what is mounted below MOUNTS, and removes
 # DIRECTORY. The line "keep" on its input leaves the directory.
 #
 # usage: reaper.sh DIRECTORY WORK MOUNTS
@@ -10,7 +10,7 @@ work=$2
 mounts=$3
 keep=no
 
-# kill_all kills them and counts those it met.
+# kill_all kills those processes and counts them.
 kill_all() {
   count=0
   for process in /proc/[0-9]*; do
@@ -22,8 +22,8 @@ kill_all() {
   done
 }
 
-# unmount_all begins with the last mount. A file system that is still in use goes as
-# soon as it is not: what used it is dead. Nothing may be removed through a mount.
+# unmount_all begins with the last mount. A file system that is still in use is detached
+# lazily, because its users have been killed. Nothing may be removed through a mount.
 unmount_all() {
   points=
   while read -r _ point _; do
