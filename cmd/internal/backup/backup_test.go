@@ -58,7 +58,7 @@ func TestReadsWhatWasWritten(t *testing.T) {
 	}
 }
 
-func TestEveryDamageIsFound(t *testing.T) {
+func TestEveryCorruptionIsDetected(t *testing.T) {
 	file, _, _ := saved(t, 3000)
 	for i := range file {
 		bad := bytes.Clone(file)

@@ -10,7 +10,7 @@ import (
 )
 
 // The client wraps an interrupt in several messages, but the user must see it only once.
-func TestStoppedOnce(t *testing.T) {
+func TestInterruptIsReportedOnce(t *testing.T) {
 	ended := fmt.Errorf("%w: %w", context.Canceled, ErrStopped)
 	for _, tt := range []struct {
 		err  error

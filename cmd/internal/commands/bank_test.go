@@ -12,7 +12,7 @@ import (
 // These tests cover the bank's command line. Its behaviour is tested in
 // cmd/internal/harness/banktest.
 
-func TestBankRefusesWhatItCannotRun(t *testing.T) {
+func TestBankRejectsInvalidFlags(t *testing.T) {
 	for _, tt := range []struct {
 		args []string
 		want []string
@@ -50,7 +50,7 @@ func TestWalletNeedsItsPort(t *testing.T) {
 	}
 }
 
-func TestBenchMistakes(t *testing.T) {
+func TestBenchRejectsInvalidFlags(t *testing.T) {
 	var out, problems bytes.Buffer
 	code := Run(t.Context(), []string{
 		"bench", "--ramp", "64,fast", "--abort", "some", "--branches", "65", "--participants", "oracle", "--participant", "x",

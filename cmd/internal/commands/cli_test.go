@@ -196,7 +196,7 @@ func TestUsage(t *testing.T) {
 
 // A branch must reach the cluster as the same bytes whether it comes from a flag, a payload file or
 // a transaction file. As in the HTTP API, keys are sorted and numbers are unchanged.
-func TestSameTransactionEitherWay(t *testing.T) {
+func TestFlagsAndFilesSendTheSamePayload(t *testing.T) {
 	const messy = `{ "b": 12345678901234567890, "a": "<x>" }`
 	const want = `{"a":"<x>","b":12345678901234567890}`
 	dir := t.TempDir()
@@ -235,7 +235,7 @@ func TestSameTransactionEitherWay(t *testing.T) {
 	}
 }
 
-func TestTransactionFileMistakes(t *testing.T) {
+func TestInvalidTransactionFileIsRejected(t *testing.T) {
 	for content, want := range map[string]string{
 		`{"branchs":[]}`:   "branchs: unknown field",
 		`{"timeout":"5"}`:  `timeout: "5": want a duration`,
@@ -250,9 +250,9 @@ func TestTransactionFileMistakes(t *testing.T) {
 	}
 }
 
-// TestTextFromOutsideIsEscaped shows a reason that tries to clear the terminal
+// TestUntrustedTextIsEscaped shows a reason that tries to clear the terminal
 // and to fake a line.
-func TestTextFromOutsideIsEscaped(t *testing.T) {
+func TestUntrustedTextIsEscaped(t *testing.T) {
 	evil := &decreev1.Result{
 		Txid: someTxID, Outcome: decreev1.Outcome_OUTCOME_ABORTED, Delivered: true,
 		Reason: &decreev1.AbortReason{Code: decreev1.AbortCode_ABORT_CODE_VOTE, Detail: "no\x1b[2J\noutcome    committed\u202e ünïcode is fine"},
@@ -270,7 +270,7 @@ func TestTextFromOutsideIsEscaped(t *testing.T) {
 
 // SQL in a server's error must be printed so that it can be pasted, but none of its lines may look
 // like decree's own output. In JSON it is one string.
-func TestLinesOfErrorsStay(t *testing.T) {
+func TestErrorsKeepTheirLineBreaks(t *testing.T) {
 	const sql = "run this: CREATE TABLE t (\n\tn int\x1b[2J\n)"
 	node := &fakeNode{refusal: refuse(codes.FailedPrecondition, "PARTICIPANT_UNFIT", sql)}
 	got := run(t, node, "", "participant", "check", "money")
@@ -284,7 +284,7 @@ func TestLinesOfErrorsStay(t *testing.T) {
 	}
 }
 
-func TestOwed(t *testing.T) {
+func TestResultNamesUnacknowledgedParticipants(t *testing.T) {
 	pending := &decreev1.Result{Txid: someTxID, Outcome: decreev1.Outcome_OUTCOME_ABORTED, Owed: &decreev1.Owed{Participants: []string{"bank-a", "money"}}}
 	if got := run(t, &fakeNode{result: pending}, "", "tx", "inquire", someTxID); !strings.Contains(got.stdout, "delivered  not to bank-a, money yet") {
 		t.Errorf("stdout %q", got.stdout)
@@ -360,7 +360,7 @@ func TestListAndWatch(t *testing.T) {
 
 // Every stream is interrupted. The command must warn once about missed changes, and give up after
 // the request timeout.
-func TestWatchGoesOn(t *testing.T) {
+func TestWatchReconnectsUntilTheTimeout(t *testing.T) {
 	node := &fakeNode{events: []*decreev1.Transaction{someTransaction()}, refusal: refuse(codes.Unavailable, "SHUTTING_DOWN", "the node stops")}
 	// The command takes a slow attempt for a stream that worked, and then rightly warns again. Only a
 	// run without such a stall shows that it warns once.
@@ -449,7 +449,7 @@ func TestClusterStatus(t *testing.T) {
 }
 
 // The server reports several violations, and its message repeats the first.
-func TestEveryViolationOnce(t *testing.T) {
+func TestEachViolationIsPrintedOnce(t *testing.T) {
 	st, err := status.New(codes.InvalidArgument, "branches: at least one").WithDetails(
 		&errdetails.ErrorInfo{Domain: "decree", Reason: "EMPTY_TRANSACTION"},
 		&errdetails.BadRequest{FieldViolations: []*errdetails.BadRequest_FieldViolation{
@@ -466,7 +466,7 @@ func TestEveryViolationOnce(t *testing.T) {
 	}
 }
 
-func TestFullDisk(t *testing.T) {
+func TestOutputWriteErrorFailsTheCommand(t *testing.T) {
 	var stderr strings.Builder
 	exit := Run(t.Context(), []string{"version"}, nil, fullDisk{}, &stderr)
 	if exit != cli.ExitFailed || !strings.Contains(stderr.String(), errFull.Error()) {

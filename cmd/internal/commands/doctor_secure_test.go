@@ -9,7 +9,7 @@ import (
 
 // Each case gives a node a certificate with one defect. Valid certificates must then allow a mutual
 // TLS connection to a peer.
-func TestDoctorLooksAtCertificates(t *testing.T) {
+func TestDoctorChecksCertificates(t *testing.T) {
 	dir, foreign := filepath.Join(t.TempDir(), "certs"), filepath.Join(t.TempDir(), "foreign")
 	for _, args := range [][]string{
 		{"cert", "ca", "--dir", dir}, {"cert", "ca", "--dir", foreign},

@@ -126,7 +126,7 @@ func TestDoctorBeforeAndWhileANodeRuns(t *testing.T) {
 	diagnose(t, node.doctorArgs()...).expect(t, "data "+node.dir, "fail", "do not delete anything")
 }
 
-func TestDoctorFindsAMachineUnfit(t *testing.T) {
+func TestDoctorReportsMachineProblems(t *testing.T) {
 	node := newLone(t)
 	held, err := net.Listen("tcp", node.grpc)
 	if err != nil {
@@ -174,7 +174,7 @@ func TestDoctorFindsAMachineUnfit(t *testing.T) {
 }
 
 // The test disables prepared transactions in the database of a registered participant.
-func TestDoctorFindsADatabaseUnfit(t *testing.T) {
+func TestDoctorReportsAMisconfiguredDatabase(t *testing.T) {
 	databases.Require(t, databases.Postgres)
 	server := databases.ForTest(t, databases.Postgres, databases.Options{})
 	t.Setenv("ORDERS_DSN", server.DSN("postgres"))

@@ -31,7 +31,7 @@ func TestHealth(t *testing.T) {
 	r.end()
 }
 
-func TestHealthOfTheNodeBesideIt(t *testing.T) {
+func TestHealthChecksTheLocalNode(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	// The certificate does not cover the address that the check dials.
 	for _, args := range [][]string{{"cert", "ca", "--dir", dir}, {"cert", "issue", "node", "n1=n1.example", "--dir", dir}} {

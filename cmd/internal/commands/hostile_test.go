@@ -48,7 +48,7 @@ func poisoned[M proto.Message](m M) M {
 	return m
 }
 
-func TestNoAnswerDrivesTheTerminal(t *testing.T) {
+func TestResponsesCannotControlTheTerminal(t *testing.T) {
 	t.Chdir(t.TempDir())
 	transaction := poisoned(&decreev1.Transaction{})
 	answers := &fakeNode{

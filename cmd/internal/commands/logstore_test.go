@@ -13,7 +13,7 @@ import (
 // --log-store must migrate a node from bbolt to a wal without losing state, and reject the reverse
 // with a clear error. Without the flag, the store does not change.
 
-func TestServerMovesItsLog(t *testing.T) {
+func TestServerMigratesItsLogStore(t *testing.T) {
 	node := newLone(t)
 	leads := func(flags ...string) *running {
 		r := start(t, node.args(flags...)...)

@@ -13,7 +13,7 @@ import (
 
 // These tests check that common beginner errors get an accurate message and a remedy.
 
-func TestMistakesOfTheFirstHour(t *testing.T) {
+func TestBeginnerErrorsHaveRemedies(t *testing.T) {
 	node := newLone(t)
 	node.startAndLead(t)
 	try := func(exit int, want string, args ...string) {
@@ -89,7 +89,7 @@ func TestMistakesOfTheFirstHour(t *testing.T) {
 	try(cli.ExitOK, later, "tx", "list", "--since", staged)
 }
 
-func TestASecondAuthorityIsNotMade(t *testing.T) {
+func TestExistingCAIsNotOverwritten(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	read := func() string {
 		certificate, certificateErr := os.ReadFile(filepath.Join(dir, "ca.pem"))

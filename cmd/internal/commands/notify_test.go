@@ -13,7 +13,7 @@ import (
 // An init system (systemd with Type=notify) must be notified when the node starts serving and no
 // earlier, and again when it stops.
 
-func TestInitSystemIsTold(t *testing.T) {
+func TestSystemdIsNotified(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {

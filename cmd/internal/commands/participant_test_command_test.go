@@ -198,7 +198,7 @@ type printedReport struct {
 	Promises  []participanttest.Finding `json:"promises"`
 }
 
-func TestParticipantTestFindsNoFault(t *testing.T) {
+func TestParticipantTestPassesAConformingService(t *testing.T) {
 	s := newTestedShop(t, "")
 	got := run(t, nil, "", s.arguments("-o", "json")...)
 	var report printedReport
@@ -315,7 +315,7 @@ func silentAddress(t *testing.T) string {
 	return c.LocalAddr().String()
 }
 
-func TestParticipantTestExplainsMistakes(t *testing.T) {
+func TestParticipantTestExplainsUsageErrors(t *testing.T) {
 	s, nobody := newTestedShop(t, ""), silentAddress(t)
 	effect := []string{"--effect", addOne}
 	for _, tt := range []struct {

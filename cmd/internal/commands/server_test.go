@@ -142,9 +142,9 @@ func postJSONBy(t *testing.T, web *http.Client, url, body string) string {
 	return string(answer)
 }
 
-// TestServerMistakes starts nodes that cannot run. Each says why, in one place,
+// TestServerExplainsStartupErrors starts nodes that cannot run. Each says why, in one place,
 // and leaves nothing behind.
-func TestServerMistakes(t *testing.T) {
+func TestServerExplainsStartupErrors(t *testing.T) {
 	node := newLone(t)
 	r := node.startAndLead(t)
 	t.Run("ports in use", func(t *testing.T) {
@@ -210,7 +210,7 @@ func TestServerMistakes(t *testing.T) {
 }
 
 // The configuration has one error in each of its three sources.
-func TestConfigMistakesAreAllTold(t *testing.T) {
+func TestAllConfigErrorsAreReported(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "decree.yaml")
 	mustWrite(t, path, "node_id: n1\ndata_dir: d\npeers: {n1: \"127.0.0.1:1\"}\nmax_payload: lots\n")
 	t.Setenv("DECREE_HTTP_ADDR", "nowhere")
@@ -370,7 +370,7 @@ func TestDevKeepsItsData(t *testing.T) {
 	}
 }
 
-func TestDevMistakes(t *testing.T) {
+func TestDevRejectsInvalidFlags(t *testing.T) {
 	for _, tt := range []struct {
 		args []string
 		want string

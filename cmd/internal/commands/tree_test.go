@@ -46,7 +46,7 @@ func topic(cmd *cobra.Command) bool { return !cmd.Runnable() && !cmd.HasSubComma
 
 var commandName = regexp.MustCompile(`^[a-z]+(-[a-z]+)*$`)
 
-func TestEveryCommandExplainsItself(t *testing.T) {
+func TestEveryCommandHasHelp(t *testing.T) {
 	for _, cmd := range tree(t) {
 		path := cmd.CommandPath()
 		complain := func(what string) { t.Errorf("%s: %s", path, what) }
@@ -78,7 +78,7 @@ func TestEveryCommandExplainsItself(t *testing.T) {
 	}
 }
 
-func TestEveryFlagExplainsItself(t *testing.T) {
+func TestEveryFlagHasHelp(t *testing.T) {
 	type kind struct{ path, kind, shorthand string }
 	known := map[string]kind{}
 	for _, cmd := range tree(t) {
@@ -148,7 +148,7 @@ func argumentsFor(cmd *cobra.Command) []string {
 
 // Every command runs against a node that accepts requests and one that rejects them. Each line on
 // stdout and stderr must be JSON.
-func TestJSONWhateverHappens(t *testing.T) {
+func TestJSONOutputIsValidOnSuccessAndFailure(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, cmd := range tree(t) {
 		if skippedInTree(cmd) {

@@ -109,7 +109,7 @@ func TestShowListsLockWaitsAndOrderedPrepares(t *testing.T) {
 }
 
 // One node has only the log entries, and the other is too old to support timelines.
-func TestShowOfWhatNobodyRemembers(t *testing.T) {
+func TestShowWorksWithoutRecordings(t *testing.T) {
 	forgotten := someTimeline()
 	forgotten.Recordings, forgotten.Leading = nil, false
 	old := &fakeNode{transaction: someTransaction()}

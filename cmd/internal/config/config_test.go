@@ -68,8 +68,8 @@ func TestConfigFileFromEnvironment(t *testing.T) {
 	}
 }
 
-// TestWholeFile sets everything in YAML, in the forms that people write.
-func TestWholeFile(t *testing.T) {
+// TestFileSetsEverySetting sets everything in YAML, in the forms that people write.
+func TestFileSetsEverySetting(t *testing.T) {
 	got, err := load(t, nil, nil, `
 # The first of three.
 node_id: n1
@@ -118,7 +118,7 @@ func TestEmptyFilesSetNothing(t *testing.T) {
 }
 
 // There is an error in each of the three sources, and a conflict between two settings.
-func TestEveryMistakeAtOnce(t *testing.T) {
+func TestAllErrorsAreReportedAtOnce(t *testing.T) {
 	_, err := load(t, append(enough, "--heartbeat-timeout", "soon", "--leader-lease", "2s"),
 		[]string{"DECREE_GRPC_ADDR=7101", "DECREE_GRCP_ADDR=x"},
 		"max_payload: big\nnode-id: n1\nmax_payload: 1\n")
@@ -137,7 +137,7 @@ func TestEveryMistakeAtOnce(t *testing.T) {
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestInvalidSettingsAreRejected(t *testing.T) {
 	tests := []struct {
 		name string
 		args []string
@@ -232,7 +232,7 @@ func TestDefaultsAreShownAndValid(t *testing.T) {
 	}
 }
 
-func TestShownValuesAreRead(t *testing.T) {
+func TestDisplayedValuesRoundTrip(t *testing.T) {
 	c := Default()
 	c.Peers = Peers{{"n1", "[::1]:1"}, {"n2", "b:2"}}
 	for _, s := range c.settings() {

@@ -32,7 +32,7 @@ func writeContext(t *testing.T, s Contexts, name, text string) {
 	}
 }
 
-func TestContextsAreReadAsTheyWereWritten(t *testing.T) {
+func TestContextsRoundTrip(t *testing.T) {
 	s := contextsForTest(t)
 	for name, c := range map[string]Context{
 		"local":  {Endpoints: []string{"127.0.0.1:7101"}},
@@ -57,7 +57,7 @@ func TestContextsAreReadAsTheyWereWritten(t *testing.T) {
 	}
 }
 
-func TestContextsOfOtherEditors(t *testing.T) {
+func TestHandEditedContextsAreAccepted(t *testing.T) {
 	s := contextsForTest(t)
 	want := Context{Endpoints: []string{"10.0.0.1:7101", "10.0.0.2:7101"}, CA: filepath.Join(filepath.Dir(s.Path("")), "ca.pem")}
 	const text = "# staging\r\nendpoints:\r\n  - 10.0.0.1:7101\r\n  - 10.0.0.2:7101\r\nca: ca.pem\r\n"
@@ -82,7 +82,7 @@ func TestContextsOfOtherEditors(t *testing.T) {
 	}
 }
 
-func TestBadContextsSayWhy(t *testing.T) {
+func TestInvalidContextsAreExplained(t *testing.T) {
 	s := contextsForTest(t)
 	reads := func(name, want string) {
 		t.Helper()
@@ -110,7 +110,7 @@ func TestBadContextsSayWhy(t *testing.T) {
 	reads("staging", "chmod o-w "+s.Path("staging"))
 }
 
-func TestWhatAContextLeadsToIsSecret(t *testing.T) {
+func TestContextReportsWorldReadableSecrets(t *testing.T) {
 	dir := t.TempDir()
 	c := Context{Key: filepath.Join(dir, "key"), TokenFile: filepath.Join(dir, "token"), CA: filepath.Join(dir, "ca")}
 	for file, mode := range map[string]os.FileMode{c.Key: 0o600, c.TokenFile: 0o644, c.CA: 0o644} {
@@ -123,7 +123,7 @@ func TestWhatAContextLeadsToIsSecret(t *testing.T) {
 	}
 }
 
-func TestADeletedContextIsNoDefault(t *testing.T) {
+func TestDeletingAContextClearsTheDefault(t *testing.T) {
 	s := contextsForTest(t)
 	writeContext(t, s, "staging", "endpoints: a:1\n")
 	if err := errors.Join(s.Use("staging"), s.Delete("staging")); err != nil {

@@ -35,7 +35,7 @@ func explained(t *testing.T, args, environ []string, file string) (map[string]Se
 	return byName, problems
 }
 
-func TestWhereValuesComeFrom(t *testing.T) {
+func TestExplainReportsTheSourceOfEachValue(t *testing.T) {
 	got, problems := explained(t, append(enough, "--stop-timeout", "3s"),
 		[]string{"DECREE_STOP_TIMEOUT=2s", "DECREE_LOG_LEVEL=debug"}, "# mine\nlog_level: warn\nretention: 48h\n")
 	if len(problems) > 0 {
@@ -58,7 +58,7 @@ func TestWhereValuesComeFrom(t *testing.T) {
 	}
 }
 
-func TestMistakesArePlaced(t *testing.T) {
+func TestErrorsNameTheirSource(t *testing.T) {
 	_, problems := explained(t, enough, []string{"DECREE_PREPARE_TIMEOUT=-1s"},
 		"log_level: info\nmax_payload: -1\nleader_lease: 2s\nretension: 1h\n")
 	var got []string

@@ -15,7 +15,7 @@ import (
 // either be understood, or be rejected with its line and the correct form. Existing data must never
 // be ignored.
 
-func TestAsPeopleWrite(t *testing.T) {
+func TestCommonSpellingsAreAccepted(t *testing.T) {
 	check := func(t *testing.T, got Server, err error) {
 		t.Helper()
 		if err != nil {
@@ -63,7 +63,7 @@ func TestBareIPv6(t *testing.T) {
 	}
 }
 
-func TestMistakesHaveTheirLine(t *testing.T) {
+func TestErrorsIncludeTheLineNumber(t *testing.T) {
 	const head = "# n1 of three\n\nlog_level: info\nretention: 48h\n"
 	for text, want := range map[string]string{
 		"# f\xFCr K\xF6ln\n":                 ":5: not UTF-8: the byte 0xFC would be ü in Latin-1",
@@ -86,7 +86,7 @@ func TestMistakesHaveTheirLine(t *testing.T) {
 	}
 }
 
-func TestHome(t *testing.T) {
+func TestTildeExpandsToTheHomeDirectory(t *testing.T) {
 	home := t.TempDir()
 	t.Setenv("HOME", home)
 	t.Chdir(t.TempDir())

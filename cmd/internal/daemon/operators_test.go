@@ -21,7 +21,7 @@ import (
 // The operator port must report a node as live from before it opens until it has stopped, and as
 // ready only while it serves.
 
-func TestOperatorsSeeANodeStartAndStop(t *testing.T) {
+func TestOperatorPortReportsStartupAndShutdown(t *testing.T) {
 	addresses := freeAddresses(t, 5)
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir = "n1", filepath.Join(t.TempDir(), "n1")

@@ -248,7 +248,7 @@ func handshake(address string, cfg *tls.Config) error {
 	return err
 }
 
-func TestRaftIsForNodes(t *testing.T) {
+func TestRaftPortAcceptsOnlyNodes(t *testing.T) {
 	f := startSecureCluster(t)
 	for _, who := range []string{"client/web", "operator/ada", "reader/eve", "participant/a"} {
 		source, err := certs.Open(f.files(who), nil)
@@ -295,7 +295,7 @@ func TestAKeyFindsOnlyWhatItsOwnerSubmitted(t *testing.T) {
 }
 
 // The restriction must apply on every node.
-func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
+func TestClientAccessesOnlyItsOwnTransactions(t *testing.T) {
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 	defer cancel()
@@ -398,7 +398,7 @@ func TestAClientSeesAndEndsWhatItBegan(t *testing.T) {
 }
 
 // The nodes use their highest log verbosity.
-func TestLogsTellNoSecrets(t *testing.T) {
+func TestLogsContainNoSecrets(t *testing.T) {
 	f := startSecureCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -26,7 +26,7 @@ import (
 	"github.com/decree-tx/decree/transport/client"
 )
 
-func TestStopServesOnWithoutHealth(t *testing.T) {
+func TestDrainingNodeServesButFailsHealthChecks(t *testing.T) {
 	addresses := freeAddresses(t, 3)
 	cfg := config.Default()
 	cfg.NodeID, cfg.DataDir, cfg.Peers = "n1", filepath.Join(t.TempDir(), "n1"), config.Peers{{ID: "n1", Addr: addresses[0]}}
@@ -114,7 +114,7 @@ func readyCode(t *testing.T, address string) int {
 
 // Raft transfers leadership to the node with the most complete log. In an idle cluster, that may be
 // a node that has just stopped.
-func TestStoppingLeaderPassesOverANodeThatIsDown(t *testing.T) {
+func TestStoppingLeaderSkipsANodeThatIsDown(t *testing.T) {
 	members, c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -137,8 +137,8 @@ func TestStoppingLeaderPassesOverANodeThatIsDown(t *testing.T) {
 	poll.NoError(t, "a handover while "+choice.id+" is down", handOver)
 }
 
-// TestClusterThatEndsFinishesItsWork aborts what would take too long, whichever node leads.
-func TestClusterThatEndsFinishesItsWork(t *testing.T) {
+// TestClusterShutdownFinishesTransactions aborts what would take too long, whichever node leads.
+func TestClusterShutdownFinishesTransactions(t *testing.T) {
 	members, c := startCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -106,7 +106,7 @@ func (s shared) parents(op participanttest.Op, txid string) (found []string) {
 	return found
 }
 
-func TestOneTraceOverAFailover(t *testing.T) {
+func TestOneTraceSpansAFailover(t *testing.T) {
 	to := startCollector(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

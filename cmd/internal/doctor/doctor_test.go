@@ -17,7 +17,7 @@ import (
 // These tests check both sides of each threshold, and that a peer's clock is measured over its Raft
 // port.
 
-func TestJudgeSyncs(t *testing.T) {
+func TestSyncLatencyThresholds(t *testing.T) {
 	even := func(d time.Duration) []time.Duration {
 		all := make([]time.Duration, syncs)
 		for i := range all {
@@ -76,7 +76,7 @@ func TestPercentile(t *testing.T) {
 	}
 }
 
-func TestJudgeClock(t *testing.T) {
+func TestClockSkewThresholds(t *testing.T) {
 	for _, tt := range []struct {
 		ahead, give time.Duration
 		want        Result
@@ -96,7 +96,7 @@ func TestJudgeClock(t *testing.T) {
 }
 
 // The peer's clock is ten minutes ahead.
-func TestClockOfAPeer(t *testing.T) {
+func TestPeerClockSkewIsMeasured(t *testing.T) {
 	const ahead = 10 * time.Minute
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -136,7 +136,7 @@ func TestClockOfAPeer(t *testing.T) {
 	}
 }
 
-func TestClockThatIsSet(t *testing.T) {
+func TestClockJumpIsReported(t *testing.T) {
 	const looked = 3 * time.Second
 	for moved, want := range map[time.Duration]Result{0: OK, time.Second: Warn, -time.Second: Warn} {
 		var found []Finding

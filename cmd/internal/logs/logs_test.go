@@ -58,7 +58,7 @@ func TestLevelsChangeWhileLoggersAreInUse(t *testing.T) {
 	}
 }
 
-func TestWrongLevels(t *testing.T) {
+func TestInvalidLevelsAreRejected(t *testing.T) {
 	log, levels := New(&bytes.Buffer{}, hclog.Info, true)
 	log.Named("raft")
 	for _, tt := range []struct{ name, level, want string }{

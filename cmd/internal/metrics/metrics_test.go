@@ -99,7 +99,7 @@ func awaitMetrics(t *testing.T, m *Metrics, texts ...string) (page string) {
 	return page
 }
 
-func TestANodeTellsWhatItDid(t *testing.T) {
+func TestNodeExportsItsActivity(t *testing.T) {
 	n, m := start(t)
 	for range 3 {
 		if r, err := submit(t, n, "a"); err != nil || r.Decision() != txn.Commit {
@@ -141,7 +141,7 @@ func TestANodeTellsWhatItDid(t *testing.T) {
 }
 
 // An exemplar carries only the txid, which links it to logs and traces.
-func TestExamplesNameATransaction(t *testing.T) {
+func TestExemplarsCarryATxID(t *testing.T) {
 	_, m := start(t)
 	id := txn.TxID(uuid.Must(uuid.NewV7()))
 	for _, timing := range m.meter.timings() {
@@ -216,7 +216,7 @@ func TestPulse(t *testing.T) {
 }
 
 // Raft's metrics keep their own names.
-func TestRaftIsObserved(t *testing.T) {
+func TestRaftMetricsAreExported(t *testing.T) {
 	m := New(Build{})
 	if err := m.ObserveRaft(); err != nil {
 		t.Fatal(err)
@@ -263,7 +263,7 @@ func BenchmarkMeter(b *testing.B) {
 }
 
 // Certificates are replaced while a node runs.
-func TestCertificatesAreAskedForEachTime(t *testing.T) {
+func TestCertificatesAreReadAtEachScrape(t *testing.T) {
 	m := New(Build{})
 	until := time.Unix(1000, 0)
 	err := m.ObserveCertificates(func() []Certificate {

@@ -73,7 +73,7 @@ func call(t *testing.T, address string, as credentials.TransportCredentials) err
 	return err
 }
 
-func TestServicesAreForNodes(t *testing.T) {
+func TestServicesAcceptOnlyNodes(t *testing.T) {
 	c := newCertificates(t, testcerts.LongLife)
 	defer c.Close()
 	address := serve(t, c)
@@ -146,7 +146,7 @@ func expiry(t *testing.T, files certs.Files) time.Time {
 }
 
 // Removing the directory makes renewal fail.
-func TestFailureIsTold(t *testing.T) {
+func TestRenewalFailureIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCertificates(t, testcerts.ShortLife)
 		if err := os.RemoveAll(filepath.Dir(c.Client().CA)); err != nil {

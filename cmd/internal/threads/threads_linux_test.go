@@ -27,7 +27,7 @@ func TestNeedsAll(t *testing.T) {
 	}
 }
 
-func TestProcessorTimeIsWhatWasUsed(t *testing.T) {
+func TestProcessorTimeMeasuresCPUUsage(t *testing.T) {
 	before := processorTime()
 	poll.Until(t, "the processor time to advance", func() bool { return processorTime() > before })
 

@@ -41,7 +41,7 @@ func TestStatusOfAStuckTransaction(t *testing.T) {
 	}
 }
 
-func TestNodesOfStatus(t *testing.T) {
+func TestStatusReportsNodeProblems(t *testing.T) {
 	s := sighting{}
 	s.best = &decreev1.StatusResponse{Nodes: []*decreev1.Node{{Id: "n2"}, {Id: "n3"}}}
 	for _, name := range []string{"n1", "n2"} {
@@ -88,7 +88,7 @@ func TestFailingRequestsFollowCausesAndPrecedeWarnings(t *testing.T) {
 	}
 }
 
-func TestStaleAccessFileIsATrouble(t *testing.T) {
+func TestStatusReportsAStaleAccessFile(t *testing.T) {
 	n1 := &decreev1.StatusResponse{Node: "n1", Leader: "n1"}
 	s := sighting{frame: frame{best: n1, views: []nodeView{{status: n1}, {status: &decreev1.StatusResponse{Node: "n2", AccessFileStale: true}}}}}
 	if found := s.troubles(); len(found) != 1 || found[0].Kind != "access-file" || found[0].Subject != "n2" {

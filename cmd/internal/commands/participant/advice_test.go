@@ -10,7 +10,7 @@ import (
 
 // The advice for a rejected registration must be the user's command, quoted for a shell, plus the
 // missing flags.
-func TestReplaceAdviceCanBeTyped(t *testing.T) {
+func TestReplaceAdviceIsAValidShellCommand(t *testing.T) {
 	typed := []string{"participant", "put", "orders", "--driver", "postgres", "--config", `{"raw_sql": true, "note": "ann's $HOME"}`}
 	for _, tt := range []struct{ more, want []string }{
 		{nil, []string{"--reason", "why it is gone", "--replace"}},

@@ -8,7 +8,7 @@ import (
 
 // A node tunes the garbage collector and later restores it, unless the environment configures it
 // (R14).
-func TestTheCollectorsPace(t *testing.T) {
+func TestGCIsTunedUnlessTheEnvironmentSetsIt(t *testing.T) {
 	pace := func() uint64 {
 		s := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 		metrics.Read(s)

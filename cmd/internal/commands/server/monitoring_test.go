@@ -91,7 +91,7 @@ func expressions(t *testing.T) (all []string) {
 
 var metricName = regexp.MustCompile(`\b(decree|raft|go|process)_[a-zA-Z0-9_]+`)
 
-func TestMonitoringAsksForWhatIsCounted(t *testing.T) {
+func TestMonitoringUsesOnlyExportedMetrics(t *testing.T) {
 	counted := scrapeNode(t)
 	asked := map[string]bool{}
 	for _, r := range readRules(t) {

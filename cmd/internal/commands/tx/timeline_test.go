@@ -11,7 +11,7 @@ import (
 	decreev1 "github.com/decree-tx/decree/transport/api/decree/v1"
 )
 
-func TestTimelinesWithoutTime(t *testing.T) {
+func TestTimelineHandlesZeroAndNegativeDurations(t *testing.T) {
 	after := func(d time.Duration) *timestamppb.Timestamp {
 		return timestamppb.New(time.Unix(1_700_000_000, 0).Add(d))
 	}

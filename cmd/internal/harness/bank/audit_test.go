@@ -76,13 +76,13 @@ func (w *world) audit() string {
 	return strings.Join(texts, "\n")
 }
 
-func TestAuditOfAGoodWorld(t *testing.T) {
+func TestAuditAcceptsACorrectState(t *testing.T) {
 	if got := newWorld().audit(); got != "" {
 		t.Errorf("found: %s", got)
 	}
 }
 
-func TestAuditFindsWhatIsWrong(t *testing.T) {
+func TestAuditDetectsEachViolation(t *testing.T) {
 	tests := []struct {
 		name  string
 		spoil func(*world)
@@ -147,7 +147,7 @@ func TestAuditFindsWhatIsWrong(t *testing.T) {
 
 // If a client received no outcome (R5), the log decides the expected balances. Orders in flight
 // must not be reported as violations.
-func TestUnknownOutcomesAreTheLogs(t *testing.T) {
+func TestUnknownOutcomesComeFromTheLog(t *testing.T) {
 	w := newWorld()
 	w.Entries[1].Err, w.Entries[1].Result = errors.New("lost"), client.Result{}
 	if got := w.audit(); got != "transfer got no outcome: lost" {
@@ -184,7 +184,7 @@ func TestAbortedBranchesNeedNoRecord(t *testing.T) {
 }
 
 // A tombstone is expected if the transaction was aborted before its branches were logged.
-func TestFencedBeforeItsBranchesWereKnown(t *testing.T) {
+func TestAuditAllowsTombstonesOfUnloggedBranches(t *testing.T) {
 	w := newWorld()
 	w.Entries = append(w.Entries, Entry{Order: Order{TxID: "orphan"}, Result: client.Result{Outcome: client.Aborted}})
 	for _, v := range w.Nodes {

@@ -35,7 +35,7 @@ func (w *world) judge() (Findings, []linearizability.Violation) {
 	return w.AuditHistory(h)
 }
 
-func TestHistoryOfAGoodWorld(t *testing.T) {
+func TestCorrectHistoryIsAccepted(t *testing.T) {
 	w := newWorld()
 	if f, _ := w.judge(); f.Count != 0 {
 		t.Errorf("found: %s", f.Texts)
@@ -47,8 +47,8 @@ func TestHistoryOfAGoodWorld(t *testing.T) {
 	}
 }
 
-// TestHistoryOfAFlip forges each kind of answer in turn.
-func TestHistoryOfAFlip(t *testing.T) {
+// TestHistoryDetectsAChangedDecision forges each kind of answer in turn.
+func TestHistoryDetectsAChangedDecision(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		spoil func(*world)
@@ -175,7 +175,7 @@ func unknownIsResolved(t *testing.T) {
 
 // A second client uses the order's txid. Its responses must appear in the history, and a rejection
 // is a finding.
-func TestInterference(t *testing.T) {
+func TestInterferingCallsAreRecorded(t *testing.T) {
 	b := bankAt(t, &scripted{
 		submit: func(_ context.Context, txid string) (*decreev1.Result, error) {
 			if txid == "reused" {

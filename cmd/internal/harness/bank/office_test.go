@@ -146,7 +146,7 @@ func driven(t *testing.T, o Office) participants.Participant {
 	return opened
 }
 
-func TestServicesAsOffices(t *testing.T) {
+func TestServicesAsAccountStores(t *testing.T) {
 	secured, err := testcerts.New(filepath.Join(t.TempDir(), "certs"), testcerts.LongLife)
 	if err != nil {
 		t.Fatal(err)
@@ -261,7 +261,7 @@ func (d database) prepared(b marker.Branch) {
 	d.t.Cleanup(func() { d.server.Exec(context.Background(), d.name, fmt.Sprintf(`XA ROLLBACK %s`, b.XID())) })
 }
 
-func TestDatabasesAsOffices(t *testing.T) {
+func TestDatabasesAsAccountStores(t *testing.T) {
 	for _, e := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(e.String(), func(t *testing.T) {
 			d := openDatabase(t, e)
@@ -301,7 +301,7 @@ func TestDatabasesAsOffices(t *testing.T) {
 }
 
 // The payloads must match the catalogue, and the catalogue's SQL must run on a real server.
-func TestStatementsAsTheDriverTakesThem(t *testing.T) {
+func TestPayloadsMatchTheCatalogue(t *testing.T) {
 	for _, e := range []databases.Engine{databases.Postgres, databases.MySQLOrMariaDB()} {
 		t.Run(e.String(), func(t *testing.T) {
 			d := openDatabase(t, e)
@@ -362,7 +362,7 @@ func TestStatementsAsTheDriverTakesThem(t *testing.T) {
 }
 
 // A prepared move must be invisible, and an abort must release it.
-func TestWalletGivesBack(t *testing.T) {
+func TestWalletAbortReleasesTheReservation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "wallet.db")
 	l := listen(t)
 	office := NewWallet(connect(t, l.Addr().String(), nil), path)

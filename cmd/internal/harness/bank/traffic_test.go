@@ -33,7 +33,7 @@ func newBank(t *testing.T) *Bank {
 	return b
 }
 
-func TestTransfersMoveMoneyAndMakeNone(t *testing.T) {
+func TestTransfersPreserveTheTotal(t *testing.T) {
 	b := newBank(t)
 	kinds, sides := map[Expectation]int{}, map[int]int{}
 	simulated, first := 0, 0
@@ -137,7 +137,7 @@ func TestOrdersAsPayloads(t *testing.T) {
 var errAny = errors.New("any")
 
 // An order must be in the ledger before it is sent, and in exactly one of its lists.
-func TestLedgerKnowsWhatIsUnderWay(t *testing.T) {
+func TestLedgerTracksOrdersInFlight(t *testing.T) {
 	l := &Ledger{}
 	l.begin(Order{TxID: "a"})
 	l.begin(Order{TxID: "b"})

@@ -147,7 +147,7 @@ func TestBankWithFaults(t *testing.T) {
 }
 
 // Partitions must cause failovers. Reaching the requested number ends the run, and too few fail it.
-func TestBankClosesAfterFailovers(t *testing.T) {
+func TestBankStopsAfterEnoughFailovers(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.For, cfg.Faults, cfg.FaultEvery, cfg.Failovers = time.Hour, []Kind{Partition}, time.Second, 2
@@ -166,7 +166,7 @@ func TestBankClosesAfterFailovers(t *testing.T) {
 
 // A participant is cut off from all nodes for longer than the short client timeout. Some clients
 // must get no outcome until the end of the run.
-func TestCutLinksAreFelt(t *testing.T) {
+func TestCutLinksCauseUnknownOutcomes(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.Faults, cfg.FaultEvery = []Kind{CutLink}, 3*shortTimeout
@@ -182,7 +182,7 @@ func TestCutLinksAreFelt(t *testing.T) {
 
 // After the transfers, the test leaves a prepared transaction in a database that nothing will
 // finish.
-func TestAuditFindsWhatIsLeftPrepared(t *testing.T) {
+func TestAuditDetectsALeftoverPreparedTransaction(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.For, cfg.recovery = time.Second, 2*time.Second
@@ -235,7 +235,7 @@ func execute(ctx context.Context, dir, office string, statements ...string) erro
 
 // The history has both a commit and an abort for one order. The violation must be detected and
 // saved.
-func TestForgedAnswerIsFound(t *testing.T) {
+func TestForgedResponseIsDetected(t *testing.T) {
 	h := linearizability.NewRecorder()
 	h.Begin(0, linearizability.Run, "t1")(linearizability.Committed, "", "")
 	h.Begin(1, linearizability.Run, "t1")(linearizability.Aborted, "", "forged")
@@ -257,8 +257,8 @@ func TestForgedAnswerIsFound(t *testing.T) {
 	}
 }
 
-// TestAuditFails steals a coin from a database when the traffic is over.
-func TestAuditFails(t *testing.T) {
+// TestAuditDetectsMissingMoney steals a coin from a database when the traffic is over.
+func TestAuditDetectsMissingMoney(t *testing.T) {
 	out := &testcluster.Transcript{}
 	cfg := short(t, out)
 	cfg.For = time.Second
@@ -290,9 +290,9 @@ func TestAuditFails(t *testing.T) {
 	testcluster.MustBeOver(t, cfg.Dir)
 }
 
-// TestStopped stops the test at several moments, as ctrl-C does. Once money has
+// TestInterruptedRunCleansUp stops the test at several moments, as ctrl-C does. Once money has
 // moved, it is audited.
-func TestStopped(t *testing.T) {
+func TestInterruptedRunCleansUp(t *testing.T) {
 	for moment, audited := range map[string]bool{"starting PostgreSQL": false, "everything is running": false, "workers are moving money": true, "fault 1: ": true} {
 		t.Run(moment, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -316,9 +316,9 @@ func TestStopped(t *testing.T) {
 	}
 }
 
-// TestKilledOutright kills the whole bank with SIGKILL and finds neither processes
+// TestKilledRunLeavesNothingBehind kills the whole bank with SIGKILL and finds neither processes
 // nor files of it.
-func TestKilledOutright(t *testing.T) {
+func TestKilledRunLeavesNothingBehind(t *testing.T) {
 	databases.Require(t, databases.Postgres, databases.MySQLOrMariaDB())
 	// Its path is short enough for sockets, and open to the servers' accounts.
 	home, err := os.MkdirTemp("/tmp", "decree-bank-test-")

@@ -21,7 +21,7 @@ func drawn(n int, seed uint64, kinds []Kind, every time.Duration) []fault {
 	return all
 }
 
-func TestPlanFollowsFromItsSeed(t *testing.T) {
+func TestPlanIsDeterministic(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	a, b := drawn(100, seed, AllKinds(), time.Second), drawn(100, seed, AllKinds(), time.Second)
@@ -33,7 +33,7 @@ func TestPlanFollowsFromItsSeed(t *testing.T) {
 	}
 }
 
-func TestPlanHasEverything(t *testing.T) {
+func TestPlanCoversEveryKindAndVictim(t *testing.T) {
 	const seed, every = 1, 3 * time.Second
 	seen, targeted := map[string]int{}, map[string]bool{}
 	for i, f := range drawn(3000, seed, AllKinds(), every) {
@@ -78,7 +78,7 @@ func TestFastPlansHaveShortFaults(t *testing.T) {
 	}
 }
 
-func TestPlanHasOnlyWhatWasAsked(t *testing.T) {
+func TestPlanHasOnlyTheRequestedKinds(t *testing.T) {
 	for _, f := range drawn(100, 1, []Kind{PauseLeader, KillService}, time.Second) {
 		if f.kind != PauseLeader && f.kind != KillService {
 			t.Fatalf("a %s, which nobody asked for", f.kind)

@@ -17,7 +17,7 @@ import (
 // These tests check that results are reported accurately, and that all configuration errors are
 // reported at once.
 
-func TestConfigTellsAllThatIsWrong(t *testing.T) {
+func TestValidateReportsAllErrors(t *testing.T) {
 	good := Config{For: time.Minute, Workers: 1, Accounts: 1}
 	if err := good.Validate(); err != nil {
 		t.Errorf("a good one: %v", err)
@@ -50,7 +50,7 @@ func aborted(code client.AbortCode) client.Result {
 	return client.Result{Outcome: client.Aborted, Reason: client.AbortReason{Code: code}}
 }
 
-func TestReasonsAreToldApart(t *testing.T) {
+func TestAbortReasonsAreClassified(t *testing.T) {
 	for _, tt := range []struct {
 		expect bank.Expectation
 		code   client.AbortCode
@@ -100,7 +100,7 @@ func TestOutage(t *testing.T) {
 	}
 }
 
-func TestReplay(t *testing.T) {
+func TestReplayCommandMatchesTheConfig(t *testing.T) {
 	cfg := Config{
 		Seed: 7, For: time.Minute, Workers: 3, Accounts: 5, Hot: 0.25, Pace: time.Millisecond,
 		Faults: []Kind{KillLeader, CutLink}, FaultEvery: 2 * time.Second, Failovers: 9, MySQL: true, TLS: true,
@@ -128,7 +128,7 @@ func TestQuantiles(t *testing.T) {
 	}
 }
 
-func TestResultInWords(t *testing.T) {
+func TestResultIsPrinted(t *testing.T) {
 	r := Result{
 		Findings: 25, Orders: 3, Seconds: 1.5, PerSecond: 2, Committed: 1, Aborted: 1, Unknown: 1, P50: 1.25, P99: 2, Worst: 30,
 		AbortReasons: map[string]int{refused: 1}, FailoversMS: []float64{901.4, 870},

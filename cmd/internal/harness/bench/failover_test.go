@@ -21,7 +21,7 @@ func spansOf(start time.Time, from, to, interval time.Duration) []span {
 
 func close2(got, want float64) bool { return math.Abs(got-want) < 0.02 }
 
-func TestJudgeAKill(t *testing.T) {
+func TestFailoverFiguresAfterAKill(t *testing.T) {
 	start := time.Now()
 	fall := start.Add(time.Second)
 	spans := spansOf(start, 0, 1005*time.Millisecond, 5*time.Millisecond) // one answer was on its way
@@ -42,7 +42,7 @@ func TestJudgeAKill(t *testing.T) {
 	}
 }
 
-func TestJudgeATransfer(t *testing.T) {
+func TestFailoverFiguresAfterATransfer(t *testing.T) {
 	start := time.Now()
 	fall := start.Add(time.Second)
 	spans := spansOf(start, 0, 1020*time.Millisecond, 5*time.Millisecond)
@@ -56,7 +56,7 @@ func TestJudgeATransfer(t *testing.T) {
 	}
 }
 
-func TestJudgeWithoutRecovery(t *testing.T) {
+func TestFailoverFiguresWithoutRecovery(t *testing.T) {
 	start := time.Now()
 	spans := spansOf(start, 0, time.Second, 5*time.Millisecond)
 	f := Failover{RateBefore: 200}

@@ -49,7 +49,7 @@ func TestOpenLoopCountsFromTheIntendedStart(t *testing.T) {
 }
 
 // The generator gets no CPU for a while. Latency must still count from the scheduled start.
-func TestOpenLoopThatBeginsLate(t *testing.T) {
+func TestLateStartCountsAsLatency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLoad(func(context.Context, uint64) (answer, error) { return committed, nil })
 		meant := time.Now()

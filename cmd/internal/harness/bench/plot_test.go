@@ -73,7 +73,7 @@ func TestPlot(t *testing.T) {
 	}
 }
 
-func TestPlotOfLittle(t *testing.T) {
+func TestPlotHandlesSparseData(t *testing.T) {
 	flat := exampleReport(Step{Rate: 500})
 	flat.Steps[0].Summary = Summary{}
 	for name, r := range map[string]*Report{"nothing": exampleReport(), "a step in which nothing happened": flat} {

@@ -64,7 +64,7 @@ func TestSummarize(t *testing.T) {
 }
 
 // The log counters of different leaders are not comparable.
-func TestAnElectionHidesTheLog(t *testing.T) {
+func TestLogFiguresExcludeRoundsWithElections(t *testing.T) {
 	rounds := exampleRounds()
 	rounds[0].Decree.Elections, rounds[0].Decree.Log.Entries = 1, 0
 	if got := summarize(rounds).Entries; got != (Figure{0.05, 0.05, 0.05}) {

@@ -26,7 +26,7 @@ func TestMix(t *testing.T) {
 	}
 }
 
-func TestOneNoAmongTheBranches(t *testing.T) {
+func TestAbortedTransactionHasOneNoVote(t *testing.T) {
 	cfg := Defaults()
 	cfg.Branches, cfg.Abort = 4, 1
 	traffic := newTraffic(cfg, nil)

@@ -117,7 +117,7 @@ func TestPick(t *testing.T) {
 	}
 }
 
-func TestEveryMistakeAtOnce(t *testing.T) {
+func TestValidateReportsAllErrors(t *testing.T) {
 	err := Config{Only: "x", Slice: 9, Parts: -1, Failovers: -1, Round: -1, Budget: -1}.Validate()
 	for _, want := range []string{"cells", "slice 9", "parts -1", "failovers -1", "round -1", "budget"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -130,7 +130,7 @@ func TestEveryMistakeAtOnce(t *testing.T) {
 }
 
 // The summary line must say whether TLS was used, and the command to repeat a cell must match.
-func TestProtocolIsTold(t *testing.T) {
+func TestResultReportsTLS(t *testing.T) {
 	for _, tt := range []struct {
 		tls   bool
 		want  string
@@ -153,7 +153,7 @@ func TestProtocolIsTold(t *testing.T) {
 }
 
 // A fault must be skipped exactly if the machine lacks something that it needs.
-func TestWhatIsMissingIsSkipped(t *testing.T) {
+func TestUnsupportedFaultsAreSkipped(t *testing.T) {
 	none := errors.New("not here")
 	poor := faults.Support{Links: none, Fill: none, Power: none, Sync: none}
 	for _, c := range Cells() {

@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 //	part echo ADDRESS        echoes every line
 //	part ask ADDRESS LISTEN  forwards lines from LISTEN to ADDRESS and returns the replies
 //	part write FILE...       repeatedly appends a line to each FILE, syncs it and logs that
-//	part own                 injects faults; see TestNothingOutlivesUs
+//	part own                 injects faults; see TestNothingOutlivesAKilledOwner
 func part(args []string) error {
 	switch args[0] {
 	case "echo":
@@ -386,7 +386,7 @@ func TestHangSync(t *testing.T) {
 
 // A process that exits while several syncs hang, such as those of the log and a snapshot, is reported
 // as exited. It is gone once the syncs continue.
-func TestExitInAHang(t *testing.T) {
+func TestExitIsDetectedWhileSyncsHang(t *testing.T) {
 	needs(t, "fsync", support(t).Sync)
 	s := supervise(t)
 	w := &writer{start(t, s, "writer", "write", s.Dir()+"/a", s.Dir()+"/b", s.Dir()+"/c"), t}
@@ -449,8 +449,8 @@ func own() error {
 	select {}
 }
 
-// TestNothingOutlivesUs kills an owner of faults.
-func TestNothingOutlivesUs(t *testing.T) {
+// TestNothingOutlivesAKilledOwner kills an owner of faults.
+func TestNothingOutlivesAKilledOwner(t *testing.T) {
 	m := support(t)
 	needs(t, "power", m.Power)
 	needs(t, "fsync", m.Sync)

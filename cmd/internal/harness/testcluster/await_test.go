@@ -12,7 +12,7 @@ type overdue struct{ context.Context }
 
 func (overdue) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
 
-func TestAwaitRepeatsWhatADeadlineCutShort(t *testing.T) {
+func TestAwaitRetriesATimedOutPoll(t *testing.T) {
 	calls := 0
 	err := Await(overdue{t.Context()}, "a second call", func(context.Context) (bool, error) {
 		if calls++; calls == 1 {

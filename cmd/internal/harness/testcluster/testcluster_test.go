@@ -165,8 +165,8 @@ func TestCloseWithoutDirectory(t *testing.T) {
 	}
 }
 
-// TestNothingOutlivesUs kills a process that has a supervisor.
-func TestNothingOutlivesUs(t *testing.T) {
+// TestNothingOutlivesAKilledOwner kills a process that has a supervisor.
+func TestNothingOutlivesAKilledOwner(t *testing.T) {
 	if binary := os.Getenv("SUPERVISOR_TEST_BINARY"); binary != "" {
 		s, err := New(binary, "")
 		if err != nil {
@@ -177,7 +177,7 @@ func TestNothingOutlivesUs(t *testing.T) {
 		<-t.Context().Done() // until we are killed
 		return
 	}
-	owner := exec.Command(os.Args[0], "-test.run", "^TestNothingOutlivesUs$")
+	owner := exec.Command(os.Args[0], "-test.run", "^TestNothingOutlivesAKilledOwner$")
 	owner.Env = append(os.Environ(), "SUPERVISOR_TEST_BINARY="+sleeper(t))
 	owner.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := owner.StdoutPipe()
@@ -239,7 +239,7 @@ func TestUsualPortsAreUsedOnlyIfFreeAndUnclaimed(t *testing.T) {
 	}
 }
 
-func TestAwaitTellsWhatItWaitedFor(t *testing.T) {
+func TestAwaitErrorNamesTheCondition(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	err := Await(ctx, "the moon", func(context.Context) (bool, error) { return false, nil })

@@ -61,7 +61,7 @@ func goodReport(flags string) (*bench.Report, error) {
 	return r, nil
 }
 
-func TestPageOfAGoodRun(t *testing.T) {
+func TestReportShowsASuccessfulRun(t *testing.T) {
 	f := &fake{run: goodReport}
 	results, err := Run(t.Context(), f.config())
 	if err != nil || results.Err() != nil {
@@ -88,7 +88,7 @@ func TestPageOfAGoodRun(t *testing.T) {
 	}
 }
 
-func TestPageOfAFailure(t *testing.T) {
+func TestReportShowsFailures(t *testing.T) {
 	f := &fake{run: func(flags string) (*bench.Report, error) {
 		if strings.Contains(flags, "--stuck") {
 			return nil, errors.New("waited in vain\nn1.log: a long story")
@@ -127,7 +127,7 @@ func TestSuiteEndsWithItsContext(t *testing.T) {
 }
 
 // Run names must be unique, and the goals and the plot must refer to existing runs.
-func TestNames(t *testing.T) {
+func TestRunNamesAreUniqueAndDefined(t *testing.T) {
 	names := map[string]bool{}
 	for _, one := range runs() {
 		if names[one.name] {
@@ -147,7 +147,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-func TestQuick(t *testing.T) {
+func TestQuickModeShortensEveryRun(t *testing.T) {
 	f := &fake{run: goodReport}
 	cfg := f.config()
 	cfg.Quick = true

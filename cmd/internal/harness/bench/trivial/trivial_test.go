@@ -25,7 +25,7 @@ func TestVotes(t *testing.T) {
 	}
 }
 
-func TestLatenessAndSilence(t *testing.T) {
+func TestDelayedAndSilentCallsHonourTheContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		p := Participant{PrepareDelay: 5 * time.Second}
